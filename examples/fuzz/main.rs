@@ -43,7 +43,7 @@ fn binlog_file(data: &[u8]) {
     let length = data.len() as u64;
     for file in [data, &with_checksums(data)] {
         let _ = binlog::head::read(Cursor::new(file), length);
-        let _ = binlog::extract::beginning(Cursor::new(file), length);
+        let _ = binlog::extract::read_preamble(Cursor::new(file), length);
         let _ = binlog::extract::read(Cursor::new(file), length, &set, "mysql_ha", 100, || false);
         if let Ok(tail) = binlog::tail::read(Cursor::new(file), length, &set, || false) {
             assert!(tail.whole <= length);

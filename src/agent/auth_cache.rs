@@ -49,7 +49,7 @@ pub async fn warm_auth_caches(config: Config, mut snapshot: watch::Receiver<Arc<
         for (other, member) in topology.record.members.iter().filter(|(other, _)| **other != config.name) {
             match login(&member.address, &config).await {
                 Ok(()) => drop(refused.remove(other)),
-                Err(fault @ MysqlError::RefusedPassword { .. }) => {
+                Err(fault @ MysqlError::AccessDenied { .. }) => {
                     if refused.insert(other.clone()) {
                         warn!(event = "replication_account", server = %other, error = %fault,
                             "{other} rejects this server's replication account");

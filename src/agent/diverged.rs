@@ -316,7 +316,7 @@ fn logs(files: &ServerFiles, extra: &GtidSet, decrypted: &Decrypted<'_>) -> Resu
 
 fn begin(path: &Path, opened: io::Result<File>) -> Result<Result<Preamble, BinlogError>, String> {
     let (file, length) = buffered(path, opened)?;
-    Ok(extract::beginning(file, length))
+    Ok(extract::read_preamble(file, length))
 }
 
 /// Returns a buffered reader and the file's current length.
@@ -367,7 +367,7 @@ fn parts(logs: &[BinlogFile], extra: &GtidSet, budget: u64) -> (Vec<Part>, Optio
                 _ => ranges.push((one.at, one.end)),
             }
         }
-        full |= found.cut;
+        full |= found.truncated;
         if !ranges.is_empty() {
             parts.push(Part { file: log.path.clone(), source: source.clone(), head: log.beginning.head, ranges });
         }

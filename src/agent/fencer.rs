@@ -120,11 +120,11 @@ impl Fencer {
         self.fence.set_kill_connections(self.shared.own.borrow().kill_connections);
         let report = self.fence.escalate(budget, needed).await;
         let fence_step = report.fence_step.map_or(NO_STEP, FenceStep::code);
-        if !report.trouble.is_empty() {
+        if !report.problems.is_empty() {
             warn!(
                 event = "fence_slow",
                 step = fence_step,
-                details = report.trouble.join("; "),
+                details = report.problems.join("; "),
                 "the server did not become read-only immediately"
             );
         }

@@ -178,7 +178,9 @@ impl Runner {
         let hooks = self.hooks.borrow().clone();
         let Some(CommandLine(words)) = command(&hooks, call.event) else { return Ok(()) };
         let environment = call.environment(&self.config.cluster, &self.config.name).to_vec();
-        Hook { name: call.event.name(), words, environment, hidden, limit: hooks.timeout }.run().await
+        Hook { name: call.event.name(), argv: words, environment, secret_variables: hidden, limit: hooks.timeout }
+            .run()
+            .await
     }
 
     /// Records the failure as an incident, so that other hosts can see it.

@@ -99,7 +99,7 @@ fn not_recorded(error: &dyn std::fmt::Display) {
 /// A clean shutdown closes the listener before any connection. A paused server keeps it open.
 async fn nobody_listens(endpoint: &Endpoint) -> bool {
     match endpoint {
-        Endpoint::Socket(socket) => matches!(Mysqld::behind(socket), Err(FindError::NobodyListens { .. })),
+        Endpoint::Socket(socket) => matches!(Mysqld::from_socket(socket), Err(FindError::NoListener { .. })),
         Endpoint::Tcp(HostPort { host, port }) => {
             let answer = timeout(EXIT_GRACE, TcpStream::connect((host.as_str(), *port))).await;
             matches!(answer, Ok(Err(refused)) if refused.kind() == ErrorKind::ConnectionRefused)

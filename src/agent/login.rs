@@ -22,7 +22,7 @@ pub async fn watch_login(server: ServerCell, target: Target, replication: Option
     loop {
         let refused = match Connection::open(&target, LOGIN_TIMEOUT).await {
             Ok(_) => expired_password(replication.as_ref()).await,
-            Err(fault @ (MysqlError::RefusedPassword { .. } | MysqlError::Tls { .. })) => Some(fault.to_string()),
+            Err(fault @ (MysqlError::AccessDenied { .. } | MysqlError::Tls { .. })) => Some(fault.to_string()),
             // Not an account problem. The probes report an unresponsive server.
             Err(_) => server.inspect(|server| server.login_refused.clone()),
         };
@@ -43,7 +43,7 @@ pub async fn watch_login(server: ServerCell, target: Target, replication: Option
 async fn expired_password(replication: Option<&Target>) -> Option<String> {
     let target = replication?;
     match Connection::open(target, LOGIN_TIMEOUT).await {
-        Err(MysqlError::RefusedPassword { message, .. }) if message.contains("expired") => Some(format!(
+        Err(MysqlError::AccessDenied { message, .. }) if message.contains("expired") => Some(format!(
             "the password of the replication account '{}' has expired; \
              hint: on the primary, run ALTER USER … IDENTIFIED BY … PASSWORD EXPIRE NEVER",
             target.user()

@@ -118,7 +118,7 @@ impl RenewalTask {
     }
 
     /// Detects a stale ZooKeeper server: the leader accepts writes to our node, but reads do not show it. Decisions
-    /// could otherwise stall forever ([`crate::zookeeper::session::SessionHandle::doubt`]).
+    /// could otherwise stall forever ([`crate::zookeeper::session::SessionHandle::report_inconsistency`]).
     fn verify_registration(&mut self) {
         let (patience, own) = {
             let own = self.shared.own.borrow();

@@ -52,14 +52,14 @@ use crate::zookeeper::tree::Tree;
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::Writer;
 
-/// Connects to the cluster's ZooKeeper tree. Set `leave_behind` if the session must outlive the process.
+/// Connects to the cluster's ZooKeeper tree. Set `keep_session` if the session must outlive the process.
 #[must_use]
-pub fn open_tree(config: &Config, leave_behind: bool) -> (Viewer, Writer) {
-    let (_, viewer, writer) = open_session(config, leave_behind);
+pub fn open_tree(config: &Config, keep_session: bool) -> (Viewer, Writer) {
+    let (_, viewer, writer) = open_session(config, keep_session);
     (viewer, writer)
 }
 
-fn open_session(config: &Config, leave_behind: bool) -> (SessionHandle, Viewer, Writer) {
+fn open_session(config: &Config, keep_session: bool) -> (SessionHandle, Viewer, Writer) {
     let zookeeper = &config.zookeeper;
     let readers = match &zookeeper.readers {
         Readers::World => session::Readers::World,
@@ -77,7 +77,7 @@ fn open_session(config: &Config, leave_behind: bool) -> (SessionHandle, Viewer, 
             op_timeout: zookeeper.op_timeout,
             auth,
             tls: zookeeper.tls.as_ref().map(|tls| files("zookeeper.tls", tls)),
-            leave_behind,
+            keep_session,
         },
         clock::now,
     );
@@ -196,7 +196,7 @@ impl Startup {
             }
             StoreError::InUse { .. } => (Exit::Refused, error.to_string()),
             // systemd keeps retrying, so the agent starts as soon as the disk recovers.
-            _ if error.may_pass() => (Exit::No, error.to_string()),
+            _ if error.is_transient() => (Exit::No, error.to_string()),
             _ => (Exit::Usage, error.to_string()),
         })?;
         // The lock proves to the next agent that this one is dead, so only the exit of the process may release it.
@@ -434,7 +434,7 @@ fn inherited_lease(path: &std::path::Path, boot_id: &str) -> Option<LocalLease> 
 
 /// Exits if mysqld appears at a different socket. systemd starts a new process, which takes over.
 async fn watch_socket(config: Config, fatal: mpsc::Sender<ExitMessage>) {
-    let why = mysqld::socket_elsewhere(&config).await;
+    let why = mysqld::await_moved_socket(&config).await;
     let _ = fatal.send((Exit::No, why)).await;
 }
 

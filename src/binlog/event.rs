@@ -108,7 +108,7 @@ pub struct Event {
     /// The body without the checksum, normally truncated to [`MAX_BODY_BYTES`] bytes.
     pub body: Vec<u8>,
     /// Whether `body` is truncated.
-    pub long: bool,
+    pub truncated: bool,
 }
 
 impl Event {

@@ -6,7 +6,7 @@
 use std::io::Read;
 
 use super::event::{BinlogError, kind};
-use super::heartbeat::Touched;
+use super::heartbeat::Changes;
 use super::reader::{Events, Next};
 use super::{head, origin};
 use crate::model::gtid::GtidSet;
@@ -47,90 +47,91 @@ pub struct ScanResult {
     /// The file was closed by a clean shutdown or a rotation.
     pub closed: bool,
     /// `wanted` was truncated at the limit.
-    pub cut: bool,
+    pub truncated: bool,
 }
 
 /// Reads the file's first two events.
 ///
 /// # Errors
 /// The file cannot be read or parsed.
-pub fn beginning(file: impl Read, length: u64) -> Result<Preamble, BinlogError> {
-    begin(&mut Events::open(file, length)?)
+pub fn read_preamble(file: impl Read, length: u64) -> Result<Preamble, BinlogError> {
+    parse_preamble(&mut Events::open(file, length)?)
 }
 
-fn begin(events: &mut Events<impl Read>) -> Result<Preamble, BinlogError> {
-    let head = head::any(events)?;
+fn parse_preamble(events: &mut Events<impl Read>) -> Result<Preamble, BinlogError> {
+    let head = head::read_any(events)?;
     match events.read_next()? {
-        Next::Event(event) if event.kind == kind::PREVIOUS_GTIDS && !event.long => {
+        Next::Event(event) if event.kind == kind::PREVIOUS_GTIDS && !event.truncated => {
             let why = "cannot parse the Previous_gtids event";
-            let previous = origin::previous(&event.body).ok_or(BinlogError::Malformed { at: event.at, why })?;
+            let previous =
+                origin::parse_previous_gtids(&event.body).ok_or(BinlogError::Malformed { at: event.at, why })?;
             Ok(Preamble { at_start: head.at_start, previous, head: event.end() })
         }
         _ => Err(BinlogError::Malformed { at: head.end, why: "the Previous_gtids event is missing" }),
     }
 }
 
-/// Finds up to `most` of the `wanted` transactions. `schema` is the heartbeat schema.
+/// Finds up to `max_count` of the `wanted` transactions. `schema` is the heartbeat schema.
 ///
 /// # Errors
-/// The file cannot be read or parsed, or `late` returned true.
+/// The file cannot be read or parsed, or `cancelled` returned true.
 pub fn read(
     file: impl Read,
     length: u64,
     wanted: &GtidSet,
     schema: &str,
-    most: usize,
-    mut late: impl FnMut() -> bool,
+    max_count: usize,
+    mut cancelled: impl FnMut() -> bool,
 ) -> Result<ScanResult, BinlogError> {
     let mut events = Events::open(file, length)?;
-    begin(&mut events)?;
-    let mut found = ScanResult { wanted: Vec::new(), suffix: GtidSet::new(), closed: false, cut: false };
-    let (mut open, mut touched): (Option<Extent>, _) = (None, Touched::Nothing);
+    parse_preamble(&mut events)?;
+    let mut result = ScanResult { wanted: Vec::new(), suffix: GtidSet::new(), closed: false, truncated: false };
+    let (mut current, mut changes): (Option<Extent>, _) = (None, Changes::Nothing);
     while let Next::Event(event) = events.read_next()? {
-        if late() {
+        if cancelled() {
             return Err(BinlogError::Cancelled);
         }
         match event.kind {
             kind::GTID | kind::GTID_TAGGED | kind::ANONYMOUS_GTID | kind::STOP | kind::ROTATE => {
-                found.take(open.take(), most);
+                result.push(current.take(), max_count);
             }
             _ => {}
         }
-        found.closed = matches!(event.kind, kind::STOP | kind::ROTATE);
+        result.closed = matches!(event.kind, kind::STOP | kind::ROTATE);
         match event.kind {
             kind::GTID | kind::GTID_TAGGED => {
                 let why = "invalid GTID";
-                let gtid = origin::of(&event).ok_or(BinlogError::Malformed { at: event.at, why })?;
+                let gtid = origin::parse_gtid(&event).ok_or(BinlogError::Malformed { at: event.at, why })?;
                 let wanted = wanted.contains(&gtid);
-                touched = Touched::Nothing.and(&event, schema);
-                open = Some(Extent { at: event.at, end: event.end(), gtid, wanted, heartbeat: false });
+                changes = Changes::Nothing.and(&event, schema);
+                current = Some(Extent { at: event.at, end: event.end(), gtid, wanted, heartbeat: false });
             }
             // An anonymous transaction cannot be wanted, so it breaks the suffix.
-            kind::ANONYMOUS_GTID => found.suffix = GtidSet::new(),
+            kind::ANONYMOUS_GTID => result.suffix = GtidSet::new(),
             _ => {
-                if let Some(open) = &mut open {
-                    open.end = event.end();
-                    touched = touched.and(&event, schema);
-                    open.heartbeat = touched == Touched::Heartbeat;
+                if let Some(current) = &mut current {
+                    current.end = event.end();
+                    changes = changes.and(&event, schema);
+                    current.heartbeat = changes == Changes::Heartbeat;
                 }
             }
         }
     }
-    found.take(open, most);
-    Ok(found)
+    result.push(current, max_count);
+    Ok(result)
 }
 
 impl ScanResult {
-    fn take(&mut self, done: Option<Extent>, most: usize) {
-        let Some(done) = done else { return };
-        if !done.wanted {
+    fn push(&mut self, extent: Option<Extent>, max_count: usize) {
+        let Some(extent) = extent else { return };
+        if !extent.wanted {
             self.suffix = GtidSet::new();
             return;
         }
-        self.suffix = self.suffix.union(&done.gtid);
-        match self.wanted.len() < most {
-            true => self.wanted.push(done),
-            false => self.cut = true,
+        self.suffix = self.suffix.union(&extent.gtid);
+        match self.wanted.len() < max_count {
+            true => self.wanted.push(extent),
+            false => self.truncated = true,
         }
     }
 }

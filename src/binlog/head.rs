@@ -34,22 +34,22 @@ pub struct Head {
 /// # Errors
 /// The file is not a MySQL binlog with checksums, or the event is incomplete.
 pub fn read(file: impl Read, length: u64) -> Result<Head, BinlogError> {
-    of(&mut Events::open(file, length)?)
+    read_checksummed(&mut Events::open(file, length)?)
 }
 
 /// Like `read`, but leaves `events` at the second event.
-pub(super) fn of(events: &mut Events<impl Read>) -> Result<Head, BinlogError> {
-    let head = any(events)?;
+pub(super) fn read_checksummed(events: &mut Events<impl Read>) -> Result<Head, BinlogError> {
+    let head = read_any(events)?;
     if head.checksums { Ok(head) } else { Err(BinlogError::NoChecksums) }
 }
 
-/// Like `of`, but accepts a file without checksums. For callers that only copy and never truncate.
-pub(super) fn any(events: &mut Events<impl Read>) -> Result<Head, BinlogError> {
+/// Like `read_checksummed`, but accepts a file without checksums. For callers that only copy and never truncate.
+pub(super) fn read_any(events: &mut Events<impl Read>) -> Result<Head, BinlogError> {
     match events.read_next() {
         Ok(Next::Event(event)) if event.kind == kind::FORMAT_DESCRIPTION => {
-            let head = described(&event)?;
+            let head = parse(&event)?;
             if !head.checksums {
-                events.without_checksums();
+                events.disable_checksums();
             }
             Ok(head)
         }
@@ -57,12 +57,12 @@ pub(super) fn any(events: &mut Events<impl Read>) -> Result<Head, BinlogError> {
         Err(BinlogError::Checksum { .. }) => {
             Err(BinlogError::Malformed { at: 4, why: "the format description event is corrupt" })
         }
-        Err(fault) => Err(fault),
+        Err(error) => Err(error),
         Ok(_) => Err(BinlogError::Malformed { at: 4, why: "the format description event is missing" }),
     }
 }
 
-fn described(event: &Event) -> Result<Head, BinlogError> {
+fn parse(event: &Event) -> Result<Head, BinlogError> {
     let malformed = |why| BinlogError::Malformed { at: event.at, why };
     let body = &event.body;
     if body.len() <= FIXED || body[..2] != [4, 0] || usize::from(body[FIXED - 1]) != HEADER {

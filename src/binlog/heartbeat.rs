@@ -9,7 +9,7 @@ use super::statement::Query;
 
 /// What a transaction has changed so far. Later variants override earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Touched {
+pub(super) enum Changes {
     /// Nothing.
     Nothing,
     /// Only the heartbeat table.
@@ -18,29 +18,28 @@ pub(super) enum Touched {
     Other,
 }
 
-impl Touched {
+impl Changes {
     /// Returns the state after `event`. `schema` is the heartbeat schema.
     pub(super) fn and(self, event: &Event, schema: &str) -> Self {
-        let now = match event.kind {
+        let change = match event.kind {
             kind::GTID | kind::XID | kind::ROWS_QUERY => Self::Nothing,
             kind::QUERY => match Query::read(&event.body) {
-                Some(query) if query.only_begins() => Self::Nothing,
-                Some(query) if is_agents(query.text, schema) => Self::Heartbeat,
+                Some(query) if query.is_begin() => Self::Nothing,
+                Some(query) if is_agent_statement(query.text, schema) => Self::Heartbeat,
                 _ => Self::Other,
             },
             rows if kind::ROWS.contains(&rows) => Self::Nothing,
             kind::TABLE_MAP if table(&event.body) == Some((schema.as_bytes(), b"heartbeat")) => Self::Heartbeat,
             _ => Self::Other,
         };
-        self.max(now)
+        self.max(change)
     }
 }
 
 /// Matches the statement of `mysql::probe`. Rejecting further parentheses rules out function calls and subqueries.
-fn is_agents(statement: &[u8], schema: &str) -> bool {
-    let beginning =
-        format!("REPLACE INTO `{schema}`.heartbeat (server_uuid, name, epoch, sequence, written_at) VALUES (");
-    let rest = statement.strip_prefix(beginning.as_bytes());
+fn is_agent_statement(statement: &[u8], schema: &str) -> bool {
+    let prefix = format!("REPLACE INTO `{schema}`.heartbeat (server_uuid, name, epoch, sequence, written_at) VALUES (");
+    let rest = statement.strip_prefix(prefix.as_bytes());
     let values = rest.and_then(|rest| rest.strip_suffix(b", UTC_TIMESTAMP(6))"));
     values.is_some_and(|values| !values.contains(&b'('))
 }
@@ -65,11 +64,11 @@ mod tests {
         let statement = |table: &str, values: &str| {
             let text =
                 format!("REPLACE INTO {table} (server_uuid, name, epoch, sequence, written_at) VALUES ({values})");
-            is_agents(text.as_bytes(), "mysql_ha")
+            is_agent_statement(text.as_bytes(), "mysql_ha")
         };
-        let ours = "'3e11fa47-71ca-11e1-9e33-c80aa9429562', 'db1', 7, 1, UTC_TIMESTAMP(6)";
-        assert!(statement("`mysql_ha`.heartbeat", ours));
-        assert!(!statement("`app`.heartbeat", ours));
+        let agent_values = "'3e11fa47-71ca-11e1-9e33-c80aa9429562', 'db1', 7, 1, UTC_TIMESTAMP(6)";
+        assert!(statement("`mysql_ha`.heartbeat", agent_values));
+        assert!(!statement("`app`.heartbeat", agent_values));
         for values in ["'u', app.pay(5), 7, 1, UTC_TIMESTAMP(6)", "'u', 'db1', 7, (SELECT 1), UTC_TIMESTAMP(6)", "1"] {
             assert!(!statement("`mysql_ha`.heartbeat", values), "{values}");
         }

@@ -8,21 +8,21 @@ use crate::model::gtid::GtidSet;
 const MAX_TAG: usize = 32;
 
 /// Returns the event's GTID, or `None` if it is not a valid GTID event.
-pub(super) fn of(event: &Event) -> Option<GtidSet> {
+pub(super) fn parse_gtid(event: &Event) -> Option<GtidSet> {
     match event.kind {
         kind::GTID => {
             // Flags, UUID, number.
             let (uuid, number) = (array::<16>(&event.body, 1)?, u64::from_le_bytes(array(&event.body, 17)?));
-            GtidSet::of_intervals([(text(&uuid), number, number)])
+            GtidSet::of_intervals([(format_uuid(&uuid), number, number)])
         }
-        kind::GTID_TAGGED => tagged(&event.body),
+        kind::GTID_TAGGED => parse_tagged(&event.body),
         _ => None,
     }
 }
 
 /// Decodes `Previous_gtids`: a UUID count, then each UUID with an interval count and its half-open intervals. In the
 /// tagged format, the first count's lowest and highest bytes are 1, and a tag follows each UUID.
-pub(super) fn previous(body: &[u8]) -> Option<GtidSet> {
+pub(super) fn parse_previous_gtids(body: &[u8]) -> Option<GtidSet> {
     let first = u64::from_le_bytes(array(body, 0)?);
     let with_tags = first >> 56 == 1;
     let count = if with_tags { (first << 8) >> 16 } else { first };
@@ -30,7 +30,7 @@ pub(super) fn previous(body: &[u8]) -> Option<GtidSet> {
     // Parsed in one pass, because a union per interval takes quadratic time.
     let mut entries = Vec::new();
     for _ in 0..count {
-        let uuid = text(&reader.bytes::<16>()?);
+        let uuid = format_uuid(&reader.bytes::<16>()?);
         let tag = if with_tags { reader.string()? } else { String::new() };
         let origin = if tag.is_empty() { uuid } else { format!("{uuid}:{tag}") };
         for _ in 0..u64::from_le_bytes(reader.bytes()?) {
@@ -42,17 +42,17 @@ pub(super) fn previous(body: &[u8]) -> Option<GtidSet> {
 }
 
 /// Decodes a tagged GTID: version, size and last mandatory field id, then each field prefixed with its id.
-fn tagged(body: &[u8]) -> Option<GtidSet> {
+fn parse_tagged(body: &[u8]) -> Option<GtidSet> {
     let mut reader = Reader { body, at: 0 };
     for _ in 0..3 {
         reader.number()?;
     }
     let (mut uuid, mut number) = ([0; 16], 0);
-    for wanted in 0..4 {
-        if reader.number()? != wanted {
+    for field_id in 0..4 {
+        if reader.number()? != field_id {
             return None;
         }
-        match wanted {
+        match field_id {
             0 => drop(reader.number()?),
             1 => {
                 for byte in &mut uuid {
@@ -61,7 +61,7 @@ fn tagged(body: &[u8]) -> Option<GtidSet> {
             }
             // Signed: the lowest bit is the sign.
             2 => number = Some(reader.number()?).filter(|number| number & 1 == 0)? >> 1,
-            _ => return interval(&text(&uuid), &reader.string()?, number, number),
+            _ => return interval(&format_uuid(&uuid), &reader.string()?, number, number),
         }
     }
     None
@@ -81,27 +81,27 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn bytes<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let found = array(self.body, self.at)?;
+        let bytes = array(self.body, self.at)?;
         self.at += N;
-        Some(found)
+        Some(bytes)
     }
 
     /// Reads a variable-length integer. The first byte's trailing 1 bits count the bytes that follow. The value starts
     /// above those bits and a separator bit.
     fn number(&mut self) -> Option<u64> {
-        let more = self.body.get(self.at)?.trailing_ones();
+        let extra_bytes = self.body.get(self.at)?.trailing_ones();
         let mut bytes = [0; 16];
-        let length = more as usize + 1;
+        let length = extra_bytes as usize + 1;
         bytes[..length].copy_from_slice(self.body.get(self.at..self.at + length)?);
         self.at += length;
-        u64::try_from(u128::from_le_bytes(bytes) >> (more + 1).min(8)).ok()
+        u64::try_from(u128::from_le_bytes(bytes) >> (extra_bytes + 1).min(8)).ok()
     }
 
     fn string(&mut self) -> Option<String> {
         let length = usize::try_from(self.number()?).ok().filter(|length| *length <= MAX_TAG)?;
-        let found = self.body.get(self.at..self.at.checked_add(length)?)?;
+        let bytes = self.body.get(self.at..self.at.checked_add(length)?)?;
         self.at += length;
-        String::from_utf8(found.to_vec()).ok()
+        String::from_utf8(bytes.to_vec()).ok()
     }
 }
 
@@ -110,7 +110,7 @@ pub(super) fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> 
 }
 
 /// A UUID as MySQL writes it.
-pub(super) fn text(uuid: &[u8; 16]) -> String {
+pub(super) fn format_uuid(uuid: &[u8; 16]) -> String {
     let hex: Vec<String> = uuid.iter().map(|byte| format!("{byte:02x}")).collect();
     [&hex[..4], &hex[4..6], &hex[6..8], &hex[8..10], &hex[10..]].map(|part| part.concat()).join("-")
 }

@@ -46,9 +46,9 @@ pub(super) fn unpack(mut body: &mut dyn Read, at: u64, length: u64, visit: Visit
             return Err(malformed("a compressed event has an invalid length"));
         }
         remaining -= size;
-        let (body, long) = read_body(&mut events, size - HEADER as u64, MAX_BODY_BYTES)?;
+        let (body, truncated) = read_body(&mut events, size - HEADER as u64, MAX_BODY_BYTES)?;
         let flags = u16::from_le_bytes([header[17], header[18]]);
-        visit(&Event { at, kind: header[4], length, flags, body, long })?;
+        visit(&Event { at, kind: header[4], length, flags, body, truncated })?;
     }
     if events.read(&mut [0])? > 0 {
         return Err(malformed("the compressed transaction is longer than its header says"));

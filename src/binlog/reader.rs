@@ -52,7 +52,7 @@ impl<R: Read> Events<R> {
     }
 
     /// The events from here on have no checksums.
-    pub(super) fn without_checksums(&mut self) {
+    pub(super) fn disable_checksums(&mut self) {
         self.checksums = false;
     }
 
@@ -67,11 +67,11 @@ impl<R: Read> Events<R> {
     /// Like [`Self::read_next`], but passes the contents of a compressed transaction to `visit` instead of keeping
     /// the body. The checksum is verified last, so what `visit` saw is valid only if this returns `Ok`.
     pub(super) fn read_unpacking(&mut self, visit: Option<Visitor<'_>>) -> Result<Next, BinlogError> {
-        let (at, left) = (self.at, self.length - self.at);
-        if left == 0 {
+        let (at, remaining) = (self.at, self.length - self.at);
+        if remaining == 0 {
             return Ok(Next::End);
         }
-        if left < HEADER as u64 {
+        if remaining < HEADER as u64 {
             return Ok(Next::Torn);
         }
         let malformed = |why| BinlogError::Malformed { at, why };
@@ -86,7 +86,7 @@ impl<R: Read> Events<R> {
         if read_u32(&header, 13) != u32::try_from((at + length) & u64::from(u32::MAX)).unwrap_or(0) {
             return Err(malformed("end_log_pos does not match the event's position"));
         }
-        if length > left {
+        if length > remaining {
             return Ok(Next::Torn);
         }
         let (kind, flags) = (header[4], u16::from_le_bytes([header[17], header[18]]));
@@ -97,7 +97,7 @@ impl<R: Read> Events<R> {
         }
         hasher.update(&header);
         let mut reader = Hashing { reader: &mut self.file, hasher: &mut hasher };
-        let (body, long) = match (kind, visit) {
+        let (body, truncated) = match (kind, visit) {
             (kind::TRANSACTION_PAYLOAD, Some(visit)) => {
                 let mut body = reader.take(length - frame);
                 payload::unpack(&mut body, at, length, visit)?;
@@ -117,7 +117,7 @@ impl<R: Read> Events<R> {
             }
         }
         self.at += length;
-        Ok(Next::Event(Event { at, kind, length, flags, body, long }))
+        Ok(Next::Event(Event { at, kind, length, flags, body, truncated }))
     }
 }
 

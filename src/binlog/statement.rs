@@ -9,7 +9,7 @@ const DDL_XID: u8 = 17;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Query<'a> {
     /// Atomic DDL: the engine commits it as one transaction, which recovery finds by `Q_DDL_LOGGED_WITH_XID`.
-    pub(super) carried: bool,
+    pub(super) has_xid: bool,
     /// The statement failed on the original server and may be partly applied.
     pub(super) failed: bool,
     /// The statement.
@@ -20,7 +20,7 @@ pub(super) struct Query<'a> {
 ///
 /// `DROP DATABASE` irreversibly drops tables of other engines. Before MySQL 9.1, `CREATE DATABASE` leaves its directory
 /// behind and then cannot be repeated.
-const CARRIED: &[(&str, &[&str])] = &[
+const ATOMIC_DDL: &[(&str, &[&str])] = &[
     (
         "CREATE",
         &[
@@ -72,53 +72,53 @@ impl<'a> Query<'a> {
         let schema = usize::from(*body.get(8)?);
         let failed = body.get(9..11)? != [0, 0];
         let variables = usize::from(u16::from_le_bytes(body.get(11..13)?.try_into().ok()?));
-        let carried = carried(body.get(FIXED..FIXED + variables)?)?;
+        let has_xid = has_xid(body.get(FIXED..FIXED + variables)?)?;
         // The schema name is NUL-terminated.
         let text = body.get(FIXED + variables + schema + 1..)?;
-        Some(Self { carried, failed, text })
+        Some(Self { has_xid, failed, text })
     }
 
     /// Returns whether this starts a multi-event transaction, as `CREATE TABLE … SELECT` also does.
-    pub(super) fn begins(&self) -> bool {
+    pub(super) fn starts_transaction(&self) -> bool {
         // A full binlog has millions of these.
-        if self.only_begins() {
+        if self.is_begin() {
             return true;
         }
-        let words = words(self.text);
-        match words.as_deref() {
+        let keywords = keywords(self.text);
+        match keywords.as_deref() {
             Some([first, ..]) if first == "BEGIN" => true,
             Some([first, second]) if first == "XA" => second == "START" || second == "BEGIN",
             _ => self.text.ends_with(b"START TRANSACTION"),
         }
     }
 
-    pub(super) fn only_begins(&self) -> bool {
+    pub(super) fn is_begin(&self) -> bool {
         self.text == b"BEGIN"
     }
 
     /// Returns whether this is `COMMIT` or `ROLLBACK`, which end changes to non-transactional tables.
-    pub(super) fn ends(&self) -> bool {
+    pub(super) fn ends_transaction(&self) -> bool {
         // Match exactly: `ROLLBACK TO` a savepoint does not end the transaction.
         [&b"COMMIT"[..], b"ROLLBACK"].iter().any(|word| self.text.eq_ignore_ascii_case(word))
     }
 
     /// Returns why the engine cannot roll back this DDL, or `None` if it can.
-    pub(super) fn refused(&self) -> Option<String> {
-        let Some(words) = words(self.text) else { return Some("an unrecognized statement".into()) };
-        let name = words.join(" ");
+    pub(super) fn rewind_refusal(&self) -> Option<String> {
+        let Some(keywords) = keywords(self.text) else { return Some("an unrecognized statement".into()) };
+        let name = keywords.join(" ");
         if self.failed {
             return Some(format!("a failed statement ('{name} …')"));
         }
-        if !self.carried {
+        if !self.has_xid {
             return Some(format!("a non-atomic statement ('{name} …')"));
         }
-        let known = CARRIED.iter().any(|(first, seconds)| {
-            words.first().is_some_and(|word| word == first)
-                && (seconds.is_empty() || words.get(1).is_some_and(|word| seconds.contains(&word.as_str())))
+        let known = ATOMIC_DDL.iter().any(|(first, seconds)| {
+            keywords.first().is_some_and(|word| word == first)
+                && (seconds.is_empty() || keywords.get(1).is_some_and(|word| seconds.contains(&word.as_str())))
         });
         // These add or remove files non-transactionally. A false match only causes a refusal.
-        let files = ["TABLESPACE", "MYISAM"].into_iter().any(|word| contains(self.text, word));
-        (!known || files).then(|| format!("a statement that may have non-transactional effects ('{name} …')"))
+        let touches_files = ["TABLESPACE", "MYISAM"].into_iter().any(|word| contains(self.text, word));
+        (!known || touches_files).then(|| format!("a statement that may have non-transactional effects ('{name} …')"))
     }
 }
 
@@ -127,33 +127,33 @@ fn contains(text: &[u8], word: &str) -> bool {
 }
 
 /// Returns the first two words in upper case, or `None` for an executable or unterminated comment.
-fn words(text: &[u8]) -> Option<Vec<String>> {
+fn keywords(text: &[u8]) -> Option<Vec<String>> {
     let mut rest = text;
-    let mut found = Vec::new();
-    while found.len() < 2 {
-        rest = without_blanks(rest)?;
+    let mut words = Vec::new();
+    while words.len() < 2 {
+        rest = skip_blanks(rest)?;
         let length = rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_').count();
         if length == 0 {
             break;
         }
-        found.push(String::from_utf8_lossy(&rest[..length]).to_ascii_uppercase());
+        words.push(String::from_utf8_lossy(&rest[..length]).to_ascii_uppercase());
         rest = &rest[length..];
     }
-    (!found.is_empty()).then_some(found)
+    (!words.is_empty()).then_some(words)
 }
 
 /// Skips leading whitespace and comments.
-fn without_blanks(mut text: &[u8]) -> Option<&[u8]> {
+fn skip_blanks(mut text: &[u8]) -> Option<&[u8]> {
     loop {
         text = text.trim_ascii_start();
-        let line = text.starts_with(b"#")
+        let line_comment = text.starts_with(b"#")
             || (text.starts_with(b"-- ") || text.starts_with(b"--\n") || text.starts_with(b"--\t"));
         if text.starts_with(b"/*!") || text.starts_with(b"/*+") {
             return None;
         } else if text.starts_with(b"/*") {
             let end = text.get(2..)?.windows(2).position(|part| part == b"*/")?;
             text = &text[2 + end + 2..];
-        } else if line {
+        } else if line_comment {
             let end = text.iter().position(|byte| *byte == b'\n')?;
             text = &text[end..];
         } else {
@@ -163,34 +163,34 @@ fn without_blanks(mut text: &[u8]) -> Option<&[u8]> {
 }
 
 /// Returns whether `Q_DDL_LOGGED_WITH_XID` is present, or `None` for an unknown variable (`statement_events.cpp`).
-fn carried(mut variables: &[u8]) -> Option<bool> {
-    let mut carried = false;
+fn has_xid(mut variables: &[u8]) -> Option<bool> {
+    let mut has_xid = false;
     while let Some((&code, rest)) = variables.split_first() {
-        let counted = |at: usize| rest.get(at).map(|length| at + 1 + usize::from(*length));
+        let skip_string = |at: usize| rest.get(at).map(|length| at + 1 + usize::from(*length));
         let length = match code {
             0 | 3 | 10 => 4,
             1 | 9 | DDL_XID => 8,
             4 => 6,
             // 2: NUL-terminated catalog. 5: time zone. 6: catalog.
-            2 => counted(0)? + 1,
-            5 | 6 => counted(0)?,
+            2 => skip_string(0)? + 1,
+            5 | 6 => skip_string(0)?,
             7 | 8 | 18 => 2,
             // User and host.
-            11 => counted(counted(0)?)?,
-            12 => schemas(rest)?,
+            11 => skip_string(skip_string(0)?)?,
+            12 => schema_list_len(rest)?,
             13 => 3,
             // 21: since 9.x (seen on 9.7.4).
             16 | 19 | 20 | 21 => 1,
             _ => return None,
         };
-        carried |= code == DDL_XID;
+        has_xid |= code == DDL_XID;
         variables = rest.get(length..)?;
     }
-    Some(carried)
+    Some(has_xid)
 }
 
 /// Returns the size of the schema list: a count (254 means too many to list), then NUL-terminated names.
-fn schemas(rest: &[u8]) -> Option<usize> {
+fn schema_list_len(rest: &[u8]) -> Option<usize> {
     let count = *rest.first()?;
     let mut length = 1;
     for _ in 0..if count == 254 { 0 } else { count } {
@@ -214,8 +214,8 @@ mod tests {
         7, 0, 0, 0, 0, 0, 0, 0, 20, 0,
     ];
 
-    fn refused(variables: &[u8], text: &str) -> Option<String> {
-        Query::read(&query(variables, text)).unwrap().refused()
+    fn rewind_refusal(variables: &[u8], text: &str) -> Option<String> {
+        Query::read(&query(variables, text)).unwrap().rewind_refusal()
     }
 
     #[test]
@@ -229,7 +229,7 @@ mod tests {
             "GRANT SELECT ON *.* TO u",
             "CREATE DEFINER=`root`@`localhost` PROCEDURE p() SELECT 1",
         ] {
-            assert_eq!(refused(WITH_XID, text), None, "{text}");
+            assert_eq!(rewind_refusal(WITH_XID, text), None, "{text}");
         }
     }
 
@@ -247,7 +247,7 @@ mod tests {
             (&[], "FLUSH PRIVILEGES", "non-atomic"),
             (WITH_XID, "FLUSH PRIVILEGES", "non-transactional"),
         ] {
-            let why = refused(variables, text).unwrap_or_else(|| panic!("{text} is not refused"));
+            let why = rewind_refusal(variables, text).unwrap_or_else(|| panic!("{text} is not refused"));
             assert!(why.contains(part), "{text}: {why}");
         }
     }
@@ -255,19 +255,19 @@ mod tests {
     #[test]
     fn unknown_variables_and_short_bodies_are_rejected() {
         assert_eq!(Query::read(&query(&[99, 0], "BEGIN")), None);
-        let whole = query(WITH_XID, "DROP TABLE t");
-        for length in 0..whole.len() - "DROP TABLE t".len() {
-            assert_eq!(Query::read(&whole[..length]), None, "{length}");
+        let body = query(WITH_XID, "DROP TABLE t");
+        for length in 0..body.len() - "DROP TABLE t".len() {
+            assert_eq!(Query::read(&body[..length]), None, "{length}");
         }
     }
 
     #[test]
     fn recognizes_transaction_boundaries() {
         for text in ["BEGIN", "XA START X'61',X'',1", "CREATE TABLE `t` (\n  `id` int\n) START TRANSACTION"] {
-            assert!(Query::read(&query(&[], text)).unwrap().begins(), "{text}");
+            assert!(Query::read(&query(&[], text)).unwrap().starts_transaction(), "{text}");
         }
         let commit = query(&[], "COMMIT");
         let commit = Query::read(&commit).unwrap();
-        assert!(commit.ends() && !commit.begins());
+        assert!(commit.ends_transaction() && !commit.starts_transaction());
     }
 }

@@ -5,7 +5,7 @@ use std::io::Read;
 
 use super::event::{BinlogError, Event, kind};
 use super::head;
-use super::origin::{self, array, text};
+use super::origin::{self, array, format_uuid};
 use super::reader::{Events, Next};
 use super::statement::Query;
 use crate::core::recovery::rewind::{Ending, Tail, Transaction};
@@ -17,42 +17,42 @@ const MAX_TRANSACTIONS: usize = 100_000;
 /// Reads a file of `length` bytes. `executed` is the other server's executed set.
 ///
 /// # Errors
-/// The file cannot be read or parsed, or `late` returned true.
+/// The file cannot be read or parsed, or `cancelled` returned true.
 pub fn read(
     file: impl Read,
     length: u64,
     executed: &GtidSet,
-    mut late: impl FnMut() -> bool,
+    mut cancelled: impl FnMut() -> bool,
 ) -> Result<Tail, BinlogError> {
     let mut events = Events::open(file, length)?;
-    let head = head::of(&mut events)?;
-    let mut reading = TailReader {
+    let head = head::read_checksummed(&mut events)?;
+    let mut reader = TailReader {
         executed,
         origin: None,
         previous: None,
         open: None,
-        found: Vec::new(),
+        transactions: Vec::new(),
         head: head.end,
-        whole: head.end,
+        complete_end: head.end,
     };
     loop {
         // Only a transaction that may be cut needs to be decompressed.
-        let unpack = reading.open.as_ref().is_some_and(|open| open.missing && !open.begun);
+        let unpack = reader.open.as_ref().is_some_and(|open| open.missing && !open.in_body);
         let mut visit =
-            |event: &Event| if late() { Err(BinlogError::Cancelled) } else { reading.take_compressed(event) };
+            |event: &Event| if cancelled() { Err(BinlogError::Cancelled) } else { reader.feed_compressed(event) };
         let Next::Event(event) = events.read_unpacking(if unpack { Some(&mut visit) } else { None })? else { break };
         if !unpack || event.kind != kind::TRANSACTION_PAYLOAD {
-            reading.take(&event)?;
-        } else if reading.open.is_some() {
+            reader.feed(&event)?;
+        } else if reader.open.is_some() {
             return Err(BinlogError::Malformed { at: event.at, why: "the compressed transaction is incomplete" });
         }
-        if late() {
+        if cancelled() {
             return Err(BinlogError::Cancelled);
         }
     }
-    let missing_head = BinlogError::Malformed { at: head.end, why: "the Previous_gtids event is missing" };
-    let previous = reading.previous.ok_or(missing_head)?;
-    Ok(Tail { previous, head: reading.head, transactions: reading.found, whole: reading.whole, length })
+    let no_previous_gtids = BinlogError::Malformed { at: head.end, why: "the Previous_gtids event is missing" };
+    let previous = reader.previous.ok_or(no_previous_gtids)?;
+    Ok(Tail { previous, head: reader.head, transactions: reader.transactions, whole: reader.complete_end, length })
 }
 
 struct TailReader<'a> {
@@ -62,11 +62,11 @@ struct TailReader<'a> {
     previous: Option<GtidSet>,
     /// The transaction being read.
     open: Option<OpenTransaction>,
-    found: Vec<Transaction>,
+    transactions: Vec<Transaction>,
     /// The offset at which transactions start.
     head: u64,
     /// The end offset of the last complete transaction.
-    whole: u64,
+    complete_end: u64,
 }
 
 /// A transaction that has begun and not ended.
@@ -75,20 +75,20 @@ struct OpenTransaction {
     gtid: GtidSet,
     missing: bool,
     /// `BEGIN` or an equivalent has been read.
-    begun: bool,
+    in_body: bool,
 }
 
 impl TailReader<'_> {
-    fn take(&mut self, event: &Event) -> Result<(), BinlogError> {
+    fn feed(&mut self, event: &Event) -> Result<(), BinlogError> {
         let malformed = |why| BinlogError::Malformed { at: event.at, why };
         match event.kind {
             kind::PREVIOUS_GTIDS if self.previous.is_none() => {
                 // Rewinding does not support tagged GTIDs.
-                let plain = !event.long && event.body.get(7) == Some(&0);
-                let set = plain.then(|| origin::previous(&event.body)).flatten();
+                let untagged = !event.truncated && event.body.get(7) == Some(&0);
+                let set = untagged.then(|| origin::parse_previous_gtids(&event.body)).flatten();
                 self.previous = Some(set.ok_or(malformed("cannot parse the Previous_gtids event"))?);
                 self.head = event.end();
-                self.whole = self.head;
+                self.complete_end = self.head;
                 Ok(())
             }
             _ if self.previous.is_none() => Err(malformed("expected a Previous_gtids event first")),
@@ -107,11 +107,11 @@ impl TailReader<'_> {
     }
 
     /// Handles an event inside a compressed transaction. The same rules apply as without compression.
-    fn take_compressed(&mut self, event: &Event) -> Result<(), BinlogError> {
+    fn feed_compressed(&mut self, event: &Event) -> Result<(), BinlogError> {
         if self.open.is_none() || event.kind == kind::TRANSACTION_PAYLOAD {
             return Err(BinlogError::Malformed { at: event.at, why: "the payload holds more than one transaction" });
         }
-        self.take(event)
+        self.feed(event)
     }
 
     fn begin(&mut self, event: &Event) -> Result<(), BinlogError> {
@@ -123,16 +123,16 @@ impl TailReader<'_> {
         };
         let origin = match self.origin.take().filter(|(bytes, _)| *bytes == uuid) {
             Some(origin) => origin,
-            None => (uuid, text(&uuid)),
+            None => (uuid, format_uuid(&uuid)),
         };
         let missing = !self.executed.includes(&origin.1, number);
         // Keep transactions only from the first missing one onwards.
-        let gtid = match missing || !self.found.is_empty() {
+        let gtid = match missing || !self.transactions.is_empty() {
             true => GtidSet::of_intervals([(origin.1.clone(), number, number)]).ok_or(malformed)?,
             false => GtidSet::new(),
         };
         self.origin = Some(origin);
-        self.open = Some(OpenTransaction { at: event.at, gtid, missing, begun: false });
+        self.open = Some(OpenTransaction { at: event.at, gtid, missing, in_body: false });
         Ok(())
     }
 
@@ -140,26 +140,26 @@ impl TailReader<'_> {
         let malformed = |why| BinlogError::Malformed { at: event.at, why };
         let open = self.open.as_mut().ok_or(malformed("the event is outside a transaction"))?;
         let ending = match event.kind {
-            kind::XID | kind::XA_PREPARE if !open.begun => {
+            kind::XID | kind::XA_PREPARE if !open.in_body => {
                 return Err(malformed("XID or XA PREPARE without an open transaction"));
             }
             kind::XID => Ending::Xid,
             kind::XA_PREPARE => Ending::XaPrepare,
-            kind::TRANSACTION_PAYLOAD if open.begun => return Err(malformed("nested transaction payload")),
+            kind::TRANSACTION_PAYLOAD if open.in_body => return Err(malformed("nested transaction payload")),
             // The other server has this transaction, so it is never cut.
             kind::TRANSACTION_PAYLOAD => {
                 Ending::Other("a compressed transaction (binlog_transaction_compression)".into())
             }
             _ => {
                 let query = Query::read(&event.body).ok_or(malformed("cannot parse the Query event"))?;
-                if !open.begun && query.begins() {
-                    open.begun = true;
+                if !open.in_body && query.starts_transaction() {
+                    open.in_body = true;
                     return Ok(());
                 }
-                if open.begun && !query.ends() {
+                if open.in_body && !query.ends_transaction() {
                     return Ok(());
                 }
-                match (open.begun, event.long, query.refused()) {
+                match (open.in_body, event.truncated, query.rewind_refusal()) {
                     (true, ..) => Ending::Other("a write to a non-transactional table".into()),
                     (false, true, _) => Ending::Other("a statement too long to inspect".into()),
                     (false, false, Some(why)) => Ending::Other(why),
@@ -171,15 +171,15 @@ impl TailReader<'_> {
     }
 
     fn end(&mut self, event: &Event, ending: Ending) -> Result<(), BinlogError> {
-        self.whole = event.end();
+        self.complete_end = event.end();
         let Some(OpenTransaction { at, gtid, missing, .. }) = self.open.take() else { return Ok(()) };
         if gtid.is_empty() {
             return Ok(());
         }
-        if self.found.len() >= MAX_TRANSACTIONS {
+        if self.transactions.len() >= MAX_TRANSACTIONS {
             return Err(BinlogError::TooMany(MAX_TRANSACTIONS));
         }
-        self.found.push(Transaction { at, gtid, missing, ending });
+        self.transactions.push(Transaction { at, gtid, missing, ending });
         Ok(())
     }
 }

@@ -26,7 +26,7 @@ fn read(bytes: &[u8], executed: &GtidSet) -> Result<Tail, BinlogError> {
 }
 
 fn decide(tail: &Tail, executed: &GtidSet) -> Result<Cut, NoRewind> {
-    let seen = LastSeen {
+    let last_seen = LastSeen {
         cluster: "c".into(),
         server_uuid: UUID.into(),
         files: ServerFiles::default(),
@@ -39,7 +39,7 @@ fn decide(tail: &Tail, executed: &GtidSet) -> Result<Cut, NoRewind> {
         ending: false,
         former: None,
     };
-    cut(tail, &seen, executed, &ClusterSnapshot::default(), (9, 7, 4))
+    cut(tail, &last_seen, executed, &ClusterSnapshot::default(), (9, 7, 4))
 }
 
 #[test]
@@ -47,10 +47,14 @@ fn parses_the_whole_file() {
     let head = head::read(FILE, FILE.len() as u64).unwrap();
     assert!(head.in_use && head.version == (9, 7, 4), "{head:?}");
     let tail = read(FILE, &set(1..=4)).unwrap();
-    let found: Vec<_> = tail.transactions.iter().map(|one| (one.at, one.ending.clone(), one.missing)).collect();
+    let actual: Vec<_> = tail
+        .transactions
+        .iter()
+        .map(|transaction| (transaction.at, transaction.ending.clone(), transaction.missing))
+        .collect();
     let expected =
         [(ENDS[0], Ending::Xid, true), (ENDS[1], Ending::Definition, true), (ENDS[2], Ending::XaPrepare, true)];
-    assert_eq!((found, tail.whole, tail.head), (expected.to_vec(), ENDS[3], head.end + 31));
+    assert_eq!((actual, tail.whole, tail.head), (expected.to_vec(), ENDS[3], head.end + 31));
     assert_eq!(decide(&tail, &set(1..=4)).unwrap().gtids, set(5..=7));
     assert!(read(FILE, &set(1..=7)).unwrap().transactions.is_empty());
 }
@@ -66,9 +70,9 @@ fn truncated_file_is_cut_at_the_same_offset_or_not_at_all() {
                 assert!(at >= ENDS[1] && cut.at == ENDS[0] && cut.whole <= at, "{length}: {cut:?}");
                 assert!(ENDS[1..].contains(&cut.whole), "{length}: {cut:?}");
             }
-            Ok(Err(leave)) => assert!(at < ENDS[1] && leave.rule.id() == "T3", "{length}: {leave:?}"),
+            Ok(Err(refusal)) => assert!(at < ENDS[1] && refusal.rule.id() == "T3", "{length}: {refusal:?}"),
             // Too short for the header events.
-            Err(fault) => assert!(at < 158, "{length}: {fault}"),
+            Err(error) => assert!(at < 158, "{length}: {error}"),
         }
     }
 }
@@ -78,8 +82,8 @@ fn any_bit_flip_is_rejected() {
     for (at, bit) in (0..FILE.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
         let mut bytes = FILE.to_vec();
         bytes[at] ^= 1 << bit;
-        let understood = read(&bytes, &set(1..=4)).is_ok();
-        assert_eq!(understood, (at, bit) == (IN_USE_AT, 0), "bit {bit} of byte {at}");
+        let parsed = read(&bytes, &set(1..=4)).is_ok();
+        assert_eq!(parsed, (at, bit) == (IN_USE_AT, 0), "bit {bit} of byte {at}");
     }
 }
 
@@ -157,14 +161,14 @@ fn rewrite(bytes: &mut [u8], at: usize, change: impl FnOnce(&mut [u8])) {
 proptest! {
     /// The other server has none of the removed transactions and all of the remaining ones.
     #[test]
-    fn transactions_on_the_new_primary_are_never_cut(has in proptest::collection::btree_set(1..10u64, 0..10), length in 0..=FILE.len()) {
-        let executed = set(has);
+    fn transactions_on_the_new_primary_are_never_cut(numbers in proptest::collection::btree_set(1..10u64, 0..10), length in 0..=FILE.len()) {
+        let executed = set(numbers);
         let Ok(tail) = read(&FILE[..length], &executed) else { return Ok(()) };
         let Ok(cut) = decide(&tail, &executed) else { return Ok(()) };
         prop_assert_eq!(cut.gtids.subtract(&executed), cut.gtids.clone());
-        let stays = usize::try_from(cut.at).unwrap();
-        let left = read(&FILE[..stays], &executed).unwrap();
-        prop_assert!(left.transactions.is_empty() && left.whole == cut.at);
+        let remaining_len = usize::try_from(cut.at).unwrap();
+        let remaining = read(&FILE[..remaining_len], &executed).unwrap();
+        prop_assert!(remaining.transactions.is_empty() && remaining.whole == cut.at);
     }
 
     #[test]

@@ -104,7 +104,7 @@ fn mysqld_process(config: &Config, report: &mut Report) {
     let (good, found) = match mysqld::find_process(config) {
         Some(Ok(mysqld)) => (true, format!("fencing can kill mysqld (pid {})", mysqld.pid())),
         // mysqld has just exited or is busy, so the result is inconclusive.
-        Some(Err(FindError::NobodyListens { .. } | FindError::NotNow { .. })) => return,
+        Some(Err(FindError::NoListener { .. } | FindError::Transient { .. })) => return,
         Some(Err(error)) => (false, error.to_string()),
         None => (false, "fencing cannot kill mysqld: a TCP connection does not identify the process".to_owned()),
     };
@@ -124,7 +124,7 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
             report.must(
                 "mysql-connection",
                 true,
-                format!("connected to MySQL {} at {}", facts.version, target.place()),
+                format!("connected to MySQL {} at {}", facts.version, target.location()),
                 "",
             );
             for ineligible in problems::settings(&facts, config.failover.durability) {
@@ -191,7 +191,7 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
             readiness::password_expiry("replication-password", &mut conn, report).await;
         }
         // The error's own text would blame the agent's account.
-        Err(MysqlError::RefusedPassword { message, .. }) => {
+        Err(MysqlError::AccessDenied { message, .. }) => {
             let found = format!("{place} denied access to mysql.replication.user ({message})");
             report.must(RULE, false, found, HINT);
         }

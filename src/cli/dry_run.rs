@@ -79,8 +79,8 @@ pub(super) async fn held_up_by(config: &Config, address: &str) -> Result<Vec<Str
     }
     let target = own_target(config).at(address).map_err(|bad| bad.to_string())?;
     let sessions =
-        blockers::holding_up(&mut LazyConnection::new(target), LIMIT).await.map_err(|fault| fault.to_string())?;
-    Ok(sessions.iter().map(blockers::Session::for_how_long).collect())
+        blockers::long_blockers(&mut LazyConnection::new(target), LIMIT).await.map_err(|fault| fault.to_string())?;
+    Ok(sessions.iter().map(blockers::Session::describe_with_duration).collect())
 }
 
 impl DryRunReport {

@@ -90,7 +90,7 @@ async fn escalate(
     }
     let report = fence.escalate(config.fencing.budget, || true).await;
     let fence_step = report.fence_step.map(FenceStep::code);
-    let why = if report.trouble.is_empty() { String::new() } else { format!(" ({})", report.trouble.join("; ")) };
+    let why = if report.problems.is_empty() { String::new() } else { format!(" ({})", report.problems.join("; ")) };
     match report.fenced {
         Fenced::ReadOnly => ("read_only", fence_step, format!("the server is read-only{why}"), None),
         Fenced::Dead => (

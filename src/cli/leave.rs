@@ -31,7 +31,7 @@ use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::mysql::accounts;
 use crate::mysql::connect::LazyConnection;
 use crate::mysql::leave;
-use crate::store::{self, StateDir, StoreError, belongs_elsewhere};
+use crate::store::{self, StateDir, StoreError, cluster_mismatch};
 
 /// Timeout for one query or wait.
 const LIMIT: Duration = Duration::from_secs(5);
@@ -52,7 +52,7 @@ pub async fn leave(config: &Config) -> (Exit, String) {
 
 async fn left(config: &Config) -> Result<String, End> {
     // In the wrong cluster's tree the server would look like a non-member and lose its read-only settings.
-    if let Some(why) = belongs_elsewhere(&config.state_dir, &config.cluster) {
+    if let Some(why) = cluster_mismatch(&config.state_dir, &config.cluster) {
         return Err(refused(why));
     }
     let _lock = StateDir::take(&config.state_dir).map_err(|error| match error {
@@ -84,12 +84,12 @@ async fn left(config: &Config) -> Result<String, End> {
             // adoption, semi-sync is not ours to change.
             if snapshot.topology.record().is_some() {
                 let before = leave::stop_acknowledging(&mut conn).await.map_err(mysql)?;
-                leave::receive_again(&mut conn, before, false).await.map_err(mysql)?;
+                leave::restore_receiving(&mut conn, before, false).await.map_err(mysql)?;
             }
             "this server is not a cluster member".to_owned()
         }
     };
-    leave::forget_persisted(&mut conn).await.map_err(mysql)?;
+    leave::reset_persisted_variables(&mut conn).await.map_err(mysql)?;
     // A read-only server rejects account statements, so the operator must unlock these later.
     let locked = accounts::locked_for_members(&mut conn, LIMIT).await.unwrap_or_default();
     let locked: Vec<String> = locked.into_iter().map(|(account, _)| account).collect();
@@ -116,7 +116,7 @@ async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnecti
     let snapshot = tree.now();
     let Some(topology) = snapshot.topology.present() else { return Err(refused("cannot read the topology")) };
     if topology.record.members.len() == 1 {
-        leave::forget_primary(conn, &config.heartbeat.schema).await.map_err(mysql)?;
+        leave::clean_up_primary(conn, &config.heartbeat.schema).await.map_err(mysql)?;
         tree.writer.remove_tree().await.map_err(|why| {
             (
                 Exit::No,
@@ -134,7 +134,7 @@ async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnecti
     // Always resume replication, but restore semi-sync only if the server is known to remain in the sync set. The
     // removal may have succeeded without a reply, and no local agent would notice uncounted acknowledgements.
     let stays = removed.is_err() && reread(tree).await && is_in_sync_set(&tree.now(), &config.name);
-    leave::receive_again(conn, before, stays).await.map_err(mysql)?;
+    leave::restore_receiving(conn, before, stays).await.map_err(mysql)?;
     if stays
         && let Ok(target) = own_target(config).at(&primary.address)
         && let Err(error) = leave::mark(&mut LazyConnection::new(target), &config.heartbeat.schema).await
@@ -193,7 +193,7 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
         ));
     }
     let limit = config.heartbeat.interval * 4 + Duration::from_secs(10);
-    let settled = leave::settled_set(&mut there, &config.heartbeat.schema, limit).await.map_err(mysql)?;
+    let settled = leave::await_acknowledged_gtids(&mut there, &config.heartbeat.schema, limit).await.map_err(mysql)?;
     let Some(floor) = settled else {
         let text = "leave rolled back: the remaining replicas did not acknowledge commits in time; \
              hint: run 'mysql-ha-agent check' on the other replicas\n";

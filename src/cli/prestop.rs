@@ -82,7 +82,7 @@ fn find_and_record_stop(config: &Config) -> Result<Option<Arc<Mysqld>>, FindErro
             record_stop(config, &mysqld);
             Ok(Some(Arc::new(mysqld)))
         }
-        Some(Err(gone @ FindError::NobodyListens { .. })) => Err(gone),
+        Some(Err(gone @ FindError::NoListener { .. })) => Err(gone),
         _ => Ok(None),
     }
 }
@@ -94,8 +94,11 @@ async fn close(config: &Config) -> (Exit, String) {
     let (_found, watched) = watch::channel(mysqld);
     let may_wait = config.failover.durability == DurabilityMode::Lossless;
     let (stop, report) = mysqld::fence(config, watched).before_stop(BUDGET, may_wait).await;
-    let trouble =
-        if report.trouble.is_empty() { String::new() } else { format!(" (delayed by: {})", report.trouble.join("; ")) };
+    let trouble = if report.problems.is_empty() {
+        String::new()
+    } else {
+        format!(" (delayed by: {})", report.problems.join("; "))
+    };
     match stop {
         Stop::Ready => (
             Exit::Done,

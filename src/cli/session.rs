@@ -82,7 +82,7 @@ pub fn leases_here(run_dir: &Path) -> Vec<HostLease> {
         let left = state.left(&boot_id, now)?;
         Some(HostLease { of: path.file_stem()?.to_string_lossy().into_owned(), pid: state.pid, left })
     };
-    lease_file::holding(run_dir, &boot_id, now).into_iter().filter_map(here).collect()
+    lease_file::valid_leases(run_dir, &boot_id, now).into_iter().filter_map(here).collect()
 }
 
 /// Describes the local lease, or why its file cannot be read.

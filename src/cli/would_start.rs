@@ -17,7 +17,7 @@ pub fn would_start(config: &Config) -> (Exit, String) {
         return end;
     }
     // The running agent already has the lock file open, so only a new process would hit this error.
-    if let Err(error) = store::lock_opens(&config.state_dir) {
+    if let Err(error) = store::check_lock_file(&config.state_dir) {
         return refused(error.to_string());
     }
     let own = format!("{}-{}", config.cluster, config.name);

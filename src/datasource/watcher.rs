@@ -52,7 +52,7 @@ impl WatchOptions {
             op_timeout: Duration::from_millis(1200),
             auth: None,
             tls: None,
-            leave_behind: false,
+            keep_session: false,
         };
         Self { tree: Tree::new("/mysql-ha", cluster), session, lag: false, kept: None }
     }

@@ -31,9 +31,9 @@ pub struct Files {
     marker: Marker,
     /// The agent's pid: the process that has locked `state_dir`.
     agent: Option<u32>,
-    reading: BackgroundIo<(Result<Marker, StoreError>, Option<u32>)>,
-    complained: bool,
-    complained_of_marker: bool,
+    marker_io: BackgroundIo<(Result<Marker, StoreError>, Option<u32>)>,
+    warned_lease: bool,
+    warned_marker: bool,
 }
 
 impl Files {
@@ -51,21 +51,21 @@ impl Files {
             lease: None,
             marker: Marker::Unknown,
             agent: None,
-            reading: BackgroundIo::default(),
-            complained: false,
-            complained_of_marker: false,
+            marker_io: BackgroundIo::default(),
+            warned_lease: false,
+            warned_marker: false,
         }
     }
 
     /// Whether the agent has the guard's name, and therefore reads its fence reports.
     #[must_use]
-    pub fn is_of_our_name(&self) -> bool {
+    pub fn has_same_name(&self) -> bool {
         self.lease_path == self.own_path
     }
 
     /// Returns the lease from the file, or the last known lease if the file has none (case 9 in [`crate::guard`]).
     pub fn lease(&mut self) -> Option<Lease> {
-        let trouble = match self.reader.read(&self.lease_path) {
+        let problem = match self.reader.read(&self.lease_path) {
             Ok(Some(Ok(state))) if state.boot_id == self.boot_id => {
                 self.lease = Some(Lease { until: state.until, instance: state.instance });
                 None
@@ -74,11 +74,11 @@ impl Files {
             Ok(Some(Err(invalid))) => Some(invalid.to_string()),
             Err(error) => Some(error.to_string()),
         };
-        if let Some(why) = trouble.as_ref().filter(|_| !self.complained) {
+        if let Some(why) = problem.as_ref().filter(|_| !self.warned_lease) {
             warn!(event = "lease_file", path = %self.lease_path.display(), %why,
                 "cannot read the lease file; using the last known expiry");
         }
-        self.complained = trouble.is_some();
+        self.warned_lease = problem.is_some();
         self.lease.clone()
     }
 
@@ -89,7 +89,7 @@ impl Files {
         if lease.as_ref().and_then(|lease| lease.until).is_some_and(|until| now < until) {
             return lease;
         }
-        let Some(path) = self.lease_elsewhere(now) else { return lease };
+        let Some(path) = self.find_agent_lease(now) else { return lease };
         warn!(event = "another_name", path = %path.display(),
             "the agent and the guard have different names; using the agent's lease file; \
              hint: set `name` in the configuration and restart the guard");
@@ -98,18 +98,19 @@ impl Files {
     }
 
     /// Finds a file in `run_dir` with a valid lease of the process that has locked `state_dir`.
-    fn lease_elsewhere(&self, now: Moment) -> Option<PathBuf> {
+    fn find_agent_lease(&self, now: Moment) -> Option<PathBuf> {
         let prefix = format!("{}-", self.cluster);
-        let of_cluster =
+        let in_cluster =
             |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix));
-        let leases = lease_file::holding(self.lease_path.parent()?, &self.boot_id, now);
-        let mut ours = leases.into_iter().filter(|(path, state)| Some(state.pid) == self.agent && of_cluster(path));
-        ours.next().map(|(path, _)| path)
+        let leases = lease_file::valid_leases(self.lease_path.parent()?, &self.boot_id, now);
+        let mut agent_leases =
+            leases.into_iter().filter(|(path, state)| Some(state.pid) == self.agent && in_cluster(path));
+        agent_leases.next().map(|(path, _)| path)
     }
 
     /// Whether the file shows a lease with more than `budget` left. Called during a fence.
     #[must_use]
-    pub fn holds_again(&self, budget: Duration, now: Moment) -> bool {
+    pub fn is_lease_renewed(&self, budget: Duration, now: Moment) -> bool {
         let state = self.reader.clone().read(&self.lease_path).ok().flatten().and_then(Result::ok);
         let until = state.filter(|state| state.boot_id == self.boot_id).and_then(|state| state.until);
         until.is_some_and(|until| now < until - budget)
@@ -121,28 +122,28 @@ impl Files {
         async move {
             loop {
                 let state = reader.read(&path).ok().flatten().and_then(Result::ok);
-                let left = match state.filter(|state| state.boot_id == boot_id) {
+                let remaining = match state.filter(|state| state.boot_id == boot_id) {
                     Some(state) => state.until.map_or(Duration::ZERO, |until| (until - budget).until(clock::now())),
                     None => POLL_INTERVAL,
                 };
-                if left.is_zero() {
+                if remaining.is_zero() {
                     return;
                 }
-                tokio::time::sleep(left.min(POLL_INTERVAL)).await;
+                tokio::time::sleep(remaining.min(POLL_INTERVAL)).await;
             }
         }
     }
 
     /// Rereads the marker. Returns the last known value if the disk hangs or fails.
     pub async fn marker(&mut self) -> Marker {
-        let (folder, cluster) = (self.state_dir.clone(), self.cluster.clone());
-        let read = move || (read_marker(&folder, &cluster), store::lock_holder(&folder));
-        if let Some((marker, agent)) = self.reading.run(read).await {
-            let complained = std::mem::replace(&mut self.complained_of_marker, marker.is_err());
+        let (dir, cluster) = (self.state_dir.clone(), self.cluster.clone());
+        let read = move || (read_marker(&dir, &cluster), store::lock_holder(&dir));
+        if let Some((marker, agent)) = self.marker_io.run(read).await {
+            let warned = std::mem::replace(&mut self.warned_marker, marker.is_err());
             match marker {
                 Ok(marker) => self.marker = marker,
                 // Warn only once: on a replica this runs four times per second.
-                Err(_) if complained => {}
+                Err(_) if warned => {}
                 Err(error) => warn!(event = "marker", %error, "cannot read member.json or copy.json in state_dir"),
             }
             self.agent = agent.or(self.agent);
@@ -170,61 +171,61 @@ mod tests {
 
     const BOOT: &str = "11111111-1111-1111-1111-111111111111";
 
-    fn files(folder: &std::path::Path) -> Files {
+    fn files(dir: &std::path::Path) -> Files {
         Files {
-            lease_path: folder.join("run/lease"),
-            own_path: folder.join("run/lease"),
-            state_dir: folder.to_owned(),
+            lease_path: dir.join("run/lease"),
+            own_path: dir.join("run/lease"),
+            state_dir: dir.to_owned(),
             cluster: "orders".into(),
             boot_id: BOOT.into(),
             reader: LeaseReader::default(),
             lease: None,
             marker: Marker::Unknown,
             agent: None,
-            reading: BackgroundIo::default(),
-            complained: false,
-            complained_of_marker: false,
+            marker_io: BackgroundIo::default(),
+            warned_lease: false,
+            warned_marker: false,
         }
     }
 
     /// Case 9 in `src/guard/mod.rs`.
     #[test]
     fn lease_stays_valid_if_the_file_is_deleted_or_corrupt() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut files = files(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = files(dir.path());
         assert_eq!(files.lease(), None);
         let mut file = LeaseFile::open(&files.lease_path, BOOT, "agent").unwrap();
-        assert_eq!(files.lease(), None, "opened is not written");
+        assert_eq!(files.lease(), None, "the file is open but unwritten");
         file.write(Some(Moment(7))).unwrap();
         let granted = files.lease();
         assert_eq!(granted.as_ref().and_then(|lease| lease.until), Some(Moment(7)));
         let path = files.lease_path.clone();
-        for break_it in [
+        for corrupt in [
             &(|| std::fs::write(&path, "torn").unwrap()) as &dyn Fn(),
             &|| std::fs::write(&path, "").unwrap(),
             &|| std::fs::remove_file(&path).unwrap(),
             &|| std::fs::create_dir(&path).unwrap(),
         ] {
-            break_it();
+            corrupt();
             assert_eq!(files.lease(), granted);
         }
         std::fs::remove_dir(&path).unwrap();
         file.write(None).unwrap();
-        assert_eq!(files.lease().map(|lease| lease.until), Some(None), "the agent says that it holds none");
+        assert_eq!(files.lease().map(|lease| lease.until), Some(None), "the agent reports no lease");
     }
 
     /// Case 8 in `src/guard/mod.rs`.
     #[test]
     fn lease_from_another_boot_is_ignored() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut files = files(folder.path());
-        let another = "22222222-2222-2222-2222-222222222222";
-        LeaseFile::open(&files.lease_path, another, "agent").unwrap().write(Some(Moment(7))).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = files(dir.path());
+        let other_boot = "22222222-2222-2222-2222-222222222222";
+        LeaseFile::open(&files.lease_path, other_boot, "agent").unwrap().write(Some(Moment(7))).unwrap();
         assert_eq!(files.lease(), None);
     }
 
     /// Polls until the marker is `expected`. On a busy machine a read may time out and deliver its result later.
-    async fn counts_as(files: &mut Files, expected: Marker) {
+    async fn await_marker(files: &mut Files, expected: Marker) {
         for _ in 0..100 {
             if files.marker().await == expected {
                 return;
@@ -235,28 +236,28 @@ mod tests {
 
     #[tokio::test]
     async fn marker_counts_only_if_adopted_by_this_cluster() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut files = files(folder.path());
-        let write = |text: &str| std::fs::write(folder.path().join("member.json"), text).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = files(dir.path());
+        let write = |text: &str| std::fs::write(dir.path().join("member.json"), text).unwrap();
         write("{");
         assert_eq!(files.marker().await, Marker::Unknown);
-        std::fs::remove_file(folder.path().join("member.json")).unwrap();
-        counts_as(&mut files, Marker::Absent).await;
+        std::fs::remove_file(dir.path().join("member.json")).unwrap();
+        await_marker(&mut files, Marker::Absent).await;
         write(r#"{"cluster": "orders", "server_uuid": "u", "adopted": true}"#);
-        counts_as(&mut files, Marker::Of("u".into())).await;
+        await_marker(&mut files, Marker::Of("u".into())).await;
         write("{");
-        assert_eq!(files.marker().await, Marker::Of("u".into()), "what was read last");
+        assert_eq!(files.marker().await, Marker::Of("u".into()), "the last valid marker is kept");
         for other in [
             r#"{"cluster": "others", "server_uuid": "u", "adopted": true}"#,
             r#"{"cluster": "orders", "server_uuid": "u", "adopted": false}"#,
         ] {
             write(other);
-            counts_as(&mut files, Marker::Absent).await;
+            await_marker(&mut files, Marker::Absent).await;
         }
         write(r#"{"cluster": "orders", "server_uuid": "u", "adopted": true}"#);
-        counts_as(&mut files, Marker::Of("u".into())).await;
+        await_marker(&mut files, Marker::Of("u".into())).await;
         // A clone is in progress.
-        std::fs::write(folder.path().join("copy.json"), "{").unwrap();
-        counts_as(&mut files, Marker::Absent).await;
+        std::fs::write(dir.path().join("copy.json"), "{").unwrap();
+        await_marker(&mut files, Marker::Absent).await;
     }
 }

@@ -15,7 +15,7 @@ pub struct FencedHook {
     limit: Duration,
     cluster: String,
     name: String,
-    hidden: Vec<String>,
+    secret_variables: Vec<String>,
     running: Option<tokio::task::JoinHandle<()>>,
 }
 
@@ -28,28 +28,36 @@ impl FencedHook {
             limit: config.hooks.timeout,
             cluster: config.cluster.clone(),
             name: config.name.clone(),
-            hidden: config.secret_variables(),
+            secret_variables: config.secret_variables(),
             running: None,
         }
     }
 
     /// Updates the command and timeout. A running hook is not affected.
-    pub fn change(&mut self, hooks: &Hooks) {
+    pub fn configure(&mut self, hooks: &Hooks) {
         self.command.clone_from(&hooks.fenced);
         self.limit = hooks.timeout;
     }
 
     /// Starts the hook in the background unless it is running. A fence may repeat many times per second.
     pub fn start(&mut self, reason: Reason) {
-        let Some(CommandLine(words)) = self.command.clone() else { return };
+        let Some(CommandLine(argv)) = self.command.clone() else { return };
         if self.running.as_ref().is_some_and(|running| !running.is_finished()) {
             return;
         }
         let environment = Call::blind(Event::Fenced, reason).environment(&self.cluster, &self.name).to_vec();
-        let (hidden, limit) = (self.hidden.clone(), self.limit);
+        let (secret_variables, limit) = (self.secret_variables.clone(), self.limit);
         self.running = Some(tokio::spawn(async move {
             // `run` logs the result.
-            let _ = Hook { name: Event::Fenced.name(), words: &words, environment, hidden: &hidden, limit }.run().await;
+            let _ = Hook {
+                name: Event::Fenced.name(),
+                argv: &argv,
+                environment,
+                secret_variables: &secret_variables,
+                limit,
+            }
+            .run()
+            .await;
         }));
     }
 }

@@ -43,16 +43,16 @@ pub async fn run(config: Config, path: &Path) -> ExitMessage {
         Ok(boot_id) => boot_id,
         Err(error) => return (Exit::Usage, format!("cannot read host information: {error}")),
     };
-    if let Err(end) = trusted_directories(&config) {
-        return end;
+    if let Err(exit_message) = trusted_directories(&config) {
+        return exit_message;
     }
-    let own_path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
-    let presence = match Presence::take(&own_path) {
+    let presence_path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
+    let presence = match Presence::take(&presence_path) {
         Ok(presence) => Some(presence),
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
             // A killed predecessor may be stuck on a disk with the lock, or have just exited. Let systemd retry.
-            let ends = presence::holder(&own_path).is_none_or(is_dying);
-            let exit = if ends { Exit::No } else { Exit::Refused };
+            let exiting = presence::holder(&presence_path).is_none_or(is_dying);
+            let exit = if exiting { Exit::No } else { Exit::Refused };
             return (exit, format!("another guard is already running for this server: {error}"));
         }
         // Fencing works without the file.
@@ -67,16 +67,16 @@ pub async fn run(config: Config, path: &Path) -> ExitMessage {
     let mut guard = Guard::new(&config, boot_id, presence);
     let mut reloads = reloads(path.to_owned());
     let mut stop = std::pin::pin!(notify::stop_signal());
-    let mut elsewhere = std::pin::pin!(mysqld::socket_elsewhere(&config));
+    let mut socket_moved = std::pin::pin!(mysqld::await_moved_socket(&config));
     info!(event = "guarding", "the guard is watching the lease");
     loop {
         let pause = guard.cycle().await;
-        guard.settle();
+        guard.lock_memory();
         tokio::select! {
             // The fencing deadline or the next probe is due.
             () = sleep(pause) => {}
             // mysqld was down at startup and has appeared on another socket.
-            why = &mut elsewhere => return (Exit::No, why),
+            why = &mut socket_moved => return (Exit::No, why),
             Some(next) = reloads.recv() => guard.reload(&next),
             () = &mut stop => {
                 notify::stopping();
@@ -95,7 +95,7 @@ pub async fn run(config: Config, path: &Path) -> ExitMessage {
 enum Footprint {
     /// Everything that startup or a reload touched.
     Start,
-    /// Only the pages touched since `settle`.
+    /// Only the pages touched since `lock_memory`.
     Settled,
     /// Also the pages that a fence needs.
     Rehearsed,
@@ -113,7 +113,7 @@ struct Guard {
     presence: Option<Presence>,
     notifier: Notifier,
     /// The content of the guard's state file.
-    told: GuardReport,
+    written_report: GuardReport,
     boot_id: String,
     observe: bool,
     budget: Duration,
@@ -133,17 +133,18 @@ struct Guard {
 
 impl Guard {
     fn new(config: &Config, boot_id: String, presence: Option<Presence>) -> Self {
-        let told = presence.as_ref().map(|presence| GuardReport::parse(presence.found(), &boot_id)).unwrap_or_default();
+        let report =
+            presence.as_ref().map(|presence| GuardReport::parse(presence.previous(), &boot_id)).unwrap_or_default();
         let mut fence = mysqld::fence(config, mysqld::watch_process(config));
         fence.set_kill_connections(config.fencing.kill_connections);
         Self {
             files: Files::new(config, &boot_id),
             fence,
             killed: ExitRecord::new(config),
-            memory: GuardState { told: told.clone(), ..GuardState::default() },
+            memory: GuardState { told: report.clone(), ..GuardState::default() },
             presence,
             notifier: Notifier::default(),
-            told,
+            written_report: report,
             boot_id,
             observe: config.failover.mode == Mode::Observe,
             budget: config.fencing.budget,
@@ -162,7 +163,7 @@ impl Guard {
         let (verdict, answer) = self.decide().await;
         let pause = match verdict.action.clone() {
             Action::Fence { within, lease } => {
-                self.fence_now(&verdict, within, lease, answer.as_ref()).await;
+                self.run_fence(&verdict, within, lease, answer.as_ref()).await;
                 self.footprint = Footprint::Fenced;
                 RETRY_DELAY
             }
@@ -180,8 +181,8 @@ impl Guard {
                     () = fence_due, if start.is_some() => {}
                 }
                 let until = start.and_then(|_| self.files.lease()?.until);
-                let left = until.map(|until| (until - self.budget).until(clock::now()));
-                left.map_or(POLL_INTERVAL, |left| left.clamp(Duration::from_millis(1), POLL_INTERVAL))
+                let remaining = until.map(|until| (until - self.budget).until(clock::now()));
+                remaining.map_or(POLL_INTERVAL, |remaining| remaining.clamp(Duration::from_millis(1), POLL_INTERVAL))
             }
             Action::Ask => POLL_INTERVAL,
         };
@@ -217,7 +218,7 @@ impl Guard {
     }
 
     /// Trims and locks memory after startup, a reload or a fence.
-    fn settle(&mut self) {
+    fn lock_memory(&mut self) {
         if self.footprint != Footprint::Start {
             return;
         }
@@ -242,30 +243,31 @@ impl Guard {
     }
 
     /// Keeps the fencing connections open and learns the server's UUID before a fence needs them.
-    async fn keep_open(&mut self, start: Option<Moment>, answered: Option<&Answer>) {
+    async fn keep_open(&mut self, start: Option<Moment>, known_answer: Option<&Answer>) {
         let now = clock::now();
-        let left = start.map_or(Duration::MAX, |start| start.until(now));
+        let remaining = start.map_or(Duration::MAX, |start| start.until(now));
         // Observe mode must only read, and the rehearsal includes a `KILL`.
-        let rehearses = self.footprint == Footprint::Settled && !self.observe;
+        let should_rehearse = self.footprint == Footprint::Settled && !self.observe;
         // Timeouts to allow for: the probe, one per connection, and five for a rehearsal.
-        let uses = if rehearses { 8 } else { 3 };
-        let Some(limit) = keepalive_timeout(left, uses).filter(|_| now.since(self.last_keepalive) >= KEEPALIVE) else {
+        let uses = if should_rehearse { 8 } else { 3 };
+        let Some(limit) = keepalive_timeout(remaining, uses).filter(|_| now.since(self.last_keepalive) >= KEEPALIVE)
+        else {
             return;
         };
         self.last_keepalive = now;
-        let answer = match answered {
+        let answer = match known_answer {
             Some(answer) => answer.clone(),
             None => self.probe(limit).await,
         };
-        let silent = matches!(answer, Answer::Down | Answer::Unresponsive(_));
+        let unreachable = matches!(answer, Answer::Down | Answer::Unresponsive(_));
         let (lease, answer) = (self.files.lease(), Some(answer));
         let inputs = GuardInputs { lease, marker: Marker::Unknown, answer, observe: self.observe, budget: self.budget };
         // Only update the state. The next cycle decides.
         let _ = step(&mut self.memory, &inputs, clock::now());
-        if !silent {
+        if !unreachable {
             // The next attempt reopens a failed connection.
             let open = self.fence.keep_open(limit).await.is_ok();
-            if open && rehearses && self.fence.rehearse(limit).await.is_ok() {
+            if open && should_rehearse && self.fence.rehearse(limit).await.is_ok() {
                 // Also preload the rest of the fencing path: a background read and a log line.
                 let _ = self.files.marker().await;
                 info!(event = "rehearsed", "preloaded the fencing code");
@@ -274,7 +276,7 @@ impl Guard {
         }
     }
 
-    async fn fence_now(
+    async fn run_fence(
         &mut self,
         verdict: &Verdict,
         within: Duration,
@@ -287,25 +289,25 @@ impl Guard {
         self.memory.fence_begins(reason, started + within);
         self.write_report();
         let (files, budget) = (&self.files, self.budget);
-        let report = self.fence.escalate(within, || !files.holds_again(budget, clock::now())).await;
-        let ended = match &report.fenced {
+        let report = self.fence.escalate(within, || !files.is_lease_renewed(budget, clock::now())).await;
+        let result = match &report.fenced {
             Fenced::ReadOnly | Fenced::Dead if report.fence_step.is_none() => FenceResult::NothingToDo,
             Fenced::ReadOnly | Fenced::Dead => FenceResult::Closed,
             Fenced::Withdrawn => FenceResult::Withdrawn,
             Fenced::Failed(_) => FenceResult::Failed,
         };
-        self.memory.fence_ended(ended, lease, clock::now());
+        self.memory.fence_ended(result, lease, clock::now());
         if let Some(incarnation) = &report.killed {
             self.killed.write_in_background(clock::now());
             self.memory.killed(incarnation.in_boot(&self.boot_id), clock::now());
         }
         // Without the report, the agent would assume that an operator set read-only.
-        let heard = self.write_report() && self.files.is_of_our_name();
-        if !heard && report.unmarked {
+        let reported = self.write_report() && self.files.has_same_name();
+        if !reported && report.unmarked {
             self.fence.mark().await;
         }
         // At lease expiry, run the hook even if a remote fence came first. The local agent is usually down.
-        if ended == FenceResult::Closed || (ended == FenceResult::NothingToDo && reason == Reason::LeaseLost) {
+        if result == FenceResult::Closed || (result == FenceResult::NothingToDo && reason == Reason::LeaseLost) {
             self.hook.start(reason);
         }
         self.log_fence(verdict, reason, &report, clock::now().since(started), answer);
@@ -317,13 +319,13 @@ impl Guard {
         verdict: &Verdict,
         reason: Reason,
         report: &Report,
-        took: Duration,
+        elapsed: Duration,
         answer: Option<&Answer>,
     ) {
-        let ms = in_ms(took);
+        let ms = in_ms(elapsed);
         let previous = std::mem::replace(&mut self.rule, verdict.rule);
         let step = report.fence_step.map_or("none", |fence_step| fence_step.code());
-        let details = report.trouble.join("; ");
+        let details = report.problems.join("; ");
         let server = if report.fenced == Fenced::Dead { "down" } else { "read-only" };
         match &report.fenced {
             Fenced::Failed(why) => {
@@ -367,11 +369,11 @@ impl Guard {
     /// a disk. Returns `false` if the change could not be written.
     fn write_report(&mut self) -> bool {
         let Some(presence) = &self.presence else { return false };
-        if self.told == self.memory.told {
+        if self.written_report == self.memory.told {
             return true;
         }
-        self.told.clone_from(&self.memory.told);
-        let written = presence.write(&self.told.text(&self.boot_id));
+        self.written_report.clone_from(&self.memory.told);
+        let written = presence.write(&self.written_report.text(&self.boot_id));
         if let Err(error) = &written {
             warn!(
                 event = "presence", %error,
@@ -422,7 +424,7 @@ impl Guard {
     fn reload(&mut self, next: &Config) {
         self.fence.retarget(&own_target(next));
         self.fence.set_kill_connections(next.fencing.kill_connections);
-        self.hook.change(&next.hooks);
+        self.hook.configure(&next.hooks);
         self.footprint = Footprint::Start;
         info!(
             event = "reloaded",

@@ -31,7 +31,7 @@ impl<T: Send + 'static> BackgroundIo<T> {
     /// timeout. A later call then gets the result or, if it is stale, starts again.
     pub async fn run(&mut self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let until = Instant::now() + IO_TIMEOUT;
-        if let Some((stale, _)) = self.running.as_mut().filter(|(_, begun)| clock::now().since(*begun) > STALE) {
+        if let Some((stale, _)) = self.running.as_mut().filter(|(_, started)| clock::now().since(*started) > STALE) {
             let _ = timeout_at(until, stale).await.ok()?;
             self.running = None;
         }
@@ -48,37 +48,40 @@ mod tests {
 
     use super::*;
 
-    /// Polls for a result, since any wait may time out on a busy machine. `begun` overrides the job's start time.
-    async fn done(beside: &mut BackgroundIo<Result<u8, RecvError>>, begun: fn() -> Moment) -> Result<u8, RecvError> {
+    /// Polls for a result, since any wait may time out on a busy machine. `started` overrides the job's start time.
+    async fn await_result(
+        io: &mut BackgroundIo<Result<u8, RecvError>>,
+        started: fn() -> Moment,
+    ) -> Result<u8, RecvError> {
         loop {
-            if let Some((_, at)) = &mut beside.running {
-                *at = begun();
+            if let Some((_, at)) = &mut io.running {
+                *at = started();
             }
-            if let Some(done) = beside.run(|| Ok(2)).await {
-                return done;
+            if let Some(result) = io.run(|| Ok(2)).await {
+                return result;
             }
         }
     }
 
     #[tokio::test]
     async fn hung_job_times_out_and_uses_one_thread() {
-        let (go_on, hangs) = channel::<()>();
-        let mut beside = BackgroundIo::default();
-        assert_eq!(beside.run(move || hangs.recv().map(|()| 1)).await, None);
+        let (unblock, blocked) = channel::<()>();
+        let mut io = BackgroundIo::default();
+        assert_eq!(io.run(move || blocked.recv().map(|()| 1)).await, None);
         for _ in 0..3 {
-            assert_eq!(beside.run(|| panic!("a second one beside the first")).await, None);
+            assert_eq!(io.run(|| panic!("a second job started while the first was pending")).await, None);
         }
-        go_on.send(()).unwrap();
-        assert_eq!(done(&mut beside, clock::now).await, Ok(1), "the first one's result");
-        assert_eq!(done(&mut beside, clock::now).await, Ok(2));
+        unblock.send(()).unwrap();
+        assert_eq!(await_result(&mut io, clock::now).await, Ok(1), "the first job's result");
+        assert_eq!(await_result(&mut io, clock::now).await, Ok(2));
     }
 
     #[tokio::test]
     async fn stale_result_is_discarded() {
-        let (go_on, hangs) = channel::<()>();
-        let mut beside = BackgroundIo::default();
-        assert_eq!(beside.run(move || hangs.recv().map(|()| 1)).await, None);
-        go_on.send(()).unwrap();
-        assert_eq!(done(&mut beside, || Moment(0)).await, Ok(2));
+        let (unblock, blocked) = channel::<()>();
+        let mut io = BackgroundIo::default();
+        assert_eq!(io.run(move || blocked.recv().map(|()| 1)).await, None);
+        unblock.send(()).unwrap();
+        assert_eq!(await_result(&mut io, || Moment(0)).await, Ok(2));
     }
 }

@@ -62,13 +62,13 @@ impl Group {
 
     /// Spawns on a background thread, so that a fence can go on to SIGKILL while the disk hangs. A command that starts
     /// after the caller gave up is killed at once.
-    pub(super) async fn start_beside(mut command: Command) -> Result<Self, CommandResult> {
+    pub(super) async fn spawn_in_background(mut command: Command) -> Result<Self, CommandResult> {
         let started = spawn_blocking(move || Self::start(&mut command)).await;
         started.unwrap_or_else(|error| Err(CommandResult::NotStarted(io::Error::other(error))))
     }
 
     /// Waits up to `limit` for the leader, then kills the whole group.
-    pub(super) async fn end_all(mut self, limit: Duration) -> CommandResult {
+    pub(super) async fn wait_and_kill(mut self, limit: Duration) -> CommandResult {
         let leader = self.leader();
         let exited = async {
             match leader.map(watch) {
@@ -93,7 +93,7 @@ impl Group {
     }
 
     /// Removes the OOM protection that the child inherits from our units' `OOMScoreAdjust=`.
-    pub(super) fn is_expendable(&self) {
+    pub(super) fn reset_oom_score(&self) {
         if let Some(pid) = self.0.id() {
             // On failure it keeps the inherited value.
             let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
@@ -106,7 +106,7 @@ impl Group {
         }
     }
 
-    async fn end(&mut self) -> CommandResult {
+    async fn wait(&mut self) -> CommandResult {
         match self.0.wait().await {
             Ok(status) => CommandResult::Exit(status),
             Err(error) => CommandResult::NotStarted(error),
@@ -120,33 +120,33 @@ impl Drop for Group {
     }
 }
 
-/// Runs `words`, a program and its arguments, for at most `limit`, and discards its output. Cancellation kills it.
-pub async fn run(words: &[String], limit: Duration) -> CommandResult {
-    let ended = timeout(limit, async {
-        match begin(words, Stdio::null).await {
-            Ok(mut group) => group.end().await,
-            Err(ended) => ended,
+/// Runs `argv`, a program and its arguments, for at most `limit`, and discards its output. Cancellation kills it.
+pub async fn run(argv: &[String], limit: Duration) -> CommandResult {
+    let outcome = timeout(limit, async {
+        match spawn(argv, Stdio::null).await {
+            Ok(mut group) => group.wait().await,
+            Err(run) => run,
         }
     });
-    ended.await.unwrap_or(CommandResult::TimedOut(limit))
+    outcome.await.unwrap_or(CommandResult::TimedOut(limit))
 }
 
 /// Like `run`, but also returns up to 16 KB each of stdout and stderr. The output is empty after a timeout.
-pub async fn run_with_output(words: &[String], limit: Duration) -> (CommandResult, String) {
-    let told = timeout(limit, async {
-        let mut group = match begin(words, Stdio::piped).await {
+pub async fn run_with_output(argv: &[String], limit: Duration) -> (CommandResult, String) {
+    let output = timeout(limit, async {
+        let mut group = match spawn(argv, Stdio::piped).await {
             Ok(group) => group,
-            Err(ended) => return (ended, String::new()),
+            Err(result) => return (result, String::new()),
         };
         let (out, err) = (group.0.stdout.take(), group.0.stderr.take());
         // Read concurrently, so that neither pipe fills up.
-        let (out, err, ended) = tokio::join!(all_of(out), all_of(err), group.end());
-        (ended, out + &err)
+        let (out, err, result) = tokio::join!(read_output(out), read_output(err), group.wait());
+        (result, out + &err)
     });
-    told.await.unwrap_or((CommandResult::TimedOut(limit), String::new()))
+    output.await.unwrap_or((CommandResult::TimedOut(limit), String::new()))
 }
 
-async fn all_of(pipe: Option<impl AsyncRead + Unpin>) -> String {
+async fn read_output(pipe: Option<impl AsyncRead + Unpin>) -> String {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {
         // Keep partial output after an error.
@@ -155,13 +155,13 @@ async fn all_of(pipe: Option<impl AsyncRead + Unpin>) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-async fn begin(words: &[String], output: fn() -> Stdio) -> Result<Group, CommandResult> {
-    let Some((program, arguments)) = words.split_first() else {
+async fn spawn(argv: &[String], output: fn() -> Stdio) -> Result<Group, CommandResult> {
+    let Some((program, arguments)) = argv.split_first() else {
         return Err(CommandResult::NotStarted(io::Error::new(io::ErrorKind::InvalidInput, "the command is empty")));
     };
     let mut command = Command::new(program);
     command.args(arguments).stdout(output()).stderr(output());
-    Group::start_beside(command).await
+    Group::spawn_in_background(command).await
 }
 
 #[cfg(test)]
@@ -170,16 +170,16 @@ mod tests {
 
     use super::*;
 
-    fn words(words: &[&str]) -> Vec<String> {
-        words.iter().map(ToString::to_string).collect()
+    fn argv(argv: &[&str]) -> Vec<String> {
+        argv.iter().map(ToString::to_string).collect()
     }
 
     #[tokio::test]
     async fn reports_the_exit_status() {
         let long = Duration::from_secs(60);
-        assert!(run(&words(&["true"]), long).await.is_success());
-        assert_eq!(run(&words(&["false"]), long).await.to_string(), "exit status: 1");
-        let missing = run(&words(&["/no/such/program"]), long).await;
+        assert!(run(&argv(&["true"]), long).await.is_success());
+        assert_eq!(run(&argv(&["false"]), long).await.to_string(), "exit status: 1");
+        let missing = run(&argv(&["/no/such/program"]), long).await;
         assert!(matches!(missing, CommandResult::NotStarted(_)), "{missing}");
         assert!(matches!(run(&[], long).await, CommandResult::NotStarted(_)));
     }
@@ -187,60 +187,60 @@ mod tests {
     #[tokio::test]
     async fn captures_output() {
         let long = Duration::from_secs(60);
-        let (ended, text) = run_with_output(&words(&["sh", "-c", "echo yes; echo but >&2; exit 3"]), long).await;
-        assert_eq!((ended.to_string().as_str(), text.as_str()), ("exit status: 3", "yes\nbut\n"));
+        let (result, text) = run_with_output(&argv(&["sh", "-c", "echo yes; echo but >&2; exit 3"]), long).await;
+        assert_eq!((result.to_string().as_str(), text.as_str()), ("exit status: 3", "yes\nbut\n"));
         // The command ends even if its output exceeds the pipe buffer and the read limit.
-        let (_, text) = run_with_output(&words(&["head", "-c", "1000000", "/dev/zero"]), long).await;
+        let (_, text) = run_with_output(&argv(&["head", "-c", "1000000", "/dev/zero"]), long).await;
         assert_eq!(text.len() as u64, MAX_OUTPUT_BYTES);
         // The timeout also covers an orphan that keeps the pipe open.
-        let (ended, _) = run_with_output(&words(&["sh", "-c", "sleep 1000 &"]), Duration::from_millis(50)).await;
-        assert!(matches!(ended, CommandResult::TimedOut(_)), "{ended}");
+        let (result, _) = run_with_output(&argv(&["sh", "-c", "sleep 1000 &"]), Duration::from_millis(50)).await;
+        assert!(matches!(result, CommandResult::TimedOut(_)), "{result}");
     }
 
     /// A file lease (fcntl(2)) blocks anyone who opens the file, which simulates a hung disk.
     #[tokio::test]
     async fn unreadable_program_does_not_block() {
-        const HOLDS: &str = "import fcntl, signal, sys\n\
+        const HOLD_LEASE: &str = "import fcntl, signal, sys\n\
                              signal.signal(signal.SIGIO, signal.SIG_IGN)\n\
                              file = open(sys.argv[1])\n\
                              fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)\n\
                              print('held', flush=True)\n\
                              sys.stdin.read()";
-        let folder = tempfile::tempdir().unwrap();
-        let program = folder.path().join("true");
+        let dir = tempfile::tempdir().unwrap();
+        let program = dir.path().join("true");
         // Copy in another process. The `systemctl` tests explain why.
         assert!(std::process::Command::new("cp").arg("/bin/true").arg(&program).status().unwrap().success());
         let mut holder = std::process::Command::new("python3")
-            .args(["-c", HOLDS])
+            .args(["-c", HOLD_LEASE])
             .arg(&program)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut held = [0; 4];
-        holder.stdout.as_mut().unwrap().read_exact(&mut held).unwrap();
+        let mut ready = [0; 4];
+        holder.stdout.as_mut().unwrap().read_exact(&mut ready).unwrap();
         // Longer than the program needs, and far shorter than the kernel's lease break time.
-        let ended = run(&[program.display().to_string()], Duration::from_secs(1)).await;
+        let result = run(&[program.display().to_string()], Duration::from_secs(1)).await;
         let locks = std::fs::read_to_string("/proc/locks").unwrap();
-        let holds = |line: &str| line.contains("LEASE") && line.contains(&format!(" {} ", holder.id()));
-        assert!(locks.lines().any(holds), "the kernel has ended the lease: it was waited for");
+        let is_held = |line: &str| line.contains("LEASE") && line.contains(&format!(" {} ", holder.id()));
+        assert!(locks.lines().any(is_held), "the call blocked until the kernel broke the lease");
         // Closing its stdin would not work: the blocked child has inherited our descriptors.
         holder.kill().unwrap();
         holder.wait().unwrap();
-        assert!(matches!(ended, CommandResult::TimedOut(_)), "{ended}");
+        assert!(matches!(result, CommandResult::TimedOut(_)), "{result}");
     }
 
     /// The child of an abandoned script must not complete its action later.
     #[tokio::test]
     async fn timeout_kills_the_process_group() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("pid");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("pid");
         let script = format!("sleep 1000 & echo $! > {0}.new; mv {0}.new {0}; wait", file.display());
-        let script = words(&["sh", "-c", &script]);
+        let script = argv(&["sh", "-c", &script]);
         let mut running = std::pin::pin!(run(&script, Duration::from_secs(60)));
         let pid = loop {
             tokio::select! {
-                ended = &mut running => panic!("{ended}"),
+                result = &mut running => panic!("{result}"),
                 () = tokio::time::sleep(Duration::from_millis(5)) => {}
             }
             if let Ok(pid) = std::fs::read_to_string(&file) {
@@ -249,8 +249,8 @@ mod tests {
         };
         let state = || std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap_or_default();
         assert!(state().contains("(sleep)"), "{}", state());
-        let ended = run(&script, Duration::from_millis(20)).await;
-        assert!(matches!(ended, CommandResult::TimedOut(_)), "{ended}");
+        let result = run(&script, Duration::from_millis(20)).await;
+        assert!(matches!(result, CommandResult::TimedOut(_)), "{result}");
         // Cancel the command by dropping it.
         running.set(run(&[], Duration::ZERO));
         // Wait until it is gone or a zombie.

@@ -52,7 +52,7 @@ pub enum DatadirError {
     },
 }
 
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> DatadirError + '_ {
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> DatadirError + '_ {
     move |source| DatadirError::Io { path: path.to_owned(), source }
 }
 
@@ -70,13 +70,13 @@ pub fn stopped(files: &ServerFiles) -> Result<Stopped, DatadirError> {
     let system = Path::new(&files.system);
     // InnoDB accepts a symbolic link here. The file is only locked, so the owner check is enough.
     let open = || owned_by_mysqld(files, RegularFile::find(CWD, &system.canonicalize()?)?)?.open(OFlags::RDWR);
-    let file = open().map_err(failed(system))?;
+    let file = open().map_err(io_error(system))?;
     match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(Stopped { _lock: file }),
         Err(rustix::io::Errno::AGAIN | rustix::io::Errno::ACCESS) => {
             Err(DatadirError::InUse { path: system.to_owned() })
         }
-        Err(error) => Err(failed(system)(error.into())),
+        Err(error) => Err(io_error(system)(error.into())),
     }
 }
 
@@ -157,11 +157,11 @@ pub fn forget_uuid(datadir: &Path, uuid: &str) -> io::Result<()> {
 /// # Errors
 /// The file is missing or inaccessible, or [`DatadirError::NoBirthTime`].
 pub fn file_id(path: &Path) -> Result<FileId, DatadirError> {
-    let found = fs::metadata(path).map_err(failed(path))?;
-    let born = found.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
+    let metadata = fs::metadata(path).map_err(io_error(path))?;
+    let born = metadata.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
     let born = born.and_then(|born| u64::try_from(born.as_nanos()).ok());
     let born = born.ok_or_else(|| DatadirError::NoBirthTime { path: path.to_owned() })?;
-    Ok(FileId { inode: found.ino(), born })
+    Ok(FileId { inode: metadata.ino(), born })
 }
 
 /// Returns the size of the file system at `path`, and the space available to unprivileged users.
@@ -169,9 +169,9 @@ pub fn file_id(path: &Path) -> Result<FileId, DatadirError> {
 /// # Errors
 /// `statvfs` fails.
 pub fn disk_space(path: &Path) -> io::Result<DiskSpace> {
-    let found = rustix::fs::statvfs(path)?;
-    let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-    Ok(DiskSpace { path: path.display().to_string(), free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
+    let stats = rustix::fs::statvfs(path)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
+    Ok(DiskSpace { path: path.display().to_string(), free: bytes(stats.f_bavail), total: bytes(stats.f_blocks) })
 }
 
 /// Returns how many bytes one copy of binlog data may use in `directory`: half of the free space. The rest is left
@@ -186,7 +186,7 @@ pub fn copy_budget(directory: &Path) -> u64 {
 /// # Errors
 /// The index cannot be read, is not a regular file, or lists something that is not named like a binary log.
 pub fn binary_logs(index: &Path, datadir: &Path) -> Result<Vec<PathBuf>, DatadirError> {
-    let text = RegularFile::find(CWD, index).and_then(|file| file.text(MAX_INDEX)).map_err(failed(index))?;
+    let text = RegularFile::find(CWD, index).and_then(|file| file.text(MAX_INDEX)).map_err(io_error(index))?;
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let paths = lines.map(|line| datadir.join(line.strip_prefix("./").unwrap_or(line)));
     let valid: Option<_> = paths.map(|path| has_binary_log_name(&path).then_some(path)).collect();
@@ -205,16 +205,16 @@ fn has_binary_log_name(path: &Path) -> bool {
 /// # Errors
 /// There is none, or a crash has left a newer file that is not in the index.
 pub fn newest_binary_log(index: &Path, datadir: &Path) -> Result<PathBuf, DatadirError> {
-    let wrong = |why| DatadirError::Index { path: index.to_owned(), why };
-    let path = binary_logs(index, datadir)?.pop().ok_or_else(|| wrong("the index is empty"))?;
-    let (folder, stem) = (path.parent(), path.file_stem());
-    let (Some(folder), Some(stem), Some(number)) = (folder, stem, number(&path)) else {
-        return Err(wrong("the last index entry is not a binlog"));
+    let invalid = |why| DatadirError::Index { path: index.to_owned(), why };
+    let path = binary_logs(index, datadir)?.pop().ok_or_else(|| invalid("the index is empty"))?;
+    let (dir, stem) = (path.parent(), path.file_stem());
+    let (Some(dir), Some(stem), Some(number)) = (dir, stem, number(&path)) else {
+        return Err(invalid("the last index entry is not a binlog"));
     };
-    for entry in fs::read_dir(folder).map_err(failed(folder))? {
-        let beside = entry.map_err(failed(folder))?.path();
-        if beside.file_stem() == Some(stem) && self::number(&beside).is_some_and(|other| other > number) {
-            return Err(DatadirError::Index { path: beside, why: "the file is newer than the last index entry" });
+    for entry in fs::read_dir(dir).map_err(io_error(dir))? {
+        let sibling = entry.map_err(io_error(dir))?.path();
+        if sibling.file_stem() == Some(stem) && self::number(&sibling).is_some_and(|other| other > number) {
+            return Err(DatadirError::Index { path: sibling, why: "the file is newer than the last index entry" });
         }
     }
     Ok(path)
@@ -245,29 +245,29 @@ pub(super) const FLAGS: usize = 4 + 17;
 /// `head`, followed by the byte `ranges`.
 ///
 /// # Errors
-/// An I/O error occurs, or `late` returns true.
+/// An I/O error occurs, or `cancelled` returns true.
 pub(super) fn excerpt(
     file: &File,
     head: u64,
     ranges: &[(u64, u64)],
     to: File,
-    late: &dyn Fn() -> bool,
+    cancelled: &dyn Fn() -> bool,
 ) -> io::Result<()> {
     let mut from = BufReader::with_capacity(CHUNK, file);
     from.rewind()?;
     let mut to = BufWriter::new(to);
-    let mut first = Vec::new();
-    copy(&mut from, &mut first, head, late)?;
+    let mut header = Vec::new();
+    copy(&mut from, &mut header, head, cancelled)?;
     // Clear the in-use flag. The checksum is computed without it.
-    let flags = first.get_mut(FLAGS).ok_or_else(|| io::Error::other("the format description event is missing"))?;
+    let flags = header.get_mut(FLAGS).ok_or_else(|| io::Error::other("the format description event is missing"))?;
     *flags &= !1;
-    to.write_all(&first)?;
+    to.write_all(&header)?;
     let mut unsynced = 0;
     for &(mut at, end) in ranges {
         from.seek(SeekFrom::Start(at))?;
         while at < end {
             let length = (end - at).min(SYNC_INTERVAL - unsynced);
-            copy(&mut from, &mut to, length, late)?;
+            copy(&mut from, &mut to, length, cancelled)?;
             at += length;
             unsynced = (unsynced + length) % SYNC_INTERVAL;
             if unsynced == 0 {
@@ -284,17 +284,17 @@ const SYNC_INTERVAL: u64 = 8 << 20;
 /// The read buffer size in bytes.
 const CHUNK: usize = 1 << 16;
 
-/// Copies `left` bytes. Fails once `late` returns true.
-fn copy(from: &mut impl Read, to: &mut impl Write, mut left: u64, late: &dyn Fn() -> bool) -> io::Result<()> {
+/// Copies `remaining` bytes. Fails once `cancelled` returns true.
+fn copy(from: &mut impl Read, to: &mut impl Write, mut remaining: u64, cancelled: &dyn Fn() -> bool) -> io::Result<()> {
     let mut chunk = vec![0; CHUNK];
-    while left > 0 {
-        if late() {
+    while remaining > 0 {
+        if cancelled() {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "copying timed out"));
         }
-        let part = usize::try_from(left).unwrap_or(chunk.len()).min(chunk.len());
+        let part = usize::try_from(remaining).unwrap_or(chunk.len()).min(chunk.len());
         from.read_exact(&mut chunk[..part])?;
         to.write_all(&chunk[..part])?;
-        left -= part as u64;
+        remaining -= part as u64;
     }
     Ok(())
 }
@@ -305,22 +305,22 @@ mod tests {
 
     #[test]
     fn newest_binlog_is_the_last_index_entry() {
-        let folder = tempfile::tempdir().unwrap();
-        let index = folder.path().join("binlog.index");
-        let newest = || newest_binary_log(&index, folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let index = dir.path().join("binlog.index");
+        let newest = || newest_binary_log(&index, dir.path());
         assert!(matches!(newest(), Err(DatadirError::Io { .. })));
         fs::write(&index, "\n").unwrap();
         assert!(matches!(newest(), Err(DatadirError::Index { .. })));
-        for line in ["./binlog.000002".to_owned(), folder.path().join("binlog.000002").display().to_string()] {
+        for line in ["./binlog.000002".to_owned(), dir.path().join("binlog.000002").display().to_string()] {
             fs::write(&index, format!("./binlog.000001\n{line}\n")).unwrap();
-            assert_eq!(newest().unwrap(), folder.path().join("binlog.000002"));
+            assert_eq!(newest().unwrap(), dir.path().join("binlog.000002"));
         }
         for name in ["binlog.000001", "relay.000009", "binlog.index"] {
-            fs::write(folder.path().join(name), "").unwrap();
+            fs::write(dir.path().join(name), "").unwrap();
         }
         fs::write(&index, "./binlog.000002\n").unwrap();
         assert!(newest().is_ok());
-        fs::write(folder.path().join("binlog.1000000"), "").unwrap();
+        fs::write(dir.path().join("binlog.1000000"), "").unwrap();
         assert!(newest().unwrap_err().to_string().contains("newer than the last index entry"));
         fs::write(&index, "./binlog\n").unwrap();
         assert!(newest().is_err());
@@ -328,20 +328,20 @@ mod tests {
 
     #[test]
     fn reads_the_uuid_from_auto_cnf() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(server_uuid(folder.path()), None);
-        fs::write(folder.path().join("auto.cnf"), "[auto]\nserver-uuid = abc\n").unwrap();
-        assert_eq!(server_uuid(folder.path()).as_deref(), Some("abc"));
-        forget_uuid(folder.path(), "another").unwrap();
-        assert_eq!(server_uuid(folder.path()).as_deref(), Some("abc"));
-        forget_uuid(folder.path(), "ABC").unwrap();
-        assert_eq!(server_uuid(folder.path()), None);
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(server_uuid(dir.path()), None);
+        fs::write(dir.path().join("auto.cnf"), "[auto]\nserver-uuid = abc\n").unwrap();
+        assert_eq!(server_uuid(dir.path()).as_deref(), Some("abc"));
+        forget_uuid(dir.path(), "another").unwrap();
+        assert_eq!(server_uuid(dir.path()).as_deref(), Some("abc"));
+        forget_uuid(dir.path(), "ABC").unwrap();
+        assert_eq!(server_uuid(dir.path()), None);
     }
 
     #[test]
     fn recreated_file_has_a_new_id() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("ibtmp1");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ibtmp1");
         assert!(matches!(file_id(&path), Err(DatadirError::Io { .. })));
         fs::write(&path, "").unwrap();
         let first = file_id(&path).unwrap();
@@ -354,8 +354,8 @@ mod tests {
 
     #[test]
     fn changed_file_is_not_truncated() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("f");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("f");
         fs::write(&path, "0123456789").unwrap();
         let file = File::options().write(true).open(&path).unwrap();
         assert!(cut(&file, 5, 9).is_err());

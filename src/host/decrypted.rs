@@ -9,16 +9,16 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::datadir::disk_space;
-use super::diverged::{TOOL, private_folder};
+use super::diverged::{TOOL, create_private_dir};
 
 /// The interval between checks of the tool's progress.
 const POLL: Duration = Duration::from_millis(10);
 
 /// The tool is killed if its output does not grow for this long.
-const STALL: Duration = Duration::from_secs(120);
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How many bytes to download for a file's header. The `Previous_gtids` event is its largest part.
-const HEAD: u64 = 4 << 20;
+const HEADER_BYTES: u64 = 4 << 20;
 
 /// Prefix of downloaded files. `mysqlbinlog --raw` appends a name that the server sends. No directory starts with
 /// this prefix, so a name such as `../x` fails to resolve instead of leaving the folder.
@@ -36,12 +36,12 @@ pub struct Client<'a> {
 /// Decrypted copies of binary logs. They are deleted on drop.
 pub struct Decrypted<'a> {
     client: Client<'a>,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Drop for Decrypted<'_> {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.folder);
+        let _ = fs::remove_dir_all(&self.dir);
     }
 }
 
@@ -50,13 +50,13 @@ impl Drop for Decrypted<'_> {
 /// # Errors
 /// They cannot be deleted.
 pub fn clear(state_dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder(state_dir)) {
+    match fs::remove_dir_all(download_dir(state_dir)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
-fn folder(state_dir: &Path) -> PathBuf {
+fn download_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("decrypted")
 }
 
@@ -64,21 +64,21 @@ impl<'a> Decrypted<'a> {
     /// Prepares to download into a subdirectory of `state_dir`.
     #[must_use]
     pub fn new(state_dir: &Path, client: Client<'a>) -> Self {
-        Self { client, folder: folder(state_dir) }
+        Self { client, dir: download_dir(state_dir) }
     }
 
-    /// Parses a file's decrypted header with `begin`. Stops the download once it has enough, and deletes it.
+    /// Parses a file's decrypted header with `parse`. Stops the download once it has enough, and deletes it.
     /// Downloading a long history in full would take too much time and space.
     ///
     /// # Errors
-    /// A message if the download or `begin` fails.
-    pub fn head<T>(&self, encrypted: &Path, begin: impl Fn(&Path) -> Result<T, String>) -> Result<T, String> {
+    /// A message if the download or `parse` fails.
+    pub fn head<T>(&self, encrypted: &Path, parse: impl Fn(&Path) -> Result<T, String>) -> Result<T, String> {
         // If the header does not parse by then, it never will.
-        let long = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() >= HEAD);
-        let path = self.read(encrypted, HEAD, &|path: &Path| begin(path).is_ok() || long(path))?;
-        let beginning = begin(&path);
+        let is_full_size = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() >= HEADER_BYTES);
+        let path = self.download(encrypted, HEADER_BYTES, &|path: &Path| parse(path).is_ok() || is_full_size(path))?;
+        let header = parse(&path);
         let _ = fs::remove_file(&path);
-        beginning
+        header
     }
 
     /// Downloads the whole file and returns the path of the decrypted copy.
@@ -87,63 +87,67 @@ impl<'a> Decrypted<'a> {
     /// A message if the download fails.
     pub fn file(&self, encrypted: &Path) -> Result<PathBuf, String> {
         let length = fs::metadata(encrypted).map_err(|error| error.to_string())?.len();
-        self.read(encrypted, length, &|_: &Path| false)
+        self.download(encrypted, length, &|_: &Path| false)
     }
 
-    /// Downloads until the tool exits or `enough` accepts the partial file. `length` is the space needed, in bytes.
-    fn read(&self, encrypted: &Path, length: u64, enough: &dyn Fn(&Path) -> bool) -> Result<PathBuf, String> {
+    /// Downloads until the tool exits or `is_enough` accepts the partial file. `length` is the space needed, in bytes.
+    fn download(&self, encrypted: &Path, length: u64, is_enough: &dyn Fn(&Path) -> bool) -> Result<PathBuf, String> {
         let name = encrypted.file_name().ok_or("the binlog path has no file name")?;
-        private_folder(&self.folder).map_err(|error| format!("{}: {error}", self.folder.display()))?;
+        create_private_dir(&self.dir).map_err(|error| format!("{}: {error}", self.dir.display()))?;
         // Leave space for the agent's state files.
-        if disk_space(&self.folder).is_ok_and(|disk_space| disk_space.free / 2 < length) {
-            return Err(format!("not enough disk space in {} for {} MiB", self.folder.display(), length >> 20));
+        if disk_space(&self.dir).is_ok_and(|disk_space| disk_space.free / 2 < length) {
+            return Err(format!("not enough disk space in {} for {} MiB", self.dir.display(), length >> 20));
         }
-        let path = self.folder.join(format!("{PREFIX}{}", name.display()));
+        let path = self.dir.join(format!("{PREFIX}{}", name.display()));
         // A leftover file would be mistaken for the new output.
         if let Err(error) = fs::remove_file(&path)
             && error.kind() != io::ErrorKind::NotFound
         {
             return Err(format!("{}: {error}", path.display()));
         }
-        let to = self.folder.join(PREFIX);
+        let output_prefix = self.dir.join(PREFIX);
         let mut command = Command::new(self.client.tool);
-        command.args(["--defaults-file=/dev/stdin", "--read-from-remote-server", "--raw", "--result-file"]).arg(to);
+        command
+            .args(["--defaults-file=/dev/stdin", "--read-from-remote-server", "--raw", "--result-file"])
+            .arg(output_prefix);
         // The tool always reads ~/.mylogin.cnf, and reads it last. It could redirect us to another server.
         command.env("MYSQL_TEST_LOGIN_FILE", "/dev/null");
-        let started =
+        let spawned =
             command.arg("--").arg(name).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
-        let mut running = started.map_err(|error| match error.kind() {
+        let mut child = spawned.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => format!("{TOOL} is not on the PATH"),
             _ => error.to_string(),
         })?;
-        let read = self.log_in(&mut running).and_then(|()| end(&mut running, &path, enough));
+        let result = self.send_login(&mut child).and_then(|()| wait_for_download(&mut child, &path, is_enough));
         // `kill` does nothing if the tool has already exited.
-        let _ = running.kill();
-        let _ = running.wait();
-        read.map(|()| path)
+        let _ = child.kill();
+        let _ = child.wait();
+        result.map(|()| path)
     }
 
     /// The password goes through a pipe: arguments and environments can be read by others.
-    fn log_in(&self, running: &mut Child) -> Result<(), String> {
-        let mut input = running.stdin.take().ok_or("cannot open mysqlbinlog's stdin")?;
+    fn send_login(&self, child: &mut Child) -> Result<(), String> {
+        let mut input = child.stdin.take().ok_or("cannot open mysqlbinlog's stdin")?;
         input.write_all(self.client.login.as_bytes()).map_err(|error| format!("{TOOL}: {error}"))
     }
 }
 
-fn end(running: &mut Child, output: &Path, enough: &dyn Fn(&Path) -> bool) -> Result<(), String> {
-    let (mut length, mut grew) = (0, Instant::now());
+fn wait_for_download(child: &mut Child, output: &Path, is_enough: &dyn Fn(&Path) -> bool) -> Result<(), String> {
+    let (mut length, mut last_progress) = (0, Instant::now());
     loop {
         if let Some(file) = fs::metadata(output).ok().filter(|file| file.len() > length) {
-            (length, grew) = (file.len(), Instant::now());
+            (length, last_progress) = (file.len(), Instant::now());
         }
-        match running.try_wait().map_err(|error| error.to_string())? {
+        match child.try_wait().map_err(|error| error.to_string())? {
             Some(status) if status.success() => return Ok(()),
             Some(status) => {
-                let said = running.stderr.take().and_then(|stderr| io::read_to_string(stderr).ok()).unwrap_or_default();
-                return Err(format!("{TOOL} failed with {status}: {}", said.trim()));
+                let stderr = child.stderr.take().and_then(|stderr| io::read_to_string(stderr).ok()).unwrap_or_default();
+                return Err(format!("{TOOL} failed with {status}: {}", stderr.trim()));
             }
-            None if enough(output) => return Ok(()),
-            None if grew.elapsed() > STALL => return Err(format!("{TOOL} made no progress for {} s", STALL.as_secs())),
+            None if is_enough(output) => return Ok(()),
+            None if last_progress.elapsed() > STALL_TIMEOUT => {
+                return Err(format!("{TOOL} made no progress for {} s", STALL_TIMEOUT.as_secs()));
+            }
             None => sleep(POLL),
         }
     }

@@ -19,7 +19,7 @@ use super::datadir::{copy_budget, excerpt};
 use crate::model::gtid::GtidSet;
 
 /// How many of the newest copies are kept.
-const COPIES: usize = 20;
+const MAX_ARCHIVES: usize = 20;
 /// Copies are removed for their size only beyond this total, and beyond [`copy_budget`]. Unit: bytes.
 const MAX_TOTAL_BYTES: u64 = 512 << 20;
 /// Size limit for decoding a copy, and for its text. Larger copies also need [`copy_budget`]. Unit: bytes.
@@ -63,13 +63,13 @@ pub struct Part {
     pub ranges: Vec<(u64, u64)>,
 }
 
-fn folder(state_dir: &Path) -> PathBuf {
+fn archive_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("diverged")
 }
 
 /// Returns all copies, oldest first. Their names start with a timestamp.
-fn copies(state_dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = match fs::read_dir(folder(state_dir)) {
+fn archives(state_dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(archive_dir(state_dir)) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
@@ -79,16 +79,19 @@ fn copies(state_dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(all)
 }
 
-fn about(copy: &Path) -> Option<About> {
-    serde_json::from_slice(&fs::read(copy.join("about.json")).ok()?).ok()
+fn about(archive: &Path) -> Option<About> {
+    serde_json::from_slice(&fs::read(archive.join("about.json")).ok()?).ok()
 }
 
 /// Finds an existing copy of exactly this GTID set from this server.
 #[must_use]
 pub fn existing(state_dir: &Path, server_uuid: &str, extra: &GtidSet) -> Option<(PathBuf, About)> {
-    let found =
-        copies(state_dir).ok()?.into_iter().rev().filter(|path| path.extension().is_none_or(|end| end != "new"));
-    found
+    let complete = archives(state_dir)
+        .ok()?
+        .into_iter()
+        .rev()
+        .filter(|path| path.extension().is_none_or(|extension| extension != "new"));
+    complete
         .filter_map(|path| Some((path.clone(), about(&path)?)))
         .find(|(_, about)| about.server_uuid == server_uuid && about.extra == *extra)
 }
@@ -99,44 +102,45 @@ pub fn existing(state_dir: &Path, server_uuid: &str, extra: &GtidSet) -> Option<
 /// # Errors
 /// An I/O error. A failed write leaves no partial copy and keeps the earlier ones.
 pub fn save(state_dir: &Path, at: &str, mut about: About, parts: &[Part], tool: &Path) -> io::Result<(PathBuf, About)> {
-    let home = folder(state_dir);
-    private_folder(&home)?;
-    let (draft, path) = (home.join(format!("{at}.new")), home.join(at));
+    let parent = archive_dir(state_dir);
+    create_private_dir(&parent)?;
+    let (draft, path) = (parent.join(format!("{at}.new")), parent.join(at));
     // Remove drafts left by an earlier process.
-    for left in copies(state_dir)?.iter().filter(|path| path.extension().is_some_and(|end| end == "new")) {
-        fs::remove_dir_all(left)?;
+    for stale in archives(state_dir)?.iter().filter(|path| path.extension().is_some_and(|extension| extension == "new"))
+    {
+        fs::remove_dir_all(stale)?;
     }
     let written = write(&draft, &mut about, parts, tool).and_then(|()| fs::rename(&draft, &path));
     if let Err(error) = written {
         let _ = fs::remove_dir_all(&draft);
         return Err(error);
     }
-    File::open(&home)?.sync_all()?;
+    File::open(&parent)?.sync_all()?;
     remove_oldest(state_dir, &path)?;
     Ok((path, about))
 }
 
-pub(super) fn private_folder(path: &Path) -> io::Result<()> {
+pub(super) fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-fn private_file(path: &Path) -> io::Result<File> {
+fn create_private_file(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
 }
 
 fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path) -> io::Result<()> {
-    private_folder(draft)?;
+    create_private_dir(draft)?;
     for part in parts {
         let name = part.file.file_name().ok_or_else(|| io::Error::other("the binlog path has no file name"))?;
         let raw = draft.join(name);
-        excerpt(&part.source, part.head, &part.ranges, private_file(&raw)?, &|| false)?;
+        excerpt(&part.source, part.head, &part.ranges, create_private_file(&raw)?, &|| false)?;
         let mut text = name.to_owned();
         text.push(".txt");
         if about.not_decoded.is_none() {
             about.not_decoded = decode(&raw, &draft.join(text), tool)?;
         }
     }
-    let mut file = private_file(&draft.join("about.json"))?;
+    let mut file = create_private_file(&draft.join("about.json"))?;
     file.write_all(&serde_json::to_vec_pretty(about)?)?;
     file.sync_all()?;
     File::open(draft)?.sync_all()
@@ -155,9 +159,9 @@ fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
     command.args(["--no-defaults", "--verbose", "--base64-output=DECODE-ROWS"]);
     // The tool extracts the files of `LOAD DATA` statements, by default into /tmp.
     command.arg("--local-load").arg(raw.with_file_name("")).arg("--").arg(raw);
-    let started = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-    let mut running = match started {
-        Ok(running) => running,
+    let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+    let mut child = match spawned {
+        Ok(child) => child,
         Err(error) => {
             let why = match error.kind() {
                 io::ErrorKind::NotFound => format!("{TOOL} is not on the PATH"),
@@ -167,19 +171,19 @@ fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
             return Ok(Some(format!("the copy was not decoded ({why}); hint: run {TOOL} on the copy")));
         }
     };
-    let mut file = private_file(text)?;
-    let result = match running.stdout.take() {
+    let mut file = create_private_file(text)?;
+    let result = match child.stdout.take() {
         Some(mut out) => copy_output(&mut out, &mut file),
         None => Ok(Some(format!("cannot open the output of {TOOL}"))),
     };
     // After EOF the tool may still be exiting, and killing it would look like a failure.
     if !matches!(result, Ok(None)) {
-        let _ = running.kill();
+        let _ = child.kill();
     }
-    let ended = running.wait();
-    let said = result?;
+    let status = child.wait();
+    let problem = result?;
     file.sync_all()?;
-    Ok(said.or_else(|| match ended {
+    Ok(problem.or_else(|| match status {
         Ok(status) if status.success() => None,
         Ok(status) => Some(format!("{TOOL} failed with {status}")),
         Err(error) => Some(format!("{TOOL}: {error}")),
@@ -188,7 +192,7 @@ fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
 
 /// Copies up to `MAX_DECODE_BYTES` of the tool's output. Returns the reason if it is incomplete.
 fn copy_output(from: &mut impl Read, to: &mut impl Write) -> io::Result<Option<String>> {
-    let (mut chunk, mut left) = (vec![0; 1 << 16], MAX_DECODE_BYTES);
+    let (mut chunk, mut remaining) = (vec![0; 1 << 16], MAX_DECODE_BYTES);
     loop {
         let length = match from.read(&mut chunk) {
             Ok(0) => return Ok(None),
@@ -197,32 +201,32 @@ fn copy_output(from: &mut impl Read, to: &mut impl Write) -> io::Result<Option<S
             Err(error) => return Ok(Some(format!("cannot read the output of {TOOL}: {error}"))),
         };
         let length64 = length as u64;
-        if length64 > left {
-            return Ok(Some(format!("the decoded text is truncated after {} bytes", MAX_DECODE_BYTES - left)));
+        if length64 > remaining {
+            return Ok(Some(format!("the decoded text is truncated after {} bytes", MAX_DECODE_BYTES - remaining)));
         }
         to.write_all(&chunk[..length])?;
-        left -= length64;
+        remaining -= length64;
     }
 }
 
 /// Removes the oldest copies beyond the count and size limits, but never `newest`.
 fn remove_oldest(state_dir: &Path, newest: &Path) -> io::Result<()> {
-    let all = copies(state_dir)?;
+    let all = archives(state_dir)?;
     let (mut count, mut bytes) = (0, 0);
     let limit = copy_budget(state_dir).max(MAX_TOTAL_BYTES);
     for path in all.iter().rev() {
         count += 1;
         bytes += size(path)?;
-        if path != newest && (count > COPIES || bytes > limit) {
+        if path != newest && (count > MAX_ARCHIVES || bytes > limit) {
             fs::remove_dir_all(path)?;
         }
     }
     Ok(())
 }
 
-fn size(folder: &Path) -> io::Result<u64> {
+fn size(dir: &Path) -> io::Result<u64> {
     let mut bytes = 0;
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         bytes += entry?.metadata()?.len();
     }
     Ok(bytes)
@@ -250,27 +254,27 @@ mod tests {
         }
     }
 
-    fn part(folder: &Path) -> Part {
-        let file = folder.join("binlog.000001");
+    fn part(dir: &Path) -> Part {
+        let file = dir.join("binlog.000001");
         fs::write(&file, (0..100).map(|byte| byte | 1).collect::<Vec<u8>>()).unwrap();
         Part { source: File::open(&file).unwrap().into(), file, head: 30, ranges: vec![(40, 50), (70, 90)] }
     }
 
     #[test]
     fn copies_are_private_reused_and_pruned() {
-        let folder = tempfile::tempdir().unwrap();
-        let part = part(folder.path());
-        for number in 1..=COPIES + 3 {
+        let dir = tempfile::tempdir().unwrap();
+        let part = part(dir.path());
+        for number in 1..=MAX_ARCHIVES + 3 {
             let extra = format!("{UUID}:{number}");
-            save(folder.path(), &format!("{number:03}"), about(&extra), std::slice::from_ref(&part), TOOL.as_ref())
+            save(dir.path(), &format!("{number:03}"), about(&extra), std::slice::from_ref(&part), TOOL.as_ref())
                 .unwrap();
         }
-        assert_eq!(copies(folder.path()).unwrap().len(), COPIES);
+        assert_eq!(archives(dir.path()).unwrap().len(), MAX_ARCHIVES);
         let set = |number| format!("{UUID}:{number}").parse().unwrap();
-        assert!(existing(folder.path(), UUID, &set(3)).is_none(), "the oldest went");
-        let (path, found) = existing(folder.path(), UUID, &set(23)).unwrap();
+        assert!(existing(dir.path(), UUID, &set(3)).is_none(), "the oldest archive is pruned");
+        let (path, found) = existing(dir.path(), UUID, &set(23)).unwrap();
         assert_eq!((path.file_name().unwrap().to_str(), &found), (Some("023"), &about(&format!("{UUID}:23"))));
-        assert!(existing(folder.path(), "another", &set(23)).is_none());
+        assert!(existing(dir.path(), "another", &set(23)).is_none());
         let bytes = fs::read(&part.file).unwrap();
         let mut expected = [&bytes[..30], &bytes[40..50], &bytes[70..90]].concat();
         expected[FLAGS] &= !1;
@@ -283,23 +287,23 @@ mod tests {
 
     #[test]
     fn copy_reports_a_missing_mysqlbinlog() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let about = About { not_decoded: None, ..about(&format!("{UUID}:1")) };
-        let part = part(folder.path());
-        let (_, kept) = save(folder.path(), "1", about, &[part], "no-such-tool".as_ref()).unwrap();
-        assert!(kept.not_decoded.unwrap().contains("(mysqlbinlog is not on the PATH)"));
+        let part = part(dir.path());
+        let (_, saved) = save(dir.path(), "1", about, &[part], "no-such-tool".as_ref()).unwrap();
+        assert!(saved.not_decoded.unwrap().contains("(mysqlbinlog is not on the PATH)"));
     }
 
     #[test]
     fn failed_copy_leaves_no_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let part = part(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let part = part(dir.path());
         let extra = format!("{UUID}:1");
         let beyond_the_end = Part { ranges: vec![(40, 500)], ..part.clone() };
-        assert!(save(folder.path(), "1", about(&extra), &[beyond_the_end], TOOL.as_ref()).is_err());
-        assert_eq!(copies(folder.path()).unwrap(), Vec::<PathBuf>::new());
-        fs::create_dir_all(folder.path().join("diverged/0.new")).unwrap();
-        save(folder.path(), "1", about(&extra), &[part], TOOL.as_ref()).unwrap();
-        assert_eq!(copies(folder.path()).unwrap(), [folder.path().join("diverged/1")]);
+        assert!(save(dir.path(), "1", about(&extra), &[beyond_the_end], TOOL.as_ref()).is_err());
+        assert_eq!(archives(dir.path()).unwrap(), Vec::<PathBuf>::new());
+        fs::create_dir_all(dir.path().join("diverged/0.new")).unwrap();
+        save(dir.path(), "1", about(&extra), &[part], TOOL.as_ref()).unwrap();
+        assert_eq!(archives(dir.path()).unwrap(), [dir.path().join("diverged/1")]);
     }
 }

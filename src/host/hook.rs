@@ -26,7 +26,7 @@ const MAX_LINE_BYTES: usize = 1024;
 const OUTPUT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// An environment variable that identifies one hook run. The hook's descendants inherit it.
-const MARK: &str = "MYSQL_HA_HOOK_RUN";
+const RUN_ID_VARIABLE: &str = "MYSQL_HA_HOOK_RUN";
 
 /// One invocation of a hook.
 #[derive(Debug)]
@@ -34,11 +34,11 @@ pub struct Hook<'a> {
     /// As in `hooks.<name>`, for the log.
     pub name: &'static str,
     /// The program and its arguments.
-    pub words: &'a [String],
+    pub argv: &'a [String],
     /// Variables to add to the inherited environment.
     pub environment: Vec<(&'static str, String)>,
     /// Variables to remove because they hold passwords.
-    pub hidden: &'a [String],
+    pub secret_variables: &'a [String],
     /// The timeout.
     pub limit: Duration,
 }
@@ -51,28 +51,33 @@ impl Hook<'_> {
     pub async fn run(self) -> Result<(), String> {
         let Self { name, limit, .. } = self;
         info!(event = "hook", hook = name, "running hooks.{name}");
-        let ended = self.run_silently().await;
-        if ended.is_success() {
+        let result = self.execute().await;
+        if result.is_success() {
             info!(event = "hook_done", hook = name, "hooks.{name} succeeded");
             return Ok(());
         }
-        warn!(event = "hook_failed", hook = name, limit_ms = limit.as_millis(), "hooks.{name}: {ended}");
-        Err(ended.to_string())
+        warn!(event = "hook_failed", hook = name, limit_ms = limit.as_millis(), "hooks.{name}: {result}");
+        Err(result.to_string())
     }
 
-    async fn run_silently(self) -> CommandResult {
-        let Some((program, arguments)) = self.words.split_first() else {
+    async fn execute(self) -> CommandResult {
+        let Some((program, arguments)) = self.argv.split_first() else {
             return CommandResult::NotStarted(io::Error::new(io::ErrorKind::InvalidInput, "the command is empty"));
         };
-        let Ok(mark) = clock::new_instance() else {
+        let Ok(run_id) = clock::new_instance() else {
             return CommandResult::NotStarted(io::Error::other("cannot get a UUID from the kernel"));
         };
         let ready = io::pipe().and_then(|(reader, writer)| {
             let mut command = Command::new(program);
-            for variable in self.hidden {
+            for variable in self.secret_variables {
                 command.env_remove(variable);
             }
-            command.args(arguments).envs(self.environment).env(MARK, &mark).stdout(writer.try_clone()?).stderr(writer);
+            command
+                .args(arguments)
+                .envs(self.environment)
+                .env(RUN_ID_VARIABLE, &run_id)
+                .stdout(writer.try_clone()?)
+                .stderr(writer);
             Ok((Receiver::from_owned_fd(reader.into())?, command))
         });
         let (output, command) = match ready {
@@ -80,26 +85,26 @@ impl Hook<'_> {
             Err(error) => return CommandResult::NotStarted(error),
         };
         // The guard has one thread, and the disk with the program on it may hang.
-        let group = match timeout(self.limit, Group::start_beside(command)).await {
+        let group = match timeout(self.limit, Group::spawn_in_background(command)).await {
             Ok(Ok(group)) => group,
-            Ok(Err(ended)) => return ended,
+            Ok(Err(result)) => return result,
             Err(_) => return CommandResult::TimedOut(self.limit),
         };
-        group.is_expendable();
-        let mut listening = tokio::spawn(listen(self.name, output));
-        let ended = group.end_all(self.limit).await;
+        group.reset_oom_score();
+        let mut logger = tokio::spawn(log_output(self.name, output));
+        let result = group.wait_and_kill(self.limit).await;
         // Inspecting a stuck process can block, so limit the wait.
-        let _ = timeout(OUTPUT_TIMEOUT, spawn_blocking(move || end_strays(&mark))).await;
-        if timeout(OUTPUT_TIMEOUT, &mut listening).await.is_err() {
-            listening.abort();
+        let _ = timeout(OUTPUT_TIMEOUT, spawn_blocking(move || kill_orphans(&run_id))).await;
+        if timeout(OUTPUT_TIMEOUT, &mut logger).await.is_err() {
+            logger.abort();
         }
-        ended
+        result
     }
 }
 
 /// Kills descendants that left the process group (`setsid`, `nohup` with job control). Finds them by environment.
-fn end_strays(mark: &str) {
-    let variable = format!("{MARK}={mark}");
+fn kill_orphans(run_id: &str) {
+    let variable = format!("{RUN_ID_VARIABLE}={run_id}");
     let inherits = |process: &Path| {
         let environment = std::fs::read(process.join("environ")).unwrap_or_default();
         environment.split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes())
@@ -110,10 +115,10 @@ fn end_strays(mark: &str) {
         for process in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
             let pid = process.file_name().to_str().and_then(|name| name.parse().ok()).and_then(Pid::from_raw);
             // Open the pidfd before checking, so that a reused pid is never signalled.
-            let Some(Ok(held)) = pid.map(|pid| pidfd_open(pid, PidfdFlags::empty())) else { continue };
+            let Some(Ok(pidfd)) = pid.map(|pid| pidfd_open(pid, PidfdFlags::empty())) else { continue };
             if inherits(&process.path()) {
                 found = true;
-                let _ = pidfd_send_signal(&held, Signal::KILL);
+                let _ = pidfd_send_signal(&pidfd, Signal::KILL);
             }
         }
         if !found {
@@ -122,16 +127,16 @@ fn end_strays(mark: &str) {
     }
 }
 
-async fn listen(hook: &'static str, mut output: Receiver) {
-    let mut printed = OutputLog::default();
+async fn log_output(hook: &'static str, mut output: Receiver) {
+    let mut log = OutputLog::default();
     let mut bytes = vec![0; 4096];
     while let Ok(count @ 1..) = output.read(&mut bytes).await {
-        printed.take(&bytes[..count], |line| say(hook, line));
+        log.feed(&bytes[..count], |line| emit(hook, line));
     }
-    printed.end(|line| say(hook, line));
+    log.finish(|line| emit(hook, line));
 }
 
-fn say(hook: &'static str, line: &str) {
+fn emit(hook: &'static str, line: &str) {
     info!(event = "hook_output", hook, "{line}");
 }
 
@@ -139,40 +144,40 @@ fn say(hook: &'static str, line: &str) {
 #[derive(Debug, Default)]
 struct OutputLog {
     line: Vec<u8>,
-    told: usize,
-    passed_over: usize,
+    logged_bytes: usize,
+    omitted_bytes: usize,
 }
 
 impl OutputLog {
-    fn take(&mut self, bytes: &[u8], mut say: impl FnMut(&str)) {
+    fn feed(&mut self, bytes: &[u8], mut emit: impl FnMut(&str)) {
         for byte in bytes {
-            if self.told + self.line.len() >= MAX_LOGGED_BYTES {
-                self.passed_over += 1;
+            if self.logged_bytes + self.line.len() >= MAX_LOGGED_BYTES {
+                self.omitted_bytes += 1;
                 continue;
             }
             match byte {
-                b'\n' => self.tell(&mut say),
+                b'\n' => self.flush_line(&mut emit),
                 byte => self.line.push(*byte),
             }
             if self.line.len() == MAX_LINE_BYTES {
-                self.tell(&mut say);
+                self.flush_line(&mut emit);
             }
         }
     }
 
-    fn tell(&mut self, say: &mut impl FnMut(&str)) {
+    fn flush_line(&mut self, emit: &mut impl FnMut(&str)) {
         // Count the newline, so that empty lines use up the limit too.
-        self.told += self.line.len() + 1;
+        self.logged_bytes += self.line.len() + 1;
         if !self.line.is_empty() {
-            say(&String::from_utf8_lossy(&self.line));
+            emit(&String::from_utf8_lossy(&self.line));
             self.line.clear();
         }
     }
 
-    fn end(mut self, mut say: impl FnMut(&str)) {
-        self.tell(&mut say);
-        if self.passed_over > 0 {
-            say(&format!("({} more bytes omitted)", self.passed_over));
+    fn finish(mut self, mut emit: impl FnMut(&str)) {
+        self.flush_line(&mut emit);
+        if self.omitted_bytes > 0 {
+            emit(&format!("({} more bytes omitted)", self.omitted_bytes));
         }
     }
 }
@@ -187,14 +192,14 @@ mod tests {
         ["sh", "-c", text].map(str::to_owned).to_vec()
     }
 
-    async fn run(words: &[String], limit: Duration) -> Result<(), String> {
+    async fn run(argv: &[String], limit: Duration) -> Result<(), String> {
         let environment = vec![("MYSQL_HA_EVENT", "fenced".to_owned())];
-        Hook { name: "fenced", words, environment, hidden: &["HOME".to_owned()], limit }.run().await
+        Hook { name: "fenced", argv, environment, secret_variables: &["HOME".to_owned()], limit }.run().await
     }
 
     #[tokio::test]
     async fn hook_gets_its_environment_without_secrets() {
-        assert!(std::env::var_os("HOME").is_some(), "there is something to hide");
+        assert!(std::env::var_os("HOME").is_some(), "the test needs HOME to be set");
         assert_eq!(run(&script("test \"$MYSQL_HA_EVENT\" = fenced && test -z \"${HOME+x}\""), LONG).await, Ok(()));
         assert_eq!(run(&script("exit 3"), LONG).await, Err("exit status: 3".to_owned()));
         let missing = run(&["/no/such/hook".to_owned()], LONG).await.unwrap_err();
@@ -210,19 +215,19 @@ mod tests {
     #[test]
     fn huge_output_is_truncated_in_the_log() {
         let mut lines = Vec::new();
-        let mut printed = OutputLog::default();
-        printed.take(b"one\n\ntwo", |line| lines.push(line.to_owned()));
-        printed.take(b" and a half\n", |line| lines.push(line.to_owned()));
-        printed.take(&[b'x'; 3 * MAX_LOGGED_BYTES], |line| lines.push(line.to_owned()));
-        printed.end(|line| lines.push(line.to_owned()));
+        let mut log = OutputLog::default();
+        log.feed(b"one\n\ntwo", |line| lines.push(line.to_owned()));
+        log.feed(b" and a half\n", |line| lines.push(line.to_owned()));
+        log.feed(&[b'x'; 3 * MAX_LOGGED_BYTES], |line| lines.push(line.to_owned()));
+        log.finish(|line| lines.push(line.to_owned()));
         assert_eq!(lines[..3], ["one".to_owned(), "two and a half".to_owned(), "x".repeat(MAX_LINE_BYTES)]);
-        assert!(lines.iter().map(String::len).sum::<usize>() < MAX_LOGGED_BYTES + 100, "too much was told");
+        assert!(lines.iter().map(String::len).sum::<usize>() < MAX_LOGGED_BYTES + 100, "too much output was logged");
         let rest = lines.last().unwrap();
         assert!(rest.ends_with("more bytes omitted)"), "{rest}");
     }
 
     /// Waits until the file holds a complete pid, and returns it.
-    async fn told(file: &std::path::Path) -> String {
+    async fn await_pid(file: &std::path::Path) -> String {
         loop {
             match std::fs::read_to_string(file) {
                 Ok(pid) if pid.ends_with('\n') => return pid.trim().to_owned(),
@@ -232,7 +237,7 @@ mod tests {
     }
 
     /// Waits until the process is gone or a zombie.
-    async fn has_ended(pid: &str) {
+    async fn await_exit(pid: &str) {
         while std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z")) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -240,25 +245,25 @@ mod tests {
 
     #[tokio::test]
     async fn hanging_or_forking_hook_leaves_no_processes() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("pid");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("pid");
         // The hook exits, leaving a child with the output pipe open.
         let forks = script(&format!("sleep 1000 & echo $! > {}", file.display()));
         assert_eq!(run(&forks, LONG).await, Ok(()));
-        has_ended(&told(&file).await).await;
+        await_exit(&await_pid(&file).await).await;
         std::fs::remove_file(&file).unwrap();
         let hangs = script(&format!("sleep 1000 & echo $! > {}; wait", file.display()));
         // The child leaves the process group, so killing the group misses it.
-        let leaves = script(&format!(
+        let detaches = script(&format!(
             "setsid sh -c 'echo $$ > {0}; exec sleep 1000' & until test -s {0}; do sleep 0.01; done",
             file.display()
         ));
-        assert_eq!(run(&leaves, LONG).await, Ok(()));
-        has_ended(&told(&file).await).await;
+        assert_eq!(run(&detaches, LONG).await, Ok(()));
+        await_exit(&await_pid(&file).await).await;
         std::fs::remove_file(&file).unwrap();
         // The hook times out after its child has started.
-        let (ended, pid) = tokio::join!(run(&hangs, Duration::from_secs(3)), told(&file));
-        assert_eq!(ended, Err("timed out after 3000 ms and was killed".to_owned()));
-        has_ended(&pid).await;
+        let (result, pid) = tokio::join!(run(&hangs, Duration::from_secs(3)), await_pid(&file));
+        assert_eq!(result, Err("timed out after 3000 ms and was killed".to_owned()));
+        await_exit(&pid).await;
     }
 }

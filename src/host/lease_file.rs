@@ -109,13 +109,13 @@ impl LeaseState {
     }
 }
 
-fn put_id(place: &mut [u8], id: &str) {
+fn put_id(buffer: &mut [u8], id: &str) {
     let length = id.len().min(ID);
-    place[..length].copy_from_slice(&id.as_bytes()[..length]);
+    buffer[..length].copy_from_slice(&id.as_bytes()[..length]);
 }
 
-fn get_id(place: &[u8]) -> String {
-    String::from_utf8_lossy(place).trim_end_matches('\0').to_owned()
+fn get_id(buffer: &[u8]) -> String {
+    String::from_utf8_lossy(buffer).trim_end_matches('\0').to_owned()
 }
 
 fn number(bytes: &[u8]) -> u64 {
@@ -124,14 +124,14 @@ fn number(bytes: &[u8]) -> u64 {
 
 /// Returns the files in `run_dir` with a valid lease at `now`, under any agent name.
 #[must_use]
-pub fn holding(run_dir: &Path, boot_id: &str, now: Moment) -> Vec<(PathBuf, LeaseState)> {
+pub fn valid_leases(run_dir: &Path, boot_id: &str, now: Moment) -> Vec<(PathBuf, LeaseState)> {
     let files = fs::read_dir(run_dir).into_iter().flatten().flatten().map(|file| file.path());
-    let leases = files.filter(|path| path.extension().is_some_and(|end| end == "lease"));
-    let holds = |path: PathBuf| {
+    let leases = files.filter(|path| path.extension().is_some_and(|extension| extension == "lease"));
+    let valid_lease = |path: PathBuf| {
         let state = read(&path).ok().flatten().and_then(Result::ok)?;
         state.left(boot_id, now).is_some().then_some((path, state))
     };
-    leases.filter_map(holds).collect()
+    leases.filter_map(valid_lease).collect()
 }
 
 /// The agent's write handle to the lease file.
@@ -157,11 +157,12 @@ impl LeaseFile {
     /// # Errors
     /// The file or directory cannot be created. The agent can run without it, but the guard then sees no lease.
     pub fn open(path: &Path, boot_id: &str, instance: &str) -> io::Result<Self> {
-        let named = |error: io::Error| io::Error::new(error.kind(), format!("lease file {}: {error}", path.display()));
-        if let Some(folder) = path.parent() {
-            private::create_folder(folder).map_err(named)?;
+        let with_path =
+            |error: io::Error| io::Error::new(error.kind(), format!("lease file {}: {error}", path.display()));
+        if let Some(dir) = path.parent() {
+            private::create_dir(dir).map_err(with_path)?;
         }
-        let file = create(path).map_err(named)?;
+        let file = create(path).map_err(with_path)?;
         let (sequence, stored) =
             read_from(&file).ok().and_then(Result::ok).map_or((0, None), |old| (old.sequence, old.until));
         let state = LeaseState {
@@ -184,7 +185,7 @@ impl LeaseFile {
         // Write even a deleted file: the guard still has it open, and its space is already allocated.
         let written = self.file.write_all_at(&self.state.encode(), 0).map(|()| self.stored = until);
         let result = match written {
-            _ if self.is_gone() => self.recreate(),
+            _ if self.is_replaced() => self.recreate(),
             // A missed renewal only makes the guard fence early. A later deadline must not stay in place.
             Err(_) if until < self.stored => fs::remove_file(&self.path).and_then(|()| self.recreate()),
             written => written,
@@ -193,15 +194,15 @@ impl LeaseFile {
     }
 
     /// Returns whether an operator or a `/run` cleaner removed or replaced the file.
-    fn is_gone(&self) -> bool {
-        let id = |metadata: io::Result<fs::Metadata>| metadata.ok().map(|found| (found.dev(), found.ino()));
-        id(fs::metadata(&self.path)).is_none_or(|there| Some(there) != id(self.file.metadata()))
+    fn is_replaced(&self) -> bool {
+        let id = |metadata: io::Result<fs::Metadata>| metadata.ok().map(|metadata| (metadata.dev(), metadata.ino()));
+        id(fs::metadata(&self.path)).is_none_or(|current| Some(current) != id(self.file.metadata()))
     }
 
     /// Switches to a new file, but only once it holds the lease.
     fn recreate(&mut self) -> io::Result<()> {
-        if let Some(folder) = self.path.parent() {
-            private::create_folder(folder)?;
+        if let Some(dir) = self.path.parent() {
+            private::create_dir(dir)?;
         }
         let file = create(&self.path)?;
         file.write_all_at(&self.state.encode(), 0)?;
@@ -237,7 +238,7 @@ pub struct LeaseReader {
 impl LeaseReader {
     /// Like [`read`]. If `path` has no valid lease, reads the last valid file, which the agent may still be writing.
     pub fn read(&mut self, path: &Path) -> io::Result<Option<Result<LeaseState, Invalid>>> {
-        let found = match File::open(path) {
+        let result = match File::open(path) {
             // The agent created the file but never wrote to it.
             Ok(file) if is_blank(&file).unwrap_or(false) => Ok(None),
             Ok(file) => match read_from(&file) {
@@ -251,7 +252,7 @@ impl LeaseReader {
             Err(error) => Err(error),
         };
         let last = self.last.as_ref().and_then(|file| read_from(file).ok()?.ok());
-        last.map_or(found, |state| Ok(Some(Ok(state))))
+        last.map_or(result, |state| Ok(Some(Ok(state))))
     }
 }
 
@@ -285,8 +286,8 @@ mod tests {
 
     #[test]
     fn lease_file_round_trips() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = LeaseFile::path_in(&folder.path().join("run"), "orders", "db1");
+        let dir = tempfile::tempdir().unwrap();
+        let path = LeaseFile::path_in(&dir.path().join("run"), "orders", "db1");
         assert_eq!(read(&path).unwrap(), None);
         let mut file = LeaseFile::open(&path, BOOT, INSTANCE).unwrap();
         file.write(Some(Moment(7))).unwrap();
@@ -305,8 +306,8 @@ mod tests {
 
     #[test]
     fn opening_preserves_the_previous_lease() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("lease");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lease");
         LeaseFile::open(&path, BOOT, INSTANCE).unwrap().write(Some(Moment(9))).unwrap();
         let mut next = LeaseFile::open(&path, BOOT, "other").unwrap();
         assert_eq!(read(&path).unwrap().unwrap().unwrap().until, Some(Moment(9)));
@@ -316,11 +317,11 @@ mod tests {
 
     #[test]
     fn deleted_or_replaced_file_is_recreated() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("run/lease");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("run/lease");
         let mut file = LeaseFile::open(&path, BOOT, INSTANCE).unwrap();
         file.write(Some(Moment(7))).unwrap();
-        fs::remove_dir_all(folder.path().join("run")).unwrap();
+        fs::remove_dir_all(dir.path().join("run")).unwrap();
         file.write(Some(Moment(8))).unwrap();
         assert_eq!(read(&path).unwrap().unwrap().unwrap().until, Some(Moment(8)));
         fs::remove_file(&path).unwrap();
@@ -331,8 +332,8 @@ mod tests {
 
     #[test]
     fn a_failed_write_never_leaves_a_later_deadline_in_the_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("lease");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lease");
         let mut file = LeaseFile::open(&path, BOOT, INSTANCE).unwrap();
         file.write(Some(Moment(7))).unwrap();
         // Writes to a read-only descriptor fail.
@@ -358,8 +359,8 @@ mod tests {
             let (before, after) = (state(1, old).encode(), state(2, new).encode());
             let mut torn = after;
             torn[cut..].copy_from_slice(&before[cut..]);
-            let whole = torn == before || torn == after;
-            prop_assert_eq!(LeaseState::decode(&torn).is_err(), !whole);
+            let intact = torn == before || torn == after;
+            prop_assert_eq!(LeaseState::decode(&torn).is_err(), !intact);
         }
     }
 }

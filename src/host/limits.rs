@@ -7,13 +7,13 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// systemd defaults to 1024 for programs that use `select`. This one does not use it.
 #[must_use]
 pub fn raise_open_files(wanted: u64) -> u64 {
-    let now = getrlimit(Resource::Nofile);
-    let current = now.current.unwrap_or(u64::MAX);
+    let limit = getrlimit(Resource::Nofile);
+    let current = limit.current.unwrap_or(u64::MAX);
     if current >= wanted {
         return current;
     }
-    let raised = now.maximum.map_or(wanted, |most| most.min(wanted));
-    match setrlimit(Resource::Nofile, Rlimit { current: Some(raised), maximum: now.maximum }) {
+    let raised = limit.maximum.map_or(wanted, |maximum| maximum.min(wanted));
+    match setrlimit(Resource::Nofile, Rlimit { current: Some(raised), maximum: limit.maximum }) {
         Ok(()) => raised,
         Err(_) => current,
     }

@@ -69,21 +69,21 @@ fn trim_heap() {}
 
 /// Returns the address and length of each private, non-writable file mapping without anonymous pages.
 fn unchanged_file_pages(smaps: &str) -> Vec<(usize, usize)> {
-    let mut found = Vec::new();
+    let mut ranges = Vec::new();
     let mut mapping = None;
     for line in smaps.lines() {
-        let mut words = line.split_ascii_whitespace();
-        match (words.next(), words.next()) {
-            (Some("Anonymous:"), Some("0")) => found.extend(mapping.take()),
+        let mut fields = line.split_ascii_whitespace();
+        match (fields.next(), fields.next()) {
+            (Some("Anonymous:"), Some("0")) => ranges.extend(mapping.take()),
             (Some("Anonymous:"), _) => mapping = None,
-            (Some(range), Some(rights)) if !range.ends_with(':') => {
-                let file = words.nth(3).is_some_and(|path| path.starts_with('/'));
-                mapping = range_of(range).filter(|_| file && matches!(rights, "r-xp" | "r--p"));
+            (Some(range), Some(permissions)) if !range.ends_with(':') => {
+                let file = fields.nth(3).is_some_and(|path| path.starts_with('/'));
+                mapping = range_of(range).filter(|_| file && matches!(permissions, "r-xp" | "r--p"));
             }
             _ => {}
         }
     }
-    found
+    ranges
 }
 
 fn range_of(range: &str) -> Option<(usize, usize)> {

@@ -60,19 +60,19 @@ enum Notification {
 /// Returns the notification queue, or `None` without systemd. Sending directly could block if systemd stalls.
 fn systemd() -> Option<&'static Queue<Notification>> {
     static SYSTEMD: OnceLock<Option<Queue<Notification>>> = OnceLock::new();
-    let start = || Queue::start("systemd", QUEUE_CAPACITY, || |word, _| send(&word));
+    let start = || Queue::start("systemd", QUEUE_CAPACITY, || |notification, _| send(&notification));
     SYSTEMD.get_or_init(|| std::env::var_os("NOTIFY_SOCKET").map(|_| start())).as_ref()
 }
 
-fn enqueue(word: Notification) {
+fn enqueue(notification: Notification) {
     if let Some(systemd) = systemd() {
-        systemd.put(word);
+        systemd.put(notification);
     }
 }
 
 /// Ignores errors, because only systemd can restore its socket.
-fn send(word: &Notification) {
-    let state = match word {
+fn send(notification: &Notification) {
+    let state = match notification {
         Notification::Ready => NotifyState::Ready,
         Notification::Watchdog => NotifyState::Watchdog,
         Notification::Status(text) => NotifyState::Status(text),

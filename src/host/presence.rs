@@ -53,13 +53,13 @@ pub struct BeingStopped {
 impl BeingStopped {
     /// Reads the record that `prestop` wrote. Returns `None` if it is missing or corrupt.
     #[must_use]
-    pub fn noted(path: &Path) -> Option<Self> {
+    pub fn read(path: &Path) -> Option<Self> {
         let line = line(path)?;
         let (incarnation, since) = line.split_once(' ')?;
         Some(Self { incarnation: incarnation.to_owned(), since: Moment(since.parse().ok()?) })
     }
 
-    /// Returns whether the incarnation `life` must stay read-only at `now`.
+    /// Returns whether `incarnation` must stay read-only at `now`.
     #[must_use]
     pub fn keeps_closed(&self, incarnation: &str, now: Moment) -> bool {
         self.incarnation == incarnation && now.since(self.since) < STOPPING
@@ -70,20 +70,20 @@ impl BeingStopped {
 #[derive(Debug)]
 pub struct StopFile {
     path: PathBuf,
-    reading: Mutex<BackgroundIo<Option<BeingStopped>>>,
+    io: Mutex<BackgroundIo<Option<BeingStopped>>>,
 }
 
 impl StopFile {
     /// Creates a reader for `path`, which need not exist.
     #[must_use]
     pub fn at(path: PathBuf) -> Self {
-        Self { path, reading: Mutex::default() }
+        Self { path, io: Mutex::default() }
     }
 
     /// Returns the record, or `None` if it is missing or cannot be read in time.
     pub async fn read(&self) -> Option<BeingStopped> {
         let path = self.path.clone();
-        self.reading.lock().await.run(move || BeingStopped::noted(&path)).await.flatten()
+        self.io.lock().await.run(move || BeingStopped::read(&path)).await.flatten()
     }
 }
 
@@ -94,7 +94,7 @@ impl StopFile {
 /// The file cannot be written: `run_dir` is missing (no agent has run since boot) or belongs to another user.
 pub fn write_stop_record(path: &Path, incarnation: &str, now: Moment) -> io::Result<()> {
     // The agent may read concurrently. The checksum exposes a partial write.
-    private::open(path)?.write_all_at(&sealed(&format!("{incarnation} {}", now.0)), 0)
+    private::open(path)?.write_all_at(&encode(&format!("{incarnation} {}", now.0)), 0)
 }
 
 /// Locks an open file. Returns `false` if another process holds the lock.
@@ -113,42 +113,42 @@ pub fn lock(file: &File) -> io::Result<bool> {
 #[must_use]
 pub fn holder(path: &Path) -> Option<u32> {
     let file = File::open(path).ok()?;
-    let held = fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok()??;
-    held.pid.and_then(|pid| u32::try_from(pid.as_raw_nonzero().get()).ok())
+    let lock_info = fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok()??;
+    lock_info.pid.and_then(|pid| u32::try_from(pid.as_raw_nonzero().get()).ok())
 }
 
 /// A file that this process keeps locked. It contains one line of text.
 #[derive(Debug)]
 pub struct Presence {
     file: File,
-    found: String,
+    previous: String,
 }
 
 impl Presence {
-    /// Creates and locks the file. [`Presence::found`] returns its previous content.
+    /// Creates and locks the file. [`Presence::previous`] returns its previous content.
     ///
     /// # Errors
     /// [`io::ErrorKind::AddrInUse`] if another process holds the lock, or any I/O error.
     pub fn take(path: &Path) -> io::Result<Self> {
-        let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-        if let Some(folder) = path.parent() {
-            private::create_folder(folder).map_err(named)?;
+        let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+        if let Some(dir) = path.parent() {
+            private::create_dir(dir).map_err(with_path)?;
         }
-        let file = private::open(path).map_err(named)?;
-        if !lock(&file).map_err(named)? {
-            let held = fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok().flatten();
-            let pid = held.and_then(|held| held.pid).map_or(0, |pid| pid.as_raw_nonzero().get());
+        let file = private::open(path).map_err(with_path)?;
+        if !lock(&file).map_err(with_path)? {
+            let lock_info = fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok().flatten();
+            let pid = lock_info.and_then(|lock_info| lock_info.pid).map_or(0, |pid| pid.as_raw_nonzero().get());
             let text = format!("{}: locked by another process (pid {pid})", path.display());
             return Err(io::Error::new(io::ErrorKind::AddrInUse, text));
         }
-        let found = line_in(&file).map_err(named)?.unwrap_or_default();
-        Ok(Self { file, found })
+        let previous = read_line(&file).map_err(with_path)?.unwrap_or_default();
+        Ok(Self { file, previous })
     }
 
     /// Returns the line that the file contained when it was locked.
     #[must_use]
-    pub fn found(&self) -> &str {
-        &self.found
+    pub fn previous(&self) -> &str {
+        &self.previous
     }
 
     /// Overwrites the line in place, so that a full disk can only affect the first write.
@@ -156,7 +156,7 @@ impl Presence {
     /// # Errors
     /// The write fails.
     pub fn write(&self, text: &str) -> io::Result<()> {
-        self.file.write_all_at(&sealed(text), 0)
+        self.file.write_all_at(&encode(text), 0)
     }
 }
 
@@ -165,23 +165,23 @@ impl Presence {
 pub fn line(path: &Path) -> Option<String> {
     let file = File::open(path).ok()?;
     // Retry in case the read overlapped a write.
-    (0..3).find_map(|_| line_in(&file).ok().flatten())
+    (0..3).find_map(|_| read_line(&file).ok().flatten())
 }
 
-fn line_in(file: &File) -> io::Result<Option<String>> {
+fn read_line(file: &File) -> io::Result<Option<String>> {
     let mut bytes = [0; RECORD_BYTES];
     let length = file.read_at(&mut bytes, 0)?;
-    Ok(unsealed(&bytes[..length]))
+    Ok(decode(&bytes[..length]))
 }
 
 /// Prepends a checksum and pads the text to the record size.
-fn sealed(text: &str) -> Vec<u8> {
+fn encode(text: &str) -> Vec<u8> {
     let mut bytes = format!("{:016x} {text}", checksum(text.as_bytes())).into_bytes();
     bytes.resize(RECORD_BYTES, b' ');
     bytes
 }
 
-fn unsealed(bytes: &[u8]) -> Option<String> {
+fn decode(bytes: &[u8]) -> Option<String> {
     let (sum, text) = std::str::from_utf8(bytes).ok()?.split_once(' ')?;
     let text = text.trim_end_matches(' ');
     (u64::from_str_radix(sum, 16).ok()? == checksum(text.as_bytes())).then(|| text.to_owned())
@@ -194,8 +194,8 @@ mod tests {
 
     #[test]
     fn missing_or_unlocked_file_has_no_holder() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = guard_path(folder.path(), "orders", "db1");
+        let dir = tempfile::tempdir().unwrap();
+        let path = guard_path(dir.path(), "orders", "db1");
         assert_eq!(holder(&path), None);
         drop(Presence::take(&path).unwrap());
         assert_eq!(holder(&path), None);
@@ -203,45 +203,45 @@ mod tests {
 
     #[test]
     fn records_the_incarnation_being_stopped() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = stop_path(folder.path(), "orders", "db1");
-        assert_eq!(BeingStopped::noted(&path), None);
+        let dir = tempfile::tempdir().unwrap();
+        let path = stop_path(dir.path(), "orders", "db1");
+        assert_eq!(BeingStopped::read(&path), None);
         let since = Moment(7_000_000_000);
         for incarnation in ["boot/7/9", "boot/8/10"] {
             write_stop_record(&path, incarnation, since).unwrap();
-            let noted = BeingStopped::noted(&path).unwrap();
-            assert_eq!(noted, BeingStopped { incarnation: incarnation.to_owned(), since });
-            assert!(noted.keeps_closed(incarnation, since + STOPPING / 2));
-            assert!(!noted.keeps_closed(incarnation, since + STOPPING) && !noted.keeps_closed("boot/9/11", since));
+            let record = BeingStopped::read(&path).unwrap();
+            assert_eq!(record, BeingStopped { incarnation: incarnation.to_owned(), since });
+            assert!(record.keeps_closed(incarnation, since + STOPPING / 2));
+            assert!(!record.keeps_closed(incarnation, since + STOPPING) && !record.keeps_closed("boot/9/11", since));
         }
     }
 
     #[test]
     fn next_holder_reads_the_previous_line() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("run/x");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("run/x");
         let first = Presence::take(&path).unwrap();
-        assert_eq!(first.found(), "");
+        assert_eq!(first.previous(), "");
         first.write("a longer line").unwrap();
         first.write("a line").unwrap();
         drop(first);
-        assert_eq!(Presence::take(&path).unwrap().found(), "a line");
+        assert_eq!(Presence::take(&path).unwrap().previous(), "a line");
         assert_eq!(line(&path).as_deref(), Some("a line"));
     }
 
     #[test]
     fn torn_line_is_ignored() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("x");
-        let [old, new] = ["fenced 100 lease_lost", "fenced 999 lease_lost"].map(sealed);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x");
+        let [old, new] = ["fenced 100 lease_lost", "fenced 999 lease_lost"].map(encode);
         std::fs::write(&path, [&new[..26], &old[26..]].concat()).unwrap();
         assert_eq!(line(&path), None);
-        assert_eq!(Presence::take(&path).unwrap().found(), "");
+        assert_eq!(Presence::take(&path).unwrap().previous(), "");
         std::fs::write(&path, new).unwrap();
         assert_eq!(line(&path).as_deref(), Some("fenced 999 lease_lost"));
     }
 
-    /// A process cannot see its own lock, so this runs `look_from_outside` in a child process.
+    /// A process cannot see its own lock, so this checks from a child process.
     #[test]
     fn lock_is_visible_to_and_excludes_other_processes() {
         // The test runs itself as the other process.
@@ -251,10 +251,10 @@ mod tests {
             println!("holder={holder:?} take={take:?}");
             return;
         }
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("x");
-        let held = Presence::take(&path).unwrap();
-        let look = || {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x");
+        let presence = Presence::take(&path).unwrap();
+        let query = || {
             let output = Command::new(std::env::current_exe().unwrap())
                 .args(["lock_is_visible_to_and_excludes_other_processes", "--nocapture"])
                 .env("PRESENCE_TEST_PATH", &path)
@@ -262,10 +262,10 @@ mod tests {
                 .unwrap();
             String::from_utf8_lossy(&output.stdout).into_owned()
         };
-        let seen = look();
-        assert!(seen.contains(&format!("holder=Some({})", std::process::id())), "{seen}");
-        assert!(seen.contains("take=Some(AddrInUse)"), "{seen}");
-        drop(held);
-        assert!(look().contains("holder=None take=None"));
+        let output = query();
+        assert!(output.contains(&format!("holder=Some({})", std::process::id())), "{output}");
+        assert!(output.contains("take=Some(AddrInUse)"), "{output}");
+        drop(presence);
+        assert!(query().contains("holder=None take=None"));
     }
 }

@@ -13,10 +13,10 @@ use rustix::process::{getegid, geteuid};
 
 /// Not world-readable, because a user who can read a file can also lock it.
 const FILE_MODE: u32 = 0o640;
-const FOLDER_MODE: u32 = 0o750;
+const DIR_MODE: u32 = 0o750;
 
-const ALL_WRITE: u32 = 0o002;
-const GROUP_WRITES: u32 = 0o020;
+const WORLD_WRITE: u32 = 0o002;
+const GROUP_WRITE: u32 = 0o020;
 const STICKY: u32 = 0o1000;
 
 /// Why a directory cannot be trusted, with a hint.
@@ -28,62 +28,64 @@ pub struct UntrustedDirectory {
     hint: String,
 }
 
-fn exposed<T>(path: &Path, what: impl Into<String>, hint: impl Into<String>) -> Result<T, UntrustedDirectory> {
+fn untrusted<T>(path: &Path, what: impl Into<String>, hint: impl Into<String>) -> Result<T, UntrustedDirectory> {
     Err(UntrustedDirectory { path: path.to_owned(), what: what.into(), hint: hint.into() })
 }
 
-/// Checks `folder`, its ancestors, and its entries that start with `prefix`. The folder need not exist.
+/// Checks `dir`, its ancestors, and its entries that start with `prefix`. The directory need not exist.
 ///
 /// # Errors
 /// The first path that another user owns or could modify.
-pub fn check(folder: &Path, prefix: &str) -> Result<(), UntrustedDirectory> {
-    for above in folder.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()) {
-        check_ancestor(above)?;
+pub fn check(dir: &Path, prefix: &str) -> Result<(), UntrustedDirectory> {
+    for ancestor in dir.ancestors().skip(1).filter(|ancestor| !ancestor.as_os_str().is_empty()) {
+        check_ancestor(ancestor)?;
     }
-    let Ok(named) = fs::symlink_metadata(folder) else { return Ok(()) };
-    owner(folder, &named)?;
-    let Ok(found) = fs::metadata(folder) else {
-        return exposed(folder, "is a dangling symbolic link", "remove the symbolic link");
+    let Ok(link_metadata) = fs::symlink_metadata(dir) else { return Ok(()) };
+    check_owner(dir, &link_metadata)?;
+    let Ok(metadata) = fs::metadata(dir) else {
+        return untrusted(dir, "is a dangling symbolic link", "remove the symbolic link");
     };
-    owner(folder, &found)?;
-    if writers(&found) {
-        return exposed(
-            folder,
+    check_owner(dir, &metadata)?;
+    if is_writable_by_others(&metadata) {
+        return untrusted(
+            dir,
             "is writable by other users",
             "run chmod go-w on the directory, or configure a dedicated one",
         );
     }
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix)) {
         let path = entry.path();
-        let Ok(found) = fs::symlink_metadata(&path) else { continue };
-        if found.file_type().is_symlink() {
-            return exposed(&path, "is a symbolic link", "remove the link; the agent creates its own files");
+        let Ok(metadata) = fs::symlink_metadata(&path) else { continue };
+        if metadata.file_type().is_symlink() {
+            return untrusted(&path, "is a symbolic link", "remove the link; the agent creates its own files");
         }
-        owner(&path, &found)?;
-        if writers(&found) {
-            return exposed(&path, "is writable by other users", "run chmod go-w on the file, or remove it");
+        check_owner(&path, &metadata)?;
+        if is_writable_by_others(&metadata) {
+            return untrusted(&path, "is writable by other users", "run chmod go-w on the file, or remove it");
         }
     }
     Ok(())
 }
 
-/// Returns a parent directory of `folder` that belongs to another user, who could replace `folder` at any time.
+/// Returns a parent directory of `dir` that belongs to another user, who could replace `dir` at any time.
 #[must_use]
-pub fn foreign_parent(folder: &Path) -> Option<PathBuf> {
-    let resolved = folder.canonicalize().unwrap_or_default();
-    let mut parents = folder.ancestors().skip(1).chain(resolved.ancestors().skip(1));
-    parents.find(|path| fs::metadata(path).is_ok_and(|found| owner(path, &found).is_err())).map(Path::to_owned)
+pub fn foreign_parent(dir: &Path) -> Option<PathBuf> {
+    let resolved = dir.canonicalize().unwrap_or_default();
+    let mut parents = dir.ancestors().skip(1).chain(resolved.ancestors().skip(1));
+    parents
+        .find(|path| fs::metadata(path).is_ok_and(|metadata| check_owner(path, &metadata).is_err()))
+        .map(Path::to_owned)
 }
 
 /// Checks an ancestor. A user who can rename a path component can substitute another directory.
 fn check_ancestor(path: &Path) -> Result<(), UntrustedDirectory> {
-    let Ok(named) = fs::symlink_metadata(path) else { return Ok(()) };
-    if named.file_type().is_symlink() {
-        owner(path, &named)?;
+    let Ok(link_metadata) = fs::symlink_metadata(path) else { return Ok(()) };
+    if link_metadata.file_type().is_symlink() {
+        check_owner(path, &link_metadata)?;
     }
     match fs::metadata(path) {
-        Ok(found) if found.mode() & ALL_WRITE != 0 && found.mode() & STICKY == 0 => exposed(
+        Ok(metadata) if metadata.mode() & WORLD_WRITE != 0 && metadata.mode() & STICKY == 0 => untrusted(
             path,
             "is a world-writable parent directory",
             "run chmod o-w on the directory, or configure another path",
@@ -92,30 +94,30 @@ fn check_ancestor(path: &Path) -> Result<(), UntrustedDirectory> {
     }
 }
 
-fn owner(path: &Path, found: &Metadata) -> Result<(), UntrustedDirectory> {
-    let own = geteuid().as_raw();
-    if found.uid() == 0 || found.uid() == own {
+fn check_owner(path: &Path, metadata: &Metadata) -> Result<(), UntrustedDirectory> {
+    let euid = geteuid().as_raw();
+    if metadata.uid() == 0 || metadata.uid() == euid {
         return Ok(());
     }
-    exposed(
+    untrusted(
         path,
-        format!("is owned by uid {}, not by root or the current user (uid {own})", found.uid()),
+        format!("is owned by uid {}, not by root or the current user (uid {euid})", metadata.uid()),
         "chown the path, remove it if unused, or run the agent as its owner",
     )
 }
 
 /// Returns whether other users may write. Root's group and this process's group are trusted.
-fn writers(found: &Metadata) -> bool {
-    let strange_group = found.gid() != 0 && found.gid() != getegid().as_raw();
-    found.mode() & ALL_WRITE != 0 || (found.mode() & GROUP_WRITES != 0 && strange_group)
+fn is_writable_by_others(metadata: &Metadata) -> bool {
+    let foreign_group = metadata.gid() != 0 && metadata.gid() != getegid().as_raw();
+    metadata.mode() & WORLD_WRITE != 0 || (metadata.mode() & GROUP_WRITE != 0 && foreign_group)
 }
 
 /// Creates a directory and its parents if they are missing.
 ///
 /// # Errors
 /// Any I/O error.
-pub(crate) fn create_folder(path: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(path)
+pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(path)
 }
 
 /// Opens or creates a file for reading and writing.
@@ -152,33 +154,36 @@ mod tests {
 
     #[test]
     fn directory_writable_by_others_is_rejected_with_a_hint() {
-        let folder = tempfile::tempdir().unwrap();
-        let state = folder.path().join("state");
-        assert_eq!(check(&state, ""), Ok(()), "not there yet");
-        create_folder(&state).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let state = dir.path().join("state");
+        assert_eq!(check(&state, ""), Ok(()), "a missing directory is accepted");
+        create_dir(&state).unwrap();
         assert_eq!(fs::metadata(&state).unwrap().mode() & 0o007, 0);
         assert_eq!(check(&state, ""), Ok(()));
         mode(&state, 0o777);
-        let said = check(&state, "").unwrap_err().to_string();
-        assert!(said.contains("state is writable by other users") && said.contains("chmod go-w"), "{said}");
+        let message = check(&state, "").unwrap_err().to_string();
+        assert!(message.contains("state is writable by other users") && message.contains("chmod go-w"), "{message}");
         mode(&state, 0o750);
-        mode(folder.path(), 0o777);
-        let said = check(&state, "").unwrap_err().to_string();
-        assert!(said.contains("world-writable parent"), "{said}");
+        mode(dir.path(), 0o777);
+        let message = check(&state, "").unwrap_err().to_string();
+        assert!(message.contains("world-writable parent"), "{message}");
         // As in /tmp, the sticky bit prevents renaming other users' files.
-        mode(folder.path(), 0o1777);
+        mode(dir.path(), 0o1777);
         assert_eq!(check(&state, ""), Ok(()));
     }
 
     #[test]
     fn symlinks_are_rejected() {
-        let folder = tempfile::tempdir().unwrap();
-        let (victim, link) = (folder.path().join("victim"), folder.path().join("orders-db1.lease"));
+        let dir = tempfile::tempdir().unwrap();
+        let (victim, link) = (dir.path().join("victim"), dir.path().join("orders-db1.lease"));
         fs::write(&victim, "precious").unwrap();
         symlink(&victim, &link).unwrap();
-        let said = check(folder.path(), "orders-db1.").unwrap_err().to_string();
-        assert!(said.contains("orders-db1.lease is a symbolic link") && said.contains("remove the link"), "{said}");
-        assert_eq!(check(folder.path(), "orders-db2."), Ok(()), "another agent's files are its own business");
+        let message = check(dir.path(), "orders-db1.").unwrap_err().to_string();
+        assert!(
+            message.contains("orders-db1.lease is a symbolic link") && message.contains("remove the link"),
+            "{message}"
+        );
+        assert_eq!(check(dir.path(), "orders-db2."), Ok(()), "another agent's files are not checked");
         assert!(open(&link).is_err());
         create_new(&link).unwrap();
         assert!(!fs::symlink_metadata(&link).unwrap().file_type().is_symlink());
@@ -189,26 +194,26 @@ mod tests {
     #[ignore = "needs root"]
     fn files_of_other_users_are_rejected() {
         assert!(geteuid().is_root(), "this test needs root");
-        let folder = tempfile::tempdir().unwrap();
-        let state = folder.path().join("state");
-        create_folder(&state).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let state = dir.path().join("state");
+        create_dir(&state).unwrap();
         let file = state.join("member.json");
         fs::write(&file, "{}").unwrap();
         chown(&file, Some(12_345), None).unwrap();
-        let said = check(&state, "").unwrap_err().to_string();
-        assert!(said.contains("member.json is owned by uid 12345") && said.contains("chown"), "{said}");
+        let message = check(&state, "").unwrap_err().to_string();
+        assert!(message.contains("member.json is owned by uid 12345") && message.contains("chown"), "{message}");
         chown(&file, Some(0), None).unwrap();
         chown(&state, Some(12_345), None).unwrap();
         assert!(check(&state, "").unwrap_err().to_string().contains("state is owned by uid 12345"));
         assert_eq!(foreign_parent(&state.join("a/b")), Some(state.clone()));
         // Another user's link in a shared directory points to our directory.
-        let shared = folder.path().join("shared");
-        create_folder(&shared).unwrap();
+        let shared = dir.path().join("shared");
+        create_dir(&shared).unwrap();
         mode(&shared, 0o1777);
         chown(&state, Some(0), None).unwrap();
         let link = shared.join("state");
         symlink(&state, &link).unwrap();
-        assert_eq!(check(&link, ""), Ok(()), "root's own");
+        assert_eq!(check(&link, ""), Ok(()), "a link owned by root is accepted");
         std::os::unix::fs::lchown(&link, Some(12_345), None).unwrap();
         assert!(check(&link, "").unwrap_err().to_string().contains("is owned by uid 12345"));
         assert!(check(&link.join("deeper"), "").unwrap_err().to_string().contains("is owned by uid 12345"));

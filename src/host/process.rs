@@ -33,7 +33,7 @@ pub enum FindError {
         "cannot connect to {socket}: {source}; hint: check that mysqld is running and mysql.socket is correct",
         socket = socket.display()
     )]
-    NobodyListens {
+    NoListener {
         /// The socket.
         socket: PathBuf,
         /// The error from the connection attempt.
@@ -53,7 +53,7 @@ pub enum FindError {
     },
     /// The listener cannot be identified now, but a retry may succeed.
     #[error("cannot identify the process listening on {socket} right now: {why}", socket = socket.display())]
-    NotNow {
+    Transient {
         /// The socket.
         socket: PathBuf,
         /// The reason.
@@ -97,20 +97,23 @@ impl Mysqld {
     ///
     /// # Errors
     /// See [`FindError`].
-    pub fn behind(socket: &Path) -> Result<Self, FindError> {
-        let not_told = |why: String| FindError::Unidentified { socket: socket.to_owned(), why };
-        let pid = listener(socket)?.ok_or_else(|| not_told("the process is in another PID namespace".into()))?;
+    pub fn from_socket(socket: &Path) -> Result<Self, FindError> {
+        let unidentified = |why: String| FindError::Unidentified { socket: socket.to_owned(), why };
+        let pid = listener(socket)?.ok_or_else(|| unidentified("the process is in another PID namespace".into()))?;
         if pid.is_init() {
-            return Err(not_told("systemd opened the socket".into()));
+            return Err(unidentified("systemd opened the socket".into()));
         }
-        let found = Self::open(pid).map_err(|error| not_told(format!("pid {}: {error}", pid.as_raw_nonzero())))?;
+        let mysqld = Self::open(pid).map_err(|error| unidentified(format!("pid {}: {error}", pid.as_raw_nonzero())))?;
         // The pid may have been reused before the pidfd was opened. Verify that the process is still the listener.
-        let owner_matches = fs::symlink_metadata(socket).and_then(|socket| found.check_named_by(socket.uid()));
-        if listener(socket)? != Some(pid) || found.has_exited() {
-            return Err(FindError::NotNow { socket: socket.to_owned(), why: "the process changed during the lookup" });
+        let owner_matches = fs::symlink_metadata(socket).and_then(|socket| mysqld.check_owner(socket.uid()));
+        if listener(socket)? != Some(pid) || mysqld.has_exited() {
+            return Err(FindError::Transient {
+                socket: socket.to_owned(),
+                why: "the process changed during the lookup",
+            });
         }
-        owner_matches.map_err(|error| not_told(error.to_string()))?;
-        Ok(found)
+        owner_matches.map_err(|error| unidentified(error.to_string()))?;
+        Ok(mysqld)
     }
 
     /// Finds mysqld by its socket. Returns `None` if neither path is given.
@@ -123,17 +126,17 @@ impl Mysqld {
     pub fn find(socket: Option<&Path>, pid_file: Option<&Path>) -> Option<Result<Self, FindError>> {
         let by_file = |listener| pid_file.map(|path| Self::by_pid_file(path, listener));
         let Some(socket) = socket else { return by_file(None) };
-        let (listener, unsure) = match Self::behind(socket) {
+        let (listener, error) = match Self::from_socket(socket) {
             // The listener may be a proxy. Its restart would look like a mysqld crash and cause a failover while the
             // real server is still writable.
             Ok(other) if !is_mysqld(other.pid) => {
                 let why = format!("pid {} is not mysqld", other.pid());
                 (Some(other.pid), FindError::Unidentified { socket: socket.to_owned(), why })
             }
-            Err(unsure @ (FindError::Unidentified { .. } | FindError::NotNow { .. })) => (None, unsure),
-            told => return Some(told),
+            Err(error @ (FindError::Unidentified { .. } | FindError::Transient { .. })) => (None, error),
+            result => return Some(result),
         };
-        by_file(listener).or(Some(Err(unsure)))
+        by_file(listener).or(Some(Err(error)))
     }
 
     /// Finds the process named in `fencing.mysqld_pid_file`. `listener` is the socket's listener, if known. Requires a
@@ -142,28 +145,28 @@ impl Mysqld {
     /// # Errors
     /// [`FindError::PidFile`]: the file is unreadable or invalid, or the process is not a mysqld of the file's owner.
     fn by_pid_file(path: &Path, listener: Option<Pid>) -> Result<Self, FindError> {
-        let wrong = |why: String| FindError::PidFile { path: path.to_owned(), why };
-        let failed = |error: io::Error| wrong(error.to_string());
-        let file = RegularFile::find(CWD, path).and_then(RegularFile::without_hard_links).map_err(failed)?;
+        let invalid = |why: String| FindError::PidFile { path: path.to_owned(), why };
+        let io_error = |error: io::Error| invalid(error.to_string());
+        let file = RegularFile::find(CWD, path).and_then(RegularFile::without_hard_links).map_err(io_error)?;
         let (owner, mode) = (file.metadata.uid(), file.metadata.mode());
         // Root's file may name any process, so no other group may write to it either.
         if mode & 0o002 != 0 || (mode & 0o020 != 0 && owner == 0 && file.metadata.gid() != 0) {
-            return Err(wrong("the file is writable by other users; hint: run chmod go-w on the file".into()));
+            return Err(invalid("the file is writable by other users; hint: run chmod go-w on the file".into()));
         }
-        let text = file.text(MAX_PID_FILE).map_err(failed)?;
+        let text = file.text(MAX_PID_FILE).map_err(io_error)?;
         let pid = text.trim().parse().ok().filter(|pid| *pid > 1).and_then(Pid::from_raw);
-        let pid = pid.ok_or_else(|| wrong("the file contains no pid".into()))?;
-        let found = Self::open(pid).map_err(|error| wrong(format!("pid {}: {error}", pid.as_raw_nonzero())))?;
+        let pid = pid.ok_or_else(|| invalid("the file contains no pid".into()))?;
+        let mysqld = Self::open(pid).map_err(|error| invalid(format!("pid {}: {error}", pid.as_raw_nonzero())))?;
         // After a crash, the pid may have been reused. Skip the name check only if the socket confirms the pid.
         if listener != Some(pid) && !is_mysqld(pid) {
-            return Err(wrong(format!("pid {} is not mysqld", pid.as_raw_nonzero())));
+            return Err(invalid(format!("pid {} is not mysqld", pid.as_raw_nonzero())));
         }
-        found.check_named_by(owner).map_err(failed)?;
-        Ok(found)
+        mysqld.check_owner(owner).map_err(io_error)?;
+        Ok(mysqld)
     }
 
     /// A socket or pid file may only name a process that its `owner` could kill without the agent's help.
-    fn check_named_by(&self, owner: u32) -> io::Result<()> {
+    fn check_owner(&self, owner: u32) -> io::Result<()> {
         let (pid, uid) = (self.pid(), self.uid()?);
         if owner == 0 || owner == uid {
             return Ok(());
@@ -251,17 +254,17 @@ pub(super) fn watch(pid: Pid) -> io::Result<AsyncFd<OwnedFd>> {
 
 /// Returns the pid that called `listen()` on the socket, if this PID namespace can see it.
 fn listener(socket: &Path) -> Result<Option<Pid>, FindError> {
-    let nobody = |error: Errno| FindError::NobodyListens { socket: socket.to_owned(), source: error.into() };
+    let no_listener = |error: Errno| FindError::NoListener { socket: socket.to_owned(), source: error.into() };
     // A frozen server's backlog fills up. A blocking connect would then hang the guard's only thread.
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-    let stream = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None).map_err(nobody)?;
+    let stream = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None).map_err(no_listener)?;
     // mysqld counts this as an aborted connect. That is harmless: max_connect_errors does not apply to unix sockets.
     match SocketAddrUnix::new(socket).and_then(|address| connect(&stream, &address)) {
         Ok(()) => {}
         Err(Errno::AGAIN) => {
-            return Err(FindError::NotNow { socket: socket.to_owned(), why: "the listen backlog is full" });
+            return Err(FindError::Transient { socket: socket.to_owned(), why: "the listen backlog is full" });
         }
-        Err(error) => return Err(nobody(error)),
+        Err(error) => return Err(no_listener(error)),
     }
     match socket_peercred(&stream) {
         Ok(credentials) => Ok(Some(credentials.pid)),
@@ -301,13 +304,13 @@ fn stat(pid: impl std::fmt::Display) -> io::Result<String> {
 
 /// Checks the command line, which also works for renamed packages and builds started through a loader.
 fn is_mysqld(pid: Pid) -> bool {
-    fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).is_ok_and(|line| names_mysqld(&line))
+    fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).is_ok_and(|cmdline| names_mysqld(&cmdline))
 }
 
 /// Matches `mysqld` and `mysqld-debug`, but not `mysqld_exporter` or a path under `/var/run/mysqld`.
-fn names_mysqld(line: &[u8]) -> bool {
-    line.split(|byte| *byte == 0).any(|word| {
-        let name = word.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+fn names_mysqld(cmdline: &[u8]) -> bool {
+    cmdline.split(|byte| *byte == 0).any(|arg| {
+        let name = arg.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
         name == b"mysqld" || name.starts_with(b"mysqld-")
     })
 }
@@ -338,28 +341,28 @@ mod tests {
 
     #[tokio::test]
     async fn finds_the_listening_process() {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("s");
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("s");
         let _listener = UnixListener::bind(&socket).unwrap();
-        let found = Mysqld::behind(&socket).unwrap();
-        assert_eq!(found.pid(), i32::try_from(std::process::id()).unwrap());
-        assert!(!found.has_exited());
+        let mysqld = Mysqld::from_socket(&socket).unwrap();
+        assert_eq!(mysqld.pid(), i32::try_from(std::process::id()).unwrap());
+        assert!(!mysqld.has_exited());
     }
 
     #[tokio::test]
     async fn reports_a_socket_without_listener() {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("s");
-        assert!(matches!(Mysqld::behind(&socket), Err(FindError::NobodyListens { .. })));
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("s");
+        assert!(matches!(Mysqld::from_socket(&socket), Err(FindError::NoListener { .. })));
         drop(UnixListener::bind(&socket).unwrap());
-        assert!(matches!(Mysqld::behind(&socket), Err(FindError::NobodyListens { .. })));
+        assert!(matches!(Mysqld::from_socket(&socket), Err(FindError::NoListener { .. })));
     }
 
     /// A blocking connect would hang on the full backlog.
     #[tokio::test]
     async fn full_backlog_is_reported_without_blocking() {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("s");
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("s");
         let address = SocketAddrUnix::new(&socket).unwrap();
         let listener = socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None).unwrap();
         rustix::net::bind(&listener, &address).unwrap();
@@ -373,7 +376,7 @@ mod tests {
         while let Ok(client) = client() {
             waiting.push(client);
         }
-        let error = Mysqld::behind(&socket).unwrap_err().to_string();
+        let error = Mysqld::from_socket(&socket).unwrap_err().to_string();
         assert!(error.contains("backlog is full"), "{error}");
     }
 
@@ -391,8 +394,8 @@ mod tests {
 
     #[tokio::test]
     async fn stale_pid_file_does_not_match_another_process() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("pid");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("pid");
         let child = sleeper();
         for (text, part) in
             [(child.0.id().to_string(), "is not mysqld"), ("x".into(), "no pid"), ("1".into(), "no pid")]
@@ -405,19 +408,19 @@ mod tests {
 
     #[tokio::test]
     async fn pid_file_is_only_a_fallback() {
-        let folder = tempfile::tempdir().unwrap();
-        let (socket, file) = (folder.path().join("s"), folder.path().join("pid"));
+        let dir = tempfile::tempdir().unwrap();
+        let (socket, file) = (dir.path().join("s"), dir.path().join("pid"));
         fs::write(&file, "x").unwrap();
         let find = |socket: Option<&Path>| Mysqld::find(socket, Some(&file)).unwrap();
         assert!(matches!(find(None), Err(FindError::PidFile { .. })));
-        assert!(matches!(find(Some(&socket)), Err(FindError::NobodyListens { .. })), "its server is down");
+        assert!(matches!(find(Some(&socket)), Err(FindError::NoListener { .. })), "mysqld is down");
         let _listener = UnixListener::bind(&socket).unwrap();
-        assert!(matches!(find(Some(&socket)), Err(FindError::PidFile { .. })), "a proxy listens");
+        assert!(matches!(find(Some(&socket)), Err(FindError::PidFile { .. })), "the listener is a proxy");
         let alone = Mysqld::find(Some(&socket), None).unwrap();
-        assert!(matches!(alone, Err(FindError::Unidentified { .. })), "a proxy's end is not mysqld's");
+        assert!(matches!(alone, Err(FindError::Unidentified { .. })), "a proxy must not be watched as mysqld");
         fs::write(&file, std::process::id().to_string()).unwrap();
-        assert!(find(Some(&socket)).is_ok(), "mysqld under another name");
-        assert!(matches!(find(None), Err(FindError::PidFile { .. })), "whoever has the number by now");
+        assert!(find(Some(&socket)).is_ok(), "a renamed mysqld is accepted");
+        assert!(matches!(find(None), Err(FindError::PidFile { .. })), "the pid may have been reused");
     }
 
     #[tokio::test]
@@ -426,7 +429,7 @@ mod tests {
         let watched = watch(&child);
         watched.kill().unwrap();
         watched.exited().await;
-        assert!(is_dying(child.0.id()), "nobody has waited for it yet");
+        assert!(is_dying(child.0.id()), "a zombie counts as dying");
         assert!(!is_dying(std::process::id()));
     }
 
@@ -444,8 +447,8 @@ mod tests {
         use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 
         assert!(rustix::process::geteuid().is_root(), "this test needs root");
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
         let find = |name: &str| Mysqld::by_pid_file(&at(name), Some(rustix::process::getpid()));
         let refused = |name: &str, reason: &str| {
             let error = find(name).unwrap_err().to_string();
@@ -471,21 +474,21 @@ mod tests {
         refused("pid", "owner is uid 12345");
         let _listener = UnixListener::bind(at("socket")).unwrap();
         symlink(at("socket"), at("redirect")).unwrap();
-        Mysqld::behind(&at("redirect")).unwrap();
+        Mysqld::from_socket(&at("redirect")).unwrap();
         lchown(at("redirect"), Some(12_345), None).unwrap();
-        assert!(Mysqld::behind(&at("redirect")).unwrap_err().to_string().contains("owner is uid 12345"));
+        assert!(Mysqld::from_socket(&at("redirect")).unwrap_err().to_string().contains("owner is uid 12345"));
     }
 
     #[test]
     fn recognizes_mysqld_by_name() {
-        for (line, is) in [
+        for (line, expected) in [
             (&b"/usr/sbin/mysqld\0--datadir=/data"[..], true),
             (b"/lib/ld.so\0--argv0\0/opt/mysql/bin/mysqld-debug\0", true),
             (b"/usr/bin/mysqld_exporter\0--web.listen-address=:9104", false),
             (b"tail\0-f\0/run/mysqld/mysqld.pid", false),
             (b"ls\0/run/mysqld/", false),
         ] {
-            assert_eq!(names_mysqld(line), is, "{}", String::from_utf8_lossy(line));
+            assert_eq!(names_mysqld(line), expected, "{}", String::from_utf8_lossy(line));
         }
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 enum Job<T> {
     Write(T),
     /// A barrier, signalled once all earlier items are written.
-    Reached(SyncSender<()>),
+    Flush(SyncSender<()>),
 }
 
 /// The sending end of the queue. Clones share one writer thread.
@@ -28,16 +28,16 @@ impl<T> Clone for Queue<T> {
 }
 
 impl<T: Send + 'static> Queue<T> {
-    /// Starts the writer thread `name` with a queue of capacity `room`. If that fails, all items are dropped.
+    /// Starts the writer thread `name` with room for `capacity` items. If that fails, all items are dropped.
     ///
     /// `open` runs on the thread and returns the writer, which gets each item and the number dropped since its last
     /// call.
-    pub fn start<Say: FnMut(T, u64)>(name: &str, capacity: usize, open: impl FnOnce() -> Say + Send + 'static) -> Self {
-        let (jobs, waiting) = sync_channel(capacity);
+    pub fn start<W: FnMut(T, u64)>(name: &str, capacity: usize, open: impl FnOnce() -> W + Send + 'static) -> Self {
+        let (jobs, receiver) = sync_channel(capacity);
         let dropped = Arc::<AtomicU64>::default();
         let count = dropped.clone();
         let thread = std::thread::Builder::new().name(name.to_owned());
-        let _ = thread.spawn(move || work(&waiting, &count, open()));
+        let _ = thread.spawn(move || work(&receiver, &count, open()));
         Self { jobs, dropped }
     }
 
@@ -51,18 +51,18 @@ impl<T: Send + 'static> Queue<T> {
     /// Waits up to `limit` for queued items to be written, before the process exits. Returns at once if the queue is
     /// full.
     pub fn settle(&self, limit: Duration) {
-        let (reached, told) = sync_channel(1);
-        if self.jobs.try_send(Job::Reached(reached)).is_ok() {
-            let _ = told.recv_timeout(limit);
+        let (flushed, done) = sync_channel(1);
+        if self.jobs.try_send(Job::Flush(flushed)).is_ok() {
+            let _ = done.recv_timeout(limit);
         }
     }
 }
 
-fn work<T>(waiting: &Receiver<Job<T>>, dropped: &AtomicU64, mut say: impl FnMut(T, u64)) {
-    for job in waiting {
+fn work<T>(receiver: &Receiver<Job<T>>, dropped: &AtomicU64, mut write: impl FnMut(T, u64)) {
+    for job in receiver {
         match job {
-            Job::Write(item) => say(item, dropped.swap(0, Ordering::Relaxed)),
-            Job::Reached(told) => drop(told.send(())),
+            Job::Write(item) => write(item, dropped.swap(0, Ordering::Relaxed)),
+            Job::Flush(done) => drop(done.send(())),
         }
     }
 }
@@ -77,36 +77,36 @@ mod tests {
 
     #[test]
     fn stalled_reader_does_not_block_and_drops_are_reported() {
-        let (listen, listens) = channel::<()>();
-        let (says, said) = channel();
+        let (unblock, blocked) = channel::<()>();
+        let (sender, written) = channel();
         let queue = Queue::start("test", 2, move || {
             move |item: u32, dropped| {
-                says.send((item, dropped)).unwrap();
-                listens.recv().unwrap();
+                sender.send((item, dropped)).unwrap();
+                blocked.recv().unwrap();
             }
         });
         queue.put(1);
-        assert_eq!(said.recv_timeout(LONG), Ok((1, 0)), "it is being said, and hangs");
+        assert_eq!(written.recv_timeout(LONG), Ok((1, 0)), "the writer blocks on the first item");
         for item in 2..=9 {
             queue.put(item);
         }
         queue.settle(Duration::from_millis(1)); // dropped if the queue is full
         for _ in 0..3 {
-            listen.send(()).unwrap();
+            unblock.send(()).unwrap();
         }
-        assert_eq!(said.recv_timeout(LONG), Ok((2, 6)));
-        assert_eq!(said.recv_timeout(LONG), Ok((3, 0)));
+        assert_eq!(written.recv_timeout(LONG), Ok((2, 6)));
+        assert_eq!(written.recv_timeout(LONG), Ok((3, 0)));
         queue.settle(LONG);
         queue.put(10);
-        assert_eq!(said.recv_timeout(LONG), Ok((10, 0)));
+        assert_eq!(written.recv_timeout(LONG), Ok((10, 0)));
     }
 
     #[test]
     fn queued_items_are_flushed_at_exit() {
-        let (says, said) = channel();
-        let queue = Queue::start("test", 100, move || move |item: u32, _| says.send(item).unwrap());
+        let (sender, written) = channel();
+        let queue = Queue::start("test", 100, move || move |item: u32, _| sender.send(item).unwrap());
         (0..50).for_each(|item| queue.put(item));
         queue.settle(LONG);
-        assert_eq!(said.try_iter().count(), 50);
+        assert_eq!(written.try_iter().count(), 50);
     }
 }

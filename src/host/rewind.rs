@@ -9,49 +9,50 @@ use super::private;
 use crate::core::recovery::rewind::Cut;
 
 /// How many of the newest copies are kept.
-const COPIES: usize = 20;
+const MAX_ARCHIVES: usize = 20;
 /// Size limit of all earlier copies together when a new one is made. Unit: bytes.
-const EARLIER_BYTES: u64 = 512 << 20;
+const MAX_EARLIER_BYTES: u64 = 512 << 20;
 
 /// Durably saves the transactions that `cut` removes from `file`, and returns the copy's path. The copy includes the
 /// binlog's header events, so `mysqlbinlog` can read it.
 ///
 /// # Errors
-/// I/O fails, disk space is low or `late` returns true. A partial copy is removed.
+/// I/O fails, disk space is low or `cancelled` returns true. A partial copy is removed.
 pub fn save_rewound(
     state_dir: &Path,
     name: &str,
     file: &File,
     cut: &Cut,
-    late: &dyn Fn() -> bool,
+    cancelled: &dyn Fn() -> bool,
 ) -> io::Result<PathBuf> {
-    let folder = state_dir.join("rewound");
-    private::create_folder(&folder)?;
-    remove_oldest(&folder)?;
+    let dir = state_dir.join("rewound");
+    private::create_dir(&dir)?;
+    remove_oldest(&dir)?;
     let size = cut.head + (cut.whole - cut.at);
-    if size > copy_budget(&folder) {
+    if size > copy_budget(&dir) {
         let text = format!("{size} bytes exceed half of the free space; hint: move state_dir to a larger disk");
         return Err(io::Error::new(io::ErrorKind::StorageFull, text));
     }
-    let path = folder.join(name);
-    let kept = private::create_new(&path).and_then(|to| excerpt(file, cut.head, &[(cut.at, cut.whole)], to, late));
-    if kept.is_err() {
+    let path = dir.join(name);
+    let written =
+        private::create_new(&path).and_then(|to| excerpt(file, cut.head, &[(cut.at, cut.whole)], to, cancelled));
+    if written.is_err() {
         let _ = fs::remove_file(&path);
     }
-    kept?;
-    File::open(&folder)?.sync_all()?;
+    written?;
+    File::open(&dir)?.sync_all()?;
     Ok(path)
 }
 
 /// File names start with a timestamp, so they sort by age.
-fn remove_oldest(folder: &Path) -> io::Result<()> {
-    let mut copies: Vec<PathBuf> =
-        fs::read_dir(folder)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
-    copies.sort();
+fn remove_oldest(dir: &Path) -> io::Result<()> {
+    let mut archives: Vec<PathBuf> =
+        fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
+    archives.sort();
     let mut bytes = 0;
-    for (newer, old) in copies.iter().rev().enumerate() {
+    for (newer, old) in archives.iter().rev().enumerate() {
         bytes += fs::symlink_metadata(old)?.len();
-        if newer + 1 >= COPIES || bytes > EARLIER_BYTES {
+        if newer + 1 >= MAX_ARCHIVES || bytes > MAX_EARLIER_BYTES {
             fs::remove_file(old)?;
         }
     }
@@ -66,28 +67,28 @@ mod tests {
 
     #[test]
     fn copy_contains_header_and_cut_events_and_old_copies_are_pruned() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("binlog.000001");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("binlog.000001");
         let bytes: Vec<u8> = (0..100).map(|byte| byte | 1).collect();
         fs::write(&file, &bytes).unwrap();
         let file = File::open(file).unwrap();
         let cut = Cut { at: 60, head: 30, whole: 90, gtids: GtidSet::new(), count: 1 };
-        for number in 0..COPIES + 3 {
-            let path = save_rewound(folder.path(), &format!("{number:03}.binlog"), &file, &cut, &|| false).unwrap();
+        for number in 0..MAX_ARCHIVES + 3 {
+            let path = save_rewound(dir.path(), &format!("{number:03}.binlog"), &file, &cut, &|| false).unwrap();
             let mut expected = [&bytes[..30], &bytes[60..90]].concat();
             expected[FLAGS] &= !1;
             assert_eq!(fs::read(path).unwrap(), expected);
         }
-        let mut left: Vec<_> =
-            fs::read_dir(folder.path().join("rewound")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        left.sort();
-        assert_eq!((left.len(), left[0].to_str()), (COPIES, Some("003.binlog")));
-        assert!(save_rewound(folder.path(), "late", &file, &cut, &|| true).is_err());
-        assert!(!folder.path().join("rewound/late").exists());
+        let mut remaining: Vec<_> =
+            fs::read_dir(dir.path().join("rewound")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        remaining.sort();
+        assert_eq!((remaining.len(), remaining[0].to_str()), (MAX_ARCHIVES, Some("003.binlog")));
+        assert!(save_rewound(dir.path(), "late", &file, &cut, &|| true).is_err());
+        assert!(!dir.path().join("rewound/late").exists());
 
-        let large = folder.path().join("rewound/large");
-        File::create(&large).unwrap().set_len(EARLIER_BYTES + 1).unwrap();
-        let error = save_rewound(folder.path(), "next", &file, &Cut { whole: 1 << 60, ..cut }, &|| false).unwrap_err();
+        let large = dir.path().join("rewound/large");
+        File::create(&large).unwrap().set_len(MAX_EARLIER_BYTES + 1).unwrap();
+        let error = save_rewound(dir.path(), "next", &file, &Cut { whole: 1 << 60, ..cut }, &|| false).unwrap_err();
         assert_eq!((error.kind(), large.exists()), (io::ErrorKind::StorageFull, false));
     }
 }

@@ -44,14 +44,15 @@ impl Systemctl {
         }
     }
 
-    /// Starts the unit if `may` accepts its current state. Resets the start limit, but never replaces a pending job.
+    /// Starts the unit if `allowed` accepts its current state. Resets the start limit, but never replaces a pending
+    /// job.
     ///
     /// # Errors
     /// Why the unit was not started, including systemd's message.
-    pub async fn start(&self, unit: &str, may: impl Fn(&Unit) -> bool) -> Result<(), String> {
-        let seen = self.look(unit).await;
-        if !may(&seen) {
-            return Err(format!("the unit's state has changed ({seen})"));
+    pub async fn start(&self, unit: &str, allowed: impl Fn(&Unit) -> bool) -> Result<(), String> {
+        let state = self.look(unit).await;
+        if !allowed(&state) {
+            return Err(format!("the unit's state has changed ({state})"));
         }
         // Ignore errors here. `start` reports any real problem.
         let _ = self.output(&["reset-failed", unit], QUERY_TIMEOUT).await;
@@ -74,14 +75,14 @@ impl Systemctl {
 
     /// Runs `systemctl` and returns its output.
     async fn output(&self, arguments: &[&str], limit: Duration) -> Result<String, String> {
-        let words: Vec<String> = [self.0.as_str()].iter().chain(arguments).map(ToString::to_string).collect();
-        let (ended, text) = run_with_output(&words, limit).await;
-        if ended.is_success() {
+        let argv: Vec<String> = [self.0.as_str()].iter().chain(arguments).map(ToString::to_string).collect();
+        let (result, text) = run_with_output(&argv, limit).await;
+        if result.is_success() {
             return Ok(text);
         }
         let text = text.trim().replace('\n', " ");
         Err(format!(
-            "{}: {ended}{}{text}",
+            "{}: {result}{}{text}",
             format_args!("systemctl {}", arguments[0]),
             if text.is_empty() { "" } else { ": " }
         ))
@@ -98,12 +99,12 @@ mod tests {
     use super::*;
     use crate::model::unit::Terminator;
 
-    /// Creates a `systemctl` stub that logs its calls, prints `state` for `show`, and runs `end` for `start`.
-    fn systemctl(folder: &std::path::Path, state: &str, end: &str) -> Systemctl {
-        let path = folder.join("systemctl");
-        let calls = folder.join("calls");
+    /// Creates a `systemctl` stub that logs its calls, prints `state` for `show`, and runs `on_start` for `start`.
+    fn systemctl(dir: &std::path::Path, state: &str, on_start: &str) -> Systemctl {
+        let path = dir.join("systemctl");
+        let calls = dir.join("calls");
         let text = format!(
-            "#!/bin/sh\necho \"$*\" >> '{}'\ncase $1 in\nshow) printf '{state}' ;;\nstart) {end} ;;\nesac\n",
+            "#!/bin/sh\necho \"$*\" >> '{}'\ncase $1 in\nshow) printf '{state}' ;;\nstart) {on_start} ;;\nesac\n",
             calls.display()
         );
         // Write from a child process. A concurrent test's fork would inherit our descriptor until it execs, and running
@@ -114,8 +115,8 @@ mod tests {
         Systemctl(path.display().to_string())
     }
 
-    fn calls(folder: &std::path::Path) -> Vec<String> {
-        let text = std::fs::read_to_string(folder.join("calls")).unwrap_or_default();
+    fn calls(dir: &std::path::Path) -> Vec<String> {
+        let text = std::fs::read_to_string(dir.join("calls")).unwrap_or_default();
         text.lines().map(|line| line.split(' ').next().unwrap_or_default().to_owned()).collect()
     }
 
@@ -126,33 +127,33 @@ mod tests {
 
     #[tokio::test]
     async fn failed_unit_is_reset_and_started_without_replacing_a_job() {
-        let folder = tempfile::tempdir().unwrap();
-        let systemctl = systemctl(folder.path(), FAILED, "true");
+        let dir = tempfile::tempdir().unwrap();
+        let systemctl = systemctl(dir.path(), FAILED, "true");
         assert_eq!(systemctl.start("mysql.service", |unit| unit.may_start(Terminator::Fence)).await, Ok(()));
-        assert_eq!(calls(folder.path()), ["show", "reset-failed", "start"]);
-        let text = std::fs::read_to_string(folder.path().join("calls")).unwrap();
+        assert_eq!(calls(dir.path()), ["show", "reset-failed", "start"]);
+        let text = std::fs::read_to_string(dir.path().join("calls")).unwrap();
         assert!(text.ends_with("start --job-mode=fail --no-ask-password mysql.service\n"), "{text}");
-        let found = systemctl.settings("mysql.service").await.unwrap();
-        assert_eq!((found.load.as_str(), found.restart.as_str()), ("loaded", "no"));
-        assert!(found.prestop && !found.prestart, "{found:?}");
+        let settings = systemctl.settings("mysql.service").await.unwrap();
+        assert_eq!((settings.load.as_str(), settings.restart.as_str()), ("loaded", "no"));
+        assert!(settings.prestop && !settings.prestart, "{settings:?}");
     }
 
     #[tokio::test]
     async fn stopping_unit_is_not_started() {
         for state in ["deactivating", "inactive", "activating", "active"] {
-            let folder = tempfile::tempdir().unwrap();
-            let systemctl = systemctl(folder.path(), &FAILED.replace("=failed", &format!("={state}")), "true");
-            let left = systemctl.start("mysql.service", |unit| unit.may_start(Terminator::Fence)).await;
-            assert!(left.unwrap_err().contains("state has changed"), "{state}");
-            assert_eq!(calls(folder.path()), ["show"], "{state}");
+            let dir = tempfile::tempdir().unwrap();
+            let systemctl = systemctl(dir.path(), &FAILED.replace("=failed", &format!("={state}")), "true");
+            let result = systemctl.start("mysql.service", |unit| unit.may_start(Terminator::Fence)).await;
+            assert!(result.unwrap_err().contains("state has changed"), "{state}");
+            assert_eq!(calls(dir.path()), ["show"], "{state}");
         }
     }
 
     #[tokio::test]
     async fn reports_systemctl_errors() {
-        let folder = tempfile::tempdir().unwrap();
-        let refuses = systemctl(folder.path(), FAILED, "echo 'Job for mysql.service failed.' >&2; exit 1");
-        let why = refuses.start("mysql.service", |_| true).await.unwrap_err();
+        let dir = tempfile::tempdir().unwrap();
+        let failing = systemctl(dir.path(), FAILED, "echo 'Job for mysql.service failed.' >&2; exit 1");
+        let why = failing.start("mysql.service", |_| true).await.unwrap_err();
         assert_eq!(why, "systemctl start: exit status: 1: Job for mysql.service failed.");
         let missing = Systemctl("/no/such/systemctl".into());
         assert!(matches!(missing.look("mysql.service").await, Unit::Unresponsive(_)));

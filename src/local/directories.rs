@@ -3,7 +3,7 @@
 use crate::config::Config;
 use crate::host::exit::{Exit, ExitMessage};
 use crate::host::private;
-use crate::store::belongs_elsewhere;
+use crate::store::cluster_mismatch;
 
 /// Checks that `state_dir` belongs to this cluster, and that no other user can have written to it or to our files in
 /// `run_dir`. Agents of several clusters may share `run_dir`.
@@ -11,10 +11,10 @@ use crate::store::belongs_elsewhere;
 /// # Errors
 /// Exit code 5 and a message with a hint, if either check fails.
 pub fn trusted_directories(config: &Config) -> Result<(), ExitMessage> {
-    if let Some(why) = belongs_elsewhere(&config.state_dir, &config.cluster) {
+    if let Some(why) = cluster_mismatch(&config.state_dir, &config.cluster) {
         return Err((Exit::Refused, why));
     }
-    let refused = |exposed: private::UntrustedDirectory| (Exit::Refused, exposed.to_string());
+    let refused = |error: private::UntrustedDirectory| (Exit::Refused, error.to_string());
     private::check(&config.state_dir, "").map_err(refused)?;
     private::check(&config.run_dir, &format!("{}-{}.", config.cluster, config.name)).map_err(refused)
 }

@@ -48,23 +48,23 @@ fn socket(config: &Config) -> Option<&Path> {
 /// Returns a message once mysqld appears at a default socket other than the one in use. Otherwise never returns.
 ///
 /// This happens if no socket is configured and mysqld was down at startup. A restart picks the right socket.
-pub async fn socket_elsewhere(config: &Config) -> String {
-    let usual: Vec<&Path> = config.usual_sockets().iter().map(Path::new).collect();
+pub async fn await_moved_socket(config: &Config) -> String {
+    let defaults: Vec<&Path> = config.usual_sockets().iter().map(Path::new).collect();
     let found = match socket(config) {
-        Some(own) if !usual.is_empty() => wait_for_socket(own, &usual).await,
+        Some(current) if !defaults.is_empty() => wait_for_socket(current, &defaults).await,
         _ => None,
     };
     let Some(found) = found else { return std::future::pending().await };
     format!("mysqld's socket appeared at {}; this process must restart to use it", found.display())
 }
 
-/// Waits for a socket to appear. Returns the first of `usual` that exists, or `None` once `own` exists.
-async fn wait_for_socket<'a>(own: &Path, usual: &[&'a Path]) -> Option<&'a Path> {
+/// Waits for a socket to appear. Returns the first of `defaults` that exists, or `None` once `current` exists.
+async fn wait_for_socket<'a>(current: &Path, defaults: &[&'a Path]) -> Option<&'a Path> {
     loop {
-        if exists(own).await {
+        if exists(current).await {
             return None;
         }
-        for other in usual.iter().copied().filter(|path| *path != own) {
+        for other in defaults.iter().copied().filter(|path| *path != current) {
             if exists(other).await {
                 return Some(other);
             }
@@ -88,16 +88,16 @@ pub fn find_process(config: &Config) -> Option<Result<Mysqld, FindError>> {
 /// Starts watching the mysqld process.
 #[must_use]
 pub fn watch_process(config: &Config) -> MysqldWatch {
-    let (found, watched) = watch::channel(None);
+    let (sender, receiver) = watch::channel(None);
     let socket = socket(config).map(Path::to_owned);
-    tokio::spawn(track_process(socket, config.fencing.mysqld_pid_file.clone(), found));
-    watched
+    tokio::spawn(track_process(socket, config.fencing.mysqld_pid_file.clone(), sender));
+    receiver
 }
 
-async fn track_process(socket: Option<PathBuf>, pid_file: Option<PathBuf>, found: watch::Sender<Option<Arc<Mysqld>>>) {
-    let mut complained = false;
+async fn track_process(socket: Option<PathBuf>, pid_file: Option<PathBuf>, sender: watch::Sender<Option<Arc<Mysqld>>>) {
+    let mut logged = false;
     loop {
-        let Some(looked) = Mysqld::find(socket.as_deref(), pid_file.as_deref()) else {
+        let Some(lookup) = Mysqld::find(socket.as_deref(), pid_file.as_deref()) else {
             warn!(
                 event = "mysqld_unknown",
                 "cannot watch the mysqld process over TCP; only probes will detect an exit; \
@@ -105,18 +105,18 @@ async fn track_process(socket: Option<PathBuf>, pid_file: Option<PathBuf>, found
             );
             return;
         };
-        match looked {
+        match lookup {
             Ok(mysqld) => {
-                complained = false;
+                logged = false;
                 info!(event = "mysqld_found", pid = mysqld.pid(), "watching the mysqld process");
                 let mysqld = Arc::new(mysqld);
-                found.send_replace(Some(mysqld.clone()));
+                sender.send_replace(Some(mysqld.clone()));
                 // Keep the old process published until it is replaced, so that other tasks see its exit.
                 mysqld.exited().await;
                 warn!(event = "mysqld_exited", pid = mysqld.pid(), "mysqld has exited");
             }
             Err(error) => {
-                if !std::mem::replace(&mut complained, true) {
+                if !std::mem::replace(&mut logged, true) {
                     info!(event = "mysqld_unknown", %error, "waiting for the mysqld process");
                 }
                 // Another process owns the socket, perhaps permanently. mysqld counts each attempt as an aborted
@@ -136,12 +136,13 @@ mod tests {
 
     #[tokio::test]
     async fn finds_a_socket_that_appears_at_another_path() {
-        let folder = tempfile::tempdir().unwrap();
-        let [own, other] = ["own", "other"].map(|name| folder.path().join(name));
-        let usual = [own.as_path(), other.as_path()];
-        let (found, ()) = tokio::join!(wait_for_socket(&own, &usual), async { std::fs::write(&other, "").unwrap() });
+        let dir = tempfile::tempdir().unwrap();
+        let [current, other] = ["own", "other"].map(|name| dir.path().join(name));
+        let defaults = [current.as_path(), other.as_path()];
+        let (found, ()) =
+            tokio::join!(wait_for_socket(&current, &defaults), async { std::fs::write(&other, "").unwrap() });
         assert_eq!(found, Some(other.as_path()));
-        std::fs::write(&own, "").unwrap();
-        assert_eq!(wait_for_socket(&own, &usual).await, None, "it was right");
+        std::fs::write(&current, "").unwrap();
+        assert_eq!(wait_for_socket(&current, &defaults).await, None, "the configured socket exists");
     }
 }

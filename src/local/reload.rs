@@ -21,8 +21,8 @@ pub fn reloads(path: PathBuf) -> mpsc::Receiver<Config> {
             let path = path.clone();
             match tokio::task::spawn_blocking(move || config::load(&path)).await {
                 Ok(Ok(next)) => drop(sender.send(next).await),
-                Ok(Err(faults)) => {
-                    error!(event = "reload_failed", "reload failed, keeping the current configuration: {faults}")
+                Ok(Err(errors)) => {
+                    error!(event = "reload_failed", "reload failed, keeping the current configuration: {errors}")
                 }
                 Err(error) => error!(
                     event = "reload_failed", %error,

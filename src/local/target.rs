@@ -14,17 +14,17 @@ pub fn files(section: &'static str, tls: &Tls) -> Files {
 /// The agent's account on its own server.
 #[must_use]
 pub fn own_target(config: &Config) -> Target {
-    let place = match &config.mysql.endpoint {
+    let location = match &config.mysql.endpoint {
         Endpoint::Socket(path) => Location::Socket(path.clone()),
         Endpoint::Tcp(address) => tcp(address),
     };
-    account(config, place, &config.mysql.user, &config.mysql.password)
+    account(config, location, &config.mysql.user, &config.mysql.password)
 }
 
-/// Returns the target for an account at `place`. TCP connections use TLS if `mysql.tls` is set.
+/// Returns the target for an account at `location`. TCP connections use TLS if `mysql.tls` is set.
 #[must_use]
-pub fn account(config: &Config, place: Location, user: &str, password: &Secret) -> Target {
-    let target = Target::new(place, user, password.reveal());
+pub fn account(config: &Config, location: Location, user: &str, password: &Secret) -> Target {
+    let target = Target::new(location, user, password.reveal());
     match &config.mysql.tls {
         Some(tls) => target.with_tls(files("mysql.tls", tls)),
         None => target,
@@ -34,8 +34,8 @@ pub fn account(config: &Config, place: Location, user: &str, password: &Secret) 
 /// Returns this server as replicas reach it: at its advertised address, with the replication account.
 #[must_use]
 pub fn replication_target(config: &Config) -> Option<Target> {
-    let place = Location::tcp(&config.mysql.advertise.to_string()).ok()?;
-    Some(account(config, place, &config.mysql.replication.user, &config.mysql.replication.password))
+    let location = Location::tcp(&config.mysql.advertise.to_string()).ok()?;
+    Some(account(config, location, &config.mysql.replication.user, &config.mysql.replication.password))
 }
 
 /// Returns `address` as a place to connect to.

@@ -34,7 +34,7 @@ const LOGIN_GRACE: Duration = Duration::from_millis(500);
 const POLL: Duration = Duration::from_millis(5);
 
 /// Lists the accounts that an eviction has locked.
-const MARKED: &str = "SELECT USER AS user, HOST AS host, ATTRIBUTE->>'$.mysql_ha_agent.shut_out' AS member \
+const EVICTED_ACCOUNTS: &str = "SELECT USER AS user, HOST AS host, ATTRIBUTE->>'$.mysql_ha_agent.shut_out' AS member \
                       FROM information_schema.USER_ATTRIBUTES \
                       WHERE ATTRIBUTE->>'$.mysql_ha_agent.shut_out' IS NOT NULL";
 
@@ -58,7 +58,7 @@ async fn session(control: &Control) -> Result<Connection, ControlError> {
 }
 
 /// See `MysqlAction::ShutOut`.
-pub(crate) async fn evicted(
+pub(crate) async fn evict(
     control: &mut Control,
     member: &str,
     users: &BTreeSet<String>,
@@ -71,13 +71,17 @@ pub(crate) async fn evicted(
     }
     let mut session = session(control).await?;
     for account in accounts(&mut session, users).await?.iter().filter(|account| !account.locked) {
-        let sql = format!("ALTER USER {} ACCOUNT LOCK ATTRIBUTE {}", account.name, literal(&mark(Some(member))));
+        let sql = format!(
+            "ALTER USER {} ACCOUNT LOCK ATTRIBUTE {}",
+            account.name,
+            literal(&eviction_attribute(Some(member)))
+        );
         session.run(&sql, STATEMENT_TIMEOUT).await.doing("locking a replication account")?;
     }
-    all_locked(&mut session, users).await?;
-    end_connections(&mut session, users).await?;
+    verify_locked(&mut session, users).await?;
+    kill_connections(&mut session, users).await?;
     // Verify again that no new login was possible.
-    all_locked(&mut session, users).await?;
+    verify_locked(&mut session, users).await?;
     Ok(ActionResult::Done)
 }
 
@@ -85,9 +89,9 @@ pub(crate) async fn evicted(
 pub(crate) async fn readmit(control: &mut Control, member: &str) -> Result<ActionResult, ControlError> {
     const DOING: &str = "unlocking a replication account";
     let mut session = session(control).await?;
-    let locked = marked(&session.rows(MARKED, STATEMENT_TIMEOUT).await.doing(DOING)?);
-    for (name, _) in locked.into_iter().filter(|(_, of)| of == member) {
-        let sql = format!("ALTER USER {name} ACCOUNT UNLOCK ATTRIBUTE {}", literal(&mark(None)));
+    let locked = parse_evicted(&session.rows(EVICTED_ACCOUNTS, STATEMENT_TIMEOUT).await.doing(DOING)?);
+    for (name, _) in locked.into_iter().filter(|(_, owner)| owner == member) {
+        let sql = format!("ALTER USER {name} ACCOUNT UNLOCK ATTRIBUTE {}", literal(&eviction_attribute(None)));
         session.run(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?;
     }
     Ok(ActionResult::Done)
@@ -107,17 +111,17 @@ pub async fn locked_for_members(
     conn: &mut LazyConnection,
     limit: Duration,
 ) -> Result<Vec<(String, String)>, MysqlError> {
-    Ok(marked(&conn.rows(MARKED, limit).await?))
+    Ok(parse_evicted(&conn.rows(EVICTED_ACCOUNTS, limit).await?))
 }
 
-/// Converts rows of [`MARKED`] to pairs of quoted account name and member.
-fn marked(rows: &[Row]) -> Vec<(String, String)> {
+/// Converts rows of [`EVICTED_ACCOUNTS`] to pairs of quoted account name and member.
+fn parse_evicted(rows: &[Row]) -> Vec<(String, String)> {
     let name = |row: &Row| account_name(&row.text_or_empty("user"), &row.text_or_empty("host"));
     rows.iter().map(|row| (name(row), row.text_or_empty("member"))).collect()
 }
 
 /// Returns the JSON patch for an account's attribute. `None` removes the mark.
-fn mark(member: Option<&str>) -> String {
+fn eviction_attribute(member: Option<&str>) -> String {
     match member {
         // Valid agent names contain no quotes or backslashes.
         Some(member) => format!("{{\"mysql_ha_agent\": {{\"shut_out\": \"{}\"}}}}", member.replace(['"', '\\'], "")),
@@ -134,7 +138,7 @@ fn account_name(user: &str, host: &str) -> String {
 async fn accounts(session: &mut Connection, users: &BTreeSet<String>) -> Result<Vec<Account>, ControlError> {
     let sql = format!(
         "SELECT User AS user, Host AS host, account_locked = 'Y' AS locked FROM mysql.user WHERE User = '' OR User IN ({})",
-        list(users)
+        sql_list(users)
     );
     let rows = session.rows(&sql, STATEMENT_TIMEOUT).await.doing("reading the replication accounts")?;
     let account = |row: &Row| {
@@ -167,10 +171,10 @@ pub async fn remaining_access(
         "SELECT @@server_uuid AS uuid, \
          (SELECT GROUP_CONCAT(QUOTE(User), '@', QUOTE(Host)) FROM mysql.user WHERE User = '' OR User IN ({0})) AS accounts, \
          (SELECT COUNT(*) FROM performance_schema.processlist WHERE USER IN ({0})) AS connections",
-        list(users)
+        sql_list(users)
     );
-    let at = target.place().to_string();
-    let asked = async {
+    let at = target.location().to_string();
+    let query = async {
         // Accounts are read before connections, to catch a login that raced with DROP USER.
         let row = Connection::open(target, limit).await?.row(&sql, limit).await?;
         if !row.text_or_empty("uuid").eq_ignore_ascii_case(server_uuid) {
@@ -183,48 +187,50 @@ pub async fn remaining_access(
             None => None,
         })
     };
-    within(limit, &at, asked).await
+    within(limit, &at, query).await
 }
 
-async fn all_locked(session: &mut Connection, users: &BTreeSet<String>) -> Result<(), ControlError> {
+async fn verify_locked(session: &mut Connection, users: &BTreeSet<String>) -> Result<(), ControlError> {
     match accounts(session, users).await?.into_iter().find(|account| !account.locked) {
-        Some(open) => Err(ControlError::NotInForce(format!("account {} is unlocked despite ACCOUNT LOCK", open.name))),
+        Some(account) => {
+            Err(ControlError::NotInForce(format!("account {} is unlocked despite ACCOUNT LOCK", account.name)))
+        }
         None => Ok(()),
     }
 }
 
-fn list(users: &BTreeSet<String>) -> String {
+fn sql_list(users: &BTreeSet<String>) -> String {
     users.iter().map(|user| literal(user)).collect::<Vec<_>>().join(", ")
 }
 
 /// Kills these users' connections until none is left. A login in progress may have passed the lock check but show no
 /// user name yet. It is killed too if it stays unnamed beyond a grace period.
-async fn end_connections(session: &mut Connection, users: &BTreeSet<String>) -> Result<(), ControlError> {
+async fn kill_connections(session: &mut Connection, users: &BTreeSet<String>) -> Result<(), ControlError> {
     const DOING: &str = "killing the connections of a replication account";
     let sql = format!(
-        "SELECT ID AS id, USER IN ({}) AS theirs FROM performance_schema.processlist \
+        "SELECT ID AS id, USER IN ({}) AS of_users FROM performance_schema.processlist \
          WHERE ID <> CONNECTION_ID() AND (USER IN ({0}) OR USER IS NULL OR USER = 'unauthenticated user')",
-        list(users)
+        sql_list(users)
     );
-    let began = Instant::now();
-    let mut entering: Option<BTreeSet<u64>> = None;
+    let started = Instant::now();
+    let mut pending_logins: Option<BTreeSet<u64>> = None;
     loop {
         let rows = session.rows(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?;
-        let ids = |theirs: bool| {
-            rows.iter().filter(move |row| row.is_on("theirs") == theirs).filter_map(|row| row.number("id"))
+        let ids = |of_users: bool| {
+            rows.iter().filter(move |row| row.is_on("of_users") == of_users).filter_map(|row| row.number("id"))
         };
-        let nameless: BTreeSet<u64> = ids(false).collect();
-        let entered = entering.get_or_insert_with(|| nameless.clone());
-        entered.retain(|id| nameless.contains(id));
-        let overdue = entered.iter().copied().filter(|_| began.elapsed() >= LOGIN_GRACE);
-        let ending: Vec<u64> = ids(true).chain(overdue).collect();
-        if ending.is_empty() && entered.is_empty() {
+        let unauthenticated: BTreeSet<u64> = ids(false).collect();
+        let pending = pending_logins.get_or_insert_with(|| unauthenticated.clone());
+        pending.retain(|id| unauthenticated.contains(id));
+        let overdue = pending.iter().copied().filter(|_| started.elapsed() >= LOGIN_GRACE);
+        let to_kill: Vec<u64> = ids(true).chain(overdue).collect();
+        if to_kill.is_empty() && pending.is_empty() {
             return Ok(());
         }
-        if began.elapsed() >= KILL_TIMEOUT {
-            return Err(ControlError::NotInForce(format!("{} connection(s) still open after KILL", ending.len())));
+        if started.elapsed() >= KILL_TIMEOUT {
+            return Err(ControlError::NotInForce(format!("{} connection(s) still open after KILL", to_kill.len())));
         }
-        for id in ending {
+        for id in to_kill {
             match session.run(&format!("KILL {id}"), STATEMENT_TIMEOUT).await {
                 Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
                 other => other.doing(DOING)?,
@@ -241,7 +247,7 @@ mod tests {
     #[test]
     fn names_are_quoted() {
         assert_eq!(account_name("re'pl", "10.0.0.%"), r"'re''pl'@'10.0.0.%'");
-        assert_eq!(list(&["a".to_owned(), r"b\".to_owned()].into()), r"'a', 'b\\'");
-        assert_eq!(mark(Some("db3")), r#"{"mysql_ha_agent": {"shut_out": "db3"}}"#);
+        assert_eq!(sql_list(&["a".to_owned(), r"b\".to_owned()].into()), r"'a', 'b\\'");
+        assert_eq!(eviction_attribute(Some("db3")), r#"{"mysql_ha_agent": {"shut_out": "db3"}}"#);
     }
 }

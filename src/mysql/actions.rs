@@ -38,7 +38,7 @@ impl Control {
             MysqlAction::StopIo => self.force_stop_io().await,
             MysqlAction::StartApplier => {
                 self.start_applier().await?;
-                self.free_applier().await
+                self.unblock_applier().await
             }
             MysqlAction::WaitApplied { set, limit } => self.wait_applied(set, *limit).await,
             MysqlAction::LiftDelay => delay::lift(self).await,
@@ -51,7 +51,7 @@ impl Control {
                 follow::follow(self, address, server_uuid, final_set, *acknowledge).await
             }
             MysqlAction::GiveHeartbeats { address, server_uuid, set } => {
-                heartbeats::give(self, address, server_uuid, set).await
+                heartbeats::commit_on_primary(self, address, server_uuid, set).await
             }
             MysqlAction::ReconcileNoOps { address, server_uuid, set } => {
                 super::no_ops::reconcile(self, address, server_uuid, set).await
@@ -70,31 +70,31 @@ impl Control {
             MysqlAction::LookBeforeClose => close::precheck_switchover(self).await,
             MysqlAction::Close { limit } => {
                 // An event that was just disabled must not run on the new primary.
-                if let Err(fault) = events::record_disabled(&mut self.conn, &self.settings.schema, EVENTS_TIMEOUT).await
+                if let Err(error) = events::record_disabled(&mut self.conn, &self.settings.schema, EVENTS_TIMEOUT).await
                 {
-                    tracing::warn!(event = "scheduled_events", error = %fault,
+                    tracing::warn!(event = "scheduled_events", %error,
                         "events disabled within the last second may run on the new primary");
                 }
-                close::close_for_switchover(self, *limit).await
+                close::disable_writes_for_switchover(self, *limit).await
             }
             MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
                 close::fence_remote(self, address, server_uuid, *limit, *acknowledged).await
             }
-            MysqlAction::Reach { address, limit } => self.reach(address, *limit).await,
+            MysqlAction::Reach { address, limit } => self.check_reachable(address, *limit).await,
             MysqlAction::FlushBinaryLog => {
-                binlog::begin_new_file(&mut self.conn, binlog::IDLE_ROTATE_BYTES).await.map(|()| ActionResult::Done)
+                binlog::rotate(&mut self.conn, binlog::IDLE_ROTATE_BYTES).await.map(|()| ActionResult::Done)
             }
             MysqlAction::PersistReadOnly => self.persist_read_only().await,
             MysqlAction::CreateHeartbeatTable => self.create_heartbeat_table().await,
             MysqlAction::EndClientConnections => self.end_client_connections().await,
-            MysqlAction::ShutOut { member, users } => accounts::evicted(self, member, users).await,
+            MysqlAction::ShutOut { member, users } => accounts::evict(self, member, users).await,
             MysqlAction::LetIn { member } => accounts::readmit(self, member).await,
             MysqlAction::DisconnectReplicas { replicas } => {
                 super::dump_threads::disconnect(&mut self.conn, replicas).await
             }
             MysqlAction::FindLocked => accounts::find_locked(&mut self.conn).await,
-            MysqlAction::Clone(order) => clone::begin(self, &order.address, &order.server_uuid).await,
-            MysqlAction::EndCopy => clone::end(self).await,
+            MysqlAction::Clone(order) => clone::start(self, &order.address, &order.server_uuid).await,
+            MysqlAction::EndCopy => clone::cancel(self).await,
             MysqlAction::ForgetCopied { .. } => clone::forget_channels(self).await,
         }
     }
@@ -108,14 +108,14 @@ impl Control {
     }
 
     /// Checks that `address` accepts TCP connections. Does not log in, because a hung login would be inconclusive.
-    async fn reach(&mut self, address: &str, limit: Duration) -> Result<ActionResult, ControlError> {
-        let at = self.conn.target().at(address)?.place().to_string();
-        let fault = match tokio::time::timeout(limit, tokio::net::TcpStream::connect(address)).await {
+    async fn check_reachable(&mut self, address: &str, limit: Duration) -> Result<ActionResult, ControlError> {
+        let at = self.conn.target().at(address)?.location().to_string();
+        let error = match tokio::time::timeout(limit, tokio::net::TcpStream::connect(address)).await {
             Ok(Ok(_)) => return Ok(ActionResult::Done),
             Ok(Err(error)) => MysqlError::Refused { at, why: error.to_string() },
             Err(_) => MysqlError::Timeout { at, after: limit },
         };
-        Err(fault).doing("checking that the primary's host is reachable")
+        Err(error).doing("checking that the primary's host is reachable")
     }
 
     /// Disables semi-sync and stops the IO thread, killing sessions that prevent it.
@@ -126,16 +126,16 @@ impl Control {
             self.stop_io().await
         };
         let result = stop.await;
-        if let Err(ControlError::Fault { fault: MysqlError::Timeout { .. }, .. }) = &result {
+        if let Err(ControlError::Mysql { error: MysqlError::Timeout { .. }, .. }) = &result {
             // We may be queued behind another session's STOP REPLICA, which waits for a blocked applier. The
             // controller repeats the action.
-            self.free_applier().await?;
+            self.unblock_applier().await?;
         }
         result
     }
 
     /// Kills the client sessions that hold a metadata lock or row lock for which an applier waits.
-    async fn free_applier(&mut self) -> Result<ActionResult, ControlError> {
+    async fn unblock_applier(&mut self) -> Result<ActionResult, ControlError> {
         let sql = "SELECT DISTINCT holder.PROCESSLIST_ID AS id, holder.PROCESSLIST_USER AS user FROM ( \
                SELECT waits.OWNER_THREAD_ID AS requesting, held.OWNER_THREAD_ID AS blocking \
                FROM performance_schema.metadata_locks waits \
@@ -188,10 +188,10 @@ impl Control {
         let schema = identifier(&self.settings.schema);
         // Check first. `IF NOT EXISTS` is logged even if it creates nothing, which would add GTIDs on every restart.
         let missing = |error: &MysqlError| matches!(error.code(), Some(code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE));
-        let look = format!("SELECT 1 FROM {schema}.heartbeat, {schema}.local LIMIT 0");
-        match self.conn.rows(&look, STATEMENT_TIMEOUT).await {
+        let check = format!("SELECT 1 FROM {schema}.heartbeat, {schema}.local LIMIT 0");
+        match self.conn.rows(&check, STATEMENT_TIMEOUT).await {
             Ok(_) => return Ok(ActionResult::Done),
-            Err(fault) if missing(&fault) => {}
+            Err(error) if missing(&error) => {}
             other => drop(other.doing("checking for the heartbeat table")?),
         }
         for sql in [
@@ -223,7 +223,7 @@ impl Control {
             self.markers % ROWS,
             self.markers
         );
-        let mut conn = LazyConnection::patient(self.conn.target().clone());
+        let mut conn = LazyConnection::without_lock_timeout(self.conn.target().clone());
         heartbeats::open(&mut conn, STATEMENT_TIMEOUT, STATEMENT_TIMEOUT)
             .await
             .doing("connecting to write a marker transaction")?;
@@ -234,24 +234,25 @@ impl Control {
     /// Kills client sessions so that applications reconnect to the new primary. Busy sessions get a grace period, which
     /// runs in the background so that it does not block the executor.
     async fn end_client_connections(&mut self) -> Result<ActionResult, ControlError> {
-        let own = self.conn.target().user().to_owned();
+        let agent_user = self.conn.target().user().to_owned();
         let mut sessions =
             blockers::sessions(&mut self.conn, STATEMENT_TIMEOUT).await.doing("reading the process list")?;
-        let spared = |session: &Session| session.user == own || self.settings.spare_users.contains(&session.user);
+        let is_exempt =
+            |session: &Session| session.user == agent_user || self.settings.spare_users.contains(&session.user);
         // The server counts as a replica as soon as it is read-only, so newer sessions are readers and may stay. After
         // an agent restart the cutoff is unknown, and they are killed too.
-        let came_since = |session: &Session| self.newest_at_close.is_some_and(|newest| session.id > newest);
-        sessions.retain(|session| !spared(session) && !came_since(session) && !session.is_system());
+        let is_newer = |session: &Session| self.newest_at_close.is_some_and(|newest| session.id > newest);
+        sessions.retain(|session| !is_exempt(session) && !is_newer(session) && !session.is_system());
         let (idle, busy): (Vec<Session>, Vec<Session>) =
             sessions.into_iter().partition(|session| session.command == "Sleep");
         let [mut idle, busy] =
             [idle, busy].map(|sessions| sessions.iter().map(|session| session.id).collect::<Vec<_>>());
         let more_idle = idle.split_off(idle.len().min(MAX_INLINE_KILLS));
         let mut conn = LazyConnection::new(self.conn.target().clone());
-        let drained = Instant::now() + DRAIN_TIME;
+        let drain_deadline = Instant::now() + DRAIN_TIME;
         tokio::spawn(async move {
             end_sessions(&mut conn, more_idle).await?;
-            tokio::time::sleep_until(drained).await;
+            tokio::time::sleep_until(drain_deadline).await;
             end_sessions(&mut conn, busy).await
         });
         end_sessions(&mut self.conn, idle).await.doing("killing client connections")?;

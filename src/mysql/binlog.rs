@@ -14,7 +14,7 @@ pub(crate) const IDLE_ROTATE_BYTES: u64 = 64 << 10;
 pub(crate) const URGENT_ROTATE_BYTES: u64 = 16 << 20;
 
 /// Rotates the binlog if the current file exceeds `limit` bytes.
-pub(crate) async fn begin_new_file(conn: &mut LazyConnection, limit: u64) -> Result<(), ControlError> {
+pub(crate) async fn rotate(conn: &mut LazyConnection, limit: u64) -> Result<(), ControlError> {
     const DOING: &str = "reading the binlog position";
     let version =
         conn.row("SELECT @@version AS version", STATEMENT_TIMEOUT).await.doing(DOING)?.text_or_empty("version");

@@ -18,7 +18,7 @@ pub struct Session {
     pub state: String,
     /// Holds a `GLOBAL` or `COMMIT` metadata lock, which can block read-only. Write statements, `LOCK TABLES … WRITE`
     /// and `FLUSH TABLES WITH READ LOCK` take these.
-    pub holds: bool,
+    pub holds_lock: bool,
     /// The beginning of its statement.
     pub statement: String,
     /// The `TIME` column. The server rounds it, so only 2 or more guarantees that a full second has passed.
@@ -29,7 +29,7 @@ pub struct Session {
 pub const NO_ACKNOWLEDGEMENT: &str = "no replica acknowledges the commit (semi-sync)";
 /// Appended if a blocked commit is an account statement. It holds the ACL lock, so bringing a replica back does not
 /// help (`docs/hazards.md#16-stuck-commits`).
-const NOBODY_LOGS_IN: &str = "a blocked account statement prevents all logins, including replicas; \
+const LOGINS_BLOCKED: &str = "a blocked account statement prevents all logins, including replicas; \
      hint: set degrade.allow_times above 0 and reload the agent, or kill -9 mysqld";
 /// Prefixes of account statements.
 const ACCOUNT_STATEMENTS: [&str; 10] = [
@@ -46,7 +46,7 @@ const ACCOUNT_STATEMENTS: [&str; 10] = [
 ];
 
 /// Session states in which the agent's write can block on a healthy server, with their explanations.
-const EXCUSES: [(&str, &str); 7] = [
+const BENIGN_STATES: [(&str, &str); 7] = [
     ("Waiting for semi-sync ACK", NO_ACKNOWLEDGEMENT),
     ("Waiting for global read lock", "a global read lock (FLUSH TABLES WITH READ LOCK, a backup)"),
     ("Waiting for commit lock", "a global read lock (FLUSH TABLES WITH READ LOCK, a backup)"),
@@ -59,15 +59,15 @@ const EXCUSES: [(&str, &str); 7] = [
 /// Returns a benign explanation for a session state. There is none for a full disk or a hung storage engine.
 #[must_use]
 pub fn benign_explanation(state: &str) -> Option<&'static str> {
-    EXCUSES.iter().find(|(start, _)| state.starts_with(start)).map(|(_, words)| *words)
+    BENIGN_STATES.iter().find(|(start, _)| state.starts_with(start)).map(|(_, explanation)| *explanation)
 }
 
 /// Returns the message for missing acknowledgements.
 #[must_use]
-pub fn without_acknowledgement(sessions: &[Session]) -> String {
+pub fn describe_ack_wait(sessions: &[Session]) -> String {
     // Match the statement. Behind another blocked commit, its state is just `waiting for handler commit`.
     match sessions.iter().any(Session::changes_accounts) {
-        true => format!("{NO_ACKNOWLEDGEMENT}; {NOBODY_LOGS_IN}"),
+        true => format!("{NO_ACKNOWLEDGEMENT}; {LOGINS_BLOCKED}"),
         false => NO_ACKNOWLEDGEMENT.to_owned(),
     }
 }
@@ -76,13 +76,13 @@ impl Session {
     /// Whether this is an account statement. Never print its text, which may contain a password.
     fn changes_accounts(&self) -> bool {
         let statement = self.statement.to_ascii_uppercase();
-        self.command == "Query" && ACCOUNT_STATEMENTS.iter().any(|beginning| statement.starts_with(beginning))
+        self.command == "Query" && ACCOUNT_STATEMENTS.iter().any(|prefix| statement.starts_with(prefix))
     }
 
     /// Waits for a semi-sync acknowledgement.
     #[must_use]
     pub fn waits_for_ack(&self) -> bool {
-        self.state.starts_with(EXCUSES[0].0)
+        self.state.starts_with(BENIGN_STATES[0].0)
     }
 
     /// Whether this is a server thread, a dump thread or an unfinished login. These never count as blockers.
@@ -94,24 +94,24 @@ impl Session {
 
     /// Whether this session has held a lock that blocks read-only for over a second. Ordinary statements finish sooner.
     #[must_use]
-    pub fn holds_up(&self) -> bool {
-        self.holds && !self.is_system() && self.seconds >= 2
+    pub fn is_long_blocker(&self) -> bool {
+        self.holds_lock && !self.is_system() && self.seconds >= 2
     }
 
     /// Describes the session's activity and its duration.
     #[must_use]
-    pub fn for_how_long(&self) -> String {
+    pub fn describe_with_duration(&self) -> String {
         format!("{} (for {} s)", self.describe(), self.seconds)
     }
 
     fn describe(&self) -> String {
-        let does = match (self.state.as_str(), self.statement.as_str()) {
+        let activity = match (self.state.as_str(), self.statement.as_str()) {
             ("", "") => "idle in a transaction or holding locks".to_owned(),
             (state, "") => state.to_owned(),
             _ if self.changes_accounts() => "an account statement".to_owned(),
             (_, statement) => statement.to_owned(),
         };
-        format!("session {} of {}: {does}", self.id, self.user)
+        format!("session {} of {}: {activity}", self.id, self.user)
     }
 }
 
@@ -124,7 +124,7 @@ pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<
     let sql = "SELECT p.ID = CONNECTION_ID() AS own, p.ID AS id, p.USER AS user, p.COMMAND AS command, p.STATE AS state, \
          p.TIME AS seconds, LEFT(p.INFO, 120) AS statement, \
          t.THREAD_ID IN (SELECT l.OWNER_THREAD_ID FROM performance_schema.metadata_locks l USE INDEX () \
-         WHERE l.LOCK_STATUS = 'GRANTED' AND l.OBJECT_TYPE IN ('GLOBAL', 'COMMIT')) AS holds \
+         WHERE l.LOCK_STATUS = 'GRANTED' AND l.OBJECT_TYPE IN ('GLOBAL', 'COMMIT')) AS holds_lock \
          FROM performance_schema.processlist p USE INDEX () \
          JOIN performance_schema.threads t USE INDEX () ON t.PROCESSLIST_ID = p.ID";
     let (own, others): (Vec<Row>, Vec<Row>) =
@@ -132,7 +132,7 @@ pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<
     // Mistaking this for an empty list could let unacknowledged commits return OK (`docs/hazards.md#8-clean-shutdown`,
     // `docs/hazards.md#10-released-commits`).
     if own.is_empty() {
-        return Err(MysqlError::Blind { at: conn.target().place().to_string() });
+        return Err(MysqlError::NoProcessList { at: conn.target().location().to_string() });
     }
     Ok(others.iter().map(session).collect())
 }
@@ -145,16 +145,16 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// # Errors
 /// See [`MysqlError`].
-pub async fn holding_up(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Session>, MysqlError> {
+pub async fn long_blockers(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Session>, MysqlError> {
     let mut first = sessions(conn, limit).await?;
-    first.retain(Session::holds_up);
+    first.retain(Session::is_long_blocker);
     if first.is_empty() {
         return Ok(first);
     }
     tokio::time::sleep(SAMPLE_INTERVAL).await;
-    let mut again = sessions(conn, limit).await?;
-    again.retain(|session| session.holds_up() && first.iter().any(|before| before.id == session.id));
-    Ok(again)
+    let mut second = sessions(conn, limit).await?;
+    second.retain(|session| session.is_long_blocker() && first.iter().any(|before| before.id == session.id));
+    Ok(second)
 }
 
 fn session(row: &Row) -> Session {
@@ -163,7 +163,7 @@ fn session(row: &Row) -> Session {
         user: row.text_or_empty("user"),
         command: row.text_or_empty("command"),
         state: row.text_or_empty("state"),
-        holds: row.is_on("holds"),
+        holds_lock: row.is_on("holds_lock"),
         seconds: row.number("seconds").unwrap_or(0),
         statement: row.text_or_empty("statement").split_whitespace().collect::<Vec<_>>().join(" "),
     }
@@ -172,8 +172,9 @@ fn session(row: &Row) -> Session {
 /// Describes up to three lock holders that are not waiting themselves. Empty if there are none.
 #[must_use]
 pub fn describe_holders(sessions: &[Session]) -> String {
-    let holds = |session: &&Session| session.holds && !session.is_system() && !session.state.starts_with("Waiting for");
-    sessions.iter().filter(holds).take(3).map(Session::describe).collect::<Vec<_>>().join("; ")
+    let is_holder =
+        |session: &&Session| session.holds_lock && !session.is_system() && !session.state.starts_with("Waiting for");
+    sessions.iter().filter(is_holder).take(3).map(Session::describe).collect::<Vec<_>>().join("; ")
 }
 
 /// Describes the likely blockers for an error message.
@@ -183,7 +184,7 @@ pub fn describe(sessions: &[Session]) -> String {
     if !waits.is_empty() {
         return format!("{} commit(s) waiting for a semi-sync acknowledgement", waits.len());
     }
-    let busy = |session: &&Session| !session.is_system() && (session.holds || session.command == "Query");
+    let busy = |session: &&Session| !session.is_system() && (session.holds_lock || session.command == "Query");
     let names: Vec<_> = sessions.iter().filter(busy).take(5).map(Session::describe).collect();
     if names.is_empty() { "no blocking session found".into() } else { names.join("; ") }
 }
@@ -219,15 +220,18 @@ mod tests {
             user: "root".into(),
             command: "Query".into(),
             state: state.into(),
-            holds: true,
+            holds_lock: true,
             seconds: 0,
             statement: statement.into(),
         };
         let account = session("waiting for handler commit", "create user late IDENTIFIED BY 'secret'");
         let commit = session("Waiting for semi-sync ACK from replica", "INSERT INTO grants VALUES (1)");
-        let said = without_acknowledgement(&[commit.clone(), account.clone()]);
-        assert!(said.starts_with(NO_ACKNOWLEDGEMENT) && said.contains("logins") && !said.contains("secret"), "{said}");
-        assert_eq!(without_acknowledgement(&[commit]), NO_ACKNOWLEDGEMENT);
+        let message = describe_ack_wait(&[commit.clone(), account.clone()]);
+        assert!(
+            message.starts_with(NO_ACKNOWLEDGEMENT) && message.contains("logins") && !message.contains("secret"),
+            "{message}"
+        );
+        assert_eq!(describe_ack_wait(&[commit]), NO_ACKNOWLEDGEMENT);
         assert_eq!(describe(&[account]), "session 1 of root: an account statement");
     }
 
@@ -238,7 +242,7 @@ mod tests {
             user: user.into(),
             command: command.into(),
             state: String::new(),
-            holds: true,
+            holds_lock: true,
             statement: "SELECT 1".into(),
             seconds: 0,
         };
@@ -253,16 +257,21 @@ mod tests {
             user: "app".into(),
             command: command.into(),
             state: state.into(),
-            holds: true,
+            holds_lock: true,
             statement: String::new(),
             seconds,
         };
-        assert!(session("Sleep", "", 2).holds_up() && session("Query", "copy to tmp table", 60).holds_up());
+        assert!(
+            session("Sleep", "", 2).is_long_blocker() && session("Query", "copy to tmp table", 60).is_long_blocker()
+        );
         // A TIME of 1 can mean anything from 0 to 2 seconds.
-        assert!(!session("Query", "updating", 1).holds_up() && !session("Binlog Dump GTID", "", 60).holds_up());
-        assert!(!Session { holds: false, ..session("Sleep", "", 60) }.holds_up());
+        assert!(
+            !session("Query", "updating", 1).is_long_blocker()
+                && !session("Binlog Dump GTID", "", 60).is_long_blocker()
+        );
+        assert!(!Session { holds_lock: false, ..session("Sleep", "", 60) }.is_long_blocker());
         assert_eq!(
-            session("Sleep", "", 60).for_how_long(),
+            session("Sleep", "", 60).describe_with_duration(),
             "session 7 of app: idle in a transaction or holding locks (for 60 s)"
         );
         let all = [session("Query", "Waiting for global read lock", 60), session("Sleep", "", 3)];

@@ -20,7 +20,7 @@ use crate::model::snapshot::ClusterSnapshot;
 use crate::store::{self, StateFile, StoreError};
 
 /// How long to wait for another member or for the disk. Either may hang.
-const OPTIONAL_STEP: Duration = Duration::from_secs(1);
+const OPTIONAL_STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a value is written in SQL.
 #[derive(Clone, Copy)]
@@ -175,7 +175,7 @@ impl OptionStore {
         access: impl FnOnce(&StateFile<ChannelOptions>) -> Result<T, StoreError> + Send + 'static,
     ) -> Option<T> {
         let file = self.file.clone()?;
-        let result = store::with_timeout(OPTIONAL_STEP, move || access(&file)).await;
+        let result = store::with_timeout(OPTIONAL_STEP_TIMEOUT, move || access(&file)).await;
         if let Err(error) = &result {
             tracing::warn!(event = "channel_options", %error, "cannot access channel.json; hint: check state_dir");
         }
@@ -208,12 +208,12 @@ pub(super) async fn for_new_channel(
     source: &str,
 ) -> Result<ChannelOptions, ControlError> {
     const DOING: &str = "reading the source's channel options";
-    let own_files = conn.row(TLS_FILES, STATEMENT_TIMEOUT).await.doing("reading the TLS settings")?;
+    let local_files = conn.row(TLS_FILES, STATEMENT_TIMEOUT).await.doing("reading the TLS settings")?;
     let mut connection = Connection::open(&conn.target().at(source)?, STATEMENT_TIMEOUT).await.doing(DOING)?;
     // A new primary keeps its channel until a replica connects. So no commit waits while the others are asked.
-    let inherited = match inherit(&mut connection, schema, &own_files).await.doing(DOING)? {
+    let inherited = match inherit(&mut connection, schema, &local_files).await.doing(DOING)? {
         Some(options) => Some(options),
-        None => inherit_from_replicas(store, conn.target(), schema, source, &own_files).await,
+        None => inherit_from_replicas(store, conn.target(), schema, source, &local_files).await,
     };
     let options = match (store.load().await, inherited) {
         (Some(mut saved), inherited) => {
@@ -237,33 +237,37 @@ async fn inherit_from_replicas(
     target: &Target,
     schema: &str,
     source: &str,
-    own_files: &Row,
+    local_files: &Row,
 ) -> Option<ChannelOptions> {
     let mut addresses = store.member_addresses();
     addresses.retain(|address| address != source);
     let requests = addresses.into_iter().map(|address| {
-        timeout(OPTIONAL_STEP, async move {
+        timeout(OPTIONAL_STEP_TIMEOUT, async move {
             let mut connection = Connection::open(&target.at(&address).ok()?, STATEMENT_TIMEOUT).await.ok()?;
-            inherit(&mut connection, schema, own_files).await.ok()?
+            inherit(&mut connection, schema, local_files).await.ok()?
         })
     });
     join_all(requests).await.into_iter().flatten().flatten().max_by_key(ChannelOptions::protection)
 }
 
 /// Reads another member's options and adapts them to this host.
-async fn inherit(member: &mut Connection, schema: &str, own_files: &Row) -> Result<Option<ChannelOptions>, MysqlError> {
+async fn inherit(
+    member: &mut Connection,
+    schema: &str,
+    local_files: &Row,
+) -> Result<Option<ChannelOptions>, MysqlError> {
     let status = member.rows("SHOW REPLICA STATUS", STATEMENT_TIMEOUT).await?;
     let Some(status) = channel::classify(member, status, schema, STATEMENT_TIMEOUT).await?.managed else {
         return Ok(None);
     };
     let Some(mut options) = ChannelOptions::read(member, channel::name(&status)).await? else { return Ok(None) };
     options.values.retain(|option, _| !HOST_SPECIFIC.contains(&option.as_str()));
-    let their_files = member.row(TLS_FILES, STATEMENT_TIMEOUT).await?;
+    let member_files = member.row(TLS_FILES, STATEMENT_TIMEOUT).await?;
     for (option, value) in &mut options.values {
-        if their_files.text(option).as_ref() == Some(value)
-            && let Some(own) = own_files.text(option).filter(|own| !own.is_empty())
+        if member_files.text(option).as_ref() == Some(value)
+            && let Some(local) = local_files.text(option).filter(|local| !local.is_empty())
         {
-            *value = own;
+            *value = local;
         }
     }
     Ok(Some(options))

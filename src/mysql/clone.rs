@@ -76,12 +76,13 @@ pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneS
 /// # Errors
 /// See [`ControlError`].
 pub(crate) async fn last_start_time(control: &mut Control) -> Result<Option<String>, ControlError> {
-    let said = status(&mut control.conn, STATEMENT_TIMEOUT).await.doing("reading performance_schema.clone_status")?;
-    Ok(said.began)
+    let progress =
+        status(&mut control.conn, STATEMENT_TIMEOUT).await.doing("reading performance_schema.clone_status")?;
+    Ok(progress.began)
 }
 
 /// See `MysqlAction::Clone`.
-pub(crate) async fn begin(
+pub(crate) async fn start(
     control: &mut Control,
     address: &str,
     server_uuid: &str,
@@ -91,29 +92,29 @@ pub(crate) async fn begin(
     control.stop_io().await?;
     // Fails if a commit is waiting, so that the clone cannot cause a false OK.
     semisync::disable_source(&mut control.conn).await?;
-    if !is_closed(control).await? {
+    if !is_read_only(control).await? {
         return Err(ControlError::NotInForce("clone not started: this server is not read-only".into()));
     }
     // Persisted variables survive the clone, so the server restarts read-only.
     control.persist_read_only().await?;
     let mut donor = peer::connect_to(control, address, server_uuid, STATEMENT_TIMEOUT).await?;
-    load_at(&mut donor).await?;
+    load_plugin_on_donor(&mut donor).await?;
     if control.position().await?.unapplied().is_empty() {
         // Its metadata locks would block the clone from dropping tables.
         super::partial_transaction::ensure_rolled_back(control).await?;
     }
     control.save_channel_options().await?;
-    let begun = lifted(control, address).await;
+    let started = lift_and_start(control, address).await;
     // Restore it even after a failure. It does not affect a clone that has dropped the local data.
-    let closed = control
+    let restored = control
         .conn
         .run("SET GLOBAL super_read_only=ON", STATEMENT_TIMEOUT)
         .await
         .doing("making the server read-only again");
-    begun.and_then(|dropped| closed.map(|()| ActionResult::Cloning { dropped }))
+    started.and_then(|dropped| restored.map(|()| ActionResult::Cloning { dropped }))
 }
 
-async fn is_closed(control: &mut Control) -> Result<bool, ControlError> {
+async fn is_read_only(control: &mut Control) -> Result<bool, ControlError> {
     let sql = "SELECT @@global.super_read_only AND @@global.read_only AS closed";
     Ok(control.conn.row(sql, STATEMENT_TIMEOUT).await.doing("reading super_read_only")?.is_on("closed"))
 }
@@ -122,9 +123,9 @@ const LOADED: &str = "SELECT COUNT(*) AS loaded FROM information_schema.PLUGINS 
 const INSTALL: &str = "INSTALL PLUGIN clone SONAME 'mysql_clone.so'";
 
 /// Installs the plugin on the donor if necessary. A read-only donor refuses, and needs `packaging/mysql-ha.cnf`.
-async fn load_at(donor: &mut Connection) -> Result<(), ControlError> {
-    let looked = donor.row(LOADED, STATEMENT_TIMEOUT).await.doing("checking for the clone plugin on the donor")?;
-    if looked.number("loaded") == Some(1) {
+async fn load_plugin_on_donor(donor: &mut Connection) -> Result<(), ControlError> {
+    let row = donor.row(LOADED, STATEMENT_TIMEOUT).await.doing("checking for the clone plugin on the donor")?;
+    if row.number("loaded") == Some(1) {
         return Ok(());
     }
     donor
@@ -134,13 +135,13 @@ async fn load_at(donor: &mut Connection) -> Result<(), ControlError> {
 }
 
 /// Disables `super_read_only`, but not `read_only`, and starts the clone. Returns whether local data was dropped.
-async fn lifted(control: &mut Control, address: &str) -> Result<bool, ControlError> {
+async fn lift_and_start(control: &mut Control, address: &str) -> Result<bool, ControlError> {
     let Location::Tcp { host, port } = Location::tcp(address)? else { return Ok(false) };
     let before = last_start_time(control).await?;
-    let looked = control.conn.row(LOADED, STATEMENT_TIMEOUT).await.doing("checking for the clone plugin")?;
+    let row = control.conn.row(LOADED, STATEMENT_TIMEOUT).await.doing("checking for the clone plugin")?;
     // INSTALL PLUGIN would not survive the clone's restart. Without the plugin's status table the outcome would be
     // unknown, and the next attempt would destroy the cloned data.
-    if looked.number("loaded") != Some(1) {
+    if row.number("loaded") != Some(1) {
         return Err(ControlError::NotInForce(
             "clone not started: the clone plugin is not loaded; \
              hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld"
@@ -154,14 +155,15 @@ async fn lifted(control: &mut Control, address: &str) -> Result<bool, ControlErr
         .doing("disabling super_read_only for CLONE")?;
     let donors = format!("SET GLOBAL clone_valid_donor_list={}", literal(&format!("{host}:{port}")));
     control.conn.run(&donors, STATEMENT_TIMEOUT).await.doing("setting clone_valid_donor_list")?;
-    let demanded = demand_tls(control).await?;
-    let ended = start_clone(control.conn.target().clone(), &host, port, demanded, control.copied.clone()).await?;
-    has_begun(control, before, ended).await
+    let tls_clause = require_tls(control).await?;
+    let result_receiver =
+        spawn_clone(control.conn.target().clone(), &host, port, tls_clause, control.copied.clone()).await?;
+    await_data_drop(control, before, result_receiver).await
 }
 
 /// Configures TLS for CLONE with mysqld's own files ([`follow::ca_file`]) and returns the `REQUIRE SSL` clause, if
 /// any. CLONE transfers all data, including accounts. By default it allows plaintext and verifies no certificate.
-async fn demand_tls(control: &mut Control) -> Result<&'static str, ControlError> {
+async fn require_tls(control: &mut Control) -> Result<&'static str, ControlError> {
     let has_identity = control.conn.target().tls().map(Files::has_identity);
     let channel_tls = control.replica_status().await?.is_some_and(|row| row.is_on("Source_SSL_Allowed"));
     if has_identity.is_none() && !control.settings.replication_tls.unwrap_or(channel_tls) {
@@ -179,29 +181,29 @@ async fn demand_tls(control: &mut Control) -> Result<&'static str, ControlError>
 }
 
 /// Runs CLONE in the background. It continues even if the agent exits, so its progress is read from the server.
-async fn start_clone(
+async fn spawn_clone(
     target: Target,
     host: &str,
     port: u16,
-    demanded: &str,
+    tls_clause: &str,
     copied: watch::Sender<u32>,
 ) -> Result<oneshot::Receiver<Result<(), MysqlError>>, ControlError> {
     let sql = format!(
-        "CLONE INSTANCE FROM {}@{}:{port} IDENTIFIED BY {}{demanded}",
+        "CLONE INSTANCE FROM {}@{}:{port} IDENTIFIED BY {}{tls_clause}",
         literal(target.user()),
         literal(host),
         literal(target.password())
     );
-    let mut conn = LazyConnection::patient(target);
+    let mut conn = LazyConnection::without_lock_timeout(target);
     conn.open(STATEMENT_TIMEOUT).await.doing("connecting for CLONE")?;
-    let (tell, ended) = oneshot::channel();
+    let (sender, result_receiver) = oneshot::channel();
     tokio::spawn(async move {
         let result = match conn.open(STATEMENT_TIMEOUT).await {
             Ok(connection) => connection.run(&sql, CLONE_TIMEOUT).await,
-            Err(fault) => Err(fault),
+            Err(error) => Err(error),
         };
         match &result {
-            Err(fault) if fault.code() == Some(RESTART_FAILED) => {
+            Err(error) if error.code() == Some(RESTART_FAILED) => {
                 tracing::warn!(
                     event = "copied",
                     "clone complete, but mysqld cannot restart itself; hint: start mysqld if it stays down"
@@ -212,40 +214,41 @@ async fn start_clone(
             Ok(()) | Err(MysqlError::Lost { .. }) => {
                 tracing::info!(event = "copied", "clone ended; mysqld is restarting")
             }
-            Err(fault) => tracing::warn!(event = "copy_failed", error = %fault, "clone failed"),
+            Err(error) => tracing::warn!(event = "copy_failed", %error, "clone failed"),
         }
-        let _ = tell.send(result);
+        let _ = sender.send(result);
     });
-    Ok(ended)
+    Ok(result_receiver)
 }
 
 /// Waits until a clone newer than `before` has dropped the local data or ended. Returns whether data was dropped, which
 /// is not the case if the donor refused.
-async fn has_begun(
+async fn await_data_drop(
     control: &mut Control,
     before: Option<String>,
-    mut ended: oneshot::Receiver<Result<(), MysqlError>>,
+    mut result_receiver: oneshot::Receiver<Result<(), MysqlError>>,
 ) -> Result<bool, ControlError> {
-    let mut end = Instant::now() + START_TIMEOUT;
-    let (mut begun, mut dropped) = (false, false);
+    let mut deadline = Instant::now() + START_TIMEOUT;
+    let (mut started, mut dropped) = (false, false);
     loop {
-        let said = status(&mut control.conn, STATEMENT_TIMEOUT).await.ok().filter(|said| said.began != before);
-        dropped |= said.as_ref().is_some_and(|said| said.dropped);
-        if said.as_ref().is_some_and(|said| said.emptied || said.state != CloneState::InProgress) {
+        let progress =
+            status(&mut control.conn, STATEMENT_TIMEOUT).await.ok().filter(|progress| progress.began != before);
+        dropped |= progress.as_ref().is_some_and(|progress| progress.dropped);
+        if progress.as_ref().is_some_and(|progress| progress.emptied || progress.state != CloneState::InProgress) {
             return Ok(dropped);
         }
-        if said.is_some() && !std::mem::replace(&mut begun, true) {
-            end = Instant::now() + DROP_TIMEOUT;
+        if progress.is_some() && !std::mem::replace(&mut started, true) {
+            deadline = Instant::now() + DROP_TIMEOUT;
         }
-        match ended.try_recv() {
+        match result_receiver.try_recv() {
             // A small clone may have finished already.
             Ok(Ok(())) => return Ok(true),
-            Ok(Err(fault)) if fault.code() == Some(RESTART_FAILED) => return Ok(true),
+            Ok(Err(error)) if error.code() == Some(RESTART_FAILED) => return Ok(true),
             // mysqld restarted or was killed.
             Ok(Err(MysqlError::Lost { .. })) => return Ok(dropped),
-            Ok(Err(fault)) => return Err(fault).doing("starting the clone"),
-            Err(_) if Instant::now() >= end => {
-                let what = if begun { "drop the local data" } else { "start" };
+            Ok(Err(error)) => return Err(error).doing("starting the clone"),
+            Err(_) if Instant::now() >= deadline => {
+                let what = if started { "drop the local data" } else { "start" };
                 let text = format!("CLONE did not {what} in time; aborting it by restoring super_read_only");
                 return Err(ControlError::NotInForce(text));
             }
@@ -255,7 +258,7 @@ async fn has_begun(
 }
 
 /// See `MysqlAction::EndCopy`.
-pub(crate) async fn end(control: &mut Control) -> Result<ActionResult, ControlError> {
+pub(crate) async fn cancel(control: &mut Control) -> Result<ActionResult, ControlError> {
     let sql = "SELECT PID AS id FROM performance_schema.clone_status WHERE STATE = 'In Progress'";
     let rows = control.conn.rows(sql, STATEMENT_TIMEOUT).await.doing("checking for a running clone")?;
     if let Some(id) = rows.first().and_then(|row| row.number("id")) {
@@ -270,7 +273,7 @@ pub(crate) async fn end(control: &mut Control) -> Result<ActionResult, ControlEr
 /// See `MysqlAction::ForgetCopied`. Cloned channels have received nothing, but this is verified:
 /// if the clone's state file is unreadable, an old clone can be mistaken for a new one.
 pub(crate) async fn forget_channels(control: &mut Control) -> Result<ActionResult, ControlError> {
-    if !is_closed(control).await? {
+    if !is_read_only(control).await? {
         return Err(ControlError::NotInForce("the server is not read-only after the clone".into()));
     }
     control.stop_io().await?;

@@ -27,41 +27,44 @@ const READ_ONLY: &str = "SET GLOBAL super_read_only=ON";
 const STATE: &str = "SELECT @@global.super_read_only AND @@global.read_only AS closed, @@global.read_only AS read_only, @@global.gtid_executed AS executed";
 
 /// Reads whether XA was used since startup, and the newest session id. One query, because each gathers all status.
-const COUNTED: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_xa_start', 'Connections')";
+const COUNTERS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_xa_start', 'Connections')";
 
 /// See `MysqlAction::Close`. If XA transactions do not finish, the server stays read-only and
 /// the caller re-enables writes under its lease.
-pub(crate) async fn close_for_switchover(control: &mut Control, limit: Duration) -> Result<ActionResult, ControlError> {
-    let begun = Instant::now();
-    let done = close(control, limit).await?;
+pub(crate) async fn disable_writes_for_switchover(
+    control: &mut Control,
+    limit: Duration,
+) -> Result<ActionResult, ControlError> {
+    let started = Instant::now();
+    let done = disable_writes(control, limit).await?;
     // XA transactions that start later cannot write. Those from before mysqld started failed the precheck.
-    let counted = control.conn.rows(COUNTED, STATEMENT_TIMEOUT).await.doing("checking for XA transactions")?;
+    let counters = control.conn.rows(COUNTERS, STATEMENT_TIMEOUT).await.doing("checking for XA transactions")?;
     let count = |name: &str| {
-        counted.iter().find(|row| row.text_or_empty("Variable_name") == name).and_then(|row| row.number("Value"))
+        counters.iter().find(|row| row.text_or_empty("Variable_name") == name).and_then(|row| row.number("Value"))
     };
     control.newest_at_close = count("Connections");
     if count("Com_xa_start") == Some(0) {
         return Ok(done);
     }
-    let left = limit.saturating_sub(begun.elapsed());
-    if !xa::settle(&mut control.conn, left).await.doing("waiting for XA transactions")? {
+    let remaining = limit.saturating_sub(started.elapsed());
+    if !xa::drain(&mut control.conn, remaining).await.doing("waiting for XA transactions")? {
         let limit = limit.as_millis();
         let why = format!("XA transactions did not finish within {limit} ms");
         return Err(ControlError::NotInForce(why));
     }
     let after = control.conn.row(STATE, STATEMENT_TIMEOUT).await.doing("reading the final GTID set")?;
-    if after.is_on("closed") { closed(control, &after) } else { Err(cleared()) }
+    if after.is_on("closed") { final_gtids(control, &after) } else { Err(read_only_cleared()) }
 }
 
-fn cleared() -> ControlError {
+fn read_only_cleared() -> ControlError {
     ControlError::NotInForce("another client turned super_read_only off again".into())
 }
 
 /// Makes the local server read-only.
-pub(crate) async fn close(control: &mut Control, limit: Duration) -> Result<ActionResult, ControlError> {
+pub(crate) async fn disable_writes(control: &mut Control, limit: Duration) -> Result<ActionResult, ControlError> {
     let before = control.conn.row(STATE, STATEMENT_TIMEOUT).await.doing("reading super_read_only")?;
     if before.is_on("closed") {
-        return closed(control, &before);
+        return final_gtids(control, &before);
     }
     check_blockers(control).await?;
     let mut connection = match control.conn.take() {
@@ -73,25 +76,25 @@ pub(crate) async fn close(control: &mut Control, limit: Duration) -> Result<Acti
     match outcome {
         Ok(()) => {}
         Err(MysqlError::Timeout { .. } | MysqlError::Lost { .. }) => {
-            return settle(control, limit, before.is_on("read_only")).await;
+            return resolve_timeout(control, limit, before.is_on("read_only")).await;
         }
-        Err(fault) => return Err(fault).doing("making the server read-only"),
+        Err(error) => return Err(error).doing("making the server read-only"),
     }
     let after = control.conn.row(STATE, STATEMENT_TIMEOUT).await.doing("verifying super_read_only")?;
     if after.is_on("closed") {
-        return closed(control, &after);
+        return final_gtids(control, &after);
     }
-    Err(cleared())
+    Err(read_only_cleared())
 }
 
 /// See `MysqlAction::LookBeforeClose`.
 pub(crate) async fn precheck_switchover(control: &mut Control) -> Result<ActionResult, ControlError> {
     check_blockers(control).await?;
-    match xa::left_behind(&mut control.conn).await.doing("checking for XA transactions")? {
+    match xa::count_abandoned(&mut control.conn).await.doing("checking for XA transactions")? {
         0 => Ok(ActionResult::Done),
-        left => Err(ControlError::Blocked {
+        count => Err(ControlError::Blocked {
             blockers: format!(
-                "{left} prepared XA transaction(s); \
+                "{count} prepared XA transaction(s); \
                  hint: run XA RECOVER, then XA COMMIT or XA ROLLBACK (if none is listed, wait for InnoDB crash \
                  recovery)"
             ),
@@ -103,29 +106,33 @@ pub(crate) async fn check_blockers(control: &mut Control) -> Result<(), ControlE
     // Connect in advance. A 25 ms login is too slow in the middle of a switchover.
     control.killer.open(STATEMENT_TIMEOUT).await.doing("opening a second connection for KILL QUERY")?;
     // If sessions cannot be listed, proceed and rely on the timeout.
-    let held_up_by = blockers::holding_up(&mut control.killer, STATEMENT_TIMEOUT).await.unwrap_or_default();
-    if held_up_by.is_empty() {
+    let sessions = blockers::long_blockers(&mut control.killer, STATEMENT_TIMEOUT).await.unwrap_or_default();
+    if sessions.is_empty() {
         return Ok(());
     }
-    Err(ControlError::Blocked { blockers: blockers::describe(&held_up_by) })
+    Err(ControlError::Blocked { blockers: blockers::describe(&sessions) })
 }
 
 /// Takes the final GTID set from the row that confirmed read-only, so that no further query delays the release.
-fn closed(control: &Control, row: &Row) -> Result<ActionResult, ControlError> {
-    let at = control.conn.target().place().to_string();
+fn final_gtids(control: &Control, row: &Row) -> Result<ActionResult, ControlError> {
+    let at = control.conn.target().location().to_string();
     let executed = facts::set(&row.text_or_empty("executed"), &at).doing("reading gtid_executed")?;
     Ok(ActionResult::Closed { executed })
 }
 
 /// After a timeout, either confirms that the server is read-only or restores its previous state.
-async fn settle(control: &mut Control, limit: Duration, was_read_only: bool) -> Result<ActionResult, ControlError> {
+async fn resolve_timeout(
+    control: &mut Control,
+    limit: Duration,
+    was_read_only: bool,
+) -> Result<ActionResult, ControlError> {
     let blockers = match blockers::sessions(&mut control.killer, STATEMENT_TIMEOUT).await {
         Ok(sessions) => blockers::describe(&sessions),
-        Err(fault) => format!("unknown: {fault}"),
+        Err(error) => format!("unknown: {error}"),
     };
     let after = control.conn.row(STATE, STATEMENT_TIMEOUT).await.doing("verifying super_read_only")?;
     if after.is_on("closed") {
-        return closed(control, &after);
+        return final_gtids(control, &after);
     }
     if after.is_on("read_only") && !was_read_only {
         // Only read_only was set. Turning it off never blocks.
@@ -147,20 +154,20 @@ pub(crate) async fn fence_remote(
     acknowledged: bool,
 ) -> Result<ActionResult, ControlError> {
     const OFFLINE: &str = "SET GLOBAL offline_mode=ON";
-    const CUTTING: &str = "disconnecting the old primary's clients";
+    const DISCONNECTING: &str = "disconnecting the old primary's clients";
     let work = async {
         let mut connection = connect_to(control, address, server_uuid, limit).await?;
         if acknowledged {
             // Try read-only first, while replicas still acknowledge. `offline_mode` disconnects them, so a live agent's
             // heartbeat would hang and block read-only.
             let mut killer = killer_for(control, address)?;
-            if let Err(fault) = connection.run_or_kill(READ_ONLY, limit / 2, &mut killer).await {
-                tracing::debug!(error = %fault, "cannot make the old primary read-only; enabling offline_mode");
+            if let Err(error) = connection.run_or_kill(READ_ONLY, limit / 2, &mut killer).await {
+                tracing::debug!(%error, "cannot make the old primary read-only; enabling offline_mode");
             }
         }
         // Disconnect clients that wait for an acknowledgement, without an OK. They would block read-only forever. Do
         // this first, because a second login may hang behind blocked commits (`docs/hazards.md#16-stuck-commits`).
-        connection.run(OFFLINE, limit).await.doing(CUTTING)?;
+        connection.run(OFFLINE, limit).await.doing(DISCONNECTING)?;
         let mut killer = killer_for(control, address)?;
         killer.open(limit).await.doing("connecting to the old primary")?;
         connection.run_or_kill(READ_ONLY, limit, &mut killer).await.doing("making the old primary read-only")?;
@@ -168,12 +175,17 @@ pub(crate) async fn fence_remote(
         // would look like an operator's setting and never be undone (seen in a five-host chaos test). Repeat the SET
         // only if necessary. mysqld closes an interrupted login's socket while its thread still writes, so the next
         // login on that descriptor gets the wrong greeting and hangs (strace, 9.7).
-        if !connection.row("SELECT @@global.offline_mode AS offline", limit).await.doing(CUTTING)?.is_on("offline") {
-            connection.run(OFFLINE, limit).await.doing(CUTTING)?;
+        if !connection
+            .row("SELECT @@global.offline_mode AS offline", limit)
+            .await
+            .doing(DISCONNECTING)?
+            .is_on("offline")
+        {
+            connection.run(OFFLINE, limit).await.doing(DISCONNECTING)?;
         }
         Ok(())
     };
-    let late = MysqlError::Timeout { at: address.to_owned(), after: limit };
+    let timed_out = MysqlError::Timeout { at: address.to_owned(), after: limit };
     let outcome = tokio::time::timeout(limit, work).await;
-    outcome.unwrap_or_else(|_| Err(late).doing("making the old primary read-only")).map(|()| ActionResult::Done)
+    outcome.unwrap_or_else(|_| Err(timed_out).doing("making the old primary read-only")).map(|()| ActionResult::Done)
 }

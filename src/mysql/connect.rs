@@ -72,7 +72,7 @@ impl fmt::Display for Location {
 /// A server and the account to use on it. Its `Debug` hides the password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Target {
-    place: Location,
+    location: Location,
     user: String,
     password: String,
     /// `None` disables TLS. Ignored for unix sockets.
@@ -82,8 +82,8 @@ pub struct Target {
 impl Target {
     /// Creates a target without TLS.
     #[must_use]
-    pub fn new(place: Location, user: &str, password: &str) -> Self {
-        Self { place, user: user.to_owned(), password: password.to_owned(), tls: None }
+    pub fn new(location: Location, user: &str, password: &str) -> Self {
+        Self { location, user: user.to_owned(), password: password.to_owned(), tls: None }
     }
 
     /// Enables TLS for TCP connections.
@@ -105,13 +105,13 @@ impl Target {
     /// # Errors
     /// [`BadAddress`].
     pub fn at(&self, address: &str) -> Result<Self, BadAddress> {
-        Ok(Self { place: Location::tcp(address)?, ..self.clone() })
+        Ok(Self { location: Location::tcp(address)?, ..self.clone() })
     }
 
     /// Returns the server's address.
     #[must_use]
-    pub fn place(&self) -> &Location {
-        &self.place
+    pub fn location(&self) -> &Location {
+        &self.location
     }
 
     /// The account's name.
@@ -137,7 +137,7 @@ impl Target {
         let escape = |value: &str| value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
         let line = |key: &str, value: &str| format!("{key}=\"{}\"\n", escape(value));
         let mut text = format!("[client]\n{}{}", line("user", &self.user), line("password", &self.password));
-        match &self.place {
+        match &self.location {
             Location::Socket(path) => text += &line("socket", &path.to_string_lossy()),
             Location::Tcp { host, port } => {
                 text += &format!("{}port={port}\nprotocol=TCP\nget-server-public-key\n", line("host", host));
@@ -157,13 +157,13 @@ impl Target {
     /// # Errors
     /// See [`MysqlError`].
     pub(crate) async fn try_login(self, limit: Duration) -> Result<(), MysqlError> {
-        let at = self.place.to_string();
+        let at = self.location.to_string();
         let login = async move {
             let exchange = async {
-                let conn = driver::connect(self.opts().await?).await.map_err(|error| self.fault(error))?;
-                driver::contained(conn.disconnect()).await.map_err(|error| self.fault(error))
+                let conn = driver::connect(self.opts().await?).await.map_err(|error| self.classify(error))?;
+                driver::contained(conn.disconnect()).await.map_err(|error| self.classify(error))
             };
-            within(limit, &self.place.to_string(), exchange).await
+            within(limit, &self.location.to_string(), exchange).await
         };
         // A separate runtime, because the timers of the caller's would panic if it shut down meanwhile.
         let thread = spawn_blocking(|| {
@@ -183,30 +183,30 @@ impl Target {
             .max_allowed_packet(Some(64 << 20))
             .wait_timeout(Some(1 << 24))
             .stmt_cache_size(Some(0));
-        let (host, port) = match &self.place {
+        let (host, port) = match &self.location {
             Location::Socket(path) => return Ok(opts.socket(Some(path.to_string_lossy())).into()),
             Location::Tcp { host, port } => (host, port),
         };
         let opts = opts.ip_or_hostname(host.clone()).tcp_port(*port).tcp_nodelay(true);
         let Some(files) = &self.tls else { return Ok(opts.into()) };
         let bad =
-            |bad: crate::tls::files::BadFile| MysqlError::Tls { at: self.place.to_string(), why: bad.to_string() };
-        Ok(opts.ssl_opts(secured(&*files.current().await.map_err(bad)?)).into())
+            |bad: crate::tls::files::BadFile| MysqlError::Tls { at: self.location.to_string(), why: bad.to_string() };
+        Ok(opts.ssl_opts(ssl_options(&*files.current().await.map_err(bad)?)).into())
     }
 
     /// Classifies a connection error, with a specific diagnosis for TLS failures.
-    fn fault(&self, error: mysql_async::Error) -> MysqlError {
-        let host = match &self.place {
+    fn classify(&self, error: mysql_async::Error) -> MysqlError {
+        let host = match &self.location {
             Location::Tcp { host, .. } => host.as_str(),
             Location::Socket(_) => "",
         };
-        MysqlError::of_tls(&error, &self.place.to_string(), host, self.tls.as_ref())
-            .unwrap_or_else(|| MysqlError::of(error, &self.place.to_string(), true))
+        MysqlError::of_tls(&error, &self.location.to_string(), host, self.tls.as_ref())
+            .unwrap_or_else(|| MysqlError::of(error, &self.location.to_string(), true))
     }
 }
 
 /// Trusts only the configured CAs, and verifies the host name.
-fn secured(material: &Material) -> SslOpts {
+fn ssl_options(material: &Material) -> SslOpts {
     let bytes = |pem: &str| pem.as_bytes().to_vec().into();
     let identity = material.identity.as_ref().map(|(chain, key)| ClientIdentity::new(bytes(chain), bytes(key)));
     SslOpts::default()
@@ -231,7 +231,7 @@ fn session(lock_wait: u64) -> String {
 
 impl fmt::Debug for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Target({} as {}, password hidden)", self.place, self.user)
+        write!(f, "Target({} as {}, password hidden)", self.location, self.user)
     }
 }
 
@@ -332,16 +332,16 @@ impl Connection {
     /// # Errors
     /// See [`MysqlError`].
     pub async fn open_waiting(target: &Target, limit: Duration, lock_wait: u64) -> Result<Self, MysqlError> {
-        let at = target.place.to_string();
+        let at = target.location.to_string();
         let opening = async {
-            let conn = driver::connect(target.opts().await?).await.map_err(|error| target.fault(error))?;
+            let conn = driver::connect(target.opts().await?).await.map_err(|error| target.classify(error))?;
             let mut conn = InFlight(Some(conn));
-            conn.query(session(lock_wait).as_bytes()).await.map_err(|error| target.fault(error))?;
+            conn.query(session(lock_wait).as_bytes()).await.map_err(|error| target.classify(error))?;
             Ok(conn.finish())
         };
         match timeout(limit, opening).await {
             Ok(Ok(conn)) => Ok(Self { id: conn.id(), conn: Some(conn), at }),
-            Ok(Err(fault)) => Err(fault),
+            Ok(Err(error)) => Err(error),
             Err(_) => Err(MysqlError::Timeout { at, after: limit }),
         }
     }
@@ -367,7 +367,7 @@ impl Connection {
     /// Executes a statement without result.
     ///
     /// # Errors
-    /// See [`MysqlError`]; after [`MysqlError::breaks`] the connection is closed.
+    /// See [`MysqlError`]; after [`MysqlError::is_connection_broken`] the connection is closed.
     pub async fn run(&mut self, sql: &str, limit: Duration) -> Result<(), MysqlError> {
         self.rows(sql, limit).await.map(drop)
     }
@@ -375,7 +375,7 @@ impl Connection {
     /// Executes a query and returns all its rows.
     ///
     /// # Errors
-    /// See [`MysqlError`]; after [`MysqlError::breaks`] the connection is closed.
+    /// See [`MysqlError`]; after [`MysqlError::is_connection_broken`] the connection is closed.
     pub async fn rows(&mut self, sql: &str, limit: Duration) -> Result<Vec<Row>, MysqlError> {
         self.query_encoded(sql.as_bytes(), limit).await
     }
@@ -394,11 +394,11 @@ impl Connection {
                 Ok(rows.into_iter().map(Row).collect())
             }
             Ok(Err(error)) => {
-                let fault = MysqlError::of(error, &self.at, false);
-                if !fault.breaks() {
+                let error = MysqlError::of(error, &self.at, false);
+                if !error.is_connection_broken() {
                     self.conn = Some(conn.finish());
                 }
-                Err(fault)
+                Err(error)
             }
             Err(_) => Err(MysqlError::Timeout { at: self.at.clone(), after: limit }),
         }
@@ -407,9 +407,9 @@ impl Connection {
     /// Executes a query and returns its first row.
     ///
     /// # Errors
-    /// The result is empty or the query fails. After [`MysqlError::breaks`] the connection is closed.
+    /// The result is empty or the query fails. After [`MysqlError::is_connection_broken`] the connection is closed.
     pub async fn row(&mut self, sql: &str, limit: Duration) -> Result<Row, MysqlError> {
-        first(self.rows(sql, limit).await?, &self.at)
+        first_row(self.rows(sql, limit).await?, &self.at)
     }
 
     /// Executes a statement. After `limit`, kills it through `killer` and waits for its outcome.
@@ -423,7 +423,7 @@ impl Connection {
         killer: &mut LazyConnection,
     ) -> Result<(), MysqlError> {
         let (at, id) = (self.at.clone(), self.id);
-        let interrupted = |fault: MysqlError| match fault {
+        let interrupted = |error: MysqlError| match error {
             MysqlError::Server { at, code: code::INTERRUPTED | code::LOCK_WAIT_TIMEOUT, .. } => {
                 MysqlError::Timeout { at, after: limit }
             }
@@ -431,13 +431,13 @@ impl Connection {
         };
         let statement = self.run(sql, limit + KILL_GRACE * 2);
         tokio::pin!(statement);
-        if let Ok(early) = timeout(limit, &mut statement).await {
-            return early.map_err(interrupted);
+        if let Ok(result) = timeout(limit, &mut statement).await {
+            return result.map_err(interrupted);
         }
         // Only the statement's own result shows whether the KILL worked.
         let _ = killer.run(&format!("KILL QUERY {id}"), KILL_GRACE).await;
         match timeout(KILL_GRACE, statement).await {
-            Ok(end) => end.map_err(interrupted),
+            Ok(result) => result.map_err(interrupted),
             // Dropping the unfinished statement closes the connection.
             Err(_) => Err(MysqlError::Lost { at, why: "statement still running after KILL QUERY".into() }),
         }
@@ -463,7 +463,7 @@ impl LazyConnection {
     /// Like `new`, but statements wait indefinitely for metadata locks. The process list then shows what they wait for,
     /// which a timeout error would not.
     #[must_use]
-    pub fn patient(target: Target) -> Self {
+    pub fn without_lock_timeout(target: Target) -> Self {
         // MySQL's maximum: one year.
         Self { target, lock_wait: 31_536_000, connection: None }
     }
@@ -542,11 +542,11 @@ impl LazyConnection {
     /// # Errors
     /// The result is empty or the query fails. See [`MysqlError`].
     pub async fn row(&mut self, sql: &str, limit: Duration) -> Result<Row, MysqlError> {
-        first(self.rows(sql, limit).await?, &self.target.place.to_string())
+        first_row(self.rows(sql, limit).await?, &self.target.location.to_string())
     }
 }
 
-fn first(rows: Vec<Row>, at: &str) -> Result<Row, MysqlError> {
+fn first_row(rows: Vec<Row>, at: &str) -> Result<Row, MysqlError> {
     rows.into_iter().next().ok_or_else(|| MysqlError::Lost { at: at.to_owned(), why: "empty result set".into() })
 }
 

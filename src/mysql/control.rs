@@ -51,7 +51,7 @@ impl std::fmt::Debug for Settings {
 #[derive(Debug)]
 pub struct Control {
     pub(crate) conn: LazyConnection,
-    /// Kills statements on `line` that time out.
+    /// Kills statements on `conn` that time out.
     pub(crate) killer: LazyConnection,
     pub(crate) settings: Settings,
     pub(super) reader: facts::Reader,
@@ -137,7 +137,7 @@ impl Control {
     }
 
     pub(crate) async fn channel(&mut self) -> Result<Option<Channel>, ControlError> {
-        let at = self.conn.target().place().to_string();
+        let at = self.conn.target().location().to_string();
         let row = self.replica_status().await?;
         row.map(|row| facts::channel(&row, &at)).transpose().doing("reading the replication status")
     }

@@ -16,10 +16,10 @@ pub(crate) async fn lift(control: &mut Control) -> Result<ActionResult, ControlE
         return Ok(ActionResult::Done);
     };
     control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await?;
-    let lifted = without_delay(control).await;
+    let removed = remove_delay(control).await;
     // Restart the applier even if the change failed.
     control.run_on_channel("START REPLICA SQL_THREAD", "starting the applier").await?;
-    lifted?;
+    removed?;
     tracing::warn!(
         event = "delay_lifted",
         "removed the replication delay: only this replica has transactions the next primary needs; \
@@ -30,7 +30,7 @@ pub(crate) async fn lift(control: &mut Control) -> Result<ActionResult, ControlE
     Ok(ActionResult::Done)
 }
 
-async fn without_delay(control: &mut Control) -> Result<(), ControlError> {
+async fn remove_delay(control: &mut Control) -> Result<(), ControlError> {
     let Some(row) = control.replica_status().await? else { return Ok(()) };
     let sql = format!(
         "CHANGE REPLICATION SOURCE TO SOURCE_AUTO_POSITION=0, RELAY_LOG_FILE={}, RELAY_LOG_POS={}, SOURCE_DELAY=0",

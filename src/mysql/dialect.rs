@@ -64,7 +64,7 @@ impl SemiSync {
 
     /// What the source side's variables call a replica.
     #[must_use]
-    pub fn replica_word(self) -> &'static str {
+    pub fn replica_term(self) -> &'static str {
         match self {
             Self::New => "replica",
             Self::Old => "slave",

@@ -21,7 +21,7 @@ const QUERY: &str = "SELECT t.PROCESSLIST_ID AS id, t.PROCESSLIST_USER AS user, 
 /// Returns the dump threads, or none if the account may not see them (`check` reports the missing privilege).
 pub(super) async fn read(connection: &mut Connection, limit: Duration) -> Result<Vec<DumpThread>, MysqlError> {
     match connection.rows(QUERY, limit).await {
-        Err(fault) if fault.is_denied() => Ok(Vec::new()),
+        Err(error) if error.is_denied() => Ok(Vec::new()),
         rows => Ok(parse(&rows?)),
     }
 }

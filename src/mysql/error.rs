@@ -16,7 +16,7 @@ pub enum MysqlError {
         "{at}: access denied ({message}); \
          hint: check mysql.user and mysql.password, and that the account is not locked or expired"
     )]
-    RefusedPassword {
+    AccessDenied {
         /// The server.
         at: String,
         /// The error message.
@@ -54,7 +54,7 @@ pub enum MysqlError {
         "{at}: cannot list sessions: performance_schema is OFF; \
          hint: set performance_schema=ON in my.cnf and restart mysqld"
     )]
-    Blind {
+    NoProcessList {
         /// The server.
         at: String,
     },
@@ -112,9 +112,9 @@ impl MysqlError {
     /// Diagnoses a failed connection to `host` that used `files`. Returns `None` if the error is unrelated to TLS.
     pub(crate) fn of_tls(error: &Error, at: &str, host: &str, files: Option<&Files>) -> Option<Self> {
         // ER_SECURE_TRANSPORT_REQUIRED.
-        const PLAIN_REFUSED: u16 = 3159;
+        const SECURE_TRANSPORT_REQUIRED: u16 = 3159;
         let why = match (error, files) {
-            (Error::Server(server), None) if server.code == PLAIN_REFUSED => {
+            (Error::Server(server), None) if server.code == SECURE_TRANSPORT_REQUIRED => {
                 format!("the server requires TLS ({}); hint: set mysql.tls.ca_file", server.message)
             }
             (Error::Driver(DriverError::NoClientSslFlagFromServer), _) => {
@@ -140,7 +140,7 @@ impl MysqlError {
             // `sha256_password` (observed on 9.7).
             Error::Driver(DriverError::UnknownAuthPlugin { name }) => {
                 let message = format!("the account does not exist, or uses {name} instead of caching_sha2_password");
-                Self::RefusedPassword { at, message }
+                Self::AccessDenied { at, message }
             }
             other => Self::Lost { at, why: other.to_string() },
         }
@@ -151,10 +151,10 @@ impl MysqlError {
             // The password has expired. MySQL's message for 1820 does not say so, and both can be localized.
             1820 | 1862 => {
                 let message = "the password has expired: ALTER USER … IDENTIFIED BY … PASSWORD EXPIRE NEVER".into();
-                Self::RefusedPassword { at, message }
+                Self::AccessDenied { at, message }
             }
             // Denied, denied without password, host not allowed, host blocked, account locked.
-            1045 | 1698 | 1130 | 1129 | 3118 => Self::RefusedPassword { at, message },
+            1045 | 1698 | 1130 | 1129 | 3118 => Self::AccessDenied { at, message },
             // The server's limit, the account's two limits, the operating system's limit on threads.
             1040 | 1203 | 1226 | 1135 => Self::TooManyConnections { at, message },
             // 1290 covers every option that forbids a statement, not only read-only.
@@ -167,8 +167,8 @@ impl MysqlError {
     }
 
     fn of_io(at: String, error: &io::Error, connecting: bool) -> Self {
-        let nobody = matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound);
-        match connecting && nobody {
+        let no_listener = matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound);
+        match connecting && no_listener {
             true => Self::Refused { at, why: error.to_string() },
             false => Self::Lost { at, why: error.to_string() },
         }
@@ -191,7 +191,7 @@ impl MysqlError {
 
     /// Whether the connection cannot be used any more.
     #[must_use]
-    pub fn breaks(&self) -> bool {
+    pub fn is_connection_broken(&self) -> bool {
         matches!(self, Self::Lost { .. } | Self::Timeout { .. } | Self::Refused { .. } | Self::Tls { .. })
     }
 }
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn distinguishes_a_refusal_from_a_dead_server() {
-        assert!(matches!(server(1045, "Access denied"), MysqlError::RefusedPassword { .. }));
+        assert!(matches!(server(1045, "Access denied"), MysqlError::AccessDenied { .. }));
         assert!(matches!(server(1040, "Too many connections"), MysqlError::TooManyConnections { .. }));
         assert!(matches!(server(1135, "Can't create a new thread"), MysqlError::TooManyConnections { .. }));
         let io =

@@ -25,14 +25,14 @@ use super::error::{MysqlError, code};
 /// An enabled event from another server came from a clone or backup of a primary. Enabling it again disables it on all
 /// replicas, including the old primary, where it would otherwise keep running. It also makes this server the
 /// originator, so the event is not processed twice.
-const OF_OTHERS: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS definer, \
+const INHERITED_EVENTS: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS definer, \
      EVENT_DEFINITION AS body, CHARACTER_SET_CLIENT AS client, COLLATION_CONNECTION AS collation \
      FROM information_schema.EVENTS WHERE STATUS IN ('SLAVESIDE_DISABLED', 'REPLICA_SIDE_DISABLED', 'ENABLED') \
      AND ORIGINATOR <> @@server_id";
 
-/// Lists disabled events. `wished` means disabled manually, not by replication.
+/// Lists disabled events. Those that are not disabled manually were disabled by replication.
 const NOT_ENABLED: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, \
-     STATUS = 'DISABLED' OR ORIGINATOR = @@server_id AS wished FROM information_schema.EVENTS WHERE STATUS <> 'ENABLED'";
+     STATUS = 'DISABLED' OR ORIGINATOR = @@server_id AS disabled_manually FROM information_schema.EVENTS WHERE STATUS <> 'ENABLED'";
 
 /// A heartbeat table row that records an event's status.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +42,7 @@ struct EventRecord {
     /// The event's qualified name.
     event: String,
     /// Whether it is disabled on the primary.
-    off: bool,
+    is_disabled: bool,
 }
 
 async fn event_records(
@@ -54,17 +54,21 @@ async fn event_records(
         "SELECT SUBSTRING(server_uuid, 7) AS number, name, epoch AS off FROM {}.heartbeat WHERE server_uuid LIKE 'event-%'",
         identifier(schema)
     );
-    let note = |row: &Row| {
-        Some(EventRecord { number: row.number("number")?, event: row.text_or_empty("name"), off: row.is_on("off") })
+    let record = |row: &Row| {
+        Some(EventRecord {
+            number: row.number("number")?,
+            event: row.text_or_empty("name"),
+            is_disabled: row.is_on("off"),
+        })
     };
     match connection.rows(&sql, limit).await {
-        Ok(rows) => Ok(rows.iter().filter_map(note).collect()),
+        Ok(rows) => Ok(rows.iter().filter_map(record).collect()),
         Err(MysqlError::Server { code: code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. }) => Ok(Vec::new()),
-        Err(fault) => Err(fault),
+        Err(error) => Err(error),
     }
 }
 
-fn named(row: &Row) -> String {
+fn qualified_name(row: &Row) -> String {
     format!("{}.{}", identifier(&row.text_or_empty("db")), identifier(&row.text_or_empty("name")))
 }
 
@@ -75,17 +79,22 @@ fn named(row: &Row) -> String {
 /// See [`MysqlError`]. The write fails harmlessly if the server has become read-only.
 pub async fn record_disabled(conn: &mut LazyConnection, schema: &str, limit: Duration) -> Result<bool, MysqlError> {
     let connection = conn.open(limit).await?;
-    let (mut wished, mut others) = (BTreeSet::new(), BTreeSet::new());
+    let (mut disabled, mut replica_disabled) = (BTreeSet::new(), BTreeSet::new());
     for row in connection.rows(NOT_ENABLED, limit).await? {
-        let off = if row.is_on("wished") { &mut wished } else { &mut others };
-        off.insert(named(&row));
+        let set = if row.is_on("disabled_manually") { &mut disabled } else { &mut replica_disabled };
+        set.insert(qualified_name(&row));
     }
-    let changed = changes(&wished, &others, &event_records(connection, schema, limit).await?);
+    let changed = changes(&disabled, &replica_disabled, &event_records(connection, schema, limit).await?);
     if changed.is_empty() {
-        return Ok(!others.is_empty());
+        return Ok(!replica_disabled.is_empty());
     }
-    let row = |note: &EventRecord| {
-        format!("('event-{}', {}, {}, 0, UTC_TIMESTAMP(6))", note.number, literal(&note.event), u8::from(note.off))
+    let row = |record: &EventRecord| {
+        format!(
+            "('event-{}', {}, {}, 0, UTC_TIMESTAMP(6))",
+            record.number,
+            literal(&record.event),
+            u8::from(record.is_disabled)
+        )
     };
     // Omit INTO, because probes identify the heartbeat by `REPLACE INTO`.
     let sql = format!(
@@ -94,22 +103,30 @@ pub async fn record_disabled(conn: &mut LazyConnection, schema: &str, limit: Dur
         changed.iter().map(row).collect::<Vec<_>>().join(", ")
     );
     connection.run(&sql, limit).await?;
-    for EventRecord { event, off, .. } in &changed {
-        tracing::info!(event = "event_noted", scheduled = %event, off,
+    for EventRecord { event, is_disabled, .. } in &changed {
+        tracing::info!(event = "event_noted", scheduled = %event, off = is_disabled,
             "recorded the event's status for the next primary");
     }
-    Ok(!others.is_empty())
+    Ok(!replica_disabled.is_empty())
 }
 
-/// Returns the rows to write. `wished` are the manually disabled events, and `others` the replica-side disabled ones.
-fn changes(wished: &BTreeSet<String>, others: &BTreeSet<String>, notes: &[EventRecord]) -> Vec<EventRecord> {
-    let off = |event: &String| notes.iter().any(|note| note.off && note.event == *event);
-    let ended = notes.iter().filter(|note| note.off && !wished.contains(&note.event) && !others.contains(&note.event));
-    let ended = ended.map(|note| EventRecord { off: false, ..note.clone() });
-    let taken: BTreeSet<u64> = notes.iter().filter(|note| note.off).map(|note| note.number).collect();
-    let free = (1..).filter(|number| !taken.contains(number));
-    let begun = wished.iter().filter(|event| !off(event)).zip(free);
-    ended.chain(begun.map(|(event, number)| EventRecord { number, event: event.clone(), off: true })).collect()
+/// Returns the rows to write. `disabled` holds only the events that were disabled manually.
+fn changes(
+    disabled: &BTreeSet<String>,
+    replica_disabled: &BTreeSet<String>,
+    records: &[EventRecord],
+) -> Vec<EventRecord> {
+    let is_disabled = |event: &String| records.iter().any(|record| record.is_disabled && record.event == *event);
+    let cleared = records.iter().filter(|record| {
+        record.is_disabled && !disabled.contains(&record.event) && !replica_disabled.contains(&record.event)
+    });
+    let cleared = cleared.map(|record| EventRecord { is_disabled: false, ..record.clone() });
+    let used: BTreeSet<u64> = records.iter().filter(|record| record.is_disabled).map(|record| record.number).collect();
+    let free = (1..).filter(|number| !used.contains(number));
+    let added = disabled.iter().filter(|event| !is_disabled(event)).zip(free);
+    cleared
+        .chain(added.map(|(event, number)| EventRecord { number, event: event.clone(), is_disabled: true }))
+        .collect()
 }
 
 /// Enables all events except those disabled on the old primary, and logs any that need manual action. Uses a separate
@@ -117,40 +134,40 @@ fn changes(wished: &BTreeSet<String>, others: &BTreeSet<String>, notes: &[EventR
 ///
 /// Returns whether `agent::events` should retry, for example because a commit timed out waiting for semi-sync.
 pub async fn enable(target: Target, schema: String) -> bool {
-    let found = async {
+    let query = async {
         let mut connection = Connection::open(&target, STATEMENT_TIMEOUT).await?;
-        let events = connection.rows(OF_OTHERS, STATEMENT_TIMEOUT).await?;
-        let notes = event_records(&mut connection, &schema, STATEMENT_TIMEOUT).await?;
-        Ok::<_, MysqlError>((connection, events, notes))
+        let events = connection.rows(INHERITED_EVENTS, STATEMENT_TIMEOUT).await?;
+        let records = event_records(&mut connection, &schema, STATEMENT_TIMEOUT).await?;
+        Ok::<_, MysqlError>((connection, events, records))
     };
-    let (mut connection, events, notes) = match found.await {
-        Ok(found) => found,
-        Err(fault) => {
-            tracing::warn!(event = "scheduled_events", error = %fault, "cannot list replica-side disabled events");
+    let (mut connection, events, records) = match query.await {
+        Ok(query) => query,
+        Err(error) => {
+            tracing::warn!(event = "scheduled_events", %error, "cannot list replica-side disabled events");
             return true;
         }
     };
     for row in &events {
         let (db, event) = (row.text_or_empty("db"), row.text_or_empty("name"));
-        let off = notes.iter().any(|note| note.off && note.event == named(row));
-        match alter(&mut connection, row, if off { "DISABLE" } else { "ENABLE" }).await {
+        let is_disabled = records.iter().any(|record| record.is_disabled && record.event == qualified_name(row));
+        match alter(&mut connection, row, if is_disabled { "DISABLE" } else { "ENABLE" }).await {
             Ok(false) => tracing::warn!(event = "scheduled_events", %db, scheduled = %event,
                 "event not enabled: its name or definer cannot be quoted in its character set; \
                  hint: recreate the event in utf8mb4"
             ),
-            Ok(true) if off => {
+            Ok(true) if is_disabled => {
                 tracing::info!(event = "scheduled_events", %db, scheduled = %event,
                     "event left disabled, as it was on the old primary")
             }
             Ok(true) => {
                 tracing::info!(event = "scheduled_events", %db, scheduled = %event, "event enabled on this primary")
             }
-            Err(fault @ MysqlError::Server { .. }) => tracing::warn!(event = "scheduled_events",
-                %db, scheduled = %event, error = %fault,
+            Err(error @ MysqlError::Server { .. }) => tracing::warn!(event = "scheduled_events",
+                %db, scheduled = %event, %error,
                 "event not enabled; hint: run ALTER DEFINER=… EVENT … ENABLE, and grant the agent SET_ANY_DEFINER"
             ),
-            Err(fault) => {
-                tracing::warn!(event = "scheduled_events", %db, scheduled = %event, error = %fault,
+            Err(error) => {
+                tracing::warn!(event = "scheduled_events", %db, scheduled = %event, %error,
                     "event not enabled yet; will retry the remaining events");
                 return true;
             }
@@ -162,7 +179,7 @@ pub async fn enable(target: Target, schema: String) -> bool {
 /// Sets the event's state. Returns false, without a change, if no safe statement exists.
 async fn alter(connection: &mut Connection, row: &Row, state: &str) -> Result<bool, MysqlError> {
     let text = |column| row.text_or_empty(column);
-    let alter = format!("ALTER DEFINER = {} EVENT {} {state}", account(&text("definer")), named(row));
+    let alter = format!("ALTER DEFINER = {} EVENT {} {state}", account(&text("definer")), qualified_name(row));
     let (charset, statement) = match encode(connection, &alter, &text("client")).await? {
         Some(encoded) => (text("client"), encoded),
         // An ASCII body means the same in utf8mb4.
@@ -178,7 +195,7 @@ async fn alter(connection: &mut Connection, row: &Row, state: &str) -> Result<bo
     let altered = connection.query_encoded(&statement, STATEMENT_TIMEOUT).await;
     // Reported as a lost connection so that the caller sends nothing more in the wrong character set.
     let restored = connection.run(&format!("SET {UTF8}"), STATEMENT_TIMEOUT).await;
-    restored.map_err(|fault| MysqlError::Lost { at: connection.at().to_owned(), why: fault.to_string() })?;
+    restored.map_err(|error| MysqlError::Lost { at: connection.at().to_owned(), why: error.to_string() })?;
     altered.map(|_| true)
 }
 
@@ -212,29 +229,25 @@ mod tests {
         names.map(str::to_owned).into()
     }
 
-    fn note(number: u64, event: &str, off: bool) -> EventRecord {
-        EventRecord { number, event: event.to_owned(), off }
+    fn record(number: u64, event: &str, is_disabled: bool) -> EventRecord {
+        EventRecord { number, event: event.to_owned(), is_disabled }
     }
 
     #[test]
     fn only_changed_events_are_recorded() {
         let none = events([]);
-        assert_eq!(changes(&events(["a", "b"]), &none, &[]), [note(1, "a", true), note(2, "b", true)]);
-        let noted = [note(1, "a", true), note(2, "b", true)];
-        assert_eq!(changes(&events(["a", "b"]), &none, &noted), []);
-        assert_eq!(changes(&events(["b"]), &none, &noted), [note(1, "a", false)]);
-        let noted = [note(1, "a", false), note(2, "b", true)];
-        assert_eq!(
-            changes(&events(["b", "c"]), &none, &noted),
-            [note(1, "c", true)],
-            "a row out of use is taken again"
-        );
+        assert_eq!(changes(&events(["a", "b"]), &none, &[]), [record(1, "a", true), record(2, "b", true)]);
+        let records = [record(1, "a", true), record(2, "b", true)];
+        assert_eq!(changes(&events(["a", "b"]), &none, &records), []);
+        assert_eq!(changes(&events(["b"]), &none, &records), [record(1, "a", false)]);
+        let records = [record(1, "a", false), record(2, "b", true)];
+        assert_eq!(changes(&events(["b", "c"]), &none, &records), [record(1, "c", true)], "a cleared row is reused");
     }
 
     /// The new primary has processed neither event yet. On the old one, `a` was disabled and `b` enabled.
     #[test]
     fn events_disabled_by_replication_keep_their_record() {
-        assert_eq!(changes(&events([]), &events(["a", "b"]), &[note(1, "a", true)]), []);
+        assert_eq!(changes(&events([]), &events(["a", "b"]), &[record(1, "a", true)]), []);
     }
 
     #[test]

@@ -23,8 +23,8 @@ pub struct Executed {
 /// # Errors
 /// See [`MysqlError`].
 pub async fn read(target: &Target, limit: Duration) -> Result<Executed, MysqlError> {
-    let at = target.place().to_string();
-    let asked = async {
+    let at = target.location().to_string();
+    let query = async {
         let mut connection = Connection::open(target, limit).await?;
         let sql = "SELECT @@server_uuid AS server_uuid, @@global.super_read_only AND @@global.read_only AS read_only, @@global.gtid_executed AS executed";
         let row = connection.row(sql, limit).await?;
@@ -34,5 +34,5 @@ pub async fn read(target: &Target, limit: Duration) -> Result<Executed, MysqlErr
             executed: set(&row.text_or_empty("executed"), &at)?,
         })
     };
-    within(limit, &at, asked).await
+    within(limit, &at, query).await
 }

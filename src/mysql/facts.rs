@@ -70,7 +70,7 @@ pub struct Reader {
 struct Settings {
     incarnation: String,
     connection: u32,
-    read: Instant,
+    read_at: Instant,
     persisted_read_only: bool,
     group_member: bool,
     relay_log_recovery: bool,
@@ -148,14 +148,14 @@ impl Reader {
             Ok(status) => status,
             // Servers before 8.0.22 lack this statement. They are identified below.
             Err(MysqlError::Server { code: code::PARSE_ERROR, .. }) => Vec::new(),
-            Err(fault) => return Err(fault),
+            Err(error) => return Err(error),
         };
         let globals = match connection.row(GLOBALS, limit).await {
             Ok(row) => row,
-            Err(fault @ MysqlError::Server { .. }) => return foreign(connection, fault, limit).await,
-            Err(fault) => return Err(fault),
+            Err(error @ MysqlError::Server { .. }) => return diagnose_unsupported(connection, error, limit).await,
+            Err(error) => return Err(error),
         };
-        let mut settings = match self.settings.clone().filter(|settings| settings.holds(incarnation)) {
+        let mut settings = match self.settings.clone().filter(|settings| settings.is_valid_for(incarnation)) {
             Some(settings) => settings,
             None => read_settings(connection, incarnation, self.settings.as_ref(), limit).await?,
         };
@@ -174,11 +174,11 @@ impl Reader {
                 settings = read_settings(connection, incarnation, self.settings.as_ref(), limit).await?;
                 semi_sync(connection, &settings, limit).await?
             }
-            answer => answer?,
+            result => result?,
         };
         let server_uuid = globals.text_or_empty("server_uuid");
         let writer = channel.as_ref().map_or(&server_uuid, |channel| &channel.source_uuid);
-        let beat = heartbeat(connection, &self.schema, writer, limit, lock_wait).await?;
+        let table = heartbeat(connection, &self.schema, writer, limit, lock_wait).await?;
         let uptime = match incarnation.ends_with(UNKNOWN) {
             true => connection.row(UPTIME, limit).await?.number("uptime").map(Duration::from_secs),
             false => None,
@@ -217,8 +217,8 @@ impl Reader {
             relay_log_recovery: settings.relay_log_recovery,
             synced_commits: settings.synced_commits,
             files: settings.files.clone(),
-            heartbeat_age: beat.and_then(|beat| beat.age),
-            heartbeat_table: beat.is_some(),
+            heartbeat_age: table.and_then(|table| table.age),
+            heartbeat_table: table.is_some(),
             semi_sync,
         };
         self.settings = Some(settings);
@@ -227,10 +227,10 @@ impl Reader {
 }
 
 impl Settings {
-    fn holds(&self, incarnation: &str) -> bool {
+    fn is_valid_for(&self, incarnation: &str) -> bool {
         // Do not cache an incomplete setup. Another connection may be about to fix it.
-        let settled = self.persisted_read_only && self.source_side.is_some() && self.replica_side.is_some();
-        settled && self.incarnation == incarnation && self.read.elapsed() < SETTINGS_AGE
+        let complete = self.persisted_read_only && self.source_side.is_some() && self.replica_side.is_some();
+        complete && self.incarnation == incarnation && self.read_at.elapsed() < SETTINGS_AGE
     }
 }
 
@@ -271,7 +271,7 @@ async fn semi_sync(connection: &mut Connection, settings: &Settings, limit: Dura
 }
 
 fn source_columns(generation: Generation) -> String {
-    let (prefix, replica) = (generation.source(), generation.replica_word());
+    let (prefix, replica) = (generation.source(), generation.replica_term());
     format!(
         "@@global.{prefix}_enabled AS source_enabled, @@global.{prefix}_wait_for_{replica}_count AS count, \
          @@global.{prefix}_timeout AS timeout, @@global.{prefix}_wait_no_{replica} AS wait_no_replica, \
@@ -306,7 +306,7 @@ async fn read_settings(
     Ok(Settings {
         incarnation: incarnation.to_owned(),
         connection: connection.id(),
-        read: Instant::now(),
+        read_at: Instant::now(),
         persisted_read_only: row.is_on("restarts_closed"),
         group_member: number("group_members") > 0,
         relay_log_recovery: row.is_on("relay_log_recovery"),
@@ -327,8 +327,12 @@ fn files(row: &Row) -> Option<ServerFiles> {
         .map(|files| ServerFiles { basename: text("log_basename"), ..files })
 }
 
-/// Handles a failed query of the globals. Reports old MySQL and MariaDB as unsupported, and otherwise returns `fault`.
-async fn foreign(connection: &mut Connection, fault: MysqlError, limit: Duration) -> Result<Reading, MysqlError> {
+/// Handles a failed query of the globals. Reports old MySQL and MariaDB as unsupported, and otherwise returns `error`.
+async fn diagnose_unsupported(
+    connection: &mut Connection,
+    error: MysqlError,
+    limit: Duration,
+) -> Result<Reading, MysqlError> {
     let row = connection.row("SELECT @@version AS version, @@version_comment AS comment", limit).await?;
     // Assume valid settings, so that only the version and vendor are checked.
     let flavor = Flavor {
@@ -337,7 +341,7 @@ async fn foreign(connection: &mut Connection, fault: MysqlError, limit: Duration
         gtid_mode: "ON".into(),
         ..Flavor::default()
     };
-    flavor.unsupported().map(Reading::Unsupported).ok_or(fault)
+    flavor.unsupported().map(Reading::Unsupported).ok_or(error)
 }
 
 fn flavor(globals: &Row, group_member: bool) -> Flavor {
@@ -361,7 +365,7 @@ const FILTERS: [&str; 7] = [
 ];
 
 /// Formats the non-empty filter columns.
-fn set_ones(row: &Row, columns: &[&str]) -> Vec<String> {
+fn filters_in(row: &Row, columns: &[&str]) -> Vec<String> {
     columns.iter().filter_map(|column| filter(column, &row.text_or_empty(column))).collect()
 }
 
@@ -389,7 +393,7 @@ async fn log_filters(connection: &mut Connection, limit: Duration) -> Result<Vec
     let statement = Version::parse(&version).unwrap_or(Version::OLDEST).binary_log_status();
     // There is no row if the binlog is disabled.
     let rows = connection.rows(statement, limit).await?;
-    Ok(rows.first().map(|row| set_ones(row, &["Binlog_Do_DB", "Binlog_Ignore_DB"])).unwrap_or_default())
+    Ok(rows.first().map(|row| filters_in(row, &["Binlog_Do_DB", "Binlog_Ignore_DB"])).unwrap_or_default())
 }
 
 /// Replaces the coordinator's generic error with the failed worker's, which names the table and cause.
@@ -403,20 +407,22 @@ async fn worker_error(
         return Ok(());
     }
     let sql = format!(
-        "SELECT LAST_ERROR_MESSAGE AS said FROM performance_schema.replication_applier_status_by_worker \
+        "SELECT LAST_ERROR_MESSAGE AS error_message FROM performance_schema.replication_applier_status_by_worker \
          WHERE CHANNEL_NAME = {} AND LAST_ERROR_NUMBER <> 0 ORDER BY LAST_ERROR_TIMESTAMP DESC LIMIT 1",
         literal(name)
     );
     match connection.rows(&sql, limit).await {
         Ok(rows) => {
-            if let Some(said) = rows.first().and_then(|row| row.text("said")).filter(|said| !said.is_empty()) {
-                channel.sql_error = said;
+            if let Some(message) =
+                rows.first().and_then(|row| row.text("error_message")).filter(|message| !message.is_empty())
+            {
+                channel.sql_error = message;
             }
             Ok(())
         }
         // Without the privilege, keep the coordinator's error.
         Err(MysqlError::Server { .. }) => Ok(()),
-        Err(fault) => Err(fault),
+        Err(error) => Err(error),
     }
 }
 
@@ -442,7 +448,7 @@ pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, MysqlError> {
         row_operations: 0,
         auto_position: row.is_on("Auto_Position"),
         delay: Duration::from_secs(row.number("SQL_Delay").unwrap_or(0)),
-        filters: set_ones(row, &FILTERS),
+        filters: filters_in(row, &FILTERS),
         io_error: row.text_or_empty("Last_IO_Error"),
         sql_error: row.text_or_empty("Last_SQL_Error"),
         sql_errno: row.number("Last_SQL_Errno").and_then(|code| u32::try_from(code).ok()).unwrap_or(0),
@@ -458,7 +464,7 @@ async fn applier_row_operations(connection: &mut Connection, limit: Duration) ->
     match connection.row(SQL, limit).await {
         Ok(row) => Ok(row.number("operations").unwrap_or(0)),
         Err(MysqlError::Server { .. }) => Ok(0),
-        Err(fault) => Err(fault),
+        Err(error) => Err(error),
     }
 }
 
@@ -492,7 +498,7 @@ pub(crate) fn owned(text: &str, at: &str) -> Result<GtidSet, MysqlError> {
 
 /// The state of an existing heartbeat table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Beat {
+struct HeartbeatTable {
     /// Age of the newest row. `None` if the table is empty or locked.
     age: Option<Duration>,
 }
@@ -514,7 +520,7 @@ async fn heartbeat(
     writer: &str,
     limit: Duration,
     lock_wait: Duration,
-) -> Result<Option<Beat>, MysqlError> {
+) -> Result<Option<HeartbeatTable>, MysqlError> {
     // A table lock or pending DDL can block this read on a healthy server. The probe must go on, so that its write can
     // identify the blocker. A server-side timeout keeps the connection usable. 0 would disable it.
     let wait = lock_wait.as_millis().max(1);
@@ -527,12 +533,14 @@ async fn heartbeat(
         literal(writer)
     );
     match connection.rows(&sql, limit).await {
-        Ok(rows) => Ok(Some(Beat { age: rows.first().and_then(|row| row.number("age")).map(Duration::from_micros) })),
+        Ok(rows) => {
+            Ok(Some(HeartbeatTable { age: rows.first().and_then(|row| row.number("age")).map(Duration::from_micros) }))
+        }
         Err(MysqlError::Server { code: code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. }) => Ok(None),
         Err(MysqlError::Server { code: code::QUERY_TIMEOUT | code::LOCK_WAIT_TIMEOUT, .. }) => {
-            Ok(Some(Beat { age: None }))
+            Ok(Some(HeartbeatTable { age: None }))
         }
-        Err(fault) => Err(fault),
+        Err(error) => Err(error),
     }
 }
 

@@ -23,7 +23,7 @@ use crate::host::shutdown::{self, Shutdown};
 use super::blockers::{self, Session};
 use super::connect::{LazyConnection, Location, Target, literal};
 use super::error::{MysqlError, code};
-use super::spared::{DisconnectPolicy, is_spared};
+use super::spared::{DisconnectPolicy, is_exempt};
 use super::xa;
 
 /// Interval and timeout of keepalives on the idle connections.
@@ -38,7 +38,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 const READ_ONLY: &str = "SET GLOBAL super_read_only = ON";
 const OFFLINE: &str = "SET GLOBAL offline_mode = ON";
-const CLOSED: &str = "SELECT @@server_uuid AS uuid, @@global.super_read_only AND @@global.read_only AS closed";
+const STATE: &str = "SELECT @@server_uuid AS uuid, @@global.super_read_only AND @@global.read_only AS closed";
 
 /// The server's state after a fence.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,9 +62,9 @@ pub struct Report {
     /// The last escalation step used. `None` if the server was already read-only or dead.
     pub fence_step: Option<FenceStep>,
     /// Time until the server could no longer acknowledge writes (read-only or killed). `None` if unconfirmed.
-    pub harmless: Option<Duration>,
+    pub fenced_after: Option<Duration>,
     /// Blockers and errors, for the log.
-    pub trouble: Vec<String>,
+    pub problems: Vec<String>,
     /// The process that `fencing.command` or SIGKILL killed, if any.
     pub killed: Option<ProcessId>,
     /// The server is read-only without `offline_mode`, which looks like an operator's change ([`Fence::mark`]).
@@ -73,23 +73,23 @@ pub struct Report {
 
 impl Report {
     /// Returns the report of a fence that has just started.
-    pub(super) fn begun() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             fenced: Fenced::Failed(String::new()),
             fence_step: None,
-            harmless: None,
-            trouble: Vec::new(),
+            fenced_after: None,
+            problems: Vec::new(),
             killed: None,
             unmarked: false,
         }
     }
 }
 
-/// Returns the timeout for each of `uses` idle queries, when fencing may be due in `left`. It leaves a margin so that a
-/// hung server cannot delay the fence. `None` if too little time is left.
+/// Returns the timeout for each of `uses` idle queries, when fencing may be due in `remaining`. It leaves a margin so
+/// that a hung server cannot delay the fence. `None` if too little time is left.
 #[must_use]
-pub fn keepalive_timeout(left: Duration, uses: u32) -> Option<Duration> {
-    Some(KEEPALIVE.min(left / (uses + 1))).filter(|limit| *limit >= MIN_KEEPALIVE_TIMEOUT)
+pub fn keepalive_timeout(remaining: Duration, uses: u32) -> Option<Duration> {
+    Some(KEEPALIVE.min(remaining / (uses + 1))).filter(|limit| *limit >= MIN_KEEPALIVE_TIMEOUT)
 }
 
 /// Executes the fencing escalation on dedicated connections.
@@ -97,13 +97,13 @@ pub fn keepalive_timeout(left: Duration, uses: u32) -> Option<Duration> {
 pub struct Fence {
     user: String,
     spare_users: Vec<String>,
-    goes: DisconnectPolicy,
+    disconnect_policy: DisconnectPolicy,
     /// `fencing.command`.
     command: Option<Vec<String>>,
     /// Runs the read-only statement.
-    closer: LazyConnection,
+    read_only_conn: LazyConnection,
     /// Inspects, kills and verifies.
-    pub(super) hand: LazyConnection,
+    pub(super) control_conn: LazyConnection,
     /// The current mysqld process, if known.
     pub(super) mysqld: watch::Receiver<Option<Arc<Mysqld>>>,
 }
@@ -113,9 +113,17 @@ impl Fence {
     /// `mysqld` is the process to kill as a last resort.
     #[must_use]
     pub fn new(target: &Target, spare_users: Vec<String>, mysqld: watch::Receiver<Option<Arc<Mysqld>>>) -> Self {
-        let line = || LazyConnection::new(target.clone());
+        let connection = || LazyConnection::new(target.clone());
         let user = target.user().to_owned();
-        Self { user, spare_users, goes: DisconnectPolicy::All, command: None, closer: line(), hand: line(), mysqld }
+        Self {
+            user,
+            spare_users,
+            disconnect_policy: DisconnectPolicy::All,
+            command: None,
+            read_only_conn: connection(),
+            control_conn: connection(),
+            mysqld,
+        }
     }
 
     /// Sets `fencing.command`, which is tried before SIGKILL.
@@ -127,7 +135,7 @@ impl Fence {
     /// Makes later fences honour `fencing.kill_connections` and `fencing.spare_users` (see `spared`). The caller must
     /// record each fence in a file, and call [`Fence::mark`] if that fails.
     pub fn set_kill_connections(&mut self, kill_connections: bool) {
-        self.goes = DisconnectPolicy::by(kill_connections, &self.spare_users);
+        self.disconnect_policy = DisconnectPolicy::new(kill_connections, &self.spare_users);
     }
 
     /// Whether there is a `fencing.command`.
@@ -140,8 +148,8 @@ impl Fence {
     /// # Errors
     /// See [`MysqlError`]. A fence would then have to connect first.
     pub async fn keep_open(&mut self, limit: Duration) -> Result<(), MysqlError> {
-        self.closer.run("DO 1", limit).await?;
-        self.hand.run("DO 1", limit).await
+        self.read_only_conn.run("DO 1", limit).await?;
+        self.control_conn.run("DO 1", limit).await
     }
 
     /// Runs the fencing code without side effects, so that it is paged in before it is needed
@@ -151,15 +159,15 @@ impl Fence {
     /// See [`MysqlError`]. The caller should retry.
     pub async fn rehearse(&mut self, limit: Duration) -> Result<(), MysqlError> {
         self.read_state(limit).await?;
-        self.closer.run("DO 0", limit).await?;
-        let all = blockers::sessions(&mut self.hand, limit).await?;
-        let _ = blockers::describe(&all);
-        match self.hand.run("KILL 0", limit).await {
+        self.read_only_conn.run("DO 0", limit).await?;
+        let sessions = blockers::sessions(&mut self.control_conn, limit).await?;
+        let _ = blockers::describe(&sessions);
+        match self.control_conn.run("KILL 0", limit).await {
             Ok(()) | Err(MysqlError::Server { .. }) => {}
-            Err(fault) => return Err(fault),
+            Err(error) => return Err(error),
         }
-        if self.goes != DisconnectPolicy::All {
-            let _ = timeout(limit, xa::is_used(&mut self.hand)).await;
+        if self.disconnect_policy != DisconnectPolicy::All {
+            let _ = timeout(limit, xa::is_used(&mut self.control_conn)).await;
         }
         let _ = self.process_is_alive();
         Ok(())
@@ -168,14 +176,14 @@ impl Fence {
     /// Uses the credentials and TLS files of `target` for future connections, and keeps the working ones. The address
     /// does not change: the process watcher still uses the old one, and would consider a moved server dead.
     pub fn retarget(&mut self, target: &Target) {
-        let here = Target::new(self.hand.target().place().clone(), target.user(), target.password());
-        let here = match target.tls() {
-            Some(files) => here.with_tls(files.clone()),
-            None => here,
+        let local = Target::new(self.control_conn.target().location().clone(), target.user(), target.password());
+        let local = match target.tls() {
+            Some(files) => local.with_tls(files.clone()),
+            None => local,
         };
-        here.user().clone_into(&mut self.user);
-        self.closer.retarget_next(here.clone());
-        self.hand.retarget_next(here);
+        local.user().clone_into(&mut self.user);
+        self.read_only_conn.retarget_next(local.clone());
+        self.control_conn.retarget_next(local);
     }
 
     /// Whether the server is read-only, and its `server_uuid`.
@@ -183,7 +191,7 @@ impl Fence {
     /// # Errors
     /// See [`MysqlError`].
     pub async fn read_state(&mut self, limit: Duration) -> Result<(bool, String), MysqlError> {
-        let row = self.hand.row(CLOSED, limit).await?;
+        let row = self.control_conn.row(STATE, limit).await?;
         Ok((row.is_on("closed"), row.text_or_empty("uuid")))
     }
 
@@ -203,33 +211,34 @@ impl Fence {
         let exited = mysqld.as_deref().is_some_and(Mysqld::has_exited);
         let mysqld = mysqld.as_deref().filter(|_| !exited);
         let start = Instant::now();
-        let mut report = Report::begun();
+        let mut report = Report::new();
         let steps = escalation(budget, mysqld.is_some(), self.has_command());
-        let end = |fence_step| start + ends(&steps, fence_step);
-        let briefly = ends(&steps, FenceStep::ReadOnly) / 2;
-        let mut seen = self.read_state(briefly).await;
-        if exited && matches!(seen, Err(MysqlError::Lost { .. })) {
+        let deadline = |fence_step| start + step_deadline(&steps, fence_step);
+        let probe_timeout = step_deadline(&steps, FenceStep::ReadOnly) / 2;
+        let mut state = self.read_state(probe_timeout).await;
+        if exited && matches!(state, Err(MysqlError::Lost { .. })) {
             // That connection belonged to the exited process.
-            seen = self.read_state(briefly).await;
+            state = self.read_state(probe_timeout).await;
         }
-        match seen {
-            Ok((true, _)) => return Report { fenced: Fenced::ReadOnly, harmless: Some(start.elapsed()), ..report },
+        match state {
+            Ok((true, _)) => return Report { fenced: Fenced::ReadOnly, fenced_after: Some(start.elapsed()), ..report },
             // An exit alone is not enough. An unwatched mysqld may be listening, and must be fenced without a pid.
             Err(MysqlError::Refused { .. }) if exited || mysqld.is_some_and(is_disconnected) => {
-                return Report { fenced: Fenced::Dead, harmless: Some(Duration::ZERO), ..report };
+                return Report { fenced: Fenced::Dead, fenced_after: Some(Duration::ZERO), ..report };
             }
             _ => {}
         }
-        let ends = [end(FenceStep::ReadOnly), end(FenceStep::Offline), end(FenceStep::KillSessions)];
-        if self.close(ends, mysqld, &needed, &mut report).await {
+        let deadlines =
+            [deadline(FenceStep::ReadOnly), deadline(FenceStep::Offline), deadline(FenceStep::KillSessions)];
+        if self.disable_writes(deadlines, mysqld, &needed, &mut report).await {
             // Another client may have undone it. Only an explicit OFF counts, not a failed query.
-            let left = end(FenceStep::KillSessions).saturating_duration_since(Instant::now());
-            if self.read_state(left).await.map_or(true, |(closed, _)| closed) {
+            let remaining = deadline(FenceStep::KillSessions).saturating_duration_since(Instant::now());
+            if self.read_state(remaining).await.map_or(true, |(read_only, _)| read_only) {
                 report.fenced = Fenced::ReadOnly;
-                report.harmless = Some(start.elapsed());
+                report.fenced_after = Some(start.elapsed());
                 return report;
             }
-            report.trouble.push("another client turned super_read_only off again".into());
+            report.problems.push("another client turned super_read_only off again".into());
             report.unmarked = false;
         }
         if !needed() {
@@ -237,14 +246,14 @@ impl Fence {
             return report;
         }
         report.fenced = match mysqld {
-            Some(mysqld) => self.end_process(mysqld, start, &steps, &mut report).await,
+            Some(mysqld) => self.kill_process(mysqld, start, &steps, &mut report).await,
             None => {
                 // Even if the command succeeds, mysqld's exit cannot be verified, so report a failure.
-                self.by_command(budget.saturating_sub(start.elapsed()), &mut report).await;
+                self.run_command(budget.saturating_sub(start.elapsed()), &mut report).await;
                 Fenced::Failed(format!(
                     "mysqld is not read-only after {} ms and its pid is unknown (fencing.mysqld_pid_file): {}",
                     budget.as_millis(),
-                    report.trouble.last().map_or("no response", String::as_str)
+                    report.problems.last().map_or("no response", String::as_str)
                 ))
             }
         };
@@ -253,31 +262,31 @@ impl Fence {
 
     /// Sets `offline_mode` after a fence that is [`Report::unmarked`] and could not be recorded.
     pub async fn mark(&mut self) {
-        if let Err(fault) = self.hand.run(OFFLINE, CLEANUP_TIMEOUT).await {
-            tracing::warn!(event = "fence_unmarked", error = %fault,
+        if let Err(error) = self.control_conn.run(OFFLINE, CLEANUP_TIMEOUT).await {
+            tracing::warn!(event = "fence_unmarked", %error,
                 "cannot set offline_mode; a restarted agent may mistake this fence for a manual change");
         }
     }
 
     /// Runs `fencing.command`, then sends SIGKILL unless mysqld was seen to exit. After SIGKILL the exit is awaited but
     /// not required, because a hung disk would otherwise block the failover.
-    pub(super) async fn end_process(
+    pub(super) async fn kill_process(
         &self,
         mysqld: &Mysqld,
         start: Instant,
         steps: &[ScheduledStep],
         report: &mut Report,
     ) -> Fenced {
-        let until = start + ends(steps, FenceStep::Command);
-        let left = until.saturating_duration_since(Instant::now());
+        let until = start + step_deadline(steps, FenceStep::Command);
+        let remaining = until.saturating_duration_since(Instant::now());
         // Only an exit after this point is attributed to the fence.
-        let lives = !mysqld.has_exited();
-        if lives && self.by_command(left, report).await {
+        let was_alive = !mysqld.has_exited();
+        if was_alive && self.run_command(remaining, report).await {
             let _ = timeout_at(until, mysqld.exited()).await;
         }
         if mysqld.has_exited() {
-            report.killed = (lives && self.has_command()).then(|| mysqld.process_id());
-            report.harmless = Some(start.elapsed());
+            report.killed = (was_alive && self.has_command()).then(|| mysqld.process_id());
+            report.fenced_after = Some(start.elapsed());
             return Fenced::Dead;
         }
         report.fence_step = Some(FenceStep::KillProcess);
@@ -285,38 +294,41 @@ impl Fence {
             return Fenced::Failed(error.to_string());
         }
         report.killed = Some(mysqld.process_id());
-        report.harmless = Some(start.elapsed());
-        if timeout_at(start + ends(steps, FenceStep::KillProcess), mysqld.exited()).await.is_err() {
+        report.fenced_after = Some(start.elapsed());
+        if timeout_at(start + step_deadline(steps, FenceStep::KillProcess), mysqld.exited()).await.is_err() {
             let pid = mysqld.pid();
-            if self.another_serves(mysqld) {
+            if self.socket_has_new_owner(mysqld) {
                 return Fenced::Failed(format!(
                     "mysqld (pid {pid}) has not exited after SIGKILL, and another process owns its socket"
                 ));
             }
-            note(report, format!("mysqld (pid {pid}) has not exited after SIGKILL (possibly blocked on disk I/O)"));
+            record_problem(
+                report,
+                format!("mysqld (pid {pid}) has not exited after SIGKILL (possibly blocked on disk I/O)"),
+            );
         }
         Fenced::Dead
     }
 
     /// Returns whether another mysqld now owns the socket, as after a restore to a new disk while the old one hangs.
-    fn another_serves(&self, mysqld: &Mysqld) -> bool {
-        match self.hand.target().place() {
+    fn socket_has_new_owner(&self, mysqld: &Mysqld) -> bool {
+        match self.control_conn.target().location() {
             Location::Socket(socket) => {
-                Mysqld::behind(socket).is_ok_and(|found| found.process_id() != mysqld.process_id())
+                Mysqld::from_socket(socket).is_ok_and(|found| found.process_id() != mysqld.process_id())
             }
             Location::Tcp { .. } => false,
         }
     }
 
     /// Runs `fencing.command`, if configured. Returns whether it reported success.
-    async fn by_command(&self, limit: Duration, report: &mut Report) -> bool {
-        let Some(words) = &self.command else { return false };
+    async fn run_command(&self, limit: Duration, report: &mut Report) -> bool {
+        let Some(argv) = &self.command else { return false };
         report.fence_step = Some(FenceStep::Command);
-        let ended = command::run(words, limit).await;
-        if !ended.is_success() {
-            note(report, format!("fencing.command ({}): {ended}", words.join(" ")));
+        let result = command::run(argv, limit).await;
+        if !result.is_success() {
+            record_problem(report, format!("fencing.command ({}): {result}", argv.join(" ")));
         }
-        ended.is_success()
+        result.is_success()
     }
 
     /// Cancels a pending read-only statement, which could otherwise take effect after writes were re-enabled.
@@ -327,53 +339,54 @@ impl Fence {
             literal(&self.user),
             literal(READ_ONLY)
         );
-        let waiting = match self.hand.rows(&sql, CLEANUP_TIMEOUT).await {
+        let waiting = match self.control_conn.rows(&sql, CLEANUP_TIMEOUT).await {
             Ok(rows) => rows,
-            Err(fault) => return note(report, format!("cannot cancel SET GLOBAL super_read_only: {fault}")),
+            Err(error) => return record_problem(report, format!("cannot cancel SET GLOBAL super_read_only: {error}")),
         };
         for id in waiting.iter().filter_map(|row| row.number("id")) {
-            if let Err(fault) = self.hand.run(&format!("KILL {id}"), CLEANUP_TIMEOUT).await {
-                note(report, format!("KILL {id}: {fault}"));
+            if let Err(error) = self.control_conn.run(&format!("KILL {id}"), CLEANUP_TIMEOUT).await {
+                record_problem(report, format!("KILL {id}: {error}"));
             }
         }
     }
 
-    /// Runs the first three steps with the deadlines in `ends`, and returns whether read-only succeeded. The read-only
+    /// Runs the first three steps within their `deadlines`, and returns whether read-only succeeded. The read-only
     /// statement stays pending throughout, which blocks new writes.
-    pub(super) async fn close(
+    pub(super) async fn disable_writes(
         &mut self,
-        ends: [Instant; 3],
+        deadlines: [Instant; 3],
         mysqld: Option<&Mysqld>,
         needed: &impl Fn() -> bool,
         report: &mut Report,
     ) -> bool {
-        let [settled, cut, end] = ends;
+        let [read_only_deadline, offline_deadline, end] = deadlines;
         report.fence_step = Some(FenceStep::ReadOnly);
-        let Self { user, spare_users, goes, closer, hand, .. } = self;
-        let mut closing = std::pin::pin!(retry_until(closer, READ_ONLY, end));
-        let closed = wait(&mut closing, settled, mysqld).await;
-        let (now, limit) = (Instant::now(), cut - settled);
-        report.unmarked = closed == Some(true) && goes.without_offline(hand, user, spare_users, now + limit / 2).await;
+        let Self { user, spare_users, disconnect_policy, read_only_conn, control_conn, .. } = self;
+        let mut statement = std::pin::pin!(retry_until(read_only_conn, READ_ONLY, end));
+        let read_only = wait(&mut statement, read_only_deadline, mysqld).await;
+        let (now, limit) = (Instant::now(), offline_deadline - read_only_deadline);
+        report.unmarked = read_only == Some(true)
+            && disconnect_policy.without_offline(control_conn, user, spare_users, now + limit / 2).await;
         // Normally also after read-only succeeded, so that clients reconnect to the new primary.
-        if closed != Some(false) && !report.unmarked {
-            go_offline(hand, now + limit, report).await;
+        if read_only != Some(false) && !report.unmarked {
+            set_offline_mode(control_conn, now + limit, report).await;
         }
-        if let Some(closed) = closed {
-            return closed;
+        if let Some(read_only) = read_only {
+            return read_only;
         }
         report.fence_step = Some(FenceStep::Offline);
-        if let Some(closed) = wait(&mut closing, cut, mysqld).await {
-            return closed;
+        if let Some(read_only) = wait(&mut statement, offline_deadline, mysqld).await {
+            return read_only;
         }
         report.fence_step = Some(FenceStep::KillSessions);
         loop {
             if !needed() {
                 return false;
             }
-            let round = timeout_at(end, kill_blockers(hand, user, spare_users, end, report)).await;
+            let round = timeout_at(end, kill_blockers(control_conn, user, spare_users, end, report)).await;
             let until = (Instant::now() + KILL_INTERVAL).min(end);
-            if let Some(closed) = wait(&mut closing, until, mysqld).await {
-                return closed;
+            if let Some(read_only) = wait(&mut statement, until, mysqld).await {
+                return read_only;
             }
             if round.is_err() || Instant::now() >= end {
                 return false;
@@ -388,25 +401,25 @@ fn is_disconnected(mysqld: &Mysqld) -> bool {
 }
 
 /// Disconnects waiting clients before anything can release their commits.
-async fn go_offline(hand: &mut LazyConnection, end: Instant, report: &mut Report) {
-    let left = end.saturating_duration_since(Instant::now());
-    if let Err(fault) = hand.run(OFFLINE, left).await {
-        report.trouble.push(format!("setting offline_mode: {fault}"));
+async fn set_offline_mode(control_conn: &mut LazyConnection, end: Instant, report: &mut Report) {
+    let remaining = end.saturating_duration_since(Instant::now());
+    if let Err(error) = control_conn.run(OFFLINE, remaining).await {
+        report.problems.push(format!("setting offline_mode: {error}"));
     }
 }
 
 /// Returns a step's deadline relative to the start, or zero if the step is not scheduled.
-pub(super) fn ends(steps: &[ScheduledStep], fence_step: FenceStep) -> Duration {
+pub(super) fn step_deadline(steps: &[ScheduledStep], fence_step: FenceStep) -> Duration {
     steps.iter().find(|step| step.fence_step == fence_step).map_or(Duration::ZERO, |step| step.ends)
 }
 
 /// Returns the statement's result, or `None` if it is still pending at `until`. An exit of mysqld counts as failure.
 async fn wait(
-    closing: &mut Pin<&mut impl Future<Output = bool>>,
+    statement: &mut Pin<&mut impl Future<Output = bool>>,
     until: Instant,
     mysqld: Option<&Mysqld>,
 ) -> Option<bool> {
-    let gone = async {
+    let exited = async {
         match mysqld {
             Some(mysqld) => mysqld.exited().await,
             None => std::future::pending().await,
@@ -414,8 +427,8 @@ async fn wait(
     };
     tokio::select! {
         biased;
-        closed = closing.as_mut() => Some(closed),
-        () = gone => Some(false),
+        read_only = statement.as_mut() => Some(read_only),
+        () = exited => Some(false),
         () = tokio::time::sleep_until(until) => None,
     }
 }
@@ -423,48 +436,54 @@ async fn wait(
 /// Retries a statement until `end`. Returns whether it succeeded.
 async fn retry_until(conn: &mut LazyConnection, sql: &str, end: Instant) -> bool {
     loop {
-        let left = end.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+        let remaining = end.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
             return false;
         }
-        if conn.run(sql, left).await.is_ok() {
+        if conn.run(sql, remaining).await.is_ok() {
             return true;
         }
-        sleep(RETRY_DELAY.min(left)).await;
+        sleep(RETRY_DELAY.min(remaining)).await;
     }
 }
 
 /// Runs one round of the KILL step.
-async fn kill_blockers(hand: &mut LazyConnection, user: &str, spare: &[String], end: Instant, report: &mut Report) {
-    let left = end.saturating_duration_since(Instant::now());
-    let mut all = match blockers::sessions(hand, left).await {
-        Ok(all) => all,
-        Err(fault) => {
-            note(report, format!("listing sessions: {fault}"));
+async fn kill_blockers(
+    control_conn: &mut LazyConnection,
+    user: &str,
+    spare_users: &[String],
+    end: Instant,
+    report: &mut Report,
+) {
+    let remaining = end.saturating_duration_since(Instant::now());
+    let mut sessions = match blockers::sessions(control_conn, remaining).await {
+        Ok(sessions) => sessions,
+        Err(error) => {
+            record_problem(report, format!("listing sessions: {error}"));
             return;
         }
     };
-    note(report, blockers::describe(&all));
+    record_problem(report, blockers::describe(&sessions));
     // Lock holders first: killing thousands of idle sessions can take longer than the fencing budget.
-    all.sort_by_key(|session| !session.holds);
-    for session in all.iter().filter(|session| should_kill(session, user, spare)) {
-        match hand.run(&format!("KILL {}", session.id), left).await {
+    sessions.sort_by_key(|session| !session.holds_lock);
+    for session in sessions.iter().filter(|session| should_kill(session, user, spare_users)) {
+        match control_conn.run(&format!("KILL {}", session.id), remaining).await {
             Ok(()) | Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
-            Err(fault) => note(report, format!("KILL {}: {fault}", session.id)),
+            Err(error) => record_problem(report, format!("KILL {}: {error}", session.id)),
         }
     }
 }
 
 /// Returns whether to kill a session. Spared users and the agent are killed only if they block read-only, as a
 /// heartbeat does while it waits for an acknowledgement.
-fn should_kill(session: &Session, user: &str, spare: &[String]) -> bool {
-    let closes = session.user == user && session.statement.starts_with(READ_ONLY);
-    !session.is_system() && !closes && (session.holds || !is_spared(session, user, spare))
+fn should_kill(session: &Session, user: &str, spare_users: &[String]) -> bool {
+    let is_read_only_statement = session.user == user && session.statement.starts_with(READ_ONLY);
+    !session.is_system() && !is_read_only_statement && (session.holds_lock || !is_exempt(session, user, spare_users))
 }
 
-fn note(report: &mut Report, text: String) {
-    if report.trouble.last() != Some(&text) {
-        report.trouble.push(text);
+fn record_problem(report: &mut Report, text: String) {
+    if report.problems.last() != Some(&text) {
+        report.problems.push(text);
     }
 }
 
@@ -472,13 +491,13 @@ fn note(report: &mut Report, text: String) {
 mod tests {
     use super::*;
 
-    fn session(user: &str, holds: bool, statement: &str) -> Session {
+    fn session(user: &str, holds_lock: bool, statement: &str) -> Session {
         Session {
             id: 1,
             user: user.into(),
             command: "Query".into(),
             state: String::new(),
-            holds,
+            holds_lock,
             statement: statement.into(),
             seconds: 0,
         }
@@ -493,13 +512,15 @@ mod tests {
     }
 
     #[test]
-    fn spared_user_is_killed_only_if_it_blocks() {
-        let spare = ["backup".to_owned()];
-        let goes = |user: &str, holds, statement: &str| should_kill(&session(user, holds, statement), "agent", &spare);
-        assert!(goes("app", false, "SELECT 1"));
-        assert!(!goes("backup", false, "SELECT 1") && goes("backup", true, "SELECT 1"));
-        assert!(!goes("agent", false, "SELECT 1") && goes("agent", true, "REPLACE INTO heartbeat"));
-        assert!(!goes("agent", true, READ_ONLY));
-        assert!(!goes("system user", true, ""));
+    fn spare_user_is_killed_only_if_it_blocks() {
+        let spare_users = ["backup".to_owned()];
+        let is_killed = |user: &str, holds_lock, statement: &str| {
+            should_kill(&session(user, holds_lock, statement), "agent", &spare_users)
+        };
+        assert!(is_killed("app", false, "SELECT 1"));
+        assert!(!is_killed("backup", false, "SELECT 1") && is_killed("backup", true, "SELECT 1"));
+        assert!(!is_killed("agent", false, "SELECT 1") && is_killed("agent", true, "REPLACE INTO heartbeat"));
+        assert!(!is_killed("agent", true, READ_ONLY));
+        assert!(!is_killed("system user", true, ""));
     }
 }

@@ -38,29 +38,29 @@ const MIN_CONNECT_TIME: Duration = Duration::from_secs(1);
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for the primary to commit a transaction that this server has already received, in seconds.
-const IN_COMMIT: f64 = 1.0;
+const COMMIT_WAIT_SECONDS: f64 = 1.0;
 
 /// See `MysqlAction::Follow` and `FollowTarget`. Keeps the current source if this server has
-/// errant transactions. The new source is assumed to have `promised`.
+/// errant transactions. GTIDs in `assumed` count as present on the new source.
 pub(crate) async fn follow(
     control: &mut Control,
     address: &str,
     server_uuid: &str,
-    promised: &GtidSet,
+    assumed: &GtidSet,
     acknowledge: bool,
 ) -> Result<ActionResult, ControlError> {
     // Disable writes first, even on a diverged server, so that clients cannot add transactions.
-    close_for_following(control).await?;
+    prepare_replica(control).await?;
     // Read the local set first, or transactions committed between the reads would look errant.
-    let own = to_compare(control, server_uuid, promised).await?;
-    let settled = own.is_empty() && !promised.is_empty();
+    let local = gtids_to_compare(control, server_uuid, assumed).await?;
+    let skip_comparison = local.is_empty() && !assumed.is_empty();
     // A switchover needs no comparison, which saves a login on the server being promoted. Its identity is checked once
     // the IO thread connects (`Channel::source_uuid`).
-    if !settled {
+    if !skip_comparison {
         let primary = connect_to_compare(control, address, server_uuid).await?;
-        let extra = errant_gtids(primary, address, &own).await?;
-        if !extra.is_empty() {
-            return Ok(ActionResult::Diverged { extra });
+        let errant = errant_gtids(primary, address, &local).await?;
+        if !errant.is_empty() {
+            return Ok(ActionResult::Diverged { extra: errant });
         }
         let missing = super::relay_log::reset_if_damaged(control, address, server_uuid).await?;
         if !missing.is_empty() {
@@ -70,7 +70,7 @@ pub(crate) async fn follow(
         }
     }
     let was_source = super::semisync::check_no_waiting_commits(&mut control.conn).await?;
-    ensure_source(control, address, &own_account(control)).await?;
+    ensure_source(control, address, &replication_account(control)).await?;
     super::semisync::set_replica(&mut control.conn, acknowledge).await?;
     if was_source {
         // The applier is still running if the role moves back within a second. It would block on semi-sync.
@@ -94,47 +94,51 @@ pub(crate) async fn compare(
     address: &str,
     server_uuid: &str,
 ) -> Result<ActionResult, ControlError> {
-    let own = to_compare(control, server_uuid, &GtidSet::new()).await?;
+    let local = gtids_to_compare(control, server_uuid, &GtidSet::new()).await?;
     let primary = connect_to_compare(control, address, server_uuid).await?;
-    let extra = errant_gtids(primary, address, &own).await?;
-    Ok(if extra.is_empty() { ActionResult::Done } else { ActionResult::Diverged { extra } })
+    let errant = errant_gtids(primary, address, &local).await?;
+    Ok(if errant.is_empty() { ActionResult::Done } else { ActionResult::Diverged { extra: errant } })
 }
 
 /// Returns the local received set, minus what the primary is known to have or is about to have.
-async fn to_compare(control: &mut Control, server_uuid: &str, promised: &GtidSet) -> Result<GtidSet, ControlError> {
+async fn gtids_to_compare(
+    control: &mut Control,
+    server_uuid: &str,
+    assumed: &GtidSet,
+) -> Result<GtidSet, ControlError> {
     let position = control.position().await?;
-    let own = position.received().subtract(promised).subtract(&control.no_ops.of_others(server_uuid));
+    let local = position.received().subtract(assumed).subtract(&control.no_ops.of_others(server_uuid));
     if position.channel.as_ref().is_none_or(|channel| channel.source_uuid != server_uuid) {
-        return Ok(own);
+        return Ok(local);
     }
     // The source sends a transaction before adding it to gtid_executed, and a missing acknowledgement prolongs that
     // gap. Its own GTIDs are therefore not errant.
-    Ok(own.subtract(&all_of(server_uuid)?))
+    Ok(local.subtract(&all_gtids_of(server_uuid)?))
 }
 
 /// Returns all possible untagged GTIDs of `server_uuid`.
-fn all_of(server_uuid: &str) -> Result<GtidSet, ControlError> {
+fn all_gtids_of(server_uuid: &str) -> Result<GtidSet, ControlError> {
     // The largest number of a GTID is 2^63 - 2.
     facts::set(&format!("{server_uuid}:1-{}", i64::MAX - 1), server_uuid).doing("reading the primary's UUID")
 }
 
-/// Returns the GTIDs in `own` that the primary has not executed and is not committing.
-async fn errant_gtids(mut primary: Connection, address: &str, own: &GtidSet) -> Result<GtidSet, ControlError> {
-    if own.is_empty() {
+/// Returns the GTIDs in `local` that the primary has not executed and is not committing.
+async fn errant_gtids(mut primary: Connection, address: &str, local: &GtidSet) -> Result<GtidSet, ControlError> {
+    if local.is_empty() {
         return Ok(GtidSet::new());
     }
     let (executed, _) = remote_gtids(&mut primary, address).await?;
-    let extra = own.subtract(&executed);
+    let extra = local.subtract(&executed);
     if extra.is_empty() {
         return Ok(extra);
     }
     // Another replica may have relayed a transaction that the primary is still committing.
     let part = extra.first_intervals(MAX_INTERVALS_IN_SQL);
-    let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {IN_COMMIT})", literal(&part.to_string()));
+    let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {COMMIT_WAIT_SECONDS})", literal(&part.to_string()));
     primary.rows(&wait, STATEMENT_TIMEOUT).await.doing("waiting for the primary's commits")?;
     // A commit that is still pending waits for an acknowledgement, possibly from this server.
     let (executed, committing) = remote_gtids(&mut primary, address).await?;
-    Ok(own.subtract(&executed).subtract(&committing))
+    Ok(local.subtract(&executed).subtract(&committing))
 }
 
 /// Connects to the primary to read its GTID sets, which needs no privileges.
@@ -143,10 +147,10 @@ async fn errant_gtids(mut primary: Connection, address: &str, own: &GtidSet) -> 
 /// would attach to a new primary, and its commits would block until it degrades.
 async fn connect_to_compare(control: &Control, address: &str, server_uuid: &str) -> Result<Connection, ControlError> {
     match connect_to(control, address, server_uuid, STATEMENT_TIMEOUT).await {
-        Err(refused @ ControlError::Fault { fault: MysqlError::RefusedPassword { .. }, .. })
-            if can_be_tried(control) =>
+        Err(refused @ ControlError::Mysql { error: MysqlError::AccessDenied { .. }, .. })
+            if can_use_replication_account(control) =>
         {
-            let account = own_account(control);
+            let account = replication_account(control);
             let target = control.conn.target().account_at(address, &account.user, &account.password)?;
             connect_as(&target, address, server_uuid, STATEMENT_TIMEOUT).await.or(Err(refused))
         }
@@ -155,11 +159,11 @@ async fn connect_to_compare(control: &Control, address: &str, server_uuid: &str)
 }
 
 /// Makes a rejoining server read-only, then clears `offline_mode`.
-async fn close_for_following(control: &mut Control) -> Result<(), ControlError> {
+async fn prepare_replica(control: &mut Control) -> Result<(), ControlError> {
     let sql = "SELECT @@global.super_read_only AND @@global.read_only AS closed, @@global.offline_mode AS offline";
     let row = control.conn.row(sql, STATEMENT_TIMEOUT).await.doing("reading super_read_only")?;
     if !row.is_on("closed") {
-        super::close::close(control, STATEMENT_TIMEOUT).await?;
+        super::close::disable_writes(control, STATEMENT_TIMEOUT).await?;
     }
     if row.is_on("offline") {
         control.conn.run("SET GLOBAL offline_mode=OFF", STATEMENT_TIMEOUT).await.doing("disabling offline_mode")?;
@@ -174,7 +178,7 @@ struct Account {
 }
 
 /// Returns the configured replication account.
-fn own_account(control: &Control) -> Account {
+fn replication_account(control: &Control) -> Account {
     let settings = &control.settings;
     Account { user: settings.replication_user.clone(), password: settings.replication_password.clone() }
 }
@@ -185,23 +189,23 @@ fn own_account(control: &Control) -> Account {
 /// left it in `offline_mode`, which requires CONNECTION_ADMIN. The agent's account never acknowledges: semi-sync is off
 /// during an election, and `Follow` always uses the replication account.
 async fn account_for_fetching(control: &Control, from: &str, limit: Duration) -> Result<Account, ControlError> {
-    let own = own_account(control);
-    let agents = control.conn.target();
+    let account = replication_account(control);
+    let agent = control.conn.target();
     // MySQL limits replication passwords to 32 characters.
-    if !can_be_tried(control) || agents.password().len() > 32 {
-        return Ok(own);
+    if !can_use_replication_account(control) || agent.password().len() > 32 {
+        return Ok(account);
     }
-    match Connection::open(&agents.account_at(from, &own.user, &own.password)?, limit).await {
-        Err(MysqlError::RefusedPassword { .. } | MysqlError::Server { code: code::OFFLINE_MODE, .. }) => {
-            Ok(Account { user: agents.user().to_owned(), password: agents.password().to_owned() })
+    match Connection::open(&agent.account_at(from, &account.user, &account.password)?, limit).await {
+        Err(MysqlError::AccessDenied { .. } | MysqlError::Server { code: code::OFFLINE_MODE, .. }) => {
+            Ok(Account { user: agent.user().to_owned(), password: agent.password().to_owned() })
         }
         // The IO thread reports any other problem.
-        _ => Ok(own),
+        _ => Ok(account),
     }
 }
 
 /// Returns whether the agent can log in with the replication account. If that requires TLS, it needs `mysql.tls`.
-fn can_be_tried(control: &Control) -> bool {
+fn can_use_replication_account(control: &Control) -> bool {
     control.settings.replication_tls != Some(true) || control.conn.target().tls().is_some()
 }
 
@@ -249,19 +253,19 @@ async fn ensure_source(control: &mut Control, address: &str, account: &Account) 
     let Location::Tcp { host, port } = Location::tcp(address)? else { return Ok(()) };
     let transport = transport(control).await?;
     let row = control.replica_status().await?;
-    let present = row.as_ref();
-    if present.is_some_and(|row| channel_matches(row, &host, port, &transport, account)) {
+    let existing = row.as_ref();
+    if existing.is_some_and(|row| channel_matches(row, &host, port, &transport, account)) {
         return Ok(());
     }
-    if present.is_some_and(|row| another_account(row, &host, port, control)) {
+    if existing.is_some_and(|row| uses_other_account(row, &host, port, control)) {
         try_account(control, address).await?;
     }
-    let by_position = present.is_some_and(|row| !row.is_on("Auto_Position"));
-    if present.is_some() {
+    let by_position = existing.is_some_and(|row| !row.is_on("Auto_Position"));
+    if existing.is_some() {
         let missing = control.stop_receiving().await?.unapplied();
         keep_relay_logs(control, by_position, missing).await?;
     }
-    if matches!(transport, Transport::Plain) && present.is_some_and(|row| row.is_on("Source_SSL_Allowed")) {
+    if matches!(transport, Transport::Plain) && existing.is_some_and(|row| row.is_on("Source_SSL_Allowed")) {
         // MySQL does not show whether TLS was set explicitly or is the 9.x default.
         tracing::info!(
             event = "replication_tls",
@@ -269,7 +273,7 @@ async fn ensure_source(control: &mut Control, address: &str, account: &Account) 
             "disabling TLS for replication because mysql.replication.tls is false"
         );
     }
-    let (name, options) = match present {
+    let (name, options) = match existing {
         Some(row) => (super::channel::name(row), ChannelOptions::default()),
         None => {
             let Control { option_store, conn, settings, .. } = control;
@@ -281,10 +285,10 @@ async fn ensure_source(control: &mut Control, address: &str, account: &Account) 
             (options.name.clone(), options)
         }
     };
-    let change = change_source(&transport, options, account, &host, port, present.is_none() || by_position);
+    let change = change_source(&transport, options, account, &host, port, existing.is_none() || by_position);
     let sql = format!("{change} FOR CHANNEL {}", literal(&name));
     control.conn.run(&sql, STATEMENT_TIMEOUT).await.doing("changing the replication source")?;
-    if present.is_none() {
+    if existing.is_none() {
         control.option_store.clear().await;
     }
     Ok(())
@@ -293,7 +297,7 @@ async fn ensure_source(control: &mut Control, address: &str, account: &Account) 
 /// Returns whether the channel already has these settings. A rejected password counts as a mismatch, because the
 /// configured one may be new and MySQL does not show the stored one.
 fn channel_matches(row: &Row, host: &str, port: u16, transport: &Transport, account: &Account) -> bool {
-    let reached = match transport {
+    let transport_matches = match transport {
         Transport::Unchanged | Transport::Plain => row.is_on("Get_Source_public_key"),
         Transport::Tls => row.is_on("Source_SSL_Allowed"),
         Transport::Verified(ca) => {
@@ -308,7 +312,7 @@ fn channel_matches(row: &Row, host: &str, port: u16, transport: &Transport, acco
         && row.is_on("Auto_Position")
         && row.number("Connect_Retry") == Some(1)
         && row.number("Source_Retry_Count") == Some(RETRY_COUNT.into())
-        && reached
+        && transport_matches
         && row.number("Last_IO_Errno") != Some(1045)
 }
 
@@ -329,9 +333,9 @@ async fn keep_relay_logs(control: &mut Control, by_position: bool, missing: Gtid
     if missing.is_empty() {
         return Ok(());
     }
-    let applies = control.channel().await?.is_some_and(|channel| channel.sql_running)
-        || (control.start_applier().await.is_ok() && begins_to_apply(control, &missing).await?);
-    if !applies {
+    let applying = control.channel().await?.is_some_and(|channel| channel.sql_running)
+        || (control.start_applier().await.is_ok() && applier_progresses(control, &missing).await?);
+    if !applying {
         return Err(ControlError::Unapplied { what: WHAT, missing });
     }
     // If the applier stops between the last check and the change, the relay log is purged. That is harmless once
@@ -341,9 +345,9 @@ async fn keep_relay_logs(control: &mut Control, by_position: bool, missing: Gtid
 }
 
 /// Returns whether a newly started applier makes progress. One that is about to fail also shows as running briefly.
-async fn begins_to_apply(control: &mut Control, missing: &GtidSet) -> Result<bool, ControlError> {
-    let end = Instant::now() + APPLIER_START_TIMEOUT;
-    while Instant::now() < end {
+async fn applier_progresses(control: &mut Control, missing: &GtidSet) -> Result<bool, ControlError> {
+    let deadline = Instant::now() + APPLIER_START_TIMEOUT;
+    while Instant::now() < deadline {
         let position = control.position().await?;
         if !position.channel.as_ref().is_some_and(|channel| channel.sql_running) {
             return Ok(false);
@@ -357,7 +361,7 @@ async fn begins_to_apply(control: &mut Control, missing: &GtidSet) -> Result<boo
 }
 
 /// Returns whether the channel is connected to this source with an account other than the configured one.
-fn another_account(row: &Row, host: &str, port: u16, control: &Control) -> bool {
+fn uses_other_account(row: &Row, host: &str, port: u16, control: &Control) -> bool {
     row.text_or_empty("Source_Host") == host
         && row.number("Source_Port") == Some(port.into())
         && row.text_or_empty("Replica_IO_Running") == "Yes"
@@ -366,13 +370,13 @@ fn another_account(row: &Row, host: &str, port: u16, control: &Control) -> bool 
 
 /// Tests the new account, so that a bad one does not break working replication.
 async fn try_account(control: &Control, address: &str) -> Result<(), ControlError> {
-    if !can_be_tried(control) {
+    if !can_use_replication_account(control) {
         return Ok(());
     }
-    let own = own_account(control);
-    let target = control.conn.target().account_at(address, &own.user, &own.password)?;
-    let tried = Connection::open(&target, STATEMENT_TIMEOUT).await;
-    tried.map(drop).doing("testing the new mysql.replication account (the current account stays in use)")
+    let account = replication_account(control);
+    let target = control.conn.target().account_at(address, &account.user, &account.password)?;
+    let login = Connection::open(&target, STATEMENT_TIMEOUT).await;
+    login.map(drop).doing("testing the new mysql.replication account (the current account stays in use)")
 }
 
 fn change_source(
@@ -468,16 +472,18 @@ pub(crate) async fn acknowledge(control: &mut Control, on: bool) -> Result<Actio
     if control.channel().await?.is_some_and(|channel| channel.io != IoThread::No) {
         control.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
         control.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread").await?;
-        connected_again(control).await?;
+        await_reconnect(control).await?;
     }
     Ok(ActionResult::Done)
 }
 
 /// Waits briefly for the IO thread to reconnect. Otherwise the next probe would show a disconnected replica, and a
 /// switchover to it would be refused.
-async fn connected_again(control: &mut Control) -> Result<(), ControlError> {
-    let end = Instant::now() + RECONNECT_TIMEOUT;
-    while Instant::now() < end && control.channel().await?.is_some_and(|channel| channel.io == IoThread::Connecting) {
+async fn await_reconnect(control: &mut Control) -> Result<(), ControlError> {
+    let deadline = Instant::now() + RECONNECT_TIMEOUT;
+    while Instant::now() < deadline
+        && control.channel().await?.is_some_and(|channel| channel.io == IoThread::Connecting)
+    {
         sleep(POLL).await;
     }
     Ok(())

@@ -62,37 +62,39 @@ impl Grants {
     /// Whether `privilege` is granted on `*.*`.
     #[must_use]
     pub fn has(&self, privilege: &str) -> bool {
-        self.0.iter().any(|grant| grant.level == Level::Global && grant.gives(privilege))
+        self.0.iter().any(|grant| grant.level == Level::Global && grant.includes(privilege))
     }
 
     /// Whether `privilege` is granted on the schema or on `*.*`.
     #[must_use]
     pub fn has_on(&self, schema: &str, privilege: &str) -> bool {
         let covers = |level: &Level| matches!(level, Level::Schema(pattern) if is_like(pattern, schema));
-        self.has(privilege) || self.0.iter().any(|grant| covers(&grant.level) && grant.gives(privilege))
+        self.has(privilege) || self.0.iter().any(|grant| covers(&grant.level) && grant.includes(privilege))
     }
 
     /// Whether any grant allows INSERT on the table.
     #[must_use]
-    pub fn adds_to(&self, schema: &str, table: &str) -> bool {
-        let there = |level: &Level| matches!(level, Level::Table(s, t) if s == schema && t == table);
-        self.has_on(schema, "INSERT") || self.0.iter().any(|grant| there(&grant.level) && grant.gives("INSERT"))
+    pub fn can_insert(&self, schema: &str, table: &str) -> bool {
+        let is_table = |level: &Level| matches!(level, Level::Table(s, t) if s == schema && t == table);
+        self.has_on(schema, "INSERT") || self.0.iter().any(|grant| is_table(&grant.level) && grant.includes("INSERT"))
     }
 
     /// Whether the grants allow SELECT on all these columns.
     #[must_use]
     pub fn reads(&self, schema: &str, table: &str, columns: &[&str]) -> bool {
-        let there = |level: &Level| matches!(level, Level::Table(s, t) if s == schema && t == table);
+        let is_table = |level: &Level| matches!(level, Level::Table(s, t) if s == schema && t == table);
         let by_column = |column: &&str| {
-            let of_column = format!("SELECT ({column})");
-            self.0.iter().any(|grant| there(&grant.level) && (grant.gives("SELECT") || grant.gives(&of_column)))
+            let column_privilege = format!("SELECT ({column})");
+            self.0
+                .iter()
+                .any(|grant| is_table(&grant.level) && (grant.includes("SELECT") || grant.includes(&column_privilege)))
         };
         self.has_on(schema, "SELECT") || columns.iter().all(by_column)
     }
 }
 
 impl Grant {
-    fn gives(&self, privilege: &str) -> bool {
+    fn includes(&self, privilege: &str) -> bool {
         self.privileges.contains(privilege) || self.privileges.contains("ALL PRIVILEGES")
     }
 }
@@ -161,15 +163,15 @@ fn is_like(pattern: &str, name: &str) -> bool {
     let mut chars = pattern.chars();
     let Some(first) = chars.next() else { return name.is_empty() };
     let rest = chars.as_str();
-    let mut of_name = name.chars();
+    let mut name_chars = name.chars();
     match first {
         '%' => name.char_indices().map(|(at, _)| &name[at..]).chain([""]).any(|end| is_like(rest, end)),
-        '_' => of_name.next().is_some() && is_like(rest, of_name.as_str()),
+        '_' => name_chars.next().is_some() && is_like(rest, name_chars.as_str()),
         '\\' if !rest.is_empty() => {
             let mut literal = rest.chars();
-            literal.next() == of_name.next() && is_like(literal.as_str(), of_name.as_str())
+            literal.next() == name_chars.next() && is_like(literal.as_str(), name_chars.as_str())
         }
-        char => of_name.next() == Some(char) && is_like(rest, of_name.as_str()),
+        char => name_chars.next() == Some(char) && is_like(rest, name_chars.as_str()),
     }
 }
 
@@ -188,46 +190,46 @@ mod tests {
         "GRANT PROXY ON ``@`` TO `agent`@`%` WITH GRANT OPTION",
     ];
 
-    fn shown() -> Grants {
+    fn sample_grants() -> Grants {
         Grants::of(SHOWN.map(str::to_owned))
     }
 
     #[test]
     fn parses_static_and_dynamic_global_privileges() {
         for name in ["RELOAD", "REPLICATION CLIENT", "CREATE USER", "EVENT", "BACKUP_ADMIN", "SYSTEM_USER"] {
-            assert!(shown().has(name), "{name}");
+            assert!(sample_grants().has(name), "{name}");
         }
         for name in ["REPLICATION", "SELECT", "SHUTDOWN", "ALL PRIVILEGES", "SYSTEM"] {
-            assert!(!shown().has(name), "{name}");
+            assert!(!sample_grants().has(name), "{name}");
         }
     }
 
     #[test]
     fn schema_is_covered_by_pattern_and_global_grants() {
-        let grants = shown();
+        let grants = sample_grants();
         assert!(grants.has_on("mysql_ha", "UPDATE") && !grants.has_on("mysql_ha", "DROP"));
-        assert!(!grants.has_on("mysqlxha", "SELECT"), "an escaped underscore stands for itself");
+        assert!(!grants.has_on("mysqlxha", "SELECT"), "an escaped underscore is literal");
         assert!(grants.has_on("performance_schema", "SELECT") && grants.has_on("performanceXschema", "SELECT"));
-        assert!(!grants.has_on("mysql", "SELECT"), "a table is not its schema");
+        assert!(!grants.has_on("mysql", "SELECT"), "a table grant does not cover its schema");
         let root = Grants::of(["GRANT ALL PRIVILEGES ON *.* TO `root`@`localhost` WITH GRANT OPTION".to_owned()]);
         assert!(root.has("CLONE_ADMIN") && root.has_on("any", "DROP") && root.reads("mysql", "user", &["User"]));
     }
 
     #[test]
     fn parses_column_and_table_grants() {
-        let grants = shown();
+        let grants = sample_grants();
         assert!(grants.reads("mysql", "user", &["User", "Host", "account_locked"]));
         assert!(!grants.reads("mysql", "user", &["User", "authentication_string"]));
         assert!(!grants.reads("mysql", "db", &["User"]));
-        assert!(grants.adds_to("mysql", "user") && grants.adds_to("mysql_ha", "any"));
-        assert!(!grants.adds_to("mysql", "plugin"));
+        assert!(grants.can_insert("mysql", "user") && grants.can_insert("mysql_ha", "any"));
+        assert!(!grants.can_insert("mysql", "plugin"));
         let table = Grants::of(["GRANT SELECT ON `mysql`.`user` TO `a`@`%`".to_owned()]);
         assert!(table.reads("mysql", "user", &["User", "Host"]));
     }
 
     #[test]
     fn other_lines_are_not_grants() {
-        let odd = [
+        let other = [
             "GRANT USAGE ON *.* TO `a`@`%`",
             "GRANT `app`@`%` TO `a`@`%`",
             "REVOKE SELECT ON `mysql`.* FROM `a`@`%`",
@@ -235,14 +237,14 @@ mod tests {
             "GRANT SELECT ON `unfinished",
             "",
         ];
-        let grants = Grants::of(odd.map(str::to_owned));
+        let grants = Grants::of(other.map(str::to_owned));
         assert!(!grants.has("SELECT") && !grants.has_on("app", "EXECUTE") && !grants.has_on("mysql", "SELECT"));
     }
 
     #[test]
     fn quoted_names_and_patterns_match_like_mysql() {
         assert_eq!(identifier("`a``b`.*"), Some(("a`b".to_owned(), ".*")));
-        for (pattern, name, fits) in [
+        for (pattern, name, expected) in [
             ("my%", "mysql_ha", true),
             ("%ha", "mysql_ha", true),
             ("%", "", true),
@@ -250,7 +252,7 @@ mod tests {
             ("my\\%", "mysql", false),
             ("m", "my", false),
         ] {
-            assert_eq!(is_like(pattern, name), fits, "{pattern} {name}");
+            assert_eq!(is_like(pattern, name), expected, "{pattern} {name}");
         }
     }
 }

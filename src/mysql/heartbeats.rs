@@ -12,7 +12,7 @@ use super::outcome::{ActionResult, ControlError, WithOperation};
 use super::peer::{connect_to, remote_gtids};
 
 /// Timeout for all commits together. One that waits for semi-sync continues on the server, and a retry skips it.
-const LIMIT: Duration = Duration::from_secs(3);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Opens a heartbeat connection with binlog compression off, so that after a crash its transactions can be told from a
 /// client's. `binlog_format` is unchanged, because row events would stop replicas that log statements (error 1666).
@@ -28,10 +28,10 @@ pub(super) async fn open(
     let connection = conn.open(login).await?;
     // Continue if the variable is unknown or the account may not set it.
     if is_new
-        && let Err(fault) = connection.run("SET SESSION binlog_transaction_compression=OFF", limit).await
-        && fault.breaks()
+        && let Err(error) = connection.run("SET SESSION binlog_transaction_compression=OFF", limit).await
+        && error.is_connection_broken()
     {
-        return Err(fault);
+        return Err(error);
     }
     Ok(connection)
 }
@@ -39,7 +39,7 @@ pub(super) async fn open(
 /// See `MysqlAction::GiveHeartbeats`. A read-only primary rejects the write, and a retry skips
 /// committed GTIDs. Only the first transaction writes the rows, because it may hold their locks while it waits for
 /// semi-sync.
-pub(crate) async fn give(
+pub(crate) async fn commit_on_primary(
     control: &mut Control,
     address: &str,
     server_uuid: &str,
@@ -59,15 +59,15 @@ pub(crate) async fn give(
     let first = set.each().next();
     let committed = async {
         for gtid in missing.each() {
-            let named = format!("SET gtid_next = {}", literal(&gtid));
+            let set_gtid = format!("SET gtid_next = {}", literal(&gtid));
             let change = if first.as_ref() == Some(&gtid) { rows.as_str() } else { "DO 0" };
-            for sql in [named.as_str(), "BEGIN", change, "COMMIT", "SET gtid_next = AUTOMATIC"] {
-                primary.run(sql, LIMIT).await?;
+            for sql in [set_gtid.as_str(), "BEGIN", change, "COMMIT", "SET gtid_next = AUTOMATIC"] {
+                primary.run(sql, COMMIT_TIMEOUT).await?;
             }
         }
         Ok(ActionResult::Done)
     };
-    within(LIMIT, address, committed).await.doing("committing this server's heartbeats on the primary")
+    within(COMMIT_TIMEOUT, address, committed).await.doing("committing this server's heartbeats on the primary")
 }
 
 /// Returns an upsert that never overwrites a newer row.

@@ -68,7 +68,11 @@ pub async fn stop_acknowledging(conn: &mut LazyConnection) -> Result<Before, Con
 ///
 /// # Errors
 /// See [`ControlError`].
-pub async fn receive_again(conn: &mut LazyConnection, before: Before, acknowledge: bool) -> Result<(), ControlError> {
+pub async fn restore_receiving(
+    conn: &mut LazyConnection,
+    before: Before,
+    acknowledge: bool,
+) -> Result<(), ControlError> {
     if let Some(generation) = before.acknowledging.filter(|_| acknowledge) {
         let sql = format!("SET GLOBAL {}_enabled=ON", generation.replica());
         conn.run(&sql, STATEMENT_TIMEOUT).await.doing("re-enabling semi-sync acknowledgements")?;
@@ -95,7 +99,7 @@ pub async fn mark(primary: &mut LazyConnection, schema: &str) -> Result<(), Cont
 ///
 /// # Errors
 /// See [`ControlError`].
-pub async fn settled_set(
+pub async fn await_acknowledged_gtids(
     primary: &mut LazyConnection,
     schema: &str,
     limit: Duration,
@@ -107,10 +111,10 @@ pub async fn settled_set(
     loop {
         let row = primary.row(&sql, STATEMENT_TIMEOUT).await.doing("reading the primary's heartbeat")?;
         match (first, row.number("sequence")) {
-            (None, now) => first = now,
+            (None, current) => first = current,
             // An agent restart resets the sequence.
-            (Some(then), Some(now)) if now < then => first = Some(now),
-            (Some(then), Some(now)) if now >= then + 2 => break,
+            (Some(initial), Some(current)) if current < initial => first = Some(current),
+            (Some(initial), Some(current)) if current >= initial + 2 => break,
             _ => {}
         }
         if Instant::now() >= deadline {
@@ -127,7 +131,7 @@ pub async fn settled_set(
 ///
 /// # Errors
 /// See [`ControlError`].
-pub async fn forget_persisted(conn: &mut LazyConnection) -> Result<(), ControlError> {
+pub async fn reset_persisted_variables(conn: &mut LazyConnection) -> Result<(), ControlError> {
     // At most one of these names exists.
     let semi_sync = ["rpl_semi_sync_replica_enabled", "rpl_semi_sync_slave_enabled"];
     for variable in ["super_read_only", "read_only", "skip_replica_start"].into_iter().chain(semi_sync) {
@@ -140,7 +144,7 @@ pub async fn forget_persisted(conn: &mut LazyConnection) -> Result<(), ControlEr
 ///
 /// # Errors
 /// See [`ControlError`].
-pub async fn forget_primary(conn: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
+pub async fn clean_up_primary(conn: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
     semisync::disable_source(conn).await?;
     if is_on(conn, "super_read_only").await? {
         return Err(ControlError::NotInForce(format!(

@@ -127,8 +127,8 @@ impl Search {
             self.current = gtid.filter(|gtid| self.wanted.contains(gtid)).map(|gtid| (gtid, false));
             return;
         }
-        let Some((gtid, begun)) = self.current.take() else { return };
-        match (event_type, begun, without_use(info)) {
+        let Some((gtid, in_body)) = self.current.take() else { return };
+        match (event_type, in_body, without_use(info)) {
             ("Query", false, "BEGIN") => return self.current = Some((gtid, true)),
             ("Query", true, "COMMIT") => self.found.empty = self.found.empty.union(&gtid),
             ("Query", false, sql) if is_maintenance(sql) => {

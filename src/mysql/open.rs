@@ -26,13 +26,13 @@ pub(crate) async fn open(
     not_after: Moment,
     acknowledgements: u32,
 ) -> Result<ActionResult, ControlError> {
-    end_receiving(control).await?;
+    stop_io_and_check_applied(control).await?;
     // A long rollback blocks only the rows it changed. Writes to other rows need not wait for it.
     partial_transaction::roll_back(control).await?;
     if acknowledgements > 0 {
         super::semisync::await_acknowledgements(&mut control.conn, acknowledgements).await?;
     }
-    if let Err(error) = binlog::begin_new_file(&mut control.conn, binlog::URGENT_ROTATE_BYTES).await {
+    if let Err(error) = binlog::rotate(&mut control.conn, binlog::URGENT_ROTATE_BYTES).await {
         tracing::debug!(%error, "cannot rotate the binlog; replicas must scan the current file from its start");
     }
     // Clients that connect now briefly see a read-only server.
@@ -47,7 +47,7 @@ pub(crate) async fn open(
 }
 
 /// Stops the IO thread. Fails if transactions are unapplied, because they would be applied on top of new writes.
-async fn end_receiving(control: &mut Control) -> Result<(), ControlError> {
+async fn stop_io_and_check_applied(control: &mut Control) -> Result<(), ControlError> {
     if control.channel().await?.is_none() {
         return Ok(());
     }
@@ -62,7 +62,7 @@ async fn end_receiving(control: &mut Control) -> Result<(), ControlError> {
 /// See `MysqlAction::ForgetSource`.
 pub(crate) async fn forget_source(control: &mut Control) -> Result<ActionResult, ControlError> {
     // Check again, because `RESET REPLICA ALL` discards unapplied transactions.
-    end_receiving(control).await?;
+    stop_io_and_check_applied(control).await?;
     partial_transaction::ensure_rolled_back(control).await?;
     if control.channel().await?.is_some() {
         control.save_channel_options().await?;
@@ -75,11 +75,11 @@ pub(crate) async fn forget_source(control: &mut Control) -> Result<ActionResult,
 async fn clear_read_only(conn: &mut LazyConnection, not_after: Moment) -> Result<(), ControlError> {
     let clock_sql = "SELECT UTC_TIMESTAMP(6) AS now";
     let now = conn.row(clock_sql, STATEMENT_TIMEOUT).await.doing("reading the server's clock")?.text_or_empty("now");
-    let left = not_after.until(clock::now());
-    if left.is_zero() {
+    let remaining = not_after.until(clock::now());
+    if remaining.is_zero() {
         return Err(ControlError::TooLate);
     }
-    let sql = statement(&now, left);
+    let sql = statement(&now, remaining);
     conn.run(&sql, STATEMENT_TIMEOUT).await.doing("making the server writable")?;
     let sql = "SELECT @@global.super_read_only OR @@global.read_only AS closed";
     match conn.row(sql, STATEMENT_TIMEOUT).await.doing("verifying super_read_only")?.is_on("closed") {
@@ -88,13 +88,14 @@ async fn clear_read_only(conn: &mut LazyConnection, not_after: Moment) -> Result
     }
 }
 
-/// Returns a statement that enables writes if it runs within `left` of `now`, a value of the server's
+/// Returns a statement that enables writes if it runs within `remaining` of `now`, a value of the server's
 /// `UTC_TIMESTAMP(6)`. If it runs later, it sets read-only instead.
 ///
 /// Both variables are set from the same timestamp. Retries are safe, including automatic ones after a lost connection,
 /// because each execution checks the clock.
 #[must_use]
-pub fn statement(now: &str, left: Duration) -> String {
-    let too_late = format!("(SELECT UTC_TIMESTAMP(6) > {} + INTERVAL {} MICROSECOND)", literal(now), left.as_micros());
+pub fn statement(now: &str, remaining: Duration) -> String {
+    let too_late =
+        format!("(SELECT UTC_TIMESTAMP(6) > {} + INTERVAL {} MICROSECOND)", literal(now), remaining.as_micros());
     format!("SET GLOBAL super_read_only={too_late}, GLOBAL read_only={too_late}")
 }

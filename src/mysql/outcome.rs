@@ -13,13 +13,13 @@ use super::error::MysqlError;
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
     /// A statement failed.
-    #[error("{doing}: {fault}")]
-    Fault {
+    #[error("{doing}: {error}")]
+    Mysql {
         /// What was being done.
         doing: &'static str,
         /// How it failed.
         #[source]
-        fault: MysqlError,
+        error: MysqlError,
     },
     /// An address is invalid.
     #[error(transparent)]
@@ -80,7 +80,7 @@ impl From<&ControlError> for ActionError {
         Self {
             why: error.to_string(),
             touched: !matches!(error, ControlError::Blocked { .. } | ControlError::BeingStopped),
-            may_still_act: matches!(error, ControlError::Fault { fault: Timeout { .. } | Lost { .. }, .. }),
+            may_still_act: matches!(error, ControlError::Mysql { error: Timeout { .. } | Lost { .. }, .. }),
         }
     }
 }
@@ -92,6 +92,6 @@ pub(crate) trait WithOperation<T> {
 
 impl<T> WithOperation<T> for Result<T, MysqlError> {
     fn doing(self, doing: &'static str) -> Result<T, ControlError> {
-        self.map_err(|fault| ControlError::Fault { doing, fault })
+        self.map_err(|error| ControlError::Mysql { doing, error })
     }
 }

@@ -41,9 +41,9 @@ pub(crate) fn killer_for(control: &Control, address: &str) -> Result<LazyConnect
 
 /// Returns another server's `gtid_executed` and `gtid_owned`.
 pub(crate) async fn remote_gtids(server: &mut Connection, address: &str) -> Result<(GtidSet, GtidSet), ControlError> {
-    const WHAT: &str = "reading the primary's gtid_executed";
+    const DOING: &str = "reading the primary's gtid_executed";
     let sql = "SELECT @@global.gtid_owned AS owned, @@global.gtid_executed AS executed";
-    let row = server.row(sql, STATEMENT_TIMEOUT).await.doing(WHAT)?;
-    let committing = facts::owned(&row.text_or_empty("owned"), address).doing(WHAT)?;
-    Ok((facts::set(&row.text_or_empty("executed"), address).doing(WHAT)?, committing))
+    let row = server.row(sql, STATEMENT_TIMEOUT).await.doing(DOING)?;
+    let committing = facts::owned(&row.text_or_empty("owned"), address).doing(DOING)?;
+    Ok((facts::set(&row.text_or_empty("executed"), address).doing(DOING)?, committing))
 }

@@ -4,7 +4,7 @@ use super::connect::{LazyConnection, STATEMENT_TIMEOUT};
 use super::control::Control;
 use super::dialect::SemiSync;
 use super::outcome::{ActionResult, ControlError, WithOperation};
-use super::semisync::by_name;
+use super::semisync::try_generations;
 use super::{close, grants};
 
 /// A plugin that is not loaded, and its library.
@@ -19,7 +19,7 @@ async fn missing(conn: &mut LazyConnection) -> Result<Vec<Missing>, ControlError
         [(SemiSync::source, "semisync_source.so"), (SemiSync::replica, "semisync_replica.so")];
     let mut missing = Vec::new();
     for (name, library) in sides {
-        let found = by_name(conn, "checking for the semi-sync plugins", |generation| {
+        let found = try_generations(conn, "checking for the semi-sync plugins", |generation| {
             format!("SELECT @@global.{}_enabled", name(generation))
         });
         if found.await?.is_none() {
@@ -37,7 +37,7 @@ pub(crate) async fn load(control: &mut Control, lift: bool) -> Result<ActionResu
     }
     let grants =
         grants::of_session(&mut control.conn, STATEMENT_TIMEOUT).await.doing("reading the agent's privileges")?;
-    if !grants.adds_to("mysql", "plugin") {
+    if !grants.can_insert("mysql", "plugin") {
         return Err(ControlError::NotInForce(
             "cannot load the semi-sync plugins: the agent lacks INSERT on mysql.plugin; \
              hint: run packaging/grants.sql on the primary, or include packaging/mysql-ha.cnf in my.cnf and restart \
@@ -67,32 +67,32 @@ async fn install(conn: &mut LazyConnection, missing: &[Missing]) -> Result<(), C
 /// block restoring `super_read_only`.
 async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
     close::check_blockers(control).await?;
-    let applies = control.channel().await?.is_some_and(|channel| channel.sql_running);
-    let stopped = match applies {
+    let applier_running = control.channel().await?.is_some_and(|channel| channel.sql_running);
+    let stopped = match applier_running {
         true => control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await,
         false => Ok(()),
     };
     let installed = match stopped {
-        Ok(()) => lifted(control, missing).await,
+        Ok(()) => lift_and_install(control, missing).await,
         failed => failed,
     };
     // Restore it even after a failure.
-    let closed = control
+    let restored = control
         .conn
         .run("SET GLOBAL super_read_only=ON", STATEMENT_TIMEOUT)
         .await
         .doing("making the server read-only again");
     // If STOP timed out, the applier stops later and rule F12 restarts it.
-    let started = if applies { control.start_applier().await.map(drop) } else { Ok(()) };
-    installed.and(closed).and(started)
+    let started = if applier_running { control.start_applier().await.map(drop) } else { Ok(()) };
+    installed.and(restored).and(started)
 }
 
-async fn lifted(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
+async fn lift_and_install(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
     tracing::info!(
         event = "super_read_only_lifted",
         "briefly disabling super_read_only to load the semi-sync plugins; read_only stays ON"
     );
-    let lifted = control.conn.run("SET GLOBAL super_read_only=OFF", STATEMENT_TIMEOUT).await;
-    lifted.doing("disabling super_read_only for INSTALL PLUGIN")?;
+    let result = control.conn.run("SET GLOBAL super_read_only=OFF", STATEMENT_TIMEOUT).await;
+    result.doing("disabling super_read_only for INSTALL PLUGIN")?;
     install(&mut control.conn, missing).await
 }

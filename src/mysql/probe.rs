@@ -90,7 +90,7 @@ pub struct Prober {
     diagnosis: Option<Diagnosis>,
     progress: WriteProgress,
     /// The heartbeat in flight, with the ack count that was in force when it was sent.
-    before: Heartbeat,
+    in_flight: Heartbeat,
     sequence: u64,
 }
 
@@ -103,7 +103,7 @@ struct FactReader {
 
 impl FactReader {
     async fn read(&mut self, incarnation: &str, limit: Duration) -> Result<(Reading, Moment), MysqlError> {
-        let asked = clock::now();
+        let requested_at = clock::now();
         let was_open = self.conn.id().is_some();
         let mut reading = self.read_once(incarnation, limit).await;
         // A killed idle connection says nothing about the server's health.
@@ -114,7 +114,7 @@ impl FactReader {
             self.conn = LazyConnection::new(admin.clone());
             reading = self.read_once(incarnation, limit).await;
         }
-        Ok((reading?, asked))
+        Ok((reading?, requested_at))
     }
 
     async fn read_once(&mut self, incarnation: &str, limit: Duration) -> Result<Reading, MysqlError> {
@@ -152,18 +152,22 @@ impl Prober {
     /// Creates a prober without connecting. `admin` is the `admin_address`, used when connections are exhausted.
     #[must_use]
     pub fn new(target: Target, admin: Option<Target>, schema: String) -> Self {
-        let line = || LazyConnection::new(target.clone());
+        let connection = || LazyConnection::new(target.clone());
         Self {
             incarnation: String::new(),
-            liveness: Job::new(line()),
-            reader: Job::new(FactReader { conn: line(), admin: admin.clone(), facts: facts::Reader::new(&schema) }),
-            monitor: Job::new(line()),
-            heartbeat: Job::new(LazyConnection::patient(target.clone())),
-            local: Job::new(LazyConnection::patient(target.clone())),
+            liveness: Job::new(connection()),
+            reader: Job::new(FactReader {
+                conn: connection(),
+                admin: admin.clone(),
+                facts: facts::Reader::new(&schema),
+            }),
+            monitor: Job::new(connection()),
+            heartbeat: Job::new(LazyConnection::without_lock_timeout(target.clone())),
+            local: Job::new(LazyConnection::without_lock_timeout(target.clone())),
             facts: None,
             diagnosis: None,
             progress: WriteProgress::default(),
-            before: Heartbeat {
+            in_flight: Heartbeat {
                 sent: Moment(0),
                 executed: GtidSet::new(),
                 epoch: 0,
@@ -184,36 +188,42 @@ impl Prober {
             *self = Self { incarnation: incarnation.to_owned(), sequence: self.sequence, ..fresh };
         }
         let started = clock::now();
-        let (facts, fault) = match self.read(limit).await {
-            Err(silence) => return Outcome::Failure { why: silence.to_string() }.into(),
+        let (facts, error) = match self.read(limit).await {
+            Err(error) => return Outcome::Failure { why: error.to_string() }.into(),
             Ok(Ok((Reading::Unsupported(why), _))) => {
                 return ProbeResult { unsupported: Some(why), ..Outcome::Success.into() };
             }
-            Ok(Ok((Reading::Facts(facts), asked))) => (Some((*facts, asked)), None),
-            Ok(Err(fault)) => match refusal(&fault) {
+            Ok(Ok((Reading::Facts(facts), requested_at))) => (Some((*facts, requested_at)), None),
+            Ok(Err(error)) => match refusal(&error) {
                 Some(refused) => return refused.into(),
-                None => (None, Some(fault)),
+                None => (None, Some(error)),
             },
         };
-        if let Some((facts, asked)) = &facts {
+        if let Some((facts, requested_at)) = &facts {
             self.progress.record_executed(facts.executed.count());
-            self.facts = Some((facts.clone(), *asked));
+            self.facts = Some((facts.clone(), *requested_at));
         }
         if let Some(beat) = beat {
             self.send_heartbeat(beat, started, limit);
         } else if facts.is_some() {
             self.keep_heartbeat_connected(limit / 4).await;
         }
-        let writes = self.heartbeat.is_pending();
-        let (outcome, heartbeat) = if writes { self.await_heartbeat(limit).await } else { (Outcome::Success, None) };
-        let outcome = match (outcome, fault) {
-            (Outcome::Success, Some(fault)) => self.without_facts(&fault, writes),
+        let writing = self.heartbeat.is_pending();
+        let (outcome, heartbeat) = if writing { self.await_heartbeat(limit).await } else { (Outcome::Success, None) };
+        let outcome = match (outcome, error) {
+            (Outcome::Success, Some(error)) => self.without_facts(&error, writing),
             (outcome, _) => outcome,
         };
         let outcome = self.apply_progress(outcome);
         // A lock wait is not a missing acknowledgement.
         let waits = matches!(&outcome, Outcome::Blocked { by } if by.starts_with(blockers::NO_ACKNOWLEDGEMENT));
-        ProbeResult { unacknowledged: waits.then_some(self.before.sent), outcome, facts, unsupported: None, heartbeat }
+        ProbeResult {
+            unacknowledged: waits.then_some(self.in_flight.sent),
+            outcome,
+            facts,
+            unsupported: None,
+            heartbeat,
+        }
     }
 
     /// Runs the three reads and returns the facts. The outer error means that none of them was answered.
@@ -231,9 +241,10 @@ impl Prober {
         if let Some(Ok(activity)) = activity {
             self.record(activity);
         }
-        match reading.unwrap_or_else(|| Err(MysqlError::Timeout { at: self.target.place().to_string(), after: limit }))
+        match reading
+            .unwrap_or_else(|| Err(MysqlError::Timeout { at: self.target.location().to_string(), after: limit }))
         {
-            Err(fault) if !alive => Err(fault),
+            Err(error) if !alive => Err(error),
             reading => Ok(reading),
         }
     }
@@ -251,11 +262,13 @@ impl Prober {
     }
 
     /// Returns the outcome for a server whose only problem is that its facts are missing.
-    fn without_facts(&self, fault: &MysqlError, committed: bool) -> Outcome {
-        let why = format!("cannot read the server's state: {fault}");
+    fn without_facts(&self, error: &MysqlError, committed: bool) -> Outcome {
+        let why = format!("cannot read the server's state: {error}");
         match &self.facts {
             // Such a server cannot vote, so it must not count as healthy indefinitely.
-            Some((_, asked)) if !committed && clock::now().since(*asked) > READ_LIMIT => Outcome::Refused { why },
+            Some((_, requested_at)) if !committed && clock::now().since(*requested_at) > READ_LIMIT => {
+                Outcome::Refused { why }
+            }
             _ if committed => Outcome::Slow { why },
             _ => Outcome::Stalled { why },
         }
@@ -279,13 +292,13 @@ impl Prober {
 
     /// Sends a heartbeat, unless one is in flight or the server cannot take it. `started` is the start of this probe.
     fn send_heartbeat(&mut self, beat: &Beat, started: Moment, limit: Duration) {
-        let Some((facts, asked)) = &self.facts else { return };
+        let Some((facts, requested_at)) = &self.facts else { return };
         if self.heartbeat.is_pending() || !facts.heartbeat_table || !facts.writable() {
             return;
         }
-        self.before = Heartbeat {
+        self.in_flight = Heartbeat {
             // `executed` is used as the watermark at `sent`, so a heartbeat based on older facts is backdated.
-            sent: if *asked >= started { clock::now() } else { self.before.sent.max(*asked) },
+            sent: if *requested_at >= started { clock::now() } else { self.in_flight.sent.max(*requested_at) },
             executed: facts.executed.clone(),
             epoch: beat.epoch,
             acknowledged_by: facts.semi_sync.waits_for_any(),
@@ -314,20 +327,20 @@ impl Prober {
     async fn await_heartbeat(&mut self, limit: Duration) -> (Outcome, Option<Heartbeat>) {
         match self.heartbeat.result(limit).await {
             Some(Ok(())) => (Outcome::Success, self.confirm_heartbeat(limit).await),
-            Some(Err(fault)) => (after_write(&fault), None),
-            None => (self.why_it_waits(limit).await, None),
+            Some(Err(error)) => (write_error_outcome(&error), None),
+            None => (self.diagnose_wait(limit).await, None),
         }
     }
 
     /// Checks that semi-sync was not switched off while the heartbeat was in flight. `None` if the reader is busy.
     async fn confirm_heartbeat(&self, limit: Duration) -> Option<Heartbeat> {
         let mut reader = self.reader.idle()?;
-        let mut heartbeat = self.before.clone();
-        if let Some(before) = heartbeat.acknowledged_by {
-            let Some((after, threads)) = reader.ack_state(limit).await else {
+        let mut heartbeat = self.in_flight.clone();
+        if let Some(count_before) = heartbeat.acknowledged_by {
+            let Some((count_after, threads)) = reader.ack_state(limit).await else {
                 return Some(Heartbeat { acknowledged_by: None, ..heartbeat });
             };
-            heartbeat.acknowledged_by = Some(before.min(after));
+            heartbeat.acknowledged_by = Some(count_before.min(count_after));
             heartbeat.ack_senders.extend(ack_senders(&threads));
         }
         // Connect in advance: logins may hang once commits are waiting.
@@ -350,44 +363,44 @@ impl Prober {
         }
         match &self.diagnosis {
             Some(diagnosis) => diagnosis.sessions.clone(),
-            None => Err(MysqlError::Timeout { at: self.target.place().to_string(), after: limit }),
+            None => Err(MysqlError::Timeout { at: self.target.location().to_string(), after: limit }),
         }
     }
 
     /// Explains a heartbeat that has not finished. See the module's table.
-    async fn why_it_waits(&mut self, limit: Duration) -> Outcome {
+    async fn diagnose_wait(&mut self, limit: Duration) -> Outcome {
         let sessions = match self.sessions(limit).await {
             Ok(sessions) => sessions,
             // Without a process list, test the storage engine with a write that needs no replica.
-            Err(fault @ MysqlError::Blind { .. }) => {
-                return self.engine_responds(format!("{}; {fault}", blockers::NO_ACKNOWLEDGEMENT), limit).await;
+            Err(error @ MysqlError::NoProcessList { .. }) => {
+                return self.probe_engine(format!("{}; {error}", blockers::NO_ACKNOWLEDGEMENT), limit).await;
             }
-            Err(fault) => {
-                let why = format!("the heartbeat write is waiting, and the process list is unavailable: {fault}");
-                return refusal(&fault).unwrap_or(Outcome::Stalled { why });
+            Err(error) => {
+                let why = format!("the heartbeat write is waiting, and the process list is unavailable: {error}");
+                return refusal(&error).unwrap_or(Outcome::Stalled { why });
             }
         };
         match cause(&sessions, &self.replace_into("heartbeat")) {
             Cause::Lock(by) => Outcome::Blocked { by: with_holders(by, &sessions) },
-            Cause::Acknowledgement => self.engine_responds(blockers::without_acknowledgement(&sessions), limit).await,
+            Cause::Acknowledgement => self.probe_engine(blockers::describe_ack_wait(&sessions), limit).await,
             Cause::Server(state) => Outcome::Stalled { why: format!("the heartbeat write is waiting ({state})") },
         }
     }
 
     /// Tests the storage engine with an unlogged write, which bypasses semi-sync. If that stalls too, the replicas are
     /// not the cause.
-    async fn engine_responds(&mut self, no_acknowledgement: String, limit: Duration) -> Outcome {
+    async fn probe_engine(&mut self, no_acknowledgement: String, limit: Duration) -> Outcome {
         let replace = self.replace_into("local");
         let sql = format!("{replace} (id, written_at) VALUES (1, UTC_TIMESTAMP(6))");
         self.local.start(move |mut conn| async move { write_unlogged(&mut conn, &sql, limit).await });
         match self.local.result(limit).await {
-            Some(Err(fault)) if is_storage_error(&fault) => Outcome::Failure { why: format!("writes fail: {fault}") },
+            Some(Err(error)) if is_storage_error(&error) => Outcome::Failure { why: format!("writes fail: {error}") },
             // Neither success nor any other error implicates the storage engine.
             Some(_) => Outcome::Blocked { by: no_acknowledgement },
             None => {
                 let sessions = match self.sessions(limit).await {
                     // A backup may hold a lock, which must not cause a failover.
-                    Err(fault @ MysqlError::Blind { .. }) => return Outcome::Blocked { by: fault.to_string() },
+                    Err(error @ MysqlError::NoProcessList { .. }) => return Outcome::Blocked { by: error.to_string() },
                     sessions => sessions.unwrap_or_default(),
                 };
                 match cause(&sessions, &replace) {
@@ -410,17 +423,17 @@ enum Cause {
     Server(String),
 }
 
-fn cause(sessions: &[Session], beginning: &str) -> Cause {
+fn cause(sessions: &[Session], prefix: &str) -> Cause {
     let waits = sessions.iter().any(Session::waits_for_ack);
-    let ours = sessions.iter().find(|session| session.statement.starts_with(beginning));
-    let own_excuse =
-        ours.filter(|session| !session.waits_for_ack()).and_then(|session| benign_explanation(&session.state));
-    match (own_excuse, waits) {
+    let own_session = sessions.iter().find(|session| session.statement.starts_with(prefix));
+    let own_lock_wait =
+        own_session.filter(|session| !session.waits_for_ack()).and_then(|session| benign_explanation(&session.state));
+    match (own_lock_wait, waits) {
         (Some(lock), _) => Cause::Lock(lock),
         (None, true) => Cause::Acknowledgement,
-        (None, false) => {
-            Cause::Server(ours.map_or_else(|| "not in the process list".into(), |ours| ours.state.clone()))
-        }
+        (None, false) => Cause::Server(
+            own_session.map_or_else(|| "not in the process list".into(), |own_session| own_session.state.clone()),
+        ),
     }
 }
 
@@ -433,10 +446,10 @@ fn with_holders(by: &str, sessions: &[Session]) -> String {
 }
 
 /// Whether the error reports full or broken storage. Other errors, such as a shortage of memory, can be caused by load.
-fn is_storage_error(fault: &MysqlError) -> bool {
+fn is_storage_error(error: &MysqlError) -> bool {
     // EE_WRITE, ER_DISK_FULL, ER_ERROR_ON_WRITE, ER_GET_ERRNO, ER_RECORD_FILE_FULL, ER_ERROR_DURING_COMMIT,
     // ER_BINLOG_LOGGING_IMPOSSIBLE, ER_DISK_FULL_NOWAIT.
-    matches!(fault.code(), Some(3 | 1021 | 1026 | 1030 | 1114 | 1180 | 1598 | 3675))
+    matches!(error.code(), Some(3 | 1021 | 1026 | 1030 | 1114 | 1180 | 1598 | 3675))
 }
 
 /// Whether the server has answered. An error message is an answer too.
@@ -448,21 +461,21 @@ fn is_answer<T>(result: Option<&Result<T, MysqlError>>) -> bool {
 }
 
 /// Returns the outcome for a server that denies the agent access. That never causes a failover.
-fn refusal(fault: &MysqlError) -> Option<Outcome> {
-    let why = match fault {
-        MysqlError::RefusedPassword { .. } | MysqlError::TooManyConnections { .. } | MysqlError::Tls { .. } => {
-            fault.to_string()
+fn refusal(error: &MysqlError) -> Option<Outcome> {
+    let why = match error {
+        MysqlError::AccessDenied { .. } | MysqlError::TooManyConnections { .. } | MysqlError::Tls { .. } => {
+            error.to_string()
         }
-        _ if fault.is_denied() => format!("{fault}; hint: grant the privileges in packaging/grants.sql"),
+        _ if error.is_denied() => format!("{error}; hint: grant the privileges in packaging/grants.sql"),
         _ => return None,
     };
     Some(Outcome::Refused { why })
 }
 
 /// Classifies a failed heartbeat write.
-fn after_write(fault: &MysqlError) -> Outcome {
-    let why = format!("cannot write the heartbeat: {fault}");
-    match fault {
+fn write_error_outcome(error: &MysqlError) -> Outcome {
+    let why = format!("cannot write the heartbeat: {error}");
+    match error {
         // The server became read-only. The controller learns that from the facts.
         MysqlError::ReadOnly { .. } => Outcome::Success,
         // The connection was killed, but the server responds. The next probe reconnects.
@@ -474,8 +487,8 @@ fn after_write(fault: &MysqlError) -> Outcome {
         MysqlError::Server { code: code::LOCK_WAIT_TIMEOUT | code::DEADLOCK, .. } => {
             Outcome::Blocked { by: ROW_LOCK.to_owned() }
         }
-        _ if is_storage_error(fault) => Outcome::Failure { why },
-        _ => refusal(fault).unwrap_or(Outcome::Stalled { why }),
+        _ if is_storage_error(error) => Outcome::Failure { why },
+        _ => refusal(error).unwrap_or(Outcome::Stalled { why }),
     }
 }
 
@@ -483,7 +496,7 @@ fn after_write(fault: &MysqlError) -> Outcome {
 mod tests {
     use super::*;
 
-    const OURS: &str = "REPLACE INTO `mysql_ha`.heartbeat";
+    const HEARTBEAT_SQL: &str = "REPLACE INTO `mysql_ha`.heartbeat";
 
     fn session(statement: &str, state: &str) -> Session {
         Session {
@@ -491,7 +504,7 @@ mod tests {
             user: "agent".into(),
             command: "Query".into(),
             state: state.into(),
-            holds: false,
+            holds_lock: false,
             statement: statement.into(),
             seconds: 0,
         }
@@ -499,36 +512,46 @@ mod tests {
 
     #[test]
     fn earlier_commit_waiting_for_an_ack_explains_the_wait() {
-        let all =
-            [session("COMMIT", "Waiting for semi-sync ACK from replica"), session(OURS, "waiting for handler commit")];
-        assert!(matches!(cause(&all, OURS), Cause::Acknowledgement));
+        let sessions = [
+            session("COMMIT", "Waiting for semi-sync ACK from replica"),
+            session(HEARTBEAT_SQL, "waiting for handler commit"),
+        ];
+        assert!(matches!(cause(&sessions, HEARTBEAT_SQL), Cause::Acknowledgement));
     }
 
     #[test]
     fn own_lock_wait_takes_precedence_over_ack_waits() {
-        let all = [
+        let sessions = [
             session("COMMIT", "Waiting for semi-sync ACK from replica"),
-            session(OURS, "Waiting for global read lock"),
+            session(HEARTBEAT_SQL, "Waiting for global read lock"),
         ];
-        assert!(matches!(cause(&all, OURS), Cause::Lock(_)));
+        assert!(matches!(cause(&sessions, HEARTBEAT_SQL), Cause::Lock(_)));
     }
 
     #[test]
     fn lock_waits_of_others_do_not_explain_the_wait() {
-        let all = [session("INSERT", "Waiting for table metadata lock"), session(OURS, "waiting for handler commit")];
-        assert_eq!(cause(&all, OURS), Cause::Server("waiting for handler commit".into()));
+        let sessions = [
+            session("INSERT", "Waiting for table metadata lock"),
+            session(HEARTBEAT_SQL, "waiting for handler commit"),
+        ];
+        assert_eq!(cause(&sessions, HEARTBEAT_SQL), Cause::Server("waiting for handler commit".into()));
     }
 
     #[test]
     fn full_disk_is_an_engine_failure_but_a_missing_privilege_is_not() {
         let server = |code| MysqlError::Server { at: "s".into(), code, message: "x".into() };
-        assert!(is_storage_error(&server(1114)) && matches!(after_write(&server(1114)), Outcome::Failure { .. }));
+        assert!(
+            is_storage_error(&server(1114)) && matches!(write_error_outcome(&server(1114)), Outcome::Failure { .. })
+        );
         // Out of memory, too many concurrent transactions.
         for code in [1041, 1637] {
-            assert!(matches!(after_write(&server(code)), Outcome::Stalled { .. }));
+            assert!(matches!(write_error_outcome(&server(code)), Outcome::Stalled { .. }));
         }
         for code in [1142, 1227] {
-            assert!(!is_storage_error(&server(code)) && matches!(after_write(&server(code)), Outcome::Refused { .. }));
+            assert!(
+                !is_storage_error(&server(code))
+                    && matches!(write_error_outcome(&server(code)), Outcome::Refused { .. })
+            );
         }
     }
 }

@@ -17,7 +17,7 @@ pub(crate) const INFINITE_TIMEOUT: u32 = u32::MAX;
 
 /// Tries a statement with the new variable names, then the old ones, which is faster than looking up the plugin.
 /// Returns the generation that worked and its rows, or `None` if no plugin is loaded.
-pub(super) async fn by_name(
+pub(super) async fn try_generations(
     conn: &mut LazyConnection,
     doing: &'static str,
     statement: impl Fn(SemiSync) -> String,
@@ -25,7 +25,7 @@ pub(super) async fn by_name(
     for generation in [SemiSync::New, SemiSync::Old] {
         match conn.rows(&statement(generation), STATEMENT_TIMEOUT).await {
             Err(MysqlError::Server { code: code::UNKNOWN_VARIABLE, .. }) => {}
-            answer => return answer.doing(doing).map(|rows| Some((generation, rows))),
+            result => return result.doing(doing).map(|rows| Some((generation, rows))),
         }
     }
     Ok(None)
@@ -33,7 +33,7 @@ pub(super) async fn by_name(
 
 /// Returns the generation of the replica-side plugin, if one is loaded.
 pub(crate) async fn replica_side(conn: &mut LazyConnection) -> Result<Option<SemiSync>, ControlError> {
-    let found = by_name(conn, "checking for the semi-sync plugin", |generation| {
+    let found = try_generations(conn, "checking for the semi-sync plugin", |generation| {
         format!("SELECT @@global.{}_enabled", generation.replica())
     });
     Ok(found.await?.map(|(generation, _)| generation))
@@ -65,9 +65,9 @@ pub(crate) async fn await_acknowledgements(
 ) -> Result<ActionResult, ControlError> {
     if count == 0 {
         // The cluster is already recorded as degraded, so waiting commits may return.
-        return switch_source_off(conn, "disabling semi-sync").await.map(|()| ActionResult::Done);
+        return set_source_off(conn, "disabling semi-sync").await.map(|()| ActionResult::Done);
     }
-    match by_name(conn, "enabling semi-sync", |generation| source_on(generation, count)).await? {
+    match try_generations(conn, "enabling semi-sync", |generation| source_on(generation, count)).await? {
         Some(_) => Ok(ActionResult::Done),
         None => Err(ControlError::NotInForce(
             "failover.durability is lossless, but the semi-sync plugin is not loaded; \
@@ -78,7 +78,7 @@ pub(crate) async fn await_acknowledgements(
 }
 
 fn source_on(generation: SemiSync, count: u32) -> String {
-    let (prefix, replica) = (generation.source(), generation.replica_word());
+    let (prefix, replica) = (generation.source(), generation.replica_term());
     format!(
         "SET GLOBAL {prefix}_timeout={INFINITE_TIMEOUT}, GLOBAL {prefix}_wait_no_{replica}=ON, \
          GLOBAL {prefix}_wait_for_{replica}_count={count}, GLOBAL {prefix}_wait_point=AFTER_SYNC, GLOBAL {prefix}_enabled=ON"
@@ -86,8 +86,8 @@ fn source_on(generation: SemiSync, count: u32) -> String {
 }
 
 /// Does nothing if the plugin is not loaded.
-async fn switch_source_off(conn: &mut LazyConnection, doing: &'static str) -> Result<(), ControlError> {
-    by_name(conn, doing, |generation| format!("SET GLOBAL {}_enabled=OFF", generation.source())).await.map(drop)
+async fn set_source_off(conn: &mut LazyConnection, doing: &'static str) -> Result<(), ControlError> {
+    try_generations(conn, doing, |generation| format!("SET GLOBAL {}_enabled=OFF", generation.source())).await.map(drop)
 }
 
 /// Disables source-side semi-sync on a server that becomes a replica. Fails if a commit is waiting.
@@ -95,15 +95,15 @@ pub(crate) async fn disable_source(conn: &mut LazyConnection) -> Result<(), Cont
     if !check_no_waiting_commits(conn).await? {
         return Ok(());
     }
-    switch_source_off(conn, "disabling source-side semi-sync on a replica").await
+    set_source_off(conn, "disabling source-side semi-sync on a replica").await
 }
 
 /// Returns whether source-side semi-sync is enabled. Fails if a commit is waiting for an acknowledgement.
 pub(crate) async fn check_no_waiting_commits(conn: &mut LazyConnection) -> Result<bool, ControlError> {
-    let asked = by_name(conn, "reading the semi-sync settings", |generation| {
+    let query = try_generations(conn, "reading the semi-sync settings", |generation| {
         format!("SELECT @@global.{}_enabled AS enabled", generation.source())
     });
-    if !asked.await?.is_some_and(|(_, rows)| rows.first().is_some_and(|row| row.is_on("enabled"))) {
+    if !query.await?.is_some_and(|(_, rows)| rows.first().is_some_and(|row| row.is_on("enabled"))) {
         return Ok(false);
     }
     let sessions = blockers::sessions(conn, STATEMENT_TIMEOUT).await.doing("checking for waiting commits")?;
@@ -121,7 +121,7 @@ pub(crate) async fn check_no_waiting_commits(conn: &mut LazyConnection) -> Resul
 /// loaded once the server replicates ([`super::plugins::load`]).
 pub(crate) async fn set_replica(conn: &mut LazyConnection, on: bool) -> Result<(), ControlError> {
     let value = if on { "ON" } else { "OFF" };
-    let set = by_name(conn, "configuring replica-side semi-sync", |generation| {
+    let set = try_generations(conn, "configuring replica-side semi-sync", |generation| {
         format!("SET GLOBAL {}_enabled={value}", generation.replica())
     });
     set.await.map(drop)
@@ -130,7 +130,9 @@ pub(crate) async fn set_replica(conn: &mut LazyConnection, on: bool) -> Result<(
 /// Overrides my.cnf, so that a restarted replica cannot acknowledge before it is in the sync set.
 pub(crate) async fn persist_replica_off(conn: &mut LazyConnection) -> Result<(), ControlError> {
     let doing = "persisting replica-side semi-sync as OFF";
-    by_name(conn, doing, |generation| format!("SET PERSIST_ONLY {}_enabled=OFF", generation.replica())).await.map(drop)
+    try_generations(conn, doing, |generation| format!("SET PERSIST_ONLY {}_enabled=OFF", generation.replica()))
+        .await
+        .map(drop)
 }
 
 #[cfg(test)]

@@ -61,7 +61,7 @@ pub struct Setup {
 /// Returns the [`MysqlError`] of the login or of the first query that fails.
 pub async fn read(target: &Target, schema: &str, limit: Duration) -> Result<Setup, MysqlError> {
     let work = async { query(&mut Connection::open(target, limit).await?, schema, limit).await };
-    within(limit, &target.place().to_string(), work).await
+    within(limit, &target.location().to_string(), work).await
 }
 
 async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result<Setup, MysqlError> {

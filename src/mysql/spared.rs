@@ -22,37 +22,38 @@ pub(super) enum DisconnectPolicy {
     /// All that `offline_mode` disconnects.
     All,
     /// All but `fencing.spare_users`.
-    NotSpared,
+    ExceptSpareUsers,
     /// No clients.
     Nobody,
 }
 
 impl DisconnectPolicy {
-    pub(super) fn by(kill_connections: bool, spare_users: &[String]) -> Self {
+    pub(super) fn new(kill_connections: bool, spare_users: &[String]) -> Self {
         match kill_connections {
             false => Self::Nobody,
             true if spare_users.is_empty() => Self::All,
-            true => Self::NotSpared,
+            true => Self::ExceptSpareUsers,
         }
     }
 
     /// Kills the selected clients of a read-only server by `end`. Returns whether `offline_mode` can be skipped.
     pub(super) async fn without_offline(
         self,
-        hand: &mut LazyConnection,
+        conn: &mut LazyConnection,
         user: &str,
-        spare: &[String],
+        spare_users: &[String],
         end: Instant,
     ) -> bool {
         let work = async {
-            if self == Self::All || xa::is_used(hand).await? {
+            if self == Self::All || xa::is_used(conn).await? {
                 return Ok(false);
             }
-            if self == Self::NotSpared {
-                let all = blockers::sessions(hand, end.saturating_duration_since(Instant::now())).await?;
-                let clients = all.iter().filter(|session| !session.is_system() && !is_spared(session, user, spare));
+            if self == Self::ExceptSpareUsers {
+                let sessions = blockers::sessions(conn, end.saturating_duration_since(Instant::now())).await?;
+                let clients =
+                    sessions.iter().filter(|session| !session.is_system() && !is_exempt(session, user, spare_users));
                 let ids: Vec<u64> = clients.map(|session| session.id).collect();
-                end_sessions(hand, ids).await?;
+                end_sessions(conn, ids).await?;
             }
             Ok::<bool, MysqlError>(true)
         };
@@ -60,7 +61,7 @@ impl DisconnectPolicy {
     }
 }
 
-/// Returns whether the session belongs to the agent or a user in `spare`.
-pub(super) fn is_spared(session: &Session, user: &str, spare: &[String]) -> bool {
-    session.user == user || spare.contains(&session.user)
+/// Returns whether the session belongs to the agent or a user in `spare_users`.
+pub(super) fn is_exempt(session: &Session, user: &str, spare_users: &[String]) -> bool {
+    session.user == user || spare_users.contains(&session.user)
 }

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use super::blockers;
 use super::error::MysqlError;
-use super::fence::{Fence, Fenced, Report, ends};
+use super::fence::{Fence, Fenced, Report, step_deadline};
 use crate::core::fencing::escalation::{FenceStep, escalation};
 
 /// Timeout for listing the sessions.
@@ -50,31 +50,32 @@ impl Fence {
         let mysqld = mysqld.as_deref();
         let start = Instant::now();
         let steps = escalation(budget, mysqld.is_some(), self.has_command());
-        let end = |fence_step| start + ends(&steps, fence_step);
-        let mut report = Report::begun();
+        let deadline = |fence_step| start + step_deadline(&steps, fence_step);
+        let mut report = Report::new();
         // Do not disconnect the clients of a server that is already read-only.
-        if !self.read_state(ends(&steps, FenceStep::ReadOnly)).await.is_ok_and(|(closed, _)| closed) {
-            let ends = [end(FenceStep::ReadOnly), end(FenceStep::Offline), end(FenceStep::KillSessions)];
-            self.close(ends, mysqld, &|| true, &mut report).await;
+        if !self.read_state(step_deadline(&steps, FenceStep::ReadOnly)).await.is_ok_and(|(read_only, _)| read_only) {
+            let deadlines =
+                [deadline(FenceStep::ReadOnly), deadline(FenceStep::Offline), deadline(FenceStep::KillSessions)];
+            self.disable_writes(deadlines, mysqld, &|| true, &mut report).await;
         }
         let process = || mysqld.ok_or("the pid of mysqld is unknown; hint: check mysql.socket");
-        let gone = || mysqld.is_some_and(|mysqld| mysqld.has_exited());
-        if gone() {
+        let exited = || mysqld.is_some_and(|mysqld| mysqld.has_exited());
+        if exited() {
             return (Stop::Gone, report);
         }
-        let why = match self.commits_wait().await {
+        let why = match self.count_waiting_commits().await {
             Ok(0) => return (Stop::Ready, report),
             Ok(waiting) => format!("{waiting} commit(s) never received a semi-sync acknowledgement"),
-            Err(_) if gone() => return (Stop::Gone, report),
-            Err(MysqlError::Blind { .. }) if !may_wait => return (Stop::Ready, report),
+            Err(_) if exited() => return (Stop::Gone, report),
+            Err(MysqlError::NoProcessList { .. }) if !may_wait => return (Stop::Ready, report),
             Err(MysqlError::Timeout { .. } | MysqlError::Lost { .. }) if may_wait => {
                 "mysqld did not respond and may have had unacknowledged commits".to_owned()
             }
-            Err(fault) => return (Stop::NotSafe(format!("cannot check for waiting commits: {fault}")), report),
+            Err(error) => return (Stop::NotSafe(format!("cannot check for waiting commits: {error}")), report),
         };
         match process() {
             Ok(mysqld) => {
-                report.fenced = self.end_process(mysqld, start, &steps, &mut report).await;
+                report.fenced = self.kill_process(mysqld, start, &steps, &mut report).await;
                 match &report.fenced {
                     Fenced::Failed(failed) => (Stop::NotSafe(format!("{why}; {failed}")), report),
                     _ => (Stop::Killed(why), report),
@@ -85,10 +86,10 @@ impl Fence {
     }
 
     /// Counts the commits that wait for an acknowledgement. Retries once, in case the connection was killed.
-    async fn commits_wait(&mut self) -> Result<usize, MysqlError> {
-        let sessions = match blockers::sessions(&mut self.hand, LIST_TIMEOUT).await {
+    async fn count_waiting_commits(&mut self) -> Result<usize, MysqlError> {
+        let sessions = match blockers::sessions(&mut self.control_conn, LIST_TIMEOUT).await {
             Ok(sessions) => sessions,
-            Err(_) => blockers::sessions(&mut self.hand, LIST_TIMEOUT).await?,
+            Err(_) => blockers::sessions(&mut self.control_conn, LIST_TIMEOUT).await?,
         };
         Ok(sessions.iter().filter(|session| session.waits_for_ack()).count())
     }

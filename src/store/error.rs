@@ -54,8 +54,8 @@ impl StoreError {
 
     /// Returns whether this is a possibly transient disk failure. Other errors need an operator.
     #[must_use]
-    pub fn may_pass(&self) -> bool {
-        const LASTING: [io::ErrorKind; 7] = [
+    pub fn is_transient(&self) -> bool {
+        const PERMANENT: [io::ErrorKind; 7] = [
             io::ErrorKind::NotFound,
             io::ErrorKind::PermissionDenied,
             io::ErrorKind::AlreadyExists,
@@ -65,6 +65,6 @@ impl StoreError {
             // Means that the lock file is missing: an existing one can be locked read-only.
             io::ErrorKind::ReadOnlyFilesystem,
         ];
-        matches!(self, Self::Io { source, .. } if !LASTING.contains(&source.kind()))
+        matches!(self, Self::Io { source, .. } if !PERMANENT.contains(&source.kind()))
     }
 }

@@ -32,9 +32,9 @@ impl ExitRecord {
     ///
     /// # Errors
     /// An I/O error. mysqld then starts without delay, even with in-flight commits.
-    pub fn write(&self, now: Moment, noted: ExitCause) -> Result<(), StoreError> {
-        let Some(seen) = self.last_seen.try_read()? else { return Ok(()) };
-        self.file.write(&Killed { incarnation: seen.incarnation, at: now.0, noted })
+    pub fn write(&self, now: Moment, cause: ExitCause) -> Result<(), StoreError> {
+        let Some(last_seen) = self.last_seen.try_read()? else { return Ok(()) };
+        self.file.write(&Killed { incarnation: last_seen.incarnation, at: now.0, cause })
     }
 
     /// Records a kill by a fence. A hung disk cannot block the caller. Requires tokio.
@@ -50,11 +50,11 @@ impl ExitRecord {
         }));
     }
 
-    /// Returns the recorded exit of incarnation `life`, if any.
+    /// Returns the recorded exit of `incarnation`, if any.
     #[must_use]
     pub fn down(&self, incarnation: FileId, now: Moment) -> Option<Down> {
         // A time in the future must be from another boot.
         let killed = self.file.read().filter(|killed| killed.incarnation == incarnation && killed.at <= now.0)?;
-        Some(Down { ago: now.since(Moment(killed.at)), noted: killed.noted })
+        Some(Down { ago: now.since(Moment(killed.at)), noted: killed.cause })
     }
 }

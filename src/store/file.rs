@@ -63,16 +63,16 @@ impl RawFile {
 
     fn replace(&self, content: &[u8]) -> io::Result<()> {
         if let Some(directory) = self.path.parent().filter(|_| self.creates_directory) {
-            private::create_folder(directory)?;
+            private::create_dir(directory)?;
         }
-        let draft = self.draft().path;
-        let mut file = private::create_new(&draft)?;
+        let temporary = self.temporary().path;
+        let mut file = private::create_new(&temporary)?;
         file.write_all(content)?;
         if self.durability == Durability::Synced {
             // Otherwise some file systems persist the rename first, and a crash leaves an empty file.
             file.sync_all()?;
         }
-        fs::rename(&draft, &self.path)?;
+        fs::rename(&temporary, &self.path)?;
         self.sync_directory()
     }
 
@@ -89,7 +89,7 @@ impl RawFile {
     }
 
     /// The temporary file of a write. An interrupted write leaves it behind.
-    pub(super) fn draft(&self) -> Self {
+    pub(super) fn temporary(&self) -> Self {
         Self { path: self.path.with_extension("new"), ..*self }
     }
 

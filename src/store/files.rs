@@ -152,6 +152,6 @@ pub fn remove_all(config: &Config) -> Vec<StoreError> {
         channel_options::<()>(state_dir).into_raw(),
         vec![RawFile::in_run_dir(config, "lease", Unsynced), RawFile::in_state_dir(state_dir, LOCK, Unsynced)],
     ];
-    let files = files.into_iter().flatten().flat_map(|file| [file.draft(), file]);
+    let files = files.into_iter().flatten().flat_map(|file| [file.temporary(), file]);
     files.filter_map(|file| file.remove().err()).collect()
 }

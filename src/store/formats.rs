@@ -27,7 +27,8 @@ pub(super) struct Killed {
     pub(super) incarnation: FileId,
     /// Nanoseconds on `CLOCK_BOOTTIME`.
     pub(super) at: u64,
-    pub(super) noted: ExitCause,
+    #[serde(rename = "noted")]
+    pub(super) cause: ExitCause,
 }
 
 /// How far the agent's fence has come.

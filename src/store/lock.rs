@@ -28,7 +28,7 @@ impl StateDir {
     /// [`StoreError::InUse`] if another process holds the lock, otherwise [`StoreError::Io`].
     pub fn take(path: &Path) -> Result<Self, StoreError> {
         let file = path.join(LOCK);
-        private::create_folder(path).map_err(|error| StoreError::io("create", path, error))?;
+        private::create_dir(path).map_err(|error| StoreError::io("create", path, error))?;
         let mut lock = open_lock(&file).map_err(|error| StoreError::io("open", &file, error))?;
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
@@ -65,11 +65,11 @@ fn open_lock(file: &Path) -> io::Result<File> {
 /// Checks for disk failures by opening the lock file without locking it. Ignores a missing file and denied access.
 ///
 /// # Errors
-/// An I/O error for which [`StoreError::may_pass`] is true.
-pub fn lock_opens(state_dir: &Path) -> Result<(), StoreError> {
+/// An I/O error for which [`StoreError::is_transient`] is true.
+pub fn check_lock_file(state_dir: &Path) -> Result<(), StoreError> {
     let file = state_dir.join(LOCK);
     match File::open(&file).map_err(|error| StoreError::io("open", &file, error)) {
-        Err(error) if error.may_pass() => Err(error),
+        Err(error) if error.is_transient() => Err(error),
         _ => Ok(()),
     }
 }
@@ -83,7 +83,7 @@ pub fn lock_holder(state_dir: &Path) -> Option<u32> {
 /// Returns an error message if the server belongs to a cluster other than `cluster`. Without this check, a typo in the
 /// name would get the server adopted as a separate cluster, next to the real primary.
 #[must_use]
-pub fn belongs_elsewhere(state_dir: &Path, cluster: &str) -> Option<String> {
+pub fn cluster_mismatch(state_dir: &Path, cluster: &str) -> Option<String> {
     let member = member(state_dir).try_read().ok()??;
     (member.adopted && member.cluster != cluster).then(|| {
         format!(
@@ -102,8 +102,8 @@ mod tests {
 
     #[test]
     fn lock_is_exclusive_and_names_its_holder() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("state");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state");
         let first = StateDir::take(&path).unwrap();
         let error = StateDir::take(&path).unwrap_err();
         assert!(matches!(error, StoreError::InUse { pid: Some(pid), .. } if pid == std::process::id()), "{error}");
@@ -113,11 +113,11 @@ mod tests {
 
     #[test]
     fn uncreatable_directory_gives_a_hint() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("file");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("file");
         fs::write(&file, "").unwrap();
         let error = StateDir::take(&file.join("state")).unwrap_err();
-        assert!(!error.may_pass(), "no restart cures it: {error}");
+        assert!(!error.is_transient(), "the error must be permanent: {error}");
         assert!(error.to_string().contains("state_dir must be a directory"), "{error}");
     }
 }

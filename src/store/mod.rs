@@ -25,5 +25,5 @@ pub use exit_record::ExitRecord;
 pub use file::{StateFile, with_timeout};
 pub use files::*;
 pub use formats::{FenceState, InBoot, Member};
-pub use lock::{StateDir, belongs_elsewhere, lock_holder, lock_opens};
+pub use lock::{StateDir, check_lock_file, cluster_mismatch, lock_holder};
 pub use persisted::Persisted;

@@ -141,8 +141,8 @@ async fn journal_updates(
 ) {
     while updates.changed().await.is_ok() {
         let update = updates.borrow_and_update().clone();
-        let (journal, copy) = (journal.clone(), update.clone());
-        if journal.file.is_some() && spawn_blocking(move || journal.write(&copy)).await.unwrap_or(false) {
+        let (journal, entry) = (journal.clone(), update.clone());
+        if journal.file.is_some() && spawn_blocking(move || journal.write(&entry)).await.unwrap_or(false) {
             progress.send_modify(|progress| progress.recoverable = update.0);
         }
         forward.send_replace(update);

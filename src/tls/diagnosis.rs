@@ -18,7 +18,7 @@ pub fn of_io(error: &io::Error, name: &str, files: &Files) -> Option<String> {
 pub fn of(error: &Error, name: &str, files: &Files) -> String {
     let section = files.section();
     match error {
-        Error::InvalidCertificate(fault) => of_certificate(fault, name, section),
+        Error::InvalidCertificate(error) => of_certificate(error, name, section),
         Error::AlertReceived(alert) => of_alert(*alert, files),
         Error::InvalidMessage(_) => format!("{name} does not use TLS on this port; hint: {PLAIN_PORT}"),
         Error::PeerIncompatible(why) => {
@@ -33,30 +33,30 @@ pub fn of(error: &Error, name: &str, files: &Files) -> String {
 /// The hint for a port that does not use TLS.
 pub(super) const PLAIN_PORT: &str = "use the TLS port (ZooKeeper: secureClientPort), or remove the tls settings";
 
-fn of_certificate(fault: &CertificateError, name: &str, section: &str) -> String {
-    use CertificateError as Fault;
-    match fault {
-        Fault::UnknownIssuer => format!(
+fn of_certificate(error: &CertificateError, name: &str, section: &str) -> String {
+    use CertificateError as CertError;
+    match error {
+        CertError::UnknownIssuer => format!(
             "the certificate of {name} is not signed by a trusted CA; \
              hint: add its CA to {section}.ca_file, or reissue the certificate"
         ),
-        Fault::Expired | Fault::ExpiredContext { .. } => {
+        CertError::Expired | CertError::ExpiredContext { .. } => {
             format!(
-                "the certificate of {name} has expired ({fault}); \
+                "the certificate of {name} has expired ({error}); \
                  hint: renew the certificate, or correct this host's clock"
             )
         }
-        Fault::NotValidYet | Fault::NotValidYetContext { .. } => {
-            format!("the certificate of {name} is not valid yet ({fault}); hint: check the clocks of both hosts")
+        CertError::NotValidYet | CertError::NotValidYetContext { .. } => {
+            format!("the certificate of {name} is not valid yet ({error}); hint: check the clocks of both hosts")
         }
-        Fault::NotValidForName | Fault::NotValidForNameContext { .. } => format!(
-            "the certificate of {name} does not match the host name ({fault}); \
+        CertError::NotValidForName | CertError::NotValidForNameContext { .. } => format!(
+            "the certificate of {name} does not match the host name ({error}); \
              hint: connect by a listed name, or add {name} as a subject alternative name (CN is ignored)"
         ),
-        Fault::Revoked => format!("the certificate of {name} has been revoked; hint: replace the certificate"),
-        Fault::InvalidPurpose | Fault::InvalidPurposeContext { .. } => {
+        CertError::Revoked => format!("the certificate of {name} has been revoked; hint: replace the certificate"),
+        CertError::InvalidPurpose | CertError::InvalidPurposeContext { .. } => {
             format!(
-                "the certificate of {name} is not a server certificate ({fault}); \
+                "the certificate of {name} is not a server certificate ({error}); \
                  hint: reissue it with the serverAuth extended key usage"
             )
         }

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 /// Read timeout, after which the cached contents are used.
-const READING: Duration = Duration::from_millis(200);
+const READ_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The contents of the files. `Debug` hides the key.
 #[derive(Clone, PartialEq, Eq)]
@@ -57,8 +57,8 @@ impl Material {
 
 /// Returns a builder that trusts only `roots`. Uses the default crypto provider, or aws-lc-rs as the client crates do.
 pub(super) fn trusting(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    let chosen = CryptoProvider::get_default().cloned();
-    let provider = chosen.unwrap_or_else(|| Arc::new(aws_lc_rs::default_provider()));
+    let default = CryptoProvider::get_default().cloned();
+    let provider = default.unwrap_or_else(|| Arc::new(aws_lc_rs::default_provider()));
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     builder.expect("the crypto provider supports TLS 1.2 or 1.3").with_root_certificates(roots)
 }
@@ -73,10 +73,10 @@ pub(super) enum Unusable {
 
 /// Parses all certificates in `pem`. Fails if there are none.
 fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    match found {
-        Ok(found) if found.is_empty() => Err("contains no PEM certificate (-----BEGIN CERTIFICATE-----)".into()),
-        Ok(found) => Ok(found),
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    match parsed {
+        Ok(parsed) if parsed.is_empty() => Err("contains no PEM certificate (-----BEGIN CERTIFICATE-----)".into()),
+        Ok(parsed) => Ok(parsed),
         Err(error) => Err(format!("is not valid PEM ({error})")),
     }
 }
@@ -94,13 +94,13 @@ pub struct BadFile {
 /// TLS file paths and their cached contents. Clones are cheap and share the cache.
 #[derive(Clone)]
 pub struct Files {
-    named: Arc<Named>,
+    paths: Arc<Paths>,
     last: Arc<Mutex<Option<Arc<Material>>>>,
 }
 
 /// The configured paths.
 #[derive(Debug, PartialEq, Eq)]
-struct Named {
+struct Paths {
     /// `zookeeper.tls` or `mysql.tls`.
     section: &'static str,
     ca: PathBuf,
@@ -109,13 +109,13 @@ struct Named {
 
 impl fmt::Debug for Files {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.named.fmt(f)
+        self.paths.fmt(f)
     }
 }
 
 impl PartialEq for Files {
     fn eq(&self, other: &Self) -> bool {
-        self.named == other.named
+        self.paths == other.paths
     }
 }
 
@@ -125,32 +125,32 @@ impl Files {
     /// Takes the `ca_file`, `cert_file` and `key_file` of the configuration's `section`. Does not open them.
     #[must_use]
     pub fn new(section: &'static str, ca: PathBuf, identity: Option<(PathBuf, PathBuf)>) -> Self {
-        Self { named: Arc::new(Named { section, ca, identity }), last: Arc::default() }
+        Self { paths: Arc::new(Paths { section, ca, identity }), last: Arc::default() }
     }
 
     /// Returns the name of the configuration section.
     #[must_use]
     pub fn section(&self) -> &'static str {
-        self.named.section
+        self.paths.section
     }
 
     /// Returns whether a client certificate is configured.
     #[must_use]
     pub fn has_identity(&self) -> bool {
-        self.named.identity.is_some()
+        self.paths.identity.is_some()
     }
 
     /// Returns the path of the client key.
     #[must_use]
     pub fn key_file(&self) -> Option<&Path> {
-        self.named.identity.as_ref().map(|(_, key)| key.as_path())
+        self.paths.identity.as_ref().map(|(_, key)| key.as_path())
     }
 
     /// Returns each path with its MySQL client option name.
     pub fn named(&self) -> impl Iterator<Item = (&'static str, &Path)> {
         let identity =
-            self.named.identity.iter().flat_map(|(chain, key)| [("ssl-cert", &**chain), ("ssl-key", &**key)]);
-        std::iter::once(("ssl-ca", &*self.named.ca)).chain(identity)
+            self.paths.identity.iter().flat_map(|(chain, key)| [("ssl-cert", &**chain), ("ssl-key", &**key)]);
+        std::iter::once(("ssl-ca", &*self.paths.ca)).chain(identity)
     }
 
     /// Reads and validates the files.
@@ -158,22 +158,22 @@ impl Files {
     /// # Errors
     /// The first [`BadFile`].
     pub fn read(&self) -> Result<Material, BadFile> {
-        let named = &self.named;
+        let paths = &self.paths;
         let text = |key: &str, file: &Path| {
             let read = std::fs::read_to_string(file);
-            read.map_err(|error| named.bad(key, file, format!("cannot be read: {error}"), READABLE))
+            read.map_err(|error| paths.bad(key, file, format!("cannot be read: {error}"), READABLE))
         };
-        let identity = match &named.identity {
+        let identity = match &paths.identity {
             Some((chain, key)) => Some((text("cert_file", chain)?, text("key_file", key)?)),
             None => None,
         };
-        let material = Material { ca: text("ca_file", &named.ca)?, identity };
-        match (material.client(), &named.identity) {
+        let material = Material { ca: text("ca_file", &paths.ca)?, identity };
+        match (material.client(), &paths.identity) {
             (Ok(_), _) => Ok(material),
-            (Err(Unusable::Certificate(what)), Some((chain, _))) => Err(named.bad("cert_file", chain, what, PEM)),
-            (Err(Unusable::Key(what)), Some((_, key))) => Err(named.bad("key_file", key, what, KEY)),
+            (Err(Unusable::Certificate(what)), Some((chain, _))) => Err(paths.bad("cert_file", chain, what, PEM)),
+            (Err(Unusable::Key(what)), Some((_, key))) => Err(paths.bad("key_file", key, what, KEY)),
             (Err(Unusable::Ca(what) | Unusable::Certificate(what) | Unusable::Key(what)), _) => {
-                Err(named.bad("ca_file", &named.ca, what, PEM))
+                Err(paths.bad("ca_file", &paths.ca, what, PEM))
             }
         }
     }
@@ -185,22 +185,22 @@ impl Files {
     pub async fn current(&self) -> Result<Arc<Material>, BadFile> {
         let files = self.clone();
         // A hung disk must not block the thread that renews the lease.
-        let reading = tokio::task::spawn_blocking(move || files.read());
-        let slow = |what: String| self.named.bad("ca_file", &self.named.ca, what, READABLE);
-        let read = match timeout(READING, reading).await {
+        let task = tokio::task::spawn_blocking(move || files.read());
+        let unreadable = |what: String| self.paths.bad("ca_file", &self.paths.ca, what, READABLE);
+        let read = match timeout(READ_TIMEOUT, task).await {
             Ok(Ok(read)) => read,
-            Ok(Err(ended)) => Err(slow(format!("cannot be read: {ended}"))),
-            Err(_) => Err(slow(format!("cannot be read within {} ms", READING.as_millis()))),
+            Ok(Err(error)) => Err(unreadable(format!("cannot be read: {error}"))),
+            Err(_) => Err(unreadable(format!("cannot be read within {} ms", READ_TIMEOUT.as_millis()))),
         };
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         match (read, &*last) {
             (Ok(material), _) => Ok(last.insert(Arc::new(material)).clone()),
-            (Err(bad), Some(last)) => {
-                warn!(event = "tls_files", error = %bad,
+            (Err(error), Some(last)) => {
+                warn!(event = "tls_files", %error,
                     "cannot reload the TLS files; using the previous certificates");
                 Ok(last.clone())
             }
-            (Err(bad), None) => Err(bad),
+            (Err(error), None) => Err(error),
         }
     }
 }
@@ -209,7 +209,7 @@ const READABLE: &str = "check that the file exists and the agent's user can read
 const PEM: &str = "check the path, or convert the file to PEM";
 const KEY: &str = "use the certificate's private key, in PEM format and without a passphrase";
 
-impl Named {
+impl Paths {
     fn bad(&self, key: &str, file: &Path, what: String, hint: &'static str) -> BadFile {
         BadFile { key: format!("{}.{key}", self.section), file: file.to_owned(), what, hint }
     }
@@ -221,49 +221,49 @@ mod tests {
 
     /// A self-signed certificate and its key, as PEM.
     fn certificate() -> (String, String) {
-        let made = rcgen::generate_simple_self_signed(vec!["db1".to_owned()]).unwrap();
-        (made.cert.pem(), made.signing_key.serialize_pem())
+        let generated = rcgen::generate_simple_self_signed(vec!["db1".to_owned()]).unwrap();
+        (generated.cert.pem(), generated.signing_key.serialize_pem())
     }
 
-    fn files(folder: &Path) -> Files {
-        Files::new("mysql.tls", folder.join("ca"), Some((folder.join("cert"), folder.join("key"))))
+    fn files(dir: &Path) -> Files {
+        Files::new("mysql.tls", dir.join("ca"), Some((dir.join("cert"), dir.join("key"))))
     }
 
     #[test]
     fn unusable_file_is_reported_with_its_key_and_a_hint() {
-        let folder = tempfile::tempdir().unwrap();
-        let put = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
-        let said = || files(folder.path()).read().unwrap_err().to_string();
+        let dir = tempfile::tempdir().unwrap();
+        let put = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
+        let message = || files(dir.path()).read().unwrap_err().to_string();
         let ((cert, key), (ca, other)) = (certificate(), certificate());
-        assert!(said().contains("mysql.tls.cert_file") && said().contains("cannot be read"), "{}", said());
+        assert!(message().contains("mysql.tls.cert_file") && message().contains("cannot be read"), "{}", message());
         put("cert", &cert);
-        assert!(said().contains("mysql.tls.key_file"), "{}", said());
+        assert!(message().contains("mysql.tls.key_file"), "{}", message());
         put("key", &other);
-        assert!(said().contains("mysql.tls.ca_file"), "{}", said());
+        assert!(message().contains("mysql.tls.ca_file"), "{}", message());
         put("ca", "no PEM");
-        assert!(said().contains("no PEM certificate"), "{}", said());
+        assert!(message().contains("no PEM certificate"), "{}", message());
         put("ca", &ca);
-        assert!(said().contains("key_file") && said().contains("does not match"), "{}", said());
+        assert!(message().contains("key_file") && message().contains("does not match"), "{}", message());
         put("key", &cert);
-        assert!(said().contains("no PEM private key"), "{}", said());
+        assert!(message().contains("no PEM private key"), "{}", message());
         put("key", &key);
-        assert!(files(folder.path()).read().is_ok());
-        let bad = format!("{:?}", files(folder.path()).read().unwrap());
+        assert!(files(dir.path()).read().is_ok());
+        let bad = format!("{:?}", files(dir.path()).read().unwrap());
         assert!(!bad.contains("PRIVATE"), "{bad}");
     }
 
     #[tokio::test]
     async fn a_renewed_certificate_is_used_and_a_half_written_one_is_not() {
-        let folder = tempfile::tempdir().unwrap();
-        let files = Files::new("zookeeper.tls", folder.path().join("ca"), None);
-        assert!(files.current().await.is_err(), "never been there");
+        let dir = tempfile::tempdir().unwrap();
+        let files = Files::new("zookeeper.tls", dir.path().join("ca"), None);
+        assert!(files.current().await.is_err(), "nothing is cached yet");
         let (first, _) = certificate();
         let (second, _) = certificate();
-        std::fs::write(folder.path().join("ca"), &first).unwrap();
+        std::fs::write(dir.path().join("ca"), &first).unwrap();
         assert_eq!(files.current().await.unwrap().ca, first);
-        std::fs::write(folder.path().join("ca"), &second[..second.len() / 2]).unwrap();
+        std::fs::write(dir.path().join("ca"), &second[..second.len() / 2]).unwrap();
         assert_eq!(files.clone().current().await.unwrap().ca, first);
-        std::fs::write(folder.path().join("ca"), &second).unwrap();
+        std::fs::write(dir.path().join("ca"), &second).unwrap();
         assert_eq!(files.current().await.unwrap().ca, second);
     }
 }

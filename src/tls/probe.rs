@@ -18,7 +18,7 @@ use super::files::{Files, trusting};
 pub async fn fault(address: &str, files: &Files, limit: Duration) -> Option<String> {
     let material = match files.current().await {
         Ok(material) => material,
-        Err(bad) => return Some(bad.to_string()),
+        Err(error) => return Some(error.to_string()),
     };
     let client = material.client().ok()?;
     let name = host(address);
@@ -31,7 +31,7 @@ pub async fn fault(address: &str, files: &Files, limit: Duration) -> Option<Stri
     };
     let error = timeout(limit, handshake).await.ok()?.err()?;
     match diagnosis::of_io(&error, name, files) {
-        Some(found) => Some(found),
+        Some(message) => Some(message),
         // A plaintext ZooKeeper port reads the first TLS bytes as a message length and disconnects.
         None if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {
             Some(format!("{address} closed the connection during the TLS handshake; hint: {PLAIN_PORT}"))

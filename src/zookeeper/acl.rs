@@ -29,16 +29,16 @@ pub(super) struct Policy {
 
 impl Policy {
     pub(super) fn new(options: &Options) -> Self {
-        let own = || Acl::new(Permission::ALL, AuthId::authed());
+        let creator = || Acl::new(Permission::ALL, AuthId::authed());
         let published = options.auth.as_ref().map(|auth| {
             let readers = match &auth.readers {
                 Readers::World => vec![AuthId::anyone()],
                 Readers::Digest(users) => users.iter().map(|user| AuthId::new("digest", user)).collect(),
             };
-            std::iter::once(own()).chain(readers.into_iter().map(|id| Acl::new(Permission::READ, id))).collect()
+            std::iter::once(creator()).chain(readers.into_iter().map(|id| Acl::new(Permission::READ, id))).collect()
         });
         let shared = Permission::READ | Permission::WRITE | Permission::CREATE | Permission::DELETE;
-        Self { published, transitional: [own(), Acl::new(shared, AuthId::anyone())], restricted: false.into() }
+        Self { published, transitional: [creator(), Acl::new(shared, AuthId::anyone())], restricted: false.into() }
     }
 
     /// Returns the ACL for `node`.
@@ -60,9 +60,10 @@ impl Policy {
             return Ok(false);
         }
         let Some(acl) = read_acl(live, &tree.directory(AGENTS)).await? else { return Ok(false) };
-        let open = acl.iter().any(|entry| entry.scheme() == "world" && entry.permission().has(Permission::CREATE));
-        self.restricted.fetch_or(!open, Ordering::Relaxed);
-        Ok(open)
+        let world_writable =
+            acl.iter().any(|entry| entry.scheme() == "world" && entry.permission().has(Permission::CREATE));
+        self.restricted.fetch_or(!world_writable, Ordering::Relaxed);
+        Ok(world_writable)
     }
 }
 

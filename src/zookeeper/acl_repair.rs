@@ -30,10 +30,10 @@ impl Writer {
         if let Some(topology) = view.topology.record() {
             names.extend(topology.members.keys().cloned());
         }
-        let ours = self.identity(&live, own).await?;
+        let own_identity = self.identity(&live, own).await?;
         let mut blockers = Vec::new();
         for name in names {
-            if ours.is_none() || self.identity(&live, &name).await? != ours {
+            if own_identity.is_none() || self.identity(&live, &name).await? != own_identity {
                 blockers.push(name);
             }
         }

@@ -26,9 +26,9 @@ impl Writer {
     pub async fn prune(&self) -> Result<usize, String> {
         let live = self.session_handle.live()?;
         let mut removed = 0;
-        for (directory, kept) in [(INCIDENTS, MAX_INCIDENTS), (HISTORY, MAX_HISTORY)] {
-            let names = listed(&live, &self.tree, directory).await?;
-            let excess = names.len().saturating_sub(kept).min(PRUNE_BATCH);
+        for (directory, max_count) in [(INCIDENTS, MAX_INCIDENTS), (HISTORY, MAX_HISTORY)] {
+            let names = list_sorted(&live, &self.tree, directory).await?;
+            let excess = names.len().saturating_sub(max_count).min(PRUNE_BATCH);
             let deletions: Vec<_> =
                 names[..excess].iter().map(|(_, node)| (node, live.client.delete(node, None))).collect();
             for (node, deletion) in deletions {
@@ -61,25 +61,25 @@ impl Writer {
 
     /// Returns a message if our cluster is missing but others exist. Returns `None` if the root cannot be listed.
     pub async fn misnamed(&self) -> Option<String> {
-        let (root, ours) = self.tree.base().rsplit_once('/')?;
+        let (root, cluster) = self.tree.base().rsplit_once('/')?;
         let root = if root.is_empty() { "/" } else { root };
         let live = self.session_handle.live().ok()?;
         let (mut names, _) = live.limited(live.client.get_children(root)).await.ok()?;
         // `/zookeeper` is a system node.
         names.retain(|name| name != "zookeeper");
         names.sort_unstable();
-        let misnamed = !names.is_empty() && names.iter().all(|name| name != ours);
-        misnamed.then(|| format!("no cluster '{ours}' under {root} (found: {})", names.join(", ")))
+        let misnamed = !names.is_empty() && names.iter().all(|name| name != cluster);
+        misnamed.then(|| format!("no cluster '{cluster}' under {root} (found: {})", names.join(", ")))
     }
 
     async fn newest<T: serde::de::DeserializeOwned>(&self, directory: &str, count: usize) -> Result<Vec<T>, String> {
         let live = self.session_handle.live()?;
-        let names = listed(&live, &self.tree, directory).await?;
+        let names = list_sorted(&live, &self.tree, directory).await?;
         let newest = &names[names.len().saturating_sub(count)..];
-        let readings: Vec<_> = newest.iter().map(|(_, node)| (node, live.client.get_data(node))).collect();
-        let mut records = Vec::with_capacity(readings.len());
-        for (node, reading) in readings {
-            match live.limited(reading).await {
+        let requests: Vec<_> = newest.iter().map(|(_, node)| (node, live.client.get_data(node))).collect();
+        let mut records = Vec::with_capacity(requests.len());
+        for (node, request) in requests {
+            match live.limited(request).await {
                 Ok((bytes, _)) => match decode(&bytes) {
                     Ok(record) => records.push(record),
                     Err(why) => warn!(event = "left_out", node, why, "skipping an unreadable record"),
@@ -94,7 +94,7 @@ impl Writer {
 }
 
 /// Returns the number and path of each node in `directory`, oldest first. Sorts numerically, as epochs are not padded.
-async fn listed(live: &LiveSession, tree: &Tree, directory: &str) -> Result<Vec<(u64, String)>, String> {
+async fn list_sorted(live: &LiveSession, tree: &Tree, directory: &str) -> Result<Vec<(u64, String)>, String> {
     let parent = tree.directory(directory);
     let names = match live.limited(live.client.get_children(&parent)).await {
         Ok((names, _)) => names,

@@ -13,7 +13,7 @@ use crate::model::timing::sent_by;
 /// The result of reading a node.
 #[derive(Debug)]
 pub(super) enum Answer {
-    Here(Vec<u8>, Stat),
+    Data(Vec<u8>, Stat),
     Absent,
     /// Permission denied. The node may exist.
     Denied,
@@ -21,61 +21,63 @@ pub(super) enum Answer {
 
 pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, answer: &Answer, now: Moment) {
     match path {
-        Path::Topology => put(&mut snapshot.topology, answer, now, |bytes| tree.topology(bytes)),
-        Path::Master => put(&mut snapshot.master, answer, now, decode),
+        Path::Topology => update_node(&mut snapshot.topology, answer, now, |bytes| tree.topology(bytes)),
+        Path::Master => update_node(&mut snapshot.master, answer, now, decode),
         Path::Lease => {
-            let before = snapshot.lease.present().cloned();
-            put(&mut snapshot.lease, answer, now, decode);
+            let previous = snapshot.lease.present().cloned();
+            update_node(&mut snapshot.lease, answer, now, decode);
             if let Node::Present(lease) = &mut snapshot.lease
                 && lease.first_seen == now
             {
-                lease.first_seen = sent_by(before.as_ref(), &lease.record, !snapshot.complete, now);
+                lease.first_seen = sent_by(previous.as_ref(), &lease.record, !snapshot.complete, now);
             }
         }
-        Path::Switchover => put(&mut snapshot.switchover, answer, now, decode),
-        Path::Pause => put(&mut snapshot.pause, answer, now, decode),
+        Path::Switchover => update_node(&mut snapshot.switchover, answer, now, decode),
+        Path::Pause => update_node(&mut snapshot.pause, answer, now, decode),
         Path::Agent(name) => {
-            let before = snapshot.agents.remove(name);
-            snapshot.agents.extend(listed(before, path, answer, now).map(|seen| (name.clone(), seen)));
+            let previous = snapshot.agents.remove(name);
+            snapshot
+                .agents
+                .extend(decode_child(previous, path, answer, now).map(|versioned| (name.clone(), versioned)));
         }
         Path::Lock(sequence) => {
-            let before = snapshot.locks.remove(sequence);
-            snapshot.locks.extend(listed(before, path, answer, now).map(|seen| (*sequence, seen)));
+            let previous = snapshot.locks.remove(sequence);
+            snapshot.locks.extend(decode_child(previous, path, answer, now).map(|versioned| (*sequence, versioned)));
         }
         // No decision depends on these.
         Path::NewLock | Path::NewIncident | Path::History(_) => {}
     }
 }
 
-fn put<T>(node: &mut Node<T>, answer: &Answer, now: Moment, decode: impl FnOnce(&[u8]) -> Result<T, String>) {
+fn update_node<T>(node: &mut Node<T>, answer: &Answer, now: Moment, decode: impl FnOnce(&[u8]) -> Result<T, String>) {
     *node = match (std::mem::take(node), answer) {
         (_, Answer::Absent) => Node::Absent,
         (_, Answer::Denied) => Node::Unreadable {
             why: "permission denied; hint: check zookeeper.auth and the node's ACL".to_owned(),
             version: -1,
         },
-        (before, Answer::Here(bytes, stat)) => match decode(bytes) {
+        (previous, Answer::Data(bytes, stat)) => match decode(bytes) {
             Ok(record) => {
-                let before = match before {
-                    Node::Present(seen) => Some(seen),
+                let previous = match previous {
+                    Node::Present(versioned) => Some(versioned),
                     _ => None,
                 };
-                Node::Present(seen(before, record, stat, now))
+                Node::Present(versioned(previous, record, stat, now))
             }
             Err(why) => Node::Unreadable { why, version: stat.version },
         },
     };
 }
 
-fn listed<T: DeserializeOwned>(
-    before: Option<Versioned<T>>,
+fn decode_child<T: DeserializeOwned>(
+    previous: Option<Versioned<T>>,
     path: &Path,
     answer: &Answer,
     now: Moment,
 ) -> Option<Versioned<T>> {
     match answer {
-        Answer::Here(bytes, stat) => match decode(bytes) {
-            Ok(record) => Some(seen(before, record, stat, now)),
+        Answer::Data(bytes, stat) => match decode(bytes) {
+            Ok(record) => Some(versioned(previous, record, stat, now)),
             Err(why) => {
                 warn!(event = "unreadable", %path, why, "ignoring an unreadable record");
                 None
@@ -91,10 +93,10 @@ fn listed<T: DeserializeOwned>(
 
 /// Keeps `first_seen` while the node and its version are unchanged. The wait for a lease starts at that time, and a
 /// reconnect must not restart it.
-fn seen<T>(before: Option<Versioned<T>>, record: T, stat: &Stat, now: Moment) -> Versioned<T> {
-    let first_seen = before
-        .filter(|before| (before.created, before.version) == (stat.czxid, stat.version))
-        .map_or(now, |before| before.first_seen);
+fn versioned<T>(previous: Option<Versioned<T>>, record: T, stat: &Stat, now: Moment) -> Versioned<T> {
+    let first_seen = previous
+        .filter(|previous| (previous.created, previous.version) == (stat.czxid, stat.version))
+        .map_or(now, |previous| previous.first_seen);
     Versioned { record, version: stat.version, owner: stat.ephemeral_owner, created: stat.czxid, first_seen }
 }
 
@@ -104,8 +106,8 @@ mod tests {
 
     const LEASE: &str = r#"{"name": "db1", "epoch": 1, "sequence": 5, "ttl_ms": 10000, "opened": true}"#;
 
-    fn here(text: &str, created: i64, version: i32) -> Answer {
-        Answer::Here(
+    fn data(text: &str, created: i64, version: i32) -> Answer {
+        Answer::Data(
             text.as_bytes().to_vec(),
             Stat {
                 czxid: created,
@@ -135,10 +137,10 @@ mod tests {
             apply(&mut snapshot, &tree, &Path::Lease, &answer, Moment(now));
             first_seen(&snapshot)
         };
-        assert_eq!(read(here(LEASE, 7, 3), 100), Moment(100));
-        assert_eq!(read(here(LEASE, 7, 3), 200), Moment(100), "same version: same moment");
-        assert_eq!(read(here(LEASE, 7, 4), 300), Moment(300), "another version");
-        assert_eq!(read(here(LEASE, 9, 4), 400), Moment(400), "another node with the same version");
+        assert_eq!(read(data(LEASE, 7, 3), 100), Moment(100));
+        assert_eq!(read(data(LEASE, 7, 3), 200), Moment(100), "an unchanged version keeps its time");
+        assert_eq!(read(data(LEASE, 7, 4), 300), Moment(300), "another version");
+        assert_eq!(read(data(LEASE, 9, 4), 400), Moment(400), "another node with the same version");
     }
 
     /// A two-second ZooKeeper election delays a renewal that the followers had already logged.
@@ -150,21 +152,25 @@ mod tests {
         let mut snapshot = ClusterSnapshot::default();
         let mut read = |complete, text: &str, version, now| {
             snapshot.complete = complete;
-            apply(&mut snapshot, &tree, &Path::Lease, &here(text, 7, version), now);
+            apply(&mut snapshot, &tree, &Path::Lease, &data(text, 7, version), now);
             first_seen(&snapshot)
         };
         assert_eq!(read(true, &sent(70_000), 3, ms(1000)), ms(1000));
         let after = read(false, &sent(570_000), 4, ms(3001));
-        assert!((ms(1500)..ms(1511)).contains(&after), "half a second after the other, and the drift: {after:?}");
+        assert!((ms(1500)..ms(1511)).contains(&after), "expected the previous time plus 500 ms and drift: {after:?}");
         assert_eq!(read(true, &sent(570_000), 4, ms(3500)), after, "the same version");
-        assert_eq!(read(true, &sent(1_070_000), 5, ms(4000)), ms(4000), "watched since");
+        assert_eq!(
+            read(true, &sent(1_070_000), 5, ms(4000)),
+            ms(4000),
+            "a renewal seen while connected counts from now"
+        );
     }
 
     #[test]
     fn unreadable_node_is_not_absent() {
         let tree = Tree::new("/mysql-ha", "orders");
         let mut snapshot = ClusterSnapshot::default();
-        apply(&mut snapshot, &tree, &Path::Topology, &here("db2", 1, 6), Moment(1));
+        apply(&mut snapshot, &tree, &Path::Topology, &data("db2", 1, 6), Moment(1));
         assert!(matches!(&snapshot.topology, Node::Unreadable { why, version: 6 } if why.starts_with("not JSON")));
         apply(&mut snapshot, &tree, &Path::Topology, &Answer::Denied, Moment(1));
         assert!(matches!(&snapshot.topology, Node::Unreadable { .. }));
@@ -177,8 +183,8 @@ mod tests {
         let tree = Tree::new("/mysql-ha", "orders");
         let mut snapshot = ClusterSnapshot::default();
         let vote = r#"{"name": "db1", "received": "", "priority": 100, "topology_version": 2, "incarnation": "b", "frozen": true}"#;
-        apply(&mut snapshot, &tree, &Path::Lock(3), &here(vote, 1, 0), Moment(1));
-        apply(&mut snapshot, &tree, &Path::Lock(4), &here("?", 1, 0), Moment(1));
+        apply(&mut snapshot, &tree, &Path::Lock(3), &data(vote, 1, 0), Moment(1));
+        apply(&mut snapshot, &tree, &Path::Lock(4), &data("?", 1, 0), Moment(1));
         assert_eq!(snapshot.locks.keys().copied().collect::<Vec<_>>(), [3]);
         apply(&mut snapshot, &tree, &Path::Lock(3), &Answer::Absent, Moment(2));
         assert!(snapshot.locks.is_empty());

@@ -18,15 +18,15 @@ use tokio::time::timeout;
 use zookeeper_client::{Client, Connector, Error};
 
 /// How long to wait for more servers after a usable one has accepted.
-const TOGETHER: Duration = Duration::from_millis(5);
+const GRACE_PERIOD: Duration = Duration::from_millis(5);
 /// If only avoided servers have accepted, wait `limit / FOR_OTHERS` for others (100 ms by default).
-const FOR_OTHERS: u32 = 12;
+const AVOIDED_WAIT_DIVISOR: u32 = 12;
 /// How long to avoid a server that closed the connection. It has no quorum, but may soon have one.
-const HUNG_UP_FOR: Duration = Duration::from_secs(1);
+const AVOID_CLOSED: Duration = Duration::from_secs(1);
 /// How long to avoid a server that accepted a connection but did not respond.
-const SILENT_FOR: Duration = Duration::from_secs(30);
+const AVOID_UNRESPONSIVE: Duration = Duration::from_secs(30);
 /// How long to avoid a server with inconsistent data. An operator has to repair it.
-const DOUBTED_FOR: Duration = Duration::from_secs(600);
+const AVOID_INCONSISTENT: Duration = Duration::from_secs(600);
 
 /// A client and its runtime.
 #[derive(Debug)]
@@ -36,9 +36,9 @@ pub(super) struct Engine {
 }
 
 /// Shuts the runtime down on drop, which stops a client that never connected.
-struct Starting(Option<Runtime>);
+struct RuntimeGuard(Option<Runtime>);
 
-impl Drop for Starting {
+impl Drop for RuntimeGuard {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
@@ -48,38 +48,38 @@ impl Drop for Starting {
 
 /// Why connecting to a server failed.
 #[derive(Debug)]
-pub(super) enum NotStarted {
+pub(super) enum ConnectError {
     /// The server accepted but did not respond in time.
-    Silent,
+    Unresponsive,
     Client(Error),
     System(std::io::Error),
 }
 
 impl Engine {
-    /// Connects to `member` within `limit`, using TLS if `secure`.
+    /// Connects to `server` within `limit`, using TLS if `secure`.
     ///
     /// # Errors
-    /// See [`NotStarted`].
+    /// See [`ConnectError`].
     pub(super) async fn start(
         connector: Connector,
-        member: &str,
+        server: &str,
         secure: bool,
         limit: Duration,
-    ) -> Result<Self, NotStarted> {
+    ) -> Result<Self, ConnectError> {
         let mut builder = Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).thread_name("zookeeper").enable_all().build();
-        let mut starting = Starting(Some(runtime.map_err(NotStarted::System)?));
-        let Some(runtime) = &starting.0 else { unreachable!("the runtime was just created") };
-        let member = member.to_owned();
+        let mut guard = RuntimeGuard(Some(runtime.map_err(ConnectError::System)?));
+        let Some(runtime) = &guard.0 else { unreachable!("the runtime was just created") };
+        let server = server.to_owned();
         let connecting = runtime.spawn(async move {
             let connector = connector.with_fail_eagerly();
-            if secure { connector.secure_connect(&member).await } else { connector.connect(&member).await }
+            if secure { connector.secure_connect(&server).await } else { connector.connect(&server).await }
         });
         match timeout(limit, connecting).await {
-            Ok(Ok(Ok(client))) => Ok(Self { runtime: starting.0.take(), client }),
-            Ok(Ok(Err(error))) => Err(NotStarted::Client(error)),
-            Ok(Err(ended)) => Err(NotStarted::System(std::io::Error::other(ended))),
-            Err(_) => Err(NotStarted::Silent),
+            Ok(Ok(Ok(client))) => Ok(Self { runtime: guard.0.take(), client }),
+            Ok(Ok(Err(error))) => Err(ConnectError::Client(error)),
+            Ok(Err(error)) => Err(ConnectError::System(std::io::Error::other(error))),
+            Err(_) => Err(ConnectError::Unresponsive),
         }
     }
 
@@ -89,8 +89,8 @@ impl Engine {
     }
 
     /// Stops the client but keeps the session. The crate panics if a task still waits on one of its watches.
-    pub(super) fn end(mut self) {
-        drop(Starting(self.runtime.take()));
+    pub(super) fn shutdown(mut self) {
+        drop(RuntimeGuard(self.runtime.take()));
     }
 }
 
@@ -107,60 +107,60 @@ pub(super) struct Avoided(HashMap<String, Instant>);
 
 impl Avoided {
     /// Records that the server accepted but did not respond.
-    pub(super) fn silent(&mut self, member: &str) {
-        self.avoid(member, SILENT_FOR);
+    pub(super) fn mark_unresponsive(&mut self, server: &str) {
+        self.avoid(server, AVOID_UNRESPONSIVE);
     }
 
     /// Records that the server accepted and then closed the connection.
-    pub(super) fn hung_up(&mut self, member: &str) {
-        self.avoid(member, HUNG_UP_FOR);
+    pub(super) fn mark_closed(&mut self, server: &str) {
+        self.avoid(server, AVOID_CLOSED);
     }
 
     /// Records that the server's data differs from the leader's.
-    pub(super) fn doubted(&mut self, member: &str) {
-        self.avoid(member, DOUBTED_FOR);
+    pub(super) fn mark_inconsistent(&mut self, server: &str) {
+        self.avoid(server, AVOID_INCONSISTENT);
     }
 
     /// Keeps the later deadline.
-    fn avoid(&mut self, member: &str, length: Duration) {
+    fn avoid(&mut self, server: &str, length: Duration) {
         let until = Instant::now() + length;
-        let known = self.0.entry(member.to_owned()).or_insert(until);
+        let known = self.0.entry(server.to_owned()).or_insert(until);
         *known = until.max(*known);
     }
 
-    fn is(&self, member: &str) -> bool {
-        self.0.get(member).is_some_and(|until| Instant::now() < *until)
+    fn contains(&self, server: &str) -> bool {
+        self.0.get(server).is_some_and(|until| Instant::now() < *until)
     }
 }
 
 /// Probes all servers concurrently. Returns those that accept within `limit`, fastest first and avoided ones last.
 /// Skips names that do not resolve.
-pub(super) async fn accepting(members: &[String], avoided: &Avoided, limit: Duration) -> Vec<String> {
-    let mut trying = JoinSet::new();
-    for member in members.iter().cloned() {
-        trying.spawn(async move {
-            let accepted = timeout(limit, TcpStream::connect(member.as_str())).await.is_ok_and(|it| it.is_ok());
-            accepted.then_some(member)
+pub(super) async fn accepting(servers: &[String], avoided: &Avoided, limit: Duration) -> Vec<String> {
+    let mut probes = JoinSet::new();
+    for server in servers.iter().cloned() {
+        probes.spawn(async move {
+            let accepted = timeout(limit, TcpStream::connect(server.as_str())).await.is_ok_and(|it| it.is_ok());
+            accepted.then_some(server)
         });
     }
-    quickest(trying, avoided, limit).await
+    collect_fastest(probes, avoided, limit).await
 }
 
 /// Collects accepting servers until one is worth trying. The fastest alone is not enough: if it hangs or has no quorum,
 /// it would be retried forever.
-async fn quickest(mut trying: JoinSet<Option<String>>, avoided: &Avoided, limit: Duration) -> Vec<String> {
-    let all = trying.len();
+async fn collect_fastest(mut probes: JoinSet<Option<String>>, avoided: &Avoided, limit: Duration) -> Vec<String> {
+    let total = probes.len();
     let mut accepted: Vec<String> = Vec::new();
     let mut wait = limit;
-    while let Ok(Some(answer)) = timeout(wait, trying.join_next()).await {
-        if let Ok(Some(member)) = answer {
-            accepted.push(member);
+    while let Ok(Some(answer)) = timeout(wait, probes.join_next()).await {
+        if let Ok(Some(server)) = answer {
+            accepted.push(server);
             // Every majority contains a quorum member, so there is no need to wait for a dead host.
-            let worth_a_try = accepted.len() * 2 > all || accepted.iter().any(|member| !avoided.is(member));
-            wait = if worth_a_try { TOGETHER } else { limit / FOR_OTHERS };
+            let enough = accepted.len() * 2 > total || accepted.iter().any(|server| !avoided.contains(server));
+            wait = if enough { GRACE_PERIOD } else { limit / AVOIDED_WAIT_DIVISOR };
         }
     }
-    accepted.sort_by_key(|member| avoided.is(member));
+    accepted.sort_by_key(|server| avoided.contains(server));
     accepted
 }
 
@@ -173,32 +173,34 @@ mod tests {
         let listen = async || tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (one, other, gone) = (listen().await, listen().await, listen().await);
         let name = |it: &tokio::net::TcpListener| it.local_addr().unwrap().to_string();
-        let members = [name(&gone), name(&one), name(&other), "no.such.name.invalid:2181".to_owned()];
+        let servers = [name(&gone), name(&one), name(&other), "no.such.name.invalid:2181".to_owned()];
         drop(gone);
         let mut avoided = Avoided::default();
-        for (mute, note) in [(&one, Avoided::silent as fn(&mut Avoided, &str)), (&other, Avoided::doubted)] {
+        for (penalized, mark) in
+            [(&one, Avoided::mark_unresponsive as fn(&mut Avoided, &str)), (&other, Avoided::mark_inconsistent)]
+        {
             avoided = Avoided::default();
-            note(&mut avoided, &name(mute));
-            let found = accepting(&members, &avoided, Duration::from_secs(5)).await;
-            assert_eq!(found.last(), Some(&name(mute)), "{found:?}");
+            mark(&mut avoided, &name(penalized));
+            let found = accepting(&servers, &avoided, Duration::from_secs(5)).await;
+            assert_eq!(found.last(), Some(&name(penalized)), "{found:?}");
             assert_eq!(found.len(), 2);
         }
-        assert!(accepting(&members[..1], &avoided, Duration::from_secs(5)).await.is_empty());
+        assert!(accepting(&servers[..1], &avoided, Duration::from_secs(5)).await.is_empty());
     }
 
     #[tokio::test]
-    async fn nearest_member_ends_the_search_only_if_not_avoided() {
+    async fn nearest_server_ends_the_search_only_if_not_avoided() {
         let mut avoided = Avoided::default();
-        avoided.doubted("near");
+        avoided.mark_inconsistent("near");
         // A shorter penalty must not replace a longer one.
-        avoided.hung_up("near");
-        assert!(avoided.0["near"] > Instant::now() + SILENT_FOR);
-        let mut trying = JoinSet::new();
-        trying.spawn(async { Some("near".to_owned()) });
-        trying.spawn(async {
-            tokio::time::sleep(TOGETHER * 10).await;
+        avoided.mark_closed("near");
+        assert!(avoided.0["near"] > Instant::now() + AVOID_UNRESPONSIVE);
+        let mut probes = JoinSet::new();
+        probes.spawn(async { Some("near".to_owned()) });
+        probes.spawn(async {
+            tokio::time::sleep(GRACE_PERIOD * 10).await;
             Some("far".to_owned())
         });
-        assert_eq!(quickest(trying, &avoided, Duration::from_secs(600)).await, ["far", "near"]);
+        assert_eq!(collect_fastest(probes, &avoided, Duration::from_secs(600)).await, ["far", "near"]);
     }
 }

@@ -23,7 +23,7 @@ use crate::model::view::LocalLease;
 #[derive(Debug)]
 pub struct LeaseKeeper {
     writer: Writer,
-    own: Arc<Registration>,
+    registration: Arc<Registration>,
     clock: Clock,
     /// Locked for a whole operation.
     keeper: Mutex<Keeper>,
@@ -32,11 +32,11 @@ pub struct LeaseKeeper {
 }
 
 impl LeaseKeeper {
-    /// Creates the keeper for process `instance` of agent `name`. Renewals also publish the agent record through `own`.
+    /// Creates the keeper for process `instance` of agent `name`. Renewals also publish the agent record .
     #[must_use]
-    pub fn new(writer: Writer, own: Arc<Registration>, name: String, instance: String, clock: Clock) -> Self {
+    pub fn new(writer: Writer, registration: Arc<Registration>, name: String, instance: String, clock: Clock) -> Self {
         let keeper = Mutex::new(Keeper::new(name, instance, writer.tree.base().to_owned()));
-        LeaseKeeper { writer, own, clock, keeper, held: watch::Sender::new(None), until: Arc::default() }
+        LeaseKeeper { writer, registration, clock, keeper, held: watch::Sender::new(None), until: Arc::default() }
     }
 
     /// Subscribes to the local lease ([`Keeper::held`]).
@@ -65,12 +65,12 @@ impl LeaseKeeper {
             Ok(live) => live,
             Err(why) => return Renewal::NotDone { why },
         };
-        let update = self.own.carried(agent, &live);
+        let update = self.registration.publish_op(agent, &live);
         let step = Renew::start(&mut keeper, connection(&live), wanted, watermark.clone(), update, (self.clock)());
         let renewal = self.drive(&mut keeper, &live, step).await;
         if renewal == Renewal::OtherSession {
             // A stale agent record would make the primary treat this replica as gone.
-            let published = self.own.publish(agent).await;
+            let published = self.registration.publish(agent).await;
             debug!(?published, "published the agent record; the lease belongs to another session");
         }
         renewal
@@ -113,16 +113,16 @@ impl LeaseKeeper {
     }
 
     async fn read(&self, live: &LiveSession) -> ReadResult {
-        let found = live.read_back(&self.writer.tree.node(&Path::Lease)).await.map_err(|error| error.to_string())?;
-        Ok(found.map(|(bytes, stat)| LeaseNode { record: decode(&bytes), version: stat.version }))
+        let node = live.read_back(&self.writer.tree.node(&Path::Lease)).await.map_err(|error| error.to_string())?;
+        Ok(node.map(|(bytes, stat)| LeaseNode { record: decode(&bytes), version: stat.version }))
     }
 
-    fn publish(&self, held: Option<LocalLease>) {
+    fn publish(&self, lease: Option<LocalLease>) {
         // Fencing reads this value. Store it first, so that it never lags behind the core's.
-        self.until.store(held.as_ref().map_or(0, |held| held.until.0), Ordering::Release);
+        self.until.store(lease.as_ref().map_or(0, |lease| lease.until.0), Ordering::Release);
         self.held.send_if_modified(|before| {
-            let changed = *before != held;
-            *before = held;
+            let changed = *before != lease;
+            *before = lease;
             changed
         });
     }

@@ -18,12 +18,12 @@ pub(super) struct Reads<'a> {
     client: &'a Client,
     tree: &'a Tree,
     limit: Duration,
-    queue: VecDeque<Expected<'a>>,
+    queue: VecDeque<Pending<'a>>,
 }
 
-struct Expected<'a> {
+struct Pending<'a> {
     answer: Pin<Box<dyn Future<Output = Result<Answered, Error>> + Send + 'a>>,
-    by: Instant,
+    deadline: Instant,
 }
 
 /// The result of the oldest queued request.
@@ -36,7 +36,7 @@ pub(super) enum Answered {
     Synced,
     /// All earlier requests are answered.
     End {
-        whole: bool,
+        complete: bool,
         reply: Option<oneshot::Sender<()>>,
     },
 }
@@ -50,8 +50,8 @@ impl<'a> Reads<'a> {
         Reads { client, tree, limit, queue: VecDeque::new() }
     }
 
-    fn expect(&mut self, answer: impl Future<Output = Result<Answered, Error>> + Send + 'a) {
-        self.queue.push_back(Expected { answer: Box::pin(answer), by: Instant::now() + self.limit });
+    fn enqueue(&mut self, answer: impl Future<Output = Result<Answered, Error>> + Send + 'a) {
+        self.queue.push_back(Pending { answer: Box::pin(answer), deadline: Instant::now() + self.limit });
     }
 
     /// Reads one node, or all [`ROLES`] if it is one of them. The crate sends the request before it is awaited.
@@ -59,35 +59,35 @@ impl<'a> Reads<'a> {
         if ROLES.contains(&path) {
             return self.roles();
         }
-        let reading = self.client.get_data(&self.tree.node(&path));
-        self.expect(async move { Ok(Answered::Nodes(vec![(path, answer(reading.await)?)])) });
+        let request = self.client.get_data(&self.tree.node(&path));
+        self.enqueue(async move { Ok(Answered::Nodes(vec![(path, answer(request.await)?)])) });
     }
 
     fn roles(&mut self) {
-        let mut together = self.client.new_multi_reader();
-        let added = ROLES.iter().try_for_each(|path| together.add_get_data(&self.tree.node(path)));
-        let reading = together.commit();
-        self.expect(async move {
+        let mut reader = self.client.new_multi_reader();
+        let added = ROLES.iter().try_for_each(|path| reader.add_get_data(&self.tree.node(path)));
+        let request = reader.commit();
+        self.enqueue(async move {
             added?;
             let one = |result| match result {
                 MultiReadResult::Data { data, stat } => answer(Ok((data, stat))),
                 MultiReadResult::Error { err } => answer(Err(err)),
                 _ => Err(Error::UnexpectedError("no data in the read response".to_owned())),
             };
-            let answers: Result<Vec<Answer>, Error> = reading.await?.into_iter().map(one).collect();
+            let answers: Result<Vec<Answer>, Error> = request.await?.into_iter().map(one).collect();
             Ok(Answered::Nodes(ROLES.into_iter().zip(answers?).collect()))
         });
     }
 
     /// Syncs with the leader and reads the whole snapshot. The caller must pass the reply in [`Answered::Locks`] to
     /// [`Reads::end`].
-    pub(super) fn everything(&mut self, reply: Option<oneshot::Sender<()>>) {
+    pub(super) fn all(&mut self, reply: Option<oneshot::Sender<()>>) {
         self.synced_roles();
         self.node(Path::Pause);
         let agents = self.names(AGENTS);
-        self.expect(async move { agents.await.map(Answered::Agents) });
+        self.enqueue(async move { agents.await.map(Answered::Agents) });
         let (locks, tree) = (self.names(ELECTION), self.tree);
-        self.expect(async move {
+        self.enqueue(async move {
             let names = locks.await?;
             let sequence = |name: &String| match tree.path(&format!("{}/{name}", tree.directory(ELECTION))) {
                 Some(Path::Lock(sequence)) => Some(sequence),
@@ -105,14 +105,14 @@ impl<'a> Reads<'a> {
 
     fn synced_roles(&mut self) {
         let syncing = self.client.sync(self.tree.base());
-        self.expect(async move { syncing.await.map(|()| Answered::Synced) });
+        self.enqueue(async move { syncing.await.map(|()| Answered::Synced) });
         self.roles();
     }
 
     fn names(&self, directory: &str) -> impl Future<Output = Result<Vec<String>, Error>> + Send + use<> {
-        let reading = self.client.get_children(&self.tree.directory(directory));
+        let request = self.client.get_children(&self.tree.directory(directory));
         async move {
-            match reading.await {
+            match request.await {
                 Ok((names, _)) => Ok(names),
                 // Clients in `zookeeper.auth.readers` cannot list these and need not. An agent with a wrong password is
                 // stopped by the unreadable `master` and `lease`.
@@ -123,7 +123,7 @@ impl<'a> Reads<'a> {
     }
 
     /// Reads `paths`, then answers `reply`.
-    pub(super) fn some(&mut self, paths: Vec<Path>, reply: oneshot::Sender<()>) {
+    pub(super) fn paths(&mut self, paths: Vec<Path>, reply: oneshot::Sender<()>) {
         if paths.iter().any(|path| ROLES.contains(path)) {
             self.roles();
         }
@@ -134,8 +134,8 @@ impl<'a> Reads<'a> {
     }
 
     /// Queues a marker behind all requests so far.
-    pub(super) fn end(&mut self, whole: bool, reply: Option<oneshot::Sender<()>>) {
-        self.expect(ready(Ok(Answered::End { whole, reply })));
+    pub(super) fn end(&mut self, complete: bool, reply: Option<oneshot::Sender<()>>) {
+        self.enqueue(ready(Ok(Answered::End { complete, reply })));
     }
 
     /// Reads the node that `event` reports as changed. Returns false if the session has ended.
@@ -146,7 +146,7 @@ impl<'a> Reads<'a> {
         if let Some(path) = self.tree.path(&event.path) {
             if event.event_type == EventType::NodeDeleted && !ROLES.contains(&path) {
                 // No read is needed. Queue the deletion, because an older response may still be pending.
-                self.expect(ready(Ok(Answered::Nodes(vec![(path, Answer::Absent)]))));
+                self.enqueue(ready(Ok(Answered::Nodes(vec![(path, Answer::Absent)]))));
             } else {
                 self.node(path);
             }
@@ -157,7 +157,7 @@ impl<'a> Reads<'a> {
     /// Returns the next response. Waits forever if the queue is empty. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<Answered, String> {
         let Some(front) = self.queue.front_mut() else { return pending().await };
-        let answered = match timeout_at(front.by, &mut front.answer).await {
+        let answered = match timeout_at(front.deadline, &mut front.answer).await {
             Ok(answered) => answered.map_err(|error| error.to_string()),
             Err(_) => Err(format!("no response within {} ms (zookeeper.op_timeout)", self.limit.as_millis())),
         };
@@ -168,7 +168,7 @@ impl<'a> Reads<'a> {
 
 fn answer(read: Result<(Vec<u8>, Stat), Error>) -> Result<Answer, Error> {
     match read {
-        Ok((bytes, stat)) => Ok(Answer::Here(bytes, stat)),
+        Ok((bytes, stat)) => Ok(Answer::Data(bytes, stat)),
         Err(Error::NoNode) => Ok(Answer::Absent),
         Err(Error::NoAuth) => Ok(Answer::Denied),
         Err(error) => Err(error),

@@ -19,10 +19,10 @@ use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
 
 /// Matches any version. We are the node's only writer while we own the name.
-const ANY: i32 = -1;
+const ANY_VERSION: i32 = -1;
 
 /// Maximum retries of a write that conflicts with what was just read.
-const TRIES: u32 = 20;
+const MAX_RETRIES: u32 = 20;
 
 /// Why the name could not be registered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -97,14 +97,14 @@ impl Registration {
     /// See [`RegistrationError`].
     pub async fn claim(
         &self,
-        own: &AgentRecord,
+        record: &AgentRecord,
         predecessor_is_dead: bool,
         view: &mut watch::Receiver<Arc<ClusterSnapshot>>,
     ) -> Result<(), RegistrationError> {
         let path = Path::Agent(self.name.clone());
         let node = self.writer.tree.node(&path);
-        let mut stranger: Option<(Stat, Moment)> = None;
-        let mut tries = 0..TRIES;
+        let mut other_owner: Option<(Stat, Moment)> = None;
+        let mut retries = 0..MAX_RETRIES;
         loop {
             view.mark_unchanged();
             let live = self.writer.session_handle.live().map_err(RegistrationError::NoAnswer)?;
@@ -115,17 +115,17 @@ impl Registration {
                 }
                 Err(error) => return Err(RegistrationError::NoAnswer(error.to_string())),
             };
-            let record = || Record::Agent(Box::new(own.clone()));
+            let node_record = || Record::Agent(Box::new(record.clone()));
             let ops = match &found {
-                None => vec![Op::Create(path.clone(), record())],
-                Some((bytes, stat)) => match self.owner(own, predecessor_is_dead, bytes, stat, &live) {
-                    Owner::Ours => vec![Op::Set(path.clone(), record(), stat.version)],
+                None => vec![Op::Create(path.clone(), node_record())],
+                Some((bytes, stat)) => match self.owner(record, predecessor_is_dead, bytes, stat, &live) {
+                    Owner::Ours => vec![Op::Set(path.clone(), node_record(), stat.version)],
                     Owner::Former => {
-                        vec![Op::Delete(path.clone(), stat.version), Op::Create(path.clone(), record())]
+                        vec![Op::Delete(path.clone(), stat.version), Op::Create(path.clone(), node_record())]
                     }
                     Owner::Other(other) => {
-                        let known = stranger.is_some();
-                        let (first, since) = stranger.get_or_insert((*stat, (self.clock)()));
+                        let known = other_owner.is_some();
+                        let (first, since) = other_owner.get_or_insert((*stat, (self.clock)()));
                         let left = (*since + session_expiry_wait(&live)).until((self.clock)());
                         if refreshed(first, stat) || left.is_zero() {
                             return Err(RegistrationError::Taken { name: self.name.clone(), other });
@@ -155,7 +155,7 @@ impl Registration {
                 Outcome::Rejected {
                     why: why @ (Refusal::NodeExists | Refusal::BadVersion | Refusal::NoNode), ..
                 } => {
-                    if tries.next().is_none() {
+                    if retries.next().is_none() {
                         self.writer.doubt(&format!("{node}: {why}"));
                         return Err(RegistrationError::NoAnswer(format!(
                             "{node}: ZooKeeper reads and writes are inconsistent: {why}"
@@ -170,7 +170,7 @@ impl Registration {
 
     fn owner(
         &self,
-        own: &AgentRecord,
+        record: &AgentRecord,
         predecessor_is_dead: bool,
         bytes: &[u8],
         stat: &Stat,
@@ -181,8 +181,8 @@ impl Registration {
         }
         match decode::<AgentRecord>(bytes) {
             Ok(other) => {
-                let known = other.instance == own.instance || self.predecessor.as_ref() == Some(&other.instance);
-                if known || (predecessor_is_dead && same_place(own, &other)) {
+                let known = other.instance == record.instance || self.predecessor.as_ref() == Some(&other.instance);
+                if known || (predecessor_is_dead && same_state_dir(record, &other)) {
                     Owner::Former
                 } else {
                     Owner::Other(format!("{}, instance {}", other.address, other.instance))
@@ -198,7 +198,7 @@ impl Registration {
             Ok(live) => live,
             Err(why) => return Outcome::NotDone { why },
         };
-        let Some(set) = self.carried(record, &live) else {
+        let Some(set) = self.publish_op(record, &live) else {
             return Outcome::NotDone { why: "the agent is not registered in this session yet".to_owned() };
         };
         match self.writer.transact(&live, &[set]).await {
@@ -212,18 +212,19 @@ impl Registration {
     }
 
     /// Returns the operation that publishes `record`, or `None` if the name is not registered in this session.
-    pub(super) fn carried(&self, record: &AgentRecord, live: &LiveSession) -> Option<Op> {
-        let taken = self.session.load(Ordering::Acquire) == live.id;
-        taken.then(|| Op::Set(Path::Agent(self.name.clone()), Record::Agent(Box::new(record.clone())), ANY))
+    pub(super) fn publish_op(&self, record: &AgentRecord, live: &LiveSession) -> Option<Op> {
+        let registered = self.session.load(Ordering::Acquire) == live.id;
+        registered
+            .then(|| Op::Set(Path::Agent(self.name.clone()), Record::Agent(Box::new(record.clone())), ANY_VERSION))
     }
 }
 
 /// Returns whether `other` held the `state_dir` lock that we hold now. The boot id is not enough, since containers
 /// share it. The address may change at a restart, and a primary's agent that waited for its predecessor would lose the
 /// lease. The address is therefore only a fallback for older agents that do not publish their `state_dir`.
-fn same_place(own: &AgentRecord, other: &AgentRecord) -> bool {
-    let same_home = if other.home.is_some() { other.home == own.home } else { other.address == own.address };
-    same_home && other.boot_id == own.boot_id
+fn same_state_dir(record: &AgentRecord, other: &AgentRecord) -> bool {
+    let same_dir = if other.home.is_some() { other.home == record.home } else { other.address == record.address };
+    same_dir && other.boot_id == record.boot_id
 }
 
 /// Returns whether updates prove the owner alive. One write may have been in flight when it died, but not two.
@@ -252,7 +253,7 @@ mod tests {
 
     #[test]
     fn predecessor_is_identified_by_state_dir_not_address() {
-        let own = agent("db1:3306", "boot", Some("home"));
+        let record = agent("db1:3306", "boot", Some("home"));
         for (other, expected) in [
             (agent("10.0.0.1:3306", "boot", Some("home")), true),
             (agent("db1:3306", "boot", Some("another")), false),
@@ -260,7 +261,7 @@ mod tests {
             (agent("db1:3306", "boot", None), true),
             (agent("10.0.0.1:3306", "boot", None), false),
         ] {
-            assert_eq!(same_place(&own, &other), expected, "{other:?}");
+            assert_eq!(same_state_dir(&record, &other), expected, "{other:?}");
         }
     }
 }

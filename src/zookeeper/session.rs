@@ -17,17 +17,17 @@ use zookeeper_client::{
 };
 
 use super::Clock;
-use super::engine::{Avoided, Engine, NotStarted, accepting};
+use super::engine::{Avoided, ConnectError, Engine, accepting};
 use crate::model::snapshot::Session;
 use crate::model::time::Moment;
 use crate::tls::files::{BadFile, Files, Material};
 use crate::tls::probe;
 
 /// Delay between connection rounds. During a leader election, servers close every connection immediately.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The delay once connecting has failed for `IMPATIENT_FOR`.
-const PATIENT_PAUSE: Duration = Duration::from_millis(500);
-const IMPATIENT_FOR: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The delay once connecting has failed for `FAST_RETRY_PERIOD`.
+const SLOW_RETRY_DELAY: Duration = Duration::from_millis(500);
+const FAST_RETRY_PERIOD: Duration = Duration::from_secs(10);
 /// Timeout for closing a subcommand's session.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -46,7 +46,7 @@ pub struct Options {
     pub tls: Option<Files>,
     /// Keeps the session and its ephemeral nodes on exit, so that a restarted agent finds its lease intact. Subcommands
     /// close their sessions.
-    pub leave_behind: bool,
+    pub keep_session: bool,
 }
 
 /// `zookeeper.auth`: digest authentication. Nodes are then writable by this user alone.
@@ -118,12 +118,12 @@ pub enum State {
     },
 }
 
-/// A handle to the session; cheap to clone. The session ends with its last handle (see [`Options::leave_behind`]).
+/// A handle to the session; cheap to clone. The session ends with its last handle (see [`Options::keep_session`]).
 #[derive(Debug, Clone)]
 pub struct SessionHandle {
     state: watch::Receiver<State>,
     /// The connection, identified by [`LiveSession::since`], whose server returned inconsistent data.
-    doubt: Arc<watch::Sender<Option<Moment>>>,
+    inconsistent: Arc<watch::Sender<Option<Moment>>>,
     options: Arc<Options>,
 }
 
@@ -133,26 +133,28 @@ impl SessionHandle {
     pub fn open(options: Options, clock: Clock) -> SessionHandle {
         let (sender, state) = watch::channel(State::Down { since: clock(), why: "not connected yet".to_owned() });
         let options = Arc::new(options);
-        let (doubt, doubts) = watch::channel(None);
-        let keeper = SessionTask {
+        let (report, inconsistent) = watch::channel(None);
+        let task = SessionTask {
             options: options.clone(),
             clock,
             state: sender,
-            doubts,
+            inconsistent,
             avoided: Avoided::default(),
-            alone_since: None,
+            failing_since: None,
         };
-        tokio::spawn(keeper.run());
-        SessionHandle { state, doubt: doubt.into(), options }
+        tokio::spawn(task.run());
+        SessionHandle { state, inconsistent: report.into(), options }
     }
 
     /// Moves the session to another server, because the current one repeatedly disagrees with the leader. A restarted
     /// server can keep uncommitted data permanently (ZOOKEEPER-4712). Its reads are then useless for decisions, since
     /// the leader validates the writes.
-    pub fn doubt(&self, why: &str) {
+    pub fn report_inconsistency(&self, why: &str) {
         let Ok(live) = self.live() else { return };
         let wanted = Some(live.since);
-        if self.options.hosts.len() > 1 && self.doubt.send_if_modified(|now| std::mem::replace(now, wanted) != wanted) {
+        if self.options.hosts.len() > 1
+            && self.inconsistent.send_if_modified(|now| std::mem::replace(now, wanted) != wanted)
+        {
             warn!(
                 event = "zookeeper_doubted",
                 why, "ZooKeeper server disagrees with its leader; switching servers; hint: run mysql-ha-agent check"
@@ -227,10 +229,10 @@ impl LiveSession {
 
     /// Watches `node` recursively. Sends the request immediately, before it is awaited.
     pub(super) fn watch<'a>(&'a self, node: &'a str) -> impl Future<Output = Result<Events, Error>> + Send + 'a {
-        let held = self.watched.upgrade();
-        let watching = held.is_some().then(|| self.client.watch(node, AddWatchMode::PersistentRecursive));
+        let guard = self.watched.upgrade();
+        let watching = guard.is_some().then(|| self.client.watch(node, AddWatchMode::PersistentRecursive));
         async move {
-            let (Some(_watched), Some(watching)) = (held, watching) else { return Err(Error::ConnectionLoss) };
+            let (Some(_watched), Some(watching)) = (guard, watching) else { return Err(Error::ConnectionLoss) };
             watching.await.map(|watcher| Events { watcher, _watched })
         }
     }
@@ -266,24 +268,24 @@ struct SessionTask {
     options: Arc<Options>,
     clock: Clock,
     state: watch::Sender<State>,
-    doubts: watch::Receiver<Option<Moment>>,
+    inconsistent: watch::Receiver<Option<Moment>>,
     avoided: Avoided,
     /// When connection attempts began to fail.
-    alone_since: Option<Instant>,
+    failing_since: Option<Instant>,
 }
 
 /// Why no client is connected.
-enum NotReached {
+enum ConnectFailure {
     /// The session is over.
-    Over,
+    SessionEnded,
     /// The files of `zookeeper.tls` cannot be used.
     Files(BadFile),
     /// No server accepted the session.
-    Members {
+    Servers {
         /// The last client error.
         last: Error,
         /// Servers that accepted and then closed the connection. They are not serving, or TLS failed.
-        hung_up: Vec<String>,
+        closed_by: Vec<String>,
     },
 }
 
@@ -292,79 +294,81 @@ enum ConnectionEnd {
     /// The session may still be valid.
     Disconnected,
     /// The session is valid, but the server returned inconsistent data.
-    Doubted,
+    Inconsistent,
     /// The session is over.
-    Over(String),
+    SessionEnded(String),
 }
 
 impl SessionTask {
     async fn run(mut self) {
         let mut session: Option<SessionInfo> = None;
         loop {
-            let nobody_listens = self.state.clone();
+            let publisher = self.state.clone();
             let found = tokio::select! {
-                found = self.reach(session.clone()) => found,
-                () = nobody_listens.closed() => return,
+                found = self.connect(session.clone()) => found,
+                () = publisher.closed() => return,
             };
             match found {
-                Ok((engine, member)) => {
-                    self.alone_since = None;
+                Ok((engine, server)) => {
+                    self.failing_since = None;
                     session = Some(engine.client.session().clone());
-                    match self.follow(engine).await {
+                    match self.monitor(engine).await {
                         Some(ConnectionEnd::Disconnected) => {}
-                        Some(ConnectionEnd::Doubted) => self.avoided.doubted(&member),
-                        Some(ConnectionEnd::Over(why)) => {
+                        Some(ConnectionEnd::Inconsistent) => self.avoided.mark_inconsistent(&server),
+                        Some(ConnectionEnd::SessionEnded(why)) => {
                             session = None;
                             self.down(why);
                         }
                         None => return,
                     }
                 }
-                Err(NotReached::Over) => {
+                Err(ConnectFailure::SessionEnded) => {
                     session = None;
                     self.down("session expired".to_owned());
                 }
-                Err(missed) => {
-                    let since = *self.alone_since.get_or_insert_with(Instant::now);
-                    let impatient = since.elapsed() < IMPATIENT_FOR;
+                Err(failure) => {
+                    let since = *self.failing_since.get_or_insert_with(Instant::now);
+                    let fast_retry = since.elapsed() < FAST_RETRY_PERIOD;
                     // Diagnosis is slow, so skip it for a brief disconnect.
-                    if !impatient || session.is_none() {
-                        let why = self.explain(&missed).await;
+                    if !fast_retry || session.is_none() {
+                        let why = self.explain(&failure).await;
                         self.down(why);
                     }
-                    sleep(if impatient { RETRY_PAUSE } else { PATIENT_PAUSE }).await;
+                    sleep(if fast_retry { RETRY_DELAY } else { SLOW_RETRY_DELAY }).await;
                 }
             }
         }
     }
 
     /// Connects to any server, and resumes `session` if given. Returns the client and the server's address.
-    async fn reach(&mut self, session: Option<SessionInfo>) -> Result<(Engine, String), NotReached> {
+    async fn connect(&mut self, session: Option<SessionInfo>) -> Result<(Engine, String), ConnectFailure> {
         let limit = self.options.op_timeout;
         let material = match &self.options.tls {
-            Some(files) => Some(files.current().await.map_err(NotReached::Files)?),
+            Some(files) => Some(files.current().await.map_err(ConnectFailure::Files)?),
             None => None,
         };
-        let (mut last, mut hung_up) = (Error::Timeout, Vec::new());
-        for member in accepting(&self.options.hosts, &self.avoided, limit).await {
+        let (mut last, mut closed_by) = (Error::Timeout, Vec::new());
+        for server in accepting(&self.options.hosts, &self.avoided, limit).await {
             let started = match self.connector(session.clone(), material.as_deref()) {
-                Ok(connector) => Engine::start(connector, &member, material.is_some(), limit).await,
-                Err(error) => Err(NotStarted::Client(error)),
+                Ok(connector) => Engine::start(connector, &server, material.is_some(), limit).await,
+                Err(error) => Err(ConnectError::Client(error)),
             };
             match started {
-                Ok(engine) => return Ok((engine, member)),
-                Err(NotStarted::Silent) => self.avoided.silent(&member),
-                Err(NotStarted::Client(Error::SessionExpired | Error::SessionMoved)) => return Err(NotReached::Over),
-                // The server is not serving, or its TLS settings differ.
-                Err(NotStarted::Client(Error::NoHosts | Error::ConnectionLoss)) => {
-                    self.avoided.hung_up(&member);
-                    hung_up.push(member);
+                Ok(engine) => return Ok((engine, server)),
+                Err(ConnectError::Unresponsive) => self.avoided.mark_unresponsive(&server),
+                Err(ConnectError::Client(Error::SessionExpired | Error::SessionMoved)) => {
+                    return Err(ConnectFailure::SessionEnded);
                 }
-                Err(NotStarted::Client(error)) => last = error,
-                Err(NotStarted::System(error)) => last = Error::UnexpectedError(error.to_string()),
+                // The server is not serving, or its TLS settings differ.
+                Err(ConnectError::Client(Error::NoHosts | Error::ConnectionLoss)) => {
+                    self.avoided.mark_closed(&server);
+                    closed_by.push(server);
+                }
+                Err(ConnectError::Client(error)) => last = error,
+                Err(ConnectError::System(error)) => last = Error::UnexpectedError(error.to_string()),
             }
         }
-        Err(NotReached::Members { last, hung_up })
+        Err(ConnectFailure::Servers { last, closed_by })
     }
 
     fn connector(&self, session: Option<SessionInfo>, tls: Option<&Material>) -> Result<Connector, Error> {
@@ -387,23 +391,23 @@ impl SessionTask {
         if let Some(session) = session {
             connector = connector.with_session(session);
         }
-        Ok(if options.leave_behind { connector.with_detached() } else { connector })
+        Ok(if options.keep_session { connector.with_detached() } else { connector })
     }
 
-    async fn explain(&self, missed: &NotReached) -> String {
-        let (last, hung_up) = match missed {
-            NotReached::Over => return "session expired".to_owned(),
-            NotReached::Files(bad) => return bad.to_string(),
-            NotReached::Members { last, hung_up } => (last, hung_up),
+    async fn explain(&self, failure: &ConnectFailure) -> String {
+        let (last, closed_by) = match failure {
+            ConnectFailure::SessionEnded => return "session expired".to_owned(),
+            ConnectFailure::Files(error) => return error.to_string(),
+            ConnectFailure::Servers { last, closed_by } => (last, closed_by),
         };
         match last {
             Error::AuthFailed => return AUTH_FAILED.to_owned(),
             Error::Timeout => {}
             error => return format!("cannot connect: {error}"),
         }
-        for member in hung_up {
-            if let Some(found) = self.tls_fault(member).await {
-                return format!("{member}: {found}");
+        for server in closed_by {
+            if let Some(found) = self.tls_problem(server).await {
+                return format!("{server}: {found}");
             }
         }
         match self.unresolved().await {
@@ -415,11 +419,11 @@ impl SessionTask {
     }
 
     /// Returns the TLS problem that made a server disconnect, if any. The crate does not report it.
-    async fn tls_fault(&self, member: &str) -> Option<String> {
+    async fn tls_problem(&self, server: &str) -> Option<String> {
         let limit = self.options.op_timeout;
         match &self.options.tls {
-            Some(files) => probe::fault(member, files, limit).await,
-            None => probe::speaks_tls(member, limit).await.then(|| SPEAKS_TLS.to_owned()),
+            Some(files) => probe::fault(server, files, limit).await,
+            None => probe::speaks_tls(server, limit).await.then(|| SPEAKS_TLS.to_owned()),
         }
     }
 
@@ -436,18 +440,20 @@ impl SessionTask {
     }
 
     /// Publishes a connection's state until it ends. Returns `None` once all handles are dropped.
-    async fn follow(&self, engine: Engine) -> Option<ConnectionEnd> {
+    async fn monitor(&self, engine: Engine) -> Option<ConnectionEnd> {
         let mut watched = Arc::new(());
         // Subscribe before publishing the client, so that no change is missed.
         let mut states = engine.client.state_watcher();
         let mut state = states.state();
         let since = self.up(&engine.client, &watched);
-        let mut doubts = self.doubts.clone();
-        let ended = loop {
+        let mut inconsistent = self.inconsistent.clone();
+        let end = loop {
             match state {
                 SessionState::SyncConnected => {}
-                SessionState::AuthFailed => break ConnectionEnd::Over(AUTH_FAILED.to_owned()),
-                SessionState::Expired | SessionState::Closed => break ConnectionEnd::Over(format!("session {state}")),
+                SessionState::AuthFailed => break ConnectionEnd::SessionEnded(AUTH_FAILED.to_owned()),
+                SessionState::Expired | SessionState::Closed => {
+                    break ConnectionEnd::SessionEnded(format!("session {state}"));
+                }
                 // We never request read-only mode, and no decision can rely on it.
                 SessionState::Disconnected | SessionState::ConnectedReadOnly => break ConnectionEnd::Disconnected,
             }
@@ -458,8 +464,8 @@ impl SessionTask {
                     state => state,
                 },
                 // Ignore late reports about an earlier connection.
-                Ok(()) = async { doubts.wait_for(|doubted| *doubted == Some(since)).await.map(drop) } => {
-                    break ConnectionEnd::Doubted;
+                Ok(()) = async { inconsistent.wait_for(|reported| *reported == Some(since)).await.map(drop) } => {
+                    break ConnectionEnd::Inconsistent;
                 }
                 () = self.state.closed() => {
                     self.close(engine).await;
@@ -468,7 +474,7 @@ impl SessionTask {
             };
         };
         self.down(
-            if matches!(ended, ConnectionEnd::Doubted) {
+            if matches!(end, ConnectionEnd::Inconsistent) {
                 "the server returned inconsistent data"
             } else {
                 "disconnected"
@@ -476,22 +482,22 @@ impl SessionTask {
             .to_owned(),
         );
         // The new state makes watchers drop their references. After that no new watch can start.
-        while let Err(held) = Arc::try_unwrap(watched) {
-            watched = held;
+        while let Err(guard) = Arc::try_unwrap(watched) {
+            watched = guard;
             sleep(Duration::from_millis(1)).await;
         }
-        engine.end();
-        Some(ended)
+        engine.shutdown();
+        Some(end)
     }
 
-    /// Runs after the last handle is dropped. Closes the session unless `leave_behind` is set.
+    /// Runs after the last handle is dropped. Closes the session unless `keep_session` is set.
     async fn close(&self, engine: Engine) {
         let mut states = engine.client.state_watcher();
         self.state.send_replace(State::Down { since: (self.clock)(), why: "closed".to_owned() });
         let closing =
             async { while !matches!(states.changed().await, SessionState::Closed | SessionState::Expired) {} };
         engine.release();
-        if !self.options.leave_behind {
+        if !self.options.keep_session {
             let _ = timeout(CLOSE_TIMEOUT, closing).await;
         }
     }

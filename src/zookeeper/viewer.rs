@@ -30,7 +30,7 @@ pub struct Viewer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Extent {
     /// Everything that decisions need.
-    Whole,
+    All,
     /// Only `topology`. A change also rereads the nodes that share its request.
     Topology,
 }
@@ -51,25 +51,33 @@ impl Viewer {
     /// Starts watching `tree` on the current tokio runtime.
     #[must_use]
     pub fn start(session_handle: &SessionHandle, tree: Tree, clock: Clock) -> Viewer {
-        Self::follow(session_handle, tree, clock, Extent::Whole)
+        Self::watch_tree(session_handle, tree, clock, Extent::All)
     }
 
     /// Watches only `topology`, so that thousands of clients cause no reads between its changes. `agents` and `locks`
     /// stay empty, and the other nodes may be stale.
     #[must_use]
     pub fn of_topology(session_handle: &SessionHandle, tree: Tree, clock: Clock) -> Viewer {
-        Self::follow(session_handle, tree, clock, Extent::Topology)
+        Self::watch_tree(session_handle, tree, clock, Extent::Topology)
     }
 
-    fn follow(session_handle: &SessionHandle, tree: Tree, clock: Clock, extent: Extent) -> Viewer {
+    fn watch_tree(session_handle: &SessionHandle, tree: Tree, clock: Clock, extent: Extent) -> Viewer {
         let (publish, view) = watch::channel(Arc::default());
-        let (commands, orders) = mpsc::unbounded_channel();
+        let (sender, commands) = mpsc::unbounded_channel();
         let limit = session_handle.options().op_timeout;
         let session_handle = session_handle.changes();
-        let task =
-            Task { session_handle, tree, extent, clock, limit, snapshot: ClusterSnapshot::default(), publish, orders };
+        let task = Task {
+            session_handle,
+            tree,
+            extent,
+            clock,
+            limit,
+            snapshot: ClusterSnapshot::default(),
+            publish,
+            commands,
+        };
         tokio::spawn(task.run());
-        Viewer { view, commands }
+        Viewer { view, commands: sender }
     }
 
     /// Subscribes to the snapshot.
@@ -83,7 +91,7 @@ impl Viewer {
     /// # Errors
     /// [`NotRead`].
     pub async fn refresh(&self, paths: Vec<Path>) -> Result<(), NotRead> {
-        self.order(Some(paths)).await
+        self.request(Some(paths)).await
     }
 
     /// Syncs with the leader and rereads everything. Use it after a write whose response was lost.
@@ -91,10 +99,10 @@ impl Viewer {
     /// # Errors
     /// [`NotRead`].
     pub async fn refresh_all(&self) -> Result<(), NotRead> {
-        self.order(None).await
+        self.request(None).await
     }
 
-    async fn order(&self, paths: Option<Vec<Path>>) -> Result<(), NotRead> {
+    async fn request(&self, paths: Option<Vec<Path>>) -> Result<(), NotRead> {
         let (reply, done) = oneshot::channel();
         self.commands.send(Command { paths, reply }).map_err(|_| NotRead)?;
         // No timeout is needed: each read has one, and any failure drops the sender.
@@ -111,7 +119,7 @@ struct Task {
     limit: Duration,
     snapshot: ClusterSnapshot,
     publish: watch::Sender<Arc<ClusterSnapshot>>,
-    orders: mpsc::UnboundedReceiver<Command>,
+    commands: mpsc::UnboundedReceiver<Command>,
 }
 
 /// Why watching stopped.
@@ -121,7 +129,7 @@ enum WatchEnd {
     /// A call failed on a live connection.
     Failed(String),
     /// All handles were dropped.
-    Over,
+    Closed,
 }
 
 impl Task {
@@ -129,24 +137,24 @@ impl Task {
         loop {
             let state = self.session_handle.borrow_and_update().clone();
             self.snapshot.session = state.session();
-            self.incomplete();
-            let mut ended = match state {
-                State::Up(live) => self.follow(&live).await,
+            self.mark_incomplete();
+            let mut end = match state {
+                State::Up(live) => self.watch_tree(&live).await,
                 State::Down { .. } => self.wait(None).await,
             };
-            if let WatchEnd::Failed(why) = ended {
+            if let WatchEnd::Failed(why) = end {
                 warn!(event = "reads_anew", why, "cannot read from ZooKeeper; reloading the cluster state");
-                self.incomplete();
-                ended = self.wait(Some(self.limit / 4)).await;
+                self.mark_incomplete();
+                end = self.wait(Some(self.limit / 4)).await;
             }
-            if matches!(ended, WatchEnd::Over) {
+            if matches!(end, WatchEnd::Closed) {
                 return;
             }
         }
     }
 
     /// Marks the snapshot as stale. Keeps the last known records and their `first_seen` times.
-    fn incomplete(&mut self) {
+    fn mark_incomplete(&mut self) {
         self.snapshot.complete = false;
         self.publish();
     }
@@ -166,19 +174,19 @@ impl Task {
         tokio::pin!(pause);
         loop {
             tokio::select! {
-                changed = self.session_handle.changed() => return if changed.is_ok() { WatchEnd::SessionChanged } else { WatchEnd::Over },
+                changed = self.session_handle.changed() => return if changed.is_ok() { WatchEnd::SessionChanged } else { WatchEnd::Closed },
                 () = &mut pause => return WatchEnd::SessionChanged,
-                order = self.orders.recv() => if order.is_none() { return WatchEnd::Over },
+                command = self.commands.recv() => if command.is_none() { return WatchEnd::Closed },
             }
         }
     }
 
     /// Reads everything and then tracks changes, for the lifetime of one connection.
-    async fn follow(&mut self, live: &LiveSession) -> WatchEnd {
+    async fn watch_tree(&mut self, live: &LiveSession) -> WatchEnd {
         let tree = self.tree.clone();
         // Send the watch request before the first read, so that no change is missed.
         let node = match self.extent {
-            Extent::Whole => tree.base().to_owned(),
+            Extent::All => tree.base().to_owned(),
             Extent::Topology => tree.node(&Path::Topology),
         };
         let watching = live.watch(&node);
@@ -194,19 +202,19 @@ impl Task {
             // the refresh that follows it.
             tokio::select! {
                 biased;
-                changed = self.session_handle.changed() => return if changed.is_ok() { WatchEnd::SessionChanged } else { WatchEnd::Over },
+                changed = self.session_handle.changed() => return if changed.is_ok() { WatchEnd::SessionChanged } else { WatchEnd::Closed },
                 event = events.changed() => if !reads.event(&event) {
                     // The session has ended, and the watcher must not be polled again.
                     return self.wait(None).await;
                 },
-                answered = reads.next() => match answered {
-                    Ok(answered) => self.answered(&mut reads, answered),
+                response = reads.next() => match response {
+                    Ok(response) => self.apply(&mut reads, response),
                     Err(why) => return WatchEnd::Failed(why),
                 },
-                order = self.orders.recv() => match order {
-                    Some(Command { paths: Some(paths), reply }) => reads.some(paths, reply),
+                command = self.commands.recv() => match command {
+                    Some(Command { paths: Some(paths), reply }) => reads.paths(paths, reply),
                     Some(Command { paths: None, reply }) => self.read_all(&mut reads, Some(reply)),
-                    None => return WatchEnd::Over,
+                    None => return WatchEnd::Closed,
                 },
             }
         }
@@ -214,13 +222,13 @@ impl Task {
 
     fn read_all(&self, reads: &mut Reads<'_>, reply: Option<oneshot::Sender<()>>) {
         match self.extent {
-            Extent::Whole => reads.everything(reply),
+            Extent::All => reads.all(reply),
             Extent::Topology => reads.topology(reply),
         }
     }
 
-    fn answered(&mut self, reads: &mut Reads<'_>, answered: Answered) {
-        match answered {
+    fn apply(&mut self, reads: &mut Reads<'_>, response: Answered) {
+        match response {
             Answered::Nodes(nodes) => {
                 for (path, answer) in nodes {
                     contents::apply(&mut self.snapshot, &self.tree, &path, &answer, (self.clock)());
@@ -239,8 +247,8 @@ impl Task {
                 sequences.into_iter().for_each(|sequence| reads.node(Path::Lock(sequence)));
                 reads.end(true, reply);
             }
-            Answered::End { whole, reply } => {
-                self.snapshot.complete |= whole;
+            Answered::End { complete, reply } => {
+                self.snapshot.complete |= complete;
                 self.publish();
                 if let Some(reply) = reply {
                     // The caller may have been cancelled.

@@ -18,7 +18,6 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// A writer over `link`.
     #[must_use]
     pub fn new(session_handle: &SessionHandle, tree: Tree) -> Self {
         Writer { session_handle: session_handle.clone(), policy: Policy::new(session_handle.options()).into(), tree }
@@ -52,8 +51,8 @@ impl Writer {
                 Ok(_) | Err(CallError::Zookeeper(Error::NodeExists)) => {}
                 // ZooKeeper checks the parent's ACL before it checks whether the node exists.
                 Err(CallError::Zookeeper(Error::NoAuth)) => {
-                    let there = live.limited(live.client.check_stat(node)).await;
-                    if !matches!(there, Ok(Some(_)) | Err(CallError::Zookeeper(Error::NoAuth))) {
+                    let stat = live.limited(live.client.check_stat(node)).await;
+                    if !matches!(stat, Ok(Some(_)) | Err(CallError::Zookeeper(Error::NoAuth))) {
                         return Err(format!(
                             "creating {node}: permission denied; hint: check zookeeper.auth and the parent's ACL"
                         ));
@@ -65,9 +64,9 @@ impl Writer {
         Ok(())
     }
 
-    /// See [`SessionHandle::doubt`].
+    /// See [`SessionHandle::report_inconsistency`].
     pub fn doubt(&self, why: &str) {
-        self.session_handle.doubt(why);
+        self.session_handle.report_inconsistency(why);
     }
 
     /// Executes `write` atomically.
@@ -101,7 +100,7 @@ impl Writer {
             Ok(Ok(results)) => self.done(ops, &results),
             Ok(Err(MultiWriteError::OperationFailed { index, source })) => self.rejected(ops, index, &source),
             Ok(Err(MultiWriteError::RequestFailed { source })) => Outcome::Unknown { why: source.to_string() },
-            Err(silent) => Outcome::Unknown { why: silent.to_string() },
+            Err(error) => Outcome::Unknown { why: error.to_string() },
         }
     }
 

@@ -116,7 +116,7 @@ impl Tree {
             op_timeout: Duration::from_millis(500),
             auth: self.auth.clone().map(|(user, password)| Auth { user, password, readers: Readers::World }),
             tls: None,
-            leave_behind: false,
+            keep_session: false,
         };
         let session_handle = SessionHandle::open(options, now);
         let viewer = Viewer::start(&session_handle, mysql_ha_agent::zookeeper::tree::Tree::new(root, cluster), now);

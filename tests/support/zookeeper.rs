@@ -106,7 +106,7 @@ impl Server {
             op_timeout: Duration::from_secs(1),
             auth: None,
             tls: None,
-            leave_behind: true,
+            keep_session: true,
         }
     }
 }

@@ -104,7 +104,7 @@ async fn semi_sync(conn: &mut LazyConnection, report: &mut Report, loaded: bool)
         return report.must(RULE, true, "both semi-sync plugins are loaded", "");
     }
     let grants = grants::of_session(conn, LIMIT).await.unwrap_or_default();
-    if grants.adds_to("mysql", "plugin") {
+    if grants.can_insert("mysql", "plugin") {
         let hint = "let the agent load them, or include packaging/mysql-ha.cnf in my.cnf and restart mysqld";
         return report.should(RULE, false, "the semi-sync plugins are not loaded yet", hint);
     }

@@ -203,7 +203,7 @@ async fn a_hanging_server_is_killed_only_after_a_lease() {
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
     let guard = bench.guard();
     guard.decides("G2").await;
-    let mysqld = Mysqld::behind(&bench.server.socket()).unwrap();
+    let mysqld = Mysqld::from_socket(&bench.server.socket()).unwrap();
     bench.server.signal("STOP");
     // Shorten the lease only now. A server that still responded at expiry would be made read-only instead.
     let until = now() + LEASE;

@@ -462,7 +462,7 @@ async fn privileges_include_active_roles() {
         ])
         .await;
     for (user, active) in [("active", true), ("idle", false)] {
-        let mut conn = LazyConnection::new(Target::new(server.agent().place().clone(), user, "x"));
+        let mut conn = LazyConnection::new(Target::new(server.agent().location().clone(), user, "x"));
         let grants = grants::of_session(&mut conn, LONG).await.unwrap();
         assert!(grants.has("PROCESS") && !grants.has("SHUTDOWN"), "{user}: {grants:?}");
         for by_role in [

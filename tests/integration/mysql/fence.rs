@@ -23,7 +23,7 @@ pub(crate) async fn server() -> Server {
 }
 
 pub(crate) async fn fence_of(server: &Server, known: bool) -> Fence {
-    let mysqld = known.then(|| Arc::new(Mysqld::behind(&server.socket()).unwrap()));
+    let mysqld = known.then(|| Arc::new(Mysqld::from_socket(&server.socket()).unwrap()));
     let (_, receiver) = watch::channel(mysqld);
     let mut fence = Fence::new(&server.agent(), vec!["spared".into()], receiver);
     fence.keep_open(LONG).await.unwrap();
@@ -137,7 +137,7 @@ async fn prepared_transaction_cannot_commit_after_a_fence() {
 async fn spared_user_stays_connected_unless_it_blocks() {
     let server = server().await;
     server.root_runs(&["CREATE USER spared@localhost"]).await;
-    let spared = Target::new(server.root().place().clone(), "spared", "");
+    let spared = Target::new(server.root().location().clone(), "spared", "");
     // Neither has CONNECTION_ADMIN. `offline_mode`, the fallback marker for an unrecorded fence, disconnects both.
     for kill_connections in [false, true] {
         let mut client = session(&server.app(), &["SELECT 1"]).await;
@@ -173,7 +173,7 @@ async fn interleaving_10_a_commit_that_waits_for_an_acknowledgement_never_return
     let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
     server.root_runs(&never).await;
     let commit = hanging(&server, &server.app(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
-    let mysqld = Mysqld::behind(&server.socket()).unwrap();
+    let mysqld = Mysqld::from_socket(&server.socket()).unwrap();
     let report = fence_of(&server, true).await.escalate(BUDGET, || true).await;
     assert!(commit.await.unwrap().is_err(), "an unacknowledged commit returned success");
     match report.fenced {
@@ -278,7 +278,7 @@ async fn withdrawn_fence_kills_nothing() {
     let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
     server.root_runs(&never).await;
     let _commit = hanging(&server, &server.root(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
-    let mysqld = Mysqld::behind(&server.socket()).unwrap();
+    let mysqld = Mysqld::from_socket(&server.socket()).unwrap();
     let report = fence_of(&server, true).await.escalate(BUDGET, || false).await;
     assert_eq!((&report.fenced, report.fence_step), (&Fenced::Withdrawn, Some(FenceStep::KillSessions)), "{report:?}");
     assert!(!mysqld.has_exited());
@@ -292,7 +292,7 @@ async fn withdrawn_fence_kills_nothing() {
 async fn a_frozen_server_is_killed_and_one_that_has_exited_is_dead() {
     let server = Server::start().await;
     let (mut fence, mut next) = (fence_of(&server, true).await, fence_of(&server, true).await);
-    let mysqld = Mysqld::behind(&server.socket()).unwrap();
+    let mysqld = Mysqld::from_socket(&server.socket()).unwrap();
     server.signal("STOP");
     // The report waits for the exit. Give a busy kernel time to free the process's memory.
     let report = fence.escalate(Duration::from_secs(5), || true).await;
@@ -339,13 +339,13 @@ async fn a_frozen_server_is_ended_by_the_command_or_killed_after_it() {
         ("sleep 1000", FenceStep::KillProcess, "ms and was killed"),
     ] {
         let server = Server::start().await;
-        let mysqld = Mysqld::behind(&server.socket()).unwrap();
+        let mysqld = Mysqld::from_socket(&server.socket()).unwrap();
         let words = ["sh", "-c", script, &mysqld.pid().to_string()].map(str::to_owned);
         let mut fence = fence_of(&server, true).await.with_command(Some(words.to_vec()));
         server.signal("STOP");
         let report = fence.escalate(BUDGET, || true).await;
         assert_eq!((&report.fenced, report.fence_step), (&Fenced::Dead, Some(fence_step)), "{script}: {report:?}");
-        let trouble = report.trouble.iter().find(|text| text.contains(told)).cloned().unwrap_or_default();
+        let trouble = report.problems.iter().find(|text| text.contains(told)).cloned().unwrap_or_default();
         assert!(trouble.contains(said) && trouble.is_empty() == said.is_empty(), "{script}: {report:?}");
     }
 }

@@ -47,7 +47,7 @@ async fn fence_within_the_budget(server: &Server, what: &str) -> (Instant, Insta
         "{what}: {:.0} ms, last rung {:?} {:?}",
         took.as_secs_f64() * 1000.0,
         report.fence_step.map(|fence_step| fence_step.code()),
-        report.trouble
+        report.problems
     );
     match &report.fenced {
         Fenced::ReadOnly => {
@@ -57,7 +57,7 @@ async fn fence_within_the_budget(server: &Server, what: &str) -> (Instant, Insta
         Fenced::Dead => {}
         other => panic!("{what}: {other:?}, {report:?}"),
     }
-    assert!(report.harmless.is_some_and(|after| after <= budget), "{what}: {took:?} of {budget:?}, {report:?}");
+    assert!(report.fenced_after.is_some_and(|after| after <= budget), "{what}: {took:?} of {budget:?}, {report:?}");
     (start, start + budget)
 }
 

@@ -201,12 +201,12 @@ async fn killed_and_refused_connections_are_no_failure() {
     assert_eq!(outcome(&mut killed, LONG).await, Outcome::Success);
     drop(killed);
 
-    let wrong = Target::new(server.agent().place().clone(), "agent", "wrong");
+    let wrong = Target::new(server.agent().location().clone(), "agent", "wrong");
     let shown = Prober::new(wrong, None, "mysql_ha".into()).probe(None, "life", LONG).await.outcome;
     assert!(matches!(&shown, Outcome::Refused { why } if why.contains("mysql.password")), "{shown:?}");
     // For an unknown account MySQL still asks for a password. The authentication plugin depends on the name.
     for number in 0..16 {
-        let missing = Target::new(server.agent().place().clone(), &format!("missing{number}"), "wrong");
+        let missing = Target::new(server.agent().location().clone(), &format!("missing{number}"), "wrong");
         let shown = Prober::new(missing, None, "mysql_ha".into()).probe(None, "life", LONG).await.outcome;
         assert!(matches!(&shown, Outcome::Refused { why } if why.contains("mysql.user")), "{number}: {shown:?}");
     }
@@ -251,14 +251,14 @@ async fn a_server_that_hangs_or_is_gone_is_a_failure() {
     assert!(matches!(shown, Outcome::Slow { .. } | Outcome::Stalled { .. }), "commits hang: {shown:?}");
 
     // The process is found through the socket, and its exit is noticed.
-    let mysqld = Mysqld::behind(&server.socket()).unwrap();
+    let mysqld = Mysqld::from_socket(&server.socket()).unwrap();
     assert!(!mysqld.has_exited());
     server.kill();
     mysqld.exited().await;
     let shown = outcome(&mut prober(&server), LONG).await;
     assert!(matches!(shown, Outcome::Failure { .. }), "gone: {shown:?}");
     server.restart().await;
-    let next = Mysqld::behind(&server.socket()).unwrap();
+    let next = Mysqld::from_socket(&server.socket()).unwrap();
     assert_ne!(next.incarnation("boot"), mysqld.incarnation("boot"));
 }
 
@@ -376,7 +376,7 @@ async fn reads_unsupported_settings() {
     assert_eq!(facts_of(&server).await.log_filters, ["Binlog_Ignore_DB: scratch"]);
     // A member can be restarted without performance_schema. An empty session list then proves nothing.
     let sessions = blockers::sessions(&mut LazyConnection::new(server.agent()), LONG).await;
-    assert!(matches!(sessions, Err(MysqlError::Blind { .. })), "{sessions:?}");
+    assert!(matches!(sessions, Err(MysqlError::NoProcessList { .. })), "{sessions:?}");
 }
 
 async fn facts_of(server: &Server) -> ServerFacts {

@@ -102,7 +102,7 @@ async fn tls_logins_and_their_errors() {
     // This account requires a client certificate.
     server.root_runs(&["CREATE USER holder IDENTIFIED BY 'agent-secret' REQUIRE X509"]).await;
     let holder = |files| over_tcp(&server, "holder").with_tls(files);
-    assert!(matches!(cipher(&holder(good.clone())).await, Err(MysqlError::RefusedPassword { .. })));
+    assert!(matches!(cipher(&holder(good.clone())).await, Err(MysqlError::AccessDenied { .. })));
     let own = files(folder.path(), &unknown, Some(&unknown.sign(&["db1"])));
     assert!(!cipher(&holder(own)).await.unwrap().is_empty());
     let unmanaged_replicas = tempfile::tempdir().unwrap();
