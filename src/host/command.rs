@@ -55,16 +55,11 @@ const MAX_OUTPUT_BYTES: u64 = 16 * 1024;
 pub(super) struct Group(Child);
 
 impl Group {
-    /// Spawns the command. Blocks until the kernel has loaded the program, from a disk that may hang.
-    pub(super) fn start(command: &mut Command) -> Result<Self, CommandResult> {
-        command.stdin(Stdio::null()).process_group(0).spawn().map(Group).map_err(CommandResult::NotStarted)
-    }
-
-    /// Spawns on a background thread, so that a fence can go on to SIGKILL while the disk hangs. A command that starts
-    /// after the caller gave up is killed at once.
+    /// Spawning blocks until the kernel has loaded the program, from a disk that may hang. It runs on a background
+    /// thread, so that a fence can go on to SIGKILL. A command that starts after the caller gave up is killed at once.
     pub(super) async fn spawn_in_background(mut command: Command) -> Result<Self, CommandResult> {
-        let started = spawn_blocking(move || Self::start(&mut command)).await;
-        started.unwrap_or_else(|error| Err(CommandResult::NotStarted(io::Error::other(error))))
+        let started = spawn_blocking(move || command.stdin(Stdio::null()).process_group(0).spawn().map(Group)).await;
+        started.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(CommandResult::NotStarted)
     }
 
     /// Waits up to `limit` for the leader, then kills the whole group.

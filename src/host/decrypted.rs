@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::datadir::disk_space;
+use super::datadir::copy_budget;
 use super::diverged::{TOOL, create_private_dir};
 
 /// The interval between checks of the tool's progress.
@@ -95,7 +95,7 @@ impl<'a> Decrypted<'a> {
         let name = encrypted.file_name().ok_or("the binlog path has no file name")?;
         create_private_dir(&self.dir).map_err(|error| format!("{}: {error}", self.dir.display()))?;
         // Leave space for the agent's state files.
-        if disk_space(&self.dir).is_ok_and(|disk_space| disk_space.free / 2 < length) {
+        if copy_budget(&self.dir) < length {
             return Err(format!("not enough disk space in {} for {} MiB", self.dir.display(), length >> 20));
         }
         let path = self.dir.join(format!("{PREFIX}{}", name.display()));

@@ -225,11 +225,7 @@ fn remove_oldest(state_dir: &Path, newest: &Path) -> io::Result<()> {
 }
 
 fn size(dir: &Path) -> io::Result<u64> {
-    let mut bytes = 0;
-    for entry in fs::read_dir(dir)? {
-        bytes += entry?.metadata()?.len();
-    }
-    Ok(bytes)
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.metadata()?.len())).sum()
 }
 
 #[cfg(test)]

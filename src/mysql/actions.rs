@@ -151,10 +151,7 @@ impl Control {
         for row in self.conn.rows(sql, STATEMENT_TIMEOUT).await.doing("finding sessions that block the applier")? {
             let (id, user) = (row.number("id").unwrap_or(0), row.text_or_empty("user"));
             tracing::warn!(event = "applier_freed", id, user, "killing a session whose lock blocks the applier");
-            match self.killer.run(&format!("KILL {id}"), STATEMENT_TIMEOUT).await {
-                Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
-                other => other.doing("killing a session that blocks the applier")?,
-            }
+            end_sessions(&mut self.killer, vec![id]).await.doing("killing a session that blocks the applier")?;
         }
         Ok(ActionResult::Done)
     }
@@ -165,7 +162,7 @@ impl Control {
         }
         let sql = "SET PERSIST_ONLY super_read_only=ON, PERSIST_ONLY read_only=ON, PERSIST_ONLY skip_replica_start=ON";
         self.reader.forget();
-        self.conn.run(sql, STATEMENT_TIMEOUT).await.doing("persisting super_read_only and skip_replica_start")?;
+        self.run(sql, "persisting super_read_only and skip_replica_start").await?;
         super::semisync::persist_replica_off(&mut self.conn).await?;
         if self.is_persisted().await? {
             return Ok(ActionResult::Done);
@@ -179,7 +176,7 @@ impl Control {
 
     async fn is_persisted(&mut self) -> Result<bool, ControlError> {
         const SQL: &str = concat!("SELECT ", restarts_closed!(), " AS persisted");
-        Ok(self.conn.row(SQL, STATEMENT_TIMEOUT).await.doing("reading persisted variables")?.is_on("persisted"))
+        Ok(self.row(SQL, "reading persisted variables").await?.is_on("persisted"))
     }
 
     /// Creates the probe tables. `heartbeat` has one replicated row per server. `local` has one row that is written
@@ -207,7 +204,7 @@ impl Control {
                  written_at TIMESTAMP(6) NOT NULL) ENGINE=InnoDB COMMENT 'written unlogged by every server for itself'"
             ),
         ] {
-            self.conn.run(&sql, STATEMENT_TIMEOUT).await.doing("creating the heartbeat table")?;
+            self.run(&sql, "creating the heartbeat table").await?;
         }
         Ok(ActionResult::Done)
     }

@@ -106,17 +106,13 @@ pub(crate) async fn start(
     control.save_channel_options().await?;
     let started = lift_and_start(control, address).await;
     // Restore it even after a failure. It does not affect a clone that has dropped the local data.
-    let restored = control
-        .conn
-        .run("SET GLOBAL super_read_only=ON", STATEMENT_TIMEOUT)
-        .await
-        .doing("making the server read-only again");
+    let restored = control.run("SET GLOBAL super_read_only=ON", "making the server read-only again").await;
     started.and_then(|dropped| restored.map(|()| ActionResult::Cloning { dropped }))
 }
 
 async fn is_read_only(control: &mut Control) -> Result<bool, ControlError> {
     let sql = "SELECT @@global.super_read_only AND @@global.read_only AS closed";
-    Ok(control.conn.row(sql, STATEMENT_TIMEOUT).await.doing("reading super_read_only")?.is_on("closed"))
+    Ok(control.row(sql, "reading super_read_only").await?.is_on("closed"))
 }
 
 const LOADED: &str = "SELECT COUNT(*) AS loaded FROM information_schema.PLUGINS WHERE PLUGIN_NAME = 'clone' AND PLUGIN_STATUS = 'ACTIVE'";
@@ -138,7 +134,7 @@ async fn load_plugin_on_donor(donor: &mut Connection) -> Result<(), ControlError
 async fn lift_and_start(control: &mut Control, address: &str) -> Result<bool, ControlError> {
     let Location::Tcp { host, port } = Location::tcp(address)? else { return Ok(false) };
     let before = last_start_time(control).await?;
-    let row = control.conn.row(LOADED, STATEMENT_TIMEOUT).await.doing("checking for the clone plugin")?;
+    let row = control.row(LOADED, "checking for the clone plugin").await?;
     // INSTALL PLUGIN would not survive the clone's restart. Without the plugin's status table the outcome would be
     // unknown, and the next attempt would destroy the cloned data.
     if row.number("loaded") != Some(1) {
@@ -148,13 +144,9 @@ async fn lift_and_start(control: &mut Control, address: &str) -> Result<bool, Co
                 .into(),
         ));
     }
-    control
-        .conn
-        .run("SET GLOBAL super_read_only=OFF", STATEMENT_TIMEOUT)
-        .await
-        .doing("disabling super_read_only for CLONE")?;
+    control.run("SET GLOBAL super_read_only=OFF", "disabling super_read_only for CLONE").await?;
     let donors = format!("SET GLOBAL clone_valid_donor_list={}", literal(&format!("{host}:{port}")));
-    control.conn.run(&donors, STATEMENT_TIMEOUT).await.doing("setting clone_valid_donor_list")?;
+    control.run(&donors, "setting clone_valid_donor_list").await?;
     let tls_clause = require_tls(control).await?;
     let result_receiver =
         spawn_clone(control.conn.target().clone(), &host, port, tls_clause, control.copied.clone()).await?;
@@ -171,11 +163,11 @@ async fn require_tls(control: &mut Control) -> Result<&'static str, ControlError
     }
     if let Some(ca) = follow::ca_file(control).await? {
         let sql = format!("SET GLOBAL clone_ssl_ca={}", literal(&ca));
-        control.conn.run(&sql, STATEMENT_TIMEOUT).await.doing("setting clone_ssl_ca")?;
+        control.run(&sql, "setting clone_ssl_ca").await?;
     }
     if has_identity == Some(true) {
         let sql = "SET GLOBAL clone_ssl_cert=@@global.ssl_cert, GLOBAL clone_ssl_key=@@global.ssl_key";
-        control.conn.run(sql, STATEMENT_TIMEOUT).await.doing("setting clone_ssl_cert and clone_ssl_key")?;
+        control.run(sql, "setting clone_ssl_cert and clone_ssl_key").await?;
     }
     Ok(" REQUIRE SSL")
 }
@@ -283,11 +275,7 @@ pub(crate) async fn forget_channels(control: &mut Control) -> Result<ActionResul
         control.start_applier().await?;
         return Err(ControlError::Unapplied { what: "reset the cloned replication channels", missing });
     }
-    control.conn.run("STOP REPLICA", STATEMENT_TIMEOUT).await.doing("stopping replication")?;
-    control
-        .conn
-        .run("RESET REPLICA ALL", STATEMENT_TIMEOUT)
-        .await
-        .doing("resetting the cloned replication channels")?;
+    control.run("STOP REPLICA", "stopping replication").await?;
+    control.run("RESET REPLICA ALL", "resetting the cloned replication channels").await?;
     Ok(ActionResult::Done)
 }

@@ -52,7 +52,7 @@ pub(crate) async fn disable_writes_for_switchover(
         let why = format!("XA transactions did not finish within {limit} ms");
         return Err(ControlError::NotInForce(why));
     }
-    let after = control.conn.row(STATE, STATEMENT_TIMEOUT).await.doing("reading the final GTID set")?;
+    let after = control.row(STATE, "reading the final GTID set").await?;
     if after.is_on("closed") { final_gtids(control, &after) } else { Err(read_only_cleared()) }
 }
 
@@ -62,7 +62,7 @@ fn read_only_cleared() -> ControlError {
 
 /// Makes the local server read-only.
 pub(crate) async fn disable_writes(control: &mut Control, limit: Duration) -> Result<ActionResult, ControlError> {
-    let before = control.conn.row(STATE, STATEMENT_TIMEOUT).await.doing("reading super_read_only")?;
+    let before = control.row(STATE, "reading super_read_only").await?;
     if before.is_on("closed") {
         return final_gtids(control, &before);
     }
@@ -80,7 +80,7 @@ pub(crate) async fn disable_writes(control: &mut Control, limit: Duration) -> Re
         }
         Err(error) => return Err(error).doing("making the server read-only"),
     }
-    let after = control.conn.row(STATE, STATEMENT_TIMEOUT).await.doing("verifying super_read_only")?;
+    let after = control.row(STATE, "verifying super_read_only").await?;
     if after.is_on("closed") {
         return final_gtids(control, &after);
     }
@@ -130,17 +130,13 @@ async fn resolve_timeout(
         Ok(sessions) => blockers::describe(&sessions),
         Err(error) => format!("unknown: {error}"),
     };
-    let after = control.conn.row(STATE, STATEMENT_TIMEOUT).await.doing("verifying super_read_only")?;
+    let after = control.row(STATE, "verifying super_read_only").await?;
     if after.is_on("closed") {
         return final_gtids(control, &after);
     }
     if after.is_on("read_only") && !was_read_only {
         // Only read_only was set. Turning it off never blocks.
-        control
-            .conn
-            .run("SET GLOBAL read_only=OFF", STATEMENT_TIMEOUT)
-            .await
-            .doing("making the server writable again")?;
+        control.run("SET GLOBAL read_only=OFF", "making the server writable again").await?;
     }
     Err(ControlError::NotClosed { limit, blockers })
 }

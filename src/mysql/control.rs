@@ -136,6 +136,16 @@ impl Control {
         self.reader.read(self.conn.open(limit).await?, incarnation, limit).await
     }
 
+    /// Runs an idempotent statement on the local server with the default timeout. `doing` labels its error.
+    pub(super) async fn run(&mut self, sql: &str, doing: &'static str) -> Result<(), ControlError> {
+        self.conn.run(sql, STATEMENT_TIMEOUT).await.doing(doing)
+    }
+
+    /// Like [`Self::run`], but returns the first row.
+    pub(super) async fn row(&mut self, sql: &str, doing: &'static str) -> Result<Row, ControlError> {
+        self.conn.row(sql, STATEMENT_TIMEOUT).await.doing(doing)
+    }
+
     pub(crate) async fn channel(&mut self) -> Result<Option<Channel>, ControlError> {
         let at = self.conn.target().location().to_string();
         let row = self.replica_status().await?;
@@ -164,28 +174,24 @@ impl Control {
     pub(super) async fn run_on_channel(&mut self, statement: &str, doing: &'static str) -> Result<(), ControlError> {
         let Some(status) = self.replica_status().await? else { return Ok(()) };
         let sql = format!("{statement} FOR CHANNEL {}", literal(&channel::name(&status)));
-        self.conn.run(&sql, STATEMENT_TIMEOUT).await.doing(doing)
+        self.run(&sql, doing).await
     }
 
     pub(crate) async fn position(&mut self) -> Result<Position, ControlError> {
         // Read the channel first. See `facts` for the reason.
         let channel = self.channel().await?;
-        let row = self
-            .conn
-            .row("SELECT @@global.gtid_executed AS executed", STATEMENT_TIMEOUT)
-            .await
-            .doing("reading gtid_executed")?;
+        let row = self.row("SELECT @@global.gtid_executed AS executed", "reading gtid_executed").await?;
         let executed = facts::set(&row.text_or_empty("executed"), "").doing("reading gtid_executed")?;
         Ok(Position { channel, executed })
     }
 
     /// Stops the IO thread and verifies that it stopped. Does nothing without a channel.
     pub(crate) async fn stop_io(&mut self) -> Result<ActionResult, ControlError> {
-        match self.channel().await? {
-            None => return Ok(ActionResult::Done),
-            // Even if it appears stopped: a concurrent START may be in progress, and STOP waits for it.
-            Some(_) => self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?,
+        if self.channel().await?.is_none() {
+            return Ok(ActionResult::Done);
         }
+        // Even if it appears stopped: a concurrent START may be in progress, and STOP waits for it.
+        self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
         match self.channel().await?.map(|channel| channel.io) {
             None | Some(IoThread::No) => Ok(ActionResult::Done),
             Some(_) => Err(io_thread_restarted()),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::connect::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT};
-use super::error::{MysqlError, code};
+use super::error::MysqlError;
 use super::outcome::{ActionResult, ControlError, WithOperation};
 use crate::model::facts::DumpThread;
 
@@ -52,12 +52,9 @@ pub(super) async fn disconnect(
     conn: &mut LazyConnection,
     replicas: &BTreeSet<String>,
 ) -> Result<ActionResult, ControlError> {
-    let threads = parse(&conn.rows(QUERY, STATEMENT_TIMEOUT).await.doing("listing dump threads")?);
-    for thread in threads.iter().filter(|thread| thread.semi_sync && replicas.contains(&thread.replica)) {
-        match conn.run(&format!("KILL {}", thread.connection), STATEMENT_TIMEOUT).await {
-            Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
-            result => result.doing("disconnecting a semi-sync replica")?,
-        }
-    }
+    let mut threads = parse(&conn.rows(QUERY, STATEMENT_TIMEOUT).await.doing("listing dump threads")?);
+    threads.retain(|thread| thread.semi_sync && replicas.contains(&thread.replica));
+    let ids = threads.iter().map(|thread| thread.connection).collect();
+    super::blockers::end_sessions(conn, ids).await.doing("disconnecting a semi-sync replica")?;
     Ok(ActionResult::Done)
 }

@@ -161,12 +161,12 @@ async fn connect_to_compare(control: &Control, address: &str, server_uuid: &str)
 /// Makes a rejoining server read-only, then clears `offline_mode`.
 async fn prepare_replica(control: &mut Control) -> Result<(), ControlError> {
     let sql = "SELECT @@global.super_read_only AND @@global.read_only AS closed, @@global.offline_mode AS offline";
-    let row = control.conn.row(sql, STATEMENT_TIMEOUT).await.doing("reading super_read_only")?;
+    let row = control.row(sql, "reading super_read_only").await?;
     if !row.is_on("closed") {
         super::close::disable_writes(control, STATEMENT_TIMEOUT).await?;
     }
     if row.is_on("offline") {
-        control.conn.run("SET GLOBAL offline_mode=OFF", STATEMENT_TIMEOUT).await.doing("disabling offline_mode")?;
+        control.run("SET GLOBAL offline_mode=OFF", "disabling offline_mode").await?;
     }
     Ok(())
 }
@@ -237,7 +237,7 @@ pub(crate) async fn ca_file(control: &mut Control) -> Result<Option<String>, Con
     if control.conn.target().tls().is_none() {
         return Ok(None);
     }
-    let row = control.conn.row("SELECT @@global.ssl_ca AS ca", STATEMENT_TIMEOUT).await.doing("reading ssl_ca")?;
+    let row = control.row("SELECT @@global.ssl_ca AS ca", "reading ssl_ca").await?;
     let ca = row.text_or_empty("ca");
     if ca.is_empty() {
         tracing::warn!(
@@ -287,7 +287,7 @@ async fn ensure_source(control: &mut Control, address: &str, account: &Account) 
     };
     let change = change_source(&transport, options, account, &host, port, existing.is_none() || by_position);
     let sql = format!("{change} FOR CHANNEL {}", literal(&name));
-    control.conn.run(&sql, STATEMENT_TIMEOUT).await.doing("changing the replication source")?;
+    control.run(&sql, "changing the replication source").await?;
     if existing.is_none() {
         control.option_store.clear().await;
     }

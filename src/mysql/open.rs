@@ -37,8 +37,8 @@ pub(crate) async fn open(
     }
     // Clients that connect now briefly see a read-only server.
     let sql = "SELECT @@global.offline_mode AS offline";
-    if control.conn.row(sql, STATEMENT_TIMEOUT).await.doing("reading offline_mode")?.is_on("offline") {
-        control.conn.run("SET GLOBAL offline_mode=OFF", STATEMENT_TIMEOUT).await.doing("disabling offline_mode")?;
+    if control.row(sql, "reading offline_mode").await?.is_on("offline") {
+        control.run("SET GLOBAL offline_mode=OFF", "disabling offline_mode").await?;
     }
     clear_read_only(&mut control.conn, not_after).await?;
     // Enabling events must not delay the promotion.

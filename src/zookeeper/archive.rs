@@ -96,11 +96,7 @@ impl Writer {
 /// Returns the number and path of each node in `directory`, oldest first. Sorts numerically, as epochs are not padded.
 async fn list_sorted(live: &LiveSession, tree: &Tree, directory: &str) -> Result<Vec<(u64, String)>, String> {
     let parent = tree.directory(directory);
-    let names = match live.limited(live.client.get_children(&parent)).await {
-        Ok((names, _)) => names,
-        Err(CallError::Zookeeper(Error::NoNode)) => Vec::new(),
-        Err(error) => return Err(format!("listing {parent}: {error}")),
-    };
+    let names = super::removal::children(live, &parent).await?;
     let numbered = |name: &String| {
         let number = name.rsplit('-').next()?.parse().ok()?;
         Some((number, format!("{parent}/{name}")))

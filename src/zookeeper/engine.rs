@@ -83,11 +83,6 @@ impl Engine {
         }
     }
 
-    /// Drops the client, which closes the session unless it is detached. Leaks the runtime.
-    pub(super) fn release(mut self) {
-        std::mem::forget(self.runtime.take());
-    }
-
     /// Stops the client but keeps the session. The crate panics if a task still waits on one of its watches.
     pub(super) fn shutdown(mut self) {
         drop(RuntimeGuard(self.runtime.take()));

@@ -496,7 +496,8 @@ impl SessionTask {
         self.state.send_replace(State::Down { since: (self.clock)(), why: "closed".to_owned() });
         let closing =
             async { while !matches!(states.changed().await, SessionState::Closed | SessionState::Expired) {} };
-        engine.release();
+        // Dropping the client closes the session, unless it is detached.
+        drop(engine);
         if !self.options.keep_session {
             let _ = timeout(CLOSE_TIMEOUT, closing).await;
         }
