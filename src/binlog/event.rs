@@ -2,7 +2,6 @@
 
 use std::io::{self, Read};
 
-/// The magic number of a binlog file.
 pub const MAGIC: [u8; 4] = [0xfe, b'b', b'i', b'n'];
 /// Size in bytes of the common header: timestamp, type, server id, length, end position, flags.
 pub const HEADER: usize = 19;
@@ -49,13 +48,10 @@ pub mod kind {
     pub const WITHIN: [u8; 16] = [5, 9, 11, 13, 14, 17, 18, 19, 23, 24, 25, 29, 30, 31, 32, 39];
 }
 
-/// An error reading or parsing a binlog.
 #[derive(Debug, thiserror::Error)]
 pub enum BinlogError {
-    /// An I/O error.
     #[error("cannot read the binlog: {0}")]
     Io(#[from] io::Error),
-    /// The file is not a binlog.
     #[error("not a binlog file")]
     NotBinlog,
     /// `binlog_encryption`.
@@ -64,7 +60,6 @@ pub enum BinlogError {
     /// `binlog_checksum=NONE`.
     #[error("the binlog has no checksums (binlog_checksum)")]
     NoChecksums,
-    /// A checksum mismatch.
     #[error("checksum mismatch in the event at offset {at}")]
     Checksum {
         /// Where the event begins.
@@ -75,21 +70,16 @@ pub enum BinlogError {
     Malformed {
         /// Where the event begins.
         at: u64,
-        /// What is wrong.
         why: &'static str,
     },
-    /// An unsupported event type.
     #[error("unsupported event type {kind} at offset {at}")]
     Unknown {
         /// Where the event begins.
         at: u64,
-        /// Its type.
         kind: u8,
     },
-    /// The transaction limit was exceeded.
     #[error("more than {0} transactions would be rewound")]
     TooMany(usize),
-    /// The caller cancelled the scan.
     #[error("the scan was cancelled")]
     Cancelled,
 }
@@ -97,17 +87,13 @@ pub enum BinlogError {
 /// A complete event. Its checksum, if any, has been verified.
 #[derive(Debug)]
 pub struct Event {
-    /// The start offset.
     pub at: u64,
-    /// The event type.
     pub kind: u8,
     /// The total length in bytes.
     pub length: u64,
-    /// The flags of its header.
     pub flags: u16,
     /// The body without the checksum, normally truncated to [`MAX_BODY_BYTES`] bytes.
     pub body: Vec<u8>,
-    /// Whether `body` is truncated.
     pub truncated: bool,
 }
 

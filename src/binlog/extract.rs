@@ -25,11 +25,8 @@ pub struct Preamble {
 /// A transaction's location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Extent {
-    /// The start offset.
     pub at: u64,
-    /// The end offset.
     pub end: u64,
-    /// The transaction's GTID.
     pub gtid: GtidSet,
     /// Whether the caller requested it.
     pub wanted: bool,
@@ -37,7 +34,6 @@ pub struct Extent {
     pub heartbeat: bool,
 }
 
-/// What was found in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScanResult {
     /// The wanted transactions in the order of the file.

@@ -10,7 +10,6 @@ use super::statement::Query;
 /// What a transaction has changed so far. Later variants override earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Changes {
-    /// Nothing.
     Nothing,
     /// Only the heartbeat table.
     Heartbeat,

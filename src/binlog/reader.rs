@@ -13,14 +13,11 @@ const ENCRYPTED: [u8; 4] = [0xfd, b'b', b'i', b'n'];
 /// Size limit of a previous-GTIDs event, which is only useful in full. One million intervals fit. Unit: bytes.
 const MAX_PREVIOUS_GTIDS: usize = 16 << 20;
 
-/// The result of reading the next event.
 #[derive(Debug)]
 pub enum Next {
-    /// A complete event.
     Event(Event),
     /// An event truncated by the end of the file.
     Torn,
-    /// The end of the file.
     End,
 }
 

@@ -12,7 +12,6 @@ pub(super) struct Query<'a> {
     pub(super) has_xid: bool,
     /// The statement failed on the original server and may be partly applied.
     pub(super) failed: bool,
-    /// The statement.
     pub(super) text: &'a [u8],
 }
 

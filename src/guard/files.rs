@@ -19,7 +19,6 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Lease file and marker as last read.
 #[derive(Debug)]
 pub struct Files {
-    /// The lease file.
     pub lease_path: PathBuf,
     /// The lease file of an agent with the guard's own name.
     own_path: PathBuf,

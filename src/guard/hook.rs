@@ -8,7 +8,6 @@ use crate::core::hooks::events::{Call, Event};
 use crate::host::hook::Hook;
 use crate::model::reason::Reason;
 
-/// The hook's configuration and its running task.
 #[derive(Debug)]
 pub struct FencedHook {
     command: Option<CommandLine>,
@@ -20,7 +19,6 @@ pub struct FencedHook {
 }
 
 impl FencedHook {
-    /// Creates the hook from the configuration.
     #[must_use]
     pub fn new(config: &Config) -> Self {
         Self {

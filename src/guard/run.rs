@@ -313,7 +313,6 @@ impl Guard {
         self.log_fence(verdict, reason, &report, clock::now().since(started), answer);
     }
 
-    /// Logs the result of a fence.
     fn log_fence(
         &mut self,
         verdict: &Verdict,

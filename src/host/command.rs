@@ -16,7 +16,6 @@ use tokio::time::timeout;
 
 use super::process::watch;
 
-/// The result of running a command.
 #[derive(Debug)]
 pub enum CommandResult {
     /// It exited within the timeout.

@@ -19,7 +19,6 @@ const MAX_AUTO_CNF: u64 = 64 << 10;
 /// Size limit of the binlog index, enough for several hundred thousand files. Unit: bytes.
 const MAX_INDEX: u64 = 16 << 20;
 
-/// An error accessing the data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DatadirError {
     /// mysqld is using the directory.
@@ -28,26 +27,16 @@ pub enum DatadirError {
         /// The engine's system tablespace.
         path: PathBuf,
     },
-    /// A file system error.
     #[error("{}: {source}", .path.display())]
-    Io {
-        /// The affected file.
-        path: PathBuf,
-        /// The underlying error.
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
     /// Without creation times, a recreated file cannot be told from the original.
     #[error("{}: the file system does not report file creation times", .path.display())]
-    NoBirthTime {
-        /// The file.
-        path: PathBuf,
-    },
+    NoBirthTime { path: PathBuf },
     /// The binlog index is invalid or does not list the newest file.
     #[error("{}: {why}", .path.display())]
     Index {
         /// The index, or the unlisted file.
         path: PathBuf,
-        /// What is wrong.
         why: &'static str,
     },
 }

@@ -53,7 +53,6 @@ pub struct About {
 /// The parts of one binary log file to copy.
 #[derive(Debug, Clone)]
 pub struct Part {
-    /// The file.
     pub file: PathBuf,
     /// The descriptor that was scanned. The path may lead elsewhere by now.
     pub source: Arc<File>,

@@ -28,7 +28,6 @@ pub enum Exit {
 pub type ExitMessage = (Exit, String);
 
 impl Exit {
-    /// Returns the numeric exit code.
     #[must_use]
     pub fn code(self) -> u8 {
         self as u8

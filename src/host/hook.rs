@@ -33,13 +33,11 @@ const RUN_ID_VARIABLE: &str = "MYSQL_HA_HOOK_RUN";
 pub struct Hook<'a> {
     /// As in `hooks.<name>`, for the log.
     pub name: &'static str,
-    /// The program and its arguments.
     pub argv: &'a [String],
     /// Variables to add to the inherited environment.
     pub environment: Vec<(&'static str, String)>,
     /// Variables to remove because they hold passwords.
     pub secret_variables: &'a [String],
-    /// The timeout.
     pub limit: Duration,
 }
 

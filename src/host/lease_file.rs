@@ -38,18 +38,15 @@ pub const SIZE: usize = 112;
 const MAGIC: &[u8; 8] = b"MYHALS01";
 const ID: usize = 36;
 
-/// The content of the lease file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseState {
     /// Counts writes.
     pub sequence: u64,
     /// When the server must be read-only; none while no lease is held.
     pub until: Option<Moment>,
-    /// The agent's pid.
     pub pid: u32,
     /// The boot that `until` refers to.
     pub boot_id: String,
-    /// The agent's instance id.
     pub instance: String,
 }
 
@@ -72,7 +69,6 @@ impl LeaseState {
         Some(until.until(now))
     }
 
-    /// Encodes the state in the file layout.
     #[must_use]
     pub fn encode(&self) -> [u8; SIZE] {
         let mut bytes = [0; SIZE];

@@ -12,7 +12,6 @@ use super::background_io::IO_TIMEOUT;
 use super::queue::Queue;
 use crate::model::time::Moment;
 
-/// Capacity of the notification queue.
 const QUEUE_CAPACITY: usize = 16;
 
 /// Interval between watchdog pings. The unit's `WatchdogSec` is 10 s.

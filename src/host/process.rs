@@ -25,7 +25,6 @@ use super::untrusted::RegularFile;
 /// Size limit of a pid file. Unit: bytes.
 const MAX_PID_FILE: u64 = 64;
 
-/// Why the process could not be found.
 #[derive(Debug, thiserror::Error)]
 pub enum FindError {
     /// The socket is missing or has no listener.
@@ -33,40 +32,20 @@ pub enum FindError {
         "cannot connect to {socket}: {source}; hint: check that mysqld is running and mysql.socket is correct",
         socket = socket.display()
     )]
-    NoListener {
-        /// The socket.
-        socket: PathBuf,
-        /// The error from the connection attempt.
-        source: io::Error,
-    },
+    NoListener { socket: PathBuf, source: io::Error },
     /// The listener cannot be identified as mysqld.
     #[error(
         "cannot identify the process listening on {socket}: {why}; \
          hint: set fencing.mysqld_pid_file to mysqld's pid_file",
         socket = socket.display()
     )]
-    Unidentified {
-        /// The socket.
-        socket: PathBuf,
-        /// The reason.
-        why: String,
-    },
+    Unidentified { socket: PathBuf, why: String },
     /// The listener cannot be identified now, but a retry may succeed.
     #[error("cannot identify the process listening on {socket} right now: {why}", socket = socket.display())]
-    Transient {
-        /// The socket.
-        socket: PathBuf,
-        /// The reason.
-        why: &'static str,
-    },
+    Transient { socket: PathBuf, why: &'static str },
     /// `fencing.mysqld_pid_file` does not identify mysqld.
     #[error("cannot find mysqld from fencing.mysqld_pid_file {path}: {why}", path = path.display())]
-    PidFile {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        why: String,
-    },
+    PidFile { path: PathBuf, why: String },
 }
 
 /// Identifies a mysqld process within one boot. Includes the pid because start times have a resolution of 10 ms.
@@ -94,9 +73,6 @@ pub struct Mysqld {
 
 impl Mysqld {
     /// Finds the process that listens on `socket`. Never blocks. Requires a tokio runtime.
-    ///
-    /// # Errors
-    /// See [`FindError`].
     pub fn from_socket(socket: &Path) -> Result<Self, FindError> {
         let unidentified = |why: String| FindError::Unidentified { socket: socket.to_owned(), why };
         let pid = listener(socket)?.ok_or_else(|| unidentified("the process is in another PID namespace".into()))?;
@@ -120,9 +96,6 @@ impl Mysqld {
     ///
     /// A pid file can be stale, so it is only a fallback: for another PID namespace, a full listen backlog, a proxy or
     /// a renamed binary.
-    ///
-    /// # Errors
-    /// See [`FindError`].
     pub fn find(socket: Option<&Path>, pid_file: Option<&Path>) -> Option<Result<Self, FindError>> {
         let by_file = |listener| pid_file.map(|path| Self::by_pid_file(path, listener));
         let Some(socket) = socket else { return by_file(None) };
@@ -190,7 +163,6 @@ impl Mysqld {
         Ok(Self { pid, started, pidfd })
     }
 
-    /// Returns the pid.
     #[must_use]
     pub fn pid(&self) -> i32 {
         self.pid.as_raw_nonzero().get()

@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::command::run_with_output;
 use crate::model::unit::{Unit, property};
 
-/// Timeout for queries.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a start, including `prestart` and crash recovery. A slower start continues in the background.
 const START_TIMEOUT: Duration = Duration::from_secs(60);

@@ -24,7 +24,6 @@ const UNIDENTIFIED_DELAY: Duration = Duration::from_secs(2);
 /// The mysqld process as last found.
 pub type MysqldWatch = watch::Receiver<Option<Arc<Mysqld>>>;
 
-/// Creates the fence for the local server.
 #[must_use]
 pub fn fence(config: &Config, mysqld: MysqldWatch) -> Fence {
     let command = config.fencing.command.as_ref().map(|command| command.0.clone());
@@ -85,7 +84,6 @@ pub fn find_process(config: &Config) -> Option<Result<Mysqld, FindError>> {
     Mysqld::find(socket(config), config.fencing.mysqld_pid_file.as_deref())
 }
 
-/// Starts watching the mysqld process.
 #[must_use]
 pub fn watch_process(config: &Config) -> MysqldWatch {
     let (sender, receiver) = watch::channel(None);

@@ -38,7 +38,6 @@ pub fn replication_target(config: &Config) -> Option<Target> {
     Some(account(config, location, &config.mysql.replication.user, &config.mysql.replication.password))
 }
 
-/// Returns `address` as a place to connect to.
 #[must_use]
 pub fn tcp(address: &HostPort) -> Location {
     Location::Tcp { host: address.host.clone(), port: address.port }

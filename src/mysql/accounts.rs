@@ -104,9 +104,6 @@ pub(crate) async fn find_locked(conn: &mut LazyConnection) -> Result<ActionResul
 }
 
 /// Returns the quoted name and the member of each account that an eviction has locked.
-///
-/// # Errors
-/// See [`MysqlError`].
 pub async fn locked_for_members(
     conn: &mut LazyConnection,
     limit: Duration,

@@ -29,10 +29,6 @@ const MAX_INLINE_KILLS: usize = 50;
 const DRAIN_TIME: Duration = Duration::from_secs(5);
 
 impl Control {
-    /// Executes one action.
-    ///
-    /// # Errors
-    /// See [`ControlError`].
     pub async fn execute(&mut self, action: &MysqlAction) -> Result<ActionResult, ControlError> {
         match action {
             MysqlAction::StopIo => self.force_stop_io().await,
@@ -100,9 +96,6 @@ impl Control {
     }
 
     /// Returns the `BEGIN_TIME` of the last clone, if any.
-    ///
-    /// # Errors
-    /// See [`ControlError`].
     pub async fn last_clone(&mut self) -> Result<Option<String>, ControlError> {
         clone::last_start_time(self).await
     }

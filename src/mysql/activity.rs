@@ -19,7 +19,6 @@ const LOG_BYTES: &str = "SELECT \
 const DISK_FULL: &str = "SELECT 1 FROM performance_schema.error_log \
     WHERE ERROR_CODE = 'MY-000035' AND LOGGED > NOW() - INTERVAL 60 SECOND LIMIT 1";
 
-/// One sample.
 #[derive(Debug)]
 pub(super) struct Activity {
     pub(super) logs: LogBytes,

@@ -14,7 +14,6 @@ pub struct Session {
     pub user: String,
     /// `Query`, `Sleep`, `Binlog Dump GTID`, …
     pub command: String,
-    /// The `STATE` column.
     pub state: String,
     /// Holds a `GLOBAL` or `COMMIT` metadata lock, which can block read-only. Write statements, `LOCK TABLES … WRITE`
     /// and `FLUSH TABLES WITH READ LOCK` take these.
@@ -62,7 +61,6 @@ pub fn benign_explanation(state: &str) -> Option<&'static str> {
     BENIGN_STATES.iter().find(|(start, _)| state.starts_with(start)).map(|(_, explanation)| *explanation)
 }
 
-/// Returns the message for missing acknowledgements.
 #[must_use]
 pub fn describe_ack_wait(sessions: &[Session]) -> String {
     // Match the statement. Behind another blocked commit, its state is just `waiting for handler commit`.
@@ -79,7 +77,6 @@ impl Session {
         self.command == "Query" && ACCOUNT_STATEMENTS.iter().any(|prefix| statement.starts_with(prefix))
     }
 
-    /// Waits for a semi-sync acknowledgement.
     #[must_use]
     pub fn waits_for_ack(&self) -> bool {
         self.state.starts_with(BENIGN_STATES[0].0)
@@ -98,7 +95,6 @@ impl Session {
         self.holds_lock && !self.is_system() && self.seconds >= 2
     }
 
-    /// Describes the session's activity and its duration.
     #[must_use]
     pub fn describe_with_duration(&self) -> String {
         format!("{} (for {} s)", self.describe(), self.seconds)
@@ -116,9 +112,6 @@ impl Session {
 }
 
 /// Lists all other sessions. Reads only `performance_schema`, so their locks cannot block it.
-///
-/// # Errors
-/// See [`MysqlError`].
 pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Session>, MysqlError> {
     // Each index lookup in performance_schema scans the table, which is quadratic in a join. A hash join is linear.
     let sql = "SELECT p.ID = CONNECTION_ID() AS own, p.ID AS id, p.USER AS user, p.COMMAND AS command, p.STATE AS state, \
@@ -137,14 +130,10 @@ pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<
     Ok(others.iter().map(session).collect())
 }
 
-/// Interval between two samples of the sessions.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the sessions that would block read-only. They must appear in two samples: locks and sessions are not read
 /// atomically, so a long-idle session that just started writing can look like a long lock holder.
-///
-/// # Errors
-/// See [`MysqlError`].
 pub async fn long_blockers(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Session>, MysqlError> {
     let mut first = sessions(conn, limit).await?;
     first.retain(Session::is_long_blocker);

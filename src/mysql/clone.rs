@@ -19,7 +19,6 @@ use super::{follow, peer, semisync};
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for dropping the local data. `super_read_only` must stay off until then (observed on 9.7).
 const DROP_TIMEOUT: Duration = Duration::from_secs(600);
-/// Interval between status polls.
 const POLL: Duration = Duration::from_millis(5);
 /// Timeout for the whole clone, unlimited in practice.
 const CLONE_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -39,9 +38,6 @@ const STATUS: &str = "SELECT s.STATE AS state, CAST(s.BEGIN_TIME AS CHAR) AS beg
      FROM performance_schema.clone_status s";
 
 /// Reads the status of the server's last clone.
-///
-/// # Errors
-/// See [`MysqlError`].
 pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneStatus, MysqlError> {
     let none = |error: &str| CloneStatus { error: error.to_owned(), ..CloneStatus::default() };
     let rows = match conn.rows(STATUS, limit).await {
@@ -72,9 +68,6 @@ pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneS
 }
 
 /// Returns the start time of the last clone. [`status`] reports a different time once a new clone starts.
-///
-/// # Errors
-/// See [`ControlError`].
 pub(crate) async fn last_start_time(control: &mut Control) -> Result<Option<String>, ControlError> {
     let progress =
         status(&mut control.conn, STATEMENT_TIMEOUT).await.doing("reading performance_schema.clone_status")?;

@@ -29,13 +29,10 @@ const KILL_GRACE: Duration = Duration::from_millis(200);
 /// Where a server listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Location {
-    /// A unix socket.
     Socket(PathBuf),
-    /// TCP.
     Tcp {
         /// Host name or address, without brackets.
         host: String,
-        /// Port.
         port: u16,
     },
 }
@@ -47,9 +44,6 @@ pub struct BadAddress(String);
 
 impl Location {
     /// Reads `host:port` or `[address]:port`.
-    ///
-    /// # Errors
-    /// [`BadAddress`].
     pub fn tcp(address: &str) -> Result<Self, BadAddress> {
         let bad = || BadAddress(address.to_owned());
         let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
@@ -93,28 +87,20 @@ impl Target {
     }
 
     /// Returns a target for another account at `address` (`host:port`), with the same TLS settings.
-    ///
-    /// # Errors
-    /// [`BadAddress`].
     pub(crate) fn account_at(&self, address: &str, user: &str, password: &str) -> Result<Self, BadAddress> {
         Ok(Self { user: user.to_owned(), password: password.to_owned(), ..self.at(address)? })
     }
 
     /// The same account on the server at `address` (`host:port`).
-    ///
-    /// # Errors
-    /// [`BadAddress`].
     pub fn at(&self, address: &str) -> Result<Self, BadAddress> {
         Ok(Self { location: Location::tcp(address)?, ..self.clone() })
     }
 
-    /// Returns the server's address.
     #[must_use]
     pub fn location(&self) -> &Location {
         &self.location
     }
 
-    /// The account's name.
     #[must_use]
     pub fn user(&self) -> &str {
         &self.user
@@ -153,9 +139,6 @@ impl Target {
     ///
     /// This is safe with a hostile server: no result set is parsed, and the RSA encryption, whose cost the server
     /// chooses, runs outside the runtime's worker threads. `limit` does not interrupt that computation.
-    ///
-    /// # Errors
-    /// See [`MysqlError`].
     pub(crate) async fn try_login(self, limit: Duration) -> Result<(), MysqlError> {
         let at = self.location.to_string();
         let login = async move {
@@ -304,7 +287,6 @@ impl Drop for InFlight {
     }
 }
 
-/// An open connection.
 pub struct Connection {
     /// `None` once the connection is broken.
     conn: Option<Conn>,
@@ -320,17 +302,11 @@ impl fmt::Debug for Connection {
 
 impl Connection {
     /// Connects, logs in and initializes the session, all within `limit`.
-    ///
-    /// # Errors
-    /// See [`MysqlError`].
     pub async fn open(target: &Target, limit: Duration) -> Result<Self, MysqlError> {
         Self::open_waiting(target, limit, 1).await
     }
 
     /// Like [`Connection::open`], for statements that may wait longer for metadata locks (in seconds).
-    ///
-    /// # Errors
-    /// See [`MysqlError`].
     pub async fn open_waiting(target: &Target, limit: Duration, lock_wait: u64) -> Result<Self, MysqlError> {
         let at = target.location.to_string();
         let opening = async {
@@ -352,7 +328,6 @@ impl Connection {
         self.id
     }
 
-    /// Returns the server's address.
     #[must_use]
     pub fn at(&self) -> &str {
         &self.at
@@ -468,7 +443,6 @@ impl LazyConnection {
         Self { target, lock_wait: 31_536_000, connection: None }
     }
 
-    /// Returns the target.
     #[must_use]
     pub fn target(&self) -> &Target {
         &self.target
@@ -487,9 +461,6 @@ impl LazyConnection {
     }
 
     /// Returns the connection, opening it within `limit` if necessary.
-    ///
-    /// # Errors
-    /// See [`MysqlError`].
     pub async fn open(&mut self, limit: Duration) -> Result<&mut Connection, MysqlError> {
         match self.connection.take().filter(Connection::usable) {
             Some(connection) => Ok(self.connection.insert(connection)),
@@ -511,24 +482,17 @@ impl LazyConnection {
         self.connection.take().filter(Connection::usable)
     }
 
-    /// Gives a connection back.
     pub fn put(&mut self, connection: Connection) {
         self.connection = Some(connection).filter(Connection::usable);
     }
 
     /// Executes an idempotent statement. Retries once if an existing connection was lost, because it may just have been
     /// killed while idle.
-    ///
-    /// # Errors
-    /// See [`MysqlError`].
     pub async fn run(&mut self, sql: &str, limit: Duration) -> Result<(), MysqlError> {
         self.rows(sql, limit).await.map(drop)
     }
 
     /// Returns the rows of an idempotent query. Retries once if an existing connection was lost.
-    ///
-    /// # Errors
-    /// See [`MysqlError`].
     pub async fn rows(&mut self, sql: &str, limit: Duration) -> Result<Vec<Row>, MysqlError> {
         let was_open = self.id().is_some();
         match self.open(limit).await?.rows(sql, limit).await {
@@ -575,7 +539,6 @@ pub(crate) fn literal(text: &str) -> String {
     quoted
 }
 
-/// Quotes an identifier.
 pub(crate) fn identifier(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }

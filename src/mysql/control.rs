@@ -25,7 +25,6 @@ const APPLIER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The largest GTID set to put into a statement. MySQL needs quadratic time for it: 4 s for 50,000 intervals on 9.7.
 pub(crate) const MAX_INTERVALS_IN_SQL: usize = 1000;
 
-/// The configuration that actions need.
 #[derive(Clone)]
 pub struct Settings {
     /// `heartbeat.schema`.
@@ -129,9 +128,6 @@ impl Control {
     }
 
     /// Reads the server's state on the connection that executes actions, so that it reflects their changes.
-    ///
-    /// # Errors
-    /// See [`MysqlError`].
     pub async fn read(&mut self, incarnation: &str, limit: Duration) -> Result<facts::Reading, MysqlError> {
         self.reader.read(self.conn.open(limit).await?, incarnation, limit).await
     }

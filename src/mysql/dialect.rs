@@ -10,7 +10,6 @@ use std::fmt;
 pub struct Version(pub u16, pub u16, pub u16);
 
 impl Version {
-    /// The oldest supported version.
     pub const OLDEST: Version = Version(8, 0, 26);
 
     /// Reads `8.0.36-28.1`, `9.7.4`, `8.4.0-commercial`.
@@ -86,7 +85,6 @@ pub struct Flavor {
 }
 
 impl Flavor {
-    /// Returns whether the server is MariaDB.
     #[must_use]
     pub fn is_mariadb(&self) -> bool {
         [&self.version, &self.comment].iter().any(|text| text.to_ascii_lowercase().contains("mariadb"))

@@ -8,7 +8,6 @@ use mysql_async::{DriverError, Error, IoError};
 use crate::tls::diagnosis;
 use crate::tls::files::Files;
 
-/// Why a connection or statement failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MysqlError {
     /// The server is alive but rejects the login.
@@ -16,16 +15,10 @@ pub enum MysqlError {
         "{at}: access denied ({message}); \
          hint: check mysql.user and mysql.password, and that the account is not locked or expired"
     )]
-    AccessDenied {
-        /// The server.
-        at: String,
-        /// The error message.
-        message: String,
-    },
+    AccessDenied { at: String, message: String },
     /// A certificate is invalid, or the two sides disagree on using TLS.
     #[error("{at}: {why}")]
     Tls {
-        /// The server.
         at: String,
         /// The problem, with a hint.
         why: String,
@@ -35,63 +28,33 @@ pub enum MysqlError {
         "{at}: connection limit reached ({message}); \
          hint: raise max_connections, or set mysql.admin to the server's admin_address"
     )]
-    TooManyConnections {
-        /// The server.
-        at: String,
-        /// The server's message.
-        message: String,
-    },
+    TooManyConnections { at: String, message: String },
     /// A write was rejected by `read_only`, `super_read_only` or a read-only transaction.
     #[error("{at}: the server is read-only ({message})")]
-    ReadOnly {
-        /// The server.
-        at: String,
-        /// The server's message.
-        message: String,
-    },
+    ReadOnly { at: String, message: String },
     /// The server is alive but cannot list sessions, so waiting commits cannot be ruled out.
     #[error(
         "{at}: cannot list sessions: performance_schema is OFF; \
          hint: set performance_schema=ON in my.cnf and restart mysqld"
     )]
-    NoProcessList {
-        /// The server.
-        at: String,
-    },
+    NoProcessList { at: String },
     /// Any other error that the server reported.
     #[error("{at}: error {code}: {message}")]
     Server {
-        /// The server.
         at: String,
         /// MySQL's error number.
         code: u16,
-        /// The server's message.
         message: String,
     },
     /// The connection was killed or the server is gone. The statement's outcome is unknown.
     #[error("{at}: connection lost ({why}); statement outcome unknown")]
-    Lost {
-        /// The server.
-        at: String,
-        /// The cause.
-        why: String,
-    },
+    Lost { at: String, why: String },
     /// The server did not respond in time. The statement's outcome is unknown.
     #[error("{at}: no response within {} ms", after.as_millis())]
-    Timeout {
-        /// The server.
-        at: String,
-        /// The timeout.
-        after: Duration,
-    },
+    Timeout { at: String, after: Duration },
     /// Nothing is listening at the address.
     #[error("{at}: cannot connect ({why}); hint: check that mysqld is running and the address is correct")]
-    Refused {
-        /// The server.
-        at: String,
-        /// The operating system's error.
-        why: String,
-    },
+    Refused { at: String, why: String },
 }
 
 /// MySQL error numbers (mysqld_error.h).

@@ -7,7 +7,6 @@ use super::error::MysqlError;
 use super::facts::set;
 use crate::model::gtid::GtidSet;
 
-/// The query's result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Executed {
     /// `@@server_uuid`.
@@ -19,9 +18,6 @@ pub struct Executed {
 }
 
 /// Connects and runs the query, all within `limit`.
-///
-/// # Errors
-/// See [`MysqlError`].
 pub async fn read(target: &Target, limit: Duration) -> Result<Executed, MysqlError> {
     let at = target.location().to_string();
     let query = async {

@@ -18,7 +18,6 @@ use super::dialect::{Flavor, SemiSync as Generation, Version};
 use super::error::{MysqlError, code};
 use super::semisync::restarts_closed;
 
-/// The result of reading a server.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reading {
     /// The state of a supported server.
@@ -83,9 +82,6 @@ struct Settings {
 }
 
 /// Reads the server once, for subcommands. The incarnation is left empty.
-///
-/// # Errors
-/// See [`MysqlError`].
 pub async fn once(conn: &mut LazyConnection, schema: &str, limit: Duration) -> Result<Reading, MysqlError> {
     Reader::new(schema).read(conn.open(limit).await?, "", limit).await
 }
@@ -108,9 +104,6 @@ impl Reader {
     }
 
     /// Reads the server within a total of `limit`. `incarnation` identifies the mysqld process.
-    ///
-    /// # Errors
-    /// See [`MysqlError`].
     pub async fn read(
         &mut self,
         connection: &mut Connection,

@@ -54,10 +54,8 @@ pub enum Fenced {
     Withdrawn,
 }
 
-/// How a fence ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// The server's resulting state.
     pub fenced: Fenced,
     /// The last escalation step used. `None` if the server was already read-only or dead.
     pub fence_step: Option<FenceStep>,
@@ -72,7 +70,6 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns the report of a fence that has just started.
     pub(super) fn new() -> Self {
         Self {
             fenced: Fenced::Failed(String::new()),
@@ -138,7 +135,6 @@ impl Fence {
         self.disconnect_policy = DisconnectPolicy::new(kill_connections, &self.spare_users);
     }
 
-    /// Whether there is a `fencing.command`.
     pub(super) fn has_command(&self) -> bool {
         self.command.is_some()
     }
@@ -187,9 +183,6 @@ impl Fence {
     }
 
     /// Whether the server is read-only, and its `server_uuid`.
-    ///
-    /// # Errors
-    /// See [`MysqlError`].
     pub async fn read_state(&mut self, limit: Duration) -> Result<(bool, String), MysqlError> {
         let row = self.control_conn.row(STATE, limit).await?;
         Ok((row.is_on("closed"), row.text_or_empty("uuid")))

@@ -171,13 +171,11 @@ async fn prepare_replica(control: &mut Control) -> Result<(), ControlError> {
     Ok(())
 }
 
-/// The credentials of a replication channel.
 struct Account {
     user: String,
     password: String,
 }
 
-/// Returns the configured replication account.
 fn replication_account(control: &Control) -> Account {
     let settings = &control.settings;
     Account { user: settings.replication_user.clone(), password: settings.replication_password.clone() }

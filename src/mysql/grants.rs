@@ -9,7 +9,6 @@ use std::time::Duration;
 use super::connect::{LazyConnection, Row};
 use super::error::MysqlError;
 
-/// The scope of a privilege.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Level {
     /// `*.*`.
@@ -31,9 +30,6 @@ struct Grant {
 pub struct Grants(Vec<Grant>);
 
 /// Reads the privileges of the session's account and its active roles.
-///
-/// # Errors
-/// See [`MysqlError`].
 pub async fn of_session(conn: &mut LazyConnection, limit: Duration) -> Result<Grants, MysqlError> {
     let sql = match active_roles(conn, limit).await? {
         None => "SHOW GRANTS FOR CURRENT_USER()".to_owned(),
@@ -44,9 +40,6 @@ pub async fn of_session(conn: &mut LazyConnection, limit: Duration) -> Result<Gr
 }
 
 /// Returns the session's active roles as a list quoted by the server, if there are any.
-///
-/// # Errors
-/// See [`MysqlError`].
 pub async fn active_roles(conn: &mut LazyConnection, limit: Duration) -> Result<Option<String>, MysqlError> {
     let roles = conn.row("SELECT CURRENT_ROLE() AS roles", limit).await?.text_or_empty("roles");
     Ok(Some(roles).filter(|roles| !matches!(roles.as_str(), "NONE" | "")))

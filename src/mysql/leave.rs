@@ -23,9 +23,6 @@ pub struct Before {
 }
 
 /// `@@server_uuid`.
-///
-/// # Errors
-/// See [`ControlError`].
 pub async fn server_uuid(conn: &mut LazyConnection) -> Result<String, ControlError> {
     let row = conn.row("SELECT @@server_uuid AS uuid", STATEMENT_TIMEOUT).await.doing("reading server_uuid")?;
     Ok(row.text_or_empty("uuid"))
@@ -65,9 +62,6 @@ pub async fn stop_acknowledging(conn: &mut LazyConnection) -> Result<Before, Con
 }
 
 /// Restores the IO thread's previous state. With `acknowledge`, also restores semi-sync.
-///
-/// # Errors
-/// See [`ControlError`].
 pub async fn restore_receiving(
     conn: &mut LazyConnection,
     before: Before,
@@ -85,9 +79,6 @@ pub async fn restore_receiving(
 
 /// Commits a marker on the primary. A replica that re-enables semi-sync acknowledges earlier transactions only together
 /// with a later one. Without the marker, commits could wait forever (`docs/hazards.md#16-stuck-commits`).
-///
-/// # Errors
-/// See [`ControlError`].
 pub async fn mark(primary: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
     // Logged though it creates nothing.
     let sql = format!("CREATE DATABASE IF NOT EXISTS {}", identifier(schema));
@@ -96,9 +87,6 @@ pub async fn mark(primary: &mut LazyConnection, schema: &str) -> Result<(), Cont
 
 /// Waits for a heartbeat that starts after this call to commit, then returns the primary's `gtid_executed`. Such a
 /// heartbeat was acknowledged by the other replicas. Returns `None` after `limit`.
-///
-/// # Errors
-/// See [`ControlError`].
 pub async fn await_acknowledged_gtids(
     primary: &mut LazyConnection,
     schema: &str,
@@ -128,9 +116,6 @@ pub async fn await_acknowledged_gtids(
 }
 
 /// Resets the variables that the agent persisted. Their runtime values stay in effect until mysqld restarts.
-///
-/// # Errors
-/// See [`ControlError`].
 pub async fn reset_persisted_variables(conn: &mut LazyConnection) -> Result<(), ControlError> {
     // At most one of these names exists.
     let semi_sync = ["rpl_semi_sync_replica_enabled", "rpl_semi_sync_slave_enabled"];
@@ -141,9 +126,6 @@ pub async fn reset_persisted_variables(conn: &mut LazyConnection) -> Result<(), 
 }
 
 /// Cleans up the last member: disables semi-sync, then drops the heartbeat tables and, if no table is left, the schema.
-///
-/// # Errors
-/// See [`ControlError`].
 pub async fn clean_up_primary(conn: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
     semisync::disable_source(conn).await?;
     if is_on(conn, "super_read_only").await? {

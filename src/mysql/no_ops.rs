@@ -16,7 +16,6 @@ use crate::model::gtid::GtidSet;
 
 /// Events per query.
 const PAGE: usize = 500;
-/// Timeout for reading one page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Offset of the first event in a binary log file, in bytes.
 const FIRST_EVENT: u64 = 4;
@@ -26,7 +25,6 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3);
 const BATCH_TIME: Duration = Duration::from_millis(500);
 /// How long a commit may wait before a marker is written behind it.
 const MARKER_DELAY: Duration = Duration::from_millis(20);
-/// Timeout for committing one batch.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Looks up transactions in the local binary log.

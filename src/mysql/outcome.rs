@@ -12,28 +12,17 @@ use super::error::MysqlError;
 /// Why an action failed. Nothing needs undoing.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
-    /// A statement failed.
     #[error("{doing}: {error}")]
     Mysql {
-        /// What was being done.
         doing: &'static str,
-        /// How it failed.
         #[source]
         error: MysqlError,
     },
-    /// An address is invalid.
     #[error(transparent)]
     Address(#[from] BadAddress),
     /// The server at the address has an unexpected `server_uuid`.
     #[error("{address} has server_uuid {found}, expected {expected}; hint: check mysql.advertise on every host")]
-    WrongServer {
-        /// The address.
-        address: String,
-        /// The expected UUID.
-        expected: String,
-        /// The actual UUID.
-        found: String,
-    },
+    WrongServer { address: String, expected: String, found: String },
     /// The lease expired before writes were enabled. The server is still read-only.
     #[error("the lease expired before writes were enabled; the server stays read-only")]
     TooLate,
@@ -48,24 +37,15 @@ pub enum ControlError {
     Unapplied {
         /// The refused operation.
         what: &'static str,
-        /// The unapplied transactions.
         missing: GtidSet,
     },
     /// The server did not become read-only in time; it is as writable as before.
     #[error(
         "the server did not become read-only within {} ms and stays writable; blockers: {blockers}", limit.as_millis())]
-    NotClosed {
-        /// The timeout.
-        limit: Duration,
-        /// A description of the blockers.
-        blockers: String,
-    },
+    NotClosed { limit: Duration, blockers: String },
     /// Read-only was not attempted, because it would block and stall all writes.
     #[error("super_read_only would be blocked by {blockers}")]
-    Blocked {
-        /// A description of the blockers.
-        blockers: String,
-    },
+    Blocked { blockers: String },
     /// A replication thread stopped with an error.
     #[error("replication: {0}; hint: run SHOW REPLICA STATUS")]
     Replication(String),

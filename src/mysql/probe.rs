@@ -43,13 +43,10 @@ const ROW_LOCK: &str = "a lock on the heartbeat row or table";
 /// A row of the heartbeat table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Beat {
-    /// The member's name.
     pub name: String,
-    /// The primary's epoch.
     pub epoch: u64,
 }
 
-/// The result of one probe.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ProbeResult {
     /// Input for the failure detector.

@@ -26,10 +26,8 @@ const BINLOG_CLIENTS: &str = "SELECT CONCAT(t.PROCESSLIST_USER, '@', t.PROCESSLI
       AND v.VARIABLE_NAME IN ('replica_uuid', 'slave_uuid') LIMIT 1) AS uuid \
      FROM performance_schema.threads t WHERE t.PROCESSLIST_COMMAND LIKE 'Binlog Dump%'";
 
-/// One server's setup.
 #[derive(Debug, Clone, Default)]
 pub struct Setup {
-    /// Whether `event_scheduler` is ON.
     pub event_scheduler: bool,
     /// Whether any event would run on a primary.
     pub has_events: bool,

@@ -23,7 +23,6 @@ pub(super) enum DisconnectPolicy {
     All,
     /// All but `fencing.spare_users`.
     ExceptSpareUsers,
-    /// No clients.
     Nobody,
 }
 

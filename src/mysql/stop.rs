@@ -26,10 +26,8 @@ use super::error::MysqlError;
 use super::fence::{Fence, Fenced, Report, step_deadline};
 use crate::core::fencing::escalation::{FenceStep, escalation};
 
-/// Timeout for listing the sessions.
 const LIST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The result of preparing for a shutdown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stop {
     /// No commit is waiting for an acknowledgement, so a clean shutdown is safe.

@@ -13,21 +13,16 @@ pub enum StoreError {
         .pid.map_or(String::new(), |pid| format!(" (pid {pid})")), .path.display()
     )]
     InUse {
-        /// The directory.
         path: PathBuf,
         /// The lock holder's pid, if known.
         pid: Option<u32>,
     },
-    /// A file operation failed.
     #[error("cannot {operation} {}: {source}; hint: {key} must be a directory that the agent can write to", .path.display())]
     Io {
-        /// The operation.
         operation: &'static str,
-        /// The file or directory.
         path: PathBuf,
         /// The configuration key of the directory.
         key: &'static str,
-        /// The underlying error.
         source: io::Error,
     },
     /// A file exists, but cannot be parsed.
@@ -36,7 +31,6 @@ pub enum StoreError {
         .path.display(), .hint.map_or(String::new(), |hint| format!("; hint: {hint}"))
     )]
     Malformed {
-        /// The file.
         path: PathBuf,
         /// How to repair it.
         hint: Option<&'static str>,

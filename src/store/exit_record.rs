@@ -13,7 +13,6 @@ use crate::core::recovery::rewind::{FileId, LastSeen};
 use crate::core::recovery::successor::{Down, ExitCause};
 use crate::model::time::Moment;
 
-/// A handle to the exit record.
 #[derive(Debug, Clone)]
 pub struct ExitRecord {
     last_seen: StateFile<LastSeen>,

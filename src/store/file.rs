@@ -146,7 +146,6 @@ impl<T> StateFile<T> {
         Self { hint: Some(hint), ..self }
     }
 
-    /// Returns the file's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.raw.path

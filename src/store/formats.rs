@@ -11,7 +11,6 @@ use crate::model::time::Moment;
 /// The cluster that manages a server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// `cluster`.
     pub cluster: String,
     /// `@@server_uuid`.
     pub server_uuid: String,
@@ -37,7 +36,6 @@ pub enum FenceState {
     /// The fence may not have returned. The next process may find the statement still waiting or already complete, and
     /// must not mistake either for an operator's change (case 9 in [`crate::core::fencing::tracking`]).
     Begun,
-    /// The server is fenced.
     Fenced(Reason),
 }
 
@@ -54,9 +52,7 @@ impl FenceState {
 /// A value that refers to one boot of the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InBoot<T> {
-    /// The boot id.
     pub boot_id: String,
-    /// The value.
     pub value: T,
 }
 

@@ -10,7 +10,6 @@ use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use crate::model::time::Moment;
 use crate::model::timing::sent_by;
 
-/// The result of reading a node.
 #[derive(Debug)]
 pub(super) enum Answer {
     Data(Vec<u8>, Stat),

@@ -46,7 +46,6 @@ impl Drop for RuntimeGuard {
     }
 }
 
-/// Why connecting to a server failed.
 #[derive(Debug)]
 pub(super) enum ConnectError {
     /// The server accepted but did not respond in time.
@@ -57,9 +56,6 @@ pub(super) enum ConnectError {
 
 impl Engine {
     /// Connects to `server` within `limit`, using TLS if `secure`.
-    ///
-    /// # Errors
-    /// See [`ConnectError`].
     pub(super) async fn start(
         connector: Connector,
         server: &str,

@@ -24,7 +24,6 @@ const ANY_VERSION: i32 = -1;
 /// Maximum retries of a write that conflicts with what was just read.
 const MAX_RETRIES: u32 = 20;
 
-/// Why the name could not be registered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegistrationError {
     /// Another agent uses the name (exit code 5).
@@ -32,20 +31,10 @@ pub enum RegistrationError {
         "another agent named \"{name}\" is running ({other}); \
          hint: set a unique `name`, or stop the other agent and wait for its session to expire"
     )]
-    Taken {
-        /// The name.
-        name: String,
-        /// A description of the other agent.
-        other: String,
-    },
+    Taken { name: String, other: String },
     /// ZooKeeper rejected the request.
     #[error("creating {node}: {why}")]
-    Refused {
-        /// The node.
-        node: String,
-        /// The cause.
-        why: Refusal,
-    },
+    Refused { node: String, why: Refusal },
     /// ZooKeeper did not respond. Retry once connected. The retry detects if this attempt succeeded.
     #[error("registering the agent name: {0}")]
     NoAnswer(String),
@@ -92,9 +81,6 @@ impl Registration {
     /// [`Registration::after`]. If `predecessor_is_dead` (the caller has locked `state_dir`), so is a node with our
     /// boot id and `state_dir`. Otherwise this waits as long as a dead agent's session can last. If the node survives
     /// or is refreshed, its owner is alive. `view` is used only for wakeups.
-    ///
-    /// # Errors
-    /// See [`RegistrationError`].
     pub async fn claim(
         &self,
         record: &AgentRecord,

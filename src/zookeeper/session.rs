@@ -52,9 +52,7 @@ pub struct Options {
 /// `zookeeper.auth`: digest authentication. Nodes are then writable by this user alone.
 #[derive(Clone)]
 pub struct Auth {
-    /// The user.
     pub user: String,
-    /// The password.
     pub password: String,
     /// Who may read `topology` and `history`.
     pub readers: Readers,
@@ -63,7 +61,6 @@ pub struct Auth {
 /// `zookeeper.auth.readers`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readers {
-    /// Everyone.
     World,
     /// The listed users, in ZooKeeper's digest form `user:base64(sha1(user:password))`.
     Digest(Vec<String>),
@@ -104,16 +101,12 @@ impl Events {
     }
 }
 
-/// Whether there is a connected session.
 #[derive(Debug, Clone)]
 pub enum State {
-    /// Connected.
     Up(LiveSession),
-    /// Disconnected.
     Down {
         /// When the outage began.
         since: Moment,
-        /// The cause.
         why: String,
     },
 }
@@ -200,7 +193,6 @@ impl SessionHandle {
         self.live()
     }
 
-    /// Returns the connection options.
     #[must_use]
     pub fn options(&self) -> &Options {
         &self.options
@@ -254,7 +246,6 @@ impl LiveSession {
     }
 }
 
-/// Why a call gave no result.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
     #[error("{0}")]
@@ -276,7 +267,6 @@ struct SessionTask {
 
 /// Why no client is connected.
 enum ConnectFailure {
-    /// The session is over.
     SessionEnded,
     /// The files of `zookeeper.tls` cannot be used.
     Files(BadFile),
@@ -289,13 +279,11 @@ enum ConnectFailure {
     },
 }
 
-/// Why a connection ended.
 enum ConnectionEnd {
     /// The session may still be valid.
     Disconnected,
     /// The session is valid, but the server returned inconsistent data.
     Inconsistent,
-    /// The session is over.
     SessionEnded(String),
 }
 

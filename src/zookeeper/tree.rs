@@ -63,7 +63,6 @@ impl Tree {
         &self.base
     }
 
-    /// The replica set's name.
     #[must_use]
     pub fn cluster(&self) -> &str {
         &self.cluster
@@ -98,7 +97,6 @@ impl Tree {
         }
     }
 
-    /// Returns the path of the directory `name`.
     pub(super) fn directory(&self, name: &str) -> String {
         format!("{}/{name}", self.base)
     }

@@ -80,24 +80,17 @@ impl Viewer {
         Viewer { view, commands: sender }
     }
 
-    /// Subscribes to the snapshot.
     #[must_use]
     pub fn view(&self) -> watch::Receiver<Arc<ClusterSnapshot>> {
         self.view.clone()
     }
 
     /// Rereads `paths` and waits until the snapshot is updated. It then includes our confirmed writes to those paths.
-    ///
-    /// # Errors
-    /// [`NotRead`].
     pub async fn refresh(&self, paths: Vec<Path>) -> Result<(), NotRead> {
         self.request(Some(paths)).await
     }
 
     /// Syncs with the leader and rereads everything. Use it after a write whose response was lost.
-    ///
-    /// # Errors
-    /// [`NotRead`].
     pub async fn refresh_all(&self) -> Result<(), NotRead> {
         self.request(None).await
     }
@@ -122,7 +115,6 @@ struct Task {
     commands: mpsc::UnboundedReceiver<Command>,
 }
 
-/// Why watching stopped.
 enum WatchEnd {
     /// The connection was lost or replaced.
     SessionChanged,
