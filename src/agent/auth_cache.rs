@@ -23,7 +23,6 @@ use crate::mysql::error::MysqlError;
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay before a round, so that it does not compete with a role change for CPU.
 const START_DELAY: Duration = Duration::from_secs(1);
-/// Timeout for one login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Logs in to the other members with the replication account, periodically and after each `topology` change.

@@ -13,7 +13,6 @@ use crate::host::datadir;
 use crate::model::facts::ServerFiles;
 use crate::model::server::{DiskSpace, Health};
 
-/// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval while the server is slow. The failure detector then needs to know whether the disk is full.
 const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);

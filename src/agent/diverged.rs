@@ -38,11 +38,8 @@ const BUFFER: usize = 1 << 18;
 
 /// The task that examines and saves errant transactions.
 pub struct ErrantExaminer {
-    /// `state_dir`.
     pub state_dir: PathBuf,
-    /// State shared with the other tasks.
     pub shared: Shared,
-    /// The latest ZooKeeper snapshot.
     pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
     /// `heartbeat.schema`.
     pub schema: String,
@@ -115,14 +112,12 @@ fn keep(server: &ServerCell, examined: &Examined) -> bool {
     news
 }
 
-/// The inputs of an examination.
 #[derive(Debug, Clone)]
 pub struct ExamineRequest {
     /// The errant GTIDs.
     pub extra: GtidSet,
     /// `@@server_uuid`.
     pub server_uuid: String,
-    /// The locations of the server's files.
     pub files: Option<ServerFiles>,
     /// The heartbeat table's schema.
     pub schema: String,
@@ -222,7 +217,6 @@ fn former_incarnations(state_dir: &Path) -> Vec<FormerIncarnation> {
     seen.as_former().into_iter().chain(seen.former).collect()
 }
 
-/// A binary log file.
 struct BinlogFile {
     path: PathBuf,
     name: String,

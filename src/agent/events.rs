@@ -10,9 +10,7 @@ use super::shared::Shared;
 use crate::mysql::connect::{LazyConnection, Target};
 use crate::mysql::events::{enable, record_disabled};
 
-/// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout for one poll.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Retry delay. A failure usually means that the commit is waiting for an acknowledgement.
 const RETRY_DELAY: Duration = Duration::from_secs(10);

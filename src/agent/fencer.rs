@@ -59,10 +59,8 @@ pub fn on_panic() -> PanicFlag {
     flag
 }
 
-/// The fencing task.
 #[derive(Debug)]
 pub struct Fencer {
-    /// State shared with the other tasks.
     pub shared: Shared,
     /// The fencing connections and escalation steps.
     pub fence: Fence,

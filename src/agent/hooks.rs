@@ -31,13 +31,11 @@ pub enum HookRequest {
     Fenced(Reason),
 }
 
-/// Queue capacity.
 const QUEUE_CAPACITY: usize = 32;
 
 /// A queued hook and the `pre_promote` request that it answers, if any.
 type Job = (Call, Option<HookRun>);
 
-/// Returns the command configured for `event`.
 #[must_use]
 pub fn command(hooks: &Hooks, event: Event) -> Option<&CommandLine> {
     let command = match event {

@@ -29,15 +29,12 @@ use crate::store::{self, Persisted};
 
 /// The task that maintains the state file.
 pub struct LastSeenRecorder {
-    /// `state_dir`.
     pub state_dir: PathBuf,
-    /// State shared with the other tasks.
     pub shared: Shared,
     /// The mysqld process that the file describes.
     pub mysqld: MysqldWatch,
     /// Where the server listens.
     pub endpoint: Endpoint,
-    /// The latest ZooKeeper snapshot.
     pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
 }
 

@@ -32,9 +32,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The process's log. Logging never blocks on the reader ([`queue`](crate::host::queue)).
 #[derive(Debug)]
 pub enum Log {
-    /// The journal.
     Journal(Queue<Entry>),
-    /// stderr.
     Stderr(Queue<Vec<u8>>),
 }
 

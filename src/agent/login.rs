@@ -12,9 +12,7 @@ use super::shared::ServerCell;
 use crate::mysql::connect::{Connection, Target};
 use crate::mysql::error::MysqlError;
 
-/// Interval between logins.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(30);
-/// Timeout for one login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Tries to log in periodically, as the agent (`target`) and with the `replication` account.

@@ -30,13 +30,10 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The task that polls the rejoin request and the clone.
 pub struct RejoinWatcher {
-    /// The directory of the state files.
     pub state_dir: PathBuf,
     /// Receives the results.
     pub shared: Shared,
-    /// The local server.
     pub target: Target,
-    /// The mysqld process.
     pub mysqld: MysqldWatch,
     /// Finished rejoin requests.
     pub ended: mpsc::Receiver<RejoinResult>,

@@ -25,17 +25,13 @@ use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::registration::{Registration, RegistrationError};
 use crate::zookeeper::writer::Writer;
 
-/// Interval between checks for a running guard.
 const GUARD_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 /// The delay before a failed write of the lease file is retried.
 const LEASE_FILE_RETRY: std::time::Duration = std::time::Duration::from_millis(250);
 
-/// The renewal task.
 #[derive(Debug)]
 pub struct RenewalTask {
-    /// State shared with the other tasks.
     pub shared: Shared,
-    /// Our lease.
     pub keeper: Arc<LeaseKeeper>,
     /// Our node below `agents`.
     pub name: Arc<Registration>,

@@ -17,21 +17,17 @@ use crate::local::mysqld::MysqldWatch;
 use crate::model::server::Server;
 use crate::model::unit::{Start, Termination, Terminator, UnitObservation};
 
-/// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The task that watches and starts mysqld's unit.
 #[derive(Debug)]
 pub struct UnitWatcher {
-    /// The unit's name.
     pub name: String,
-    /// Runs `systemctl`.
     pub systemctl: Systemctl,
     /// Receives the results.
     pub shared: Shared,
     /// Requests to start the unit.
     pub orders: mpsc::Receiver<()>,
-    /// The mysqld process.
     pub mysqld: MysqldWatch,
     /// Changes when a clone completes and mysqld shuts itself down.
     pub copied: watch::Receiver<u32>,

@@ -39,7 +39,6 @@ pub struct ServerHandle {
 }
 
 impl ServerHandle {
-    /// Creates the executor.
     #[must_use]
     pub fn new(
         config: &Config,
@@ -60,7 +59,6 @@ impl ServerHandle {
         Arc::new(Mutex::new(Self { control, boot_id: boot_id.to_owned(), mysqld }))
     }
 
-    /// Returns mysqld's incarnation.
     #[must_use]
     pub fn incarnation(&self) -> String {
         current_incarnation(&self.mysqld, &self.boot_id)
@@ -72,7 +70,6 @@ impl ServerHandle {
         self.mysqld.borrow().as_ref().is_some_and(|mysqld| !mysqld.has_exited())
     }
 
-    /// Returns the underlying `Control`.
     pub fn control(&mut self) -> &mut Control {
         &mut self.control
     }

@@ -161,7 +161,6 @@ pub enum CliCommand {
     Documents(DocumentsArgs),
 }
 
-/// `check`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct CheckArgs {
     /// Print one line, as a Nagios plugin (alias: --brief)
@@ -176,7 +175,6 @@ pub struct CheckArgs {
     pub verbose: bool,
 }
 
-/// `promote`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct PromoteArgs {
     /// Name of the member to promote [default: the best candidate]
@@ -217,7 +215,6 @@ impl PromoteArgs {
     }
 }
 
-/// `status`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct StatusArgs {
     /// Refresh until Ctrl-C
@@ -225,7 +222,6 @@ pub struct StatusArgs {
     pub watch: bool,
 }
 
-/// `history`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct HistoryArgs {
     /// Number of role changes to show, newest last
@@ -233,7 +229,6 @@ pub struct HistoryArgs {
     pub last: NonZeroUsize,
 }
 
-/// `pause`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct PauseArgs {
     /// Resume automatically after this time, such as 1h [default: never]
@@ -245,7 +240,6 @@ pub struct PauseArgs {
     pub reason: Option<String>,
 }
 
-/// `rejoin`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct RejoinArgs {
     /// REPLACE ALL DATA on this server with a clone, preferably of a replica
@@ -263,7 +257,6 @@ pub struct RejoinArgs {
     pub from: Option<String>,
 }
 
-/// `prestart`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct PrestartArgs {
     /// Show what would be rewound; change nothing
@@ -271,7 +264,6 @@ pub struct PrestartArgs {
     pub dry_run: bool,
 }
 
-/// `remove`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct RemoveArgs {
     /// Names of the dead members; list all of them in one command
@@ -279,7 +271,6 @@ pub struct RemoveArgs {
     pub names: Vec<String>,
 }
 
-/// `documents`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct DocumentsArgs {
     /// Output directory, created if missing
@@ -287,7 +278,6 @@ pub struct DocumentsArgs {
     pub folder: PathBuf,
 }
 
-/// `config …`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Subcommand)]
 pub enum ConfigCommand {
     /// Print the configuration, including defaults, with secrets masked
@@ -341,7 +331,6 @@ impl CliCommand {
     }
 }
 
-/// Parses a non-zero duration.
 fn nonzero_duration(text: &str) -> Result<Duration, String> {
     match duration::parse(text) {
         Ok(length) if length.is_zero() => Err("expected a duration greater than zero, such as 30s".into()),

@@ -43,7 +43,6 @@ pub struct FenceOutput {
 }
 
 impl FenceOutput {
-    /// The exit code.
     #[must_use]
     pub fn exit(&self) -> Exit {
         self.exit.unwrap_or(Exit::Done)

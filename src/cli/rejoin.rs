@@ -173,7 +173,6 @@ fn withdrawn(config: &Config, request: &RejoinRequest, detail: &str) -> (Exit, S
     (Exit::No, format!("rejoin request {} {}\n", request.operation, text.trim_end()))
 }
 
-/// The state of the progress display.
 #[derive(Default)]
 struct ProgressDisplay {
     any: bool,

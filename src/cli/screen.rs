@@ -12,7 +12,6 @@ pub(super) fn print_stderr(message: &str) {
 /// The output mode for stdout. The default appends plain text.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Screen {
-    /// Whether to use colours.
     pub(super) colours: bool,
     /// Whether each text replaces the previous one.
     in_place: bool,

@@ -29,9 +29,7 @@ pub(super) fn connect_timeout(config: &Config) -> Duration {
 
 /// A connection to the cluster's ZooKeeper tree.
 pub struct Tree {
-    /// Watches the tree.
     pub viewer: Viewer,
-    /// Writes to it.
     pub writer: Writer,
     view: watch::Receiver<Arc<ClusterSnapshot>>,
 }
@@ -111,7 +109,6 @@ pub fn describe(left: Option<Duration>) -> String {
 }
 
 impl Tree {
-    /// Returns the latest snapshot.
     #[must_use]
     pub fn now(&self) -> Arc<ClusterSnapshot> {
         self.view.borrow().clone()

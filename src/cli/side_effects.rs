@@ -16,7 +16,6 @@ use crate::mysql::setup::{self, Setup};
 /// The longest that an unresponsive member delays the command.
 const LIMIT: Duration = Duration::from_secs(2);
 
-/// One side effect of a promotion.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Warning {
     /// What would happen.

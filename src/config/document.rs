@@ -7,20 +7,15 @@ use std::fmt;
 
 use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-/// A YAML value.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Node {
     /// `~`, `null` or nothing at all after the colon.
     Null,
-    /// `true` or `false`.
     Flag(bool),
-    /// An integer.
     Integer(i128),
-    /// A floating-point number.
     Float(f64),
     /// Any other scalar.
     Text(String),
-    /// A list.
     List(Vec<Node>),
     /// A mapping in file order, including duplicate keys.
     Map(Vec<(String, Node)>),

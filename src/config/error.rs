@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-/// One configuration error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
     /// The 1-based line of the key, or of its section if the key is missing. `None` if there is no line to point at, as
@@ -33,7 +32,6 @@ impl ConfigErrors {
 }
 
 impl ConfigErrors {
-    /// Formats the first error.
     #[must_use]
     pub fn first(&self) -> String {
         self.faults.first().map(|fault| self.in_line(fault)).unwrap_or_default()

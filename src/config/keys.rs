@@ -29,15 +29,12 @@ pub enum OnReload {
     NeedsRestart,
 }
 
-/// A configuration key.
 pub struct Key {
     /// The full path, such as `zookeeper.session_timeout`. [`TAGS`] represents all tags.
     pub path: &'static str,
-    /// What happens if the key is omitted.
     pub default: Fallback,
     /// Whether a reload applies a change.
     pub on_reload: OnReload,
-    /// A short description.
     pub meaning: &'static str,
     pub(super) kind: Kind,
 }

@@ -9,7 +9,6 @@ pub struct Secret {
     origin: SecretOrigin,
 }
 
-/// Where a secret came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SecretOrigin {
     /// `password`: the configuration file itself.
@@ -21,7 +20,6 @@ pub enum SecretOrigin {
 }
 
 impl Secret {
-    /// Wraps a password.
     #[must_use]
     pub fn new(text: String, origin: SecretOrigin) -> Self {
         Self { text, origin }
@@ -33,7 +31,6 @@ impl Secret {
         &self.text
     }
 
-    /// Returns where the secret came from.
     #[must_use]
     pub fn origin(&self) -> &SecretOrigin {
         &self.origin

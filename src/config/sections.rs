@@ -20,33 +20,21 @@ pub struct Config {
     pub name: String,
     /// The availability zone or data centre.
     pub zone: Option<String>,
-    /// `zookeeper.*`
     pub zookeeper: ZooKeeper,
-    /// `mysql.*`
     pub mysql: Mysql,
-    /// `heartbeat.*`
     pub heartbeat: Heartbeat,
-    /// `failover.*`
     pub failover: Failover,
-    /// `degrade.*`
     pub degrade: Degrade,
-    /// `fencing.*`
     pub fencing: Fencing,
-    /// `rejoin.*`
     pub rejoin: Rejoin,
-    /// `hooks.*`
     pub hooks: Hooks,
-    /// `http.*`
     pub http: Http,
-    /// `route.*`
     pub route: Route,
-    /// `tags.*`
     pub tags: Tags,
     /// The directory for persistent state.
     pub state_dir: PathBuf,
     /// The directory of the lease file shared with the guard.
     pub run_dir: PathBuf,
-    /// `log.*`
     pub log: Log,
     /// The same values by key, for `config show` and reloads.
     pub(super) values: Values,
@@ -59,15 +47,11 @@ pub struct Router {
     pub cluster: String,
     /// The host's name, for the log.
     pub name: String,
-    /// `zookeeper.*`
     pub zookeeper: ZooKeeper,
-    /// `route.*`
     pub route: Route,
-    /// `log.*`
     pub log: Log,
 }
 
-/// `zookeeper.*`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ZooKeeper {
     /// The ZooKeeper servers. Not empty, and without duplicates.
@@ -93,7 +77,6 @@ pub struct ZooKeeper {
 pub struct Auth {
     /// The digest user.
     pub user: String,
-    /// Its password.
     pub password: Secret,
 }
 
@@ -115,14 +98,12 @@ pub struct Tls {
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
-/// `mysql.*`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Mysql {
     /// How the agent reaches its own server.
     pub endpoint: Endpoint,
     /// The agent's account, the same on all servers.
     pub user: String,
-    /// Its password.
     pub password: Secret,
     /// The server's `admin_address`, for when its connections are exhausted.
     pub admin: Option<HostPort>,
@@ -145,10 +126,8 @@ pub enum Endpoint {
     Tcp(HostPort),
 }
 
-/// `mysql.replication.*`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Replication {
-    /// The account.
     pub user: String,
     /// Its password, of at most 32 characters.
     pub password: Secret,
@@ -156,12 +135,10 @@ pub struct Replication {
     pub tls: Option<bool>,
 }
 
-/// `heartbeat.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
     /// The time between probes.
     pub interval: Duration,
-    /// The probe timeout.
     pub timeout: Duration,
     /// Extra probes before a running mysqld counts as failed.
     pub retries: u32,
@@ -177,7 +154,6 @@ pub struct Heartbeat {
     pub schema: String,
 }
 
-/// `failover.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failover {
     /// What the agent does automatically.
@@ -198,7 +174,6 @@ pub struct Failover {
     pub failsafe: bool,
 }
 
-/// `degrade.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Degrade {
     /// The period of the semi-sync check. `None` (`0` in the file) means twice `heartbeat.interval`.
@@ -211,7 +186,6 @@ pub struct Degrade {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommandLine(pub Vec<String>);
 
-/// `fencing.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fencing {
     /// The time reserved for fencing before the lease expires.
@@ -228,7 +202,6 @@ pub struct Fencing {
 
 pub use crate::model::rejoin::Policy as RejoinPolicy;
 
-/// `rejoin.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejoin {
     /// How a returning server rejoins.
@@ -237,7 +210,6 @@ pub struct Rejoin {
     pub rewind: bool,
 }
 
-/// `hooks.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hooks {
     /// Runs before a promotion, and vetoes it by failing.
@@ -254,14 +226,12 @@ pub struct Hooks {
     pub timeout: Duration,
 }
 
-/// `http.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Http {
     /// The listen address, or `None` for `off`.
     pub listen: Option<HostPort>,
 }
 
-/// `route.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
     /// The listener for read-write connections, or `None` for `off`.
@@ -284,12 +254,9 @@ pub struct Route {
     pub state_dir: PathBuf,
 }
 
-/// A listen address of the router.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Listen {
-    /// A TCP address.
     Tcp(HostPort),
-    /// A Unix socket.
     Socket(PathBuf),
 }
 
@@ -302,7 +269,6 @@ impl fmt::Display for Listen {
     }
 }
 
-/// `log.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Log {
     /// The minimum severity to log.

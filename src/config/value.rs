@@ -17,13 +17,11 @@ pub(super) enum Kind {
     Duration(u64, u64),
     /// An integer in this inclusive range.
     Integer(u64, u64),
-    /// `true` or `false`.
     Flag,
     /// One of these words.
     Choice(&'static [&'static str]),
     /// A string that passes this validator.
     Text(Rule),
-    /// `host:port`.
     Address,
     /// `host:port` or `off`.
     AddressOrOff,
@@ -58,7 +56,6 @@ pub(super) enum Value {
     Secret(Secret),
 }
 
-/// A validation error.
 #[derive(Debug)]
 pub(super) struct ValueError {
     /// The index of the invalid list item, or `None` for the whole value.
@@ -75,7 +72,6 @@ fn object<T>(what: impl Into<String>, hint: impl Into<String>) -> Result<T, Vec<
 pub(super) type Environment<'e> = &'e dyn Fn(&str) -> Option<String>;
 
 impl Kind {
-    /// Reads `node` as this kind.
     pub(super) fn read(self, node: &Node, env: Environment<'_>) -> Result<Value, Vec<ValueError>> {
         match self {
             Kind::Duration(least, most) => read_duration(node, least, most),

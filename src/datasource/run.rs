@@ -56,7 +56,6 @@ impl Work {
     }
 }
 
-/// An attempt that failed.
 struct Failure {
     error: Mysql,
     /// The work may have been partly executed.

@@ -27,7 +27,6 @@ const LAG_PAUSE: Duration = Duration::from_millis(500);
 /// A server becomes suspect when an attempt gets no response for this long.
 const SUSPECT_AFTER: Duration = Duration::from_millis(500);
 
-/// The parameters of one search.
 pub(super) struct Search<'a> {
     pub(super) watcher: &'a ZkWatcher,
     /// Whether the connection is for writes.

@@ -281,7 +281,6 @@ fn now() -> Moment {
     Moment(u64::MAX / 2) + START.elapsed()
 }
 
-/// The task behind a [`ZkWatcher`].
 struct WatchTask {
     viewer: Viewer,
     snapshot: watch::Sender<Arc<Snapshot>>,

@@ -25,11 +25,9 @@ pub struct AgentState<'a> {
     pub history: Option<&'a [HistoryRecord]>,
     /// Whether the guard is running. `None` until it is checked.
     pub guard: Option<bool>,
-    /// Counters and histograms.
     pub metrics: &'a Metrics,
     /// The ages of the records that hosts have published.
     pub ages: &'a Ages,
-    /// The current time.
     pub now: Moment,
 }
 

@@ -32,7 +32,6 @@ use tracing::{info, warn};
 
 use super::response::Response;
 
-/// Connection limits.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Maximum number of open connections.

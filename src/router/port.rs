@@ -35,7 +35,6 @@ const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 /// reading while `LOAD DATA LOCAL` waits for a row lock, for up to 50 s with the default `innodb_lock_wait_timeout`.
 const GIVEN_UP_AFTER_MS: u32 = 60_000;
 
-/// The name of the read port.
 pub(super) const READS: &str = "reads";
 
 pub(super) enum Listener {

@@ -10,7 +10,6 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvFlags, Shutdown};
 use tokio::io::unix::AsyncFd;
 
-/// Buffer size in bytes.
 const BUFFER_BYTES: usize = 64 * 1024;
 
 thread_local! {

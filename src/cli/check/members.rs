@@ -355,7 +355,6 @@ mod tests {
         HostIdentity { name: "db1".into(), address: "10.0.0.1:3306".into(), boot_id: "boot".into(), home }
     }
 
-    /// An agent as `agents/<name>` shows it.
     fn agent(name: &str, address: &str, boot_id: &str, home: &str, uuid: &str) -> AgentRecord {
         let json = serde_json::json!({
             "name": name, "address": address, "boot_id": boot_id, "home": home, "instance": "i", "agent_version": "0",

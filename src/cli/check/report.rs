@@ -14,7 +14,6 @@ pub(super) const LIMIT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// No problem.
     Pass,
     /// Works, but needs attention.
     Warn,
@@ -22,14 +21,11 @@ pub enum Verdict {
     Fail,
 }
 
-/// A rule and its result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// The rule's name; stable.
     pub rule: &'static str,
-    /// The result.
     pub verdict: Verdict,
-    /// What was found.
     pub found: String,
     /// A hint for fixing the problem. Empty if the rule passed.
     #[serde(rename = "mend")]
