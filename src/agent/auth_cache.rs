@@ -32,37 +32,37 @@ pub async fn warm_auth_caches(config: Config, mut snapshot: watch::Receiver<Arc<
         return;
     }
     let mut refused = BTreeSet::new();
-    let mut seen = None;
+    let mut last_version = None;
     loop {
         let changed =
-            snapshot.wait_for(|snapshot| snapshot.topology.present().map(|topology| topology.version) != seen);
+            snapshot.wait_for(|snapshot| snapshot.topology.present().map(|topology| topology.version) != last_version);
         // A timeout also starts a round.
         let _ = timeout(MAX_INTERVAL, changed).await;
         sleep(START_DELAY).await;
         let view = snapshot.borrow().clone();
         let Some(topology) = view.topology.present() else { continue };
-        seen = Some(topology.version);
+        last_version = Some(topology.version);
         if topology.record.primary.is_none() {
             continue;
         }
         for (other, member) in topology.record.members.iter().filter(|(other, _)| **other != config.name) {
             match login(&member.address, &config).await {
                 Ok(()) => drop(refused.remove(other)),
-                Err(fault @ MysqlError::AccessDenied { .. }) => {
+                Err(error @ MysqlError::AccessDenied { .. }) => {
                     if refused.insert(other.clone()) {
-                        warn!(event = "replication_account", server = %other, error = %fault,
+                        warn!(event = "replication_account", server = %other, %error,
                             "{other} rejects this server's replication account");
                     }
                 }
-                Err(fault) => debug!(error = %fault, "cannot test the replication account"),
+                Err(error) => debug!(%error, "cannot test the replication account"),
             }
         }
     }
 }
 
 async fn login(address: &str, config: &Config) -> Result<(), MysqlError> {
-    let Ok(place) = Location::tcp(address) else { return Ok(()) };
+    let Ok(location) = Location::tcp(address) else { return Ok(()) };
     let replication = &config.mysql.replication;
-    let target = account(config, place, &replication.user, &replication.password);
+    let target = account(config, location, &replication.user, &replication.password);
     target.try_login(LOGIN_TIMEOUT).await
 }

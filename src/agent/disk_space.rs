@@ -20,11 +20,11 @@ const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Polls the free space until the program ends.
 pub async fn watch_disk_space(server: ServerCell) {
     loop {
-        let asked = server.inspect(|server| {
+        let files_and_uuid = server.inspect(|server| {
             let (facts, _) = server.facts.as_ref()?;
             Some((facts.files.clone()?, facts.server_uuid.clone()))
         });
-        let disk_space = match asked {
+        let disk_space = match files_and_uuid {
             Some((files, uuid)) => spawn_blocking(move || fullest_disk(&files, &uuid)).await.ok().flatten(),
             None => None,
         };
@@ -40,7 +40,7 @@ pub async fn watch_disk_space(server: ServerCell) {
 /// Returns the disk with the least free space, or `None` if the files are not local or the query fails.
 fn fullest_disk(files: &ServerFiles, uuid: &str) -> Option<DiskSpace> {
     let datadir = Path::new(&files.datadir);
-    datadir::server_uuid(datadir).filter(|found| found == uuid)?;
+    datadir::server_uuid(datadir).filter(|actual| actual == uuid)?;
     // A replica with a full relay log disk can neither receive nor acknowledge.
     let logs = [&files.index, &files.relay].into_iter().filter_map(|file| Path::new(file).parent());
     std::iter::once(datadir)
@@ -56,9 +56,9 @@ mod tests {
     /// `/proc` reports no free space, so it is always the fullest.
     #[test]
     fn binlog_and_relay_log_disks_are_both_checked() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("auto.cnf"), "[auto]\nserver-uuid=u\n").unwrap();
-        let datadir = folder.path().display().to_string();
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("auto.cnf"), "[auto]\nserver-uuid=u\n").unwrap();
+        let datadir = dir.path().display().to_string();
         let fullest = |index: &str, relay: &str| {
             let (index, relay) = (index.to_owned(), relay.to_owned());
             fullest_disk(&ServerFiles { datadir: datadir.clone(), index, relay, ..ServerFiles::default() }, "u")

@@ -34,7 +34,7 @@ const MAX_TRANSACTIONS: usize = 100_000;
 /// Retry interval after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Read buffer size in bytes.
-const BUFFER: usize = 1 << 18;
+const BUFFER_BYTES: usize = 1 << 18;
 
 /// The task that examines and saves errant transactions.
 pub struct ErrantExaminer {
@@ -52,26 +52,26 @@ impl ErrantExaminer {
     pub async fn run(self) {
         let mut changes = self.shared.server.changes();
         self.clear().await;
-        let mut tried: Option<Instant> = None;
+        let mut last_attempt: Option<Instant> = None;
         while changes.changed().await.is_ok() {
             // Borrow the state: cloning it on every change is too costly for an idle agent.
-            let (asked, stale) = {
+            let (request, stale) = {
                 let server = changes.borrow_and_update();
                 let known = server.examined.as_ref().filter(|examined| examined.extra == server.errant);
                 // Retry a failure: the disk may have space now, or the binlog may be readable.
-                let again = known.is_some_and(|known| known.copy.is_none() && !known.heartbeats)
-                    && tried.is_none_or(|tried| tried.elapsed() >= RETRY_INTERVAL);
-                let asked = wanted(&server, &self.schema);
-                let stale = asked.is_none() && server.examined.is_some();
-                (asked.filter(|_| known.is_none() || again), stale)
+                let retry = known.is_some_and(|known| known.copy.is_none() && !known.heartbeats)
+                    && last_attempt.is_none_or(|last_attempt| last_attempt.elapsed() >= RETRY_INTERVAL);
+                let request = examine_request(&server, &self.schema);
+                let stale = request.is_none() && server.examined.is_some();
+                (request.filter(|_| known.is_none() || retry), stale)
             };
             if stale {
                 self.shared.server.update(|server| server.examined = None);
             }
-            if let Some(asked) = asked {
-                self.examine(asked).await;
+            if let Some(request) = request {
+                self.examine(request).await;
                 // Count from the end. Otherwise a slow attempt would be retried immediately.
-                tried = Some(Instant::now());
+                last_attempt = Some(Instant::now());
             }
         }
     }
@@ -84,15 +84,15 @@ impl ErrantExaminer {
         }
     }
 
-    async fn examine(&self, asked: ExamineRequest) {
+    async fn examine(&self, request: ExamineRequest) {
         let topology = self.snapshot.borrow().topology.record().cloned();
-        let (state_dir, extra, login) = (self.state_dir.clone(), asked.extra.clone(), self.login.clone());
+        let (state_dir, extra, login) = (self.state_dir.clone(), request.extra.clone(), self.login.clone());
         let examined = spawn_blocking(move || {
             let client = Client { tool: TOOL.as_ref(), login: &login };
-            examine(&state_dir, &asked, topology.as_ref(), client)
+            examine(&state_dir, &request, topology.as_ref(), client)
         });
         let Ok(examined) = examined.await else { return };
-        if !keep(&self.shared.server, &examined) {
+        if !store_result(&self.shared.server, &examined) {
             return;
         }
         let text = examined.text();
@@ -104,12 +104,12 @@ impl ErrantExaminer {
 }
 
 /// Stores the result and returns whether it changed, so that repeated failures are logged once.
-fn keep(server: &ServerCell, examined: &Examined) -> bool {
-    let news = server.inspect(|server| server.examined.as_ref() != Some(examined));
-    if news {
+fn store_result(server: &ServerCell, examined: &Examined) -> bool {
+    let changed = server.inspect(|server| server.examined.as_ref() != Some(examined));
+    if changed {
         server.update(|server| server.examined = Some(examined.clone()));
     }
-    news
+    changed
 }
 
 #[derive(Debug, Clone)]
@@ -123,7 +123,7 @@ pub struct ExamineRequest {
     pub schema: String,
 }
 
-fn wanted(server: &Server, schema: &str) -> Option<ExamineRequest> {
+fn examine_request(server: &Server, schema: &str) -> Option<ExamineRequest> {
     let (facts, _) = server.facts.as_ref().filter(|_| !server.errant.is_empty())?;
     let (server_uuid, files) = (facts.server_uuid.clone(), facts.files.clone());
     Some(ExamineRequest { extra: server.errant.clone(), server_uuid, files, schema: schema.to_owned() })
@@ -132,18 +132,23 @@ fn wanted(server: &Server, schema: &str) -> Option<ExamineRequest> {
 /// Classifies and saves the errant transactions, unless a copy of this set exists. Blocks on disk I/O. `client` decodes
 /// the copy and reads encrypted binlogs.
 #[must_use]
-pub fn examine(state_dir: &Path, asked: &ExamineRequest, topology: Option<&Topology>, client: Client<'_>) -> Examined {
-    let ExamineRequest { extra, server_uuid, files, schema } = asked;
+pub fn examine(
+    state_dir: &Path,
+    request: &ExamineRequest,
+    topology: Option<&Topology>,
+    client: Client<'_>,
+) -> Examined {
+    let ExamineRequest { extra, server_uuid, files, schema } = request;
     if let Some((path, about)) = diverged::existing(state_dir, server_uuid, extra) {
-        return kept(extra, &path, about);
+        return examined_from_copy(extra, &path, about);
     }
     let budget = datadir::copy_budget(state_dir).max(MAX_DECODE_BYTES);
     // Must live until the copy is made, which reads the decrypted files.
     let decrypted = Decrypted::new(state_dir, client);
-    let scene =
+    let findings =
         match files.as_ref().ok_or_else(|| "cannot locate the data files from the server's variables".to_owned()) {
             Ok(files) => {
-                let owner = store::last_seen(state_dir).read().and_then(|seen| seen.files.owner);
+                let owner = store::last_seen(state_dir).read().and_then(|last_seen| last_seen.files.owner);
                 BinlogFindings::read(
                     &ServerFiles { owner, ..files.clone() },
                     server_uuid,
@@ -155,8 +160,8 @@ pub fn examine(state_dir: &Path, asked: &ExamineRequest, topology: Option<&Topol
             }
             Err(why) => Err(why),
         };
-    let scene = match scene {
-        Ok(scene) => scene,
+    let findings = match findings {
+        Ok(findings) => findings,
         Err(why) => {
             let verdict = Verdict { unacknowledged: GtidSet::new(), why: "the binlog is unreadable".to_owned() };
             return Examined {
@@ -169,11 +174,11 @@ pub fn examine(state_dir: &Path, asked: &ExamineRequest, topology: Option<&Topol
             };
         }
     };
-    if scene.heartbeats {
+    if findings.heartbeats {
         let verdict = Verdict { unacknowledged: extra.clone(), why: String::new() };
         return Examined { extra: extra.clone(), verdict, copy: None, whole: false, fault: None, heartbeats: true };
     }
-    let verdict = classify(extra, server_uuid, topology, &former_incarnations(state_dir), &scene.traces);
+    let verdict = classify(extra, server_uuid, topology, &former_incarnations(state_dir), &findings.traces);
     let about = About {
         server_uuid: server_uuid.clone(),
         extra: extra.clone(),
@@ -181,40 +186,47 @@ pub fn examine(state_dir: &Path, asked: &ExamineRequest, topology: Option<&Topol
         epoch: topology.map_or(0, |topology| topology.epoch),
         unacknowledged: verdict.unacknowledged.clone(),
         why: verdict.why.clone(),
-        cut: scene.cut.clone(),
+        cut: findings.cut.clone(),
         not_decoded: None,
     };
-    let at = clock::wall().0.replace([':', '-'], "");
-    match diverged::save(state_dir, &at, about, &scene.parts, client.tool) {
-        Ok((path, about)) => kept(extra, &path, about),
+    let timestamp = clock::wall().0.replace([':', '-'], "");
+    match diverged::save(state_dir, &timestamp, about, &findings.parts, client.tool) {
+        Ok((path, about)) => examined_from_copy(extra, &path, about),
         Err(error) => {
-            let fault = format!(
+            let message = format!(
                 "cannot write to {}: {error} (retrying every {} s); hint: free disk space there",
                 state_dir.join("diverged").display(),
                 RETRY_INTERVAL.as_secs()
             );
-            Examined { extra: extra.clone(), verdict, copy: None, whole: false, fault: Some(fault), heartbeats: false }
+            Examined {
+                extra: extra.clone(),
+                verdict,
+                copy: None,
+                whole: false,
+                fault: Some(message),
+                heartbeats: false,
+            }
         }
     }
 }
 
-fn kept(extra: &GtidSet, path: &Path, about: About) -> Examined {
+fn examined_from_copy(extra: &GtidSet, path: &Path, about: About) -> Examined {
     let whole = about.cut.is_none();
-    let faults: Vec<String> = about.cut.into_iter().chain(about.not_decoded).collect();
+    let errors: Vec<String> = about.cut.into_iter().chain(about.not_decoded).collect();
     Examined {
         extra: extra.clone(),
         verdict: Verdict { unacknowledged: about.unacknowledged, why: about.why },
         copy: Some(path.display().to_string()),
         whole,
-        fault: (!faults.is_empty()).then(|| faults.join("; ")),
+        fault: (!errors.is_empty()).then(|| errors.join("; ")),
         heartbeats: false,
     }
 }
 
 /// Returns the earlier incarnations in the state file, which may not describe the current one yet.
 fn former_incarnations(state_dir: &Path) -> Vec<FormerIncarnation> {
-    let Some(seen) = store::last_seen(state_dir).read() else { return Vec::new() };
-    seen.as_former().into_iter().chain(seen.former).collect()
+    let Some(last_seen) = store::last_seen(state_dir).read() else { return Vec::new() };
+    last_seen.as_former().into_iter().chain(last_seen.former).collect()
 }
 
 struct BinlogFile {
@@ -222,7 +234,7 @@ struct BinlogFile {
     name: String,
     /// Only mysqld can read the file at `path`.
     encrypted: bool,
-    beginning: Preamble,
+    preamble: Preamble,
     found: Option<ScanResult>,
     /// The descriptor that `found` was read from.
     source: Option<Arc<File>>,
@@ -257,26 +269,26 @@ impl BinlogFindings {
             ));
         }
         let mut logs = logs(files, extra, decrypted)?;
-        for at in 0..logs.len() {
-            let behind = logs.get(at + 1).map(|next| next.beginning.previous.clone());
-            let before = logs[at].beginning.previous.clone();
+        for index in 0..logs.len() {
+            let after = logs.get(index + 1).map(|next| next.preamble.previous.clone());
+            let before = logs[index].preamble.previous.clone();
             let within = extra.subtract(&before);
             // The next file's `Previous_gtids` covers this file.
-            let within = behind.map_or_else(|| within.clone(), |behind| within.subtract(&within.subtract(&behind)));
+            let within = after.map_or_else(|| within.clone(), |after| within.subtract(&within.subtract(&after)));
             if within.is_empty() {
                 continue;
             }
-            let opened = if logs[at].encrypted {
-                let whole = decrypted.file(&logs[at].path);
-                File::open(whole.map_err(|why| manual_decryption_hint(&logs[0].path, extra, &why))?)
+            let opened = if logs[index].encrypted {
+                let decrypted_path = decrypted.file(&logs[index].path);
+                File::open(decrypted_path.map_err(|why| manual_decryption_hint(&logs[0].path, extra, &why))?)
             } else {
-                datadir::open_binary_log(files, &logs[at].path)
+                datadir::open_binary_log(files, &logs[index].path)
             };
-            let log = &mut logs[at];
+            let log = &mut logs[index];
             let (mut file, length) = buffered(&log.path, opened)?;
             let read = extract::read(&mut file, length, extra, schema, MAX_TRANSACTIONS, || false);
             log.source = Some(Arc::new(file.into_inner()));
-            log.found = Some(read.map_err(|fault| unreadable(&log.path, &fault))?);
+            log.found = Some(read.map_err(|error| parse_error(&log.path, &error))?);
         }
         let (parts, cut) = parts(&logs, extra, budget);
         Ok(Self { parts, traces: traces(&logs), cut, heartbeats: heartbeats(&logs, extra) })
@@ -286,20 +298,20 @@ impl BinlogFindings {
 /// Returns the binlogs that may contain `extra`, oldest first, going back to a start of mysqld.
 fn logs(files: &ServerFiles, extra: &GtidSet, decrypted: &Decrypted<'_>) -> Result<Vec<BinlogFile>, String> {
     let index = Path::new(&files.index);
-    let paths = datadir::binary_logs(index, Path::new(&files.datadir)).map_err(|error| readable(index, &error))?;
+    let paths = datadir::binary_logs(index, Path::new(&files.datadir)).map_err(|error| read_error(index, &error))?;
     let mut logs = Vec::new();
     for path in paths.iter().rev() {
-        let (beginning, encrypted) = match begin(path, datadir::open_binary_log(files, path))? {
+        let (preamble, encrypted) = match read_preamble(path, datadir::open_binary_log(files, path))? {
             Err(BinlogError::Encrypted) => {
-                let head = |path: &Path| begin(path, File::open(path))?.map_err(|fault| fault.to_string());
+                let head = |path: &Path| read_preamble(path, File::open(path))?.map_err(|error| error.to_string());
                 let read = decrypted.head(path, head);
                 (read.map_err(|why| manual_decryption_hint(&paths[0], extra, &why))?, true)
             }
-            found => (found.map_err(|fault| unreadable(path, &fault))?, false),
+            found => (found.map_err(|error| parse_error(path, &error))?, false),
         };
-        let done = beginning.at_start && extra.subtract(&beginning.previous) == *extra;
+        let done = preamble.at_start && extra.subtract(&preamble.previous) == *extra;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        logs.push(BinlogFile { path: path.clone(), name, encrypted, beginning, found: None, source: None });
+        logs.push(BinlogFile { path: path.clone(), name, encrypted, preamble, found: None, source: None });
         if done {
             break;
         }
@@ -308,27 +320,27 @@ fn logs(files: &ServerFiles, extra: &GtidSet, decrypted: &Decrypted<'_>) -> Resu
     Ok(logs)
 }
 
-fn begin(path: &Path, opened: io::Result<File>) -> Result<Result<Preamble, BinlogError>, String> {
+fn read_preamble(path: &Path, opened: io::Result<File>) -> Result<Result<Preamble, BinlogError>, String> {
     let (file, length) = buffered(path, opened)?;
     Ok(extract::read_preamble(file, length))
 }
 
 /// Returns a buffered reader and the file's current length.
 fn buffered(path: &Path, opened: io::Result<File>) -> Result<(BufReader<File>, u64), String> {
-    let file = opened.map_err(|error| readable(path, &error))?;
-    let length = file.metadata().map_err(|error| readable(path, &error))?.len();
-    Ok((BufReader::with_capacity(BUFFER, file), length))
+    let file = opened.map_err(|error| read_error(path, &error))?;
+    let length = file.metadata().map_err(|error| read_error(path, &error))?.len();
+    Ok((BufReader::with_capacity(BUFFER_BYTES, file), length))
 }
 
-fn readable(path: &Path, error: &dyn std::fmt::Display) -> String {
+fn read_error(path: &Path, error: &dyn std::fmt::Display) -> String {
     format!(
         "cannot read {}: {error}; hint: run the agent as root with CAP_DAC_OVERRIDE, or as mysqld's user",
         path.display()
     )
 }
 
-fn unreadable(path: &Path, fault: &dyn std::fmt::Display) -> String {
-    format!("cannot parse {}: {fault}; hint: read the file with mysqlbinlog --include-gtids", path.display())
+fn parse_error(path: &Path, error: &dyn std::fmt::Display) -> String {
+    format!("cannot parse {}: {error}; hint: read the file with mysqlbinlog --include-gtids", path.display())
 }
 
 /// Explains how to read encrypted binlogs manually. Only mysqld has the key.
@@ -348,22 +360,22 @@ fn parts(logs: &[BinlogFile], extra: &GtidSet, budget: u64) -> (Vec<Part>, Optio
     for log in logs {
         let (Some(found), Some(source)) = (&log.found, &log.source) else { continue };
         let mut ranges: Vec<(u64, u64)> = Vec::new();
-        for one in &found.wanted {
-            full |= count >= MAX_TRANSACTIONS || bytes + (one.end - one.at) > budget;
+        for transaction in &found.wanted {
+            full |= count >= MAX_TRANSACTIONS || bytes + (transaction.end - transaction.at) > budget;
             if full {
                 break;
             }
             count += 1;
-            bytes += one.end - one.at;
-            copied = copied.union(&one.gtid);
+            bytes += transaction.end - transaction.at;
+            copied = copied.union(&transaction.gtid);
             match ranges.last_mut() {
-                Some((_, end)) if *end == one.at => *end = one.end,
-                _ => ranges.push((one.at, one.end)),
+                Some((_, end)) if *end == transaction.at => *end = transaction.end,
+                _ => ranges.push((transaction.at, transaction.end)),
             }
         }
         full |= found.truncated;
         if !ranges.is_empty() {
-            parts.push(Part { file: log.path.clone(), source: source.clone(), head: log.beginning.head, ranges });
+            parts.push(Part { file: log.path.clone(), source: source.clone(), head: log.preamble.head, ranges });
         }
     }
     let missing = extra.subtract(&copied);
@@ -382,8 +394,10 @@ fn parts(logs: &[BinlogFile], extra: &GtidSet, budget: u64) -> (Vec<Part>, Optio
 /// Returns whether every transaction in `extra` is a heartbeat.
 fn heartbeats(logs: &[BinlogFile], extra: &GtidSet) -> bool {
     let found = logs.iter().filter_map(|log| log.found.as_ref()).flat_map(|found| &found.wanted);
-    let beats = found.filter(|one| one.heartbeat).fold(GtidSet::new(), |all, one| all.union(&one.gtid));
-    beats == *extra
+    let heartbeat_gtids = found
+        .filter(|transaction| transaction.heartbeat)
+        .fold(GtidSet::new(), |all, transaction| all.union(&transaction.gtid));
+    heartbeat_gtids == *extra
 }
 
 /// Returns a trace for each past incarnation whose binlog ends with errant transactions.
@@ -391,11 +405,11 @@ fn traces(logs: &[BinlogFile]) -> Vec<Trace> {
     let mut traces = Vec::new();
     let mut files: Vec<String> = Vec::new();
     for (log, next) in logs.iter().zip(logs.iter().skip(1)) {
-        if log.beginning.at_start {
+        if log.preamble.at_start {
             files.clear();
         }
         files.push(log.name.clone());
-        if let Some(found) = log.found.as_ref().filter(|found| next.beginning.at_start && !found.suffix.is_empty()) {
+        if let Some(found) = log.found.as_ref().filter(|found| next.preamble.at_start && !found.suffix.is_empty()) {
             traces.push(Trace { files: files.clone(), closed: found.closed, suffix: found.suffix.clone() });
         }
     }
@@ -416,37 +430,37 @@ mod tests {
     /// Covers a host without `mysqlbinlog`.
     #[test]
     fn encrypted_binlog_hint_is_given_once() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
         fs::write(at("auto.cnf"), "[auto]\nserver-uuid=u\n").unwrap();
         fs::write(at("binlog.index"), "./binlog.000007\n./binlog.000008\n").unwrap();
         for file in ["binlog.000007", "binlog.000008"] {
             fs::write(at(file), b"\xfdbin").unwrap();
         }
         let files = ServerFiles {
-            datadir: folder.path().display().to_string(),
+            datadir: dir.path().display().to_string(),
             index: at("binlog.index").display().to_string(),
             ..ServerFiles::default()
         };
         let extra: GtidSet = "3e11fa47-71ca-11e1-9e33-c80aa9429562:5".parse().unwrap();
-        let asked = ExamineRequest {
+        let request = ExamineRequest {
             extra: extra.clone(),
             server_uuid: "u".into(),
             files: Some(files),
             schema: "mysql_ha".into(),
         };
-        let tried = || examine(&at("state"), &asked, None, Client { tool: "no-such-tool".as_ref(), login: "" });
-        let fault = tried().fault.unwrap();
-        assert!(fault.ends_with(&format!("--include-gtids='{extra}' --to-last-log binlog.000007")), "{fault}");
+        let attempt = || examine(&at("state"), &request, None, Client { tool: "no-such-tool".as_ref(), login: "" });
+        let error = attempt().fault.unwrap();
+        assert!(error.ends_with(&format!("--include-gtids='{extra}' --to-last-log binlog.000007")), "{error}");
         let server = ServerCell::new(None, HighWaterMark::default(), None);
-        assert_eq!([(); 3].map(|()| keep(&server, &tried())), [true, false, false]);
+        assert_eq!([(); 3].map(|()| store_result(&server, &attempt())), [true, false, false]);
     }
 
     #[tokio::test]
     async fn leftover_decrypted_files_are_removed_at_startup() {
-        let folder = tempfile::tempdir().unwrap();
-        let left = folder.path().join("decrypted");
-        fs::create_dir(&left).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let leftover = dir.path().join("decrypted");
+        fs::create_dir(&leftover).unwrap();
         let text = "cluster: c\nname: db1\nzookeeper: {hosts: ['zk1:2181']}\nfailover: {durability: async}\nmysql: \
                     {socket: /s, user: a, password: b, advertise: 'db1:3306', replication: {user: r, password: s}}\n";
         let config = crate::config::parse(text, "agent.yaml", &|_| None).unwrap();
@@ -458,14 +472,14 @@ mod tests {
             guard: GuardFile::new("/nowhere".into(), "boot"),
             metrics: Arc::default(),
         };
-        let (state_dir, snapshot) = (folder.path().to_owned(), watch::channel(Arc::new(ClusterSnapshot::default())).1);
+        let (state_dir, snapshot) = (dir.path().to_owned(), watch::channel(Arc::new(ClusterSnapshot::default())).1);
         let (schema, login) = (String::new(), String::new());
         tokio::spawn(ErrantExaminer { state_dir, shared, snapshot, schema, login }.run());
         let gone = async {
-            while left.exists() {
+            while leftover.exists() {
                 sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(RETRY_INTERVAL, gone).await.expect("it stays");
+        timeout(RETRY_INTERVAL, gone).await.expect("the directory was not removed");
     }
 }

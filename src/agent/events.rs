@@ -18,18 +18,23 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Runs until the program ends. This is a separate task because its writes can block like any commit.
 pub async fn record_disabled_events(shared: Shared, target: Target, schema: String) {
     let mut conn = LazyConnection::new(target.clone());
-    let (mut left, mut refused) = (false, false);
+    let (mut already_waited, mut refused) = (false, false);
     loop {
         sleep(POLL_INTERVAL).await;
-        let writes = shared.decision.borrow().as_ref().filter(|it| it.heartbeat_write).map(|it| it.epoch);
-        let Some(epoch) = writes else {
-            (left, refused) = (false, false);
+        let writable_epoch = shared
+            .decision
+            .borrow()
+            .as_ref()
+            .filter(|decision| decision.heartbeat_write)
+            .map(|decision| decision.epoch);
+        let Some(epoch) = writable_epoch else {
+            (already_waited, refused) = (false, false);
             continue;
         };
         match record_disabled(&mut conn, &schema, POLL_TIMEOUT).await {
             // The promotion may still be enabling them.
-            Ok(true) if !left => {
-                left = true;
+            Ok(true) if !already_waited => {
+                already_waited = true;
                 sleep(RETRY_DELAY).await;
             }
             // Skip an adopted cluster (epoch 1): its events were already disabled, and nobody missed them.
@@ -39,9 +44,9 @@ pub async fn record_disabled_events(shared: Shared, target: Target, schema: Stri
                 sleep(RETRY_DELAY).await;
             }
             Ok(true) => {}
-            Ok(false) => (left, refused) = (false, false),
-            Err(fault) => {
-                debug!(error = %fault, "cannot record which scheduled events are disabled");
+            Ok(false) => (already_waited, refused) = (false, false),
+            Err(error) => {
+                debug!(%error, "cannot record which scheduled events are disabled");
                 sleep(RETRY_DELAY).await;
             }
         }

@@ -43,7 +43,7 @@ pub struct PanicFlag {
 pub fn on_panic() -> PanicFlag {
     let flag = PanicFlag::default();
     let raise = flag.clone();
-    let usual = std::panic::take_hook();
+    let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         if crate::driver::catches_panic() {
             return;
@@ -54,7 +54,7 @@ pub fn on_panic() -> PanicFlag {
             raise.wake.notify_one();
         }
         // Last, because writing to stderr can block.
-        usual(info);
+        previous_hook(info);
     }));
     flag
 }
@@ -67,7 +67,7 @@ pub struct Fencer {
     /// The time until which the server may be writable.
     pub deadline: Deadline,
     /// Fence requests from the control loop.
-    pub orders: mpsc::Receiver<Reason>,
+    pub requests: mpsc::Receiver<Reason>,
     /// Raised by a panic.
     pub panic: PanicFlag,
     /// Records that a fence killed mysqld.
@@ -75,19 +75,19 @@ pub struct Fencer {
     /// Events for the hooks.
     pub hooks: mpsc::Sender<HookRequest>,
     /// When the last fence ended.
-    pub last: Option<Moment>,
+    pub last_fence: Option<Moment>,
 }
 
 impl Fencer {
     /// Handles fence requests. Returns only after fencing in response to a panic.
     pub async fn run(mut self) {
         loop {
-            let Self { shared, fence, deadline, last, orders, panic, .. } = &mut self;
+            let Self { shared, fence, deadline, last_fence, requests, panic, .. } = &mut self;
             let reason = tokio::select! {
                 // After a panic the server is unsupervised, even if the lease is valid.
                 () = panic.wake.notified() => Reason::Fenced,
-                Some(reason) = orders.recv() => reason,
-                () = lease_ends(shared, deadline, *last) => Reason::LeaseLost,
+                Some(reason) = requests.recv() => reason,
+                () = lease_expiring(shared, deadline, *last_fence) => Reason::LeaseLost,
                 // Any other branch cancels this one, so a hung server cannot delay a fence here.
                 () = keep_open(shared, fence, deadline) => continue,
             };
@@ -97,7 +97,7 @@ impl Fencer {
                 error!(event = "panic", "exiting after a panic; fencing was attempted unless failover.mode is observe");
                 return;
             }
-            while self.orders.try_recv().is_ok() {}
+            while self.requests.try_recv().is_ok() {}
         }
     }
 
@@ -126,7 +126,7 @@ impl Fencer {
                 "the server did not become read-only immediately"
             );
         }
-        self.last = Some(now());
+        self.last_fence = Some(now());
         let ms = in_ms(now().since(started));
         match &report.fenced {
             Fenced::ReadOnly => info!(event = "fenced", %reason, ms, step = fence_step, "the server is read-only"),
@@ -172,9 +172,9 @@ async fn keep_open(shared: &Shared, fence: &mut Fence, deadline: &Deadline) {
     sleep(KEEPALIVE).await;
     // Split the time between the two connections.
     if let Some(limit) = keepalive_timeout(time_before_fence(shared, deadline), 2)
-        && let Err(fault) = fence.keep_open(limit).await
+        && let Err(error) = fence.keep_open(limit).await
     {
-        debug!(error = %fault, "cannot open the fencing connections");
+        debug!(%error, "cannot open the fencing connections");
     }
 }
 
@@ -187,14 +187,14 @@ fn time_before_fence(shared: &Shared, deadline: &Deadline) -> Duration {
 }
 
 /// Completes when the server may be writable and the lease is about to expire.
-async fn lease_ends(shared: &Shared, deadline: &Deadline, last: Option<Moment>) {
+async fn lease_expiring(shared: &Shared, deadline: &Deadline, last_fence: Option<Moment>) {
     loop {
         let at = now();
         let start = deadline.get().map(|until| until - shared.own.borrow().fencing_budget);
-        let rested = last.is_none_or(|last| at.since(last) > REFENCE_DELAY);
+        let delay_passed = last_fence.is_none_or(|last_fence| at.since(last_fence) > REFENCE_DELAY);
         let writable = shared.server.may_be_writable();
         // The control loop handles a removed deadline, because it knows who the primary is now.
-        if start.is_some_and(|start| at >= start) && rested && writable {
+        if start.is_some_and(|start| at >= start) && delay_passed && writable {
             return;
         }
         sleep(until_next_check(start, at)).await;

@@ -55,38 +55,44 @@ pub fn start(
     hooks: watch::Receiver<Hooks>,
     shared: &Shared,
     snapshots: watch::Receiver<Option<Arc<LoopSnapshot>>>,
-    notes: mpsc::Sender<Write>,
+    incidents: mpsc::Sender<Write>,
 ) -> mpsc::Sender<HookRequest> {
-    let (orders, ordered) = mpsc::channel(QUEUE_CAPACITY);
+    let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
     if config.failover.mode == Mode::Observe {
-        return orders;
+        return requests;
     }
-    let (jobs, waiting) = mpsc::channel(QUEUE_CAPACITY);
+    let (jobs, queue) = mpsc::channel(QUEUE_CAPACITY);
     let boot_id = shared.own.borrow().boot_id.clone();
     let file = store::term(config);
     let term = file.read().filter(|term| term.boot_id == boot_id).map(|term| term.value);
-    let follower =
-        HookScheduler { story: HookTracker::new(term), snapshots, orders: ordered, jobs, shared: shared.clone() };
-    let runner =
-        Runner { config: config.clone(), hooks, shared: shared.clone(), notes, term: Persisted::start(file), boot_id };
-    tokio::spawn(follower.run());
-    tokio::spawn(runner.run(waiting));
-    orders
+    let scheduler =
+        HookScheduler { tracker: HookTracker::new(term), snapshots, requests: receiver, jobs, shared: shared.clone() };
+    let runner = Runner {
+        config: config.clone(),
+        hooks,
+        shared: shared.clone(),
+        incidents,
+        term: Persisted::start(file),
+        boot_id,
+    };
+    tokio::spawn(scheduler.run());
+    tokio::spawn(runner.run(queue));
+    requests
 }
 
 /// Requests `pre_promote` and records the request for the next step. If the queue is full, that step asks again.
-pub fn ask(orders: &mpsc::Sender<HookRequest>, server: &ServerCell, occasion: String) {
-    let Ok(room) = orders.try_reserve() else { return };
-    let asked = HookRun { occasion, at: now(), answer: None };
+pub fn ask(requests: &mpsc::Sender<HookRequest>, server: &ServerCell, occasion: String) {
+    let Ok(permit) = requests.try_reserve() else { return };
+    let hook_run = HookRun { occasion, at: now(), answer: None };
     // Record before sending. Otherwise a fast hook's result would find no request and be lost.
-    server.update(|server| server.asked = Some(asked.clone()));
-    room.send(HookRequest::Ask(asked));
+    server.update(|server| server.asked = Some(hook_run.clone()));
+    permit.send(HookRequest::Ask(hook_run));
 }
 
 struct HookScheduler {
-    story: HookTracker,
+    tracker: HookTracker,
     snapshots: watch::Receiver<Option<Arc<LoopSnapshot>>>,
-    orders: mpsc::Receiver<HookRequest>,
+    requests: mpsc::Receiver<HookRequest>,
     jobs: mpsc::Sender<Job>,
     shared: Shared,
 }
@@ -95,9 +101,9 @@ impl HookScheduler {
     async fn run(mut self) {
         loop {
             let job = tokio::select! {
-                Some(order) = self.orders.recv() => Some(self.ordered(order)),
+                Some(request) = self.requests.recv() => Some(self.job_for_request(request)),
                 changed = self.snapshots.changed() => match changed {
-                    Ok(()) => self.seen(),
+                    Ok(()) => self.job_for_cycle(),
                     Err(_) => return,
                 },
             };
@@ -107,40 +113,40 @@ impl HookScheduler {
         }
     }
 
-    fn ordered(&self, order: HookRequest) -> Job {
-        let (event, reason, asked) = match order {
-            HookRequest::Ask(asked) => (Event::PrePromote, None, Some(asked)),
+    fn job_for_request(&self, request: HookRequest) -> Job {
+        let (event, reason, hook_run) = match request {
+            HookRequest::Ask(hook_run) => (Event::PrePromote, None, Some(hook_run)),
             HookRequest::Fenced(reason) => (Event::Fenced, Some(reason), None),
         };
         let last_cycle = self.snapshots.borrow();
         let call = last_cycle.as_ref().map(|last_cycle| {
             let ctx = Context { view: &last_cycle.view, now: last_cycle.at };
-            self.story.call(&ctx, event, reason.unwrap_or_else(|| HookTracker::cause(&ctx)))
+            self.tracker.call(&ctx, event, reason.unwrap_or_else(|| HookTracker::cause(&ctx)))
         });
-        (call.unwrap_or_else(|| Call::blind(event, reason.unwrap_or(Reason::Unknown))), asked)
+        (call.unwrap_or_else(|| Call::blind(event, reason.unwrap_or(Reason::Unknown))), hook_run)
     }
 
-    fn seen(&mut self) -> Option<Job> {
+    fn job_for_cycle(&mut self) -> Option<Job> {
         let last_cycle = self.snapshots.borrow_and_update().clone()?;
         let ctx = Context { view: &last_cycle.view, now: last_cycle.at };
-        Some((self.story.observe(&ctx, &last_cycle.decision)?, None))
+        Some((self.tracker.observe(&ctx, &last_cycle.decision)?, None))
     }
 
     fn queue(&self, job: Job) {
         if let Err(error) = self.jobs.try_send(job) {
-            let (call, asked) = error.into_inner();
+            let (call, hook_run) = error.into_inner();
             warn!(event = "hook_dropped", hook = call.event.name(), "skipping a hook: the hook queue is full");
-            answer(&self.shared, asked, Err("the hook queue is full".to_owned()));
+            record_result(&self.shared, hook_run, Err("the hook queue is full".to_owned()));
         }
     }
 }
 
-fn answer(shared: &Shared, asked: Option<HookRun>, said: Result<(), String>) {
-    let Some(question) = asked else { return };
+fn record_result(shared: &Shared, hook_run: Option<HookRun>, result: Result<(), String>) {
+    let Some(finished) = hook_run else { return };
     shared.server.update(|server| {
         // Ignore the result of a superseded request.
-        if let Some(asked) = server.asked.as_mut().filter(|asked| **asked == question) {
-            asked.answer = Some((said, now()));
+        if let Some(hook_run) = server.asked.as_mut().filter(|hook_run| **hook_run == finished) {
+            hook_run.answer = Some((result, now()));
         }
     });
 }
@@ -149,20 +155,20 @@ struct Runner {
     config: Config,
     hooks: watch::Receiver<Hooks>,
     shared: Shared,
-    notes: mpsc::Sender<Write>,
+    incidents: mpsc::Sender<Write>,
     term: Persisted<InBoot<u64>>,
     boot_id: String,
 }
 
 impl Runner {
-    async fn run(self, mut waiting: mpsc::Receiver<Job>) {
+    async fn run(self, mut queue: mpsc::Receiver<Job>) {
         let hidden = self.config.secret_variables();
-        while let Some((call, asked)) = waiting.recv().await {
-            let said = self.run_one(&call, &hidden).await;
-            if let Err(why) = &said {
+        while let Some((call, hook_run)) = queue.recv().await {
+            let result = self.run_one(&call, &hidden).await;
+            if let Err(why) = &result {
                 self.report(&call, why);
             }
-            answer(&self.shared, asked, said);
+            record_result(&self.shared, hook_run, result);
             // Record after completion, so that a restarted agent reruns an interrupted hook.
             match call.event {
                 Event::PostPromote => self.term.set(Some(InBoot { boot_id: self.boot_id.clone(), value: call.epoch })),
@@ -191,7 +197,7 @@ impl Runner {
             detail: format!("hooks.{} failed: {why}", call.event.name()),
         };
         let ops = vec![Op::Create(Path::NewIncident, Record::Incident(incident))];
-        if self.notes.try_send(Write { purpose: Purpose::Incident, ops }).is_err() {
+        if self.incidents.try_send(Write { purpose: Purpose::Incident, ops }).is_err() {
             warn!(event = "hook_failed", "cannot record the hook failure: the ZooKeeper write queue is full");
         }
     }
@@ -206,12 +212,12 @@ mod tests {
     use crate::model::high_water_mark::HighWaterMark;
 
     /// Simulates the fastest possible hook by checking for the request as it is sent.
-    struct Quick {
+    struct InstantHook {
         server: ServerCell,
         found: AtomicBool,
     }
 
-    impl Wake for Quick {
+    impl Wake for InstantHook {
         fn wake(self: Arc<Self>) {
             self.found.store(self.server.inspect(|server| server.asked.is_some()), Ordering::Relaxed);
         }
@@ -220,15 +226,15 @@ mod tests {
     #[test]
     fn hook_request_is_recorded_before_it_is_queued() {
         let server = ServerCell::new(None, HighWaterMark::default(), None);
-        let (orders, mut ordered) = mpsc::channel(1);
-        let quick = Arc::new(Quick { server: server.clone(), found: AtomicBool::new(false) });
-        let waker = Waker::from(quick.clone());
-        assert!(ordered.poll_recv(&mut Context::from_waker(&waker)).is_pending());
-        ask(&orders, &server, "epoch 8".to_owned());
-        assert!(quick.found.load(Ordering::Relaxed), "a quick hook finds no question");
+        let (requests, mut receiver) = mpsc::channel(1);
+        let hook = Arc::new(InstantHook { server: server.clone(), found: AtomicBool::new(false) });
+        let waker = Waker::from(hook.clone());
+        assert!(receiver.poll_recv(&mut Context::from_waker(&waker)).is_pending());
+        ask(&requests, &server, "epoch 8".to_owned());
+        assert!(hook.found.load(Ordering::Relaxed), "the request was queued before it was recorded");
 
         // The queue is still full, so the next step must ask again.
-        ask(&orders, &server, "epoch 9".to_owned());
-        assert_eq!(server.get().asked.map(|asked| asked.occasion), Some("epoch 8".to_owned()));
+        ask(&requests, &server, "epoch 9".to_owned());
+        assert_eq!(server.get().asked.map(|hook_run| hook_run.occasion), Some("epoch 8".to_owned()));
     }
 }

@@ -41,18 +41,18 @@ pub fn start(
     viewer: &Viewer,
     writer: &Writer,
 ) -> watch::Sender<Option<String>> {
-    let (keep, history) = watch::channel(None);
-    tokio::spawn(keep_history(writer.clone(), viewer.view(), keep));
+    let (history_sender, history) = watch::channel(None);
+    tokio::spawn(cache_history(writer.clone(), viewer.view(), history_sender));
     let handler = handler(shared.clone(), last_cycle, guard, history);
     let (listen, address) = watch::channel(None);
     listen_at(&listen, config);
     // Reserve half of the file descriptors for the rest of the agent.
-    let most = (raise_open_files(2 * CONNECTIONS) / 2).min(CONNECTIONS);
-    let limits = Limits { connections: usize::try_from(most).unwrap_or(1), timeout: REQUEST_TIMEOUT };
-    let who = server_header(&config.cluster, &config.name);
+    let max_connections = (raise_open_files(2 * CONNECTIONS) / 2).min(CONNECTIONS);
+    let limits = Limits { connections: usize::try_from(max_connections).unwrap_or(1), timeout: REQUEST_TIMEOUT };
+    let server_name = server_header(&config.cluster, &config.name);
     let thread = std::thread::Builder::new().name(HTTP_THREAD.to_owned()).spawn(move || {
         match tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build() {
-            Ok(runtime) => runtime.block_on(serve(address, who, limits, handler)),
+            Ok(runtime) => runtime.block_on(serve(address, server_name, limits, handler)),
             Err(error) => error!(event = "http_failed", %error, "cannot start the HTTP server's runtime"),
         }
     });
@@ -105,33 +105,33 @@ fn handler(
 }
 
 /// Caches the latest role changes. Refreshes after each promotion and periodically.
-async fn keep_history(
+async fn cache_history(
     writer: Writer,
     mut snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
-    keep: watch::Sender<Option<Arc<Vec<HistoryRecord>>>>,
+    history_sender: watch::Sender<Option<Arc<Vec<HistoryRecord>>>>,
 ) {
-    let opened = |snapshot: &ClusterSnapshot| {
+    let primary_epoch = |snapshot: &ClusterSnapshot| {
         let topology = snapshot.topology.record().filter(|topology| topology.primary.is_some())?;
         Some(topology.epoch)
     };
     loop {
-        let epoch = opened(&snapshot.borrow_and_update());
+        let epoch = primary_epoch(&snapshot.borrow_and_update());
         match writer.history(HISTORY).await {
-            Ok(records) => drop(keep.send_replace(Some(Arc::new(records)))),
+            Ok(records) => drop(history_sender.send_replace(Some(Arc::new(records)))),
             Err(why) => debug!(why, "cannot read the history"),
         }
         // The history record is written shortly after the role change becomes visible.
         sleep(Duration::from_secs(1)).await;
-        let newest = keep.borrow().as_ref().and_then(|records| records.last().map(|record| record.epoch));
-        let behind = keep.borrow().is_none() || (epoch.is_some_and(|epoch| epoch > 1) && newest != epoch);
-        let pause = if behind { Duration::from_secs(1) } else { HISTORY_REFRESH_INTERVAL };
+        let newest = history_sender.borrow().as_ref().and_then(|records| records.last().map(|record| record.epoch));
+        let stale = history_sender.borrow().is_none() || (epoch.is_some_and(|epoch| epoch > 1) && newest != epoch);
+        let delay = if stale { Duration::from_secs(1) } else { HISTORY_REFRESH_INTERVAL };
         let changes = async {
-            while opened(&snapshot.borrow_and_update()) == epoch {
+            while primary_epoch(&snapshot.borrow_and_update()) == epoch {
                 if snapshot.changed().await.is_err() {
                     return std::future::pending().await;
                 }
             }
         };
-        let _ = timeout(pause, changes).await;
+        let _ = timeout(delay, changes).await;
     }
 }

@@ -42,16 +42,16 @@ impl LastSeenRecorder {
     /// Runs until the program ends.
     pub async fn run(self) {
         let file = store::last_seen(&self.state_dir);
-        let start = move || (file.read(), Persisted::start_with_warning(file, |error| not_recorded(error)));
-        let Ok((mut noted, writer)) = spawn_blocking(start).await else { return };
+        let start = move || (file.read(), Persisted::start_with_warning(file, |error| warn_not_recorded(error)));
+        let Ok((mut stored, writer)) = spawn_blocking(start).await else { return };
         let mut changes = self.shared.server.changes();
         // Cached: disk access on every reading would cost a tenth of an idle agent's work.
         let mut known: Option<(String, IncarnationInfo)> = None;
-        let mut told = false;
+        let mut warned = false;
         while changes.changed().await.is_ok() {
             let (answers, facts) = {
                 let server = changes.borrow_and_update();
-                (answers(&server), server.facts.as_ref().map(|(facts, _)| facts.clone()))
+                (is_responsive(&server), server.facts.as_ref().map(|(facts, _)| facts.clone()))
             };
             let Some(mysqld) = self.mysqld.borrow().clone() else { continue };
             if !answers {
@@ -67,39 +67,39 @@ impl LastSeenRecorder {
                 continue;
             };
             if known.as_ref().is_none_or(|(incarnation, _)| *incarnation != facts.incarnation) {
-                let found = read_info(&facts, mysqld.clone()).await.unwrap_or_else(|error| {
-                    if !std::mem::replace(&mut told, true) {
-                        not_recorded(&error);
+                let new_info = read_info(&facts, mysqld.clone()).await.unwrap_or_else(|error| {
+                    if !std::mem::replace(&mut warned, true) {
+                        warn_not_recorded(&error);
                     }
                     None
                 });
-                known = found.map(|info| (facts.incarnation.clone(), info));
+                known = new_info.map(|info| (facts.incarnation.clone(), info));
             }
             let Some((_, info)) = &known else { continue };
-            let ending = !answers && nobody_listens(&self.endpoint).await && !mysqld.has_exited();
+            let ending = !answers && listener_closed(&self.endpoint).await && !mysqld.has_exited();
             let info = IncarnationInfo { answers, ending, ..info.clone() };
             let topology = self.snapshot.borrow().topology.record().cloned();
             let primary =
                 self.shared.decision.borrow().as_ref().is_some_and(|decision| decision.outcome.role == Role::Primary);
-            let seen = last_seen(&own.name, &own.cluster, &facts, info, topology.as_ref(), primary, noted.as_ref());
-            let Some(seen) = seen.filter(|seen| noted.as_ref() != Some(seen)) else { continue };
-            writer.set(Some(seen.clone()));
-            noted = Some(seen);
+            let record = last_seen(&own.name, &own.cluster, &facts, info, topology.as_ref(), primary, stored.as_ref());
+            let Some(record) = record.filter(|record| stored.as_ref() != Some(record)) else { continue };
+            writer.set(Some(record.clone()));
+            stored = Some(record);
         }
     }
 }
 
-fn not_recorded(error: &dyn std::fmt::Display) {
+fn warn_not_recorded(error: &dyn std::fmt::Display) {
     warn!(event = "not_noted", %error, "cannot record the server's state; 'prestart' will not rewind after a crash");
 }
 
 /// A clean shutdown closes the listener before any connection. A paused server keeps it open.
-async fn nobody_listens(endpoint: &Endpoint) -> bool {
+async fn listener_closed(endpoint: &Endpoint) -> bool {
     match endpoint {
         Endpoint::Socket(socket) => matches!(Mysqld::from_socket(socket), Err(FindError::NoListener { .. })),
         Endpoint::Tcp(HostPort { host, port }) => {
-            let answer = timeout(EXIT_GRACE, TcpStream::connect((host.as_str(), *port))).await;
-            matches!(answer, Ok(Err(refused)) if refused.kind() == ErrorKind::ConnectionRefused)
+            let result = timeout(EXIT_GRACE, TcpStream::connect((host.as_str(), *port))).await;
+            matches!(result, Ok(Err(refused)) if refused.kind() == ErrorKind::ConnectionRefused)
         }
     }
 }
@@ -109,7 +109,7 @@ const EXIT_GRACE: Duration = Duration::from_millis(300);
 
 /// Returns whether there is no sign of a clean shutdown, which releases commits that wait for an acknowledgement and
 /// closes connections.
-fn answers(server: &Server) -> bool {
+fn is_responsive(server: &Server) -> bool {
     server.health.is_up() && !server.is_down() && !server.probe_retrying
 }
 
@@ -132,34 +132,34 @@ struct IncarnationInfo {
 async fn read_info(facts: &ServerFacts, mysqld: Arc<Mysqld>) -> Result<Option<IncarnationInfo>, DatadirError> {
     let Some(files) = facts.files.clone() else { return Ok(None) };
     let Ok(owner) = mysqld.uid() else { return Ok(None) };
-    let looked = spawn_blocking(move || {
+    let result = spawn_blocking(move || {
         let newest = datadir::newest_binary_log(Path::new(&files.index), Path::new(&files.datadir)).ok();
         let log = newest.and_then(|path| Some(path.file_name()?.to_str()?.to_owned()));
         let file = datadir::file_id(Path::new(&files.temporary));
         file.map(|file| IncarnationInfo { file, owner, log, answers: true, ending: false })
     });
-    match looked.await {
-        Ok(looked) if !mysqld.has_exited() => looked.map(Some),
+    match result.await {
+        Ok(result) if !mysqld.has_exited() => result.map(Some),
         _ => Ok(None),
     }
 }
 
-/// Builds the current record. `primary` is whether the agent has that role. `noted` is the stored record; if it
+/// Builds the current record. `primary` is whether the agent has that role. `stored` is the previous record; if it
 /// describes an earlier incarnation, it only supplies `former`.
 fn last_seen(
-    me: &str,
+    name: &str,
     cluster: &str,
     facts: &ServerFacts,
     info: IncarnationInfo,
     topology: Option<&Topology>,
     primary: bool,
-    noted: Option<&LastSeen>,
+    stored: Option<&LastSeen>,
 ) -> Option<LastSeen> {
     let waited = facts.semi_sync.waits_for_any().is_some();
-    let ours = noted.filter(|noted| noted.cluster == cluster && noted.server_uuid == facts.server_uuid);
-    let before = ours.filter(|noted| noted.incarnation == info.file);
-    let writes = topology.filter(|topology| primary && topology.primary.as_deref() == Some(me));
-    let wrote = match writes {
+    let same_server = stored.filter(|stored| stored.cluster == cluster && stored.server_uuid == facts.server_uuid);
+    let before = same_server.filter(|stored| stored.incarnation == info.file);
+    let as_primary = topology.filter(|topology| primary && topology.primary.as_deref() == Some(name));
+    let wrote = match as_primary {
         Some(topology) => {
             let durability = &topology.durability;
             let lossless = durability.mode == DurabilityMode::Lossless && !durability.degraded;
@@ -186,7 +186,7 @@ fn last_seen(
         ending: info.ending || before.is_some_and(|before| before.ending),
         former: match before {
             Some(before) => before.former.clone(),
-            None => ours.and_then(LastSeen::as_former),
+            None => same_server.and_then(LastSeen::as_former),
         },
     })
 }
@@ -219,7 +219,7 @@ mod tests {
         }
     }
 
-    fn noted(wrote: Option<WriteConditions>) -> LastSeen {
+    fn stored_record(wrote: Option<WriteConditions>) -> LastSeen {
         LastSeen { wrote, ..last_seen("db1", "c", &facts(true), incarnation(1), None, false, None).unwrap() }
     }
 
@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn write_conditions_persist_for_the_incarnation() {
-        let before = noted(Some(WROTE));
+        let before = stored_record(Some(WROTE));
         let after = |waits, incarnation| {
             last_seen("db1", "c", &facts(waits), incarnation, None, false, Some(&before)).unwrap().wrote
         };
@@ -239,11 +239,11 @@ mod tests {
 
     #[test]
     fn shutdown_flag_persists_for_the_incarnation() {
-        let seen =
+        let record_after =
             |info, before: &LastSeen| last_seen("db1", "c", &facts(true), info, None, false, Some(before)).unwrap();
-        let told = seen(IncarnationInfo { ending: true, ..incarnation(1) }, &noted(Some(WROTE)));
-        assert!(told.ending && seen(incarnation(1), &told).ending);
-        assert!(!seen(incarnation(2), &told).ending);
+        let stopping = record_after(IncarnationInfo { ending: true, ..incarnation(1) }, &stored_record(Some(WROTE)));
+        assert!(stopping.ending && record_after(incarnation(1), &stopping).ending);
+        assert!(!record_after(incarnation(2), &stopping).ending);
     }
 
     #[test]
@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn incarnation_that_wrote_outlives_read_only_ones() {
-        let wrote = noted(Some(WROTE));
+        let wrote = stored_record(Some(WROTE));
         let next = |before: &LastSeen, born| {
             last_seen("db1", "c", &facts(true), incarnation(born), None, false, Some(before)).unwrap()
         };
@@ -262,8 +262,8 @@ mod tests {
             FormerIncarnation { log: "binlog.1".into(), wrote: WROTE, answers: true, unmanaged_replicas: false };
         let second = next(&wrote, 2);
         assert_eq!((second.wrote, second.former.as_ref()), (None, Some(&former)));
-        assert_eq!(next(&second, 2).former.as_ref(), Some(&former), "the same life once more");
-        assert_eq!(next(&second, 3).former.as_ref(), Some(&former), "and one that wrote nothing");
+        assert_eq!(next(&second, 2).former.as_ref(), Some(&former), "the same incarnation again");
+        assert_eq!(next(&second, 3).former.as_ref(), Some(&former), "a later incarnation that wrote nothing");
         let other = LastSeen { server_uuid: "another".into(), ..wrote };
         assert_eq!(next(&other, 2).former, None);
     }

@@ -54,12 +54,12 @@ pub fn in_epoch(epoch: u64) {
 /// Returns the filter for `level`. Other crates get a stricter one: during an outage the ZooKeeper client logs ten
 /// connection attempts per second, which [`crate::zookeeper::session`] summarizes once.
 fn level_filter(level: LevelFilter) -> Targets {
-    let of_others = match level {
+    let dependency_level = match level {
         LevelFilter::TRACE => LevelFilter::TRACE,
         LevelFilter::DEBUG => LevelFilter::INFO,
         _ => LevelFilter::ERROR,
     };
-    Targets::new().with_default(of_others).with_target(env!("CARGO_CRATE_NAME"), level)
+    Targets::new().with_default(dependency_level).with_target(env!("CARGO_CRATE_NAME"), level)
 }
 
 /// Starts logging at this level. Called once.
@@ -78,14 +78,14 @@ pub fn start(level: LevelFilter, cluster: &str, name: &str) -> Log {
     Log::Stderr(lines)
 }
 
-fn were_dropped(count: u64) -> String {
+fn dropped_message(count: u64) -> String {
     format!("{count} log lines were dropped: the log destination was slow or unavailable")
 }
 
 fn to_stderr(line: Vec<u8>, dropped: u64) {
     let mut stderr = std::io::stderr().lock();
     if dropped > 0 {
-        let _ = writeln!(stderr, "{}", were_dropped(dropped));
+        let _ = writeln!(stderr, "{}", dropped_message(dropped));
     }
     let _ = stderr.write_all(&line);
 }
@@ -106,7 +106,7 @@ fn to_journal(fields: [(&'static str, String); 2]) -> impl FnMut(Entry, u64) {
         };
         if lost > 0 {
             let fields =
-                Fields { message: were_dropped(lost), pairs: vec![("event", "log_dropped".to_owned())], epoch: 0 };
+                Fields { message: dropped_message(lost), pairs: vec![("event", "log_dropped".to_owned())], epoch: 0 };
             if send(journal, &Entry { level: log::Level::Warn, target: entry.target, fields }).is_ok() {
                 lost = 0;
             }
@@ -239,8 +239,8 @@ impl log::kv::Source for Fields {
         self.pairs
             .iter()
             .try_for_each(|(name, value)| visitor.visit_pair(Key::from_str(name), Value::from(value.as_str())))?;
-        let named = self.epoch == 0 || self.pairs.iter().any(|(name, _)| *name == "epoch");
-        if named { Ok(()) } else { visitor.visit_pair(Key::from_str("epoch"), Value::from(self.epoch)) }
+        let has_epoch = self.epoch == 0 || self.pairs.iter().any(|(name, _)| *name == "epoch");
+        if has_epoch { Ok(()) } else { visitor.visit_pair(Key::from_str("epoch"), Value::from(self.epoch)) }
     }
 }
 
@@ -270,11 +270,19 @@ mod tests {
     fn other_crates_log_at_a_higher_threshold() {
         let all = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG, Level::TRACE];
         let levels = [(Level::INFO, Level::ERROR), (Level::DEBUG, Level::INFO), (Level::TRACE, Level::TRACE)];
-        for (level, of_others) in levels {
+        for (level, dependency_level) in levels {
             let filter = level_filter(LevelFilter::from_level(level));
-            for said in all {
-                assert_eq!(filter.would_enable(module_path!(), &said), said <= level, "{said} of ours at {level}");
-                assert_eq!(filter.would_enable("another", &said), said <= of_others, "{said} of others at {level}");
+            for event_level in all {
+                assert_eq!(
+                    filter.would_enable(module_path!(), &event_level),
+                    event_level <= level,
+                    "{event_level} from this crate at {level}"
+                );
+                assert_eq!(
+                    filter.would_enable("another", &event_level),
+                    event_level <= dependency_level,
+                    "{event_level} from another crate at {level}"
+                );
             }
         }
     }

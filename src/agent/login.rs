@@ -20,7 +20,7 @@ pub async fn watch_login(server: ServerCell, target: Target, replication: Option
     loop {
         let refused = match Connection::open(&target, LOGIN_TIMEOUT).await {
             Ok(_) => expired_password(replication.as_ref()).await,
-            Err(fault @ (MysqlError::AccessDenied { .. } | MysqlError::Tls { .. })) => Some(fault.to_string()),
+            Err(error @ (MysqlError::AccessDenied { .. } | MysqlError::Tls { .. })) => Some(error.to_string()),
             // Not an account problem. The probes report an unresponsive server.
             Err(_) => server.inspect(|server| server.login_refused.clone()),
         };

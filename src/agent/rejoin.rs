@@ -36,7 +36,7 @@ pub struct RejoinWatcher {
     pub target: Target,
     pub mysqld: MysqldWatch,
     /// Finished rejoin requests.
-    pub ended: mpsc::Receiver<RejoinResult>,
+    pub results: mpsc::Receiver<RejoinResult>,
 }
 
 impl RejoinWatcher {
@@ -46,7 +46,7 @@ impl RejoinWatcher {
         loop {
             tokio::select! {
                 () = sleep(POLL_INTERVAL) => {}
-                Some(ended) = self.ended.recv() => self.end(ended).await,
+                Some(result) = self.results.recv() => self.end(result).await,
             }
             self.poll_request().await;
             if self.shared.server.inspect(|server| server.clone_record.is_some()) {
@@ -88,34 +88,34 @@ impl RejoinWatcher {
 
     async fn poll_clone(&self, conn: &mut LazyConnection) {
         let incarnation = current_incarnation(&self.mysqld, &self.shared.own.borrow().boot_id);
-        let Ok(said) = clone::status(conn, QUERY_TIMEOUT).await else { return };
+        let Ok(status) = clone::status(conn, QUERY_TIMEOUT).await else { return };
         self.shared.server.update(|server| {
             let before = server
                 .cloning
                 .as_ref()
-                .filter(|before| before.said.bytes == said.bytes && before.said.stage == said.stage);
+                .filter(|before| before.said.bytes == status.bytes && before.said.stage == status.stage);
             let grew = before.map_or_else(now, |before| before.grew);
-            server.cloning = Some(CloneProgress { incarnation, said, grew });
+            server.cloning = Some(CloneProgress { incarnation, said: status, grew });
         });
     }
 
     /// Removes a finished rejoin from disk and memory. A newer request is kept.
-    async fn end(&self, ended: RejoinResult) {
-        let (folder, operation) = (self.state_dir.clone(), ended.operation.clone());
+    async fn end(&self, result: RejoinResult) {
+        let (state_dir, operation) = (self.state_dir.clone(), result.operation.clone());
         let cleared = with_timeout(DISK_TIMEOUT, move || {
-            if store::rejoin_request(&folder).try_read()?.is_some_and(|request| request.operation == operation) {
-                store::rejoin_request(&folder).remove()?;
+            if store::rejoin_request(&state_dir).try_read()?.is_some_and(|request| request.operation == operation) {
+                store::rejoin_request(&state_dir).remove()?;
             }
-            store::clone_state(&folder).remove()
+            store::clone_state(&state_dir).remove()
         });
         if let Err(why) = cleared.await {
             return warn!(event = "note_kept", %why, "cannot remove the state files of a finished rejoin, retrying");
         }
-        info!(event = "rejoined", done = ended.done, operation = ended.operation, "{}", ended.detail);
+        info!(event = "rejoined", done = result.done, operation = result.operation, "{}", result.detail);
         self.shared.server.update(|server| {
-            let request = server.rejoin.take_if(|request| request.operation == ended.operation);
+            let request = server.rejoin.take_if(|request| request.operation == result.operation);
             // The filter may still have been set when the request arrived.
-            if ended.done && request.is_some_and(|request| request.data_complete) {
+            if result.done && request.is_some_and(|request| request.data_complete) {
                 server.filtered = None;
             }
             // A restored backup has replaced the data that was compared.
@@ -123,7 +123,7 @@ impl RejoinWatcher {
                 server.errant = Default::default();
             }
             (server.clone_record, server.cloning) = (None, None);
-            server.rejoined = Some(ended);
+            server.rejoined = Some(result);
         });
     }
 }
@@ -139,19 +139,19 @@ pub async fn persist_clone_start(
     incarnation: String,
     before: Option<String>,
 ) -> Result<bool, String> {
-    let MysqlAction::Clone(begin) = action else { return Ok(false) };
-    let CloneParams { donor, operation, from, attempt, dropped, .. } = begin.as_ref();
-    let begins = |copy: &CloneRecord| copy.operation == *operation && copy.attempt >= *attempt;
-    let begun = server.inspect(|server| server.clone_record.as_ref().is_some_and(begins));
-    if begun {
+    let MysqlAction::Clone(params) = action else { return Ok(false) };
+    let CloneParams { donor, operation, from, attempt, dropped, .. } = params.as_ref();
+    let same_attempt = |record: &CloneRecord| record.operation == *operation && record.attempt >= *attempt;
+    let already_started = server.inspect(|server| server.clone_record.as_ref().is_some_and(same_attempt));
+    if already_started {
         return Ok(false);
     }
     // An attempt that dropped the data also removed the UUID, so keep the recorded one.
     let server_uuid = server.inspect(|server| match &server.clone_record {
-        Some(copy) if *dropped => copy.server_uuid.clone(),
+        Some(record) if *dropped => record.server_uuid.clone(),
         _ => server.facts.as_ref().map(|(facts, _)| facts.server_uuid.clone()),
     });
-    let copy = CloneRecord {
+    let record = CloneRecord {
         operation: operation.clone(),
         donor: donor.clone(),
         from: from.clone(),
@@ -161,11 +161,11 @@ pub async fn persist_clone_start(
         dropped: *dropped,
         server_uuid,
     };
-    let (folder, noted) = (state_dir.to_owned(), copy.clone());
-    with_timeout(DISK_TIMEOUT, move || store::clone_state(&folder).write(&noted))
+    let (state_dir, to_write) = (state_dir.to_owned(), record.clone());
+    with_timeout(DISK_TIMEOUT, move || store::clone_state(&state_dir).write(&to_write))
         .await
         .map_err(|error| error.to_string())?;
-    server.update(|server| (server.clone_record, server.cloning) = (Some(copy), None));
+    server.update(|server| (server.clone_record, server.cloning) = (Some(record), None));
     Ok(true)
 }
 
@@ -176,10 +176,10 @@ pub async fn persist_clone_start(
 pub async fn persist_clone_done(state_dir: &Path, server: &ServerCell, operation: &str) -> Result<(), String> {
     let request =
         RejoinRequest { operation: operation.to_owned(), clone: false, data_complete: false, from: None, epoch: None };
-    let (folder, noted) = (state_dir.to_owned(), request.clone());
+    let (state_dir, to_write) = (state_dir.to_owned(), request.clone());
     with_timeout(DISK_TIMEOUT, move || {
-        store::rejoin_request(&folder).write(&noted)?;
-        store::clone_state(&folder).remove()
+        store::rejoin_request(&state_dir).write(&to_write)?;
+        store::clone_state(&state_dir).remove()
     })
     .await
     .map_err(|error| error.to_string())?;
@@ -203,6 +203,6 @@ pub async fn persist_clone_done(state_dir: &Path, server: &ServerCell, operation
 /// Returns whether the server kept its UUID through the clone and can therefore reuse GTIDs. This happens if `auto.cnf`
 /// could not be removed, mysqld restarted first, or no agent was running.
 fn keeps_uuid(server: &Server) -> bool {
-    let before = server.clone_record.as_ref().and_then(|copy| copy.server_uuid.as_ref());
+    let before = server.clone_record.as_ref().and_then(|record| record.server_uuid.as_ref());
     before.is_some() && before == server.facts.as_ref().map(|(facts, _)| &facts.server_uuid)
 }

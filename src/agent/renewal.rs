@@ -44,13 +44,13 @@ pub struct RenewalTask {
     /// The session in which the agent last registered.
     pub session: i64,
     /// The last registration error that was logged.
-    pub nameless: Option<String>,
+    pub registration_error: Option<String>,
     /// Since when the agent's node has existed but been missing from the snapshot.
-    pub unseen: Option<Moment>,
+    pub missing_since: Option<Moment>,
     /// Whether a guard runs on this host. `None` before the first check.
     pub guard: watch::Receiver<Option<bool>>,
     /// Requests from the control loop to publish a change immediately.
-    pub hurry: mpsc::Receiver<()>,
+    pub publish_now: mpsc::Receiver<()>,
 }
 
 impl RenewalTask {
@@ -59,7 +59,7 @@ impl RenewalTask {
         let mut schedule = Schedule::new(self.shared.own.borrow().renew_interval, now());
         loop {
             if let Some(trigger) = schedule.start(now()) {
-                let renewal = self.once().await;
+                let renewal = self.renew_or_publish().await;
                 schedule.finish(&renewal, now());
                 if trigger != Trigger::Retry {
                     self.verify_registration();
@@ -69,7 +69,7 @@ impl RenewalTask {
             tokio::select! {
                 id = new_session(self.snapshot.clone(), schedule.session()) => schedule.on_session(id),
                 () = sleep(schedule.deadline().until(now())) => {}
-                Some(()) = self.hurry.recv() => schedule.request(),
+                Some(()) = self.publish_now.recv() => schedule.request(),
             }
         }
     }
@@ -96,7 +96,7 @@ impl RenewalTask {
             return self.log_registration_failure(why);
         }
         match self.name.claim(record, true, &mut self.snapshot).await {
-            Ok(()) => (self.session, self.nameless) = (id, None),
+            Ok(()) => (self.session, self.registration_error) = (id, None),
             Err(error @ RegistrationError::Taken { .. }) => {
                 let _ = self.fatal.send((Exit::Refused, error.to_string())).await;
             }
@@ -107,35 +107,35 @@ impl RenewalTask {
 
     /// Logs why registration fails. An unregistered agent makes no decisions, and nothing else explains that.
     fn log_registration_failure(&mut self, why: String) {
-        if self.nameless.as_ref() != Some(&why) {
+        if self.registration_error.as_ref() != Some(&why) {
             warn!(event = "nameless", why, "cannot register this agent in ZooKeeper, retrying");
-            self.nameless = Some(why);
+            self.registration_error = Some(why);
         }
     }
 
     /// Detects a stale ZooKeeper server: the leader accepts writes to our node, but reads do not show it. Decisions
     /// could otherwise stall forever ([`crate::zookeeper::session::SessionHandle::report_inconsistency`]).
     fn verify_registration(&mut self) {
-        let (patience, own) = {
+        let (grace, own) = {
             let own = self.shared.own.borrow();
             (own.op_timeout + own.renew_interval, own.name.clone())
         };
         let snapshot = self.snapshot.borrow().clone();
         let Session::Connected { id, .. } = snapshot.session else {
-            self.unseen = None;
+            self.missing_since = None;
             return;
         };
-        let shown = snapshot.agent_in(&own, id).is_some();
-        if shown || !snapshot.complete || id != self.session {
-            self.unseen = None;
-        } else if now() >= *self.unseen.get_or_insert_with(now) + patience {
-            self.unseen = None;
+        let visible = snapshot.agent_in(&own, id).is_some();
+        if visible || !snapshot.complete || id != self.session {
+            self.missing_since = None;
+        } else if now() >= *self.missing_since.get_or_insert_with(now) + grace {
+            self.missing_since = None;
             self.writer.doubt(&format!("agents/{own} exists, but is missing on this ZooKeeper server"));
         }
     }
 
     /// Renews the lease, or only publishes the observation if none is held.
-    async fn once(&mut self) -> Renewal {
+    async fn renew_or_publish(&mut self) -> Renewal {
         let record = self.record();
         self.ensure_registered(&record).await;
         let decision = self.shared.decision.borrow().clone();
@@ -165,8 +165,9 @@ impl RenewalTask {
 
 /// Waits for a session other than `known` and returns its id.
 async fn new_session(mut snapshot: watch::Receiver<Arc<ClusterSnapshot>>, known: i64) -> i64 {
-    let found = snapshot.wait_for(|seen| matches!(seen.session, Session::Connected { id, .. } if id != known)).await;
-    match found.map(|seen| seen.session) {
+    let found =
+        snapshot.wait_for(|snapshot| matches!(snapshot.session, Session::Connected { id, .. } if id != known)).await;
+    match found.map(|snapshot| snapshot.session) {
         Ok(Session::Connected { id, .. }) => id,
         // The sender is gone, so the program is exiting.
         _ => std::future::pending().await,
@@ -182,36 +183,37 @@ async fn new_session(mut snapshot: watch::Receiver<Arc<ClusterSnapshot>>, known:
 ///
 /// With the failsafe, the file holds the later of the lease deadline and the failsafe deadline.
 pub async fn mirror(
-    mut held: watch::Receiver<Option<LocalLease>>,
+    mut leases: watch::Receiver<Option<LocalLease>>,
     mut acknowledged: watch::Receiver<Option<Moment>>,
     mut file: Option<LeaseFile>,
-    on: watch::Sender<Option<LocalLease>>,
+    forward: watch::Sender<Option<LocalLease>>,
 ) {
-    let mut complained = false;
+    let mut warned = false;
     let mut written = None;
     loop {
         tokio::select! {
-            changed = held.changed() => if changed.is_err() { return },
+            changed = leases.changed() => if changed.is_err() { return },
             // Retry a failed write. After a release, no renewal would.
-            () = sleep(LEASE_FILE_RETRY), if complained => {}
+            () = sleep(LEASE_FILE_RETRY), if warned => {}
             // An acknowledged heartbeat moves the deadline only while the lease is not being renewed.
             Ok(()) = acknowledged.changed() => {
-                let lease = held.borrow().clone();
+                let lease = leases.borrow().clone();
                 if writable_until(lease.as_ref(), *acknowledged.borrow_and_update()) == written {
                     continue;
                 }
             }
         }
-        let lease = held.borrow_and_update().clone();
-        let known = lease.as_ref().zip(on.borrow().as_ref()).is_some_and(|(new, old)| allows_no_more(new, old));
-        if known {
-            on.send_replace(lease.clone());
+        let lease = leases.borrow_and_update().clone();
+        let is_renewal =
+            lease.as_ref().zip(forward.borrow().as_ref()).is_some_and(|(new, old)| allows_no_more(new, old));
+        if is_renewal {
+            forward.send_replace(lease.clone());
         }
         written = writable_until(lease.as_ref(), *acknowledged.borrow_and_update());
         match file.as_mut().map_or(Ok(()), |file| file.write(written)) {
-            Ok(()) => complained = false,
-            Err(error) if !complained => {
-                complained = true;
+            Ok(()) => warned = false,
+            Err(error) if !warned => {
+                warned = true;
                 warn!(
                     event = "lease_file", %error,
                     "cannot write the lease file; the guard or a restarted agent will fence the server"
@@ -219,8 +221,8 @@ pub async fn mirror(
             }
             Err(_) => {}
         }
-        if !known {
-            on.send_replace(lease);
+        if !is_renewal {
+            forward.send_replace(lease);
         }
     }
 }
@@ -231,24 +233,24 @@ fn allows_no_more(new: &LocalLease, old: &LocalLease) -> bool {
 
 /// Periodically checks whether the guard is running, for the agent's record and the log.
 pub async fn watch_guard(path: std::path::PathBuf, guard: watch::Sender<Option<bool>>) {
-    let (mut told, mut before) = (None, true);
+    let (mut logged, mut was_running) = (None, true);
     loop {
-        let looked = path.clone();
-        let holder = tokio::task::spawn_blocking(move || presence::holder(&looked)).await;
-        let runs = holder.is_ok_and(|holder| holder.is_some());
-        guard.send_replace(Some(runs));
+        let guard_path = path.clone();
+        let holder = tokio::task::spawn_blocking(move || presence::holder(&guard_path)).await;
+        let running = holder.is_ok_and(|holder| holder.is_some());
+        guard.send_replace(Some(running));
         // Warn only after two misses, because agent and guard start together at boot and after an upgrade.
-        let certain = runs || !before;
-        before = runs;
-        if certain && told.replace(runs) != Some(runs) {
-            log_guard_state(runs);
+        let certain = running || !was_running;
+        was_running = running;
+        if certain && logged.replace(running) != Some(running) {
+            log_guard_state(running);
         }
         sleep(GUARD_CHECK_INTERVAL).await;
     }
 }
 
-fn log_guard_state(runs: bool) {
-    if runs {
+fn log_guard_state(running: bool) {
+    if running {
         info!(event = "guard_present", "the guard is running");
     } else {
         warn!(
@@ -266,23 +268,24 @@ mod tests {
     use super::*;
     use crate::host::lease_file;
 
-    fn held(until: u64, opened: bool) -> Option<LocalLease> {
+    fn lease_until(until: u64, opened: bool) -> Option<LocalLease> {
         Some(LocalLease { epoch: 1, until: Moment(until), opened, inherited: false, proof: Duration::ZERO })
     }
 
     /// The lease is in the file before any task can see it (case 6 in `src/guard/mod.rs`).
     #[tokio::test]
     async fn lease_is_written_to_the_file_before_it_is_used() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("lease");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lease");
         let file = LeaseFile::open(&path, "boot", "agent").unwrap();
-        let (leases, from) = watch::channel(None);
-        let (on, mut passed) = watch::channel(None);
-        tokio::spawn(mirror(from, watch::channel(None).1, Some(file), on));
-        for (lease, expected) in [(held(5, false), None), (held(5, true), Some(Moment(5))), (None, None)] {
+        let (leases, receiver) = watch::channel(None);
+        let (forward, mut forwarded) = watch::channel(None);
+        tokio::spawn(mirror(receiver, watch::channel(None).1, Some(file), forward));
+        for (lease, expected) in [(lease_until(5, false), None), (lease_until(5, true), Some(Moment(5))), (None, None)]
+        {
             leases.send_replace(lease.clone());
-            passed.changed().await.unwrap();
-            assert_eq!(*passed.borrow_and_update(), lease);
+            forwarded.changed().await.unwrap();
+            assert_eq!(*forwarded.borrow_and_update(), lease);
             let state = lease_file::read(&path).unwrap().unwrap().unwrap();
             assert_eq!(state.until, expected, "{lease:?}");
         }
@@ -291,46 +294,46 @@ mod tests {
     /// The guard must see the same deadline as the fencing task.
     #[tokio::test]
     async fn lease_file_holds_the_later_of_lease_and_failsafe_deadline() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("lease");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lease");
         let file = LeaseFile::open(&path, "boot", "agent").unwrap();
-        let (leases, from) = watch::channel(None);
+        let (leases, receiver) = watch::channel(None);
         let (acknowledgements, acknowledged) = watch::channel(None);
-        let (on, mut passed) = watch::channel(None);
-        tokio::spawn(mirror(from, acknowledged, Some(file), on));
-        let said = || lease_file::read(&path).unwrap().unwrap().unwrap().until;
-        leases.send_replace(held(5, true));
-        passed.changed().await.unwrap();
-        assert_eq!(said(), Some(Moment(5)));
+        let (forward, mut forwarded) = watch::channel(None);
+        tokio::spawn(mirror(receiver, acknowledged, Some(file), forward));
+        let file_deadline = || lease_file::read(&path).unwrap().unwrap().unwrap().until;
+        leases.send_replace(lease_until(5, true));
+        forwarded.changed().await.unwrap();
+        assert_eq!(file_deadline(), Some(Moment(5)));
         for (acknowledged, expected) in [(Some(9), 9), (Some(12), 12), (None, 5)] {
             acknowledgements.send_replace(acknowledged.map(Moment));
-            passed.changed().await.unwrap();
-            assert_eq!(said(), Some(Moment(expected)));
+            forwarded.changed().await.unwrap();
+            assert_eq!(file_deadline(), Some(Moment(expected)));
         }
         acknowledgements.send_replace(Some(Moment(20)));
-        passed.changed().await.unwrap();
-        leases.send_replace(held(15, true));
-        passed.changed().await.unwrap();
-        assert_eq!(said(), Some(Moment(20)), "a renewal takes nothing away");
+        forwarded.changed().await.unwrap();
+        leases.send_replace(lease_until(15, true));
+        forwarded.changed().await.unwrap();
+        assert_eq!(file_deadline(), Some(Moment(20)), "a renewal does not shorten the deadline");
         leases.send_replace(None);
-        passed.changed().await.unwrap();
-        assert_eq!(said(), None, "without a lease acknowledgements prolong nothing");
+        forwarded.changed().await.unwrap();
+        assert_eq!(file_deadline(), None, "acknowledgements need a lease");
     }
 
     #[tokio::test]
     async fn unwritable_lease_file_does_not_block() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("run/lease");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("run/lease");
         let file = LeaseFile::open(&path, "boot", "agent").unwrap();
-        std::fs::remove_dir_all(folder.path().join("run")).unwrap();
-        std::fs::write(folder.path().join("run"), "in the way").unwrap();
-        let (leases, from) = watch::channel(None);
-        let (on, mut passed) = watch::channel(None);
-        tokio::spawn(mirror(from, watch::channel(None).1, Some(file), on));
-        for lease in [held(5, true), held(6, true), None] {
+        std::fs::remove_dir_all(dir.path().join("run")).unwrap();
+        std::fs::write(dir.path().join("run"), "in the way").unwrap();
+        let (leases, receiver) = watch::channel(None);
+        let (forward, mut forwarded) = watch::channel(None);
+        tokio::spawn(mirror(receiver, watch::channel(None).1, Some(file), forward));
+        for lease in [lease_until(5, true), lease_until(6, true), None] {
             leases.send_replace(lease.clone());
-            tokio::time::timeout(Duration::from_secs(30), passed.changed()).await.unwrap().unwrap();
-            assert_eq!(*passed.borrow_and_update(), lease);
+            tokio::time::timeout(Duration::from_secs(30), forwarded.changed()).await.unwrap().unwrap();
+            assert_eq!(*forwarded.borrow_and_update(), lease);
         }
     }
 }

@@ -11,7 +11,7 @@ pub struct RoleChanges {
     /// The latest epoch seen with a primary.
     epoch: Option<u64>,
     /// The id and progress of the last switchover seen.
-    switch: Option<(String, Progress)>,
+    switchover: Option<(String, Progress)>,
 }
 
 impl RoleChanges {
@@ -47,8 +47,8 @@ impl RoleChanges {
     /// The original primary's agent counts a refused or undone switchover.
     fn count_switchover(&mut self, view: &View, metrics: &Metrics, first: bool) {
         let request = view.snapshot.switchover.record();
-        let now = request.map(|request| (request.operation.clone(), request.progress));
-        if std::mem::replace(&mut self.switch, now.clone()) == now || first {
+        let current = request.map(|request| (request.operation.clone(), request.progress));
+        if std::mem::replace(&mut self.switchover, current.clone()) == current || first {
             return;
         }
         let Some(request) = request.filter(|request| request.from == view.own.name && !request.after_loss) else {

@@ -265,11 +265,11 @@ impl Startup {
             shared: shared.clone(),
             fence: mysqld::fence(&config, mysqld.clone()),
             deadline: deadline.clone(),
-            orders: ordered,
+            requests: ordered,
             panic,
             killed: ExitRecord::new(&config),
             hooks: hooks.clone(),
-            last: None,
+            last_fence: None,
         };
         let fenced = tokio::spawn(fencer.run());
         let (mirrored, held) = watch::channel(None);
@@ -292,10 +292,10 @@ impl Startup {
             writer: writer.clone(),
             snapshot: viewer.view(),
             session: 0,
-            nameless: None,
-            unseen: None,
+            registration_error: None,
+            missing_since: None,
             guard,
-            hurry: hurried,
+            publish_now: hurried,
             fatal: fatal.clone(),
         };
         let listen = http::start(&config, &shared, last_cycle, renewals.guard.clone(), &viewer, &writer);
@@ -345,7 +345,7 @@ impl Startup {
                 shared: shared.clone(),
                 target: own_target(&config),
                 mysqld: mysqld.clone(),
-                ended: rejoin_results,
+                results: rejoin_results,
             };
             tokio::spawn(rejoins.run());
         }
@@ -410,7 +410,9 @@ async fn watch_unit(config: &Config, mysql: &MysqlExecutor, mysqld: MysqldWatch,
     let copied = mysql.handle.lock().await.control().copied();
     let shared = mysql.shared.clone();
     let systemctl = Systemctl::default();
-    tokio::spawn(UnitWatcher { name, systemctl, shared, orders, mysqld, copied, stop_file }.run());
+    tokio::spawn(
+        UnitWatcher { name, systemctl, shared, start_requests: orders, mysqld, clone_done: copied, stop_file }.run(),
+    );
 }
 
 /// Returns an unexpired lease left by the previous process in this boot. The server may stay writable under it.

@@ -27,10 +27,10 @@ pub struct UnitWatcher {
     /// Receives the results.
     pub shared: Shared,
     /// Requests to start the unit.
-    pub orders: mpsc::Receiver<()>,
+    pub start_requests: mpsc::Receiver<()>,
     pub mysqld: MysqldWatch,
     /// Changes when a clone completes and mysqld shuts itself down.
-    pub copied: watch::Receiver<u32>,
+    pub clone_done: watch::Receiver<u32>,
     /// The file in which `prestop` records the incarnation that is being stopped.
     pub stop_file: Arc<StopFile>,
 }
@@ -40,16 +40,16 @@ impl UnitWatcher {
     pub async fn run(mut self) {
         loop {
             tokio::select! {
-                Some(()) = self.orders.recv() => self.start().await,
+                Some(()) = self.start_requests.recv() => self.start().await,
                 // CLONE reported that no supervisor will restart mysqld.
-                Ok(()) = self.copied.changed() => self.copied(),
+                Ok(()) = self.clone_done.changed() => self.on_clone_done(),
                 // The unit, the guard's report and the `prestop` file send no notifications.
-                () = sleep(POLL_INTERVAL) => self.look().await,
+                () = sleep(POLL_INTERVAL) => self.poll().await,
             }
         }
     }
 
-    fn copied(&self) {
+    fn on_clone_done(&self) {
         self.shared.server.update(|server| {
             let incarnation = server.clone_record.as_ref().map(|copy| copy.incarnation.clone());
             server.termination = incarnation
@@ -58,15 +58,15 @@ impl UnitWatcher {
         });
     }
 
-    async fn look(&mut self) {
+    async fn poll(&mut self) {
         if !self.shared.server.inspect(Server::is_down) {
             return;
         }
-        let Some(end) = self.end().await else { return };
+        let Some(termination) = self.termination().await else { return };
         let at = now();
         let unit = self.systemctl.look(&self.name).await;
         self.shared.server.update(|server| {
-            if server.termination.as_ref() == Some(&end) {
+            if server.termination.as_ref() == Some(&termination) {
                 server.unit = Some(UnitObservation { unit, at });
             }
         });
@@ -74,9 +74,9 @@ impl UnitWatcher {
 
     /// Returns the mysqld incarnation that we terminated, according to our fences, the guard's report and the `prestop`
     /// state file (cases 2 and 4 in [`crate::core::recovery::restart`]).
-    async fn end(&mut self) -> Option<Termination> {
+    async fn termination(&mut self) -> Option<Termination> {
         let known = self.shared.server.inspect(|server| server.termination.clone());
-        let guards = match known {
+        let by_guard = match known {
             Some(_) => None,
             None => self
                 .shared
@@ -88,31 +88,34 @@ impl UnitWatcher {
         let boot_id = self.shared.own.borrow().boot_id.clone();
         let stopped = self.stop_file.read().await.map(|stopped| stopped.incarnation);
         let last = self.mysqld.borrow().as_ref().map(|mysqld| mysqld.incarnation(&boot_id));
-        let holds = |end: &Termination| {
-            last.as_ref().is_none_or(|last| *last == end.incarnation) && stopped.as_ref() != Some(&end.incarnation)
+        let applies = |termination: &Termination| {
+            last.as_ref().is_none_or(|last| *last == termination.incarnation)
+                && stopped.as_ref() != Some(&termination.incarnation)
         };
-        let end = known.clone().or(guards).filter(holds);
-        if end != known {
+        let termination = known.clone().or(by_guard).filter(applies);
+        if termination != known {
             tracing::debug!(
                 event = "own_end",
-                process = end.as_ref().map(|end| end.incarnation.as_str()),
+                process = termination.as_ref().map(|termination| termination.incarnation.as_str()),
                 "updated the record of which mysqld process a fence or clone stopped"
             );
             self.shared.server.update(|server| {
                 if server.termination == known {
-                    server.termination.clone_from(&end);
+                    server.termination.clone_from(&termination);
                 }
             });
         }
-        end
+        termination
     }
 
     async fn start(&mut self) {
         // Check again: mysqld may have started, or `prestop` may have run, since the request.
-        let Some(end) = self.end().await.filter(|_| self.shared.server.inspect(Server::is_down)) else { return };
+        let Some(termination) = self.termination().await.filter(|_| self.shared.server.inspect(Server::is_down)) else {
+            return;
+        };
         warn!(event = "starting_unit", unit = self.name, "starting mysqld, which is still down after a fence or clone");
         self.shared.server.update(|server| server.start = Start::UnderWay);
-        let answer = self.systemctl.start(&self.name, |unit| unit.may_start(end.hand)).await;
+        let answer = self.systemctl.start(&self.name, |unit| unit.may_start(termination.hand)).await;
         match &answer {
             Ok(()) => info!(event = "unit_started", unit = self.name, "started mysqld's unit"),
             Err(why) => warn!(event = "unit_not_started", unit = self.name, %why, "cannot start mysqld's unit"),
@@ -120,8 +123,8 @@ impl UnitWatcher {
         let at = now();
         self.shared.server.update(|server| {
             // The result is irrelevant if mysqld is already back.
-            let open = server.termination.is_some();
-            server.start = if open { Start::Answered { at, answer } } else { Start::None };
+            let still_down = server.termination.is_some();
+            server.start = if still_down { Start::Answered { at, answer } } else { Start::None };
         });
     }
 }

@@ -26,7 +26,7 @@ use crate::mysql::probe::{Beat, Prober};
 /// The shortest heartbeat interval that `degrade.check_period` can cause.
 const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// A disk with fewer free bytes is full: InnoDB grows its files by extents of this size.
-const DISK_FULL: u64 = 1 << 20;
+const DISK_FULL_BYTES: u64 = 1 << 20;
 /// Timeout for reading the server's state after an action.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -81,8 +81,8 @@ impl ServerHandle {
         match reading {
             Ok(Reading::Facts(facts)) => Some(*facts),
             Ok(Reading::Unsupported(_)) => None,
-            Err(fault) => {
-                debug!(error = %fault, "cannot read the server's state after an action");
+            Err(error) => {
+                debug!(%error, "cannot read the server's state after an action");
                 None
             }
         }
@@ -133,7 +133,7 @@ impl Watcher {
                 tokio::select! {
                     () = sleep_until(due) => break,
                     // Detect an exit without waiting for the next probe.
-                    () = exits(exit), if !self.known_exited() => self.observe(Outcome::Exited),
+                    () = wait_for_exit(exit), if !self.known_exited() => self.observe(Outcome::Exited),
                     // `exit_grace` has passed.
                     () = sleep(wake.unwrap_or(Duration::MAX)), if wake.is_some() => {
                         self.detector.tick(now());
@@ -179,40 +179,40 @@ impl Watcher {
     async fn probe_once(&mut self) {
         let own = self.shared.own.borrow().clone();
         let decision = self.shared.decision.borrow().clone();
-        let beat = decision
+        let heartbeat_row = decision
             .filter(|decision| decision.heartbeat_write)
             .map(|decision| Beat { name: own.name.clone(), epoch: decision.epoch });
         let incarnation = current_incarnation(&self.mysqld, &own.boot_id);
         let exit = self.mysqld.borrow().clone();
         let known_exited = self.known_exited();
-        let began = now();
-        let tried = tokio::select! {
-            tried = self.prober.probe(beat.as_ref(), &incarnation, self.config.heartbeat.timeout) => tried,
-            () = exits(exit), if !known_exited => {
+        let started = now();
+        let probe = tokio::select! {
+            probe = self.prober.probe(heartbeat_row.as_ref(), &incarnation, self.config.heartbeat.timeout) => probe,
+            () = wait_for_exit(exit), if !known_exited => {
                 self.observe(Outcome::Exited);
                 return;
             }
         };
-        self.shared.metrics.probes.observe(now().since(began).as_secs_f64());
-        if let Some(heartbeat) = &tried.heartbeat {
+        self.shared.metrics.probes.observe(now().since(started).as_secs_f64());
+        if let Some(heartbeat) = &probe.heartbeat {
             self.watermarks.send_replace(heartbeat.executed.clone());
         }
         // The guard may have fenced while the agent was paused or cut off. Without its report, read-only would be
         // attributed to an operator and never lifted.
-        let fence_report = self.shared.guard_fence_report(tried.facts.as_ref().map(|(facts, _)| facts)).await;
+        let fence_report = self.shared.guard_fence_report(probe.facts.as_ref().map(|(facts, _)| facts)).await;
         self.shared.server.update(|server| {
-            server.unacknowledged = tried.unacknowledged;
-            if let Some(heartbeat) = tried.heartbeat {
+            server.unacknowledged = probe.unacknowledged;
+            if let Some(heartbeat) = probe.heartbeat {
                 server.record_heartbeat(heartbeat);
             }
-            if let Some((facts, asked)) = tried.facts {
-                server.take_reading(facts, asked, fence_report.as_ref(), now());
+            if let Some((facts, read_at)) = probe.facts {
+                server.take_reading(facts, read_at, fence_report.as_ref(), now());
             }
-            if tried.unsupported.is_some() {
-                server.unsupported = tried.unsupported;
+            if probe.unsupported.is_some() {
+                server.unsupported = probe.unsupported;
             }
         });
-        let outcome = self.with_host_evidence(tried.outcome).await;
+        let outcome = self.with_host_evidence(probe.outcome).await;
         self.observe(outcome);
     }
 
@@ -220,7 +220,7 @@ impl Watcher {
     async fn with_host_evidence(&self, outcome: Outcome) -> Outcome {
         match &outcome {
             Outcome::Stalled { why } => match self.shared.server.inspect(|server| server.disk_space.clone()) {
-                Some(disk) if disk.total > 0 && disk.free < DISK_FULL => {
+                Some(disk) if disk.total > 0 && disk.free < DISK_FULL_BYTES => {
                     Outcome::Failure { why: format!("the disk under {} is full: {why}", disk.path) }
                 }
                 _ => outcome,
@@ -283,7 +283,7 @@ fn heartbeat_interval(own: &NodeConfig) -> Duration {
 }
 
 /// Completes when the process exits. Never completes for an unknown process.
-async fn exits(mysqld: Option<Arc<Mysqld>>) {
+async fn wait_for_exit(mysqld: Option<Arc<Mysqld>>) {
     match mysqld {
         Some(mysqld) => mysqld.exited().await,
         None => std::future::pending().await,
@@ -331,8 +331,8 @@ mod tests {
     #[test]
     fn reload_changes_the_heartbeat_interval() {
         let start = with_period("2s");
-        let in_force = |config: &Config| Arc::new(run::node_config(config, "instance", true).unwrap());
-        let (reload, own) = watch::channel(in_force(&start));
+        let node_config = |config: &Config| Arc::new(run::node_config(config, "instance", true).unwrap());
+        let (reload, own) = watch::channel(node_config(&start));
         let shared = Shared {
             own,
             server: ServerCell::new(None, HighWaterMark::default(), None),
@@ -345,7 +345,7 @@ mod tests {
         let ended = started + Duration::from_secs(1);
         let mut watcher = Watcher::new(&start, &shared, watch::channel(None).1, watch::channel(GtidSet::new()).0);
         for (period, ms) in [("2s", 1000), ("300ms", 300), ("1ms", 100), ("0", 1000)] {
-            reload.send_replace(in_force(&start.reloaded(&with_period(period))));
+            reload.send_replace(node_config(&start.reloaded(&with_period(period))));
             assert_eq!(watcher.next_probe(started, ended), started + Duration::from_millis(ms), "{period}");
         }
         watcher.observe(Outcome::Failure { why: "timeout".into() });

@@ -333,9 +333,9 @@ impl CliCommand {
 
 fn nonzero_duration(text: &str) -> Result<Duration, String> {
     match duration::parse(text) {
-        Ok(length) if length.is_zero() => Err("expected a duration greater than zero, such as 30s".into()),
-        Ok(length) => Ok(length),
-        Err(fault) => Err(fault.to_string()),
+        Ok(value) if value.is_zero() => Err("expected a duration greater than zero, such as 30s".into()),
+        Ok(value) => Ok(value),
+        Err(error) => Err(error.to_string()),
     }
 }
 
@@ -345,8 +345,8 @@ mod tests {
     use clap::CommandFactory;
     use clap::error::ErrorKind;
 
-    fn read(line: &str) -> Result<Cli, clap::Error> {
-        Cli::try_parse_from(std::iter::once("mysql-ha-agent").chain(line.split_whitespace()))
+    fn parse(args: &str) -> Result<Cli, clap::Error> {
+        Cli::try_parse_from(std::iter::once("mysql-ha-agent").chain(args.split_whitespace()))
     }
 
     #[test]
@@ -356,7 +356,7 @@ mod tests {
 
     #[test]
     fn help_lists_every_subcommand_in_one_group() {
-        let help = read("--help").unwrap_err().to_string();
+        let help = parse("--help").unwrap_err().to_string();
         for command in Cli::command().get_subcommands().filter(|command| !command.is_hide_set()) {
             let name = command.get_name();
             assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "{name}: {help}");
@@ -417,7 +417,7 @@ mod tests {
 
     #[test]
     fn every_subcommand_parses() {
-        for (line, name) in [
+        for (args, name) in [
             ("run", "run"),
             ("guard", "guard"),
             ("check", "check"),
@@ -449,45 +449,45 @@ mod tests {
             ("config show", "config show"),
             ("config test", "config test"),
         ] {
-            let cli = read(line).unwrap_or_else(|e| panic!("{line}: {e}"));
-            assert_eq!(cli.subcommand.name(), name, "{line}");
+            let cli = parse(args).unwrap_or_else(|e| panic!("{args}: {e}"));
+            assert_eq!(cli.subcommand.name(), name, "{args}");
             assert_eq!(cli.config.to_str(), Some("/etc/mysql-ha-agent/agent.yaml"));
         }
     }
 
     #[test]
     fn global_options_work_before_and_after_the_subcommand() {
-        for line in
+        for args in
             ["--config /x --json config show", "config --config /x show --json", "config show --json --config /x"]
         {
-            let cli = read(line).unwrap_or_else(|e| panic!("{line}: {e}"));
-            assert_eq!((cli.config.to_str(), cli.json), (Some("/x"), true), "{line}");
+            let cli = parse(args).unwrap_or_else(|e| panic!("{args}: {e}"));
+            assert_eq!((cli.config.to_str(), cli.json), (Some("/x"), true), "{args}");
         }
     }
 
     #[test]
     fn options_reach_their_fields() {
-        let CliCommand::Promote(promote) = read("promote db2 --timeout 1500ms").unwrap().subcommand else { panic!() };
+        let CliCommand::Promote(promote) = parse("promote db2 --timeout 1500ms").unwrap().subcommand else { panic!() };
         assert_eq!(promote.name.as_deref(), Some("db2"));
         assert_eq!(promote.timeout, Duration::from_millis(1500));
         assert!(!promote.dry_run && !promote.allow_data_loss && !promote.allow_newer);
-        let CliCommand::Promote(promote) = read("promote").unwrap().subcommand else { panic!() };
+        let CliCommand::Promote(promote) = parse("promote").unwrap().subcommand else { panic!() };
         assert_eq!((promote.name, promote.timeout), (None, Duration::from_secs(30)));
-        let CliCommand::Pause(pause) = read("pause --for 1h --reason disk").unwrap().subcommand else { panic!() };
+        let CliCommand::Pause(pause) = parse("pause --for 1h --reason disk").unwrap().subcommand else { panic!() };
         assert_eq!((pause.length, pause.reason.as_deref()), (Some(Duration::from_secs(3600)), Some("disk")));
     }
 
     #[test]
     fn nagios_option_has_an_alias() {
-        assert_eq!(read("check --brief").unwrap().subcommand, read("check --nagios").unwrap().subcommand);
-        assert_ne!(read("check --brief").unwrap().subcommand, read("check").unwrap().subcommand);
-        let help = read("check --help").unwrap_err().to_string();
+        assert_eq!(parse("check --brief").unwrap().subcommand, parse("check --nagios").unwrap().subcommand);
+        assert_ne!(parse("check --brief").unwrap().subcommand, parse("check").unwrap().subcommand);
+        let help = parse("check --help").unwrap_err().to_string();
         assert!(help.contains("--nagios") && help.contains("--brief"), "{help}");
     }
 
     #[test]
     fn invalid_arguments_exit_with_code_2() {
-        for line in [
+        for args in [
             "",
             "promotee",
             "promote db2 db3",
@@ -502,25 +502,25 @@ mod tests {
             "status --dry-run",
             "rejoin --from db2",
         ] {
-            let error = read(line).expect_err(line);
-            assert_eq!(error.exit_code(), 2, "{line}: {error}");
+            let error = parse(args).expect_err(args);
+            assert_eq!(error.exit_code(), 2, "{args}: {error}");
         }
     }
 
     #[test]
     fn duration_without_unit_gives_a_hint() {
-        let text = read("promote --timeout 30").unwrap_err().to_string();
+        let text = parse("promote --timeout 30").unwrap_err().to_string();
         assert!(text.contains("30s or 30ms"), "{text}");
     }
 
     #[test]
     fn every_subcommand_has_help_and_version() {
-        let mut lines = vec![String::new(), "config show ".into()];
+        let mut prefixes = vec![String::new(), "config show ".into()];
         let command = Cli::command();
-        lines.extend(command.get_subcommands().map(|subcommand| format!("{} ", subcommand.get_name())));
-        for line in lines {
-            assert_eq!(read(&format!("{line}--help")).unwrap_err().kind(), ErrorKind::DisplayHelp, "{line}");
-            assert_eq!(read(&format!("{line}--version")).unwrap_err().kind(), ErrorKind::DisplayVersion, "{line}");
+        prefixes.extend(command.get_subcommands().map(|subcommand| format!("{} ", subcommand.get_name())));
+        for args in prefixes {
+            assert_eq!(parse(&format!("{args}--help")).unwrap_err().kind(), ErrorKind::DisplayHelp, "{args}");
+            assert_eq!(parse(&format!("{args}--version")).unwrap_err().kind(), ErrorKind::DisplayVersion, "{args}");
         }
     }
 }

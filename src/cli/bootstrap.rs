@@ -24,22 +24,22 @@ use crate::mysql::facts::{self, Reading};
 use crate::zookeeper::writer::Outcome;
 
 /// Timeout for one statement.
-const LIMIT: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the promotion, which may have to wait for an old lease to expire.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Makes the local server the first primary. Returns the exit code and a message.
 pub async fn bootstrap(config: &Config) -> (Exit, String) {
-    match begun(config).await {
+    match try_bootstrap(config).await {
         Ok(text) => (Exit::Done, text),
-        Err(end) => end,
+        Err(failure) => failure,
     }
 }
 
-async fn begun(config: &Config) -> Result<String, (Exit, String)> {
+async fn try_bootstrap(config: &Config) -> Result<String, (Exit, String)> {
     trusted_directories(config).map_err(|(_, why)| refused(why))?;
     let mut tree = session::open(config).await?;
-    let facts = read(config).await?;
+    let facts = read_facts(config).await?;
     let candidate = Candidate {
         cluster: config.cluster.clone(),
         name: config.name.clone(),
@@ -66,23 +66,23 @@ async fn begun(config: &Config) -> Result<String, (Exit, String)> {
             ));
         }
     }
-    taken_over(config, &mut tree).await
+    wait_for_promotion(config, &mut tree).await
 }
 
-async fn read(config: &Config) -> Result<ServerFacts, (Exit, String)> {
+async fn read_facts(config: &Config) -> Result<ServerFacts, (Exit, String)> {
     let mut conn = LazyConnection::new(own_target(config));
-    match facts::once(&mut conn, &config.heartbeat.schema, LIMIT).await {
+    match facts::once(&mut conn, &config.heartbeat.schema, QUERY_TIMEOUT).await {
         Ok(Reading::Facts(facts)) => match problems::settings(&facts, config.failover.durability).into_iter().next() {
             Some(ineligible) => Err(refused(ineligible.why)),
             None => Ok(*facts),
         },
         Ok(Reading::Unsupported(why)) => Err(refused(why)),
-        Err(fault) => Err((Exit::MysqlUnreachable, format!("{fault}\n"))),
+        Err(error) => Err((Exit::MysqlUnreachable, format!("{error}\n"))),
     }
 }
 
 /// Waits for the agent to promote the server.
-async fn taken_over(config: &Config, tree: &mut Tree) -> Result<String, (Exit, String)> {
+async fn wait_for_promotion(config: &Config, tree: &mut Tree) -> Result<String, (Exit, String)> {
     let primary = |snapshot: &ClusterSnapshot| {
         let topology = snapshot.topology.record()?;
         (topology.primary.as_deref() == Some(config.name.as_str())).then_some(topology.epoch)
@@ -92,12 +92,12 @@ async fn taken_over(config: &Config, tree: &mut Tree) -> Result<String, (Exit, S
             "{} is the primary of '{}' in epoch {epoch}; other servers join by replicating from {}\n",
             config.name, config.cluster, config.mysql.advertise
         )),
-        None => Err(undone(config, tree).await),
+        None => Err(roll_back(config, tree).await),
     }
 }
 
 /// Deletes the new `topology` after a timeout, unless an agent has changed it.
-async fn undone(config: &Config, tree: &Tree) -> (Exit, String) {
+async fn roll_back(config: &Config, tree: &Tree) -> (Exit, String) {
     let (name, seconds) = (&config.name, PROMOTION_TIMEOUT.as_secs());
     // Version 0 is ours. A claim would have incremented it.
     let write = Write { purpose: Purpose::Adopt, ops: vec![Op::Delete(Path::Topology, 0)] };

@@ -20,7 +20,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::report::{LIMIT, Report};
+use self::report::{QUERY_TIMEOUT, Report};
 use super::listener;
 use super::session;
 use crate::config::Config;
@@ -42,12 +42,12 @@ use crate::mysql::grants;
 /// Runs all rules. `path` is the configuration file.
 pub async fn check(config: &Config, path: &Path) -> Report {
     let mut report = Report::default();
-    examine(config, path, &mut report).await;
+    run_rules(config, path, &mut report).await;
     report
 }
 
 /// Checks write availability first. systemd and other hosts come last, because each timeout costs seconds.
-async fn examine(config: &Config, path: &Path, report: &mut Report) {
+async fn run_rules(config: &Config, path: &Path, report: &mut Report) {
     security::host(config, path, report);
     hooks::hooks(config, report);
     guard(config, report);
@@ -56,22 +56,22 @@ async fn examine(config: &Config, path: &Path, report: &mut Report) {
         mysqld_process(config, report);
         unit::birth_times(config, facts, report);
     }
-    let seen = zookeeper(config, report, facts.as_ref()).await;
+    let snapshot = zookeeper(config, report, facts.as_ref()).await;
     unit::unit(config, path, report).await;
-    let (good, found, hint) = listener::http(config).await;
-    report.should("http", good, found, hint);
+    let (passed, message, hint) = listener::http(config).await;
+    report.should("http", passed, message, hint);
     if let Some(facts) = &facts {
-        rewind::rewind(config, report, seen.as_deref(), facts).await;
+        rewind::rewind(config, report, snapshot.as_deref(), facts).await;
         replication_account(config, report, facts).await;
-        members::advertise(config, report, seen.as_deref(), facts).await;
-        members::errant_transactions(config, report, seen.as_deref(), facts).await;
+        members::advertise(config, report, snapshot.as_deref(), facts).await;
+        members::errant_transactions(config, report, snapshot.as_deref(), facts).await;
     }
-    if seen.is_some() {
+    if snapshot.is_some() {
         ensemble::members(config, report).await;
     }
-    if let (Some(seen), Some(facts)) = (&seen, &facts) {
-        clock::clock(config, report, seen, facts).await;
-        promotion(config, report, seen).await;
+    if let (Some(snapshot), Some(facts)) = (&snapshot, &facts) {
+        clock::clock(config, report, snapshot, facts).await;
+        promotion(config, report, snapshot).await;
     }
 }
 
@@ -90,18 +90,18 @@ async fn promotion(config: &Config, report: &mut Report, snapshot: &ClusterSnaps
 
 fn guard(config: &Config, report: &mut Report) {
     let path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
-    let found = match presence::holder(&path) {
+    let message = match presence::holder(&path) {
         Some(pid) => (true, format!("the guard is running (pid {pid})")),
         None => {
             (false, "the guard is not running: if the agent fails, MySQL can stay writable without a lease".to_owned())
         }
     };
-    report.should("guard", found.0, found.1, "systemctl enable --now mysql-ha-guard");
+    report.should("guard", message.0, message.1, "systemctl enable --now mysql-ha-guard");
 }
 
 /// Checks that fencing can find the mysqld process, to kill it as a last resort.
 fn mysqld_process(config: &Config, report: &mut Report) {
-    let (good, found) = match mysqld::find_process(config) {
+    let (passed, message) = match mysqld::find_process(config) {
         Some(Ok(mysqld)) => (true, format!("fencing can kill mysqld (pid {})", mysqld.pid())),
         // mysqld has just exited or is busy, so the result is inconclusive.
         Some(Err(FindError::NoListener { .. } | FindError::Transient { .. })) => return,
@@ -110,8 +110,8 @@ fn mysqld_process(config: &Config, report: &mut Report) {
     };
     report.must(
         "mysqld-process",
-        good,
-        found,
+        passed,
+        message,
         "set fencing.mysqld_pid_file to mysqld's pid_file, then restart the agent and the guard",
     );
 }
@@ -119,7 +119,7 @@ fn mysqld_process(config: &Config, report: &mut Report) {
 async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
     let target = own_target(config);
     let mut conn = LazyConnection::new(target.clone());
-    match facts::once(&mut conn, &config.heartbeat.schema, LIMIT).await {
+    match facts::once(&mut conn, &config.heartbeat.schema, QUERY_TIMEOUT).await {
         Ok(Reading::Facts(facts)) => {
             report.must(
                 "mysql-connection",
@@ -139,7 +139,7 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
             security::replication(config, &mut conn, report).await;
             privileges::privileges(config, &mut conn, report).await;
             readiness::check(config, &mut conn, report, &facts).await;
-            members::replicates(report, &facts);
+            members::replication_threads(report, &facts);
             Some(*facts)
         }
         Ok(Reading::Unsupported(why)) => {
@@ -151,15 +151,15 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
             );
             None
         }
-        Err(fault) => {
+        Err(error) => {
             report.must(
                 "mysql-connection",
                 false,
-                fault.to_string(),
+                error.to_string(),
                 "start mysqld, or check mysql.socket, mysql.host, mysql.user and mysql.password",
             );
             // A server that returns an error is reachable, and a missing privilege may be the cause.
-            if matches!(fault, MysqlError::Server { .. }) {
+            if matches!(error, MysqlError::Server { .. }) {
                 privileges::privileges(config, &mut conn, report).await;
             } else {
                 report.unreachable = Some(Exit::MysqlUnreachable);
@@ -176,30 +176,30 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
         and check its password";
     const NO_ANSWER: &str = "check the address and network; if logins are slow, set skip_name_resolve=ON on the source";
     let replication = &config.mysql.replication;
-    let place =
+    let address =
         facts.channel.as_ref().map_or_else(|| config.mysql.advertise.to_string(), |channel| channel.source.clone());
-    let target = match own_target(config).account_at(&place, &replication.user, replication.password.reveal()) {
+    let target = match own_target(config).account_at(&address, &replication.user, replication.password.reveal()) {
         Ok(target) => target,
-        Err(bad) => return report.must(RULE, false, bad.to_string(), HINT),
+        Err(error) => return report.must(RULE, false, error.to_string(), HINT),
     };
     let mut conn = LazyConnection::new(target);
-    match grants::of_session(&mut conn, LIMIT).await {
+    match grants::of_session(&mut conn, QUERY_TIMEOUT).await {
         Ok(grants) => {
             let granted = grants.has("REPLICATION SLAVE");
             let lacks = if granted { "" } else { " but lacks REPLICATION SLAVE" };
-            report.must(RULE, granted, format!("{} can log in at {place}{lacks}", replication.user), HINT);
+            report.must(RULE, granted, format!("{} can log in at {address}{lacks}", replication.user), HINT);
             readiness::password_expiry("replication-password", &mut conn, report).await;
         }
         // The error's own text would blame the agent's account.
         Err(MysqlError::AccessDenied { message, .. }) => {
-            let found = format!("{place} denied access to mysql.replication.user ({message})");
-            report.must(RULE, false, found, HINT);
+            let message = format!("{address} denied access to mysql.replication.user ({message})");
+            report.must(RULE, false, message, HINT);
         }
         // A connection error says nothing about the account.
-        Err(fault @ (MysqlError::Timeout { .. } | MysqlError::Refused { .. } | MysqlError::Lost { .. })) => {
-            report.must(RULE, false, format!("{}: {fault}", replication.user), NO_ANSWER);
+        Err(error @ (MysqlError::Timeout { .. } | MysqlError::Refused { .. } | MysqlError::Lost { .. })) => {
+            report.must(RULE, false, format!("{}: {error}", replication.user), NO_ANSWER);
         }
-        Err(fault) => report.must(RULE, false, format!("{}: {fault}", replication.user), HINT),
+        Err(error) => report.must(RULE, false, format!("{}: {error}", replication.user), HINT),
     }
 }
 
@@ -210,8 +210,8 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
         Err((exit, text)) => {
             report.must("zookeeper", false, text, "start ZooKeeper, or check zookeeper.hosts");
             // Fall back to the local lease file.
-            if let Some(left) = session::may_write_for(config) {
-                report.should("failsafe", true, session::describe(Some(left)), "");
+            if let Some(remaining) = session::may_write_for(config) {
+                report.should("failsafe", true, session::describe(Some(remaining)), "");
             }
             report.unreachable = Some(exit);
             return None;
@@ -226,8 +226,8 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
             "",
         );
         let timing = config.timing(granted);
-        let fault = timing.check().err();
-        let found = fault.as_ref().map_or_else(
+        let error = timing.check().err();
+        let message = error.as_ref().map_or_else(
             || {
                 format!(
                     "the timeouts need {:.2} s of the {:.2} s session timeout",
@@ -235,15 +235,15 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
                     granted.as_secs_f64()
                 )
             },
-            |fault| fault.what(),
+            |error| error.what(),
         );
-        report.must("timing", fault.is_none(), found, fault.map(|fault| fault.hint()).unwrap_or_default());
+        report.must("timing", error.is_none(), message, error.map(|error| error.hint()).unwrap_or_default());
         failsafe(config, report, granted);
     }
     if let Some(facts) = facts {
         members::name(config, report, &snapshot, facts);
         members::unique(config, report, &snapshot, facts);
-        members::left_locked(config, report, &snapshot).await;
+        members::locked_accounts(config, report, &snapshot).await;
         members::writes_finish(report, &snapshot, &facts.server_uuid);
         members::missing_source(report, &snapshot, facts);
     }
@@ -267,17 +267,17 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
     if let Node::Unreadable { why, .. } = &snapshot.topology {
         report.must("topology", false, format!("cannot read the topology znode: {why}"), UNREADABLE_TOPOLOGY);
     } else if status.topology.is_some() {
-        let found = status
+        let message = status
             .primary
             .as_ref()
             .map_or_else(|| "no writable primary".to_owned(), |name| format!("primary {name}, epoch {}", status.epoch));
-        report.must("topology", status.primary.is_some(), found, "run 'mysql-ha-agent status' for the cause");
+        report.must("topology", status.primary.is_some(), message, "run 'mysql-ha-agent status' for the cause");
         members::semi_sync_replicas(report, &snapshot);
         members::failover_ready(config, report, &mut tree).await;
     } else {
         // Agents in `observe` mode never adopt.
-        let meant = config.failover.mode == Mode::Observe;
-        report.should("topology", meant, "the replica set has not been adopted yet", "start the agent on each host");
+        let expected = config.failover.mode == Mode::Observe;
+        report.should("topology", expected, "the replica set has not been adopted yet", "start the agent on each host");
     }
     Some(snapshot)
 }
@@ -287,10 +287,10 @@ fn failsafe(config: &Config, report: &mut Report, granted: Duration) {
     if !config.failover.failsafe || config.failover.durability != DurabilityMode::Lossless {
         return;
     }
-    let found = match config.failsafe_window(granted) {
-        Some(length) => format!(
+    let message = match config.failsafe_window(granted) {
+        Some(window) => format!(
             "during a ZooKeeper outage, each acknowledged heartbeat allows writes for {:.2} s",
-            length.as_secs_f64()
+            window.as_secs_f64()
         ),
         None => format!(
             "failsafe is unavailable: heartbeat.interval + 2 × heartbeat.timeout + fencing.budget is {:.2} s, \
@@ -302,7 +302,7 @@ fn failsafe(config: &Config, report: &mut Report, granted: Duration) {
         ),
     };
     let hint = "lower heartbeat.interval or heartbeat.timeout to stay writable in a ZooKeeper outage";
-    report.should("failsafe", config.failsafe_window(granted).is_some(), found, hint);
+    report.should("failsafe", config.failsafe_window(granted).is_some(), message, hint);
 }
 
 #[cfg(test)]
@@ -312,12 +312,13 @@ mod tests {
 
     #[tokio::test]
     async fn reports_a_process_that_fencing_cannot_kill() {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("s");
-        let verdict = |place: &str| {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("s");
+        let verdict = |address: &str| {
             let text = format!(
                 "cluster: orders\nname: db1\nzookeeper: {{hosts: ['zk1:2181']}}\nfailover: {{durability: lossless}}\n\
-                 mysql: {{{place}, user: a, password: b, advertise: 'db1:3306', replication: {{user: r, password: s}}}}\n"
+                 mysql: {{{address}, user: a, password: b, advertise: 'db1:3306', \
+                 replication: {{user: r, password: s}}}}\n"
             );
             let config = crate::config::parse(&text, "agent.yaml", &|_| None).unwrap();
             let mut report = Report::default();
@@ -326,8 +327,8 @@ mod tests {
         };
         let by_socket = format!("socket: {}", socket.display());
         assert_eq!(verdict("host: 127.0.0.1"), Some(Verdict::Fail));
-        assert_eq!(verdict(&by_socket), None, "it is down");
+        assert_eq!(verdict(&by_socket), None, "mysqld is down");
         let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
-        assert_eq!(verdict(&by_socket), Some(Verdict::Fail), "whoever listens is no mysqld");
+        assert_eq!(verdict(&by_socket), Some(Verdict::Fail), "the listener is not mysqld");
     }
 }

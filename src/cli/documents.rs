@@ -19,26 +19,26 @@ const SECTION: &str = "8";
 const SHELLS: [(Shell, &str); 3] =
     [(Shell::Bash, "mysql-ha-agent"), (Shell::Zsh, "_mysql-ha-agent"), (Shell::Fish, "mysql-ha-agent.fish")];
 
-/// Writes `man/*.8`, `bash/`, `zsh/` and `fish/` into `folder`.
+/// Writes `man/*.8`, `bash/`, `zsh/` and `fish/` into `dir`.
 #[must_use]
-pub fn documents(folder: &Path) -> (Exit, String) {
-    match write(folder) {
-        Ok(()) => (Exit::Done, format!("wrote man pages and shell completions to {}\n", folder.display())),
-        Err(error) => (Exit::No, format!("cannot write to {}: {error}\n", folder.display())),
+pub fn documents(dir: &Path) -> (Exit, String) {
+    match write(dir) {
+        Ok(()) => (Exit::Done, format!("wrote man pages and shell completions to {}\n", dir.display())),
+        Err(error) => (Exit::No, format!("cannot write to {}: {error}\n", dir.display())),
     }
 }
 
-fn write(folder: &Path) -> io::Result<()> {
+fn write(dir: &Path) -> io::Result<()> {
     let mut command = Cli::command();
     command.build();
-    let pages = folder.join("man");
+    let pages = dir.join("man");
     fs::create_dir_all(&pages)?;
     write_main_page(&command, &pages)?;
     write_subcommand_pages(&command, &pages)?;
     for (shell, name) in SHELLS {
-        let folder = folder.join(shell.to_string());
-        fs::create_dir_all(&folder)?;
-        clap_complete::generate(shell, &mut Cli::command(), "mysql-ha-agent", &mut File::create(folder.join(name))?);
+        let dir = dir.join(shell.to_string());
+        fs::create_dir_all(&dir)?;
+        clap_complete::generate(shell, &mut Cli::command(), "mysql-ha-agent", &mut File::create(dir.join(name))?);
     }
     Ok(())
 }
@@ -48,7 +48,7 @@ fn page(command: &Command) -> Man {
 }
 
 /// Writes the program's page, with the subcommands grouped as in `--help`.
-fn write_main_page(command: &Command, folder: &Path) -> io::Result<()> {
+fn write_main_page(command: &Command, dir: &Path) -> io::Result<()> {
     let mut commands = Roff::new();
     commands.control("SH", ["COMMANDS"]);
     for (heading, names) in HELP_GROUPS {
@@ -60,7 +60,7 @@ fn write_main_page(command: &Command, folder: &Path) -> io::Result<()> {
         }
     }
     let page = page(command);
-    let file = &mut File::create(folder.join(page.get_filename()))?;
+    let file = &mut File::create(dir.join(page.get_filename()))?;
     page.render_title(file)?;
     page.render_name_section(file)?;
     page.render_synopsis_section(file)?;
@@ -72,10 +72,10 @@ fn write_main_page(command: &Command, folder: &Path) -> io::Result<()> {
 }
 
 /// Writes one page per subcommand, such as `mysql-ha-agent-promote`.
-fn write_subcommand_pages(command: &Command, folder: &Path) -> io::Result<()> {
+fn write_subcommand_pages(command: &Command, dir: &Path) -> io::Result<()> {
     for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
-        page(subcommand).generate_to(folder)?;
-        write_subcommand_pages(subcommand, folder)?;
+        page(subcommand).generate_to(dir)?;
+        write_subcommand_pages(subcommand, dir)?;
     }
     Ok(())
 }
@@ -86,25 +86,25 @@ mod tests {
 
     #[test]
     fn every_subcommand_has_a_man_page_and_completions() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(documents(folder.path()).0, Exit::Done);
-        let read = |path: &str| fs::read_to_string(folder.path().join(path)).unwrap_or_else(|e| panic!("{path}: {e}"));
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(documents(dir.path()).0, Exit::Done);
+        let read = |path: &str| fs::read_to_string(dir.path().join(path)).unwrap_or_else(|e| panic!("{path}: {e}"));
         let completed = SHELLS.map(|(shell, name)| read(&format!("{shell}/{name}")));
         for subcommand in Cli::command().get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
             let name = subcommand.get_name();
             assert!(read(&format!("man/mysql-ha-agent-{name}.8")).contains(".TH"), "{name}");
             assert!(completed.iter().all(|text| text.contains(name)), "{name}");
         }
-        assert!(read("man/mysql-ha-agent.8").contains("Exit codes"), "what stands below the help is missing");
+        assert!(read("man/mysql-ha-agent.8").contains("Exit codes"), "the exit codes are missing");
         assert!(read("man/mysql-ha-agent-promote.8").contains("allow\\-data\\-loss"), "options are missing");
-        assert!(read("man/mysql-ha-agent-check.8").contains("\\-\\-brief"), "the other name of an option is missing");
+        assert!(read("man/mysql-ha-agent-check.8").contains("\\-\\-brief"), "the alias is missing");
     }
 
     #[test]
     fn the_main_page_groups_the_subcommands() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(documents(folder.path()).0, Exit::Done);
-        let page = fs::read_to_string(folder.path().join("man/mysql-ha-agent.8")).unwrap().replace("\\-", "-");
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(documents(dir.path()).0, Exit::Done);
+        let page = fs::read_to_string(dir.path().join("man/mysql-ha-agent.8")).unwrap().replace("\\-", "-");
         let groups: Vec<&str> = page.split("\n.SS ").skip(1).collect();
         assert_eq!(groups.len(), HELP_GROUPS.len(), "{page}");
         for (group, (heading, names)) in groups.iter().zip(HELP_GROUPS) {

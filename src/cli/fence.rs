@@ -52,37 +52,38 @@ impl FenceOutput {
 /// Fences the local server, escalating as far as necessary.
 pub async fn fence(config: &Config) -> FenceOutput {
     // Check first: the marker makes the agent release the lease, after which we could not tell that it held one.
-    let held = may_write_for(config).is_some();
+    let held_lease = may_write_for(config).is_some();
     let marked = store::manual_fence(&config.state_dir).write(&());
     let mut mysqld = mysqld::watch_process(config);
-    let known = timeout(FIND_TIMEOUT, mysqld.wait_for(Option::is_some)).await.is_ok_and(|found| found.is_ok());
-    let (server, fence_step, text, exit) = escalate(config, mysqld, known).await;
-    let mut answer =
+    let process_found =
+        timeout(FIND_TIMEOUT, mysqld.wait_for(Option::is_some)).await.is_ok_and(|result| result.is_ok());
+    let (server, fence_step, text, exit) = escalate(config, mysqld, process_found).await;
+    let mut output =
         FenceOutput { server, fence_step, marked: marked.is_ok(), lease: "unknown", text: format!("{text}\n"), exit };
     if let Err(error) = marked {
-        answer.text.push_str(&format!(
+        output.text.push_str(&format!(
             "FENCE MARKER NOT WRITTEN: {error}\n\
                  a running agent may make the server writable again; \
                  hint: systemctl stop mysql-ha-agent\n"
         ));
-        answer.exit.get_or_insert(Exit::No);
+        output.exit.get_or_insert(Exit::No);
     }
-    let (lease, text) = lease(config, held).await;
-    answer.lease = lease;
-    answer.text.push_str(&text);
-    answer
+    let (lease, text) = wait_for_release(config, held_lease).await;
+    output.lease = lease;
+    output.text.push_str(&text);
+    output
 }
 
 async fn escalate(
     config: &Config,
     mysqld: MysqldWatch,
-    known: bool,
+    process_found: bool,
 ) -> (&'static str, Option<&'static str>, String, Option<Exit>) {
     let mut fence = mysqld::fence(config, mysqld);
     let open = fence.keep_open(config.fencing.budget.max(Duration::from_secs(1))).await;
-    if let (Err(fault), false) = (&open, known) {
+    if let (Err(error), false) = (&open, process_found) {
         let text = format!(
-            "cannot connect to mysqld or find its process: {fault}\n\
+            "cannot connect to mysqld or find its process: {error}\n\
              the fence marker tells a running agent to make the server read-only as soon as it can"
         );
         return ("unreachable", None, text, Some(Exit::MysqlUnreachable));
@@ -109,19 +110,20 @@ async fn escalate(
     }
 }
 
-/// Waits for the agent to release the lease. `held` is whether it held the lease before the fence.
-async fn lease(config: &Config, held: bool) -> (&'static str, String) {
+/// Waits for the agent to release the lease. `held_lease` is whether it held it before the fence.
+async fn wait_for_release(config: &Config, held_lease: bool) -> (&'static str, String) {
     let Ok(mut tree) = session::open(config).await else {
         let text = "ZooKeeper is unreachable: if this server holds the lease, failover waits until the lease is \
              released or expires\n";
         return ("unknown", text.to_owned());
     };
     let name = config.name.clone();
-    let holds = move |snapshot: &ClusterSnapshot| snapshot.master.record().is_some_and(|master| master.name == name);
-    let held = held || holds(&tree.now());
-    tree.wait(RELEASE_TIMEOUT, |snapshot| (!holds(snapshot)).then_some(())).await;
+    let holds_lease =
+        move |snapshot: &ClusterSnapshot| snapshot.master.record().is_some_and(|master| master.name == name);
+    let held_lease = held_lease || holds_lease(&tree.now());
+    tree.wait(RELEASE_TIMEOUT, |snapshot| (!holds_lease(snapshot)).then_some(())).await;
     let snapshot = tree.now();
-    let lease = match (held, holds(&snapshot)) {
+    let lease = match (held_lease, holds_lease(&snapshot)) {
         (_, true) => "held",
         (true, false) => "given_up",
         (false, false) => "not_held",
@@ -132,11 +134,11 @@ async fn lease(config: &Config, held: bool) -> (&'static str, String) {
 /// Describes the effect on the primary role and what happens next.
 fn role_consequence(name: &str, lease: &str, snapshot: &ClusterSnapshot) -> String {
     let topology = snapshot.topology.record();
-    let another = topology.and_then(|topology| topology.primary.as_deref()).filter(|primary| *primary != name);
-    let others = || snapshot.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != name);
+    let other_primary = topology.and_then(|topology| topology.primary.as_deref()).filter(|primary| *primary != name);
+    let others = || snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.name != name);
     let paused = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some());
     let automatic = others().any(|agent| agent.mode == Mode::Automatic && agent.priority > 0 && !agent.manually_fenced);
-    let next = match another {
+    let next = match other_primary {
         Some(primary) if lease == "given_up" => format!("{primary} has taken over"),
         Some(primary) => format!("{primary} is the primary"),
         None if paused => {

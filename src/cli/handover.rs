@@ -13,12 +13,12 @@ use crate::model::snapshot::ClusterSnapshot;
 /// down.
 #[must_use]
 pub(super) fn reason_to_stay(config: &Config, snapshot: &ClusterSnapshot, plan: &Plan) -> Option<(Exit, String)> {
-    let me = &config.name;
+    let name = &config.name;
     let refused = |why: &str| Some((Exit::Refused, why.to_owned()));
     let primary = snapshot.topology.record().map(|topology| topology.primary.as_ref());
     // Without a topology the primary is unknown, so do not report success.
-    if primary.flatten().is_some_and(|primary| primary != me) {
-        return Some((Exit::Done, format!("{me} is not the primary: nothing to hand over")));
+    if primary.flatten().is_some_and(|primary| primary != name) {
+        return Some((Exit::Done, format!("{name} is not the primary: nothing to hand over")));
     }
     if config.failover.mode != Mode::Automatic {
         return refused("failover.mode does not allow an automatic switchover; hint: mysql-ha-agent promote");
@@ -32,7 +32,7 @@ pub(super) fn reason_to_stay(config: &Config, snapshot: &ClusterSnapshot, plan: 
     }
     // The request would be a manual promotion, which bypasses the cooldown and `failover.max_lag`. It could lose writes
     // without an operator's consent.
-    plan.after_loss.then(|| (Exit::Refused, format!("{me} cannot hand over: mysqld or the agent is not responding")))
+    plan.after_loss.then(|| (Exit::Refused, format!("{name} cannot hand over: mysqld or the agent is not responding")))
 }
 
 #[cfg(test)]
@@ -42,8 +42,8 @@ mod tests {
     use crate::cli::promote::plan;
     use crate::model::snapshot::Node;
 
-    /// Evaluates `stays` on `host` with the given `failover.mode`.
-    fn kept(host: &str, mode: &str, snapshot: &ClusterSnapshot) -> Option<(Exit, String)> {
+    /// Evaluates `reason_to_stay` on `host` with the given `failover.mode`.
+    fn skip_reason(host: &str, mode: &str, snapshot: &ClusterSnapshot) -> Option<(Exit, String)> {
         let text = format!(
             "cluster: c\nname: {host}\nzookeeper: {{hosts: ['zk1:2181']}}\n\
              failover: {{durability: async, mode: {mode}}}\n\
@@ -54,32 +54,43 @@ mod tests {
         reason_to_stay(&config, snapshot, &plan(&own, snapshot, None, false, false))
     }
 
-    fn is_refused(kept: Option<(Exit, String)>, part: &str) -> bool {
-        kept.is_some_and(|(exit, why)| exit == Exit::Refused && why.contains(part))
+    fn is_refused(reason: Option<(Exit, String)>, part: &str) -> bool {
+        reason.is_some_and(|(exit, why)| exit == Exit::Refused && why.contains(part))
     }
 
     #[test]
     fn handover_requires_automatic_mode_and_no_pause() {
         let mut snapshot = switched("following");
-        assert_eq!(kept("db2", "automatic", &snapshot), None);
-        assert_eq!(kept("db2", "automatic", &ClusterSnapshot::default()), None, "the plan is refused: nobody knows");
-        assert_eq!(kept("db1", "automatic", &snapshot).map(|(exit, _)| exit), Some(Exit::Done), "is not the primary");
-        assert!(is_refused(kept("db2", "manual", &snapshot), "failover.mode"));
+        assert_eq!(skip_reason("db2", "automatic", &snapshot), None);
+        assert_eq!(
+            skip_reason("db2", "automatic", &ClusterSnapshot::default()),
+            None,
+            "without a topology, the plan refuses"
+        );
+        assert_eq!(
+            skip_reason("db1", "automatic", &snapshot).map(|(exit, _)| exit),
+            Some(Exit::Done),
+            "is not the primary"
+        );
+        assert!(is_refused(skip_reason("db2", "manual", &snapshot), "failover.mode"));
         let mut changing = snapshot.clone();
         let Node::Present(topology) = &mut changing.topology else { unreachable!("made up above") };
         topology.record.primary = None;
-        assert!(is_refused(kept("db1", "automatic", &changing), "try again"), "it may be about to be the primary");
+        assert!(
+            is_refused(skip_reason("db1", "automatic", &changing), "try again"),
+            "it may be about to be the primary"
+        );
         let lease = serde_json::json!({
             "name": "db2", "epoch": 2, "sequence": 7, "ttl_ms": 3_600_000, "opened": true, "paused": "a pause",
         });
         snapshot.lease = Node::Present(seen(serde_json::from_value(lease).unwrap()));
-        assert!(is_refused(kept("db2", "automatic", &snapshot), "paused"));
+        assert!(is_refused(skip_reason("db2", "automatic", &snapshot), "paused"));
     }
 
     #[test]
     fn unresponsive_server_is_left_to_the_agents() {
         let mut snapshot = switched("following");
         snapshot.agents.get_mut("db2").unwrap().record.server.as_mut().unwrap().healthy = false;
-        assert!(is_refused(kept("db2", "automatic", &snapshot), "cannot hand over"));
+        assert!(is_refused(skip_reason("db2", "automatic", &snapshot), "cannot hand over"));
     }
 }

@@ -54,27 +54,27 @@ pub fn main() -> ExitCode {
         }
     };
     if let CliCommand::Documents(args) = &cli.subcommand {
-        return answer(cli.json, documents::documents(&args.folder));
+        return print_result(cli.json, documents::documents(&args.folder));
     }
     if cli.subcommand == CliCommand::Route {
         return match config::load_router(&cli.config) {
             // The router only forwards data, so it uses one thread per CPU.
             Ok(config) => block_on(&cli, Builder::new_multi_thread(), route(config)),
-            Err(faults) => {
-                print_stderr(&faults.to_string());
+            Err(errors) => {
+                print_stderr(&errors.to_string());
                 Exit::Usage.into()
             }
         };
     }
-    let read = match cli.subcommand.needs_only_zookeeper() {
+    let loaded = match cli.subcommand.needs_only_zookeeper() {
         true => config::load_client(&cli.config),
         false => config::load(&cli.config),
     };
-    let config = match read {
+    let config = match loaded {
         Ok(config) => config,
-        Err(faults) => {
-            print_stderr(&faults.to_string());
-            return unusable(&cli, &faults.first());
+        Err(errors) => {
+            print_stderr(&errors.to_string());
+            return startup_failure(&cli, &errors.first());
         }
     };
     let mut builder = match cli.subcommand {
@@ -86,23 +86,23 @@ pub fn main() -> ExitCode {
     block_on(&cli, builder, run_subcommand(cli.clone(), config))
 }
 
-fn block_on(cli: &Cli, mut builder: Builder, work: impl Future<Output = ExitCode>) -> ExitCode {
+fn block_on(cli: &Cli, mut builder: Builder, command: impl Future<Output = ExitCode>) -> ExitCode {
     let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
             let text = format!("cannot start the async runtime: {error}");
             print_stderr(&text);
-            return unusable(cli, &text);
+            return startup_failure(cli, &text);
         }
     };
-    let code = runtime.block_on(work);
+    let code = runtime.block_on(command);
     // A hung task, for example on a paused mysqld, must not block the exit.
     runtime.shutdown_background();
     code
 }
 
 /// Returns the exit code for a startup error. `check --nagios` prints UNKNOWN to stdout instead.
-fn unusable(cli: &Cli, why: &str) -> ExitCode {
+fn startup_failure(cli: &Cli, why: &str) -> ExitCode {
     if !matches!(&cli.subcommand, CliCommand::Check(args) if args.nagios) {
         return Exit::Usage.into();
     }
@@ -135,27 +135,27 @@ async fn run_subcommand(cli: Cli, config: Config) -> ExitCode {
         CliCommand::Promote(args) => promote_command(&config, json, &args, false).await,
         CliCommand::Config(ConfigCommand::Show) => {
             // YAML is data, so its values must not be split into hints.
-            let _ = Screen::default().show(&if json { in_json(&config.masked()) } else { config.masked_yaml() });
+            let _ = Screen::default().show(&if json { to_json(&config.masked()) } else { config.masked_yaml() });
             Exit::Done.into()
         }
-        CliCommand::Config(ConfigCommand::Test) => answer(json, would_start::would_start(&config)),
+        CliCommand::Config(ConfigCommand::Test) => print_result(json, would_start::would_start(&config)),
         CliCommand::Pause(args) => {
             let mut tree = match session::open(&config).await {
                 Ok(tree) => tree,
-                Err(end) => return fail(end),
+                Err(failure) => return fail(failure),
             };
             let reason = args.reason.as_deref().unwrap_or_default();
-            answer(json, pause::pause(&config, &mut tree, args.length, reason).await)
+            print_result(json, pause::pause(&config, &mut tree, args.length, reason).await)
         }
         CliCommand::Resume => match session::open(&config).await {
-            Ok(mut tree) => answer(json, pause::resume(&config, &mut tree).await),
-            Err(end) => fail(end),
+            Ok(mut tree) => print_result(json, pause::resume(&config, &mut tree).await),
+            Err(failure) => fail(failure),
         },
         CliCommand::Fence => {
-            let done = fence::fence(&config).await;
-            match done.exit() {
-                Exit::Done => show(json, &done, || done.text.clone()),
-                exit => return fail((exit, done.text)),
+            let output = fence::fence(&config).await;
+            match output.exit() {
+                Exit::Done => show(json, &output, || output.text.clone()),
+                exit => return fail((exit, output.text)),
             }
             Exit::Done.into()
         }
@@ -168,14 +168,14 @@ async fn run_subcommand(cli: Cli, config: Config) -> ExitCode {
             }
             report.exit().into()
         }
-        CliCommand::Prestop => answer(json, prestop::prestop(&config).await),
-        CliCommand::Preremove => answer(json, preremove::preremove(&config)),
-        CliCommand::Leave => answer(json, leave::leave(&config).await),
-        CliCommand::Unfence => answer(json, fence::unfence(&config)),
-        CliCommand::Bootstrap => answer(json, bootstrap::bootstrap(&config).await),
-        CliCommand::Remove(args) => answer(json, remove::remove(&config, &args.names).await),
+        CliCommand::Prestop => print_result(json, prestop::prestop(&config).await),
+        CliCommand::Preremove => print_result(json, preremove::preremove(&config)),
+        CliCommand::Leave => print_result(json, leave::leave(&config).await),
+        CliCommand::Unfence => print_result(json, fence::unfence(&config)),
+        CliCommand::Bootstrap => print_result(json, bootstrap::bootstrap(&config).await),
+        CliCommand::Remove(args) => print_result(json, remove::remove(&config, &args.names).await),
         CliCommand::Handover => promote_command(&config, json, &PromoteArgs::for_best_candidate(), true).await,
-        CliCommand::Rejoin(args) => answer(json, rejoin::rejoin(&config, &args).await),
+        CliCommand::Rejoin(args) => print_result(json, rejoin::rejoin(&config, &args).await),
         CliCommand::Route | CliCommand::Documents(_) => unreachable!("handled before the full configuration is loaded"),
     }
 }
@@ -202,10 +202,10 @@ async fn serve(log: &Log, [cluster, name]: [&str; 2], service: impl Future<Outpu
 
 fn show(json: bool, value: &impl Serialize, text: impl FnOnce() -> String) {
     // Ignore a closed pipe (`| head`).
-    let _ = Screen::default().show(&if json { in_json(value) } else { hint::on_own_line(&text()) });
+    let _ = Screen::default().show(&if json { to_json(value) } else { hint::on_own_line(&text()) });
 }
 
-fn in_json(value: &impl Serialize) -> String {
+fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string_pretty(value).map_or_else(
         |error| {
             print_stderr(&format!("cannot serialize the result as JSON: {error}"));
@@ -216,7 +216,7 @@ fn in_json(value: &impl Serialize) -> String {
 }
 
 /// Prints a text result: to stdout on success, otherwise to stderr.
-fn answer(json: bool, (exit, text): (Exit, String)) -> ExitCode {
+fn print_result(json: bool, (exit, text): (Exit, String)) -> ExitCode {
     if exit != Exit::Done {
         return fail((exit, text));
     }
@@ -237,7 +237,7 @@ async fn status_command(config: &Config, json: bool, watch: bool) -> ExitCode {
     let mut tree = loop {
         let (exit, text) = match session::open(config).await {
             Ok(tree) => break tree,
-            Err(end) => end,
+            Err(failure) => failure,
         };
         let text = match config.names_server() {
             true => format!("{text}\n{}", session::describe_lease(config)),
@@ -256,7 +256,7 @@ async fn status_command(config: &Config, json: bool, watch: bool) -> ExitCode {
     let screen = Screen::of_stdout(watch && !json);
     loop {
         let status = session::status(&mut tree, &own, &session::ages(config)).await;
-        let text = if json { in_json(&status) } else { status::text(&status, screen.colours) };
+        let text = if json { to_json(&status) } else { status::text(&status, screen.colours) };
         // Stop on a closed pipe (`| head`).
         if screen.show(&text).is_err() || !watch {
             return status::exit(&status).into();
@@ -268,7 +268,7 @@ async fn status_command(config: &Config, json: bool, watch: bool) -> ExitCode {
 async fn history_command(config: &Config, json: bool, last: usize) -> ExitCode {
     let mut tree = match session::open(config).await {
         Ok(tree) => tree,
-        Err(end) => return fail(end),
+        Err(failure) => return fail(failure),
     };
     // One slow ZooKeeper server is not an outage. Give the session time to move to another.
     let deadline = tokio::time::Instant::now() + session::connect_timeout(config);
@@ -290,7 +290,7 @@ async fn history_command(config: &Config, json: bool, last: usize) -> ExitCode {
 async fn promote_command(config: &Config, json: bool, args: &PromoteArgs, handover: bool) -> ExitCode {
     let mut tree = match session::open(config).await {
         Ok(tree) => tree,
-        Err(end) => return fail(end),
+        Err(failure) => return fail(failure),
     };
     let own = match crate::agent::run::node_config(config, "promote", false) {
         Ok(own) => own,
@@ -300,9 +300,9 @@ async fn promote_command(config: &Config, json: bool, args: &PromoteArgs, handov
         promote::wait_for_running_switchover(&mut tree, args.timeout).await;
     }
     let mut plan = promote::plan(&own, &tree.now(), args.name.as_deref(), args.allow_data_loss, args.allow_newer);
-    let stays = handover.then(|| handover::reason_to_stay(config, &tree.now(), &plan)).flatten();
-    if let Some((exit, why)) = stays {
-        return answer(json, (exit, format!("{why}\n")));
+    let skip = handover.then(|| handover::reason_to_stay(config, &tree.now(), &plan)).flatten();
+    if let Some((exit, why)) = skip {
+        return print_result(json, (exit, format!("{why}\n")));
     }
     // A handover runs unattended while the host shuts down, and must not wait for other members.
     if !handover {

@@ -16,13 +16,13 @@ fn ack_timeout(config: &Config) -> Duration {
     config.zookeeper.renew_interval * 2 + config.zookeeper.op_timeout * 3 + Duration::from_secs(2)
 }
 
-fn carries(snapshot: &ClusterSnapshot, operation: &str) -> bool {
+fn is_confirmed(snapshot: &ClusterSnapshot, operation: &str) -> bool {
     snapshot.lease.record().is_some_and(|lease| lease.paused.as_deref() == Some(operation) && !lease.released)
 }
 
 /// Requests a pause and waits until it takes effect. An unconfirmed request is rolled back to the previous state.
 /// Returns the exit code and a message.
-pub async fn pause(config: &Config, tree: &mut Tree, length: Option<Duration>, reason: &str) -> (Exit, String) {
+pub async fn pause(config: &Config, tree: &mut Tree, duration: Option<Duration>, reason: &str) -> (Exit, String) {
     let snapshot = tree.now();
     let Some(topology) = snapshot.topology.record() else {
         return (
@@ -39,14 +39,14 @@ pub async fn pause(config: &Config, tree: &mut Tree, length: Option<Duration>, r
     let pause = Pause {
         operation: clock::new_instance().unwrap_or_else(|_| clock::wall().0),
         at: clock::wall(),
-        for_ms: length.map(|length| u64::try_from(length.as_millis()).unwrap_or(u64::MAX)),
+        for_ms: duration.map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
         reason: reason.to_owned(),
     };
     // Remember an active pause, to restore it if ours is not confirmed.
-    let standing = snapshot.pause.record().filter(|standing| carries(&snapshot, &standing.operation)).cloned();
+    let previous = snapshot.pause.record().filter(|previous| is_confirmed(&snapshot, &previous.operation)).cloned();
     let record = Record::Pause(pause.clone());
     let op = match snapshot.pause.present() {
-        Some(seen) => Op::Set(Path::Pause, record, seen.version),
+        Some(node) => Op::Set(Path::Pause, record, node.version),
         None => Op::Create(Path::Pause, record),
     };
     match tree.write(op).await {
@@ -59,25 +59,26 @@ pub async fn pause(config: &Config, tree: &mut Tree, length: Option<Duration>, r
             return (Exit::ZooKeeperUnreachable, format!("cannot send the pause request: {why}\n"));
         }
     }
-    if tree.wait(ack_timeout(config), |snapshot| carries(snapshot, &pause.operation).then_some(())).await.is_some() {
-        let until = length.map_or("until 'resume'".to_owned(), |length| format!("for {} s", length.as_secs()));
+    if tree.wait(ack_timeout(config), |snapshot| is_confirmed(snapshot, &pause.operation).then_some(())).await.is_some()
+    {
+        let until = duration.map_or("until 'resume'".to_owned(), |duration| format!("for {} s", duration.as_secs()));
         return (
             Exit::Done,
             format!("paused {until}: no automatic role changes, and no fencing if ZooKeeper is unreachable\n"),
         );
     }
-    withdraw_pause(tree, &pause.operation, standing).await
+    withdraw_pause(tree, &pause.operation, previous).await
 }
 
-async fn withdraw_pause(tree: &Tree, operation: &str, standing: Option<Pause>) -> (Exit, String) {
+async fn withdraw_pause(tree: &Tree, operation: &str, previous: Option<Pause>) -> (Exit, String) {
     let _ = tree.viewer.refresh_all().await;
     let snapshot = tree.now();
-    let earlier = if standing.is_some() { "; the earlier pause stays in effect" } else { "" };
-    let taken_back = match snapshot.pause.present().filter(|seen| seen.record.operation == operation) {
-        Some(seen) => {
-            let op = match standing {
-                Some(standing) => Op::Set(Path::Pause, Record::Pause(standing), seen.version),
-                None => Op::Delete(Path::Pause, seen.version),
+    let earlier = if previous.is_some() { "; the earlier pause stays in effect" } else { "" };
+    let withdrawn = match snapshot.pause.present().filter(|node| node.record.operation == operation) {
+        Some(node) => {
+            let op = match previous {
+                Some(previous) => Op::Set(Path::Pause, Record::Pause(previous), node.version),
+                None => Op::Delete(Path::Pause, node.version),
             };
             matches!(tree.write(op).await, Outcome::Done { .. })
         }
@@ -85,7 +86,7 @@ async fn withdraw_pause(tree: &Tree, operation: &str, standing: Option<Pause>) -
         None => false,
     };
     let why = "the primary's agent did not confirm the pause";
-    match taken_back {
+    match withdrawn {
         true => (
             Exit::No,
             format!(
@@ -106,22 +107,22 @@ async fn withdraw_pause(tree: &Tree, operation: &str, standing: Option<Pause>) -
 /// Ends a pause and waits until the lease is no longer paused.
 pub async fn resume(config: &Config, tree: &mut Tree) -> (Exit, String) {
     let snapshot = tree.now();
-    let free = |snapshot: &ClusterSnapshot| {
+    let unpaused = |snapshot: &ClusterSnapshot| {
         snapshot.lease.record().is_none_or(|lease| lease.paused.is_none() || lease.released).then_some(())
     };
-    let Some(seen) = snapshot.pause.present().map(|seen| seen.version) else {
-        return match free(&snapshot) {
+    let Some(version) = snapshot.pause.present().map(|node| node.version) else {
+        return match unpaused(&snapshot) {
             Some(()) => (Exit::Done, "the cluster is not paused\n".to_owned()),
-            None => resumed(config, tree, free).await,
+            None => wait_until_resumed(config, tree, unpaused).await,
         };
     };
-    match tree.write(Op::Delete(Path::Pause, seen)).await {
-        Outcome::Done { .. } => resumed(config, tree, free).await,
+    match tree.write(Op::Delete(Path::Pause, version)).await {
+        Outcome::Done { .. } => wait_until_resumed(config, tree, unpaused).await,
         Outcome::Unknown { why } => {
             let gone =
                 |snapshot: &ClusterSnapshot| (snapshot.is_usable() && snapshot.pause.present().is_none()).then_some(());
             match tree.wait(ack_timeout(config), gone).await {
-                Some(()) => resumed(config, tree, free).await,
+                Some(()) => wait_until_resumed(config, tree, unpaused).await,
                 None => (
                     Exit::Unknown,
                     format!(
@@ -139,12 +140,16 @@ pub async fn resume(config: &Config, tree: &mut Tree) -> (Exit, String) {
     }
 }
 
-async fn resumed(config: &Config, tree: &mut Tree, free: impl Fn(&ClusterSnapshot) -> Option<()>) -> (Exit, String) {
-    match tree.wait(ack_timeout(config), free).await {
+async fn wait_until_resumed(
+    config: &Config,
+    tree: &mut Tree,
+    unpaused: impl Fn(&ClusterSnapshot) -> Option<()>,
+) -> (Exit, String) {
+    match tree.wait(ack_timeout(config), unpaused).await {
         Some(()) => {
             let automatic = config.failover.mode == Mode::Automatic;
-            let vacant = vacant(&tree.now()).filter(|_| automatic).unwrap_or_default();
-            (Exit::Done, format!("resumed: failover.mode applies again\n{vacant}"))
+            let warning = failover_warning(&tree.now()).filter(|_| automatic).unwrap_or_default();
+            (Exit::Done, format!("resumed: failover.mode applies again\n{warning}"))
         }
         None => {
             let text = "pause ended, but failover is blocked until the primary renews its lease: it may still be \
@@ -156,12 +161,12 @@ async fn resumed(config: &Config, tree: &mut Tree, free: impl Fn(&ClusterSnapsho
 }
 
 /// Returns a warning if the primary is not writable, since only the pause was preventing a failover.
-fn vacant(snapshot: &ClusterSnapshot) -> Option<String> {
+fn failover_warning(snapshot: &ClusterSnapshot) -> Option<String> {
     let topology = snapshot.topology.record()?;
     let primary = topology.primary.as_ref().or(topology.last_writer.as_ref())?;
     let server = snapshot.agents.get(primary).and_then(|agent| agent.record.server.as_ref());
-    let writes = server.is_some_and(|server| server.healthy && server.writable);
-    (!writes).then(|| format!("{primary} is not writable yet: a failover may start now\n"))
+    let writable = server.is_some_and(|server| server.healthy && server.writable);
+    (!writable).then(|| format!("{primary} is not writable yet: a failover may start now\n"))
 }
 
 #[cfg(test)]
@@ -172,8 +177,8 @@ mod tests {
     #[test]
     fn resume_warns_that_a_failover_may_follow() {
         let mut snapshot = switched("following");
-        assert!(vacant(&snapshot).is_some_and(|text| text.starts_with("db2 is not writable yet")));
+        assert!(failover_warning(&snapshot).is_some_and(|text| text.starts_with("db2 is not writable yet")));
         snapshot.agents.get_mut("db2").unwrap().record.server.as_mut().unwrap().writable = true;
-        assert_eq!(vacant(&snapshot), None);
+        assert_eq!(failover_warning(&snapshot), None);
     }
 }

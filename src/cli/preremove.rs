@@ -12,7 +12,7 @@ use crate::store;
 #[must_use]
 pub fn preremove(config: &Config) -> (Exit, String) {
     if let Some(lease) = session::leases_here(&config.run_dir).first() {
-        return refused(primary(&lease.of, lease.left));
+        return refused(primary_refusal(&lease.of, lease.left));
     }
     match store::member(&config.state_dir).try_read() {
         Ok(None) => (Exit::Done, String::new()),
@@ -29,10 +29,10 @@ pub fn preremove(config: &Config) -> (Exit, String) {
     }
 }
 
-fn primary(name: &str, left: Duration) -> String {
+fn primary_refusal(name: &str, remaining: Duration) -> String {
     format!(
         "{name} is the primary (lease expires in {:.1} s) and cannot be fenced without the agent and guard; \
          hint: run 'mysql-ha-agent promote' first, or stop both services and wait for the lease to expire",
-        left.as_secs_f64()
+        remaining.as_secs_f64()
     )
 }

@@ -42,9 +42,9 @@ pub async fn prestop(config: &Config) -> (Exit, String) {
     if find_and_record_stop(config).is_err() {
         return (Exit::Done, "mysqld is not running\n".to_owned());
     }
-    let handed = hand_over(config).await;
-    let (exit, text) = close(config).await;
-    (exit, handed + &text)
+    let switchover_text = hand_over(config).await;
+    let (exit, text) = prepare_stop(config).await;
+    (exit, switchover_text + &text)
 }
 
 /// Attempts a switchover and describes the result. Skipped without a lease, or if `exit_grace` allows a restart.
@@ -60,15 +60,15 @@ async fn hand_over(config: &Config) -> String {
 
 /// Switches over and returns the new primary's name.
 async fn switch_over(config: &Config) -> Result<String, String> {
-    let silent = |_| "timed out waiting for ZooKeeper".to_owned();
-    let shown = timeout(READ_TIMEOUT, session::open(config)).await.map_err(silent)?;
-    let mut tree = shown.map_err(|(_, why)| why)?;
+    let timed_out = |_| "timed out waiting for ZooKeeper".to_owned();
+    let opened = timeout(READ_TIMEOUT, session::open(config)).await.map_err(timed_out)?;
+    let mut tree = opened.map_err(|(_, why)| why)?;
     // The primary needs an observation from the target made at least one heartbeat after the request. The target
     // publishes once per renewal interval.
     let limit = config.heartbeat.interval + config.zookeeper.renew_interval + SWITCHOVER_TIME;
-    let switch = promote::hand_over(config, &mut tree, limit, promote::asked_by(config, Some("prestop")));
+    let switchover = promote::hand_over(config, &mut tree, limit, promote::asked_by(config, Some("prestop")));
     // Leave time to withdraw the request. Otherwise it could be executed while mysqld is being fenced.
-    timeout(limit + REQUEST_TIME, switch).await.map_err(silent)?
+    timeout(limit + REQUEST_TIME, switchover).await.map_err(timed_out)?
 }
 
 /// Finds mysqld and records that it is stopping. Returns `None` if the socket does not identify it.
@@ -82,19 +82,19 @@ fn find_and_record_stop(config: &Config) -> Result<Option<Arc<Mysqld>>, FindErro
             record_stop(config, &mysqld);
             Ok(Some(Arc::new(mysqld)))
         }
-        Some(Err(gone @ FindError::NoListener { .. })) => Err(gone),
+        Some(Err(error @ FindError::NoListener { .. })) => Err(error),
         _ => Ok(None),
     }
 }
 
-async fn close(config: &Config) -> (Exit, String) {
+async fn prepare_stop(config: &Config) -> (Exit, String) {
     let Ok(mysqld) = find_and_record_stop(config) else {
         return (Exit::Done, "mysqld is no longer running\n".to_owned());
     };
-    let (_found, watched) = watch::channel(mysqld);
+    let (_sender, process) = watch::channel(mysqld);
     let may_wait = config.failover.durability == DurabilityMode::Lossless;
-    let (stop, report) = mysqld::fence(config, watched).before_stop(BUDGET, may_wait).await;
-    let trouble = if report.problems.is_empty() {
+    let (stop, report) = mysqld::fence(config, process).before_stop(BUDGET, may_wait).await;
+    let delays = if report.problems.is_empty() {
         String::new()
     } else {
         format!(" (delayed by: {})", report.problems.join("; "))
@@ -102,20 +102,20 @@ async fn close(config: &Config) -> (Exit, String) {
     match stop {
         Stop::Ready => (
             Exit::Done,
-            format!("mysqld can be stopped: no commits are waiting for a semi-sync acknowledgement{trouble}\n"),
+            format!("mysqld can be stopped: no commits are waiting for a semi-sync acknowledgement{delays}\n"),
         ),
         Stop::Gone => (Exit::Done, "mysqld is no longer running\n".to_owned()),
         Stop::Killed(why) => {
             let text = format!(
                 "mysqld was killed because a clean shutdown would report unacknowledged commits as successful: \
-                 {why}{trouble}\n"
+                 {why}{delays}\n"
             );
             (Exit::Done, text)
         }
         Stop::NotSafe(why) => {
             let text = format!(
                 "mysqld was left running; a clean shutdown may report unacknowledged commits as successful: \
-                 {why}{trouble}\n"
+                 {why}{delays}\n"
             );
             (Exit::MysqlUnreachable, text)
         }
@@ -126,9 +126,9 @@ async fn close(config: &Config) -> (Exit, String) {
 /// has run since boot, so the record has no reader.
 fn record_stop(config: &Config, mysqld: &Mysqld) {
     let path = presence::stop_path(&config.run_dir, &config.cluster, &config.name);
-    let noted = clock::boot_id()
+    let result = clock::boot_id()
         .and_then(|boot_id| presence::write_stop_record(&path, &mysqld.incarnation(&boot_id), clock::now()));
-    if let Err(error) = noted
+    if let Err(error) = result
         && error.kind() != std::io::ErrorKind::NotFound
     {
         eprintln!("warning: cannot record the mysqld shutdown in {}, continuing: {error}", path.display());

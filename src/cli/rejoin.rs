@@ -28,54 +28,53 @@ const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long the agent may stop reporting before the subcommand gives up.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-const LEFT_EMPTY: &str = "a failed clone left this server without data; \
+const EMPTY_AFTER_CLONE: &str = "a failed clone left this server without data; \
      hint: run 'mysql-ha-agent rejoin --clone', or restore a full backup and run 'mysql-ha-agent rejoin \
      --data-complete'";
 
-const OTHER_DATA: &str = "this server's data may be incomplete after a failed clone; \
+const INCOMPLETE_AFTER_CLONE: &str = "this server's data may be incomplete after a failed clone; \
      hint: run 'mysql-ha-agent rejoin --clone', or 'mysql-ha-agent rejoin --data-complete' if you have since \
      restored a full backup";
 
 /// Requests a rejoin and waits for it. Returns the exit code and a message.
 pub async fn rejoin(config: &Config, args: &RejoinArgs) -> (Exit, String) {
-    match begun(config, args).await {
-        Ok(answer) | Err(answer) => answer,
+    match try_rejoin(config, args).await {
+        Ok(result) | Err(result) => result,
     }
 }
 
-async fn begun(config: &Config, args: &RejoinArgs) -> Result<(Exit, String), (Exit, String)> {
+async fn try_rejoin(config: &Config, args: &RejoinArgs) -> Result<(Exit, String), (Exit, String)> {
     let mut tree = session::open(config).await?;
-    let host = |error: std::io::Error| (Exit::Usage, format!("cannot inspect this host: {error}\n"));
-    let own = crate::agent::run::node_config(config, "rejoin", false).map_err(host)?;
+    let host_error = |error: std::io::Error| (Exit::Usage, format!("cannot inspect this host: {error}\n"));
+    let own = crate::agent::run::node_config(config, "rejoin", false).map_err(host_error)?;
     let snapshot = tree.now();
     // A corrupt state file also means an unfinished clone. After an I/O error, writing the request fails anyway.
-    let clone_broke =
+    let clone_unfinished =
         !matches!(store::clone_state(&config.state_dir).try_read(), Ok(None) | Err(StoreError::Io { .. }));
-    let epoch = check_allowed(&own, &snapshot, args, clone_broke).map_err(refused)?;
+    let epoch = check_allowed(&own, &snapshot, args, clone_unfinished).map_err(refused)?;
     let request = RejoinRequest {
-        operation: clock::new_instance().map_err(host)?,
+        operation: clock::new_instance().map_err(host_error)?,
         clone: args.clone,
         data_complete: args.data_complete,
         from: args.from.clone(),
         epoch: Some(epoch),
     };
     store::rejoin_request(&config.state_dir).write(&request).map_err(|error| (Exit::No, format!("{error}\n")))?;
-    Ok(watched(config, &mut tree, &request).await)
+    Ok(wait_for_rejoin(config, &mut tree, &request).await)
 }
 
-/// Returns the epoch for the request, or why it is refused. `clone_broke` means that an unfinished clone has made the
-/// data untrustworthy.
+/// Returns the epoch for the request, or why it is refused. With `clone_unfinished`, the data cannot be trusted.
 fn check_allowed(
     own: &NodeConfig,
     snapshot: &ClusterSnapshot,
     args: &RejoinArgs,
-    clone_broke: bool,
+    clone_unfinished: bool,
 ) -> Result<u64, String> {
     let topology = snapshot.topology.record().ok_or(
         "the topology is missing or unreadable; \
              hint: for a new cluster, run 'mysql-ha-agent bootstrap' on the intended primary",
     )?;
-    let agent = snapshot.agents.get(&own.name).map(|seen| &seen.record);
+    let agent = snapshot.agents.get(&own.name).map(|node| &node.record);
     let agent = agent.ok_or("the agent is not running on this host; hint: systemctl start mysql-ha-agent")?;
     if agent.home.is_some() && agent.home != own.home {
         return Err("the running agent with this name uses a different state_dir; \
@@ -99,16 +98,16 @@ fn check_allowed(
     }
     let view = session::view(own, snapshot);
     let ctx = Context { view: &view, now: clock::now() };
-    let wanted = PendingClone { operation: "asked", from: args.from.as_deref(), manual: true };
-    if let Some(why) = clone_blocker(&ctx, &wanted) {
+    let pending = PendingClone { operation: "asked", from: args.from.as_deref(), manual: true };
+    if let Some(why) = clone_blocker(&ctx, &pending) {
         return Err(why);
     }
     match args.clone {
-        true => donor(&ctx, wanted.from, None).map(|_| topology.epoch),
-        false if clone_broke && server.executed.is_empty() => Err(LEFT_EMPTY.to_owned()),
-        false if clone_broke && !args.data_complete => Err(OTHER_DATA.to_owned()),
+        true => donor(&ctx, pending.from, None).map(|_| topology.epoch),
+        false if clone_unfinished && server.executed.is_empty() => Err(EMPTY_AFTER_CLONE.to_owned()),
+        false if clone_unfinished && !args.data_complete => Err(INCOMPLETE_AFTER_CLONE.to_owned()),
         // Errant GTIDs found before the clone refer to data that is gone.
-        false if clone_broke || server.errant.is_empty() => Ok(topology.epoch),
+        false if clone_unfinished || server.errant.is_empty() => Ok(topology.epoch),
         false => Err(format!(
             "this server has {} errant transaction{} missing on {} ({}); \
              hint: run 'mysql-ha-agent rejoin --clone', which discards all data on this server",
@@ -121,32 +120,32 @@ fn check_allowed(
 }
 
 /// Shows progress until the rejoin ends.
-async fn watched(config: &Config, tree: &mut Tree, request: &RejoinRequest) -> (Exit, String) {
-    let mut shown = ProgressDisplay::default();
-    let begun = Instant::now();
-    let mut heard = Instant::now();
+async fn wait_for_rejoin(config: &Config, tree: &mut Tree, request: &RejoinRequest) -> (Exit, String) {
+    let mut display = ProgressDisplay::default();
+    let started = Instant::now();
+    let mut last_report = Instant::now();
     loop {
         let snapshot = tree.now();
-        let agent = snapshot.agents.get(&config.name).map(|seen| &seen.record).filter(|_| snapshot.complete);
-        match agent.and_then(|agent| of(agent, &request.operation)) {
+        let agent = snapshot.agents.get(&config.name).map(|node| &node.record).filter(|_| snapshot.complete);
+        match agent.and_then(|agent| rejoin_record(agent, &request.operation)) {
             Some(RejoinRecord { progress: RejoinProgress::Done, detail, .. }) => {
-                shown.end();
+                display.end();
                 return (Exit::Done, format!("{}: {detail}\n", config.name));
             }
             Some(RejoinRecord { progress: RejoinProgress::Failed, detail, .. }) => {
-                shown.end();
+                display.end();
                 return (Exit::No, format!("{}: {detail}\n", config.name));
             }
             Some(record) => {
-                heard = Instant::now();
-                shown.show(record);
-                if shown.late(record.progress, begun.elapsed()) {
-                    shown.end();
-                    return withdrawn(config, request, &record.detail);
+                last_report = Instant::now();
+                display.show(record);
+                if display.start_timed_out(record.progress, started.elapsed()) {
+                    display.end();
+                    return withdraw(config, request, &record.detail);
                 }
             }
-            None if heard.elapsed() > if shown.any { SILENCE_TIMEOUT } else { ACK_TIMEOUT } => {
-                shown.end();
+            None if last_report.elapsed() > if display.has_report { SILENCE_TIMEOUT } else { ACK_TIMEOUT } => {
+                display.end();
                 let text = "outcome unknown: the agent is not reporting progress\n\
                      the request is saved in state_dir (rejoin.json) and resumes when the agent is back; \
                      hint: check 'mysql-ha-agent status' and 'journalctl -u mysql-ha-agent'\n";
@@ -158,12 +157,12 @@ async fn watched(config: &Config, tree: &mut Tree, request: &RejoinRequest) -> (
     }
 }
 
-fn of<'a>(agent: &'a AgentRecord, operation: &str) -> Option<&'a RejoinRecord> {
+fn rejoin_record<'a>(agent: &'a AgentRecord, operation: &str) -> Option<&'a RejoinRecord> {
     agent.rejoin.as_ref().filter(|rejoin| rejoin.operation == operation)
 }
 
 /// Withdraws a request that has not started, so that it cannot drop data later.
-fn withdrawn(config: &Config, request: &RejoinRequest, detail: &str) -> (Exit, String) {
+fn withdraw(config: &Config, request: &RejoinRequest, detail: &str) -> (Exit, String) {
     let text = match store::rejoin_request(&config.state_dir).remove() {
         Ok(_) => format!("did not start within {} s and was withdrawn: {detail}\n", START_TIMEOUT.as_secs()),
         Err(error) => {
@@ -175,43 +174,43 @@ fn withdrawn(config: &Config, request: &RejoinRequest, detail: &str) -> (Exit, S
 
 #[derive(Default)]
 struct ProgressDisplay {
-    any: bool,
+    has_report: bool,
     bar: bool,
-    copied: bool,
-    words: String,
+    clone_started: bool,
+    last_text: String,
 }
 
 impl ProgressDisplay {
     /// Returns whether the rejoin failed to start in time. After a clone the state is `Asked` again until replication
     /// starts, and the agent enforces its own timeout for that.
-    fn late(&mut self, progress: RejoinProgress, waited: Duration) -> bool {
-        self.copied |= progress == RejoinProgress::Copying;
-        progress == RejoinProgress::Asked && !self.copied && waited > START_TIMEOUT
+    fn start_timed_out(&mut self, progress: RejoinProgress, waited: Duration) -> bool {
+        self.clone_started |= progress == RejoinProgress::Copying;
+        progress == RejoinProgress::Asked && !self.clone_started && waited > START_TIMEOUT
     }
 
     /// Shows a progress bar on a terminal. Otherwise prints a line when more than the numbers change.
     fn show(&mut self, record: &RejoinRecord) {
-        self.any = true;
+        self.has_report = true;
         let mut stderr = std::io::stderr();
-        if let (true, Some(bytes), Some(of @ 1..)) = (stderr.is_terminal(), record.bytes, record.of) {
-            let _ = write!(stderr, "\r\x1b[K{}", bar(bytes, of));
+        if let (true, Some(bytes), Some(total @ 1..)) = (stderr.is_terminal(), record.bytes, record.of) {
+            let _ = write!(stderr, "\r\x1b[K{}", bar(bytes, total));
             let _ = stderr.flush();
             self.bar = true;
             return;
         }
-        if let Some(line) = self.news(&record.detail) {
+        if let Some(line) = self.changed_line(&record.detail) {
             self.end();
             super::screen::print_stderr(&line);
         }
     }
 
     /// Returns `detail` as a line if more than its digits changed. It is not truncated, since hints come last.
-    fn news(&mut self, detail: &str) -> Option<String> {
-        let words: String = detail.chars().filter(|c| !c.is_ascii_digit()).collect();
-        if words == self.words {
+    fn changed_line(&mut self, detail: &str) -> Option<String> {
+        let last_text: String = detail.chars().filter(|c| !c.is_ascii_digit()).collect();
+        if last_text == self.last_text {
             return None;
         }
-        self.words = words;
+        self.last_text = last_text;
         let (progress, hints) = crate::host::hint::split(detail);
         Some(format!("{progress} ...{hints}").replace('\n', " "))
     }
@@ -224,11 +223,11 @@ impl ProgressDisplay {
     }
 }
 
-/// Renders the progress bar. `of` is the estimated total and must not be 0.
-fn bar(bytes: u64, of: u64) -> String {
-    let done = (bytes.min(of) * 40 / of) as usize;
+/// Renders the progress bar. `total` is the estimated total and must not be 0.
+fn bar(bytes: u64, total: u64) -> String {
+    let done = (bytes.min(total) * 40 / total) as usize;
     let mb = |bytes: u64| bytes / 1_000_000;
-    format!("[{:<40}] {} of {} MB", "#".repeat(done), mb(bytes), mb(of))
+    format!("[{:<40}] {} of {} MB", "#".repeat(done), mb(bytes), mb(total))
 }
 
 #[cfg(test)]
@@ -238,31 +237,31 @@ mod tests {
     #[test]
     fn progress_bar_is_proportional() {
         const GB: u64 = 1_000_000_000;
-        for (bytes, done, said) in [(0, 0, "0"), (GB / 2, 10, "500"), (2 * GB, 40, "2000"), (3 * GB, 40, "3000")] {
-            let expected = format!("[{}{}] {said} of 2000 MB", "#".repeat(done), " ".repeat(40 - done));
+        for (bytes, done, megabytes) in [(0, 0, "0"), (GB / 2, 10, "500"), (2 * GB, 40, "2000"), (3 * GB, 40, "3000")] {
+            let expected = format!("[{}{}] {megabytes} of 2000 MB", "#".repeat(done), " ".repeat(40 - done));
             assert_eq!(bar(bytes, 2 * GB), expected);
         }
     }
 
     #[test]
     fn only_an_unstarted_rejoin_times_out() {
-        let mut shown = ProgressDisplay::default();
+        let mut display = ProgressDisplay::default();
         let over = START_TIMEOUT + Duration::from_secs(1);
-        assert!(!shown.late(RejoinProgress::Asked, START_TIMEOUT));
-        assert!(shown.late(RejoinProgress::Asked, over));
-        assert!(!shown.late(RejoinProgress::Copying, over));
-        assert!(!shown.late(RejoinProgress::Asked, over), "the copy is complete");
+        assert!(!display.start_timed_out(RejoinProgress::Asked, START_TIMEOUT));
+        assert!(display.start_timed_out(RejoinProgress::Asked, over));
+        assert!(!display.start_timed_out(RejoinProgress::Copying, over));
+        assert!(!display.start_timed_out(RejoinProgress::Asked, over), "the clone is complete");
     }
 
     #[test]
     fn progress_prints_a_line_when_more_than_the_numbers_change() {
-        let mut shown = ProgressDisplay::default();
-        let copies = |mb: u32| format!("cloning from db3 ({mb} MB)");
-        assert_eq!(shown.news(&copies(7)).as_deref(), Some("cloning from db3 (7 MB) ..."));
-        assert_eq!(shown.news(&copies(1_024)), None);
-        let ended = "cloning from db3: mysqld exited after the clone; hint: systemctl start mysql";
-        assert_eq!(shown.news(ended), Some(ended.replace("; hint: ", " ...; hint: ")));
-        assert_eq!(shown.news(ended), None);
-        assert!(shown.news("replicating from db1").is_some());
+        let mut display = ProgressDisplay::default();
+        let cloning = |mb: u32| format!("cloning from db3 ({mb} MB)");
+        assert_eq!(display.changed_line(&cloning(7)).as_deref(), Some("cloning from db3 (7 MB) ..."));
+        assert_eq!(display.changed_line(&cloning(1_024)), None);
+        let exited = "cloning from db3: mysqld exited after the clone; hint: systemctl start mysql";
+        assert_eq!(display.changed_line(exited), Some(exited.replace("; hint: ", " ...; hint: ")));
+        assert_eq!(display.changed_line(exited), None);
+        assert!(display.changed_line("replicating from db1").is_some());
     }
 }

@@ -26,8 +26,8 @@ impl Screen {
 
     /// `NO_COLOR` applies if it is set and not empty (no-color.org).
     fn of(terminal: bool, watch: bool, no_color: Option<&str>, term: Option<&str>) -> Self {
-        let smart = terminal && term != Some("dumb");
-        Self { colours: smart && no_color.is_none_or(str::is_empty), in_place: smart && watch }
+        let supports_ansi = terminal && term != Some("dumb");
+        Self { colours: supports_ansi && no_color.is_none_or(str::is_empty), in_place: supports_ansi && watch }
     }
 
     /// Writes `text` to stdout.
@@ -36,12 +36,12 @@ impl Screen {
     /// The write fails, usually because the pipe is closed.
     pub(super) fn show(self, text: &str) -> io::Result<()> {
         let mut stdout = io::stdout().lock();
-        stdout.write_all(self.framed(text).as_bytes())?;
+        stdout.write_all(self.frame(text).as_bytes())?;
         stdout.flush()
     }
 
     /// Redraws by overwriting each line and clearing the rest. Clearing the screen first would flicker.
-    fn framed(self, text: &str) -> String {
+    fn frame(self, text: &str) -> String {
         if self.in_place { format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n")) } else { text.to_owned() }
     }
 }
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn watch_redraws_in_place() {
-        assert_eq!(Screen::of(true, true, Some("1"), None).framed("a\nb\n"), "\x1b[Ha\x1b[K\nb\x1b[K\n\x1b[J");
-        assert_eq!(Screen::of(false, true, None, None).framed("a\n"), "a\n", "a file gets one after the other");
+        assert_eq!(Screen::of(true, true, Some("1"), None).frame("a\nb\n"), "\x1b[Ha\x1b[K\nb\x1b[K\n\x1b[J");
+        assert_eq!(Screen::of(false, true, None, None).frame("a\n"), "a\n", "output to a file is appended");
     }
 }

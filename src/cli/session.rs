@@ -42,7 +42,7 @@ pub async fn open(config: &Config) -> Result<Tree, (Exit, String)> {
     let (viewer, writer) = crate::agent::run::open_tree(config, false);
     let mut view = viewer.view();
     let limit = connect_timeout(config);
-    let complete = timeout(limit, view.wait_for(|snapshot| snapshot.complete)).await.is_ok_and(|found| found.is_ok());
+    let complete = timeout(limit, view.wait_for(|snapshot| snapshot.complete)).await.is_ok_and(|result| result.is_ok());
     if !complete {
         let hosts: Vec<String> = config.zookeeper.hosts.iter().map(ToString::to_string).collect();
         let why = writer.why_down().unwrap_or_else(|| "connected, but reading the cluster state timed out".to_owned());
@@ -76,11 +76,11 @@ pub struct HostLease {
 #[must_use]
 pub fn leases_here(run_dir: &Path) -> Vec<HostLease> {
     let (Ok(boot_id), now) = (clock::boot_id(), clock::now()) else { return Vec::new() };
-    let here = |(path, state): (PathBuf, LeaseState)| {
-        let left = state.left(&boot_id, now)?;
-        Some(HostLease { of: path.file_stem()?.to_string_lossy().into_owned(), pid: state.pid, left })
+    let host_lease = |(path, state): (PathBuf, LeaseState)| {
+        let remaining = state.left(&boot_id, now)?;
+        Some(HostLease { of: path.file_stem()?.to_string_lossy().into_owned(), pid: state.pid, left: remaining })
     };
-    lease_file::valid_leases(run_dir, &boot_id, now).into_iter().filter_map(here).collect()
+    lease_file::valid_leases(run_dir, &boot_id, now).into_iter().filter_map(host_lease).collect()
 }
 
 /// Describes the local lease, or why its file cannot be read.
@@ -97,12 +97,12 @@ pub fn describe_lease(config: &Config) -> String {
 
 /// Describes how much longer the server may be writable.
 #[must_use]
-pub fn describe(left: Option<Duration>) -> String {
-    match left {
-        Some(left) => format!(
+pub fn describe(remaining: Option<Duration>) -> String {
+    match remaining {
+        Some(remaining) => format!(
             "the local lease allows writes for another {:.1} s; with failover.failsafe, each acknowledged \
              heartbeat extends it",
-            left.as_secs_f64()
+            remaining.as_secs_f64()
         ),
         None => "the local lease does not allow writes on this server".to_owned(),
     }
@@ -120,15 +120,15 @@ impl Tree {
         self.view.mark_unchanged();
     }
 
-    /// Waits up to `limit` for `found` to return a value.
+    /// Waits up to `limit` for `predicate` to return a value.
     pub async fn wait<T>(
         &mut self,
         limit: Duration,
-        mut found: impl FnMut(&ClusterSnapshot) -> Option<T>,
+        mut predicate: impl FnMut(&ClusterSnapshot) -> Option<T>,
     ) -> Option<T> {
         timeout(limit, async {
             loop {
-                if let Some(result) = found(&self.view.borrow_and_update()) {
+                if let Some(result) = predicate(&self.view.borrow_and_update()) {
                     return Some(result);
                 }
                 if self.view.changed().await.is_err() {
@@ -155,20 +155,20 @@ pub fn view(own: &NodeConfig, snapshot: &ClusterSnapshot) -> View {
 
 /// Returns the cluster's status. If ZooKeeper is unavailable, returns the last known status, marked as such.
 pub async fn status(tree: &mut Tree, own: &NodeConfig, ages: &Ages) -> Status {
-    let seen = tree.now();
-    let newest = if seen.is_usable() { tree.writer.history(1).await.unwrap_or_default() } else { Vec::new() };
+    let snapshot = tree.now();
+    let newest = if snapshot.is_usable() { tree.writer.history(1).await.unwrap_or_default() } else { Vec::new() };
     // A misspelled `cluster` looks like a replica set that has not been adopted yet.
-    let unknown = matches!(seen.topology, Node::Absent) && seen.agents.is_empty() && seen.is_usable();
+    let unknown = matches!(snapshot.topology, Node::Absent) && snapshot.agents.is_empty() && snapshot.is_usable();
     let misnamed = if unknown { tree.writer.misnamed().await } else { None };
-    let view = view(own, &seen);
+    let view = view(own, &snapshot);
     let ctx = Context { view: &view, now: clock::now() };
-    let mut status = status::status(&own.cluster, &seen, ages)
+    let mut status = status::status(&own.cluster, &snapshot, ages)
         .with_newest(newest.last())
         .with_failover(readiness::forecast(&ctx, readiness::cooldown_active(&ctx, ages, newest.last())));
     if let Some(why) = misnamed {
         status.problems = vec![why];
     }
-    if seen.is_usable() { status } else { status.seen_last(seen.lost_for(ctx.now)) }
+    if snapshot.is_usable() { status } else { status.seen_last(snapshot.lost_for(ctx.now)) }
 }
 
 /// Returns the current time and the threshold for judging the age of records.

@@ -38,7 +38,7 @@ pub(super) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target:
         warnings.add("side effects were not checked: mysql.user is not set".into(), "run 'check' on a database host");
         return warnings.0;
     }
-    let agent = |name: &str| snapshot.agents.get(name).map(|seen| &seen.record);
+    let agent = |name: &str| snapshot.agents.get(name).map(|node| &node.record);
     let healthy = |name: &str| agent(name).and_then(|agent| agent.server.as_ref()).is_some_and(|server| server.healthy);
     let mut requests = Vec::new();
     for (name, member) in topology.members.iter().filter(|(name, _)| healthy(name)) {
@@ -50,7 +50,7 @@ pub(super) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target:
     for (name, result) in join_all(requests).await {
         match result {
             Ok(setup) => drop(setups.insert(name, setup)),
-            Err(fault) => warnings.add(format!("cannot inspect {name}: {fault}"), "run 'check' on that host"),
+            Err(error) => warnings.add(format!("cannot inspect {name}: {error}"), "run 'check' on that host"),
         }
     }
     let tls = config.mysql.replication.tls;

@@ -264,22 +264,22 @@ mod tests {
     use crate::model::records::Role;
     use crate::model::snapshot::{ClusterSnapshot, Node};
 
-    fn said_at(snapshot: &ClusterSnapshot, second: u32, lives_within: u64) -> Status {
-        let lives_within = Duration::from_secs(lives_within);
-        status("c", snapshot, &Ages { now: at(second), between: clock::between, fresh_within: lives_within })
+    fn status_with_max_age(snapshot: &ClusterSnapshot, second: u32, max_age: u64) -> Status {
+        let max_age = Duration::from_secs(max_age);
+        status("c", snapshot, &Ages { now: at(second), between: clock::between, fresh_within: max_age })
     }
 
-    fn seen_at(snapshot: &ClusterSnapshot, second: u32) -> Status {
-        said_at(snapshot, second, 30)
+    fn status_at(snapshot: &ClusterSnapshot, second: u32) -> Status {
+        status_with_max_age(snapshot, second, 30)
     }
 
     #[test]
     fn member_gets_a_grace_period_after_a_switchover() {
-        let status = seen_at(&switched("repointing"), 12);
+        let status = status_at(&switched("repointing"), 12);
         assert!(status.healthy && status.warnings[0].contains("rejoining as a replica"), "{status:?}");
-        let late = seen_at(&switched("repointing"), 21);
+        let late = status_at(&switched("repointing"), 21);
         assert!(!late.healthy && late.problems == ["db1: changing the source to db2"], "{late:?}");
-        assert!(!seen_at(&switched("diverged"), 12).healthy, "something keeps it from it");
+        assert!(!status_at(&switched("diverged"), 12).healthy, "a diverged member gets no grace period");
     }
 
     #[test]
@@ -290,7 +290,7 @@ mod tests {
         let Node::Present(topology) = &mut snapshot.topology else { panic!() };
         topology.record.durability.sync = vec!["db1".into()];
         let forecast = Forecast { ready: false, reason: "no_quorum", text: "too few".into(), would_be_lost: None };
-        let status = said_at(&snapshot, 32, 30).with_failover(forecast);
+        let status = status_with_max_age(&snapshot, 32, 30).with_failover(forecast);
         let plain = text(&status, false);
         insta::assert_snapshot!(plain, @r"
         !  db1: changing the source to db2
@@ -308,13 +308,13 @@ mod tests {
            hint: run 'mysql-ha-agent rejoin' on db1 once there is a primary
         ");
         assert!(!plain.contains('\x1b'));
-        let painted = text(&status, true);
-        let painted: Vec<&str> = painted.lines().collect();
-        assert!(painted[0].starts_with("\x1b[31m!") && painted[1].starts_with("\x1b[33m~"), "{painted:?}");
+        let coloured = text(&status, true);
+        let coloured: Vec<&str> = coloured.lines().collect();
+        assert!(coloured[0].starts_with("\x1b[31m!") && coloured[1].starts_with("\x1b[33m~"), "{coloured:?}");
         // db2 is not in its desired role yet.
-        assert!(painted[5].starts_with("\x1b[31mdb1") && painted[6].starts_with("\x1b[33mdb2"), "{painted:?}");
-        let bare = painted.join("\n").replace("\x1b[31m", "").replace("\x1b[33m", "").replace("\x1b[0m", "");
-        assert_eq!(bare, plain.trim_end(), "colours change nothing else");
+        assert!(coloured[5].starts_with("\x1b[31mdb1") && coloured[6].starts_with("\x1b[33mdb2"), "{coloured:?}");
+        let stripped = coloured.join("\n").replace("\x1b[31m", "").replace("\x1b[33m", "").replace("\x1b[0m", "");
+        assert_eq!(stripped, plain.trim_end(), "colours change nothing else");
     }
 
     #[test]
@@ -325,8 +325,8 @@ mod tests {
             "writes_stopped_ms": 412.4, "asked_by": "ann on db3",
         });
         let mut record: HistoryRecord = serde_json::from_value(json).unwrap();
-        let whole = history_text(std::slice::from_ref(&record));
-        insta::assert_snapshot!(whole, @r"
+        let full = history_text(std::slice::from_ref(&record));
+        insta::assert_snapshot!(full, @r"
         epoch 2   2026-11-30T10:00:10.000Z   switchover   db1 -> db2
            phases (ms): election 8.0, catch-up 1.0, lease acquisition 2.0,
            lease wait 0.0, promotion 3.0, publication 2.5
@@ -335,7 +335,7 @@ mod tests {
         ");
         // Older agents do not write these fields.
         (record.writes_stopped_ms, record.asked_by) = (None, None);
-        let expected = whole.replace("   requested by: ann on db3\n", "").replace("   write downtime: ≤ 412 ms", "");
+        let expected = full.replace("   requested by: ann on db3\n", "").replace("   write downtime: ≤ 412 ms", "");
         assert_eq!(history_text(std::slice::from_ref(&record)), expected);
         record.from = Some(record.to.clone());
         assert_eq!(history_text(&[record]), expected.replace("db1 -> ", ""));
@@ -357,7 +357,7 @@ mod tests {
     fn healthy_status() {
         let outcome = "db1 would be promoted automatically".to_owned();
         let forecast = Forecast { ready: true, reason: "ready", text: outcome, would_be_lost: Some(0) };
-        let status = seen_at(&healthy_cluster(), 11).with_failover(forecast);
+        let status = status_at(&healthy_cluster(), 11).with_failover(forecast);
         assert!(status.healthy, "{status:?}");
         insta::assert_snapshot!(text(&status, false), @r"
         cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)
@@ -391,7 +391,7 @@ mod tests {
         let outcome = "no replica is eligible for promotion".to_owned();
         let forecast = Forecast { ready: false, reason: "no_candidate", text: outcome, would_be_lost: None };
 
-        let output = text(&seen_at(&snapshot, 11).with_failover(forecast), false);
+        let output = text(&status_at(&snapshot, 11).with_failover(forecast), false);
         assert!(output.lines().all(|line| line.chars().count() <= 100), "{output}");
         for fact in gtids.iter().map(String::as_str).chain(["no_candidate", "mysql-ha-agent rejoin --clone"]) {
             assert_eq!(output.matches(fact).count(), 1, "{fact}: {output}");
@@ -427,7 +427,7 @@ mod tests {
         let replica = topology.record.members["db1"].clone();
         topology.record.members.extend(["db10", "db3"].map(|name| (name.to_owned(), replica.clone())));
         snapshot.agents.values_mut().for_each(|agent| agent.record.guard = Some(false));
-        let mut status = seen_at(&snapshot, 11);
+        let mut status = status_at(&snapshot, 11);
         assert_eq!((status.problems.len(), status.warnings.len()), (2, 2), "the JSON form has one entry per member");
         for name in ["db1", "db2"] {
             status.warnings.push(format!("{name} has an eligibility problem: the disk is full"));
@@ -450,28 +450,28 @@ mod tests {
     fn a_cluster_without_agents_has_one_problem() {
         let mut snapshot = healthy_cluster();
         snapshot.agents.clear();
-        let problems = seen_at(&snapshot, 11).problems;
+        let problems = status_at(&snapshot, 11).problems;
         assert!(problems.len() == 1 && problems[0].starts_with("no agent is running"), "{problems:?}");
     }
 
     #[test]
     fn stale_status_shows_its_age() {
-        let status = seen_at(&switched("following"), 12).seen_last(Some(Duration::from_millis(12_400)));
-        let said = "!  ZooKeeper unavailable for 12 s: showing the last known state";
-        assert_eq!(text(&status, false).lines().next(), Some(said));
+        let status = status_at(&switched("following"), 12).seen_last(Some(Duration::from_millis(12_400)));
+        let expected = "!  ZooKeeper unavailable for 12 s: showing the last known state";
+        assert_eq!(text(&status, false).lines().next(), Some(expected));
         assert!(!status.healthy);
     }
 
     #[test]
     fn stale_agent_message_shows_its_age() {
         let snapshot = switched("diverged");
-        let said = |second, lives_within| {
-            let status = said_at(&snapshot, second, lives_within);
+        let first_problem = |second, max_age| {
+            let status = status_with_max_age(&snapshot, second, max_age);
             (status.problems[0].clone(), status.members[0].last_word_ms)
         };
-        assert_eq!(said(14, 4), ("db1: changing the source to db2".into(), None));
+        assert_eq!(first_problem(14, 4), ("db1: changing the source to db2".into(), None));
         let text = "db1: last report 17 s ago: changing the source to db2".to_owned();
-        assert_eq!(said(27, 4), (text, Some(17_000)));
-        assert_eq!(said(5, 4).1, None, "a clock that is ahead says nothing");
+        assert_eq!(first_problem(27, 4), (text, Some(17_000)));
+        assert_eq!(first_problem(5, 4).1, None, "a report from the future has no age");
     }
 }

@@ -24,8 +24,8 @@ pub(super) fn wrap(message: &str) -> Vec<String> {
         while !rest.is_empty() {
             // Outside a hint, a very long quotation is data, such as a failed query.
             let command = command_length(rest).filter(|length| is_hint || INDENT.len() + length < WIDTH).unwrap_or(0);
-            let whole = quantity_length(rest).unwrap_or(command);
-            let end = rest[whole..].find([' ', ',']).map_or(rest.len(), |at| whole + at + 1);
+            let unbreakable = quantity_length(rest).unwrap_or(command);
+            let end = rest[unbreakable..].find([' ', ',']).map_or(rest.len(), |at| unbreakable + at + 1);
             let (piece, tail) = rest.split_at(end);
             let needed = piece.trim_end().chars().count();
             if needed > 0 && line.chars().count() + needed > WIDTH && !line.trim().is_empty() {

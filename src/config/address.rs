@@ -32,19 +32,19 @@ impl FromStr for HostPort {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
-        let fault = |why: &str| AddressError(format!("`{text}` {why}"));
+        let invalid = |why: &str| AddressError(format!("`{text}` {why}"));
         if text.contains("//") {
-            return Err(fault("is a URL"));
+            return Err(invalid("is a URL"));
         }
-        let (host, port) = text.rsplit_once(':').ok_or_else(|| fault("has no port"))?;
+        let (host, port) = text.rsplit_once(':').ok_or_else(|| invalid("has no port"))?;
         let bracketed = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
         let host = match bracketed {
             Some(inner) if inner.parse::<Ipv6Addr>().is_ok() => inner,
-            Some(_) => return Err(fault("has an invalid IPv6 address in brackets")),
-            None if host.contains(':') => return Err(fault("is an IPv6 address without brackets")),
-            None => host_name(host).map_err(fault)?,
+            Some(_) => return Err(invalid("has an invalid IPv6 address in brackets")),
+            None if host.contains(':') => return Err(invalid("is an IPv6 address without brackets")),
+            None => host_name(host).map_err(invalid)?,
         };
-        Ok(Self { host: host.to_owned(), port: tcp_port(port).ok_or_else(|| fault("needs a port from 1 to 65535"))? })
+        Ok(Self { host: host.to_owned(), port: tcp_port(port).ok_or_else(|| invalid("needs a port from 1 to 65535"))? })
     }
 }
 
@@ -97,8 +97,8 @@ mod tests {
             ("tcp://db1:3306", "URL"),
             ("a/b:3306", "characters"),
         ] {
-            let fault = text.parse::<HostPort>().unwrap_err().to_string();
-            assert!(fault.contains(why), "{text}: {fault}");
+            let invalid = text.parse::<HostPort>().unwrap_err().to_string();
+            assert!(invalid.contains(why), "{text}: {invalid}");
         }
     }
 }

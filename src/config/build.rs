@@ -16,7 +16,7 @@ pub(super) fn build(values: Values) -> Config {
     Config {
         cluster: v.text("cluster"),
         name: v.text("name"),
-        zone: v.text_if("zone"),
+        zone: v.optional_text("zone"),
         zookeeper: zookeeper(v),
         mysql: mysql(v),
         heartbeat: Heartbeat {
@@ -37,9 +37,9 @@ pub(super) fn build(values: Values) -> Config {
         fencing: Fencing {
             budget: v.duration("fencing.budget"),
             kill_connections: v.flag("fencing.kill_connections"),
-            spare_users: v.texts_if("fencing.spare_users").unwrap_or_default(),
+            spare_users: v.optional_texts("fencing.spare_users").unwrap_or_default(),
             command: v.command("fencing.command"),
-            mysqld_pid_file: v.path_if("fencing.mysqld_pid_file"),
+            mysqld_pid_file: v.optional_path("fencing.mysqld_pid_file"),
         },
         rejoin: Rejoin {
             policy: match v.text("rejoin.policy").as_str() {
@@ -57,7 +57,7 @@ pub(super) fn build(values: Values) -> Config {
             failover_failed: v.command("hooks.failover_failed"),
             timeout: v.duration("hooks.timeout"),
         },
-        http: Http { listen: v.address_if("http.listen") },
+        http: Http { listen: v.optional_address("http.listen") },
         route: route(v),
         tags: tags(v),
         state_dir: v.text("state_dir").into(),
@@ -80,7 +80,7 @@ fn route(v: &Values) -> Route {
     let listen = |path: &str| match v.by_path.get(path) {
         Some(Value::Text(off)) if off == "off" => None,
         Some(Value::Text(socket)) => Some(Listen::Socket(socket.into())),
-        _ => v.address_if(path).map(Listen::Tcp),
+        _ => v.optional_address(path).map(Listen::Tcp),
     };
     Route {
         writes: listen("route.writes"),
@@ -89,7 +89,7 @@ fn route(v: &Values) -> Route {
         max_lag: v.by_path.contains_key("route.max_lag").then(|| v.duration("route.max_lag")),
         drain: v.duration("route.drain"),
         max_connections: v.number("route.max_connections"),
-        http: v.address_if("route.http"),
+        http: v.optional_address("route.http"),
         proxy_protocol: v.flag("route.proxy_protocol"),
         state_dir: v.text("route.state_dir").into(),
     }
@@ -105,7 +105,9 @@ fn zookeeper(v: &Values) -> ZooKeeper {
         session_timeout: v.duration("zookeeper.session_timeout"),
         renew_interval: v.duration("zookeeper.renew_interval"),
         op_timeout: v.duration("zookeeper.op_timeout"),
-        auth: v.text_if("zookeeper.auth.user").map(|user| Auth { user, password: v.secret("zookeeper.auth.password") }),
+        auth: v
+            .optional_text("zookeeper.auth.user")
+            .map(|user| Auth { user, password: v.secret("zookeeper.auth.password") }),
         readers: match v.by_path.get("zookeeper.auth.readers") {
             Some(Value::Texts(digests)) => Readers::Digests(digests.clone()),
             _ => Readers::World,
@@ -116,24 +118,24 @@ fn zookeeper(v: &Values) -> ZooKeeper {
 
 fn mysql(v: &Values) -> Mysql {
     Mysql {
-        endpoint: match v.text_if("mysql.host") {
+        endpoint: match v.optional_text("mysql.host") {
             Some(host) => Endpoint::Tcp(HostPort { host, port: v.number("mysql.port") }),
             None => Endpoint::Socket(v.text("mysql.socket").into()),
         },
         user: v.text("mysql.user"),
         password: v.secret("mysql.password"),
-        admin: v.address_if("mysql.admin"),
+        admin: v.optional_address("mysql.admin"),
         tls: tls(v, "mysql.tls"),
-        advertise: match v.address_if("mysql.advertise") {
+        advertise: match v.optional_address("mysql.advertise") {
             Some(address) => address,
             None => wrong_kind("mysql.advertise", None),
         },
         replication: Replication {
             user: v.text("mysql.replication.user"),
             password: v.secret("mysql.replication.password"),
-            tls: v.flag_if("mysql.replication.tls"),
+            tls: v.optional_flag("mysql.replication.tls"),
         },
-        service_unit: v.text_if("mysql.service_unit"),
+        service_unit: v.optional_text("mysql.service_unit"),
     }
 }
 
@@ -158,7 +160,7 @@ fn failover(v: &Values) -> Failover {
 }
 
 fn tls(v: &Values, section: &str) -> Option<Tls> {
-    let file = |name: &str| v.path_if(&format!("{section}.{name}"));
+    let file = |name: &str| v.optional_path(&format!("{section}.{name}"));
     Some(Tls { ca_file: file("ca_file")?, identity: file("cert_file").zip(file("key_file")) })
 }
 
@@ -173,7 +175,7 @@ fn wrong_kind(path: &str, found: Option<&Value>) -> ! {
 }
 
 impl Values {
-    fn text_if(&self, path: &str) -> Option<String> {
+    fn optional_text(&self, path: &str) -> Option<String> {
         match self.by_path.get(path) {
             Some(Value::Text(text)) => Some(text.clone()),
             None => None,
@@ -182,11 +184,11 @@ impl Values {
     }
 
     fn text(&self, path: &str) -> String {
-        self.text_if(path).unwrap_or_else(|| wrong_kind(path, None))
+        self.optional_text(path).unwrap_or_else(|| wrong_kind(path, None))
     }
 
-    fn path_if(&self, path: &str) -> Option<PathBuf> {
-        self.text_if(path).map(PathBuf::from)
+    fn optional_path(&self, path: &str) -> Option<PathBuf> {
+        self.optional_text(path).map(PathBuf::from)
     }
 
     fn duration(&self, path: &str) -> Duration {
@@ -205,7 +207,7 @@ impl Values {
         }
     }
 
-    fn flag_if(&self, path: &str) -> Option<bool> {
+    fn optional_flag(&self, path: &str) -> Option<bool> {
         self.by_path.contains_key(path).then(|| self.flag(path))
     }
 
@@ -217,7 +219,7 @@ impl Values {
     }
 
     /// Returns `None` if the key is unset or `off`.
-    fn address_if(&self, path: &str) -> Option<HostPort> {
+    fn optional_address(&self, path: &str) -> Option<HostPort> {
         match self.by_path.get(path) {
             Some(Value::Address(address)) => Some(address.clone()),
             None | Some(Value::Text(_)) => None,
@@ -225,7 +227,7 @@ impl Values {
         }
     }
 
-    fn texts_if(&self, path: &str) -> Option<Vec<String>> {
+    fn optional_texts(&self, path: &str) -> Option<Vec<String>> {
         match self.by_path.get(path) {
             Some(Value::Texts(texts)) => Some(texts.clone()),
             None => None,
@@ -234,7 +236,7 @@ impl Values {
     }
 
     fn command(&self, path: &str) -> Option<CommandLine> {
-        self.texts_if(path).map(CommandLine)
+        self.optional_texts(path).map(CommandLine)
     }
 
     /// Returns the secret from whichever of its three forms is set.

@@ -14,7 +14,7 @@ use crate::model::timing::Timing;
 pub(super) const SOCKETS: [&str; 2] = ["/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock"];
 
 /// MySQL's limit for the password in `CHANGE REPLICATION SOURCE TO`.
-const LONGEST_REPLICATION_PASSWORD: usize = 32;
+const MAX_REPLICATION_PASSWORD_CHARS: usize = 32;
 
 /// Runs the checks that apply to the program reading the file.
 pub(super) fn check(reader: &mut Reader<'_>) {
@@ -24,10 +24,10 @@ pub(super) fn check(reader: &mut Reader<'_>) {
         Program::Client => without_server(reader),
         Program::Router => router(reader),
     }
-    let authenticated = reader.names("zookeeper.auth.user");
+    let authenticated = reader.contains("zookeeper.auth.user");
     secret(reader, "zookeeper.auth.password", authenticated);
-    if !authenticated && FORMS.iter().any(|form| reader.names(&format!("zookeeper.auth.password{form}"))) {
-        reader.fault("zookeeper.auth.user", "is required with a password", "add the user, or remove the password");
+    if !authenticated && FORMS.iter().any(|form| reader.contains(&format!("zookeeper.auth.password{form}"))) {
+        reader.error("zookeeper.auth.user", "is required with a password", "add the user, or remove the password");
     }
     certificate(reader, "zookeeper.tls");
 }
@@ -47,7 +47,7 @@ fn without_server(reader: &mut Reader<'_>) {
     let text = |text: &str| Value::Text(text.to_owned());
     let secret = || Value::Secret(Secret::new(String::new(), SecretOrigin::Inline));
     let nowhere = HostPort { host: "nowhere.invalid".to_owned(), port: 1 };
-    for (path, stand_in) in [
+    for (path, placeholder) in [
         ("mysql.socket", text("")),
         ("mysql.user", text("")),
         ("mysql.password", secret()),
@@ -56,13 +56,13 @@ fn without_server(reader: &mut Reader<'_>) {
         ("mysql.replication.password", secret()),
         ("failover.durability", text("lossless")),
     ] {
-        reader.values.by_path.entry(path.to_owned()).or_insert(stand_in);
+        reader.values.by_path.entry(path.to_owned()).or_insert(placeholder);
     }
 }
 
 fn router(reader: &mut Reader<'_>) {
     if ["route.writes", "route.reads"].map(|key| is_off(reader, key)) == [true, true] {
-        reader.fault("route.writes", "and route.reads are both off", "enable at least one of them");
+        reader.error("route.writes", "and route.reads are both off", "enable at least one of them");
     }
 }
 
@@ -74,13 +74,13 @@ fn is_off(reader: &Reader<'_>, path: &str) -> bool {
 const FORMS: [&str; 3] = ["", "_file", "_env"];
 
 fn secret(reader: &mut Reader<'_>, path: &str, required: bool) {
-    let given: Vec<String> = FORMS.iter().map(|form| format!("{path}{form}")).filter(|p| reader.names(p)).collect();
+    let given: Vec<String> = FORMS.iter().map(|form| format!("{path}{form}")).filter(|p| reader.contains(p)).collect();
     match given.as_slice() {
         [] if required => {
-            reader.fault(path, "is missing", format!("add one of {path}, {path}_file and {path}_env"));
+            reader.error(path, "is missing", format!("add one of {path}, {path}_file and {path}_env"));
         }
         [first, second, ..] => {
-            reader.fault(second, format!("conflicts with {first}"), "keep one form of the password");
+            reader.error(second, format!("conflicts with {first}"), "keep one form of the password");
         }
         _ => {}
     }
@@ -90,11 +90,11 @@ fn replication_password(reader: &mut Reader<'_>) {
     for form in FORMS {
         let path = format!("mysql.replication.password{form}");
         if let Some(Value::Secret(secret)) = reader.values.by_path.get(&path)
-            && secret.reveal().chars().count() > LONGEST_REPLICATION_PASSWORD
+            && secret.reveal().chars().count() > MAX_REPLICATION_PASSWORD_CHARS
         {
-            reader.fault(
+            reader.error(
                 &path,
-                format!("the password is longer than {LONGEST_REPLICATION_PASSWORD} characters"),
+                format!("the password is longer than {MAX_REPLICATION_PASSWORD_CHARS} characters"),
                 "use a shorter password; this is MySQL's limit for replication",
             );
         }
@@ -102,7 +102,7 @@ fn replication_password(reader: &mut Reader<'_>) {
 }
 
 fn name(reader: &mut Reader<'_>) {
-    if reader.names("name") {
+    if reader.contains("name") {
         return;
     }
     let uname = rustix::system::uname();
@@ -112,7 +112,7 @@ fn name(reader: &mut Reader<'_>) {
             reader.values.by_path.insert("name".into(), Value::Text(host.into_owned()));
         }
         Err((what, _)) => {
-            reader.fault(
+            reader.error(
                 "name",
                 format!("is missing, and the host name {what}"),
                 "set a name that is unique within the cluster",
@@ -123,12 +123,13 @@ fn name(reader: &mut Reader<'_>) {
 
 /// Requires either a socket or a TCP address, and fills in their defaults.
 fn endpoint(reader: &mut Reader<'_>) {
-    let (socket, host, port) = (reader.names("mysql.socket"), reader.names("mysql.host"), reader.names("mysql.port"));
+    let (socket, host, port) =
+        (reader.contains("mysql.socket"), reader.contains("mysql.host"), reader.contains("mysql.port"));
     if socket && (host || port) {
         let second = if host { "mysql.host" } else { "mysql.port" };
-        reader.fault(second, "conflicts with mysql.socket", "use either the socket or TCP");
+        reader.error(second, "conflicts with mysql.socket", "use either the socket or TCP");
     } else if port && !host {
-        reader.fault("mysql.port", "is set without mysql.host", "add mysql.host, or remove the port");
+        reader.error("mysql.port", "is set without mysql.host", "add mysql.host, or remove the port");
     } else if host && !port {
         reader.values.by_path.insert("mysql.port".into(), Value::Integer(3306));
     } else if !socket && !host {
@@ -141,15 +142,15 @@ fn endpoint(reader: &mut Reader<'_>) {
 fn certificate(reader: &mut Reader<'_>, section: &str) {
     let (certificate, key) = (format!("{section}.cert_file"), format!("{section}.key_file"));
     for (given, missing) in [(&certificate, &key), (&key, &certificate)] {
-        if reader.names(given) && !reader.names(missing) {
-            reader.fault(missing, format!("is required with {given}"), "set both cert_file and key_file");
+        if reader.contains(given) && !reader.contains(missing) {
+            reader.error(missing, format!("is required with {given}"), "set both cert_file and key_file");
         }
     }
     // A client certificate does not authenticate the server. That needs a CA.
-    let authority = format!("{section}.ca_file");
-    if [&certificate, &key].into_iter().any(|own| reader.names(own)) && !reader.names(&authority) {
+    let ca_file = format!("{section}.ca_file");
+    if [&certificate, &key].into_iter().any(|path| reader.contains(path)) && !reader.contains(&ca_file) {
         let hint = "add the CA bundle that signed the server certificates";
-        reader.fault(&authority, format!("is required with {certificate}"), hint);
+        reader.error(&ca_file, format!("is required with {certificate}"), hint);
     }
 }
 
@@ -168,10 +169,10 @@ fn timing(reader: &mut Reader<'_>) {
     let failsafe_heartbeat =
         duration(reader, "heartbeat.interval").zip(duration(reader, "heartbeat.timeout")).filter(|_| failsafe);
     let timing = Timing { session_timeout, renew_interval, op_timeout, fencing_budget, failsafe_heartbeat };
-    if let Err(fault) = timing.check() {
+    if let Err(error) = timing.check() {
         // The defaults are valid, so the file must set at least one of these keys.
-        let key = KEYS.into_iter().find(|key| reader.names(key)).unwrap_or(KEYS[0]);
-        reader.fault(key, fault.what(), fault.hint());
+        let key = KEYS.into_iter().find(|key| reader.contains(key)).unwrap_or(KEYS[0]);
+        reader.error(key, error.what(), error.hint());
     }
 }
 

@@ -21,34 +21,34 @@ pub struct ConfigErrors {
     /// The file name, as the caller gave it.
     pub file: String,
     /// The errors. Never empty.
-    pub faults: Vec<ConfigError>,
+    pub errors: Vec<ConfigError>,
 }
 
 impl ConfigErrors {
-    pub(super) fn new(file: &str, mut faults: Vec<ConfigError>) -> Self {
-        faults.sort_by_key(|fault| fault.line);
-        Self { file: file.to_owned(), faults }
+    pub(super) fn new(file: &str, mut errors: Vec<ConfigError>) -> Self {
+        errors.sort_by_key(|error| error.line);
+        Self { file: file.to_owned(), errors }
     }
 }
 
 impl ConfigErrors {
     #[must_use]
     pub fn first(&self) -> String {
-        self.faults.first().map(|fault| self.in_line(fault)).unwrap_or_default()
+        self.errors.first().map(|error| self.format_error(error)).unwrap_or_default()
     }
 
     /// Formats an error as `agent.yaml:12: failover.durability: <problem>; hint: <fix>`.
-    fn in_line(&self, fault: &ConfigError) -> String {
-        let line = fault.line.map(|line| format!(":{line}")).unwrap_or_default();
-        let key = if fault.key.is_empty() { String::new() } else { format!(": {}", fault.key) };
-        format!("{}{line}{key}: {}; hint: {}", self.file, fault.what, fault.hint)
+    fn format_error(&self, error: &ConfigError) -> String {
+        let line = error.line.map(|line| format!(":{line}")).unwrap_or_default();
+        let key = if error.key.is_empty() { String::new() } else { format!(": {}", error.key) };
+        format!("{}{line}{key}: {}; hint: {}", self.file, error.what, error.hint)
     }
 }
 
 impl fmt::Display for ConfigErrors {
     /// Writes one line per error.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines: Vec<String> = self.faults.iter().map(|fault| self.in_line(fault)).collect();
+        let lines: Vec<String> = self.errors.iter().map(|error| self.format_error(error)).collect();
         f.write_str(&lines.join("\n"))
     }
 }

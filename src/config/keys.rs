@@ -35,7 +35,7 @@ pub struct Key {
     pub default: Fallback,
     /// Whether a reload applies a change.
     pub on_reload: OnReload,
-    pub meaning: &'static str,
+    pub description: &'static str,
     pub(super) kind: Kind,
 }
 
@@ -49,8 +49,8 @@ pub fn find(path: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.path == path)
 }
 
-const fn key(path: &'static str, kind: Kind, default: Fallback, on_reload: OnReload, meaning: &'static str) -> Key {
-    Key { path, default, on_reload, meaning, kind }
+const fn key(path: &'static str, kind: Kind, default: Fallback, on_reload: OnReload, description: &'static str) -> Key {
+    Key { path, default, on_reload, description, kind }
 }
 
 use Fallback::{Detected, Fixed, Required, Unset};

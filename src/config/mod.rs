@@ -76,13 +76,13 @@ fn open<T>(
     match std::fs::read_to_string(path) {
         Ok(text) => parse(&text, &file, &|name| std::env::var(name).ok()),
         Err(e) => {
-            let fault = ConfigError {
+            let error = ConfigError {
                 line: None,
                 key: String::new(),
                 what: format!("cannot be read: {e}"),
                 hint: "create the file from agent.yaml.example, check its permissions, or pass --config".into(),
             };
-            Err(ConfigErrors::new(&file, vec![fault]))
+            Err(ConfigErrors::new(&file, vec![error]))
         }
     }
 }
@@ -105,7 +105,7 @@ fn parse_router(text: &str, file_name: &str, env: value::Environment<'_>) -> Res
     read(text, file_name, env, Program::Router).map(|values| build::router(&values))
 }
 
-fn read(text: &str, file_name: &str, env: value::Environment<'_>, who: Program) -> Result<Values, ConfigErrors> {
+fn read(text: &str, file_name: &str, env: value::Environment<'_>, program: Program) -> Result<Values, ConfigErrors> {
     let document = Document::parse(text).map_err(|(line, what)| {
         let what = format!("invalid YAML: {what}");
         let hint = "check this line and the previous one for tabs or a missing colon or quote".into();
@@ -121,10 +121,10 @@ fn read(text: &str, file_name: &str, env: value::Environment<'_>, who: Program) 
         let hint = "write keys and values as in agent.yaml.example".into();
         return Err(ConfigErrors::new(file_name, vec![ConfigError { line: Some(1), key: String::new(), what, hint }]));
     }
-    let mut reader = Reader::read(&document, env, who);
+    let mut reader = Reader::read(&document, env, program);
     cross_checks::check(&mut reader);
-    let Reader { values, faults, .. } = reader;
-    if faults.is_empty() { Ok(values) } else { Err(ConfigErrors::new(file_name, faults)) }
+    let Reader { values, errors, .. } = reader;
+    if errors.is_empty() { Ok(values) } else { Err(ConfigErrors::new(file_name, errors)) }
 }
 
 /// The keys that differ in a reloaded file.
@@ -149,8 +149,8 @@ impl Config {
     /// while mysqld is down.
     #[must_use]
     pub fn usual_sockets(&self) -> &'static [&'static str] {
-        let is_open = self.values.detected.contains("mysql.socket");
-        if is_open && matches!(self.mysql.endpoint, Endpoint::Socket(_)) { &cross_checks::SOCKETS } else { &[] }
+        let is_detected = self.values.detected.contains("mysql.socket");
+        if is_detected && matches!(self.mysql.endpoint, Endpoint::Socket(_)) { &cross_checks::SOCKETS } else { &[] }
     }
 
     /// Returns the lease timing for the `granted` session timeout. Pass the requested one before connecting.
@@ -186,17 +186,17 @@ impl Config {
         let mut root = serde_yaml::Mapping::new();
         for key in KEYS {
             let is_tag = key.path == keys::TAGS;
-            let named = self.values.by_path.iter().filter(|(path, _)| match path.strip_prefix("tags.") {
+            let entries = self.values.by_path.iter().filter(|(path, _)| match path.strip_prefix("tags.") {
                 Some(_) => is_tag,
                 None => path.as_str() == key.path,
             });
-            for (path, value) in named {
+            for (path, value) in entries {
                 // Tag names can contain dots.
                 let parts: Vec<&str> = match path.strip_prefix("tags.") {
                     Some(tag) => vec!["tags", tag],
                     None => path.split('.').collect(),
                 };
-                insert(&mut root, &parts, value.written());
+                insert(&mut root, &parts, value.to_yaml());
             }
         }
         root
@@ -209,9 +209,9 @@ impl Config {
         let all = self.values.by_path.keys().chain(new.values.by_path.keys());
         for path in all.collect::<BTreeSet<_>>() {
             let Some(key) = keys::find(path) else { continue };
-            let left_open = |config: &Config| config.values.detected.contains(key.path);
+            let is_detected = |config: &Config| config.values.detected.contains(key.path);
             let same = self.values.by_path.get(path) == new.values.by_path.get(path);
-            if same || (left_open(self) && left_open(new)) {
+            if same || (is_detected(self) && is_detected(new)) {
                 continue;
             }
             match key.on_reload {
@@ -228,8 +228,8 @@ impl Config {
         let applied = |path: &str| keys::find(path).is_some_and(|key| key.on_reload == OnReload::Applied);
         let mut values = self.values.clone();
         values.by_path.retain(|path, _| !applied(path));
-        let theirs = new.values.by_path.iter().filter(|(path, _)| applied(path));
-        values.by_path.extend(theirs.map(|(path, value)| (path.clone(), value.clone())));
+        let reloadable = new.values.by_path.iter().filter(|(path, _)| applied(path));
+        values.by_path.extend(reloadable.map(|(path, value)| (path.clone(), value.clone())));
         build::build(values)
     }
 
@@ -253,8 +253,8 @@ fn insert(map: &mut serde_yaml::Mapping, path: &[&str], value: serde_yaml::Value
         map.insert((*first).into(), value);
         return;
     }
-    let below = map.entry((*first).into()).or_insert_with(|| serde_yaml::Mapping::new().into());
-    if let serde_yaml::Value::Mapping(below) = below {
-        insert(below, rest, value);
+    let child = map.entry((*first).into()).or_insert_with(|| serde_yaml::Mapping::new().into());
+    if let serde_yaml::Value::Mapping(child) = child {
+        insert(child, rest, value);
     }
 }

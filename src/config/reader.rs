@@ -35,23 +35,23 @@ pub(super) struct Reader<'d> {
     document: &'d Document<'d>,
     env: Environment<'d>,
     /// The position of each key and section in the file.
-    places: BTreeMap<String, Address>,
+    positions: BTreeMap<String, Address>,
     /// The program whose validation rules apply.
     pub(super) program: Program,
     pub(super) values: Values,
-    pub(super) faults: Vec<ConfigError>,
+    pub(super) errors: Vec<ConfigError>,
 }
 
 impl<'d> Reader<'d> {
     /// Reads the whole document and fills in the defaults.
-    pub(super) fn read(document: &'d Document<'d>, env: Environment<'d>, who: Program) -> Self {
-        let (places, values, faults) = (BTreeMap::new(), Values::default(), Vec::new());
-        let mut reader = Self { document, env, places, program: who, values, faults };
+    pub(super) fn read(document: &'d Document<'d>, env: Environment<'d>, program: Program) -> Self {
+        let (positions, values, errors) = (BTreeMap::new(), Values::default(), Vec::new());
+        let mut reader = Self { document, env, positions, program, values, errors };
         // The caller has already rejected any other root.
         if let Node::Map(entries) = &document.root {
             reader.section("", entries, &[]);
         }
-        if who == Program::Client && reader.names("mysql") {
+        if program == Program::Client && reader.contains("mysql") {
             reader.program = Program::Agent;
         }
         for key in KEYS {
@@ -62,57 +62,57 @@ impl<'d> Reader<'d> {
     }
 
     /// Returns whether the file contains this key, even with an invalid value.
-    pub(super) fn names(&self, path: &str) -> bool {
-        self.places.contains_key(path)
+    pub(super) fn contains(&self, path: &str) -> bool {
+        self.positions.contains_key(path)
     }
 
     /// Records an error at the key's line, or at its section's line if the key is missing.
-    pub(super) fn fault(&mut self, path: &str, what: impl Into<String>, hint: impl Into<String>) {
+    pub(super) fn error(&mut self, path: &str, what: impl Into<String>, hint: impl Into<String>) {
         let mut place = path;
-        while !self.places.contains_key(place) {
+        while !self.positions.contains_key(place) {
             match place.rsplit_once('.') {
                 Some((section, _)) => place = section,
                 None => break,
             }
         }
-        let line = self.places.get(place).and_then(|address| self.document.line_of(address)).unwrap_or(1);
-        self.faults.push(ConfigError { line: Some(line), key: path.into(), what: what.into(), hint: hint.into() });
+        let line = self.positions.get(place).and_then(|address| self.document.line_of(address)).unwrap_or(1);
+        self.errors.push(ConfigError { line: Some(line), key: path.into(), what: what.into(), hint: hint.into() });
     }
 
-    fn fault_at(&mut self, address: &[usize], key: &str, what: String, hint: String) {
-        self.faults.push(ConfigError { line: self.document.line_of(address), key: key.to_owned(), what, hint });
+    fn error_at(&mut self, address: &[usize], key: &str, what: String, hint: String) {
+        self.errors.push(ConfigError { line: self.document.line_of(address), key: key.to_owned(), what, hint });
     }
 
     /// Reads one level: `prefix` is empty or ends with a dot.
-    fn section(&mut self, prefix: &str, entries: &[(String, Node)], above: &[usize]) {
+    fn section(&mut self, prefix: &str, entries: &[(String, Node)], parent: &[usize]) {
         let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
         for (index, (name, node)) in entries.iter().enumerate() {
             let path = format!("{prefix}{name}");
-            let address = [above, &[index]].concat();
+            let address = [parent, &[index]].concat();
             if let Some(first) = seen.insert(name, index) {
                 // YAML parsers disagree on which duplicate wins.
-                let line = self.document.line_of(&[above, &[first]].concat()).unwrap_or(1);
-                self.fault_at(&address, &path, format!("is already set on line {line}"), "remove one of them".into());
+                let line = self.document.line_of(&[parent, &[first]].concat()).unwrap_or(1);
+                self.error_at(&address, &path, format!("is already set on line {line}"), "remove one of them".into());
                 continue;
             }
             if name.contains('.') && prefix != "tags." {
                 // `a.b: 1` is not `b` nested in `a`, but would match its path.
-                self.fault_at(&address, &path, "unknown key".into(), did_you_mean(prefix, name));
+                self.error_at(&address, &path, "unknown key".into(), did_you_mean(prefix, name));
             } else if is_section(&path) {
-                self.places.insert(path.clone(), address.clone());
+                self.positions.insert(path.clone(), address.clone());
                 match node {
                     Node::Map(entries) => self.section(&format!("{path}."), entries, &address),
                     // All its keys are commented out.
                     Node::Null => {}
                     other => {
                         let hint = format!("indent its keys below it: {}", known(&format!("{path}.")).join(", "));
-                        self.fault_at(&address, &path, format!("expected a mapping, found {}", other.kind()), hint);
+                        self.error_at(&address, &path, format!("expected a mapping, found {}", other.kind()), hint);
                     }
                 }
             } else if prefix == "tags." || (keys::find(&path).is_some() && path != keys::TAGS) {
                 self.value(path, node, address);
             } else {
-                self.fault_at(&address, &path, "unknown key".into(), did_you_mean(prefix, name));
+                self.error_at(&address, &path, "unknown key".into(), did_you_mean(prefix, name));
             }
         }
     }
@@ -121,19 +121,19 @@ impl<'d> Reader<'d> {
         if let Some(tag) = path.strip_prefix("tags.")
             && let Err((what, hint)) = rule::tag(tag)
         {
-            self.fault_at(&address, &path, what, hint);
+            self.error_at(&address, &path, what, hint);
             return;
         }
         let Some(key) = keys::find(&path) else { return };
-        self.places.insert(path.clone(), address.clone());
+        self.positions.insert(path.clone(), address.clone());
         match key.kind.read(node, self.env) {
             Ok(value) => {
                 self.values.by_path.insert(path, value);
             }
-            Err(objections) => {
-                for ValueError { item, what, hint } in objections {
+            Err(errors) => {
+                for ValueError { item, what, hint } in errors {
                     let place: Address = address.iter().copied().chain(item).collect();
-                    self.fault_at(&place, &path, what, hint);
+                    self.error_at(&place, &path, what, hint);
                 }
             }
         }
@@ -141,12 +141,12 @@ impl<'d> Reader<'d> {
 
     /// Applies the default for an omitted key, or reports it as missing.
     fn fill_in(&mut self, key: &'static keys::Key, is_needed: bool) {
-        if self.names(key.path) {
+        if self.contains(key.path) {
             return;
         }
         match key.default {
             Fallback::Required if !is_needed => {}
-            Fallback::Required => self.fault(key.path, "is missing", format!("set it to {}", key.meaning)),
+            Fallback::Required => self.error(key.path, "is missing", format!("set it to {}", key.description)),
             Fallback::Detected(_) => {
                 self.values.detected.insert(key.path);
             }

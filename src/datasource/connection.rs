@@ -23,7 +23,7 @@ use crate::driver::contained;
 /// The timeout for a graceful disconnect.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before a retry, unless the server is lost first.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// A connection from a data source. Implements `mysql_async::prelude::Queryable`.
 ///
@@ -54,7 +54,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// ```
 pub struct Connection {
     /// `None` only during drop.
-    held: Option<Inner>,
+    inner: Option<Inner>,
     ends_when_lost: bool,
     /// Set if obtained in a read-only scope.
     reading: Option<ReadOnlyScope>,
@@ -121,7 +121,7 @@ impl Opened {
     /// Pings the server. Fails early if the server becomes unavailable.
     pub(super) async fn ping(&mut self) -> mysql_async::Result<()> {
         match &self.origin {
-            Some(origin) => origin.during(contained(self.conn.ping())).await,
+            Some(origin) => origin.cancel_if_gone(contained(self.conn.ping())).await,
             None => contained(self.conn.ping()).await,
         }
     }
@@ -177,7 +177,7 @@ impl Origin {
     /// was cancelled, so a late response cannot be mistaken for the next one.
     ///
     /// A change to read-only, as in a switchover, does not cancel the call. The server still answers and may commit.
-    async fn during<T>(&self, call: impl Future<Output = mysql_async::Result<T>>) -> mysql_async::Result<T> {
+    async fn cancel_if_gone<T>(&self, call: impl Future<Output = mysql_async::Result<T>>) -> mysql_async::Result<T> {
         tokio::select! {
             biased;
             result = call => result,
@@ -198,8 +198,8 @@ impl Connection {
         Self::of(Inner::Pooled(Box::new(object)), ends_when_lost)
     }
 
-    fn of(held: Inner, ends_when_lost: bool) -> Self {
-        Self { held: Some(held), ends_when_lost, reading: None, route: None }
+    fn of(inner: Inner, ends_when_lost: bool) -> Self {
+        Self { inner: Some(inner), ends_when_lost, reading: None, route: None }
     }
 
     /// Marks the connection as obtained from `route`. `reading` is the key of the read-only scope, if any.
@@ -213,31 +213,31 @@ impl Connection {
         self.route.as_ref()
     }
 
-    pub(super) fn begin(&self) -> &'static str {
+    pub(super) fn begin_statement(&self) -> &'static str {
         if self.reading.is_some() { "START TRANSACTION READ ONLY" } else { "START TRANSACTION" }
     }
 
-    /// Waits until the server is lost, for at most `PAUSE`.
-    pub(super) async fn lost_or_pause(&self) {
+    /// Waits until the server is lost, for at most `RETRY_DELAY`.
+    pub(super) async fn wait_before_retry(&self) {
         let lost = async {
             match &self.opened().origin {
                 Some(origin) => origin.lost().await,
                 None => std::future::pending().await,
             }
         };
-        let _ = timeout(PAUSE, lost).await;
+        let _ = timeout(RETRY_DELAY, lost).await;
     }
 
     /// Unwraps the connection for a pool, detaching it from any other pool.
     pub(super) fn into_opened(mut self) -> Opened {
-        match self.held.take().expect(INNER_PRESENT) {
+        match self.inner.take().expect(INNER_PRESENT) {
             Inner::Own(opened) => opened,
             Inner::Pooled(object) => object.detach(),
         }
     }
 
     fn opened(&self) -> &Opened {
-        match self.held.as_ref().expect(INNER_PRESENT) {
+        match self.inner.as_ref().expect(INNER_PRESENT) {
             Inner::Own(opened) => opened,
             Inner::Pooled(object) => object,
         }
@@ -268,17 +268,17 @@ impl Connection {
         if self.reading.is_some() { classify(statement) } else { StatementClass::Read }
     }
 
-    /// Runs one call, enforcing a read-only scope and watching for server loss. `shown` classifies its statement.
+    /// Runs one call, enforcing a read-only scope and watching for server loss. `class` is that of its statement.
     fn call<'a: 's, 's, T: 's, F>(
         &'a mut self,
-        shown: StatementClass,
+        class: StatementClass,
         call: impl FnOnce(&'a mut Conn) -> F + Send + 's,
     ) -> Call<'s, T>
     where
         F: Future<Output = mysql_async::Result<T>> + Send + 's,
     {
         let (ends, reading) = (self.ends_when_lost, self.reading.as_mut());
-        let Opened { conn, origin, .. } = match self.held.as_mut().expect(INNER_PRESENT) {
+        let Opened { conn, origin, .. } = match self.inner.as_mut().expect(INNER_PRESENT) {
             Inner::Own(opened) => opened,
             Inner::Pooled(object) => &mut ***object,
         };
@@ -286,13 +286,13 @@ impl Connection {
         let call = async move {
             let Some(reading) = reading else { return call(conn).await };
             let writable = origin.is_none_or(|origin| origin.source.member_state().is_writable());
-            reading.admit(shown, writable, conn).await?;
+            reading.admit(class, writable, conn).await?;
             call(conn).await.map_err(|error| reading.explain(error))
         };
         Box::pin(async move {
             let call = contained(call);
             let result = match origin {
-                Some(origin) if ends => origin.during(call).await,
+                Some(origin) if ends => origin.cancel_if_gone(call).await,
                 _ => call.await,
             };
             if let (Some(origin), Err(error)) = (origin, &result)
@@ -440,7 +440,7 @@ impl Deref for Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        match self.held.take() {
+        match self.inner.take() {
             Some(Inner::Own(opened)) => close(opened.conn),
             Some(Inner::Pooled(object)) => object.check_in(),
             None => {}

@@ -8,14 +8,14 @@ use mysql_async::{DriverError, Error as Mysql};
 ///
 /// ```
 /// # use mysql_ha_agent::datasource::*;
-/// /// What is worth another try later is told from what is not.
+/// /// Whether a later retry may succeed.
 /// fn is_outage(error: &Error) -> bool {
 ///     matches!(error, Error::NoneInTime { .. })
 /// }
 /// assert!(!is_outage(&Error::UnknownKey { key: "slave7".into(), known: "master, slave".into() }));
 ///
 /// use mysql_async::prelude::Queryable;
-/// /// What a statement says becomes one of these.
+/// /// `?` converts statement errors.
 /// async fn visits(shop: &RoutingDataSource) -> Result<Option<u64>, Error> {
 ///     let mut connection = shop.get_connection().await?;
 ///     Ok(connection.query_first("SELECT COUNT(*) FROM visits").await?)
@@ -83,8 +83,8 @@ pub(super) const UNNAMED: &str = "the server";
 pub(super) fn is_read_only(error: &Mysql) -> bool {
     match error {
         // Error 1290 covers every option that forbids a statement, not just read-only.
-        Mysql::Server(refusal) => match refusal.code {
-            1290 => refusal.message.contains("read-only") || refusal.message.contains("read_only"),
+        Mysql::Server(server) => match server.code {
+            1290 => server.message.contains("read-only") || server.message.contains("read_only"),
             code => code == 1836,
         },
         _ => false,
@@ -98,9 +98,7 @@ pub(super) fn is_transient(error: &Mysql) -> bool {
         Mysql::Io(_) => true,
         Mysql::Driver(error) => matches!(error, DriverError::ConnectionClosed | DriverError::PoolDisconnected),
         // Too many connections, shutting down, shut down while connecting, offline_mode, session killed.
-        Mysql::Server(refusal) => {
-            matches!(refusal.code, 1040 | 1053 | 1077 | 1079 | 3032 | 3169) || is_read_only(error)
-        }
+        Mysql::Server(server) => matches!(server.code, 1040 | 1053 | 1077 | 1079 | 3032 | 3169) || is_read_only(error),
         Mysql::Other(_) | Mysql::Url(_) => false,
     }
 }
@@ -109,7 +107,7 @@ pub(super) fn is_transient(error: &Mysql) -> bool {
 pub(super) fn is_account_error(error: &Mysql) -> bool {
     match error {
         // No access to the database, wrong password, no such database, no password, password expired, account locked.
-        Mysql::Server(refusal) => matches!(refusal.code, 1044 | 1045 | 1049 | 1698 | 1862 | 3118),
+        Mysql::Server(server) => matches!(server.code, 1044 | 1045 | 1049 | 1698 | 1862 | 3118),
         _ => false,
     }
 }
@@ -125,7 +123,7 @@ mod tests {
         };
         let read_only =
             "The MySQL server is running with the --super-read-only option so it cannot execute this statement";
-        for (error, passes, refuses_writes) in [
+        for (error, transient, rejects_writes) in [
             (server(1290, read_only), true, true),
             (server(1290, "The MySQL server is running with the --secure-file-priv option"), false, false),
             (server(1836, "Running in read-only mode"), true, true),
@@ -137,7 +135,7 @@ mod tests {
             (DriverError::ConnectionClosed.into(), true, false),
             (Mysql::Other("anything".into()), false, false),
         ] {
-            assert_eq!((is_transient(&error), is_read_only(&error)), (passes, refuses_writes), "{error}");
+            assert_eq!((is_transient(&error), is_read_only(&error)), (transient, rejects_writes), "{error}");
         }
     }
 }

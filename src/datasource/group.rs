@@ -17,7 +17,9 @@ use super::listener::{DsChangeEvent, DsListener, Listeners, locked};
 use super::search::Search;
 use super::selector::DsSelector;
 use super::server::ZkStateDataSource;
-use super::source::{Connecting, DEFAULT_TIMEOUT, DataSource, NamedDataSource, StateDataSource, at, with_user};
+use super::source::{
+    Connecting, DEFAULT_TIMEOUT, DataSource, NamedDataSource, StateDataSource, with_address, with_user,
+};
 use super::suspects::Suspects;
 use super::watcher::{Sink, ZkWatcher};
 use crate::driver;
@@ -134,7 +136,7 @@ impl GroupDataSource {
 
     fn connect(&self, account: Opts) -> Connecting<'_> {
         Box::pin(async move {
-            let (conn, origin) = self.find(|address| driver::connect(at(&account, &address))).await?;
+            let (conn, origin) = self.find(|address| driver::connect(with_address(&account, &address))).await?;
             Ok(Connection::new(conn, Some(origin)))
         })
     }
@@ -167,17 +169,17 @@ impl Group {
 
     fn select(&self) -> Option<ZkStateDataSource> {
         let servers = self.servers();
-        let all = as_seen(&servers);
+        let all = as_dyn(&servers);
         // Prefer servers without a recent connection failure.
         let others: Vec<_> = all.iter().copied().filter(|server| !self.suspects.should_avoid(server.name())).collect();
-        let some = others.len() < all.len() && self.selector.takes_another();
-        let other = some.then(|| self.selector.select(&others)).flatten();
+        let try_others = others.len() < all.len() && self.selector.takes_another();
+        let other = try_others.then(|| self.selector.select(&others)).flatten();
         let name = other.or_else(|| self.selector.select(&all))?.name();
         servers.iter().find(|server| server.name() == name).cloned()
     }
 }
 
-fn as_seen(servers: &[ZkStateDataSource]) -> Vec<&dyn StateDataSource> {
+fn as_dyn(servers: &[ZkStateDataSource]) -> Vec<&dyn StateDataSource> {
     servers.iter().map(|server| server as &dyn StateDataSource).collect()
 }
 
@@ -198,7 +200,7 @@ impl DataSource for GroupDataSource {
     fn still_gives(&self, server: &str) -> bool {
         let Group { selector, suspects, .. } = &*self.group;
         let servers = self.group.servers();
-        let all = as_seen(&servers);
+        let all = as_dyn(&servers);
         let Some(server) = all.iter().copied().find(|other| other.name() == server) else { return false };
         // Also check without the suspect servers, as `select` does. Otherwise a reader that fell back to the primary
         // because a replica is unreachable would reconnect every time.

@@ -60,46 +60,46 @@ pub(super) struct Listeners(Mutex<Vec<Arc<Subscription>>>);
 /// A listener and its pending events. The queue is unbounded, because events are rare and must not be dropped.
 struct Subscription {
     listener: Arc<dyn DsListener>,
-    waiting: Mutex<Waiting>,
+    queue: Mutex<EventQueue>,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct EventQueue {
     changes: VecDeque<DsChangeEvent>,
     /// A thread is draining the queue, and checks it again before exiting.
-    being_told: bool,
+    draining: bool,
 }
 
 impl Listeners {
     pub(super) fn add(&self, listener: Arc<dyn DsListener>) {
-        locked(&self.0).push(Arc::new(Subscription { listener, waiting: Mutex::default() }));
+        locked(&self.0).push(Arc::new(Subscription { listener, queue: Mutex::default() }));
     }
 
     /// Queues the change without waiting for its delivery.
     pub(super) fn notify(&self, runtime: &Handle, change: &DsChangeEvent) {
-        for line in locked(&self.0).iter() {
-            let mut waiting = locked(&line.waiting);
-            waiting.changes.push_back(change.clone());
-            if !std::mem::replace(&mut waiting.being_told, true) {
-                let line = Arc::clone(line);
-                runtime.spawn_blocking(move || line.tell());
+        for subscription in locked(&self.0).iter() {
+            let mut queue = locked(&subscription.queue);
+            queue.changes.push_back(change.clone());
+            if !std::mem::replace(&mut queue.draining, true) {
+                let subscription = Arc::clone(subscription);
+                runtime.spawn_blocking(move || subscription.drain());
             }
         }
     }
 }
 
 impl Subscription {
-    fn tell(&self) {
+    fn drain(&self) {
         loop {
             let change = {
-                let mut waiting = locked(&self.waiting);
-                let next = waiting.changes.pop_front();
-                waiting.being_told = next.is_some();
+                let mut queue = locked(&self.queue);
+                let next = queue.changes.pop_front();
+                queue.draining = next.is_some();
                 next
             };
             let Some(change) = change else { return };
-            let told = catch_unwind(AssertUnwindSafe(|| self.listener.on_change(change.clone())));
-            if told.is_err() {
+            let result = catch_unwind(AssertUnwindSafe(|| self.listener.on_change(change.clone())));
+            if result.is_err() {
                 error!(?change, "a data source listener panicked and stays registered");
             }
         }
@@ -125,18 +125,18 @@ mod tests {
     #[tokio::test]
     async fn blocking_or_panicking_listener_does_not_delay_others() {
         let listeners = Listeners::default();
-        let (let_go, blocked) = mpsc::channel::<()>();
+        let (release, blocked) = mpsc::channel::<()>();
         let blocked = Mutex::new(blocked);
         listeners.add(Arc::new(move |_| blocked.lock().unwrap().recv().unwrap()));
-        let (tell, heard) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         listeners.add(Arc::new(move |change: DsChangeEvent| {
-            tell.send(change.epoch).unwrap();
+            sender.send(change.epoch).unwrap();
             assert_ne!(change.epoch, 1, "on purpose");
         }));
         (1..=3).for_each(|epoch| listeners.notify(&Handle::current(), &change(epoch)));
         let max_wait = std::time::Duration::from_secs(30);
-        let all: Vec<u64> = (0..3).map(|_| heard.recv_timeout(max_wait).unwrap()).collect();
+        let all: Vec<u64> = (0..3).map(|_| receiver.recv_timeout(max_wait).unwrap()).collect();
         assert_eq!(all, [1, 2, 3]);
-        (0..3).for_each(|_| let_go.send(()).unwrap());
+        (0..3).for_each(|_| release.send(()).unwrap());
     }
 }

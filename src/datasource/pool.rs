@@ -24,9 +24,9 @@ use super::source::{Connecting, DataSource};
 use crate::driver::contained;
 
 /// A connection that was checked out within this time is reused without a ping.
-const FRESH: Duration = Duration::from_millis(500);
+const SKIP_PING_WITHIN: Duration = Duration::from_millis(500);
 /// The delay before retrying a data source that timed out.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The timeout for pinging, resetting or replacing an idle connection.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection is due for replacement at between one and two times this age.
@@ -133,15 +133,15 @@ struct Pooled {
 /// use mysql_ha_agent::datasource::*;
 ///
 /// #[derive(Debug)]
-/// struct Own {
+/// struct Custom {
 ///     listeners: mpsc::Sender<Arc<dyn DsListener>>,
 ///     calls: mpsc::Sender<()>,
 /// }
 ///
-/// impl DataSource for Own {
+/// impl DataSource for Custom {
 ///     fn get_connection(&self) -> Connecting<'_> {
-///         self.calls.send(()).expect("somebody listens");
-///         let (wanted, seen) = ("db2".to_owned(), "it exists in this example alone".to_owned());
+///         self.calls.send(()).expect("the receiver exists");
+///         let (wanted, seen) = ("db2".to_owned(), "no such server".to_owned());
 ///         Box::pin(async { Err(Error::NoneInTime { wanted, waited: Duration::ZERO, seen }) })
 ///     }
 ///
@@ -150,20 +150,20 @@ struct Pooled {
 ///     }
 ///
 ///     fn add_listener(&self, listener: Arc<dyn DsListener>) {
-///         self.listeners.send(listener).expect("somebody listens");
+///         self.listeners.send(listener).expect("the receiver exists");
 ///     }
 /// }
 ///
 /// # #[tokio::main]
 /// # async fn main() {
-/// # let patience = Duration::from_secs(30);
+/// # let timeout = Duration::from_secs(30);
 /// let ((listeners, registered), (calls, called)) = (mpsc::channel(), mpsc::channel());
-/// let pool = ConnectionPool::new(Own { listeners, calls }, PoolOptions::default().min(1));
-/// called.recv_timeout(patience).expect("it is filled at once");
+/// let pool = ConnectionPool::new(Custom { listeners, calls }, PoolOptions::default().min(1));
+/// called.recv_timeout(timeout).expect("filled on creation");
 ///
-/// let of_the_pool = registered.recv_timeout(patience).expect("it is registered before");
-/// of_the_pool.on_change(DsChangeEvent { name: "db2".into(), old: DsState::Na, new: DsState::Read, epoch: 7 });
-/// called.recv_timeout(patience).expect("and again when a server has come");
+/// let pool_listener = registered.recv_timeout(timeout).expect("registered on creation");
+/// pool_listener.on_change(DsChangeEvent { name: "db2".into(), old: DsState::Na, new: DsState::Read, epoch: 7 });
+/// called.recv_timeout(timeout).expect("refilled when a server becomes available");
 /// # }
 /// ```
 pub struct PoolListener(Weak<Pooled>);
@@ -171,8 +171,8 @@ pub struct PoolListener(Weak<Pooled>);
 impl DsListener for PoolListener {
     fn on_change(&self, change: DsChangeEvent) {
         let Some(pooled) = self.0.upgrade() else { return };
-        let _inside = pooled.runtime.enter();
-        close_unwanted(&pooled.pool);
+        let _guard = pooled.runtime.enter();
+        close_invalid(&pooled.pool);
         if change.new.is_available() {
             pooled.fill();
         }
@@ -183,7 +183,7 @@ impl DsListener for PoolListener {
 struct PoolManager(Arc<dyn DataSource>);
 
 impl PoolManager {
-    fn wants(&self, opened: &Opened) -> bool {
+    fn is_reusable(&self, opened: &Opened) -> bool {
         opened.is_good() && opened.server().is_none_or(|server| self.0.still_gives(server))
     }
 }
@@ -198,10 +198,10 @@ impl Manager for PoolManager {
     }
 
     async fn recycle(&self, opened: &mut Opened, metrics: &Metrics) -> RecycleResult<Error> {
-        let fresh = metrics.last_used() < FRESH;
+        let fresh = metrics.last_used() < SKIP_PING_WITHIN;
         // Check again after the ping: the server may have been lost meanwhile.
-        let alive = self.wants(opened)
-            && (fresh || matches!(timeout(PING_TIMEOUT, opened.ping()).await, Ok(Ok(()))) && self.wants(opened));
+        let alive = self.is_reusable(opened)
+            && (fresh || matches!(timeout(PING_TIMEOUT, opened.ping()).await, Ok(Ok(()))) && self.is_reusable(opened));
         if alive { Ok(()) } else { Err(RecycleError::message("the connection is no longer usable")) }
     }
 }
@@ -230,30 +230,30 @@ impl ConnectionPool {
         Self { pooled: Arc::clone(&self.pooled), max_wait: limit }
     }
 
-    /// Calls `ask`, and retries its timeouts until the caller's timeout expires.
-    async fn in_time<T, F>(&self, ask: impl Fn() -> F) -> Result<T, Error>
+    /// Calls `acquire`, and retries its timeouts until the caller's timeout expires.
+    async fn with_retries<T, F>(&self, acquire: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, PoolError<Error>>>,
     {
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut last = None;
-        let found = timeout(self.max_wait, async {
+        let result = timeout(self.max_wait, async {
             loop {
-                match ask().await {
+                match acquire().await {
                     // The data source timed out, but the caller has not.
                     Err(PoolError::Backend(error @ Error::NoneInTime { .. })) => last = Some(error),
                     other => return other,
                 }
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
         });
-        match found.await {
-            Ok(Ok(given)) => Ok(given),
+        match result.await {
+            Ok(Ok(value)) => Ok(value),
             Ok(Err(PoolError::Backend(error))) => Err(error),
             // With this pool configuration, only the timeout can get here.
             Ok(Err(_)) | Err(_) => Err(last.unwrap_or_else(|| Error::NoneInTime {
                 wanted: "a pooled connection".to_owned(),
-                waited: begun.elapsed(),
+                waited: started.elapsed(),
                 seen: format!("{self:?}"),
             })),
         }
@@ -278,21 +278,21 @@ impl Pooled {
             }
             // Do not withhold open connections for long. The rest may be waiting for a full server.
             let mut all: Vec<_> = opening.join_next().await.into_iter().collect();
-            let soon = Instant::now() + PING_TIMEOUT;
-            while let Ok(Some(one)) = timeout_at(soon, opening.join_next()).await {
+            let deadline = Instant::now() + PING_TIMEOUT;
+            while let Ok(Some(one)) = timeout_at(deadline, opening.join_next()).await {
                 all.push(one);
             }
             debug!(open = all.iter().flatten().flatten().count(), "connection pool filled");
             drop(all);
-            close_unwanted(&pooled.pool);
+            close_invalid(&pooled.pool);
         });
     }
 }
 
 /// Closes idle connections that are no longer valid.
-fn close_unwanted(pool: &Pool<PoolManager>) {
-    let unwanted = pool.retain(|opened, _| pool.manager().wants(opened)).removed;
-    unwanted.into_iter().for_each(|opened| close(opened.conn));
+fn close_invalid(pool: &Pool<PoolManager>) {
+    let invalid = pool.retain(|opened, _| pool.manager().is_reusable(opened)).removed;
+    invalid.into_iter().for_each(|opened| close(opened.conn));
 }
 
 impl Checkout for Object<PoolManager> {
@@ -301,12 +301,12 @@ impl Checkout for Object<PoolManager> {
     }
 
     fn check_in(self: Box<Self>) {
-        give_back(*self);
+        return_to_pool(*self);
     }
 }
 
 /// Returns a dropped connection to its pool.
-fn give_back(object: Object<PoolManager>) {
+fn return_to_pool(object: Object<PoolManager>) {
     let runtime = Handle::try_current().ok().filter(|_| !std::thread::panicking());
     let Some(runtime) = runtime.filter(|_| object.is_good()) else {
         return close(Object::take(object).conn);
@@ -324,7 +324,7 @@ fn give_back(object: Object<PoolManager>) {
             }
             drop(returning.0.take());
             // The server may have been lost while this connection was being reset.
-            close_unwanted(&pool);
+            close_invalid(&pool);
         }
     });
 }
@@ -358,7 +358,7 @@ impl Drop for Returning {
 impl DataSource for ConnectionPool {
     fn get_connection(&self) -> Connecting<'_> {
         Box::pin(async move {
-            let object = self.in_time(|| self.pooled.pool.get()).await?;
+            let object = self.with_retries(|| self.pooled.pool.get()).await?;
             Ok(Connection::of_pool(object, self.pooled.options.ends_when_lost))
         })
     }
@@ -367,8 +367,8 @@ impl DataSource for ConnectionPool {
     fn get_connection_as<'a>(&'a self, user: &'a str, password: &'a str) -> Connecting<'a> {
         Box::pin(async move {
             let source = &self.pooled.pool.manager().0;
-            let ask = || async { source.get_connection_as(user, password).await.map_err(PoolError::Backend) };
-            let connection = self.in_time(ask).await?;
+            let acquire = || async { source.get_connection_as(user, password).await.map_err(PoolError::Backend) };
+            let connection = self.with_retries(acquire).await?;
             Ok(if self.pooled.options.ends_when_lost { connection.ending_when_lost() } else { connection })
         })
     }
@@ -402,8 +402,8 @@ mod tests {
 
     #[test]
     fn connection_lifetimes_are_jittered() {
-        let ends: BTreeSet<Duration> = (1000..1010).map(lifetime).collect();
-        assert_eq!(ends.len(), 10, "{ends:?}");
-        assert!(ends.iter().all(|end| (MIN_LIFETIME..2 * MIN_LIFETIME).contains(end)), "{ends:?}");
+        let lifetimes: BTreeSet<Duration> = (1000..1010).map(lifetime).collect();
+        assert_eq!(lifetimes.len(), 10, "{lifetimes:?}");
+        assert!(lifetimes.iter().all(|end| (MIN_LIFETIME..2 * MIN_LIFETIME).contains(end)), "{lifetimes:?}");
     }
 }

@@ -11,12 +11,12 @@ use super::statement::StatementClass;
 /// The scope's key, and whether the MySQL session has been set read-only.
 pub(super) struct ReadOnlyScope {
     key: Arc<str>,
-    sealed: bool,
+    session_read_only: bool,
 }
 
 impl ReadOnlyScope {
     pub(super) fn new(key: Arc<str>) -> Self {
-        Self { key, sealed: false }
+        Self { key, session_read_only: false }
     }
 
     /// Rejects recognizable writes. For an unclassified statement it sets the session read-only, so that the server
@@ -24,17 +24,17 @@ impl ReadOnlyScope {
     /// The pool's session reset undoes the setting.
     pub(super) async fn admit(
         &mut self,
-        shown: StatementClass,
+        class: StatementClass,
         writable: bool,
         conn: &mut Conn,
     ) -> mysql_async::Result<()> {
-        match shown {
-            StatementClass::Write(word) => Err(self.refusal(format!("{word} was not sent"))),
+        match class {
+            StatementClass::Write(keyword) => Err(self.write_error(format!("{keyword} was not sent"))),
             StatementClass::Hidden | StatementClass::Read
-                if !self.sealed && (writable || shown == StatementClass::Hidden) =>
+                if !self.session_read_only && (writable || class == StatementClass::Hidden) =>
             {
                 conn.query_drop("SET SESSION TRANSACTION READ ONLY").await?;
-                self.sealed = true;
+                self.session_read_only = true;
                 Ok(())
             }
             StatementClass::Hidden | StatementClass::Read => Ok(()),
@@ -45,14 +45,14 @@ impl ReadOnlyScope {
     pub(super) fn explain(&self, error: Mysql) -> Mysql {
         match &error {
             // Cannot execute statement in a READ ONLY transaction.
-            Mysql::Server(refusal) if refusal.code == 1792 || is_read_only(&error) => {
-                self.refusal(format!("rejected by the server: {}", refusal.message))
+            Mysql::Server(server) if server.code == 1792 || is_read_only(&error) => {
+                self.write_error(format!("rejected by the server: {}", server.message))
             }
             _ => error,
         }
     }
 
-    fn refusal(&self, what: String) -> Mysql {
+    fn write_error(&self, what: String) -> Mysql {
         Mysql::Other(Box::new(Error::WriteWhileReading { key: self.key.to_string(), what }))
     }
 }

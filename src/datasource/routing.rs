@@ -105,9 +105,9 @@ impl RoutingDataSource {
     /// [`Error::UnknownKey`], [`Error::NoneInTime`] if the members are not known in time, or [`Error::Bound`] inside a
     /// transaction on another key. `work` is not started in these cases.
     pub async fn scope<T>(&self, key: &str, work: impl Future<Output = T>) -> Result<T, Error> {
-        self.know_members(key).await?;
+        self.wait_for_members(key).await?;
         self.source(key)?;
-        let bound = self.0.route.present().filter(|scope| scope.bound);
+        let bound = self.0.route.current().filter(|scope| scope.bound);
         if let Some(scope) = bound.as_ref().filter(|scope| *scope.key != *key) {
             return Err(Error::Bound { key: key.to_owned(), to: scope.key.to_string() });
         }
@@ -120,12 +120,12 @@ impl RoutingDataSource {
     /// # Errors
     /// [`Error::NoneInTime`] or [`Error::Bound`], as for `scope`.
     pub async fn scope_or_master<T>(&self, key: &str, work: impl Future<Output = T>) -> Result<T, Error> {
-        self.know_members(key).await?;
+        self.wait_for_members(key).await?;
         self.scope(if self.source(key).is_ok() { key } else { MASTER }, work).await
     }
 
     /// Waits for the first `topology` if `key` might refer to a member.
-    async fn know_members(&self, key: &str) -> Result<(), Error> {
+    async fn wait_for_members(&self, key: &str) -> Result<(), Error> {
         let Some(cluster) = self.0.cluster.as_ref().filter(|_| !locked(&self.0.sources).contains_key(key)) else {
             return Ok(());
         };
@@ -160,9 +160,9 @@ impl Cluster {
         ConnectionPool::new(GroupDataSource::new(&self.watcher, self.account.clone(), selector), self.options)
     }
 
-    fn server(&self, one: SingleServer) -> Arc<dyn DataSource> {
+    fn server(&self, single: SingleServer) -> Arc<dyn DataSource> {
         let mut servers = locked(&self.servers);
-        Arc::clone(servers.entry(one.clone()).or_insert_with(|| Arc::new(self.pool(one))))
+        Arc::clone(servers.entry(single.clone()).or_insert_with(|| Arc::new(self.pool(single))))
     }
 }
 
@@ -190,11 +190,11 @@ impl SingleServer {
 impl DsSelector for SingleServer {
     fn select<'a>(&self, among: &[&'a dyn StateDataSource]) -> Option<&'a dyn StateDataSource> {
         let mut all = among.iter().copied();
-        let one = match self {
+        let single = match self {
             Self::Named(name) => all.find(|server| server.name() == name),
             Self::Replica(number) => all.filter(|server| !is_primary(*server)).nth(number - 1),
         };
-        one.filter(|server| server.is_readable())
+        single.filter(|server| server.is_readable())
     }
 
     fn takes_another(&self) -> bool {
@@ -202,7 +202,7 @@ impl DsSelector for SingleServer {
     }
 
     fn keeps(&self, server: &dyn StateDataSource, among: &[&dyn StateDataSource]) -> bool {
-        self.select(among).is_some_and(|one| one.name() == server.name())
+        self.select(among).is_some_and(|single| single.name() == server.name())
     }
 }
 
@@ -252,9 +252,9 @@ mod tests {
 
     /// A stub that returns its name in an error instead of connecting.
     #[derive(Debug)]
-    struct Sign(&'static str);
+    struct Stub(&'static str);
 
-    impl DataSource for Sign {
+    impl DataSource for Stub {
         fn get_connection(&self) -> Connecting<'_> {
             Box::pin(async { Err(Error::UnknownKey { key: self.0.into(), known: String::new() }) })
         }
@@ -264,11 +264,11 @@ mod tests {
         }
     }
 
-    fn signs() -> RoutingDataSource {
-        RoutingDataSource::new(Sign("master")).with("slave1", Sign("slave1")).with("slave2", Sign("slave2"))
+    fn stubs() -> RoutingDataSource {
+        RoutingDataSource::new(Stub("master")).with("slave1", Stub("slave1")).with("slave2", Stub("slave2"))
     }
 
-    async fn leads_to(routing: &RoutingDataSource) -> String {
+    async fn routed_to(routing: &RoutingDataSource) -> String {
         match routing.get_connection().await {
             Err(Error::UnknownKey { key, .. }) => key,
             other => panic!("{other:?}"),
@@ -278,67 +278,67 @@ mod tests {
     /// All tasks share one thread, so the next task would see any leaked thread-local state.
     #[tokio::test(flavor = "current_thread")]
     async fn scope_never_leaks() {
-        let routing = signs();
-        assert_eq!(leads_to(&routing).await, "master");
-        assert_eq!(routing.scope("slave1", leads_to(&routing)).await.unwrap(), "slave1");
-        assert_eq!(leads_to(&routing).await, "master", "after its result");
+        let routing = stubs();
+        assert_eq!(routed_to(&routing).await, "master");
+        assert_eq!(routing.scope("slave1", routed_to(&routing)).await.unwrap(), "slave1");
+        assert_eq!(routed_to(&routing).await, "master", "after its result");
 
-        let failed = async { leads_to(&routing).await.parse::<u8>() };
+        let failed = async { routed_to(&routing).await.parse::<u8>() };
         assert!(routing.scope("slave1", failed).await.unwrap().is_err());
-        assert_eq!(leads_to(&routing).await, "master", "after an error");
+        assert_eq!(routed_to(&routing).await, "master", "after an error");
 
         let inner = routing.clone();
         let panicked = tokio::spawn(async move {
-            let work = async { assert_eq!(leads_to(&inner).await, "master", "on purpose") };
+            let work = async { assert_eq!(routed_to(&inner).await, "master", "on purpose") };
             inner.scope("slave1", work).await
         });
         assert!(panicked.await.unwrap_err().is_panic());
         let next = routing.clone();
-        assert_eq!(tokio::spawn(async move { leads_to(&next).await }).await.unwrap(), "master", "after a panic");
+        assert_eq!(tokio::spawn(async move { routed_to(&next).await }).await.unwrap(), "master", "after a panic");
 
         let mut cancelled = Box::pin(routing.scope("slave1", std::future::pending::<()>()));
         tokio::select! {
             biased;
-            _ = &mut cancelled => unreachable!("it waits for ever"),
+            _ = &mut cancelled => unreachable!("it never completes"),
             () = std::future::ready(()) => {}
         }
-        assert_eq!(leads_to(&routing).await, "master", "while the other waits");
+        assert_eq!(routed_to(&routing).await, "master", "while the other waits");
         drop(cancelled);
-        assert_eq!(leads_to(&routing).await, "master", "after it was cancelled");
+        assert_eq!(routed_to(&routing).await, "master", "after it was cancelled");
     }
 
     #[tokio::test]
     async fn scopes_nest_and_are_not_inherited_by_tasks_or_threads() {
-        let (routing, other) = (signs(), signs());
+        let (routing, other) = (stubs(), stubs());
         let nested = async {
-            let inside = routing.scope("slave2", leads_to(&routing)).await.unwrap();
+            let inside = routing.scope("slave2", routed_to(&routing)).await.unwrap();
             let moved = routing.clone();
-            let task = tokio::spawn(async move { leads_to(&moved).await }).await.unwrap();
+            let task = tokio::spawn(async move { routed_to(&moved).await }).await.unwrap();
             let moved = routing.clone();
             let runtime = tokio::runtime::Handle::current();
-            let thread = std::thread::spawn(move || runtime.block_on(leads_to(&moved)));
+            let thread = std::thread::spawn(move || runtime.block_on(routed_to(&moved)));
             let thread = tokio::task::spawn_blocking(|| thread.join().unwrap()).await.unwrap();
-            let back = routing.scope("master", leads_to(&routing)).await.unwrap();
-            [inside, leads_to(&routing).await, task, thread, back, leads_to(&other).await].join(" ")
+            let back = routing.scope("master", routed_to(&routing)).await.unwrap();
+            [inside, routed_to(&routing).await, task, thread, back, routed_to(&other).await].join(" ")
         };
         assert_eq!(routing.scope("slave1", nested).await.unwrap(), "slave2 slave1 master master master master");
-        let both = other.scope("slave2", async { leads_to(&routing).await + &leads_to(&other).await });
+        let both = other.scope("slave2", async { routed_to(&routing).await + &routed_to(&other).await });
         assert_eq!(routing.scope("slave1", both).await.unwrap().unwrap(), "slave1slave2");
     }
 
     #[tokio::test]
     async fn unknown_key_is_rejected_and_a_transaction_pins_its_key() {
-        let routing = signs();
-        let said = routing.scope("slave7", async {}).await.unwrap_err().to_string();
-        assert!(said.contains("slave7") && said.contains("master, slave1, slave2"), "{said}");
-        assert_eq!(routing.scope_or_master("slave7", leads_to(&routing)).await.unwrap(), "master");
+        let routing = stubs();
+        let message = routing.scope("slave7", async {}).await.unwrap_err().to_string();
+        assert!(message.contains("slave7") && message.contains("master, slave1, slave2"), "{message}");
+        assert_eq!(routing.scope_or_master("slave7", routed_to(&routing)).await.unwrap(), "master");
         let inside = routing.0.route.bind(async {
             assert!(routing.scope("master", async {}).await.is_ok());
             routing.scope("slave1", async {}).await.unwrap_err().to_string()
         });
-        let said = inside.await;
-        assert!(said.contains("slave1") && said.contains("transaction"), "{said}");
-        let reading = routing.scope("slave1", routing.0.route.bind(async { leads_to(&routing).await }));
+        let message = inside.await;
+        assert!(message.contains("slave1") && message.contains("transaction"), "{message}");
+        let reading = routing.scope("slave1", routing.0.route.bind(async { routed_to(&routing).await }));
         assert_eq!(reading.await.unwrap(), "slave1");
     }
 
@@ -388,12 +388,12 @@ mod tests {
             ("slave1", [ReadWrite, Na, Read], None),
             ("slave2", [ReadWrite, Na, Read], Some("db3")),
         ] {
-            let one = SingleServer::of(key, &members.map(str::to_owned)).expect("it is one of them");
+            let single = SingleServer::of(key, &members.map(str::to_owned)).expect("the key is valid");
             let servers: Vec<Server> =
                 members.into_iter().zip(states).map(|(name, state)| Server(name, state, None)).collect();
             let among: Vec<&dyn StateDataSource> = servers.iter().map(|server| server as _).collect();
-            assert_eq!(one.select(&among).map(|server| server.name()), expected, "{key} of {servers:?}");
-            let kept: Vec<&str> = servers.iter().filter(|it| one.keeps(*it, &among)).map(|it| it.0).collect();
+            assert_eq!(single.select(&among).map(|server| server.name()), expected, "{key} of {servers:?}");
+            let kept: Vec<&str> = servers.iter().filter(|it| single.keeps(*it, &among)).map(|it| it.0).collect();
             assert_eq!(kept, Vec::from_iter(expected), "{key} of {servers:?}");
         }
     }

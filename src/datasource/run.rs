@@ -49,17 +49,17 @@ impl Work {
     }
 
     /// Whether to retry after `failure`. `elapsed` is the time since `run` was called.
-    fn again(self, failure: &Failure, elapsed: Duration) -> bool {
-        let harmless = !failure.begun || self.idempotent;
-        let own = matches!(failure.error, Mysql::Other(_));
-        harmless && elapsed < self.limit && (failure.lost && !own || is_transient(&failure.error))
+    fn should_retry(self, failure: &Failure, elapsed: Duration) -> bool {
+        let safe = !failure.started || self.idempotent;
+        let from_application = matches!(failure.error, Mysql::Other(_));
+        safe && elapsed < self.limit && (failure.lost && !from_application || is_transient(&failure.error))
     }
 }
 
 struct Failure {
     error: Mysql,
     /// The work may have been partly executed.
-    begun: bool,
+    started: bool,
     /// The server was lost. The error may not show that: a killed statement is only "interrupted".
     lost: bool,
     at: String,
@@ -96,7 +96,7 @@ impl From<Failure> for Error {
 pub struct Transaction {
     /// `None` only during drop.
     connection: Option<Connection>,
-    lender: Option<oneshot::Sender<Connection>>,
+    return_to: Option<oneshot::Sender<Connection>>,
 }
 
 impl Deref for Transaction {
@@ -118,8 +118,8 @@ const LENT: &str = "a transaction holds its connection until it is dropped";
 /// Returns the connection to `run`. If that has ended, the connection is dropped, which rolls back.
 impl Drop for Transaction {
     fn drop(&mut self) {
-        if let (Some(connection), Some(lender)) = (self.connection.take(), self.lender.take()) {
-            drop(lender.send(connection));
+        if let (Some(connection), Some(return_to)) = (self.connection.take(), self.return_to.take()) {
+            drop(return_to.send(connection));
         }
     }
 }
@@ -161,28 +161,28 @@ pub async fn run<T, F>(
 where
     F: Future<Output = mysql_async::Result<T>>,
 {
-    let called = Instant::now();
+    let start = Instant::now();
     let mut connection = source.get_connection().await?;
     loop {
         let (failure, used) = match attempt(connection.ending_when_lost(), &mut work).await {
             Ok(done) => return Ok(done),
             Err(failed) => failed,
         };
-        let elapsed = called.elapsed();
-        if !kind.again(&failure, elapsed) {
+        let elapsed = start.elapsed();
+        if !kind.should_retry(&failure, elapsed) {
             return Err(failure.into());
         }
         let next = async {
             // Avoid a busy loop against a read-only server that `topology` still lists as the primary.
             if let Some(used) = used {
-                used.lost_or_pause().await;
+                used.wait_before_retry().await;
             }
             source.get_connection().await
         };
         // Whichever timeout expires first, report the failed attempt.
         connection = match timeout(kind.limit.saturating_sub(elapsed), next).await {
             Err(_) | Ok(Err(Error::NoneInTime { .. })) => return Err(failure.into()),
-            Ok(given) => given?,
+            Ok(result) => result?,
         };
     }
 }
@@ -196,13 +196,13 @@ where
     F: Future<Output = mysql_async::Result<T>>,
 {
     let at = connection.server().unwrap_or(UNNAMED).to_owned();
-    if let Err(error) = connection.query_drop(connection.begin()).await {
+    if let Err(error) = connection.query_drop(connection.begin_statement()).await {
         let lost = !connection.is_good();
-        return Err((Failure { error, begun: false, lost, at }, Some(connection)));
+        return Err((Failure { error, started: false, lost, at }, Some(connection)));
     }
     let route = connection.route().cloned();
-    let (lender, mut returned) = oneshot::channel();
-    let work = work(Transaction { connection: Some(connection), lender: Some(lender) });
+    let (return_to, mut returned) = oneshot::channel();
+    let work = work(Transaction { connection: Some(connection), return_to: Some(return_to) });
     let result = match route {
         Some(route) => route.bind(work).await,
         None => work.await,
@@ -211,7 +211,7 @@ where
         let error = result
             .err()
             .unwrap_or_else(|| Mysql::Other("the closure returned without dropping its Transaction".into()));
-        return Err((Failure { error, begun: true, lost: false, at }, None));
+        return Err((Failure { error, started: true, lost: false, at }, None));
     };
     let error = match result {
         Ok(done) => match connection.query_drop("COMMIT").await {
@@ -223,7 +223,7 @@ where
     // Roll back now to release locks. If that fails, the connection was killed, usually by a fence that `topology` does
     // not show yet. The original error would only say "interrupted".
     let lost = !connection.is_good() || connection.query_drop("ROLLBACK").await.is_err();
-    Err((Failure { error, begun: true, lost, at }, Some(connection)))
+    Err((Failure { error, started: true, lost, at }, Some(connection)))
 }
 
 #[cfg(test)]
@@ -237,28 +237,20 @@ mod tests {
         };
         let broken = || Mysql::from(std::io::Error::from(std::io::ErrorKind::ConnectionReset));
         let (soon, late) = (Duration::ZERO, Duration::from_secs(30));
-        for (what, error, begun, lost, elapsed, idempotent, once) in [
-            ("broken in the midst", broken(), true, true, soon, true, false),
-            ("broken before the work began", broken(), false, true, soon, true, true),
+        for (what, error, started, lost, elapsed, idempotent, once) in [
+            ("disconnected during the work", broken(), true, true, soon, true, false),
+            ("disconnected before the work", broken(), false, true, soon, true, true),
             ("too late", broken(), false, true, late, false, false),
             ("read-only, and `topology` does not know it yet", server(1836, ""), true, false, soon, true, false),
             ("killed by a fence", server(1317, "Query execution was interrupted"), true, true, soon, true, false),
-            ("killed by somebody", server(1317, "Query execution was interrupted"), true, false, soon, false, false),
-            ("a fault of the work's own", server(1062, "Duplicate entry"), true, false, soon, false, false),
-            (
-                "an error of the work's own, by chance when the server was lost",
-                Mysql::Other("".into()),
-                true,
-                true,
-                soon,
-                false,
-                false,
-            ),
-            ("no right to begin", server(1045, "Access denied"), false, false, soon, false, false),
+            ("killed by an operator", server(1317, "Query execution was interrupted"), true, false, soon, false, false),
+            ("a statement error", server(1062, "Duplicate entry"), true, false, soon, false, false),
+            ("an application error while the server is lost", Mysql::Other("".into()), true, true, soon, false, false),
+            ("access denied at the start", server(1045, "Access denied"), false, false, soon, false, false),
         ] {
-            let failure = Failure { error, begun, lost, at: String::new() };
-            assert_eq!(Work::idempotent().again(&failure, elapsed), idempotent, "idempotent: {what}");
-            assert_eq!(Work::once().again(&failure, elapsed), once, "once: {what}");
+            let failure = Failure { error, started, lost, at: String::new() };
+            assert_eq!(Work::idempotent().should_retry(&failure, elapsed), idempotent, "idempotent: {what}");
+            assert_eq!(Work::once().should_retry(&failure, elapsed), once, "once: {what}");
         }
     }
 }

@@ -8,7 +8,7 @@ pub(super) const MASTER: &str = "master";
 
 /// The routing context of the calls inside a scope.
 pub(super) struct Scope {
-    of: Route,
+    route: Route,
     pub(super) key: Arc<str>,
     /// A transaction is in progress, so the key cannot change.
     pub(super) bound: bool,
@@ -41,20 +41,20 @@ impl Route {
     }
 
     pub(super) async fn enter<T>(&self, key: &str, bound: bool, work: impl Future<Output = T>) -> T {
-        let scope = Scope { of: self.clone(), key: key.into(), bound, outer: innermost() };
+        let scope = Scope { route: self.clone(), key: key.into(), bound, outer: innermost() };
         INNERMOST.scope(Some(Arc::new(scope)), work).await
     }
 
     /// The innermost scope of this data source.
-    pub(super) fn present(&self) -> Option<Arc<Scope>> {
+    pub(super) fn current(&self) -> Option<Arc<Scope>> {
         let mut scope = innermost()?;
-        while !Arc::ptr_eq(&scope.of.0, &self.0) {
+        while !Arc::ptr_eq(&scope.route.0, &self.0) {
             scope = Arc::clone(scope.outer.as_ref()?);
         }
         Some(scope)
     }
 
     pub(super) fn key(&self) -> Arc<str> {
-        self.present().map_or_else(|| MASTER.into(), |scope| Arc::clone(&scope.key))
+        self.current().map_or_else(|| MASTER.into(), |scope| Arc::clone(&scope.key))
     }
 }

@@ -20,9 +20,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The cap on an unlimited timeout.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The retry delay while `topology` is unchanged. The server may have just died, or not accept clients yet.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The polling interval for replica lag, which changes without a `topology` update.
-const LAG_PAUSE: Duration = Duration::from_millis(500);
+const LAG_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A server becomes suspect when an attempt gets no response for this long.
 const SUSPECT_AFTER: Duration = Duration::from_millis(500);
@@ -48,15 +48,15 @@ impl Search<'_> {
     where
         F: Future<Output = mysql_async::Result<T>>,
     {
-        let begun = Instant::now();
+        let started = Instant::now();
         let max_wait = self.max_wait.min(MAX_TIMEOUT);
-        let deadline = begun + max_wait;
+        let deadline = started + max_wait;
         let mut snapshots = self.watcher.snapshot();
         let mut last = None;
         loop {
             // Mark it seen *before* picking, so that any later change ends the wait below.
             let snapshot = Arc::clone(&snapshots.borrow_and_update());
-            let mut pause = if self.watcher.follows_lag() { LAG_PAUSE } else { max_wait };
+            let mut delay = if self.watcher.tracks_lag() { LAG_POLL_INTERVAL } else { max_wait };
             if let Some(source) = pick() {
                 let limit = if self.max_wait.is_zero() {
                     CONNECT_TIMEOUT
@@ -73,27 +73,27 @@ impl Search<'_> {
                     Ok(None) => {}
                     Err((at, error)) if is_transient(&error) => {
                         last = Some(format!("{at}: {error}; "));
-                        pause = RETRY_PAUSE;
+                        delay = RETRY_DELAY;
                     }
                     // This server limits the account's connections or blocks this host. Another may accept.
-                    Err((at, error)) if !self.max_wait.is_zero() && self.names_another(&name, &pick) => {
+                    Err((at, error)) if !self.max_wait.is_zero() && self.has_alternative(&name, &pick) => {
                         last = Some(format!("{at}: {error}; "));
-                        pause = Duration::ZERO;
+                        delay = Duration::ZERO;
                     }
                     Err((at, error)) => return Err(Error::Mysql { at, error }),
                 }
             }
             // Wait for a change or the retry delay, whichever comes first.
-            let _ = timeout_at(deadline.min(Instant::now() + pause), snapshots.changed()).await;
+            let _ = timeout_at(deadline.min(Instant::now() + delay), snapshots.changed()).await;
             if Instant::now() >= deadline {
                 let seen = format!("{}{}", last.unwrap_or_default(), self.watcher.describe());
-                return Err(Error::NoneInTime { wanted: wanted(), waited: begun.elapsed(), seen });
+                return Err(Error::NoneInTime { wanted: wanted(), waited: started.elapsed(), seen });
             }
         }
     }
 
     /// Whether `refused` is suspect and `pick` now returns another server that is not.
-    fn names_another(&self, refused: &str, pick: impl Fn() -> Option<ZkStateDataSource>) -> bool {
+    fn has_alternative(&self, refused: &str, pick: impl Fn() -> Option<ZkStateDataSource>) -> bool {
         self.suspects.is_suspect(refused)
             && pick().is_some_and(|other| other.member() != refused && !self.suspects.is_suspect(other.member()))
     }
@@ -120,7 +120,7 @@ impl Search<'_> {
         let error = match opened {
             Ok(Ok(opened)) => return Ok(origin.is_good().then_some((opened, origin))),
             Ok(Err(error)) => error,
-            Err(_) => silence(),
+            Err(_) => timeout_error(),
         };
         if is_read_only(&error) {
             self.watcher.look_again();
@@ -132,15 +132,15 @@ impl Search<'_> {
     /// record nothing, and the next caller would pick the same server.
     async fn suspect_if_slow<T>(&self, name: &str, attempt: impl Future<Output = T>) -> T {
         let mut attempt = pin!(attempt);
-        if let Ok(soon) = timeout(SUSPECT_AFTER, &mut attempt).await {
-            return soon;
+        if let Ok(result) = timeout(SUSPECT_AFTER, &mut attempt).await {
+            return result;
         }
-        self.suspects.record_attempt(name, Some(&silence()));
+        self.suspects.record_attempt(name, Some(&timeout_error()));
         attempt.await
     }
 }
 
 /// The error for an unresponsive or unreachable server.
-fn silence() -> Mysql {
+fn timeout_error() -> Mysql {
     std::io::Error::new(std::io::ErrorKind::TimedOut, "connection attempt timed out").into()
 }

@@ -11,7 +11,7 @@ use super::source::StateDataSource;
 /// ```
 /// use mysql_ha_agent::datasource::{DsSelector, StateDataSource};
 ///
-/// /// Reports are read from db3, and from nowhere else.
+/// /// Reads reports only from db3.
 /// struct Reports;
 ///
 /// impl DsSelector for Reports {
@@ -77,7 +77,7 @@ impl DsSelector for ActiveDsSelector {
 pub struct ReadingDsSelector {
     bound: Option<Duration>,
     or_primary: bool,
-    turn: AtomicUsize,
+    next_index: AtomicUsize,
 }
 
 impl ReadingDsSelector {
@@ -94,7 +94,7 @@ impl ReadingDsSelector {
     }
 
     /// Returns the qualifying replicas, or the primary if there are none and fallback is enabled.
-    fn fit<'a>(&self, among: &[&'a dyn StateDataSource]) -> Vec<&'a dyn StateDataSource> {
+    fn candidates<'a>(&self, among: &[&'a dyn StateDataSource]) -> Vec<&'a dyn StateDataSource> {
         let near =
             |server: &dyn StateDataSource| self.bound.is_none_or(|bound| server.lag().is_some_and(|lag| lag <= bound));
         let readable = || among.iter().copied().filter(|server| server.is_readable());
@@ -108,13 +108,13 @@ impl ReadingDsSelector {
 
 impl DsSelector for ReadingDsSelector {
     fn select<'a>(&self, among: &[&'a dyn StateDataSource]) -> Option<&'a dyn StateDataSource> {
-        let fit = self.fit(among);
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        fit.get(turn.checked_rem(fit.len())?).copied()
+        let candidates = self.candidates(among);
+        let next_index = self.next_index.fetch_add(1, Ordering::Relaxed);
+        candidates.get(next_index.checked_rem(candidates.len())?).copied()
     }
 
     fn keeps(&self, server: &dyn StateDataSource, among: &[&dyn StateDataSource]) -> bool {
-        self.fit(among).iter().any(|fit| fit.name() == server.name())
+        self.candidates(among).iter().any(|candidates| candidates.name() == server.name())
     }
 }
 
@@ -137,17 +137,17 @@ mod tests {
         let all = [("db1", Na), ("db2", ReadWrite), ("db3", Read), ("db4", Read)];
         // `expected` lists the results of four consecutive calls.
         for (what, selector, servers, expected) in [
-            ("the active one", &ActiveDsSelector as &dyn DsSelector, &all[..], "db2 db2 db2 db2"),
-            ("one that takes writes alone", &ActiveDsSelector, &[("db1", Read), ("db2", Write)], "db2 db2 db2 db2"),
-            ("none takes writes", &ActiveDsSelector, &[("db1", Na), ("db2", Read)], "- - - -"),
-            ("replicas in turn", &reads(), &all, "db3 db4 db3 db4"),
+            ("the primary", &ActiveDsSelector as &dyn DsSelector, &all[..], "db2 db2 db2 db2"),
+            ("a write-only server", &ActiveDsSelector, &[("db1", Read), ("db2", Write)], "db2 db2 db2 db2"),
+            ("no writable server", &ActiveDsSelector, &[("db1", Na), ("db2", Read)], "- - - -"),
+            ("round-robin", &reads(), &all, "db3 db4 db3 db4"),
             ("no replica", &reads(), &all[..2], "- - - -"),
-            ("the primary as the last resort", &reads().or_primary(), &all[..2], "db2 db2 db2 db2"),
-            ("not while there is a replica", &reads().or_primary(), &all, "db3 db4 db3 db4"),
-            ("db4 lags by 9 s, and of db3 it is not known", &near(), &all, "- - - -"),
-            ("the same with a last resort", &near().or_primary(), &all, "db2 db2 db2 db2"),
+            ("fallback to the primary", &reads().or_primary(), &all[..2], "db2 db2 db2 db2"),
+            ("no fallback while a replica exists", &reads().or_primary(), &all, "db3 db4 db3 db4"),
+            ("db4 lags by 9 s, db3's lag is unknown", &near(), &all, "- - - -"),
+            ("the same with fallback", &near().or_primary(), &all, "db2 db2 db2 db2"),
             ("a larger bound", &reads().within(Duration::from_secs(9)), &all, "db4 db4 db4 db4"),
-            ("one that should not be read from", &reads().or_primary(), &[("db1", Write)], "- - - -"),
+            ("no reads from a write-only server", &reads().or_primary(), &[("db1", Write)], "- - - -"),
         ] {
             let lag = |name| if name == "db4" { Some(9) } else { None };
             let servers: Vec<Server> = servers.iter().map(|(name, state)| Server(name, *state, lag(*name))).collect();

@@ -27,11 +27,11 @@ use super::watcher::{Sink, ZkWatcher};
 /// # let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// let account = mysql_async::OptsBuilder::default().user(Some("app")).pass(Some("secret")).db_name(Some("shop"));
 /// let db2 = ZkStateDataSource::new(&watcher, "db2", account).waiting_up_to(Duration::from_secs(1));
-/// let (tell, heard) = mpsc::channel();
-/// db2.add_listener(Arc::new(move |change: DsChangeEvent| tell.send(change.new).expect("somebody listens")));
+/// let (sender, receiver) = mpsc::channel();
+/// db2.add_listener(Arc::new(move |change: DsChangeEvent| sender.send(change.new).expect("the receiver exists")));
 /// // As the watcher does when `topology` changes:
 /// db2.notify_listeners(&DsChangeEvent { name: "db2".into(), old: DsState::Na, new: DsState::Read, epoch: 7 });
-/// assert_eq!(heard.recv(), Ok(DsState::Read));
+/// assert_eq!(receiver.recv(), Ok(DsState::Read));
 ///
 /// match db2.get_connection().await {
 ///     Ok(connection) => println!("{connection:?}"),

@@ -13,7 +13,7 @@ use crate::model::time::Moment;
 
 /// How long an apparently older `topology` must persist across rereads before it is accepted. By then it is taken to be
 /// recreated, not a stale read from a lagging ZooKeeper member.
-pub(super) const SETTLED: Duration = Duration::from_secs(3);
+pub(super) const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// Identifies a version of `topology`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,10 +31,10 @@ pub(super) struct Stamp {
 ///
 /// ```
 /// # use mysql_ha_agent::datasource::LastTopology;
-/// fn kept(file: &std::path::Path) -> Option<LastTopology> {
+/// fn load(file: &std::path::Path) -> Option<LastTopology> {
 ///     serde_json::from_slice(&std::fs::read(file).ok()?).ok()
 /// }
-/// assert!(kept("/nowhere".as_ref()).is_none());
+/// assert!(load("/nowhere".as_ref()).is_none());
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastTopology {
@@ -44,7 +44,7 @@ pub struct LastTopology {
 
 impl LastTopology {
     /// Clears `closing` for use without ZooKeeper. A drain lasts milliseconds, and no update would end it.
-    pub(super) fn lasting(mut self) -> Self {
+    pub(super) fn without_drain(mut self) -> Self {
         self.topology.closing = false;
         self
     }
@@ -56,20 +56,20 @@ pub(super) enum Verdict {
     /// It is in use already.
     Known,
     /// It is newer.
-    Take,
+    Accept,
     /// It appears older. Keep the current one and read again.
     Reread,
 }
 
-/// Compares `read` with the version in use. `doubted` is the last rejected version and how long it has persisted.
-pub(super) fn compare_versions(in_use: Option<Stamp>, read: Stamp, doubted: Option<(Stamp, Duration)>) -> Verdict {
-    let Some(in_use) = in_use else { return Verdict::Take };
+/// Compares `read` with the version in use. `rejected` is the last rejected version and how long it has persisted.
+pub(super) fn compare_versions(in_use: Option<Stamp>, read: Stamp, rejected: Option<(Stamp, Duration)>) -> Verdict {
+    let Some(in_use) = in_use else { return Verdict::Accept };
     if read == in_use {
         return Verdict::Known;
     }
     let newer = (read.created, read.version) > (in_use.created, in_use.version) && read.epoch >= in_use.epoch;
-    let settled = doubted.is_some_and(|(stamp, since)| stamp == read && since >= SETTLED);
-    if newer || settled { Verdict::Take } else { Verdict::Reread }
+    let settled = rejected.is_some_and(|(stamp, since)| stamp == read && since >= SETTLE_TIME);
+    if newer || settled { Verdict::Accept } else { Verdict::Reread }
 }
 
 /// A snapshot of the last accepted `topology`. It is replaced atomically, so that a partial update cannot show two
@@ -201,13 +201,13 @@ impl fmt::Display for Snapshot {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Lag {
     pub(super) published: Duration,
-    pub(super) seen: Moment,
+    pub(super) observed_at: Moment,
 }
 
 impl Lag {
     /// Returns the lag plus the age of the report, since a stopped agent cannot report that its replica falls behind.
     pub(super) fn at(self, now: Moment) -> Duration {
-        self.published + now.since(self.seen)
+        self.published + now.since(self.observed_at)
     }
 }
 
@@ -223,22 +223,22 @@ mod tests {
     #[test]
     fn older_topology_is_reread_before_it_is_accepted() {
         let in_use = Some(stamp(5, 7, 3));
-        let long = Some((stamp(5, 6, 2), SETTLED));
-        let short = Some((stamp(5, 6, 2), SETTLED - Duration::from_millis(1)));
-        for (what, in_use, read, doubted, expected) in [
-            ("the first", None, stamp(5, 7, 3), None, Verdict::Take),
+        let long = Some((stamp(5, 6, 2), SETTLE_TIME));
+        let short = Some((stamp(5, 6, 2), SETTLE_TIME - Duration::from_millis(1)));
+        for (what, in_use, read, rejected, expected) in [
+            ("the first", None, stamp(5, 7, 3), None, Verdict::Accept),
             ("read again after a reconnection", in_use, stamp(5, 7, 3), None, Verdict::Known),
-            ("a change within the epoch", in_use, stamp(5, 8, 3), None, Verdict::Take),
-            ("the next epoch", in_use, stamp(5, 8, 4), None, Verdict::Take),
+            ("a change within the epoch", in_use, stamp(5, 8, 3), None, Verdict::Accept),
+            ("the next epoch", in_use, stamp(5, 8, 4), None, Verdict::Accept),
             ("a member that lags behind", in_use, stamp(5, 6, 2), None, Verdict::Reread),
             ("the same, for a while", in_use, stamp(5, 6, 2), short, Verdict::Reread),
-            ("it is all there is: a tree that was restored", in_use, stamp(5, 6, 2), long, Verdict::Take),
-            ("another one than that", in_use, stamp(5, 5, 2), long, Verdict::Reread),
-            ("an old epoch written by hand", in_use, stamp(5, 8, 2), None, Verdict::Reread),
-            ("a tree that was made anew", in_use, stamp(9, 0, 1), None, Verdict::Reread),
-            ("the same, settled", in_use, stamp(9, 0, 1), Some((stamp(9, 0, 1), SETTLED)), Verdict::Take),
+            ("a restored tree", in_use, stamp(5, 6, 2), long, Verdict::Accept),
+            ("a different old version", in_use, stamp(5, 5, 2), long, Verdict::Reread),
+            ("an old epoch written manually", in_use, stamp(5, 8, 2), None, Verdict::Reread),
+            ("a recreated tree", in_use, stamp(9, 0, 1), None, Verdict::Reread),
+            ("the same, settled", in_use, stamp(9, 0, 1), Some((stamp(9, 0, 1), SETTLE_TIME)), Verdict::Accept),
         ] {
-            assert_eq!(compare_versions(in_use, read, doubted), expected, "{what}");
+            assert_eq!(compare_versions(in_use, read, rejected), expected, "{what}");
         }
     }
 
@@ -297,9 +297,9 @@ mod tests {
         let (snapshot, _) = Snapshot::default().next(stamp(1, 0, 1), &topology);
         assert_eq!((snapshot.state("db1"), snapshot.state("db2")), (DsState::Read, DsState::Read));
         assert_eq!((snapshot.is_closing("db1"), snapshot.is_closing("db2")), (true, false));
-        let last = snapshot.last.clone().unwrap().lasting();
-        let (without_news, _) = snapshot.next(last.stamp, &last.topology);
-        assert_eq!((without_news.state("db1"), without_news.is_closing("db1")), (DsState::ReadWrite, false));
+        let last = snapshot.last.clone().unwrap().without_drain();
+        let (offline, _) = snapshot.next(last.stamp, &last.topology);
+        assert_eq!((offline.state("db1"), offline.is_closing("db1")), (DsState::ReadWrite, false));
     }
 
     #[test]

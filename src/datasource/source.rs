@@ -135,14 +135,15 @@ impl ZkStateDataSource {
     fn connect(&self, account: Opts) -> Connecting<'_> {
         Box::pin(async move {
             // Just after startup, `topology` has not been read yet.
-            let (begun, mut snapshots) = (Instant::now(), self.watcher().snapshot());
+            let (started, mut snapshots) = (Instant::now(), self.watcher().snapshot());
             let limit = if self.max_wait.is_zero() { DEFAULT_TIMEOUT } else { self.max_wait };
             let _ = timeout(limit, snapshots.wait_for(|snapshot| !snapshot.servers.is_empty())).await.map(drop);
-            let max_wait = self.max_wait.saturating_sub(begun.elapsed());
+            let max_wait = self.max_wait.saturating_sub(started.elapsed());
             let search = Search { watcher: self.watcher(), writes: false, max_wait, suspects: self.suspects() };
             let wanted = || format!("a connection to {} in cluster {}", self.name(), self.watcher().cluster());
             let pick = || self.is_available().then(|| self.clone());
-            let (conn, origin) = search.run(wanted, pick, |address| driver::connect(at(&account, &address))).await?;
+            let (conn, origin) =
+                search.run(wanted, pick, |address| driver::connect(with_address(&account, &address))).await?;
             Ok(Connection::new(conn, Some(origin)))
         })
     }
@@ -188,7 +189,7 @@ pub(super) fn with_user(account: &Opts, user: &str, password: &str) -> Opts {
 }
 
 /// Returns the options for connecting to `address`, which is `host:port` with IPv6 in brackets.
-pub(super) fn at(account: &Opts, address: &str) -> Opts {
+pub(super) fn with_address(account: &Opts, address: &str) -> Opts {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     OptsBuilder::from_opts(account.clone())
         .ip_or_hostname(host.trim_matches(['[', ']']))
@@ -213,16 +214,16 @@ mod tests {
             .resolved_ips(Some([IpAddr::from([10, 0, 0, 1])]))
             .ip_or_hostname("db1")
             .tcp_port(3307);
-        let options = at(&account.into(), "[::1]:3308");
+        let options = with_address(&account.into(), "[::1]:3308");
         assert_eq!((options.ip_or_hostname(), options.tcp_port()), ("::1", 3308));
         assert_eq!((options.socket(), options.resolved_ips()), (None, &None));
     }
 
     #[test]
     fn tcp_keepalive_defaults_to_30_s() {
-        let asked_after = |account: OptsBuilder| at(&account.into(), "db1:3306").tcp_keepalive();
-        assert_eq!(asked_after(OptsBuilder::default()), Some(Duration::from_secs(30)));
-        let own = Some(Duration::from_secs(5));
-        assert_eq!(asked_after(OptsBuilder::default().tcp_keepalive(own)), own);
+        let keepalive = |account: OptsBuilder| with_address(&account.into(), "db1:3306").tcp_keepalive();
+        assert_eq!(keepalive(OptsBuilder::default()), Some(Duration::from_secs(30)));
+        let custom = Some(Duration::from_secs(5));
+        assert_eq!(keepalive(OptsBuilder::default().tcp_keepalive(custom)), custom);
     }
 }

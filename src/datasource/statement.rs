@@ -35,21 +35,21 @@ const WRITES: &[&str] = &[
 
 /// Classifies `statement` by its first keyword.
 pub(super) fn classify(statement: &[u8]) -> StatementClass {
-    let text = after_comments(statement);
+    let text = skip_comments(statement);
     let end = text.iter().position(|byte| !byte.is_ascii_alphabetic()).unwrap_or(text.len());
-    let word = std::str::from_utf8(&text[..end]).unwrap_or_default();
-    let among = |words: &[&'static str]| words.iter().copied().find(|known| word.eq_ignore_ascii_case(known));
+    let keyword = std::str::from_utf8(&text[..end]).unwrap_or_default();
+    let among = |keywords: &[&'static str]| keywords.iter().copied().find(|known| keyword.eq_ignore_ascii_case(known));
     // An inner semicolon may separate statements or be part of a string. Leave that to the server.
-    let more = text.trim_ascii_end().strip_suffix(b";").unwrap_or(text).contains(&b';');
+    let multiple = text.trim_ascii_end().strip_suffix(b";").unwrap_or(text).contains(&b';');
     match among(WRITES) {
-        Some(word) => StatementClass::Write(word),
-        None if among(READS).is_some() && !more => StatementClass::Read,
+        Some(keyword) => StatementClass::Write(keyword),
+        None if among(READS).is_some() && !multiple => StatementClass::Read,
         None => StatementClass::Hidden,
     }
 }
 
 /// Skips leading whitespace, parentheses and comments. `/*!` and `/*+` do not count as comments.
-fn after_comments(mut text: &[u8]) -> &[u8] {
+fn skip_comments(mut text: &[u8]) -> &[u8] {
     loop {
         text = text.trim_ascii_start();
         let end = match text {
@@ -65,8 +65,8 @@ fn after_comments(mut text: &[u8]) -> &[u8] {
     }
 }
 
-fn end_of(text: &[u8], mark: &[u8]) -> Option<usize> {
-    text.windows(mark.len()).position(|part| part == mark).map(|at| at + mark.len())
+fn end_of(text: &[u8], marker: &[u8]) -> Option<usize> {
+    text.windows(marker.len()).position(|part| part == marker).map(|at| at + marker.len())
 }
 
 #[cfg(test)]

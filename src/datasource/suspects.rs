@@ -37,9 +37,9 @@ impl Suspects {
     pub(super) fn should_avoid(&self, name: &str) -> bool {
         let mut all = locked(&self.0);
         match all.get_mut(name) {
-            Some(doubt) if doubt.is_recent() => true,
-            Some(doubt) => {
-                doubt.since = Instant::now();
+            Some(suspicion) if suspicion.is_recent() => true,
+            Some(suspicion) => {
+                suspicion.since = Instant::now();
                 false
             }
             None => false,
@@ -74,8 +74,8 @@ impl Suspects {
 impl fmt::Display for Suspects {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let all = locked(&self.0);
-        let mut lately = all.iter().filter(|(_, doubt)| doubt.is_recent());
-        lately.try_for_each(|(name, doubt)| write!(f, "; {name}: {}", doubt.why))
+        let mut recent = all.iter().filter(|(_, suspicion)| suspicion.is_recent());
+        recent.try_for_each(|(name, suspicion)| write!(f, "; {name}: {}", suspicion.why))
     }
 }
 
@@ -108,9 +108,9 @@ mod tests {
         let suspects = Suspects::default();
         suspects.record_attempt("db2", Some(&refusal(1040)));
         locked(&suspects.0).get_mut("db2").unwrap().since -= SUSPECT_TIME;
-        assert!(suspects.is_suspect("db2"), "a pool would close what it keeps open to others");
+        assert!(suspects.is_suspect("db2"), "a pool would close its fallback connections");
         assert_eq!([suspects.should_avoid("db2"), suspects.should_avoid("db2")], [false, true]);
-        assert!(suspects.is_suspect("db2"), "nobody has got through yet");
+        assert!(suspects.is_suspect("db2"), "no attempt has succeeded yet");
         suspects.record_attempt("db2", None);
         assert!(!suspects.is_suspect("db2"));
     }

@@ -10,11 +10,11 @@ pub(crate) struct Server(pub(crate) &'static str, pub(crate) DsState, pub(crate)
 
 impl DataSource for Server {
     fn get_connection(&self) -> Connecting<'_> {
-        unreachable!("a selector only looks")
+        unreachable!("selectors do not connect")
     }
 
     fn get_connection_as<'a>(&'a self, _: &'a str, _: &'a str) -> Connecting<'a> {
-        unreachable!("a selector only looks")
+        unreachable!("selectors do not connect")
     }
 }
 

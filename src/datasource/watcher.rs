@@ -39,7 +39,7 @@ pub struct WatchOptions {
     tree: Tree,
     session: Options,
     lag: bool,
-    kept: Option<(LastTopology, Duration)>,
+    cached: Option<(LastTopology, Duration)>,
 }
 
 impl WatchOptions {
@@ -54,7 +54,7 @@ impl WatchOptions {
             tls: None,
             keep_session: false,
         };
-        Self { tree: Tree::new("/mysql-ha", cluster), session, lag: false, kept: None }
+        Self { tree: Tree::new("/mysql-ha", cluster), session, lag: false, cached: None }
     }
 
     /// Sets the agents' `zookeeper.root`. The default is `/mysql-ha`.
@@ -97,8 +97,8 @@ impl WatchOptions {
     /// another cluster is ignored.
     #[must_use]
     pub fn beginning_with(self, last: LastTopology, age: Duration) -> Self {
-        let ours = last.topology.cluster == self.tree.cluster();
-        Self { kept: ours.then_some((last, age)), ..self }
+        let same_cluster = last.topology.cluster == self.tree.cluster();
+        Self { cached: same_cluster.then_some((last, age)), ..self }
     }
 }
 
@@ -127,18 +127,18 @@ struct Shared {
     /// Whether replica lag is tracked.
     lag: bool,
     snapshot: watch::Receiver<Arc<Snapshot>>,
-    contact: Arc<RwLock<Contact>>,
-    concerned: Arc<Sinks>,
-    hint: Arc<Notify>,
+    connectivity: Arc<RwLock<Connectivity>>,
+    sinks: Arc<Sinks>,
+    refresh_requested: Arc<Notify>,
     runtime: Handle,
 }
 
 /// Connection status and replica lag, which change independently of the snapshot.
-struct Contact {
+struct Connectivity {
     /// Since when `topology` changes may have been missed. `None` while it is current.
-    lost: Option<Moment>,
+    stale_since: Option<Moment>,
     /// Since when ZooKeeper has been unreachable. `None` while it is connected.
-    away: Option<Moment>,
+    disconnected_since: Option<Moment>,
     /// Why `topology` is unreadable although ZooKeeper is connected.
     unreadable: Option<String>,
     lags: BTreeMap<String, Lag>,
@@ -155,7 +155,7 @@ struct Sinks(Mutex<Vec<Weak<dyn Sink>>>);
 
 impl Sinks {
     /// Returns the live sinks. Prunes the others, because a `Weak` keeps its allocation alive.
-    fn living(&self) -> MutexGuard<'_, Vec<Weak<dyn Sink>>> {
+    fn live(&self) -> MutexGuard<'_, Vec<Weak<dyn Sink>>> {
         let mut all = locked(&self.0);
         all.retain(|sink| sink.strong_count() > 0);
         all
@@ -175,22 +175,32 @@ impl ZkWatcher {
         let viewer = follow(&session_handle, options.tree.clone(), now);
         let (publish, snapshot) = watch::channel(Arc::default());
         let start = Some(now());
-        let contact = Contact { lost: start, away: start, unreadable: None, lags: BTreeMap::new() };
-        let contact = Arc::new(RwLock::new(contact));
-        let (concerned, hint) = (Arc::<Sinks>::default(), Arc::<Notify>::default());
-        let following = WatchTask {
+        let connectivity =
+            Connectivity { stale_since: start, disconnected_since: start, unreadable: None, lags: BTreeMap::new() };
+        let connectivity = Arc::new(RwLock::new(connectivity));
+        let (sinks, refresh_requested) = (Arc::<Sinks>::default(), Arc::<Notify>::default());
+        let task = WatchTask {
             viewer,
             snapshot: publish,
-            contact: Arc::clone(&contact),
-            concerned: Arc::clone(&concerned),
-            hint: Arc::clone(&hint),
-            kept: options.kept,
-            doubted: None,
+            connectivity: Arc::clone(&connectivity),
+            sinks: Arc::clone(&sinks),
+            refresh_requested: Arc::clone(&refresh_requested),
+            cached: options.cached,
+            rejected: None,
         };
-        tokio::spawn(following.run());
+        tokio::spawn(task.run());
         let cluster = options.tree.cluster().to_owned();
         let (lag, runtime) = (options.lag, Handle::current());
-        Self(Arc::new(Shared { cluster, session_handle, lag, snapshot, contact, concerned, hint, runtime }))
+        Self(Arc::new(Shared {
+            cluster,
+            session_handle,
+            lag,
+            snapshot,
+            connectivity,
+            sinks,
+            refresh_requested,
+            runtime,
+        }))
     }
 
     /// The cluster's name.
@@ -208,18 +218,20 @@ impl ZkWatcher {
     /// Returns how long `topology` changes may have been missed. Zero while ZooKeeper is connected and it is readable.
     #[must_use]
     pub fn age(&self) -> Duration {
-        self.contact(|contact| contact.lost.map_or(Duration::ZERO, |lost| now().since(lost)))
+        self.connectivity(|connectivity| {
+            connectivity.stale_since.map_or(Duration::ZERO, |stale_since| now().since(stale_since))
+        })
     }
 
     /// Returns the `topology` in use, if any, to persist for [`WatchOptions::beginning_with`].
     #[must_use]
     pub fn last_topology(&self) -> Option<LastTopology> {
-        self.0.snapshot.borrow().last.clone().map(LastTopology::lasting)
+        self.0.snapshot.borrow().last.clone().map(LastTopology::without_drain)
     }
 
     /// Requests a refresh from ZooKeeper. Call it when a rejected write suggests that the topology is stale.
     pub fn look_again(&self) {
-        self.0.hint.notify_one();
+        self.0.refresh_requested.notify_one();
     }
 
     /// Subscribes to the latest snapshot.
@@ -233,13 +245,15 @@ impl ZkWatcher {
     }
 
     /// Whether replica lag is tracked. Lag changes without a new snapshot.
-    pub(super) fn follows_lag(&self) -> bool {
+    pub(super) fn tracks_lag(&self) -> bool {
         self.0.lag
     }
 
     pub(super) fn lag(&self, name: &str) -> Option<Duration> {
         // Stop ageing the lag while ZooKeeper is unreachable, since no update could lower it.
-        self.contact(|contact| contact.lags.get(name).map(|lag| lag.at(contact.away.unwrap_or_else(now))))
+        self.connectivity(|connectivity| {
+            connectivity.lags.get(name).map(|lag| lag.at(connectivity.disconnected_since.unwrap_or_else(now)))
+        })
     }
 
     /// Describes the known state for an error message.
@@ -247,7 +261,9 @@ impl ZkWatcher {
         let mut text = self.0.snapshot.borrow().to_string();
         let trouble = match self.0.session_handle.why_down() {
             Some(why) => Some(("ZooKeeper unreachable", why)),
-            None => self.contact(|contact| contact.unreadable.clone()).map(|why| ("`topology` unreadable", why)),
+            None => self
+                .connectivity(|connectivity| connectivity.unreadable.clone())
+                .map(|why| ("`topology` unreadable", why)),
         };
         if let Some((what, why)) = trouble {
             text.push_str(&format!("; {what} for {:.1} s: {why}", self.age().as_secs_f64()));
@@ -261,11 +277,11 @@ impl ZkWatcher {
 
     /// Sends future changes to `sink` until it is dropped.
     pub(super) fn subscribe(&self, sink: Weak<dyn Sink>) {
-        self.0.concerned.living().push(sink);
+        self.0.sinks.live().push(sink);
     }
 
-    fn contact<T>(&self, read: impl FnOnce(&Contact) -> T) -> T {
-        read(&self.0.contact.read().unwrap_or_else(PoisonError::into_inner))
+    fn connectivity<T>(&self, read: impl FnOnce(&Connectivity) -> T) -> T {
+        read(&self.0.connectivity.read().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -284,35 +300,35 @@ fn now() -> Moment {
 struct WatchTask {
     viewer: Viewer,
     snapshot: watch::Sender<Arc<Snapshot>>,
-    contact: Arc<RwLock<Contact>>,
-    concerned: Arc<Sinks>,
-    hint: Arc<Notify>,
+    connectivity: Arc<RwLock<Connectivity>>,
+    sinks: Arc<Sinks>,
+    refresh_requested: Arc<Notify>,
     /// The cached topology and its age. Cleared once it is used or `topology` has been read.
-    kept: Option<(LastTopology, Duration)>,
+    cached: Option<(LastTopology, Duration)>,
     /// An apparently older `topology`, and since when every read has returned it.
-    doubted: Option<(Stamp, Moment)>,
+    rejected: Option<(Stamp, Moment)>,
 }
 
 impl WatchTask {
     async fn run(mut self) {
         let mut view = self.viewer.view();
-        let mut looking: Option<JoinHandle<()>> = None;
-        let first_answer = tokio::time::Instant::now() + STARTUP_TIMEOUT;
+        let mut refresh: Option<JoinHandle<()>> = None;
+        let startup_deadline = tokio::time::Instant::now() + STARTUP_TIMEOUT;
         loop {
-            let free = looking.as_ref().is_none_or(JoinHandle::is_finished);
+            let idle = refresh.as_ref().is_none_or(JoinHandle::is_finished);
             tokio::select! {
                 () = self.snapshot.closed() => return,
                 changed = view.changed() => match changed {
                     Ok(()) => {
-                        let seen = Arc::clone(&view.borrow_and_update());
-                        self.process(&seen);
+                        let cluster = Arc::clone(&view.borrow_and_update());
+                        self.process(&cluster);
                     }
                     Err(_) => return,
                 },
-                () = sleep_until(first_answer), if self.kept.is_some() => self.recall(),
-                () = self.hint.notified(), if free => looking = Some(self.look()),
-                () = sleep(MIN_REFRESH_INTERVAL), if !free || self.doubted.is_some() => {
-                    if free { looking = Some(self.look()) }
+                () = sleep_until(startup_deadline), if self.cached.is_some() => self.use_cached(),
+                () = self.refresh_requested.notified(), if idle => refresh = Some(self.spawn_refresh()),
+                () = sleep(MIN_REFRESH_INTERVAL), if !idle || self.rejected.is_some() => {
+                    if idle { refresh = Some(self.spawn_refresh()) }
                 }
             }
         }
@@ -320,7 +336,7 @@ impl WatchTask {
 
     /// Refreshes in a separate task, so that this one keeps running. Errors are ignored: a reconnect rereads
     /// everything.
-    fn look(&self) -> JoinHandle<()> {
+    fn spawn_refresh(&self) -> JoinHandle<()> {
         let viewer = self.viewer.clone();
         tokio::spawn(async move {
             let _ = viewer.refresh_all().await;
@@ -328,49 +344,50 @@ impl WatchTask {
         })
     }
 
-    fn recall(&mut self) {
-        let Some((last, age)) = self.kept.take() else { return };
-        self.contact.write().unwrap_or_else(PoisonError::into_inner).lost = Some(now() - age);
+    fn use_cached(&mut self) {
+        let Some((last, age)) = self.cached.take() else { return };
+        self.connectivity.write().unwrap_or_else(PoisonError::into_inner).stale_since = Some(now() - age);
         warn!(?age, "cannot read `topology` from ZooKeeper; starting with the cached topology");
-        self.take(last.stamp, &last.topology);
+        self.publish(last.stamp, &last.topology);
     }
 
     /// Applies a new ZooKeeper snapshot.
-    fn process(&mut self, seen: &ClusterSnapshot) {
+    fn process(&mut self, cluster: &ClusterSnapshot) {
         // Do this first: a listener that persists the new `topology` checks its age.
-        self.update_contact(seen);
-        if !seen.is_usable() {
-            return self.reopen();
+        self.update_connectivity(cluster);
+        if !cluster.is_usable() {
+            return self.cancel_drain();
         }
-        match &seen.topology {
+        match &cluster.topology {
             Node::Present(read) => {
-                self.kept = None;
-                self.weigh(read);
+                self.cached = None;
+                self.accept_if_newer(read);
             }
             // ZooKeeper has answered, so fall back to the cache without waiting.
-            Node::Absent | Node::Unreadable { .. } => self.recall(),
+            Node::Absent | Node::Unreadable { .. } => self.use_cached(),
         }
     }
 
     /// Cancels a drain when ZooKeeper is lost. The primary may stay writable throughout the outage, and clients would
     /// otherwise have no server for writes.
-    fn reopen(&self) {
+    fn cancel_drain(&self) {
         let closing = self.snapshot.borrow().last.clone().filter(|last| last.topology.closing);
-        if let Some(last) = closing.map(LastTopology::lasting) {
-            self.take(last.stamp, &last.topology);
+        if let Some(last) = closing.map(LastTopology::without_drain) {
+            self.publish(last.stamp, &last.topology);
         }
     }
 
-    fn update_contact(&self, seen: &ClusterSnapshot) {
-        let unreadable = if seen.is_usable() { why_unreadable(&seen.topology) } else { None };
-        let mut contact = self.contact.write().unwrap_or_else(PoisonError::into_inner);
+    fn update_connectivity(&self, cluster: &ClusterSnapshot) {
+        let unreadable = if cluster.is_usable() { why_unreadable(&cluster.topology) } else { None };
+        let mut connectivity = self.connectivity.write().unwrap_or_else(PoisonError::into_inner);
         let since = |before: Option<Moment>, over: bool| if over { None } else { before.or_else(|| Some(now())) };
-        contact.away = since(contact.away, seen.is_usable());
-        contact.lost = since(contact.lost, seen.is_usable() && unreadable.is_none());
+        connectivity.disconnected_since = since(connectivity.disconnected_since, cluster.is_usable());
+        connectivity.stale_since = since(connectivity.stale_since, cluster.is_usable() && unreadable.is_none());
         let lag = |agent: &Versioned<_>| published_lag(agent);
-        contact.lags = seen.agents.iter().filter_map(|(name, agent)| Some((name.clone(), lag(agent)?))).collect();
-        let before = std::mem::replace(&mut contact.unreadable, unreadable.clone());
-        drop(contact);
+        connectivity.lags =
+            cluster.agents.iter().filter_map(|(name, agent)| Some((name.clone(), lag(agent)?))).collect();
+        let before = std::mem::replace(&mut connectivity.unreadable, unreadable.clone());
+        drop(connectivity);
         if let Some(why) = unreadable.as_ref().filter(|_| unreadable != before) {
             let known = self.snapshot.borrow().last.is_some();
             let meanwhile = if known { "using the last known topology" } else { "no topology is known yet" };
@@ -378,30 +395,30 @@ impl WatchTask {
         }
     }
 
-    fn weigh(&mut self, read: &Versioned<Topology>) {
+    fn accept_if_newer(&mut self, read: &Versioned<Topology>) {
         let stamp = Stamp { created: read.created, version: read.version, epoch: read.record.epoch };
-        let before = self.doubted.take();
-        let doubted = before.map(|(stamp, since)| (stamp, now().since(since)));
+        let before = self.rejected.take();
+        let rejected = before.map(|(stamp, since)| (stamp, now().since(since)));
         let in_use = self.snapshot.borrow().stamp();
-        match compare_versions(in_use, stamp, doubted) {
+        match compare_versions(in_use, stamp, rejected) {
             Verdict::Known => {}
-            Verdict::Take => self.take(stamp, &read.record),
+            Verdict::Accept => self.publish(stamp, &read.record),
             Verdict::Reread => {
-                let same = before.filter(|(doubted, _)| *doubted == stamp);
+                let same = before.filter(|(rejected, _)| *rejected == stamp);
                 if same.is_none() {
                     warn!(?in_use, read = ?stamp, "ZooKeeper returned an older `topology`; reading it again");
                 }
-                self.doubted = same.or_else(|| Some((stamp, now())));
+                self.rejected = same.or_else(|| Some((stamp, now())));
             }
         }
     }
 
     /// Publishes the new snapshot, which wakes waiting callers, and then notifies the listeners.
-    fn take(&self, stamp: Stamp, topology: &Topology) {
+    fn publish(&self, stamp: Stamp, topology: &Topology) {
         let (snapshot, changes) = self.snapshot.borrow().next(stamp, topology);
         info!(cluster = topology.cluster, topology = %snapshot, "the topology has changed");
         self.snapshot.send_replace(Arc::new(snapshot));
-        for sink in self.concerned.living().iter().filter_map(Weak::upgrade) {
+        for sink in self.sinks.live().iter().filter_map(Weak::upgrade) {
             changes.iter().for_each(|change| sink.process(&Handle::current(), change));
         }
     }
@@ -420,7 +437,7 @@ fn why_unreadable(topology: &Node<Topology>) -> Option<String> {
 /// Returns `None` if the server is unhealthy or its lag is unknown.
 fn published_lag(agent: &Versioned<crate::model::records::AgentRecord>) -> Option<Lag> {
     let server = agent.record.server.as_ref().filter(|server| server.healthy)?;
-    Some(Lag { published: Duration::from_millis(server.lag_ms?), seen: agent.first_seen })
+    Some(Lag { published: Duration::from_millis(server.lag_ms?), observed_at: agent.first_seen })
 }
 
 #[cfg(test)]
@@ -436,6 +453,6 @@ mod tests {
         for _ in 0..100 {
             drop(ZkStateDataSource::new(&watcher, "db1", Default::default()));
         }
-        assert_eq!(locked(&watcher.0.concerned.0).len(), 1, "the last one goes with the next");
+        assert_eq!(locked(&watcher.0.sinks.0).len(), 1, "only the last one awaits pruning");
     }
 }

@@ -92,15 +92,15 @@ impl Metrics {
     /// Returns the response to `/metrics`.
     pub(super) fn render(
         &self,
-        question: Option<HealthCheck<'_>>,
+        check: Option<HealthCheck<'_>>,
         guard: Option<bool>,
         history: Option<&[HistoryRecord]>,
     ) -> Response {
         let scrape = Scrape::new();
         scrape.gauge("guard_up", "Whether the guard is running.", guard);
-        if let Some(question) = question {
-            server_gauges(&scrape, &question);
-            cluster_gauges(&scrape, &question);
+        if let Some(check) = check {
+            server_gauges(&scrape, &check);
+            cluster_gauges(&scrape, &check);
         }
         let help = "Unix time at which the cluster's last failover completed.";
         scrape.gauge("last_failover_timestamp_seconds", help, history.and_then(last_failover));
@@ -114,8 +114,8 @@ impl Metrics {
     }
 }
 
-fn server_gauges(scrape: &Scrape, question: &HealthCheck<'_>) {
-    let HealthCheck { last_cycle, server, now } = *question;
+fn server_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
+    let HealthCheck { last_cycle, server, now } = *check;
     let outcome = &last_cycle.decision.outcome;
     let roles = scrape.gauge_vec("role", "1 for the server's current role.", &["role"]);
     for role in [Role::Primary, Role::Replica, Role::Unknown] {
@@ -123,20 +123,20 @@ fn server_gauges(scrape: &Scrape, question: &HealthCheck<'_>) {
     }
     let phase = phase_code(outcome.reason);
     scrape.gauge("phase_code", "The number of the reason code (docs/reference/reason-codes.md).", Some(phase));
-    let lease = last_cycle.view.held.as_ref().map(|held| held.until.until(now).as_secs_f64());
+    let lease = last_cycle.view.held.as_ref().map(|local_lease| local_lease.until.until(now).as_secs_f64());
     scrape.gauge("lease_remaining_seconds", "Time until this server's lease expires; absent without a lease.", lease);
     scrape.gauge("zookeeper_connected", "Whether ZooKeeper is available.", Some(last_cycle.view.snapshot.is_usable()));
     let age = server.facts.as_ref().map(|(_, probed)| now.since(*probed).as_secs_f64());
     scrape.gauge("probe_age_seconds", "Age of the last complete probe of MySQL.", age);
     let help = "Age of the newest heartbeat that the replica has applied; absent when unknown.";
-    scrape.gauge("replication_lag_seconds", help, question.lag().map(|lag| lag.as_secs_f64()));
+    scrape.gauge("replication_lag_seconds", help, check.lag().map(|lag| lag.as_secs_f64()));
     let errant = server.facts.as_ref().map(|_| server.errant.count() as f64);
     scrape.gauge("errant_transactions", "Transactions on this server that the primary lacks.", errant);
 }
 
-fn cluster_gauges(scrape: &Scrape, question: &HealthCheck<'_>) {
-    let ctx = question.context();
-    let topology = ctx.topology().map(|seen| &seen.record);
+fn cluster_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
+    let ctx = check.context();
+    let topology = ctx.topology().map(|node| &node.record);
     let epoch = topology.map(|topology| topology.epoch as f64);
     scrape.gauge("epoch", "The epoch, incremented by every promotion.", epoch);
     let degraded = topology.map(|topology| topology.durability.degraded);
@@ -144,10 +144,10 @@ fn cluster_gauges(scrape: &Scrape, question: &HealthCheck<'_>) {
     scrape.gauge("paused", "Whether automatic failover is paused.", Some(policy::paused_lease(&ctx)));
     let help = "Sync set members that currently acknowledge; only on a lossless primary.";
     scrape.gauge("sync_replicas_connected", help, readiness::acknowledging(&ctx).map(|count| count as f64));
-    let unmanaged = question.last_cycle.decision.unmanaged.as_ref().map_or(0, |report| report.replicas.len());
+    let unmanaged = check.last_cycle.decision.unmanaged.as_ref().map_or(0, |report| report.replicas.len());
     let help = "Semi-sync replicas of this server that are outside the sync set.";
     scrape.gauge("unmanaged_semi_sync_replicas", help, topology.and(ctx.facts()).map(|_| unmanaged as f64));
-    let readiness = readiness::failover(&ctx, question.is_cooling());
+    let readiness = readiness::failover(&ctx, check.is_cooling());
     let ready = scrape.gauge_vec("failover_ready", "Whether a failover would succeed now, and why not.", &["reason"]);
     ready.with_label_values(&[readiness.code()]).set(f64::from(readiness == Readiness::Ready));
 }

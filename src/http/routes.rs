@@ -33,7 +33,7 @@ pub struct AgentState<'a> {
 
 impl<'a> AgentState<'a> {
     /// Returns the input for health checks, or `None` before the first cycle.
-    fn question(&self) -> Option<HealthCheck<'a>> {
+    fn health_input(&self) -> Option<HealthCheck<'a>> {
         Some(HealthCheck { last_cycle: self.last_cycle?, server: self.server, now: self.now })
     }
 }
@@ -42,19 +42,19 @@ impl<'a> AgentState<'a> {
 #[must_use]
 pub fn route(method: &Method, uri: &Uri, state: &AgentState<'_>) -> Response {
     read_only(method, || match uri.path() {
-        "/" | "/primary" | "/read-write" => health_check(state, |question| question.accepts_writes()),
-        "/replica" => filtered_check(state, uri, |question, filter| question.replicates(filter)),
-        "/read-only" => filtered_check(state, uri, |question, filter| question.is_readable(filter)),
-        "/health" => health_check(state, |question| question.responds()),
-        "/liveness" => health_check(state, |question| question.loop_is_running()),
-        "/readiness" => health_check(state, |question| question.has_role()),
+        "/" | "/primary" | "/read-write" => health_check(state, |health| health.accepts_writes()),
+        "/replica" => filtered_check(state, uri, |health, filter| health.replicates(filter)),
+        "/read-only" => filtered_check(state, uri, |health, filter| health.is_readable(filter)),
+        "/health" => health_check(state, |health| health.responds()),
+        "/liveness" => health_check(state, |health| health.loop_is_running()),
+        "/readiness" => health_check(state, |health| health.has_role()),
         "/status" => cluster_status(state),
         "/topology" => topology(state),
         "/history" => match state.history {
             Some(history) => json(StatusCode::OK, &history),
             None => unavailable("the history has not been read from ZooKeeper yet"),
         },
-        "/metrics" => state.metrics.render(state.question(), state.guard, state.history),
+        "/metrics" => state.metrics.render(state.health_input(), state.guard, state.history),
         _ => text(
             StatusCode::NOT_FOUND,
             "no such path; valid paths: / /primary /read-write /replica /read-only /health /liveness /readiness \
@@ -65,7 +65,7 @@ pub fn route(method: &Method, uri: &Uri, state: &AgentState<'_>) -> Response {
 
 /// Runs a health check and returns 200 or 503 with the reason.
 fn health_check(state: &AgentState<'_>, check: impl Fn(&HealthCheck<'_>) -> Verdict) -> Response {
-    match state.question().map_or_else(|| Err(STARTING.to_owned()), |question| check(&question)) {
+    match state.health_input().map_or_else(|| Err(STARTING.to_owned()), |health| check(&health)) {
         Ok(reason) => text(StatusCode::OK, reason),
         Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
     }
@@ -78,18 +78,18 @@ fn filtered_check(
     check: impl Fn(&HealthCheck<'_>, &ReplicaFilter) -> Verdict,
 ) -> Response {
     match replica_filter(uri.query().unwrap_or_default()) {
-        Ok(filter) => health_check(state, |question| check(question, &filter)),
+        Ok(filter) => health_check(state, |health| check(health, &filter)),
         Err(error) => text(StatusCode::BAD_REQUEST, error),
     }
 }
 
 /// Returns the same JSON as `status --json`. Without ZooKeeper, returns the last known state with 503.
 fn cluster_status(state: &AgentState<'_>) -> Response {
-    let Some(question) = state.question() else { return unavailable(STARTING) };
-    let view = &question.last_cycle.view;
+    let Some(health) = state.health_input() else { return unavailable(STARTING) };
+    let view = &health.last_cycle.view;
     let status = status::status(&view.own.cluster, &view.snapshot, state.ages)
         .with_newest(state.history.and_then(<[_]>::last))
-        .with_failover(readiness::forecast(&question.context(), question.is_cooling()));
+        .with_failover(readiness::forecast(&health.context(), health.is_cooling()));
     if view.snapshot.is_usable() {
         return json(StatusCode::OK, &status);
     }

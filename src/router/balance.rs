@@ -11,18 +11,18 @@ use crate::datasource::{DsSelector, ReadingDsSelector, StateDataSource};
 pub(super) struct OpenConnections(Arc<Mutex<BTreeMap<String, usize>>>);
 
 /// Counts one connection until dropped.
-pub(super) struct Counted {
+pub(super) struct ConnectionGuard {
     open: OpenConnections,
     server: String,
 }
 
 impl OpenConnections {
-    pub(super) fn count(&self, server: &str) -> Counted {
+    pub(super) fn count(&self, server: &str) -> ConnectionGuard {
         *self.all().entry(server.to_owned()).or_default() += 1;
-        Counted { open: self.clone(), server: server.to_owned() }
+        ConnectionGuard { open: self.clone(), server: server.to_owned() }
     }
 
-    fn to(&self, server: &str) -> usize {
+    fn count_for(&self, server: &str) -> usize {
         self.all().get(server).copied().unwrap_or_default()
     }
 
@@ -36,7 +36,7 @@ impl OpenConnections {
     }
 }
 
-impl Drop for Counted {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         if let Some(count) = self.open.all().get_mut(&self.server) {
             *count -= 1;
@@ -48,22 +48,23 @@ impl Drop for Counted {
 pub(super) struct LeastConnections {
     reading: ReadingDsSelector,
     open: OpenConnections,
-    turn: AtomicUsize,
+    next_index: AtomicUsize,
 }
 
 impl LeastConnections {
     pub(super) fn new(reading: ReadingDsSelector, open: OpenConnections) -> Self {
-        Self { reading, open, turn: AtomicUsize::new(0) }
+        Self { reading, open, next_index: AtomicUsize::new(0) }
     }
 }
 
 impl DsSelector for LeastConnections {
     fn select<'a>(&self, among: &[&'a dyn StateDataSource]) -> Option<&'a dyn StateDataSource> {
-        let mut fit: Vec<_> = among.iter().copied().filter(|server| self.reading.keeps(*server, among)).collect();
+        let mut candidates: Vec<_> =
+            among.iter().copied().filter(|server| self.reading.keeps(*server, among)).collect();
         // Break ties round-robin. Connections count only once established, so a burst would all go to one server.
-        let first = self.turn.fetch_add(1, Ordering::Relaxed).checked_rem(fit.len())?;
-        fit.rotate_left(first);
-        fit.into_iter().min_by_key(|server| self.open.to(server.name()))
+        let first = self.next_index.fetch_add(1, Ordering::Relaxed).checked_rem(candidates.len())?;
+        candidates.rotate_left(first);
+        candidates.into_iter().min_by_key(|server| self.open.count_for(server.name()))
     }
 
     fn keeps(&self, server: &dyn StateDataSource, among: &[&dyn StateDataSource]) -> bool {
@@ -96,15 +97,15 @@ mod tests {
             Server("db3", DsState::Read, Some(1)),
             Server("db4", DsState::Read, Some(9)),
         ];
-        let mut at_once: Vec<_> = (0..4).filter_map(|_| next(&all)).collect();
-        at_once.sort();
-        assert_eq!(at_once, ["db2", "db2", "db3", "db3"]);
-        let held = [open.count("db2"), open.count("db2"), open.count("db3")];
+        let mut burst: Vec<_> = (0..4).filter_map(|_| next(&all)).collect();
+        burst.sort();
+        assert_eq!(burst, ["db2", "db2", "db3", "db3"]);
+        let guards = [open.count("db2"), open.count("db2"), open.count("db3")];
         assert_eq!([next(&all), next(&all)], [Some("db3".into()), Some("db3".into())]);
-        drop(held);
+        drop(guards);
         let _one = open.count("db3");
         assert_eq!([next(&all), next(&all)], [Some("db2".into()), Some("db2".into())]);
-        assert_eq!(next(&all[..1]).as_deref(), Some("db1"), "the last resort");
+        assert_eq!(next(&all[..1]).as_deref(), Some("db1"), "falls back to the primary");
         assert_eq!(next(&[]), None);
     }
 }

@@ -9,16 +9,16 @@ use super::balance::OpenConnections;
 pub(super) struct PortMetrics {
     pub(super) open: OpenConnections,
     /// Connections that are waiting for a server.
-    pub(super) held: AtomicU64,
-    pub(super) led: AtomicU64,
+    pub(super) waiting: AtomicU64,
+    pub(super) forwarded: AtomicU64,
     /// Connections refused because all slots were in use.
     pub(super) refused_max_connections: AtomicU64,
     /// Connections refused because no server was available within `route.wait`.
     pub(super) refused_no_server: AtomicU64,
     /// Bytes from applications to servers.
-    pub(super) asked: AtomicU64,
+    pub(super) bytes_to_servers: AtomicU64,
     /// Bytes from servers to applications.
-    pub(super) answered: AtomicU64,
+    pub(super) bytes_to_clients: AtomicU64,
 }
 
 /// Counts a connection as waiting until dropped.
@@ -29,9 +29,9 @@ impl PortMetrics {
         Self { open, ..Self::default() }
     }
 
-    pub(super) fn hold(&self) -> WaitingGuard<'_> {
-        self.held.fetch_add(1, Ordering::Relaxed);
-        WaitingGuard(&self.held)
+    pub(super) fn start_waiting(&self) -> WaitingGuard<'_> {
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        WaitingGuard(&self.waiting)
     }
 }
 

@@ -118,17 +118,17 @@ impl PortStatus {
         let leads_to = port.group.servers().into_iter().map(|server| server.name().to_owned());
         let metrics = &port.metrics;
         Self {
-            listen: port.at.to_string(),
+            listen: port.listen.to_string(),
             leads_to: leads_to.filter(|server| port.group.still_gives(server)).collect(),
             open: metrics.open.read(),
-            held: read(&metrics.held),
-            led: read(&metrics.led),
+            held: read(&metrics.waiting),
+            led: read(&metrics.forwarded),
             refused: BTreeMap::from([
                 ("max_connections", read(&metrics.refused_max_connections)),
                 ("no_server", read(&metrics.refused_no_server)),
             ]),
-            bytes_to_servers: read(&metrics.asked),
-            bytes_to_applications: read(&metrics.answered),
+            bytes_to_servers: read(&metrics.bytes_to_servers),
+            bytes_to_applications: read(&metrics.bytes_to_clients),
         }
     }
 }

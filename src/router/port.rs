@@ -25,7 +25,7 @@ use crate::datasource::{GroupDataSource, NamedDataSource};
 /// Timeout for sending an error packet to a rejected client.
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after a failed `accept`. The usual cause is a lack of file descriptors.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Idle time before the first TCP keepalive probe to a server.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
@@ -33,7 +33,7 @@ const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 /// `TCP_USER_TIMEOUT`: how long a server may leave probes unanswered or accept no data. A healthy mysqld also stops
 /// reading while `LOAD DATA LOCAL` waits for a row lock, for up to 50 s with the default `innodb_lock_wait_timeout`.
-const GIVEN_UP_AFTER_MS: u32 = 60_000;
+const USER_TIMEOUT_MS: u32 = 60_000;
 
 pub(super) const READS: &str = "reads";
 
@@ -43,11 +43,11 @@ pub(super) enum Listener {
 }
 
 impl Listener {
-    pub(super) async fn bind(at: &Listen) -> io::Result<Self> {
-        match at {
+    pub(super) async fn bind(listen: &Listen) -> io::Result<Self> {
+        match listen {
             Listen::Tcp(address) => TcpListener::bind(address.to_string()).await.map(Self::Tcp),
             Listen::Socket(path) => {
-                remove_left_behind(path).await?;
+                remove_stale_socket(path).await?;
                 let listener = UnixListener::bind(path)?;
                 // Same mode as mysqld's socket. MySQL accounts control access.
                 std::fs::set_permissions(path, PermissionsExt::from_mode(0o777))?;
@@ -58,14 +58,14 @@ impl Listener {
 
     async fn accept(&self) -> io::Result<Socket> {
         match self {
-            Self::Tcp(listener) => Socket::new(without_delay(listener.accept().await?.0)?),
+            Self::Tcp(listener) => Socket::new(with_nodelay(listener.accept().await?.0)?),
             Self::Unix(listener) => Socket::new(listener.accept().await?.0.into_std()?),
         }
     }
 }
 
 /// Removes a stale socket file. Never removes a socket that has a listener, or any other kind of file.
-async fn remove_left_behind(path: &Path) -> io::Result<()> {
+async fn remove_stale_socket(path: &Path) -> io::Result<()> {
     let is_socket = std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
     match UnixStream::connect(path).await {
         Err(error) if is_socket && error.kind() == io::ErrorKind::ConnectionRefused => std::fs::remove_file(path),
@@ -74,7 +74,7 @@ async fn remove_left_behind(path: &Path) -> io::Result<()> {
 }
 
 /// Disables Nagle's algorithm.
-fn without_delay(stream: TcpStream) -> io::Result<OwnedFd> {
+fn with_nodelay(stream: TcpStream) -> io::Result<OwnedFd> {
     stream.set_nodelay(true)?;
     Ok(stream.into_std()?.into())
 }
@@ -86,22 +86,22 @@ fn with_keepalive(stream: TcpStream) -> io::Result<OwnedFd> {
     sockopt::set_tcp_keepidle(&stream, KEEPALIVE_AFTER)?;
     sockopt::set_tcp_keepintvl(&stream, KEEPALIVE_EVERY)?;
     // The kernel sends no probes while data is unacknowledged. By default it retransmits for 15 minutes.
-    sockopt::set_tcp_user_timeout(&stream, GIVEN_UP_AFTER_MS)?;
-    without_delay(stream)
+    sockopt::set_tcp_user_timeout(&stream, USER_TIMEOUT_MS)?;
+    with_nodelay(stream)
 }
 
 /// Routes each client to a server of `group`.
 pub(super) struct Port {
     /// `writes` or `reads`.
     pub(super) name: &'static str,
-    pub(super) at: Listen,
+    pub(super) listen: Listen,
     pub(super) group: GroupDataSource,
     /// Free connection slots, shared by all ports.
-    pub(super) places: Arc<Semaphore>,
-    pub(super) most: usize,
+    pub(super) slots: Arc<Semaphore>,
+    pub(super) max_connections: usize,
     pub(super) drain: Duration,
     /// Whether to send a PROXY protocol header to the server.
-    pub(super) proxied: bool,
+    pub(super) proxy_protocol: bool,
     pub(super) metrics: PortMetrics,
 }
 
@@ -112,29 +112,31 @@ impl Port {
                 Ok(client) => drop(tokio::spawn(Arc::clone(&self).route(client))),
                 Err(error) => {
                     warn!(event = "accept_failed", %error, "cannot accept a connection");
-                    sleep(PAUSE).await;
+                    sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
     }
 
     async fn route(self: Arc<Self>, client: Socket) {
-        let Ok(_place) = self.places.try_acquire() else {
+        let Ok(_slot) = self.slots.try_acquire() else {
             self.metrics.refused_max_connections.fetch_add(1, Ordering::Relaxed);
-            let text = format!("Too many connections through this router: route.max_connections is {}", self.most);
+            let text =
+                format!("Too many connections through this router: route.max_connections is {}", self.max_connections);
             return refuse(&client, TOO_MANY, &text).await;
         };
-        let first = if self.proxied { header(client.ends()) } else { Vec::new() };
-        let held = self.metrics.hold();
-        let found = tokio::select! {
-            found = self.group.open(|address| greeted(address, first.clone(), self.name == READS)) => found,
-            () = gone(&client) => return,
+        let proxy_header = if self.proxy_protocol { header(client.addresses()) } else { Vec::new() };
+        let waiting = self.metrics.start_waiting();
+        let connect = |address| connect_until_handshake(address, proxy_header.clone(), self.name == READS);
+        let result = tokio::select! {
+            result = self.group.open(connect) => result,
+            () = disconnected(&client) => return,
         };
-        drop(held);
-        match found {
+        drop(waiting);
+        match result {
             Ok((server, origin)) => {
-                let _counted = self.metrics.open.count(origin.server().name());
-                self.metrics.led.fetch_add(1, Ordering::Relaxed);
+                let _guard = self.metrics.open.count(origin.server().name());
+                self.metrics.forwarded.fetch_add(1, Ordering::Relaxed);
                 relay(&client, &server, &origin, self.drain, &self.metrics).await;
             }
             Err(error) => {
@@ -145,14 +147,18 @@ impl Port {
     }
 }
 
-/// Connects, sends `first` and waits for the handshake. A stalled, starting or stopping server accepts but stays
-/// silent. With `choosy`, an error packet (server full, host blocked) is a failure, so that another server can be
-/// tried.
-async fn greeted(address: String, first: Vec<u8>, choosy: bool) -> io::Result<Socket> {
+/// Connects, sends `proxy_header` and waits for the handshake. A stalled, starting or stopping server accepts but
+/// stays silent. With `fail_on_error_packet`, a rejection (server full, host blocked) is a failure, so that another
+/// server can be tried.
+async fn connect_until_handshake(
+    address: String,
+    proxy_header: Vec<u8>,
+    fail_on_error_packet: bool,
+) -> io::Result<Socket> {
     let server = Socket::new(with_keepalive(TcpStream::connect(address).await?)?)?;
-    server.write_all(&first).await?;
-    match server.speaks().await? {
-        true if choosy && server.refuses() => {
+    server.write_all(&proxy_header).await?;
+    match server.wait_for_data().await? {
+        true if fail_on_error_packet && server.sent_error_packet() => {
             Err(io::Error::new(io::ErrorKind::ConnectionRefused, "the server rejects new connections"))
         }
         true => Ok(server),
@@ -161,8 +167,8 @@ async fn greeted(address: String, first: Vec<u8>, choosy: bool) -> io::Result<So
 }
 
 /// Returns when the client disconnects. A client that sends data before the handshake is left for the server to reject.
-async fn gone(client: &Socket) {
-    if let Ok(true) = client.speaks().await {
+async fn disconnected(client: &Socket) {
+    if let Ok(true) = client.wait_for_data().await {
         std::future::pending().await
     }
 }
@@ -184,7 +190,7 @@ mod tests {
         let server = with_keepalive(stream).unwrap();
         assert!(sockopt::socket_keepalive(&server).unwrap());
         assert_eq!(sockopt::tcp_user_timeout(&server).unwrap(), 60_000);
-        let asked_twice = sockopt::tcp_keepidle(&server).unwrap() + sockopt::tcp_keepintvl(&server).unwrap();
-        assert!(asked_twice < Duration::from_secs(60), "{asked_twice:?}");
+        let second_probe = sockopt::tcp_keepidle(&server).unwrap() + sockopt::tcp_keepintvl(&server).unwrap();
+        assert!(second_probe < Duration::from_secs(60), "{second_probe:?}");
     }
 }

@@ -8,17 +8,19 @@ const PROXY: u8 = 0x21;
 /// Version 2, connection to be treated as the router's own.
 const LOCAL: u8 = 0x20;
 
-/// Returns the header that starts a connection. `ends` is the client's source and destination address, or `None` for a
-/// Unix socket.
-pub(super) fn header(ends: Option<(SocketAddr, SocketAddr)>) -> Vec<u8> {
-    let (command, family, addresses) = match ends {
+/// Returns the header that starts a connection. `endpoints` is the client's source and destination address, or `None`
+/// for a Unix socket.
+pub(super) fn header(endpoints: Option<(SocketAddr, SocketAddr)>) -> Vec<u8> {
+    let (command, family, addresses) = match endpoints {
         None => (LOCAL, 0x00, Vec::new()),
         Some((SocketAddr::V4(from), SocketAddr::V4(to))) => {
             (PROXY, 0x11, [from.ip().octets(), to.ip().octets()].concat())
         }
-        Some((from, to)) => (PROXY, 0x21, [from, to].map(|end| as_v6(end.ip())).concat()),
+        Some((from, to)) => (PROXY, 0x21, [from, to].map(|endpoint| as_v6(endpoint.ip())).concat()),
     };
-    let ports = ends.map(|(from, to)| [from, to].map(|end| end.port().to_be_bytes()).concat()).unwrap_or_default();
+    let ports = endpoints
+        .map(|(from, to)| [from, to].map(|endpoint| endpoint.port().to_be_bytes()).concat())
+        .unwrap_or_default();
     let length = u8::try_from(addresses.len() + ports.len()).unwrap_or(u8::MAX);
     [SIGNATURE, &[command, family, 0, length], &addresses, &ports].concat()
 }

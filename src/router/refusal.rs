@@ -6,7 +6,7 @@ pub(super) const TOO_MANY: u16 = 1040;
 pub(super) const NO_SERVER: u16 = 2003;
 
 /// The longest message, in bytes, that clients show in full.
-const LONGEST: usize = 500;
+const MAX_MESSAGE_BYTES: usize = 500;
 
 /// Returns an error packet to send instead of the handshake. MySQL rejects connections this way, so all clients show
 /// it.
@@ -15,7 +15,7 @@ pub(super) fn packet(code: u16, text: &str) -> Vec<u8> {
         .chars()
         .scan(0, |length, c| {
             *length += c.len_utf8();
-            (*length <= LONGEST).then_some(c)
+            (*length <= MAX_MESSAGE_BYTES).then_some(c)
         })
         .collect();
     let length = u32::try_from(3 + text.len()).unwrap_or(u32::MAX).to_le_bytes();
@@ -34,6 +34,9 @@ mod tests {
     fn error_packet_has_the_right_length() {
         assert_eq!(packet(TOO_MANY, "no"), [5, 0, 0, 0, 0xff, 0x10, 0x04, b'n', b'o']);
         let long = packet(NO_SERVER, &"ü".repeat(1000));
-        assert_eq!((usize::from(long[0]) + 256 * usize::from(long[1]), long.len()), (3 + LONGEST, 4 + 3 + LONGEST));
+        assert_eq!(
+            (usize::from(long[0]) + 256 * usize::from(long[1]), long.len()),
+            (3 + MAX_MESSAGE_BYTES, 4 + 3 + MAX_MESSAGE_BYTES)
+        );
     }
 }

@@ -15,27 +15,27 @@ use crate::datasource::{Origin, StateDataSource};
 /// primary also ends once a replica can serve it. Replication lag only affects new connections.
 pub(super) async fn relay(client: &Socket, server: &Socket, origin: &Origin, drain: Duration, metrics: &PortMetrics) {
     // The drain below resumes this future. Dropping it would lose bytes that were read but not yet written.
-    let mut answers = pin!(server.forward(client, &metrics.answered, || {}));
-    let mut answer = BusyPoll::default();
-    let questions = async {
-        let asked = || answer.wait(client, server);
-        if client.forward(server, &metrics.asked, asked).await.is_ok() {
+    let mut responses = pin!(server.forward(client, &metrics.bytes_to_clients, || {}));
+    let mut busy_poll = BusyPoll::default();
+    let requests = async {
+        let after_request = || busy_poll.wait(client, server);
+        if client.forward(server, &metrics.bytes_to_servers, after_request).await.is_ok() {
             // The client half-closed. Keep forwarding the server's response.
-            server.end();
+            server.shutdown_write();
             pending::<()>().await;
         }
     };
     tokio::select! {
-        _ = &mut answers => return,
-        () = questions => return,
+        _ = &mut responses => return,
+        () = requests => return,
         () = origin.lost() => {}
         () = origin.outgrown() => {}
     }
     if origin.server().is_available() {
         // On EOF, mysqld answers the running statement and then ends the session.
-        server.end();
+        server.shutdown_write();
         tokio::select! {
-            _ = timeout(drain, answers) => {}
+            _ = timeout(drain, responses) => {}
             () = origin.gone() => {}
         }
     }

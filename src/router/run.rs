@@ -27,24 +27,24 @@ const OTHER_FILES: usize = 100;
 /// Runs the router until it is told to stop. Returns the exit code and a message for stderr.
 pub async fn run(config: Router) -> (Exit, String) {
     let Router { route, cluster, .. } = &config;
-    open_files_for(route.max_connections);
-    let mut kept = TopologyCache::within(&route.state_dir);
-    let last = kept.as_mut().and_then(TopologyCache::read);
+    raise_file_limit(route.max_connections);
+    let mut cache = TopologyCache::open(&route.state_dir);
+    let last = cache.as_mut().and_then(TopologyCache::read);
     let watcher = ZkWatcher::start(match last {
-        Some((last, age)) => watched(&config).beginning_with(last, age),
-        None => watched(&config),
+        Some((last, age)) => watch_options(&config).beginning_with(last, age),
+        None => watch_options(&config),
     });
-    let places = Arc::new(Semaphore::new(route.max_connections));
-    let mut serving = JoinSet::new();
-    serving.spawn(ignore_hangups());
+    let slots = Arc::new(Semaphore::new(route.max_connections));
+    let mut tasks = JoinSet::new();
+    tasks.spawn(ignore_hangups());
     let mut ports = Vec::new();
     let open = OpenConnections::default();
-    for (name, at, group, open) in [
+    for (name, listen, group, open) in [
         ("writes", &route.writes, primary(&watcher), OpenConnections::default()),
         (READS, &route.reads, replicas(&watcher, route.max_lag, &open), open),
     ] {
-        let Some(at) = at else { continue };
-        let listener = match Listener::bind(at).await {
+        let Some(listen) = listen else { continue };
+        let listener = match Listener::bind(listen).await {
             Ok(listener) => listener,
             Err(error) => {
                 // The address may become available soon, so use an exit code that restarts the service.
@@ -53,28 +53,28 @@ pub async fn run(config: Router) -> (Exit, String) {
                 } else {
                     "free the address"
                 };
-                return (Exit::No, format!("cannot listen on {at}: {error}; hint: {hint}, or change route.{name}"));
+                return (Exit::No, format!("cannot listen on {listen}: {error}; hint: {hint}, or change route.{name}"));
             }
         };
         let port = Arc::new(Port {
             name,
-            at: at.clone(),
+            listen: listen.clone(),
             group: group.waiting_up_to(route.wait),
-            places: Arc::clone(&places),
-            most: route.max_connections,
+            slots: Arc::clone(&slots),
+            max_connections: route.max_connections,
             drain: route.drain,
-            proxied: route.proxy_protocol,
+            proxy_protocol: route.proxy_protocol,
             metrics: PortMetrics::new(open),
         });
-        serving.spawn(Arc::clone(&port).serve(listener));
+        tasks.spawn(Arc::clone(&port).serve(listener));
         ports.push(port);
-        info!(event = "listening", cluster, "listening for {name} on {at}");
+        info!(event = "listening", cluster, "listening for {name} on {listen}");
     }
-    if let Some(kept) = kept {
-        serving.spawn(kept.follow(watcher.clone(), primary(&watcher)));
+    if let Some(cache) = cache {
+        tasks.spawn(cache.keep_updated(watcher.clone(), primary(&watcher)));
     }
     if let Some(address) = &route.http {
-        serving.spawn(Pages { watcher, ports }.serve(address.to_string()));
+        tasks.spawn(Pages { watcher, ports }.serve(address.to_string()));
     }
     Notifier::default().cycle_completed(clock::now());
     notify::stop_signal().await;
@@ -116,7 +116,7 @@ fn replicas(watcher: &ZkWatcher, max_lag: Option<Duration>, open: &OpenConnectio
 }
 
 /// Raises the open file limit. Each connection needs two descriptors.
-fn open_files_for(connections: usize) {
+fn raise_file_limit(connections: usize) {
     let wanted = (2 * connections + OTHER_FILES) as u64;
     let allowed = raise_open_files(wanted);
     if allowed < wanted {
@@ -128,7 +128,7 @@ fn open_files_for(connections: usize) {
     }
 }
 
-fn watched(config: &Router) -> WatchOptions {
+fn watch_options(config: &Router) -> WatchOptions {
     let zookeeper = &config.zookeeper;
     let hosts: Vec<String> = zookeeper.hosts.iter().map(ToString::to_string).collect();
     let options = WatchOptions::new(&config.cluster, &hosts.join(",")).root(&zookeeper.root);
@@ -154,7 +154,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = "cluster: orders\nzookeeper: {hosts: [zk1:2181], root: /other, op_timeout: 700ms}\n";
         std::fs::write(file.path(), text).unwrap();
-        let options = format!("{:?}", watched(&load_router(file.path()).unwrap()));
+        let options = format!("{:?}", watch_options(&load_router(file.path()).unwrap()));
         assert!(options.contains("/other/orders") && options.contains("op_timeout: 700ms"), "{options}");
     }
 }

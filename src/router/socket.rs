@@ -31,33 +31,33 @@ impl Socket {
     }
 
     /// Returns the peer and local addresses, or `None` for a Unix or closed socket.
-    pub(super) fn ends(&self) -> Option<(SocketAddr, SocketAddr)> {
-        let theirs = rustix::net::getpeername(&self.0).ok()??;
-        let ours = rustix::net::getsockname(&self.0).ok()?;
-        Some((theirs.try_into().ok()?, ours.try_into().ok()?))
+    pub(super) fn addresses(&self) -> Option<(SocketAddr, SocketAddr)> {
+        let peer = rustix::net::getpeername(&self.0).ok()??;
+        let local = rustix::net::getsockname(&self.0).ok()?;
+        Some((peer.try_into().ok()?, local.try_into().ok()?))
     }
 
     /// Waits for data without consuming it. Returns false on EOF.
-    pub(super) async fn speaks(&self) -> io::Result<bool> {
+    pub(super) async fn wait_for_data(&self) -> io::Result<bool> {
         loop {
             let mut ready = self.0.readable().await?;
-            let look = ready.try_io(|fd| Ok(rustix::net::recv(fd, &mut [0_u8; 1], RecvFlags::PEEK)?));
-            if let Ok(seen) = look {
-                return seen.map(|(_, length)| length > 0);
+            let peek = ready.try_io(|fd| Ok(rustix::net::recv(fd, &mut [0_u8; 1], RecvFlags::PEEK)?));
+            if let Ok(peeked) = peek {
+                return peeked.map(|(_, length)| length > 0);
             }
         }
     }
 
     /// Returns whether the first packet is an error instead of a handshake. The marker follows the 4-byte header.
-    pub(super) fn refuses(&self) -> bool {
+    pub(super) fn sent_error_packet(&self) -> bool {
         let mut packet = [0_u8; 5];
-        let seen = rustix::net::recv(&self.0, &mut packet, RecvFlags::PEEK);
-        seen.is_ok_and(|(_, length)| length == packet.len()) && packet[4] == 0xff
+        let peeked = rustix::net::recv(&self.0, &mut packet, RecvFlags::PEEK);
+        peeked.is_ok_and(|(_, length)| length == packet.len()) && packet[4] == 0xff
     }
 
     /// Returns whether either socket has data or EOF to read. Does not block.
-    pub(super) fn any_speaks(all: [&Self; 2]) -> bool {
-        let mut fds = all.map(|socket| PollFd::new(&socket.0, PollFlags::IN));
+    pub(super) fn any_readable(sockets: [&Self; 2]) -> bool {
+        let mut fds = sockets.map(|socket| PollFd::new(&socket.0, PollFlags::IN));
         poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).is_ok_and(|ready| ready > 0)
     }
 
@@ -87,7 +87,7 @@ impl Socket {
                     0 => Ok(None),
                     length => {
                         bytes.fetch_add(length as u64, Ordering::Relaxed);
-                        to.take(&buffer[..length]).map(Some)
+                        to.try_write(&buffer[..length]).map(Some)
                     }
                 })
             });
@@ -98,7 +98,7 @@ impl Socket {
     }
 
     /// Writes without blocking and returns the remaining bytes.
-    fn take(&self, bytes: &[u8]) -> io::Result<Vec<u8>> {
+    fn try_write(&self, bytes: &[u8]) -> io::Result<Vec<u8>> {
         match rustix::io::write(self.0.get_ref(), bytes) {
             Ok(written) => Ok(bytes[written..].to_vec()),
             Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => Ok(bytes.to_vec()),
@@ -117,7 +117,7 @@ impl Socket {
     }
 
     /// Shuts down the write half. Ignores errors, because the socket may already be closed.
-    pub(super) fn end(&self) {
+    pub(super) fn shutdown_write(&self) {
         let _ = rustix::net::shutdown(&self.0, Shutdown::Write);
     }
 }
@@ -146,12 +146,15 @@ mod tests {
             let (mut application, client) = UnixStream::pair().unwrap();
             let (server, mut mysqld) = UnixStream::pair().unwrap();
             let (client, server, bytes) = (socket(client), socket(server), AtomicU64::new(0));
-            timeout(LIMIT, application.write_all(&vec![7; length])).await.expect("there is room for it").unwrap();
+            timeout(LIMIT, application.write_all(&vec![7; length]))
+                .await
+                .expect("the socket buffer is large enough")
+                .unwrap();
             drop(application);
             let mut parts = 0;
             let forwarding = async {
                 client.forward(&server, &bytes, || parts += 1).await.unwrap();
-                server.end();
+                server.shutdown_write();
             };
             let mut got = Vec::new();
             let both = async { tokio::join!(forwarding, mysqld.read_to_end(&mut got)) };
@@ -166,13 +169,13 @@ mod tests {
         let (mut application, client) = UnixStream::pair().unwrap();
         let (server, mysqld) = UnixStream::pair().unwrap();
         let (client, server) = (socket(client), socket(server));
-        let speaks = || Socket::any_speaks([&client, &server]);
-        assert!(!speaks());
+        let wait_for_data = || Socket::any_readable([&client, &server]);
+        assert!(!wait_for_data());
         application.write_all(b"?").await.unwrap();
-        assert!(speaks());
+        assert!(wait_for_data());
         client.forward_once(&server, &AtomicU64::new(0)).await.unwrap();
-        assert!(!speaks());
+        assert!(!wait_for_data());
         drop(mysqld);
-        assert!(speaks());
+        assert!(wait_for_data());
     }
 }

@@ -15,10 +15,10 @@ use crate::zookeeper::writer::{Outcome, Refusal};
 
 /// Delay between comparisons. Members do not all see a role change or an agent restart at the same time.
 const RECHECK_DELAY: Duration = Duration::from_millis(700);
-const LOOKS: u32 = 3;
+const MAX_COMPARISONS: u32 = 3;
 
-const OTHER_DATA: &str = "stop only the inconsistent member, move version-2 out of its dataDir and dataLogDir, and \
-    start it; upgrade to ZooKeeper 3.9.3 (ZOOKEEPER-4712, ZOOKEEPER-4785)";
+const INCONSISTENT_HINT: &str = "stop only the inconsistent member, move version-2 out of its dataDir and \
+                                 dataLogDir, and start it; upgrade to ZooKeeper 3.9.3 (ZOOKEEPER-4712, ZOOKEEPER-4785)";
 
 /// The cluster's ephemeral nodes on one member. These are the nodes that have been seen to diverge.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,23 +53,20 @@ async fn write_access(config: &Config, report: &mut Report) {
     if matches!(tree.now().topology, Node::Absent) {
         return;
     }
-    let refused = match tree.write(Op::Delete(Path::Lock(-1), 0)).await {
+    let denied = match tree.write(Op::Delete(Path::Lock(-1), 0)).await {
         Outcome::Rejected { why, .. } => why == Refusal::NoAuth,
         Outcome::Done { .. } => false,
         Outcome::Unknown { .. } | Outcome::NotDone { .. } => return,
     };
-    let found = if refused {
-        "the agent cannot write the cluster's znodes"
-    } else {
-        "the agent can write the cluster's znodes"
-    };
+    let message =
+        if denied { "the agent cannot write the cluster's znodes" } else { "the agent can write the cluster's znodes" };
     report.must(
         "zookeeper-rights",
-        !refused,
-        found,
+        !denied,
+        message,
         "use the same zookeeper.auth.user and password as the other agents",
     );
-    if !refused {
+    if !denied {
         super::security::acls(config, &tree, report).await;
     }
 }
@@ -80,84 +77,90 @@ pub(super) async fn members(config: &Config, report: &mut Report) {
     if config.zookeeper.hosts.len() < 2 {
         return;
     }
-    let mut all = read_member(config).await;
-    for _ in 1..LOOKS {
-        if disagreements(&all).is_none() {
+    let mut results = read_members(config).await;
+    for _ in 1..MAX_COMPARISONS {
+        if disagreements(&results).is_none() {
             break;
         }
         tokio::time::sleep(RECHECK_DELAY).await;
-        all = read_member(config).await;
+        results = read_members(config).await;
     }
-    let silent: Vec<&str> = all.iter().filter(|(_, said)| said.is_none()).map(|(member, _)| member.as_str()).collect();
-    let found = match silent.as_slice() {
-        [] => format!("all {} ZooKeeper members are reachable", all.len()),
-        silent => format!("{} of {} ZooKeeper members unreachable: {}", silent.len(), all.len(), silent.join(", ")),
+    let unreachable: Vec<&str> =
+        results.iter().filter(|(_, nodes)| nodes.is_none()).map(|(member, _)| member.as_str()).collect();
+    let message = match unreachable.as_slice() {
+        [] => format!("all {} ZooKeeper members are reachable", results.len()),
+        unreachable => format!(
+            "{} of {} ZooKeeper members unreachable: {}",
+            unreachable.len(),
+            results.len(),
+            unreachable.join(", ")
+        ),
     };
     report.should(
         "zookeeper-members",
-        silent.is_empty(),
-        found,
+        unreachable.is_empty(),
+        message,
         "restore these members before ZooKeeper loses its quorum",
     );
-    let odd = disagreements(&all);
-    let found = odd.clone().unwrap_or_else(|| "all reachable ZooKeeper members are consistent".to_owned());
-    report.must("zookeeper-agrees", odd.is_none(), found, OTHER_DATA);
+    let mismatch = disagreements(&results);
+    let message = mismatch.clone().unwrap_or_else(|| "all reachable ZooKeeper members are consistent".to_owned());
+    report.must("zookeeper-agrees", mismatch.is_none(), message, INCONSISTENT_HINT);
 }
 
-async fn read_member(config: &Config) -> Vec<(String, Option<EphemeralNodes>)> {
-    let mut asking = JoinSet::new();
+async fn read_members(config: &Config) -> Vec<(String, Option<EphemeralNodes>)> {
+    let mut tasks = JoinSet::new();
     for member in config.zookeeper.hosts.clone() {
-        let mut alone = config.clone();
-        alone.zookeeper.hosts = vec![member.clone()];
-        asking.spawn(async move {
-            let said = session::open(&alone).await.ok().map(|tree| EphemeralNodes::of(&tree.now()));
-            (member.to_string(), said)
+        let mut single = config.clone();
+        single.zookeeper.hosts = vec![member.clone()];
+        tasks.spawn(async move {
+            let nodes = session::open(&single).await.ok().map(|tree| EphemeralNodes::of(&tree.now()));
+            (member.to_string(), nodes)
         });
     }
-    let mut all = asking.join_all().await;
-    all.sort();
-    all
+    let mut results = tasks.join_all().await;
+    results.sort();
+    results
 }
 
 /// Describes the members that disagree with the majority, or all members if there is no majority.
-fn disagreements(all: &[(String, Option<EphemeralNodes>)]) -> Option<String> {
-    let said: Vec<(&str, &EphemeralNodes)> =
-        all.iter().filter_map(|(member, said)| Some((member.as_str(), said.as_ref()?))).collect();
-    let like = |one: &EphemeralNodes| said.iter().filter(|(_, other)| *other == one).count();
-    let (_, usual) = said.iter().max_by_key(|(_, one)| like(one))?;
-    if like(usual) == said.len() {
+fn disagreements(results: &[(String, Option<EphemeralNodes>)]) -> Option<String> {
+    let reachable: Vec<(&str, &EphemeralNodes)> =
+        results.iter().filter_map(|(member, nodes)| Some((member.as_str(), nodes.as_ref()?))).collect();
+    let count_equal = |nodes: &EphemeralNodes| reachable.iter().filter(|(_, other)| *other == nodes).count();
+    let (_, majority) = reachable.iter().max_by_key(|(_, nodes)| count_equal(nodes))?;
+    if count_equal(majority) == reachable.len() {
         return None;
     }
-    let each = |(member, one): &(&str, &EphemeralNodes)| format!("{member} reports {one}");
-    if like(usual) * 2 <= said.len() {
-        return Some(said.iter().map(each).collect::<Vec<_>>().join("; "));
+    let describe = |(member, nodes): &(&str, &EphemeralNodes)| format!("{member} reports {nodes}");
+    if count_equal(majority) * 2 <= reachable.len() {
+        return Some(reachable.iter().map(describe).collect::<Vec<_>>().join("; "));
     }
-    let others: Vec<String> = said.iter().filter(|(_, one)| one != usual).map(each).collect();
-    Some(format!("{}; the majority reports {usual}", others.join("; ")))
+    let others: Vec<String> = reachable.iter().filter(|(_, nodes)| nodes != majority).map(describe).collect();
+    Some(format!("{}; the majority reports {majority}", others.join("; ")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn said(member: &str, agents: &[&str]) -> (String, Option<EphemeralNodes>) {
+    fn member_with(member: &str, agents: &[&str]) -> (String, Option<EphemeralNodes>) {
         let agents = agents.iter().map(|&name| name.to_owned()).collect();
         (member.to_owned(), Some(EphemeralNodes { master: Some("db1".to_owned()), agents, locks: BTreeSet::new() }))
     }
 
     #[test]
     fn reports_members_that_disagree() {
-        let (one, two) = (said("z1", &["db1", "db2"]), said("z2", &["db1", "db2"]));
-        let silent = ("z4".to_owned(), None);
-        assert_eq!(disagreements(&[one.clone(), two.clone(), silent.clone()]), None);
+        let (one, two) = (member_with("z1", &["db1", "db2"]), member_with("z2", &["db1", "db2"]));
+        let unreachable = ("z4".to_owned(), None);
+        assert_eq!(disagreements(&[one.clone(), two.clone(), unreachable.clone()]), None);
         assert_eq!(
-            disagreements(&[one.clone(), two, said("z3", &["db1"]), silent.clone()]).as_deref(),
+            disagreements(&[one.clone(), two, member_with("z3", &["db1"]), unreachable.clone()]).as_deref(),
             Some("z3 reports primary db1, agents db1; the majority reports primary db1, agents db1 db2")
         );
         assert_eq!(
-            disagreements(&[one, said("z3", &["db1"]), silent.clone()]).as_deref(),
+            disagreements(&[one, member_with("z3", &["db1"]), unreachable.clone()]).as_deref(),
             Some("z1 reports primary db1, agents db1 db2; z3 reports primary db1, agents db1")
         );
-        assert_eq!(disagreements(&[silent]), None);
+        assert_eq!(disagreements(&[unreachable]), None);
     }
 }

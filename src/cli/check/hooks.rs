@@ -11,19 +11,19 @@ use crate::core::hooks::events::Event;
 
 /// Checks that each hook is executable. A missing `pre_promote` blocks every promotion of this server.
 pub(super) fn hooks(config: &Config, report: &mut Report) {
-    let named = Event::ALL.iter().filter_map(|event| Some((event.name(), command(&config.hooks, *event)?)));
-    let (good, missing): (Vec<_>, Vec<_>) = named.partition(|(_, CommandLine(words))| is_program(&words[0]));
+    let configured = Event::ALL.iter().filter_map(|event| Some((event.name(), command(&config.hooks, *event)?)));
+    let (executable, missing): (Vec<_>, Vec<_>) = configured.partition(|(_, CommandLine(argv))| is_program(&argv[0]));
     let list = |hooks: &[(&str, &CommandLine)]| {
-        hooks.iter().map(|(name, CommandLine(words))| format!("{name} ({})", words[0])).collect::<Vec<_>>().join(", ")
+        hooks.iter().map(|(name, CommandLine(argv))| format!("{name} ({})", argv[0])).collect::<Vec<_>>().join(", ")
     };
-    if good.is_empty() && missing.is_empty() {
+    if executable.is_empty() && missing.is_empty() {
         return;
     }
     report.must(
         "hooks",
         missing.is_empty(),
         match missing.is_empty() {
-            true => format!("all hooks are executable: {}", list(&good)),
+            true => format!("all hooks are executable: {}", list(&executable)),
             false => format!("missing or not executable: {}", list(&missing)),
         },
         "correct the path in hooks.*, or chmod +x the file",
@@ -31,12 +31,13 @@ pub(super) fn hooks(config: &Config, report: &mut Report) {
 }
 
 fn is_program(name: &str) -> bool {
-    let runs =
-        |path: &Path| path.metadata().is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0);
+    let is_executable = |path: &Path| {
+        path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
+    };
     match name.contains('/') {
-        true => runs(Path::new(name)),
+        true => is_executable(Path::new(name)),
         false => std::env::var_os("PATH")
-            .is_some_and(|path| std::env::split_paths(&path).any(|folder: PathBuf| runs(&folder.join(name)))),
+            .is_some_and(|path| std::env::split_paths(&path).any(|dir: PathBuf| is_executable(&dir.join(name)))),
     }
 }
 

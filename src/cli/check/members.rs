@@ -1,6 +1,6 @@
 //! Rules that involve other members: names, UUIDs, accounts, blocked writes and failover readiness.
 
-use super::report::{LIMIT, Report, Verdict};
+use super::report::{QUERY_TIMEOUT, Report, Verdict};
 use crate::cli::session::{self, Tree};
 use crate::config::Config;
 use crate::core::durability::unmanaged;
@@ -24,67 +24,72 @@ struct HostIdentity {
     home: Option<String>,
 }
 
-fn own(config: &Config) -> std::io::Result<HostIdentity> {
+fn host_identity(config: &Config) -> std::io::Result<HostIdentity> {
     let own = crate::agent::run::node_config(config, "check", false)?;
     Ok(HostIdentity { name: own.name, address: own.address, boot_id: own.boot_id, home: own.home })
 }
 
 /// Compares `state_dir` as well as the boot id, because containers on one host share the boot id.
-fn is_of_this_host(own: &HostIdentity, agent: &AgentRecord) -> bool {
+fn is_local_agent(own: &HostIdentity, agent: &AgentRecord) -> bool {
     agent.boot_id == own.boot_id && (agent.home.is_none() || agent.home == own.home)
 }
 
 /// Checks that `name` belongs to this server. This catches a configuration copied from another host.
 pub(super) fn name(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
-    let Ok(own) = own(config) else { return };
-    match misnamed(&own, snapshot, &facts.server_uuid) {
+    let Ok(own) = host_identity(config) else { return };
+    match name_conflict(&own, snapshot, &facts.server_uuid) {
         None => report.must("name", true, format!("the name {} is unique", own.name), ""),
-        Some((verdict, found, hint)) => report.add("name", false, verdict, found, hint),
+        Some((verdict, message, hint)) => report.add("name", false, verdict, message, hint),
     }
 }
 
 /// Returns the verdict, problem and hint for a name conflict, if any.
-fn misnamed(own: &HostIdentity, snapshot: &ClusterSnapshot, server_uuid: &str) -> Option<(Verdict, String, String)> {
+fn name_conflict(
+    own: &HostIdentity,
+    snapshot: &ClusterSnapshot,
+    server_uuid: &str,
+) -> Option<(Verdict, String, String)> {
     let name = &own.name;
-    let agents = || snapshot.agents.values().map(|seen| &seen.record);
+    let agents = || snapshot.agents.values().map(|node| &node.record);
     let uuid = |agent: &AgentRecord| agent.server.as_ref().map(|server| server.server_uuid.clone());
-    let ours = |agent: &&AgentRecord| {
-        agent.name != *name && is_of_this_host(own, agent) && uuid(agent).as_deref() == Some(server_uuid)
+    let is_renamed = |agent: &&AgentRecord| {
+        agent.name != *name && is_local_agent(own, agent) && uuid(agent).as_deref() == Some(server_uuid)
     };
-    if let Some(agent) = agents().find(ours) {
-        let found = format!("this host's agent is running as {}, but the configured name is {name}", agent.name);
+    if let Some(agent) = agents().find(is_renamed) {
+        let message = format!("this host's agent is running as {}, but the configured name is {name}", agent.name);
         let hint = format!("set name: {} again, or restart the agent to apply the new name", agent.name);
-        return Some((Verdict::Fail, found, hint));
+        return Some((Verdict::Fail, message, hint));
     }
     if let Some(agent) = agents().find(|agent| agent.name == *name) {
-        let at = &agent.address;
+        let address = &agent.address;
         return match uuid(agent) {
-            _ if is_of_this_host(own, agent) && *at == own.address => None,
+            _ if is_local_agent(own, agent) && *address == own.address => None,
             // Older agents do not publish their `state_dir`, so such a record may be another agent on this host.
-            _ if is_of_this_host(own, agent) && agent.home.is_some() => {
-                let found = format!("the running agent has mysql.advertise {at}, but {} is configured", own.address);
-                Some((Verdict::Warn, found, "restart the agent to apply the new address".to_owned()))
+            _ if is_local_agent(own, agent) && agent.home.is_some() => {
+                let message =
+                    format!("the running agent has mysql.advertise {address}, but {} is configured", own.address);
+                Some((Verdict::Warn, message, "restart the agent to apply the new address".to_owned()))
             }
             Some(other) if other != server_uuid => {
-                let found = format!("the name {name} is in use by another server ({at}, server_uuid {other})");
-                Some((Verdict::Fail, found, UNIQUE_NAME.to_owned()))
+                let message = format!("the name {name} is in use by another server ({address}, server_uuid {other})");
+                Some((Verdict::Fail, message, UNIQUE_NAME.to_owned()))
             }
             _ => {
-                let found = format!(
-                    "an agent named {name} ({at}) is registered from another host, another state_dir or a previous \
-                     boot"
+                let message = format!(
+                    "an agent named {name} ({address}) is registered from another host, another state_dir or a \
+                     previous boot"
                 );
-                Some((Verdict::Warn, found, format!("if this outlasts the session timeout, {UNIQUE_NAME}")))
+                Some((Verdict::Warn, message, format!("if this outlasts the session timeout, {UNIQUE_NAME}")))
             }
         };
     }
     let member = snapshot.topology.record()?.members.get(name)?;
     (member.server_uuid != server_uuid && member.address != own.address).then(|| {
-        let found = format!(
+        let message = format!(
             "the name {name} belongs to another server ({}, server_uuid {}) whose agent is down",
             member.address, member.server_uuid
         );
-        (Verdict::Warn, found, format!("unless this host replaces that server, {UNIQUE_NAME}"))
+        (Verdict::Warn, message, format!("unless this host replaces that server, {UNIQUE_NAME}"))
     })
 }
 
@@ -97,46 +102,46 @@ pub(super) async fn advertise(
 ) {
     let address = config.mysql.advertise.to_string();
     let Ok(target) = own_target(config).at(&address) else { return };
-    let answer = executed::read(&target, LIMIT).await.map(|there| there.server_uuid);
-    let (verdict, found, hint) = leads_to(&address, answer, snapshot, &facts.server_uuid);
-    report.add("advertise", verdict == Verdict::Pass, verdict, found, hint);
+    let result = executed::read(&target, QUERY_TIMEOUT).await.map(|remote| remote.server_uuid);
+    let (verdict, message, hint) = advertise_verdict(&address, result, snapshot, &facts.server_uuid);
+    report.add("advertise", verdict == Verdict::Pass, verdict, message, hint);
 }
 
-/// `answer` is the `server_uuid` found at `address`, and `uuid` is the local server's.
-fn leads_to(
+/// `result` is the `server_uuid` found at `address`, and `uuid` is the local server's.
+fn advertise_verdict(
     address: &str,
-    answer: Result<String, MysqlError>,
+    result: Result<String, MysqlError>,
     snapshot: Option<&ClusterSnapshot>,
     uuid: &str,
 ) -> (Verdict, String, &'static str) {
-    let there = match answer {
-        Ok(there) if there == uuid => {
+    let remote = match result {
+        Ok(remote) if remote == uuid => {
             return (Verdict::Pass, format!("mysql.advertise {address} points to this server"), "");
         }
-        Ok(there) => there,
-        Err(fault) => {
+        Ok(remote) => remote,
+        Err(error) => {
             let hint = "check mysql.advertise, bind_address, the firewall and the account's host pattern; behind \
                 NAT, test from another host";
-            return (Verdict::Warn, format!("cannot verify mysql.advertise from this host: {fault}"), hint);
+            return (Verdict::Warn, format!("cannot verify mysql.advertise from this host: {error}"), hint);
         }
     };
-    let mut agents = snapshot.into_iter().flat_map(|snapshot| snapshot.agents.values()).map(|seen| &seen.record);
-    let owner = agents.find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == there));
-    let whose = owner.map_or_else(|| format!("server {there}"), |agent| format!("{}'s server", agent.name));
-    let found = format!("mysql.advertise {address} points to {whose} instead of this server");
+    let mut agents = snapshot.into_iter().flat_map(|snapshot| snapshot.agents.values()).map(|node| &node.record);
+    let owner = agents.find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == remote));
+    let owner_name = owner.map_or_else(|| format!("server {remote}"), |agent| format!("{}'s server", agent.name));
+    let message = format!("mysql.advertise {address} points to {owner_name} instead of this server");
     let hint = "correct mysql.advertise or mysql.socket, then restart the agent";
-    (Verdict::Fail, found, hint)
+    (Verdict::Fail, message, hint)
 }
 
 /// Checks that the primary's heartbeat commits. If it blocks, so do client writes.
 pub(super) fn writes_finish(report: &mut Report, snapshot: &ClusterSnapshot, server_uuid: &str) {
     let Some(blocked) = blocked(snapshot, server_uuid) else { return };
-    let found = match &blocked {
+    let message = match &blocked {
         None => "heartbeat writes on the primary succeed".to_owned(),
         Some(by) => format!("writes on the primary are blocked: {by}"),
     };
     let hint = "restore a semi-sync replica (see degrade.*), or kill the session that holds the lock";
-    report.must("writes-finish", blocked.is_none(), found, hint);
+    report.must("writes-finish", blocked.is_none(), message, hint);
 }
 
 /// Returns the primary's `blocked` field, or `None` unless this server is reported as the healthy primary.
@@ -153,39 +158,39 @@ pub(super) async fn failover_ready(config: &Config, report: &mut Report, tree: &
     let status = session::status(tree, &own, &session::ages(config)).await;
     let (Some(forecast), Some(_)) = (status.failover, status.primary) else { return };
     // Do not warn about a cooldown, which expires, or about a mode that the operator chose.
-    let meant = [Readiness::Cooldown, Readiness::NotAutomatic].map(Readiness::code).contains(&forecast.reason);
-    let good = forecast.ready || meant || config.failover.mode == Mode::Observe;
+    let expected = [Readiness::Cooldown, Readiness::NotAutomatic].map(Readiness::code).contains(&forecast.reason);
+    let passed = forecast.ready || expected || config.failover.mode == Mode::Observe;
     let hint = "see 'mysql-ha-agent status' and 'promote --dry-run'; if paused, run 'resume'";
-    report.should("failover-ready", good, forecast.text, hint);
+    report.should("failover-ready", passed, forecast.text, hint);
 }
 
 /// Warns about semi-sync replicas outside the sync set. Fails while the primary's ack count does not cover them.
 pub(super) fn semi_sync_replicas(report: &mut Report, snapshot: &ClusterSnapshot) {
-    let lines = status::unmanaged_replicas(snapshot);
-    let exposed = readiness::unmanaged_on_primary(snapshot).is_some_and(|found| !found.protected);
+    let problems = status::unmanaged_replicas(snapshot);
+    let exposed = readiness::unmanaged_on_primary(snapshot).is_some_and(|replicas| !replicas.protected);
     let verdict = if exposed { Verdict::Fail } else { Verdict::Warn };
-    let found = if lines.is_empty() {
+    let message = if problems.is_empty() {
         "no semi-sync replicas reported outside the sync set".to_owned()
     } else {
-        lines.join("; ")
+        problems.join("; ")
     };
-    report.add("semi-sync-replicas", lines.is_empty(), verdict, found, unmanaged::HINT);
+    report.add("semi-sync-replicas", problems.is_empty(), verdict, message, unmanaged::HINT);
 }
 
 /// Checks that the replication threads run and use GTID auto-positioning.
-pub(super) fn replicates(report: &mut Report, facts: &ServerFacts) {
+pub(super) fn replication_threads(report: &mut Report, facts: &ServerFacts) {
     // A writable server's channel is a leftover that the agent removes. Do not advise starting it.
     let Some(channel) = facts.channel.as_ref().filter(|_| !facts.writable()) else { return };
     let running = channel.sql_running && channel.io == IoThread::Yes;
     let io_state = if channel.io == IoThread::Connecting { "is connecting" } else { "is not running" };
     let io = thread_problem(channel.io == IoThread::Yes, &format!("the IO thread {io_state}"), &channel.io_error);
     let applier = thread_problem(channel.sql_running, "the applier is not running", &channel.sql_error);
-    let found = format!("the source is {}{io}{applier}", channel.source);
+    let message = format!("the source is {}{io}{applier}", channel.source);
     let hint = match channel.sql_running {
         true => "run 'mysql-ha-agent status' for the cause; the agent stops the IO thread during an election",
         false => "fix any error in SHOW REPLICA STATUS, then run START REPLICA SQL_THREAD",
     };
-    report.must("replication", running, found, hint);
+    report.must("replication", running, message, hint);
     report.must(
         "auto-position",
         channel.auto_position,
@@ -234,28 +239,28 @@ pub(super) async fn errant_transactions(
     let source = facts.channel.as_ref().filter(|_| !facts.writable()).map(|channel| channel.source.as_str());
     let Some(source) = source.or_else(|| Some(unfollowed_primary(snapshot?, facts)?.1)) else { return };
     let Ok(target) = own_target(config).at(source) else { return };
-    let theirs = match executed::read(&target, LIMIT).await {
-        Ok(theirs) => theirs,
-        Err(fault) => {
-            let found = format!("cannot read gtid_executed from {fault}");
-            let hint = match fault {
+    let remote = match executed::read(&target, QUERY_TIMEOUT).await {
+        Ok(remote) => remote,
+        Err(error) => {
+            let message = format!("cannot read gtid_executed from {error}");
+            let hint = match error {
                 MysqlError::Timeout { .. } | MysqlError::Refused { .. } | MysqlError::Lost { .. } => {
                     "check that the source is running and reachable"
                 }
                 _ => "mysql.user needs the same password and privileges on every server (packaging/grants.sql)",
             };
-            return report.should(RULE, false, found, hint);
+            return report.should(RULE, false, message, hint);
         }
     };
     // Ignore the source's own GTIDs: a replica receives them before the source finishes committing.
-    let extra = facts.received().subtract(&theirs.executed).of_others(&theirs.server_uuid);
-    let found = match extra.is_empty() {
+    let errant = facts.received().subtract(&remote.executed).of_others(&remote.server_uuid);
+    let message = match errant.is_empty() {
         true => format!("no errant transactions relative to {source}"),
-        false => format!("errant transactions (not on {source}) prevent promotion: {extra}"),
+        false => format!("errant transactions (not on {source}) prevent promotion: {errant}"),
     };
     let hint = "run 'mysql-ha-agent rejoin --clone'; only if no rows changed, you can instead inject each GTID on \
         the primary: SET GTID_NEXT='UUID:NUMBER'; BEGIN; COMMIT; SET GTID_NEXT='AUTOMATIC'";
-    report.should(RULE, extra.is_empty(), found, hint);
+    report.should(RULE, errant.is_empty(), message, hint);
 }
 
 /// In `lossless` mode, eviction needs a separate replication account for each host.
@@ -263,44 +268,45 @@ pub(super) fn replication_accounts(config: &Config, report: &mut Report, snapsho
     if config.failover.durability != DurabilityMode::Lossless {
         return;
     }
-    let ours = &config.mysql.replication.user;
-    let others = snapshot.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != config.name);
+    let user = &config.mysql.replication.user;
+    let others = snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.name != config.name);
     let sharing: Vec<&str> =
-        others.filter(|agent| agent.replication_user.as_ref() == Some(ours)).map(|agent| agent.name.as_str()).collect();
-    let found = match sharing.is_empty() {
-        true => format!("no other host uses the replication account '{ours}'"),
+        others.filter(|agent| agent.replication_user.as_ref() == Some(user)).map(|agent| agent.name.as_str()).collect();
+    let message = match sharing.is_empty() {
+        true => format!("no other host uses the replication account '{user}'"),
         false => format!(
-            "replication account '{ours}' is shared with {}: a failed host cannot be evicted and may block failover",
+            "replication account '{user}' is shared with {}: a failed host cannot be evicted and may block failover",
             sharing.join(", ")
         ),
     };
     report.should(
         "own-replication-account",
         sharing.is_empty(),
-        found,
+        message,
         "create one account per host (packaging/grants.sql), set mysql.replication, restart the agents",
     );
 }
 
 /// Warns about eviction locks that `topology` does not record, as after a restored backup or a deleted `topology`. On
 /// the primary, the agent takes them over (rule D13) once the member returns and is rejected.
-pub(super) async fn left_locked(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
-    let Ok(locked) = accounts::locked_for_members(&mut LazyConnection::new(own_target(config)), LIMIT).await else {
+pub(super) async fn locked_accounts(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
+    let Ok(locked) = accounts::locked_for_members(&mut LazyConnection::new(own_target(config)), QUERY_TIMEOUT).await
+    else {
         return;
     };
     let recorded = |member: &str| {
         snapshot.topology.record().is_some_and(|topology| topology.durability.is_locked_at(member, &config.name))
     };
-    let left: Vec<String> =
+    let orphaned: Vec<String> =
         locked.into_iter().filter(|(_, member)| !recorded(member)).map(|(account, _)| account).collect();
-    let found = match left.is_empty() {
+    let message = match orphaned.is_empty() {
         true => "no replication account is left locked on this server".to_owned(),
-        false => format!("accounts locked by an eviction that the topology does not record: {}", left.join(", ")),
+        false => format!("accounts locked by an eviction that the topology does not record: {}", orphaned.join(", ")),
     };
     report.should(
         "locked-accounts",
-        left.is_empty(),
-        found,
+        orphaned.is_empty(),
+        message,
         "start the evicted member's agent; if the account then stays locked, run here while this server is the \
          primary: SET SESSION sql_log_bin=0; ALTER USER … ACCOUNT UNLOCK",
     );
@@ -308,12 +314,12 @@ pub(super) async fn left_locked(config: &Config, report: &mut Report, snapshot: 
 
 /// Checks that `server_uuid` and `server_id` are unique in the cluster.
 pub(super) fn unique(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
-    let own = own(config);
+    let own = host_identity(config);
     let others = || {
-        let agents = snapshot.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != config.name);
+        let agents = snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.name != config.name);
         // This server under another name is not a duplicate. The `name` rule covers that.
-        let another = agents.filter(|agent| !own.as_ref().is_ok_and(|own| is_of_this_host(own, agent)));
-        another.filter_map(|agent| Some((agent.name.as_str(), agent.server.as_ref()?)))
+        let remote_agents = agents.filter(|agent| !own.as_ref().is_ok_and(|own| is_local_agent(own, agent)));
+        remote_agents.filter_map(|agent| Some((agent.name.as_str(), agent.server.as_ref()?)))
     };
     let uuid = others().find(|(_, server)| server.server_uuid == facts.server_uuid).map(|(name, _)| name);
     report.must(
@@ -348,9 +354,9 @@ mod tests {
     use crate::model::snapshot::{Node, Versioned};
     use crate::model::time::Moment;
 
-    const OURS: &str = "uuid-of-this-server";
+    const LOCAL_UUID: &str = "uuid-of-this-server";
 
-    fn own() -> HostIdentity {
+    fn host_identity() -> HostIdentity {
         let home = Some("home".into());
         HostIdentity { name: "db1".into(), address: "10.0.0.1:3306".into(), boot_id: "boot".into(), home }
     }
@@ -374,50 +380,51 @@ mod tests {
     }
 
     fn verdict(agents: Vec<AgentRecord>) -> Option<(Verdict, String)> {
-        misnamed(&own(), &snapshot(agents), OURS).map(|(verdict, found, hint)| (verdict, format!("{found}; {hint}")))
+        name_conflict(&host_identity(), &snapshot(agents), LOCAL_UUID)
+            .map(|(verdict, message, hint)| (verdict, format!("{message}; {hint}")))
     }
 
     #[test]
     fn own_agent_is_no_name_conflict() {
         assert_eq!(verdict(vec![]), None);
-        let all = vec![
-            agent("db1", "10.0.0.1:3306", "boot", "home", OURS),
+        let cluster = vec![
+            agent("db1", "10.0.0.1:3306", "boot", "home", LOCAL_UUID),
             agent("db2", "10.0.0.2:3306", "boot 2", "home", "another"),
         ];
-        assert_eq!(verdict(all), None);
+        assert_eq!(verdict(cluster), None);
     }
 
     #[test]
     fn distinguishes_a_copied_configuration_from_a_cloned_server() {
         // The file of db1, copied to db2, whose own agent still runs.
-        let (verdict_of, text) = verdict(vec![
+        let (result, text) = verdict(vec![
             agent("db1", "10.0.0.1:3306", "boot 1", "home 1", "another"),
-            agent("db2", "10.0.0.2:3306", "boot", "home", OURS),
+            agent("db2", "10.0.0.2:3306", "boot", "home", LOCAL_UUID),
         ])
         .unwrap();
-        assert!(verdict_of == Verdict::Fail && text.contains("set name: db2"), "{text}");
+        assert!(result == Verdict::Fail && text.contains("set name: db2"), "{text}");
         // The same, but db2's agent is not running.
-        let (verdict_of, text) = verdict(vec![agent("db1", "10.0.0.1:3306", "boot 1", "home", "another")]).unwrap();
-        assert!(verdict_of == Verdict::Fail && text.contains("unique `name`"), "{text}");
+        let (result, text) = verdict(vec![agent("db1", "10.0.0.1:3306", "boot 1", "home", "another")]).unwrap();
+        assert!(result == Verdict::Fail && text.contains("unique `name`"), "{text}");
         // The host has just rebooted.
-        let (verdict_of, text) = verdict(vec![agent("db1", "10.0.0.1:3306", "boot 0", "home", OURS)]).unwrap();
-        assert!(verdict_of == Verdict::Warn && text.contains("previous boot"), "{text}");
+        let (result, text) = verdict(vec![agent("db1", "10.0.0.1:3306", "boot 0", "home", LOCAL_UUID)]).unwrap();
+        assert!(result == Verdict::Warn && text.contains("previous boot"), "{text}");
         // The local agent still runs with the old configuration.
-        let (verdict_of, text) = verdict(vec![agent("db1", "10.0.0.9:3306", "boot", "home", OURS)]).unwrap();
-        assert!(verdict_of == Verdict::Warn && text.contains("has mysql.advertise 10.0.0.9:3306"), "{text}");
+        let (result, text) = verdict(vec![agent("db1", "10.0.0.9:3306", "boot", "home", LOCAL_UUID)]).unwrap();
+        assert!(result == Verdict::Warn && text.contains("has mysql.advertise 10.0.0.9:3306"), "{text}");
     }
 
     #[test]
     fn reports_an_address_of_another_server() {
-        let all = snapshot(vec![agent("db1", "10.0.0.1:3306", "boot 1", "home 1", "another")]);
-        let observed = |answer| leads_to("10.0.0.1:3306", answer, Some(&all), OURS);
-        assert_eq!(observed(Ok(OURS.into())).0, Verdict::Pass);
-        for (uuid, whose) in [("another", "db1's server"), ("unknown", "server unknown")] {
-            let (verdict, found, _) = observed(Ok(uuid.into()));
-            assert!(verdict == Verdict::Fail && found.contains(&format!("points to {whose}")), "{found}");
+        let cluster = snapshot(vec![agent("db1", "10.0.0.1:3306", "boot 1", "home 1", "another")]);
+        let observed = |result| advertise_verdict("10.0.0.1:3306", result, Some(&cluster), LOCAL_UUID);
+        assert_eq!(observed(Ok(LOCAL_UUID.into())).0, Verdict::Pass);
+        for (uuid, owner_name) in [("another", "db1's server"), ("unknown", "server unknown")] {
+            let (verdict, message, _) = observed(Ok(uuid.into()));
+            assert!(verdict == Verdict::Fail && message.contains(&format!("points to {owner_name}")), "{message}");
         }
-        let nobody = MysqlError::Refused { at: "10.0.0.1:3306".into(), why: "refused".into() };
-        assert_eq!(observed(Err(nobody)).0, Verdict::Warn, "others may reach it");
+        let refused = MysqlError::Refused { at: "10.0.0.1:3306".into(), why: "refused".into() };
+        assert_eq!(observed(Err(refused)).0, Verdict::Warn, "other hosts may reach it");
     }
 
     #[test]
@@ -428,7 +435,7 @@ mod tests {
         let verdicts = |uuid: &str, server_id: u32| {
             let mut report = Report::default();
             let other = snapshot(vec![agent("db2", "10.0.0.2:3306", "boot 2", "home", uuid)]);
-            let facts = ServerFacts { server_uuid: OURS.into(), server_id, ..ServerFacts::default() };
+            let facts = ServerFacts { server_uuid: LOCAL_UUID.into(), server_id, ..ServerFacts::default() };
             unique(&config, &mut report, &other, &facts);
             let hint = &report.findings[0].hint;
             assert!(hint.is_empty() || hint.starts_with("if db2 runs on this host, correct mysql.socket"), "{hint}");
@@ -436,33 +443,33 @@ mod tests {
         };
         let (uuid, id) = ("unique-server-uuid", "unique-server-id");
         assert_eq!(verdicts("another", 2), [(uuid, Verdict::Pass), (id, Verdict::Pass)]);
-        assert_eq!(verdicts(OURS, 2), [(uuid, Verdict::Fail), (id, Verdict::Pass)]);
+        assert_eq!(verdicts(LOCAL_UUID, 2), [(uuid, Verdict::Fail), (id, Verdict::Pass)]);
         assert_eq!(verdicts("another", 1), [(uuid, Verdict::Pass), (id, Verdict::Fail)]);
     }
 
     #[test]
     fn blocked_heartbeat_is_reported_only_for_the_primary() {
-        let mut record = agent("db1", "10.0.0.1:3306", "boot", "home", OURS);
-        let mut all = snapshot(vec![record.clone()]);
-        assert_eq!(blocked(&all, OURS), None, "not adopted");
+        let mut record = agent("db1", "10.0.0.1:3306", "boot", "home", LOCAL_UUID);
+        let mut cluster = snapshot(vec![record.clone()]);
+        assert_eq!(blocked(&cluster, LOCAL_UUID), None, "not adopted");
         let topology = serde_json::json!({
             "format": 1, "cluster": "c", "epoch": 1, "primary": "db1", "since": "", "reason": "adopted", "members": {},
             "last_writer": "db1", "durability": {"mode": "async", "sync_replicas": 1},
         });
-        let of = |record: AgentRecord| {
-            let mut all = snapshot(vec![record]);
+        let with_topology = |record: AgentRecord| {
+            let mut cluster = snapshot(vec![record]);
             let record = serde_json::from_value(topology.clone()).unwrap();
-            all.topology = Node::Present(seen(record));
-            all
+            cluster.topology = Node::Present(seen(record));
+            cluster
         };
-        all = of(record.clone());
-        assert_eq!(blocked(&all, OURS), Some(None));
-        assert_eq!(blocked(&all, "another"), None, "not this server");
+        cluster = with_topology(record.clone());
+        assert_eq!(blocked(&cluster, LOCAL_UUID), Some(None));
+        assert_eq!(blocked(&cluster, "another"), None, "not this server");
         let server: &mut ServerRecord = record.server.as_mut().unwrap();
         server.blocked = Some("a lock".into());
-        assert_eq!(blocked(&of(record.clone()), OURS), Some(Some("a lock".into())));
+        assert_eq!(blocked(&with_topology(record.clone()), LOCAL_UUID), Some(Some("a lock".into())));
         record.server.as_mut().unwrap().healthy = false;
-        assert_eq!(blocked(&of(record), OURS), None, "does not answer: another rule's");
+        assert_eq!(blocked(&with_topology(record), LOCAL_UUID), None, "another rule reports an unhealthy server");
     }
 
     /// db2 is the local server.
@@ -470,7 +477,7 @@ mod tests {
         let topology = serde_json::json!({
             "format": 1, "cluster": "c", "epoch": 1, "primary": primary, "since": "", "reason": "adopted", "last_writer": "db1",
             "members": {"db1": {"address": "10.0.0.1:3306", "server_uuid": "another", "state": "READ_WRITE"},
-                        "db2": {"address": "10.0.0.2:3306", "server_uuid": OURS, "state": "NA"}},
+                        "db2": {"address": "10.0.0.2:3306", "server_uuid": LOCAL_UUID, "state": "NA"}},
             "durability": {"mode": "async", "sync_replicas": 1},
         });
         let record = serde_json::from_value(topology).unwrap();
@@ -480,13 +487,13 @@ mod tests {
 
     #[test]
     fn server_without_a_source_gets_the_primary_address() {
-        let facts = ServerFacts { server_uuid: OURS.into(), super_read_only: true, ..ServerFacts::default() };
+        let facts = ServerFacts { server_uuid: LOCAL_UUID.into(), super_read_only: true, ..ServerFacts::default() };
         assert_eq!(unfollowed_primary(&adopted(Some("db1")), &facts), Some(("db1", "10.0.0.1:3306")));
         assert_eq!(unfollowed_primary(&adopted(Some("db2")), &facts), None, "is the primary itself");
-        assert_eq!(unfollowed_primary(&adopted(None), &facts), None, "the rule topology says so");
+        assert_eq!(unfollowed_primary(&adopted(None), &facts), None, "the topology rule reports this");
         assert_eq!(unfollowed_primary(&ClusterSnapshot::default(), &facts), None, "not adopted");
         let writable = ServerFacts { super_read_only: false, ..facts.clone() };
-        assert_eq!(unfollowed_primary(&adopted(Some("db1")), &writable), None, "takes writes");
+        assert_eq!(unfollowed_primary(&adopted(Some("db1")), &writable), None, "writable");
         let channel = Channel {
             source: "10.0.0.1:3306".into(),
             user: "repl".into(),
@@ -503,8 +510,12 @@ mod tests {
             sql_error: String::new(),
             sql_errno: 0,
         };
-        let follows = ServerFacts { channel: Some(channel), ..facts };
-        assert_eq!(unfollowed_primary(&adopted(Some("db1")), &follows), None, "its threads are looked at instead");
+        let replica = ServerFacts { channel: Some(channel), ..facts };
+        assert_eq!(
+            unfollowed_primary(&adopted(Some("db1")), &replica),
+            None,
+            "its replication threads are checked instead"
+        );
     }
 
     #[test]

@@ -9,8 +9,8 @@ use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::examine;
 use super::report::Report;
+use super::run_rules;
 use crate::config::Config;
 
 /// The time limit. Monitoring systems typically allow 10 s, including process startup.
@@ -18,23 +18,23 @@ pub const TIME_LIMIT: Duration = Duration::from_secs(8);
 
 /// Runs the rules for at most `limit`. On timeout, returns the findings so far and an `unfinished` warning.
 pub async fn check_within(limit: Duration, config: &Config, path: &Path) -> Report {
-    let (told, findings) = mpsc::channel();
-    let (done, ended) = oneshot::channel();
+    let (sender, findings) = mpsc::channel();
+    let (done, finished) = oneshot::channel();
     let (config, path) = (config.clone(), path.to_owned());
     // Use a separate thread and runtime: blocking file I/O on a stalled disk would also block the timer.
     thread::spawn(move || {
-        let mut report = Report { told: Some(told), ..Report::default() };
+        let mut report = Report { progress: Some(sender), ..Report::default() };
         if let Ok(runtime) = Builder::new_current_thread().enable_all().build() {
-            runtime.block_on(examine(&config, &path, &mut report));
+            runtime.block_on(run_rules(&config, &path, &mut report));
             let _ = done.send(());
         }
     });
-    let whole = matches!(timeout(limit, ended).await, Ok(Ok(())));
+    let completed = matches!(timeout(limit, finished).await, Ok(Ok(())));
     let mut report = Report { findings: findings.try_iter().collect(), ..Report::default() };
-    if !whole {
+    if !completed {
         let last = report.findings.last().map_or("none", |finding| finding.rule);
-        let found = format!("check timed out after {:.0} s (last completed rule: {last})", limit.as_secs_f64());
-        report.should("unfinished", false, found, "run 'mysql-ha-agent check' without --nagios");
+        let message = format!("check timed out after {:.0} s (last completed rule: {last})", limit.as_secs_f64());
+        report.should("unfinished", false, message, "run 'mysql-ha-agent check' without --nagios");
     }
     report
 }
@@ -48,12 +48,12 @@ mod tests {
     /// Opening a FIFO without a writer blocks forever, like a file on a stalled disk.
     #[tokio::test]
     async fn timeout_returns_the_findings_so_far() {
-        let folder = tempfile::tempdir().unwrap();
-        mknodat(CWD, folder.path().join("member.json"), FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        mknodat(CWD, dir.path().join("member.json"), FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
         let text = format!(
             "cluster: orders\nname: db1\nzookeeper: {{hosts: ['zk1:2181']}}\nfailover: {{durability: lossless}}\nstate_dir: {}\n\
              mysql: {{socket: /s, user: a, password: b, advertise: 'db1:3306', replication: {{user: r, password: s}}}}\n",
-            folder.path().display()
+            dir.path().display()
         );
         let config = crate::config::parse(&text, "agent.yaml", &|_| None).unwrap();
         let (mut limit, mut report) = (Duration::from_millis(10), Report::default());
@@ -63,7 +63,7 @@ mod tests {
             limit *= 2;
         }
         let last = report.findings.last().unwrap();
-        assert!(last.rule == "unfinished" && last.found.contains("rule: secrets"), "{report:?}");
+        assert!(last.rule == "unfinished" && last.message.contains("rule: secrets"), "{report:?}");
         assert!(report.nagios().1.contains("unfinished"), "{report:?}");
     }
 }

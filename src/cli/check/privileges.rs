@@ -1,29 +1,29 @@
 //! Checks the privileges of the agent's account.
 
-use super::report::{LIMIT, Report, Verdict};
+use super::report::{QUERY_TIMEOUT, Report, Verdict};
 use crate::config::Config;
 use crate::mysql::connect::LazyConnection;
 use crate::mysql::grants::{self, Grants};
 
-/// A privilege on `*.*`, and what does not work without it.
-struct Need {
+/// A privilege on `*.*`, and what it is needed for.
+struct Privilege {
     /// Any of these is enough: the name has changed, or another one covers it.
     one_of: &'static [&'static str],
     /// [`Verdict::Fail`] if a guarantee depends on the privilege.
-    otherwise: Verdict,
-    without: &'static str,
+    severity: Verdict,
+    purpose: &'static str,
 }
 
-const fn must(one_of: &'static [&'static str], without: &'static str) -> Need {
-    Need { one_of, otherwise: Verdict::Fail, without }
+const fn must(one_of: &'static [&'static str], purpose: &'static str) -> Privilege {
+    Privilege { one_of, severity: Verdict::Fail, purpose }
 }
 
-const fn should(one_of: &'static [&'static str], without: &'static str) -> Need {
-    Need { one_of, otherwise: Verdict::Warn, without }
+const fn should(one_of: &'static [&'static str], purpose: &'static str) -> Privilege {
+    Privilege { one_of, severity: Verdict::Warn, purpose }
 }
 
 /// The global privileges in `packaging/grants.sql`, except those for eviction ([`eviction_privileges`]).
-const GLOBAL: &[Need] = &[
+const GLOBAL: &[Privilege] = &[
     must(&["RELOAD"], "reset replication during a promotion"),
     must(&["PROCESS"], "distinguish a semi-sync wait from a hung server"),
     must(&["REPLICATION CLIENT"], "read the replication status"),
@@ -55,33 +55,34 @@ const ON_HEARTBEAT: &[(&str, Verdict, &str)] = &[
 
 /// Returns the worst verdict and a description of each missing privilege.
 fn missing(grants: &Grants, schema: &str) -> (Verdict, Vec<String>) {
-    let of_performance = ("SELECT", Verdict::Fail, "find sessions that block fencing");
+    let performance_schema = ("SELECT", Verdict::Fail, "find sessions that block fencing");
     let global = GLOBAL
         .iter()
-        .filter(|need| !need.one_of.iter().any(|name| grants.has(name)))
-        .map(|need| (need.otherwise, format!("{} (to {})", need.one_of.join(" or "), need.without)));
-    let on = |schema: &str, (name, verdict, without): (&str, Verdict, &str)| {
-        (!grants.has_on(schema, name)).then(|| (verdict, format!("{name} ON {schema}.* (to {without})")))
+        .filter(|privilege| !privilege.one_of.iter().any(|name| grants.has(name)))
+        .map(|privilege| (privilege.severity, format!("{} (to {})", privilege.one_of.join(" or "), privilege.purpose)));
+    let on = |schema: &str, (name, verdict, purpose): (&str, Verdict, &str)| {
+        (!grants.has_on(schema, name)).then(|| (verdict, format!("{name} ON {schema}.* (to {purpose})")))
     };
-    let local = ON_HEARTBEAT.iter().filter_map(|need| on(schema, *need));
-    let mut all: Vec<(Verdict, String)> = global.chain(local).chain(on("performance_schema", of_performance)).collect();
+    let local = ON_HEARTBEAT.iter().filter_map(|privilege| on(schema, *privilege));
+    let mut all: Vec<(Verdict, String)> =
+        global.chain(local).chain(on("performance_schema", performance_schema)).collect();
     all.sort_by_key(|(verdict, _)| std::cmp::Reverse(*verdict));
     let worst = all.first().map_or(Verdict::Pass, |(verdict, _)| *verdict);
-    (worst, all.into_iter().map(|(_, words)| words).collect())
+    (worst, all.into_iter().map(|(_, descriptions)| descriptions).collect())
 }
 
 pub(super) async fn privileges(config: &Config, conn: &mut LazyConnection, report: &mut Report) {
     const HINT: &str = "run packaging/grants.sql on the primary";
-    let grants = match grants::of_session(conn, LIMIT).await {
+    let grants = match grants::of_session(conn, QUERY_TIMEOUT).await {
         Ok(grants) => grants,
-        Err(fault) => return report.must("privileges", false, fault.to_string(), HINT),
+        Err(error) => return report.must("privileges", false, error.to_string(), HINT),
     };
     let (verdict, missing) = missing(&grants, &config.heartbeat.schema);
-    let found = match missing.is_empty() {
+    let message = match missing.is_empty() {
         true => "the agent's account has all required privileges".to_owned(),
         false => format!("missing privileges: {}", missing.join("; ")),
     };
-    report.add("privileges", missing.is_empty(), verdict, found, HINT);
+    report.add("privileges", missing.is_empty(), verdict, message, HINT);
     eviction_privileges(&grants, report);
 }
 
@@ -95,12 +96,12 @@ fn eviction_privileges(grants: &Grants, report: &mut Report) {
     if !grants.reads("mysql", "user", &["User", "Host", "account_locked"]) {
         missing.push("SELECT (User, Host, account_locked) ON mysql.user");
     }
-    let found = if missing.is_empty() {
+    let message = if missing.is_empty() {
         "the agent has the privileges to evict a replica from the sync set".to_owned()
     } else {
         format!("missing privileges to evict a replica from the sync set: {}", missing.join(", "))
     };
-    report.should("shut-out-privileges", missing.is_empty(), found, "run packaging/grants.sql on the primary");
+    report.should("shut-out-privileges", missing.is_empty(), message, "run packaging/grants.sql on the primary");
 }
 
 #[cfg(test)]
@@ -125,12 +126,15 @@ mod tests {
         let without =
             |name: &str| missing(&Grants::of(all().into_iter().map(|line| line.replace(name, "USAGE"))), "ha");
         for (name, verdict) in [("EVENT", Verdict::Warn), ("SYSTEM_USER", Verdict::Warn), ("PROCESS", Verdict::Fail)] {
-            let (found, words) = without(name);
-            assert!(found == verdict && words.len() == 1 && words[0].starts_with(name), "{name}: {words:?}");
+            let (actual, descriptions) = without(name);
+            assert!(
+                actual == verdict && descriptions.len() == 1 && descriptions[0].starts_with(name),
+                "{name}: {descriptions:?}"
+            );
         }
-        let (verdict, words) = without("SYSTEM_VARIABLES_ADMIN");
-        assert_eq!((verdict, words.len()), (Verdict::Fail, 2), "{words:?}");
-        let (verdict, words) = missing(&Grants::of(all()), "elsewhere");
-        assert!(verdict == Verdict::Fail && words[0].starts_with("SELECT ON elsewhere.*"), "{words:?}");
+        let (verdict, descriptions) = without("SYSTEM_VARIABLES_ADMIN");
+        assert_eq!((verdict, descriptions.len()), (Verdict::Fail, 2), "{descriptions:?}");
+        let (verdict, descriptions) = missing(&Grants::of(all()), "elsewhere");
+        assert!(verdict == Verdict::Fail && descriptions[0].starts_with("SELECT ON elsewhere.*"), "{descriptions:?}");
     }
 }

@@ -1,6 +1,6 @@
 //! Settings that look harmless in normal operation but spoil a later failover. See `docs/readiness.md`.
 
-use super::report::{LIMIT, Report};
+use super::report::{QUERY_TIMEOUT, Report};
 use crate::config::Config;
 use crate::core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
 use crate::model::facts::ServerFacts;
@@ -33,14 +33,14 @@ fn filters(schema: &str, report: &mut Report, facts: &ServerFacts) {
             None => {
                 let settings = filters.iter().filter_map(|filter| filter.split_once(": "));
                 let settings: Vec<_> = settings.map(|(name, list)| format!("{}={list}", name.to_lowercase())).collect();
-                let found = format!("{}: filtered writes do not survive a failover", settings.join(", "));
-                report.should(rule, false, found, "keep the filters identical in my.cnf on all members, or use none");
+                let message = format!("{}: filtered writes do not survive a failover", settings.join(", "));
+                report.should(rule, false, message, "keep the filters identical in my.cnf on all members, or use none");
             }
         }
     }
 }
 
-/// Warns if the password of the account that `line` logs in with will expire. Needs no privileges.
+/// Warns if the password of the account that `conn` logs in with will expire. Needs no privileges.
 pub(super) async fn password_expiry(rule: &'static str, conn: &mut LazyConnection, report: &mut Report) {
     match password_lifetime(conn).await {
         Ok((account, None)) => report.should(rule, true, format!("the password of {account} has no time limit"), ""),
@@ -56,8 +56,8 @@ pub(super) async fn password_expiry(rule: &'static str, conn: &mut LazyConnectio
 
 /// Returns the quoted account name, and the setting that limits its password's lifetime.
 async fn password_lifetime(conn: &mut LazyConnection) -> Result<(String, Option<String>), MysqlError> {
-    let row = conn.row("SELECT CURRENT_USER() AS account, @@default_password_lifetime AS days", LIMIT).await?;
-    let definition = conn.row("SHOW CREATE USER CURRENT_USER()", LIMIT).await?.first_text().unwrap_or_default();
+    let row = conn.row("SELECT CURRENT_USER() AS account, @@default_password_lifetime AS days", QUERY_TIMEOUT).await?;
+    let definition = conn.row("SHOW CREATE USER CURRENT_USER()", QUERY_TIMEOUT).await?.first_text().unwrap_or_default();
     let policy = definition.split_once(" PASSWORD EXPIRE ").unwrap_or_default().1;
     let lifetime = match policy.split(' ').collect::<Vec<_>>().as_slice() {
         ["NEVER", ..] => None,
@@ -73,22 +73,23 @@ async fn password_lifetime(conn: &mut LazyConnection) -> Result<(String, Option<
 async fn memory_tables(conn: &mut LazyConnection, report: &mut Report) -> Result<(), MysqlError> {
     const SQL: &str = "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) AS name FROM information_schema.TABLES \
                        WHERE ENGINE = 'MEMORY' ORDER BY name LIMIT 10";
-    let tables: Vec<String> = conn.rows(SQL, LIMIT).await?.iter().map(|row| row.text_or_empty("name")).collect();
-    let found = if !tables.is_empty() {
+    let tables: Vec<String> =
+        conn.rows(SQL, QUERY_TIMEOUT).await?.iter().map(|row| row.text_or_empty("name")).collect();
+    let message = if !tables.is_empty() {
         format!("MEMORY tables create errant transactions after a replica restarts, such as {}", tables.join(", "))
-    } else if grants::of_session(conn, LIMIT).await?.has("SHOW VIEW") {
+    } else if grants::of_session(conn, QUERY_TIMEOUT).await?.has("SHOW VIEW") {
         "none".to_owned()
     } else {
         format!("none visible; to let this check see all tables, {RUN_GRANTS}")
     };
-    report.should("memory-tables", tables.is_empty(), found, "on the primary: ALTER TABLE … ENGINE=InnoDB");
+    report.should("memory-tables", tables.is_empty(), message, "on the primary: ALTER TABLE … ENGINE=InnoDB");
     Ok(())
 }
 
 async fn replication_settings(conn: &mut LazyConnection, report: &mut Report) -> Result<(), MysqlError> {
     const SQL: &str = "SELECT @@global.binlog_format AS format, @@global.replica_skip_errors AS skip, \
                        @@global.replica_exec_mode AS mode";
-    let row = conn.row(SQL, LIMIT).await?;
+    let row = conn.row(SQL, QUERY_TIMEOUT).await?;
     let [format, skip, mode] = ["format", "skip", "mode"].map(|column| row.text_or_empty(column));
     report.should(
         "binlog-format",

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::host::exit::Exit;
 
 /// Timeout for one statement.
-pub(super) const LIMIT: Duration = Duration::from_secs(5);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A rule's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -26,7 +26,8 @@ pub struct Finding {
     /// The rule's name; stable.
     pub rule: &'static str,
     pub verdict: Verdict,
-    pub found: String,
+    #[serde(rename = "found")]
+    pub message: String,
     /// A hint for fixing the problem. Empty if the rule passed.
     #[serde(rename = "mend")]
     pub hint: String,
@@ -41,33 +42,45 @@ pub struct Report {
     pub(super) unreachable: Option<Exit>,
     /// Gets each finding at once ([`super::monitor`]).
     #[serde(skip)]
-    pub(super) told: Option<mpsc::Sender<Finding>>,
+    pub(super) progress: Option<mpsc::Sender<Finding>>,
 }
 
 impl Report {
     pub(super) fn add(
         &mut self,
         rule: &'static str,
-        good: bool,
-        otherwise: Verdict,
-        found: impl Into<String>,
+        passed: bool,
+        severity: Verdict,
+        message: impl Into<String>,
         hint: impl Into<String>,
     ) {
-        let (verdict, hint) = if good { (Verdict::Pass, String::new()) } else { (otherwise, hint.into()) };
-        debug_assert!(good || !hint.is_empty(), "{rule} has no hint");
-        let finding = Finding { rule, verdict, found: found.into(), hint };
-        if let Some(told) = &self.told {
-            let _ = told.send(finding.clone());
+        let (verdict, hint) = if passed { (Verdict::Pass, String::new()) } else { (severity, hint.into()) };
+        debug_assert!(passed || !hint.is_empty(), "{rule} has no hint");
+        let finding = Finding { rule, verdict, message: message.into(), hint };
+        if let Some(progress) = &self.progress {
+            let _ = progress.send(finding.clone());
         }
         self.findings.push(finding);
     }
 
-    pub(super) fn must(&mut self, rule: &'static str, good: bool, found: impl Into<String>, hint: impl Into<String>) {
-        self.add(rule, good, Verdict::Fail, found, hint);
+    pub(super) fn must(
+        &mut self,
+        rule: &'static str,
+        passed: bool,
+        message: impl Into<String>,
+        hint: impl Into<String>,
+    ) {
+        self.add(rule, passed, Verdict::Fail, message, hint);
     }
 
-    pub(super) fn should(&mut self, rule: &'static str, good: bool, found: impl Into<String>, hint: impl Into<String>) {
-        self.add(rule, good, Verdict::Warn, found, hint);
+    pub(super) fn should(
+        &mut self,
+        rule: &'static str,
+        passed: bool,
+        message: impl Into<String>,
+        hint: impl Into<String>,
+    ) {
+        self.add(rule, passed, Verdict::Warn, message, hint);
     }
 
     pub(super) fn worst(&self) -> Verdict {
@@ -92,7 +105,7 @@ impl Report {
         for (verdict, label) in [(Verdict::Fail, "FAIL"), (Verdict::Warn, "WARN"), (Verdict::Pass, "pass")] {
             for finding in with(verdict).filter(|_| verbose || verdict != Verdict::Pass) {
                 // A nested error may carry its own hint, which is more specific than the rule's.
-                let mut parts = finding.found.split("; hint: ");
+                let mut parts = finding.message.split("; hint: ");
                 let problem = parts.next().unwrap_or_default();
                 text.push_str(&format!("{label}  {:<22}  {problem}\n", finding.rule));
                 let first = parts.next().unwrap_or(&finding.hint);
@@ -112,18 +125,18 @@ impl Report {
     #[must_use]
     pub fn nagios(&self) -> (u8, String) {
         let worst = self.worst();
-        let (code, word) = match worst {
+        let (code, status) = match worst {
             Verdict::Fail => (2, "CRITICAL"),
             Verdict::Warn => (1, "WARNING"),
             Verdict::Pass => return (0, format!("OK: {} rules\n", self.findings.len())),
         };
-        let mut rest = self.findings.iter().filter(|finding| finding.verdict != Verdict::Pass).collect::<Vec<_>>();
+        let mut problems = self.findings.iter().filter(|finding| finding.verdict != Verdict::Pass).collect::<Vec<_>>();
         // The sort is stable, so ties keep their order.
-        rest.sort_by_key(|finding| (std::cmp::Reverse(finding.verdict), nagios_rank(finding)));
-        let named = rest.first().map_or_else(String::new, |first| format!("{}: {}", first.rule, first.found));
-        let others: Vec<&str> = rest.iter().skip(1).map(|finding| finding.rule).collect();
+        problems.sort_by_key(|finding| (std::cmp::Reverse(finding.verdict), nagios_rank(finding)));
+        let headline = problems.first().map_or_else(String::new, |first| format!("{}: {}", first.rule, first.message));
+        let others: Vec<&str> = problems.iter().skip(1).map(|finding| finding.rule).collect();
         let others = if others.is_empty() { String::new() } else { format!("; also: {}", others.join(", ")) };
-        (code, format!("{}\n", in_one_line(&format!("{word}: {named}{others}"))))
+        (code, format!("{}\n", single_line(&format!("{status}: {headline}{others}"))))
     }
 }
 
@@ -148,11 +161,11 @@ fn nagios_rank(finding: &Finding) -> usize {
 /// Returns the Nagios UNKNOWN result (exit code 3) with `text` on one line.
 #[must_use]
 pub fn unknown(text: &str) -> (u8, String) {
-    (3, format!("UNKNOWN: {}\n", in_one_line(text)))
+    (3, format!("UNKNOWN: {}\n", single_line(text)))
 }
 
 /// Also removes `|`, which starts performance data in Nagios output.
-fn in_one_line(text: &str) -> String {
+fn single_line(text: &str) -> String {
     text.replace(['\n', '|'], " ")
 }
 
@@ -187,7 +200,7 @@ mod tests {
         report.must("mysql", false, "nobody listens\non /run/s | refused", "start it");
         report.unreachable = Some(Exit::MysqlUnreachable);
         let line = "CRITICAL: mysql: nobody listens on /run/s   refused; also: guard\n".to_owned();
-        assert_eq!(report.nagios(), (2, line), "a server that is down is no unknown state");
+        assert_eq!(report.nagios(), (2, line), "an unreachable server is CRITICAL, not UNKNOWN");
         assert_eq!(report.exit(), Exit::MysqlUnreachable);
         assert_eq!(unknown("a.yaml:1: is\nno | YAML"), (3, "UNKNOWN: a.yaml:1: is no   YAML\n".to_owned()));
     }
@@ -196,13 +209,13 @@ mod tests {
     fn nagios_line_orders_findings_by_priority() {
         let mut report = Report::default();
         for rule in ["secrets", "http", "own-replication-account", "own-transactions", "failover-ready", "guard"] {
-            report.should(rule, false, "found", "mend");
+            report.should(rule, false, "found", "hint");
         }
         let rest = "own-transactions, guard, own-replication-account, secrets, http";
         assert_eq!(report.nagios().1, format!("WARNING: failover-ready: found; also: {rest}\n"));
-        report.must("semi-sync", false, "found", "mend");
+        report.must("semi-sync", false, "found", "hint");
         assert!(report.nagios().1.starts_with("CRITICAL: semi-sync: found; also: failover-ready, "), "{report:?}");
-        report.must("mysql-connection", false, "found", "mend");
+        report.must("mysql-connection", false, "found", "hint");
         let line = report.nagios().1;
         assert!(line.starts_with("CRITICAL: mysql-connection: found; also: semi-sync, failover-ready, "), "{line}");
     }

@@ -5,7 +5,7 @@
 
 use std::io::ErrorKind;
 
-use super::report::{LIMIT, Report};
+use super::report::{QUERY_TIMEOUT, Report};
 use crate::config::Config;
 use crate::core::recovery::rewind::XA_SINCE;
 use crate::host::datadir::{self, DatadirError};
@@ -40,30 +40,30 @@ pub(super) async fn rewind(
     snapshot: Option<&ClusterSnapshot>,
     facts: &ServerFacts,
 ) {
-    let ruled_out = |why: &str| format!("prestart cannot rewind, so a crashed primary may need a clone: {why}");
+    let cannot_rewind = |why: &str| format!("prestart cannot rewind, so a crashed primary may need a clone: {why}");
     // These two are the operator's choice, so they are stated without a warning.
     if !config.rejoin.rewind {
-        return report.should(RULE, true, ruled_out("rejoin.rewind is false"), "");
+        return report.should(RULE, true, cannot_rewind("rejoin.rewind is false"), "");
     }
     if config.failover.durability != DurabilityMode::Lossless {
-        return report.should(RULE, true, ruled_out("failover.durability is async"), "");
+        return report.should(RULE, true, cannot_rewind("failover.durability is async"), "");
     }
     let mut obstacles = Obstacles::default();
-    match LazyConnection::new(own_target(config)).row(SETTINGS, LIMIT).await {
-        Ok(settings) => obstacles.in_server(&settings, facts),
+    match LazyConnection::new(own_target(config)).row(SETTINGS, QUERY_TIMEOUT).await {
+        Ok(settings) => obstacles.check_server(&settings, facts),
         Err(error) => {
-            let found = format!("cannot read the settings that a rewind depends on: {error}");
-            return report.should(RULE, false, found, "run packaging/grants.sql on the primary");
+            let message = format!("cannot read the settings that a rewind depends on: {error}");
+            return report.should(RULE, false, message, "run packaging/grants.sql on the primary");
         }
     }
-    obstacles.in_files(config, facts);
+    obstacles.check_files(config, facts);
     if let Some(snapshot) = snapshot {
-        obstacles.in_cluster(snapshot, facts);
+        obstacles.check_cluster(snapshot, facts);
     }
     let possible = obstacles.problems.is_empty();
-    let found = if possible { scope(config, facts) } else { ruled_out(&obstacles.problems.join("; ")) };
+    let message = if possible { scope(config, facts) } else { cannot_rewind(&obstacles.problems.join("; ")) };
     obstacles.hints.dedup();
-    report.should(RULE, possible, found, obstacles.hints.join("; "));
+    report.should(RULE, possible, message, obstacles.hints.join("; "));
 }
 
 /// Describes the limits that depend on the circumstances of a crash.
@@ -87,7 +87,7 @@ impl Obstacles {
         self.hints.push(hint);
     }
 
-    fn in_server(&mut self, settings: &Row, facts: &ServerFacts) {
+    fn check_server(&mut self, settings: &Row, facts: &ServerFacts) {
         if settings.is_on("encryption") {
             self.add("binlog_encryption=ON", "encrypt the file system instead, or use rejoin.policy: clone");
         }
@@ -110,7 +110,7 @@ impl Obstacles {
         }
     }
 
-    fn in_files(&mut self, config: &Config, facts: &ServerFacts) {
+    fn check_files(&mut self, config: &Config, facts: &ServerFacts) {
         if datadir::copy_budget(&config.state_dir) < MIN_BUDGET {
             self.add("state_dir has no space for a copy of the rewound transactions", "free up space in state_dir");
         }
@@ -132,7 +132,7 @@ impl Obstacles {
         self.add(problem, "mysqld's files must be regular files that it owns, visible to the agent at the same paths");
     }
 
-    fn in_cluster(&mut self, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
+    fn check_cluster(&mut self, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
         let Some(topology) = snapshot.topology.record() else { return };
         if topology.durability.degraded || topology.durability.mode != DurabilityMode::Lossless {
             self.add("replication is asynchronous or degraded", "restore semi-sync; see 'mysql-ha-agent status'");

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::report::{LIMIT, Report};
+use super::report::{QUERY_TIMEOUT, Report};
 use crate::cli::session::Tree;
 use crate::config::{Config, SecretOrigin};
 use crate::host::private::foreign_parent;
@@ -23,7 +23,7 @@ fn secrets(config: &Config, path: &Path, report: &mut Report) {
     let mysql = &config.mysql;
     let passwords = [&mysql.password, &mysql.replication.password].into_iter();
     let passwords = passwords.chain(config.zookeeper.auth.as_ref().map(|auth| &auth.password));
-    let mut holders: Vec<PathBuf> = passwords
+    let mut secret_files: Vec<PathBuf> = passwords
         .filter_map(|secret| match secret.origin() {
             SecretOrigin::Inline => Some(path.to_owned()),
             SecretOrigin::File(file) => Some(file.into()),
@@ -31,37 +31,42 @@ fn secrets(config: &Config, path: &Path, report: &mut Report) {
         })
         .collect();
     let keys = [&config.zookeeper.tls, &mysql.tls].into_iter().flatten();
-    holders.extend(keys.filter_map(|tls| tls.identity.as_ref().map(|(_, key)| key.clone())));
-    holders.sort();
-    holders.dedup();
-    const ALL_READ: u32 = 0o004;
-    let open: Vec<String> = holders
+    secret_files.extend(keys.filter_map(|tls| tls.identity.as_ref().map(|(_, key)| key.clone())));
+    secret_files.sort();
+    secret_files.dedup();
+    const WORLD_READABLE: u32 = 0o004;
+    let readable: Vec<String> = secret_files
         .iter()
-        .filter(|file| std::fs::metadata(file).is_ok_and(|found| found.mode() & ALL_READ != 0))
+        .filter(|file| std::fs::metadata(file).is_ok_and(|metadata| metadata.mode() & WORLD_READABLE != 0))
         .map(|file| file.display().to_string())
         .collect();
-    let found = match open.is_empty() {
+    let message = match readable.is_empty() {
         true => "no password or key file is world-readable".to_owned(),
-        false => format!("world-readable password or key files: {}", open.join(", ")),
+        false => format!("world-readable password or key files: {}", readable.join(", ")),
     };
-    report.should("secrets", open.is_empty(), found, "chmod 0640 each file and chown it to the agent's user");
+    report.should("secrets", readable.is_empty(), message, "chmod 0640 each file and chown it to the agent's user");
 }
 
 fn directories(config: &Config, report: &mut Report) {
-    let looked = trusted_directories(config);
-    let found = match &looked {
+    let result = trusted_directories(config);
+    let message = match &result {
         Ok(()) => "state_dir and run_dir belong to this cluster and only the agent can write to them".to_owned(),
         Err((_, exposed)) => exposed.clone(),
     };
     report.must(
         "directories",
-        looked.is_ok(),
-        found,
+        result.is_ok(),
+        message,
         "fix state_dir or run_dir before starting the agent and the guard",
     );
     if let Some(parent) = [&config.state_dir, &config.run_dir].into_iter().find_map(|path| foreign_parent(path)) {
-        let found = format!("{} belongs to another user, who can replace state_dir or run_dir", parent.display());
-        report.should("directory-parents", false, found, "move state_dir and run_dir below directories that root owns");
+        let message = format!("{} belongs to another user, who can replace state_dir or run_dir", parent.display());
+        report.should(
+            "directory-parents",
+            false,
+            message,
+            "move state_dir and run_dir below directories that root owns",
+        );
     }
 }
 
@@ -71,9 +76,9 @@ fn certificates(config: &Config, report: &mut Report) {
         ("mysql-tls-files", "mysql.tls", &config.mysql.tls),
     ] {
         let Some(tls) = tls else { continue };
-        let read = files(section, tls).read();
-        let found = read.as_ref().map_or_else(ToString::to_string, |_| format!("the {section} files are valid"));
-        report.must(rule, read.is_ok(), found, "fix the file; no restart is needed");
+        let result = files(section, tls).read();
+        let message = result.as_ref().map_or_else(ToString::to_string, |_| format!("the {section} files are valid"));
+        report.must(rule, result.is_ok(), message, "fix the file; no restart is needed");
     }
 }
 
@@ -82,38 +87,38 @@ pub(super) async fn replication(config: &Config, conn: &mut LazyConnection, repo
     const RULE: &str = "replication-tls";
     let sql = "SELECT @@global.require_secure_transport AS required, @@global.ssl_ca AS ca, EXISTS (SELECT 1 FROM \
                performance_schema.replication_connection_configuration WHERE SSL_ALLOWED = 'NO') AS plain";
-    let row = match conn.row(sql, LIMIT).await {
+    let row = match conn.row(sql, QUERY_TIMEOUT).await {
         Ok(row) => row,
-        Err(fault) => return report.must(RULE, false, fault.to_string(), "run packaging/grants.sql on the primary"),
+        Err(error) => return report.must(RULE, false, error.to_string(), "run packaging/grants.sql on the primary"),
     };
     let Some(tls) = config.mysql.replication.tls else {
         let refused = row.is_on("required") && (row.is_on("plain") || config.mysql.tls.is_none());
-        let found = match refused {
+        let message = match refused {
             true => "require_secure_transport=ON, but replication or the agents connect without TLS",
             false => "each channel keeps its TLS options (mysql.replication.tls is not set)",
         };
         return report.must(
             RULE,
             !refused,
-            found,
+            message,
             "set mysql.tls.ca_file and mysql.replication.tls: true on all hosts",
         );
     };
     if !tls {
         let refused = row.is_on("required");
-        let found = match refused {
+        let message = match refused {
             true => "replicas cannot connect: require_secure_transport=ON, but mysql.replication.tls is false",
             false => "replication does not use TLS (mysql.replication.tls is false)",
         };
         return report.must(
             RULE,
             !refused,
-            found,
+            message,
             "set mysql.replication.tls: true on all hosts and restart the agents",
         );
     }
-    let has_authority = !row.text_or_empty("ca").is_empty();
-    let (good, found, hint) = match (config.mysql.tls.is_some(), has_authority) {
+    let has_ca = !row.text_or_empty("ca").is_empty();
+    let (passed, message, hint) = match (config.mysql.tls.is_some(), has_ca) {
         (true, true) => (true, "replication uses TLS and verifies the source's certificate against ssl_ca", ""),
         (true, false) => (
             false,
@@ -126,25 +131,25 @@ pub(super) async fn replication(config: &Config, conn: &mut LazyConnection, repo
             "set mysql.tls.ca_file and each server's ssl_ca to the cluster's CA certificate",
         ),
     };
-    report.should(RULE, good, found, hint);
+    report.should(RULE, passed, message, hint);
 }
 
 /// Warns if anyone can change the member list, or pose as a member.
 pub(super) fn peers(config: &Config, report: &mut Report) {
     let authenticated = config.zookeeper.auth.is_some();
-    let found = match authenticated {
+    let message = match authenticated {
         true => "ZooKeeper authentication is configured",
         false => "no ZooKeeper authentication: any ZooKeeper client can change the topology",
     };
     let hint = "set zookeeper.auth.user and its password on all hosts, and restart the agents one at a time";
-    report.should("zookeeper-auth", authenticated, found, hint);
+    report.should("zookeeper-auth", authenticated, message, hint);
 
     let verified = config.mysql.tls.is_some();
-    let found = match verified {
+    let message = match verified {
         true => "MySQL peers are verified by their TLS certificates",
         false => "MySQL peers are not verified: a host that poses as a member can obtain the MySQL passwords",
     };
-    report.should("mysql-peers", verified, found, "give each mysqld a TLS certificate, and set mysql.tls.ca_file");
+    report.should("mysql-peers", verified, message, "give each mysqld a TLS certificate, and set mysql.tls.ca_file");
 }
 
 /// Compares the ACLs in ZooKeeper with `zookeeper.auth`.
@@ -165,6 +170,6 @@ pub(super) async fn acls(config: &Config, tree: &Tree, report: &mut Report) {
         "" => "the primary's agent repairs ACLs within 30 s; otherwise check its zookeeper.auth and its log".to_owned(),
         names => format!("run the agent with the same zookeeper.auth on {names}, or 'remove' members that are gone"),
     };
-    let found = format!("{} ACLs are open to everyone or have the wrong readers, such as on {example}", wrong.len());
-    report.should(RULE, false, found, hint);
+    let message = format!("{} ACLs are open to everyone or have the wrong readers, such as on {example}", wrong.len());
+    report.should(RULE, false, message, hint);
 }

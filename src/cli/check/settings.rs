@@ -1,6 +1,6 @@
 //! Checks the server's variables, both now and after a restart.
 
-use super::report::{LIMIT, Report, Verdict};
+use super::report::{QUERY_TIMEOUT, Report, Verdict};
 use crate::config::Config;
 use crate::model::facts::ServerFacts;
 use crate::model::records::DurabilityMode;
@@ -17,10 +17,10 @@ const SETTINGS: &str = "SELECT @@global.sync_binlog AS sync_binlog, @@global.inn
     (SELECT COUNT(*) FROM information_schema.PLUGINS WHERE PLUGIN_NAME LIKE 'rpl_semi_sync_%' AND PLUGIN_STATUS='ACTIVE') AS semisync";
 
 pub(super) async fn settings(config: &Config, conn: &mut LazyConnection, report: &mut Report, facts: &ServerFacts) {
-    let row = match conn.row(SETTINGS, LIMIT).await {
+    let row = match conn.row(SETTINGS, QUERY_TIMEOUT).await {
         Ok(row) => row,
-        Err(fault) => {
-            return report.must("mysql-settings", false, fault.to_string(), "run packaging/grants.sql on the primary");
+        Err(error) => {
+            return report.must("mysql-settings", false, error.to_string(), "run packaging/grants.sql on the primary");
         }
     };
     let on = |name: &str| row.is_on(name);
@@ -67,11 +67,11 @@ pub(super) async fn settings(config: &Config, conn: &mut LazyConnection, report:
         },
         "let the agent manage this server, and remove any persisted_globals_load=OFF from my.cnf",
     );
-    let net = row.number("net_timeout").unwrap_or(60);
+    let net_timeout = row.number("net_timeout").unwrap_or(60);
     report.should(
         "replica-net-timeout",
-        net <= 10,
-        format!("replica_net_timeout={net} s"),
+        net_timeout <= 10,
+        format!("replica_net_timeout={net_timeout} s"),
         "set replica_net_timeout=5 in my.cnf to detect an unresponsive source sooner",
     );
     report.should(
@@ -103,7 +103,7 @@ async fn semi_sync(conn: &mut LazyConnection, report: &mut Report, loaded: bool)
     if loaded {
         return report.must(RULE, true, "both semi-sync plugins are loaded", "");
     }
-    let grants = grants::of_session(conn, LIMIT).await.unwrap_or_default();
+    let grants = grants::of_session(conn, QUERY_TIMEOUT).await.unwrap_or_default();
     if grants.can_insert("mysql", "plugin") {
         let hint = "let the agent load them, or include packaging/mysql-ha.cnf in my.cnf and restart mysqld";
         return report.should(RULE, false, "the semi-sync plugins are not loaded yet", hint);
@@ -120,9 +120,9 @@ async fn semi_sync(conn: &mut LazyConnection, report: &mut Report, loaded: bool)
 async fn acknowledgements(conn: &mut LazyConnection, report: &mut Report, writable: bool) {
     let sql = "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS value FROM performance_schema.global_variables \
                WHERE VARIABLE_NAME LIKE 'rpl_semi_sync_%_enabled' OR VARIABLE_NAME LIKE 'rpl_semi_sync_%_timeout'";
-    let rows = match conn.rows(sql, LIMIT).await {
+    let rows = match conn.rows(sql, QUERY_TIMEOUT).await {
         Ok(rows) => rows,
-        Err(fault) => return report.must("acknowledgements", false, fault.to_string(), "see packaging/grants.sql"),
+        Err(error) => return report.must("acknowledgements", false, error.to_string(), "see packaging/grants.sql"),
     };
     let value = |names: [&str; 2]| {
         let named = rows.iter().find(|row| names.contains(&row.text_or_empty("name").as_str()));
@@ -131,11 +131,11 @@ async fn acknowledgements(conn: &mut LazyConnection, report: &mut Report, writab
     let source = value(["rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabled"]);
     let timeout = value(["rpl_semi_sync_source_timeout", "rpl_semi_sync_master_timeout"]);
     // With a timeout below one day, assume that the source can fall back to asynchronous replication.
-    let endless = timeout.parse::<u64>().is_ok_and(|ms| ms >= 24 * 3_600_000);
+    let unlimited = timeout.parse::<u64>().is_ok_and(|ms| ms >= 24 * 3_600_000);
     if writable {
         report.should(
             "acknowledgements",
-            source == "ON" && endless,
+            source == "ON" && unlimited,
             format!("the server is writable with rpl_semi_sync_source_enabled={source}, timeout {timeout} ms"),
             "connect enough replicas for the agent to enable semi-sync; until then writes can be lost",
         );
@@ -143,11 +143,11 @@ async fn acknowledgements(conn: &mut LazyConnection, report: &mut Report, writab
     let sql = "SELECT VARIABLE_SOURCE AS source FROM performance_schema.variables_info \
                WHERE VARIABLE_NAME IN ('rpl_semi_sync_replica_enabled', 'rpl_semi_sync_slave_enabled') \
                AND VARIABLE_SOURCE = 'COMMAND_LINE'";
-    let by_itself = conn.rows(sql, LIMIT).await.is_ok_and(|rows| !rows.is_empty());
+    let on_command_line = conn.rows(sql, QUERY_TIMEOUT).await.is_ok_and(|rows| !rows.is_empty());
     report.must(
         "acknowledges-by-itself",
-        !by_itself,
-        match by_itself {
+        !on_command_line,
+        match on_command_line {
             true => "rpl_semi_sync_replica_enabled is on mysqld's command line",
             false => "mysqld's command line does not override rpl_semi_sync_replica_enabled",
         },
@@ -160,7 +160,7 @@ async fn acknowledgements(conn: &mut LazyConnection, report: &mut Report, writab
 async fn active_role(conn: &mut LazyConnection, report: &mut Report) {
     const RULE: &str = "active-role";
     const HINT: &str = "run packaging/grants.sql on the primary, then restart the agents";
-    match grants::active_roles(conn, LIMIT).await {
+    match grants::active_roles(conn, QUERY_TIMEOUT).await {
         Ok(Some(roles)) => report.should(RULE, true, format!("the agent's account has the active role {roles}"), HINT),
         Ok(None) => report.should(
             RULE,
@@ -168,7 +168,7 @@ async fn active_role(conn: &mut LazyConnection, report: &mut Report) {
             "the agent has no active role and may kill mysqld if CREATE USER or GRANT waits for semi-sync",
             HINT,
         ),
-        Err(fault) => report.should(RULE, false, fault.to_string(), HINT),
+        Err(error) => report.should(RULE, false, error.to_string(), HINT),
     }
 }
 
@@ -176,7 +176,7 @@ fn durability(config: &Config, report: &mut Report, row: &Row) {
     let lossless = config.failover.durability == DurabilityMode::Lossless;
     let verdict = if lossless { Verdict::Fail } else { Verdict::Warn };
     let safe = row.number("sync_binlog") == Some(1) && row.number("flush") == Some(1);
-    let found = format!(
+    let message = format!(
         "sync_binlog={}, innodb_flush_log_at_trx_commit={}",
         row.text_or_empty("sync_binlog"),
         row.text_or_empty("flush")
@@ -185,7 +185,7 @@ fn durability(config: &Config, report: &mut Report, row: &Row) {
         "durable-commits",
         safe,
         verdict,
-        found,
+        message,
         "set both to 1 in my.cnf, or a host crash can lose acknowledged writes",
     );
     let recovery = row.is_on("relay_log_recovery");

@@ -21,19 +21,19 @@ pub(super) async fn unit(config: &Config, path: &Path, report: &mut Report) {
             "if systemd does not run mysqld, remove mysql.service_unit and start mysqld manually after fencing \
              kills it",
         ),
-        Ok(found) if found.load == "loaded" => {
-            let by_itself = match found.restart.as_str() {
+        Ok(settings) if settings.load == "loaded" => {
+            let restart_policy = match settings.restart.as_str() {
                 "" | "no" => "no automatic restart".to_owned(),
                 restart => format!("Restart={restart}"),
             };
-            let text = format!("{unit} is loaded ({by_itself}); the agent starts it after a fence or clone");
+            let text = format!("{unit} is loaded ({restart_policy}); the agent starts it after a fence or clone");
             report.must(RULE, true, text, "");
-            drop_ins(config, path, unit, &found, report);
+            drop_ins(config, path, unit, &settings, report);
         }
-        Ok(found) => report.must(
+        Ok(settings) => report.must(
             RULE,
             false,
-            format!("{unit} cannot be started: LoadState={}", found.load),
+            format!("{unit} cannot be started: LoadState={}", settings.load),
             "unmask the unit, or correct mysql.service_unit (see 'systemctl list-units --type=service')",
         ),
     }
@@ -48,13 +48,13 @@ fn drop_ins(config: &Config, path: &Path, unit: &str, settings: &Settings, repor
     let install = |drop_in: &str| {
         let unit = unit.strip_suffix(".service").unwrap_or(unit);
         // Without `--config`, the subcommand would act on the server in the default configuration.
-        let which = match path == Path::new(DEFAULT_PATH) {
+        let config_hint = match path == Path::new(DEFAULT_PATH) {
             true => String::new(),
             false => format!(" (first add '--config {}' to the command in the drop-in)", path.display()),
         };
         format!(
             "install -D -m 0644 /usr/share/mysql-ha-agent/{drop_in} /etc/systemd/system/{unit}.service.d/{drop_in}; \
-             systemctl daemon-reload{which}"
+             systemctl daemon-reload{config_hint}"
         )
     };
     report.should(

@@ -1,7 +1,7 @@
 //! Configurations without a local server, for subcommands that only need ZooKeeper.
 
 use super::super::{Config, ConfigErrors, parse_client};
-use super::LEAST;
+use super::MINIMAL;
 use crate::model::records::DurabilityMode;
 
 const TWO_KEYS: &str = "cluster: orders\nzookeeper: {hosts: ['zk1:2181']}\n";
@@ -12,7 +12,7 @@ fn client(text: &str) -> Result<Config, ConfigErrors> {
 
 #[test]
 fn client_needs_only_two_keys() {
-    let config = client(TWO_KEYS).unwrap_or_else(|faults| panic!("{faults}"));
+    let config = client(TWO_KEYS).unwrap_or_else(|errors| panic!("{errors}"));
     assert!(!config.names_server());
     assert_eq!((config.cluster.as_str(), config.zookeeper.hosts.len()), ("orders", 1));
     assert!(super::read(TWO_KEYS).is_err(), "an agent needs more");
@@ -22,7 +22,7 @@ fn client_needs_only_two_keys() {
 fn client_uses_optional_keys() {
     // Only the router rejects having both listeners off.
     let more = "name: desk\nfailover: {durability: async}\nroute: {writes: off, reads: off}\n";
-    let config = client(&format!("{TWO_KEYS}{more}")).unwrap_or_else(|faults| panic!("{faults}"));
+    let config = client(&format!("{TWO_KEYS}{more}")).unwrap_or_else(|errors| panic!("{errors}"));
     assert!(!config.names_server());
     assert_eq!((config.name.as_str(), config.failover.durability), ("desk", DurabilityMode::Async));
 }
@@ -35,14 +35,14 @@ fn client_reports_invalid_and_missing_keys() {
         (format!("{TWO_KEYS}failover: {{durability: lossy}}\n"), "failover.durability"),
         (format!("{TWO_KEYS}mysq: {{user: agent}}\n"), "mysq"),
     ] {
-        let faults = client(&text).expect_err(&text);
-        assert_eq!(faults.faults.iter().map(|fault| fault.key.as_str()).collect::<Vec<_>>(), [key], "{faults}");
+        let errors = client(&text).expect_err(&text);
+        assert_eq!(errors.errors.iter().map(|error| error.key.as_str()).collect::<Vec<_>>(), [key], "{errors}");
     }
 }
 
 #[test]
 fn file_with_a_mysql_section_is_validated_as_an_agent() {
-    assert!(client(LEAST).is_ok_and(|config| config.names_server()));
+    assert!(client(MINIMAL).is_ok_and(|config| config.names_server()));
     for mysql in ["mysql: {user: agent}\n", "mysql:\n"] {
         let text = format!("{TWO_KEYS}{mysql}");
         assert_eq!(client(&text).expect_err(&text), super::read(&text).expect_err(&text));

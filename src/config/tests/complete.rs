@@ -5,11 +5,11 @@ use std::time::Duration;
 use super::super::keys::{Fallback, KEYS};
 use super::super::sections::{CommandLine, Endpoint, Mode, Readers, RejoinPolicy};
 use super::super::{Differences, HostPort};
-use super::{LEAST, least_with, read};
+use super::{MINIMAL, minimal_with, read};
 use crate::model::records::DurabilityMode;
 
 fn with(lines: &str) -> super::super::Config {
-    read(&format!("{LEAST}{lines}")).unwrap_or_else(|faults| panic!("{faults}"))
+    read(&format!("{MINIMAL}{lines}")).unwrap_or_else(|errors| panic!("{errors}"))
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn minimal_file_has_the_documented_defaults() {
 #[test]
 fn name_defaults_to_the_host_name() {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
-    assert_eq!(read(&least_with("name: db1\n", "")).unwrap().name, host.trim_end());
+    assert_eq!(read(&minimal_with("name: db1\n", "")).unwrap().name, host.trim_end());
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn special_value_forms() {
 fn only_a_detected_socket_may_change() {
     assert_eq!(with("").usual_sockets(), ["/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock"]);
     for given in ["socket: /run/mysqld/mysqld.sock", "host: db1"] {
-        let config = read(&least_with("user: agent", &format!("{given}\n  user: agent"))).unwrap();
+        let config = read(&minimal_with("user: agent", &format!("{given}\n  user: agent"))).unwrap();
         assert!(config.usual_sockets().is_empty(), "{given}");
     }
 }
@@ -64,7 +64,7 @@ fn only_a_detected_socket_may_change() {
 #[test]
 fn port_defaults_to_3306() {
     for (given, port) in [("host: ::1", 3306), ("host: '::1'\n  port: 3307", 3307)] {
-        let config = read(&least_with("user: agent", &format!("{given}\n  user: agent"))).unwrap();
+        let config = read(&minimal_with("user: agent", &format!("{given}\n  user: agent"))).unwrap();
         assert_eq!(config.mysql.endpoint, Endpoint::Tcp(HostPort { host: "::1".into(), port }));
     }
 }
@@ -82,7 +82,7 @@ fn config_show_round_trips() {
 #[test]
 fn reload_applies_only_reloadable_keys() {
     let old = with("tags: {rack: a, row: b}\n");
-    let changed = least_with("cluster: orders", "cluster: others");
+    let changed = minimal_with("cluster: orders", "cluster: others");
     let new = read(&format!("{changed}tags: {{rack: c}}\nhooks: {{fenced: /bin/x}}\nstate_dir: /elsewhere\n")).unwrap();
     let differences = old.reload_differences(&new);
     assert_eq!(differences.applied, ["hooks.fenced", "tags.rack", "tags.row"]);
@@ -99,9 +99,9 @@ fn reload_applies_only_reloadable_keys() {
 #[test]
 fn key_table_is_consistent() {
     for (index, key) in KEYS.iter().enumerate() {
-        assert!(KEYS[..index].iter().all(|other| other.path != key.path), "{} stands twice", key.path);
+        assert!(KEYS[..index].iter().all(|other| other.path != key.path), "{} is listed twice", key.path);
         if let Fallback::Fixed(_) = key.default {
-            assert!(super::super::reader::default_value(key).is_some(), "{} has a default it refuses", key.path);
+            assert!(super::super::reader::default_value(key).is_some(), "{} has an invalid default", key.path);
         }
     }
 }

@@ -1,34 +1,34 @@
 //! Invalid files and the errors reported for them.
 
-use super::{LEAST, least_with, read};
+use super::{MINIMAL, minimal_with, read};
 
 /// A file and its expected errors: line, key, problem substring and hint substring.
 struct Case {
     file: String,
-    faults: Vec<(usize, &'static str, &'static str, &'static str)>,
+    errors: Vec<(usize, &'static str, &'static str, &'static str)>,
 }
 
-fn appended(lines: &str, faults: &[(usize, &'static str, &'static str, &'static str)]) -> Case {
-    Case { file: format!("{LEAST}{lines}"), faults: faults.to_vec() }
+fn appended(lines: &str, errors: &[(usize, &'static str, &'static str, &'static str)]) -> Case {
+    Case { file: format!("{MINIMAL}{lines}"), errors: errors.to_vec() }
 }
 
-fn replaced(line: &str, by: &str, fault: (usize, &'static str, &'static str, &'static str)) -> Case {
-    Case { file: least_with(line, by), faults: vec![fault] }
+fn replaced(line: &str, by: &str, error: (usize, &'static str, &'static str, &'static str)) -> Case {
+    Case { file: minimal_with(line, by), errors: vec![error] }
 }
 
 fn check(cases: Vec<Case>) {
-    for Case { file, faults } in cases {
-        let found = read(&file).expect_err(&file);
-        assert_eq!(found.faults.len(), faults.len(), "{file}\n{found}");
-        for (fault, (line, key, what, hint)) in found.faults.iter().zip(faults) {
-            assert_eq!((fault.line, fault.key.as_str()), (Some(line), key), "{file}\n{found}");
-            assert!(fault.what.contains(what), "wants `{what}`:\n{file}\n{found}");
-            assert!(fault.hint.contains(hint), "wants `{hint}`:\n{file}\n{found}");
+    for Case { file, errors } in cases {
+        let actual = read(&file).expect_err(&file);
+        assert_eq!(actual.errors.len(), errors.len(), "{file}\n{actual}");
+        for (error, (line, key, what, hint)) in actual.errors.iter().zip(errors) {
+            assert_eq!((error.line, error.key.as_str()), (Some(line), key), "{file}\n{actual}");
+            assert!(error.what.contains(what), "wants `{what}`:\n{file}\n{actual}");
+            assert!(error.hint.contains(hint), "wants `{hint}`:\n{file}\n{actual}");
         }
     }
 }
 
-// LEAST has 13 lines, so appended text starts at line 14.
+// MINIMAL has 13 lines, so appended text starts at line 14.
 
 #[test]
 fn unknown_and_misplaced_keys() {
@@ -171,9 +171,9 @@ fn cross_key_rules() {
 #[test]
 fn the_timing_hint_warns_if_the_failsafe_does_not_fit() {
     let warns = |timeout: &str, durability: &str| {
-        let file = least_with("hosts:", &format!("session_timeout: {timeout}\n  hosts:"));
+        let file = minimal_with("hosts:", &format!("session_timeout: {timeout}\n  hosts:"));
         let errors = read(&file.replace("lossless", durability)).unwrap_err();
-        errors.faults[0].hint.contains("failover.failsafe is unavailable")
+        errors.errors[0].hint.contains("failover.failsafe is unavailable")
     };
     assert!(warns("4s", "lossless"));
     assert!(!warns("5s", "lossless"));
@@ -207,7 +207,7 @@ fn missing_key_is_reported_at_its_section() {
     check(vec![
         Case {
             file: "name: db1\nmysql:\n  user: a\n  replication: {}\n".into(),
-            faults: vec![
+            errors: vec![
                 (1, "cluster", "missing", "the cluster's name"),
                 (1, "zookeeper.hosts", "missing", "ZooKeeper servers"),
                 (1, "failover.durability", "missing", "lossless or async"),
@@ -217,29 +217,29 @@ fn missing_key_is_reported_at_its_section() {
                 (4, "mysql.replication.password", "missing", "mysql.replication.password_env"),
             ],
         },
-        Case { file: "- a\n- b\n".into(), faults: vec![(1, "", "mapping, found a list", "agent.yaml.example")] },
+        Case { file: "- a\n- b\n".into(), errors: vec![(1, "", "mapping, found a list", "agent.yaml.example")] },
     ]);
 }
 
 #[test]
 fn all_errors_are_reported_in_line_order() {
     let file = "cluster: A\nname: b c\nzookeeper: {hosts: [x], op_timeout: 3}\nmysql: {usr: x}\nlog: {level: all}\n";
-    let faults = read(file).unwrap_err();
-    let lines: Vec<usize> = faults.faults.iter().filter_map(|f| f.line).collect();
-    assert!(lines.is_sorted(), "{faults}");
+    let errors = read(file).unwrap_err();
+    let lines: Vec<usize> = errors.errors.iter().filter_map(|f| f.line).collect();
+    assert!(lines.is_sorted(), "{errors}");
     for key in
         ["cluster", "name", "zookeeper.hosts", "zookeeper.op_timeout", "mysql.usr", "log.level", "mysql.advertise"]
     {
-        assert!(faults.faults.iter().any(|f| f.key == key), "{key} in\n{faults}");
+        assert!(errors.errors.iter().any(|f| f.key == key), "{key} in\n{errors}");
     }
-    assert_eq!(faults.to_string().lines().count(), faults.faults.len(), "{faults}");
+    assert_eq!(errors.to_string().lines().count(), errors.errors.len(), "{errors}");
 }
 
 #[test]
 fn error_shows_file_line_key_and_hint() {
-    let faults = read(&least_with("durability: lossless", "durability: lossy")).unwrap_err();
+    let errors = read(&minimal_with("durability: lossless", "durability: lossy")).unwrap_err();
     assert_eq!(
-        faults.to_string(),
+        errors.to_string(),
         "agent.yaml:13: failover.durability: invalid value: `lossy`; hint: use one of lossless, async"
     );
 }
@@ -249,16 +249,16 @@ fn invalid_yaml_reports_its_line() {
     for (file, line) in
         [("cluster: a\n\tname: b\n", 2), ("a: 'x\nb: 1\n", 3), ("a: !tag x\n", 1), ("a: 1\n---\nb: 1\n", 1)]
     {
-        let faults = read(file).unwrap_err();
-        assert_eq!(faults.faults.len(), 1, "{faults}");
-        assert!(faults.faults[0].what.contains("invalid YAML"), "{faults}");
-        assert!(faults.faults[0].line.is_none_or(|l| l <= line), "{file}: {faults}");
+        let errors = read(file).unwrap_err();
+        assert_eq!(errors.errors.len(), 1, "{errors}");
+        assert!(errors.errors[0].what.contains("invalid YAML"), "{errors}");
+        assert!(errors.errors[0].line.is_none_or(|l| l <= line), "{file}: {errors}");
     }
 }
 
 #[test]
 fn missing_file_gives_a_hint() {
-    let faults = super::super::load(std::path::Path::new("/nowhere/agent.yaml")).unwrap_err().to_string();
-    assert!(faults.starts_with("/nowhere/agent.yaml: cannot be read: "), "{faults}");
-    assert!(faults.contains("--config"), "{faults}");
+    let errors = super::super::load(std::path::Path::new("/nowhere/agent.yaml")).unwrap_err().to_string();
+    assert!(errors.starts_with("/nowhere/agent.yaml: cannot be read: "), "{errors}");
+    assert!(errors.contains("--config"), "{errors}");
 }

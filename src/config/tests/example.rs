@@ -21,8 +21,8 @@ fn leaves(text: &str) -> BTreeMap<String, Node> {
             // A group whose keys are all commented out.
             Node::Null => {}
             leaf => {
-                let again = into.insert(prefix.to_owned(), leaf.clone());
-                assert!(again.is_none(), "{prefix} stands twice");
+                let duplicate = into.insert(prefix.to_owned(), leaf.clone());
+                assert!(duplicate.is_none(), "{prefix} is listed twice");
             }
         }
     }
@@ -51,22 +51,22 @@ fn uncommented(others: bool) -> String {
 
 #[test]
 fn example_is_valid_as_shipped_and_fully_uncommented() {
-    let plain = read(EXAMPLE).unwrap_or_else(|faults| panic!("{faults}"));
+    let plain = read(EXAMPLE).unwrap_or_else(|errors| panic!("{errors}"));
     assert_eq!(plain.cluster, "orders");
     // The example's password file does not exist here.
     let all = uncommented(false).replace("password_file: /etc/mysql-ha-agent/zookeeper.password", "password_env: SET");
-    let all = read(&all).unwrap_or_else(|faults| panic!("{faults}"));
+    let all = read(&all).unwrap_or_else(|errors| panic!("{errors}"));
     assert_eq!(all.zookeeper.auth.unwrap().user, "mysql-ha");
     assert_eq!(all.tags["rack"], "12");
 }
 
 #[test]
 fn example_lists_exactly_the_known_keys() {
-    let mut there: Vec<String> = leaves(&uncommented(true)).into_keys().collect();
+    let mut listed: Vec<String> = leaves(&uncommented(true)).into_keys().collect();
     let mut known: Vec<String> = KEYS.iter().map(|key| key.path.replace(TAGS, "tags.rack")).collect();
-    there.sort();
+    listed.sort();
     known.sort();
-    assert_eq!(there, known);
+    assert_eq!(listed, known);
 }
 
 #[test]

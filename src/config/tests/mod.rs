@@ -9,7 +9,7 @@ mod secrets;
 use super::{Config, ConfigErrors, parse};
 
 /// A minimal valid file.
-pub(super) const LEAST: &str = "\
+pub(super) const MINIMAL: &str = "\
 cluster: orders
 name: db1
 zookeeper:
@@ -30,8 +30,8 @@ pub(super) fn read(text: &str) -> Result<Config, ConfigErrors> {
     parse(text, "agent.yaml", &|name| (name == "SET").then(|| "from-env".to_owned()))
 }
 
-/// [`LEAST`] with one line replaced by others.
-pub(super) fn least_with(line: &str, others: &str) -> String {
-    assert!(LEAST.contains(line), "{line}");
-    LEAST.replacen(line, others, 1)
+/// [`MINIMAL`] with one line replaced by others.
+pub(super) fn minimal_with(line: &str, others: &str) -> String {
+    assert!(MINIMAL.contains(line), "{line}");
+    MINIMAL.replacen(line, others, 1)
 }

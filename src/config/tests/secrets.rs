@@ -1,31 +1,31 @@
 //! The three forms of a secret, and their masking in output.
 
 use super::super::SecretOrigin;
-use super::{least_with, read};
+use super::{minimal_with, read};
 
 #[test]
 fn secret_can_be_inline_or_from_a_file_or_variable() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("password");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("password");
     let path = file.to_str().unwrap();
     for (content, secret) in
         [("from-file\n", "from-file"), ("from-file", "from-file"), (" a b \r\n", " a b "), ("x\n\n", "x\n")]
     {
         std::fs::write(&file, content).unwrap();
-        let config = read(&least_with("password: hunter2", &format!("password_file: {path}"))).unwrap();
+        let config = read(&minimal_with("password: hunter2", &format!("password_file: {path}"))).unwrap();
         assert_eq!(config.mysql.password.reveal(), secret);
         assert_eq!(config.mysql.password.origin(), &SecretOrigin::File(path.into()));
     }
-    let config = read(&least_with("password: hunter2", "password_env: SET")).unwrap();
+    let config = read(&minimal_with("password: hunter2", "password_env: SET")).unwrap();
     assert_eq!(config.mysql.password.reveal(), "from-env");
-    let config = read(&least_with("password: hunter2", "password: 'hunter2'")).unwrap();
+    let config = read(&minimal_with("password: hunter2", "password: 'hunter2'")).unwrap();
     assert_eq!(config.mysql.password.reveal(), "hunter2");
 }
 
 #[test]
 fn empty_secret_is_an_error() {
-    let folder = tempfile::tempdir().unwrap();
-    let empty = folder.path().join("empty");
+    let dir = tempfile::tempdir().unwrap();
+    let empty = dir.path().join("empty");
     std::fs::write(&empty, "\n").unwrap();
     let empty = format!("password_file: {}", empty.display());
     for (form, key, what) in [
@@ -36,27 +36,27 @@ fn empty_secret_is_an_error() {
         ("password:", "mysql.password", "expected a string"),
         ("password: 12345", "mysql.password", "expected a string"),
     ] {
-        let faults = read(&least_with("password: hunter2", form)).unwrap_err();
-        assert_eq!(faults.faults.len(), 1, "{faults}");
-        let fault = &faults.faults[0];
-        assert_eq!((fault.line, fault.key.as_str()), (Some(7), key), "{faults}");
-        assert!(fault.what.contains(what), "{faults}");
-        assert!(!faults.to_string().contains("12345"), "{faults}");
+        let errors = read(&minimal_with("password: hunter2", form)).unwrap_err();
+        assert_eq!(errors.errors.len(), 1, "{errors}");
+        let error = &errors.errors[0];
+        assert_eq!((error.line, error.key.as_str()), (Some(7), key), "{errors}");
+        assert!(error.what.contains(what), "{errors}");
+        assert!(!errors.to_string().contains("12345"), "{errors}");
     }
 }
 
 #[test]
 fn overlong_replication_password_is_an_error() {
     let long = "x".repeat(33);
-    let faults = read(&least_with("password: hunter3", &format!("password: {long}"))).unwrap_err();
-    assert_eq!((faults.faults[0].line, faults.faults[0].key.as_str()), (Some(11), "mysql.replication.password"));
-    assert!(!faults.to_string().contains(&long), "{faults}");
-    assert!(read(&least_with("password: hunter3", &format!("password: {}", "x".repeat(32)))).is_ok());
+    let errors = read(&minimal_with("password: hunter3", &format!("password: {long}"))).unwrap_err();
+    assert_eq!((errors.errors[0].line, errors.errors[0].key.as_str()), (Some(11), "mysql.replication.password"));
+    assert!(!errors.to_string().contains(&long), "{errors}");
+    assert!(read(&minimal_with("password: hunter3", &format!("password: {}", "x".repeat(32)))).is_ok());
 }
 
 #[test]
 fn no_output_shows_a_secret() {
-    let config = read(&least_with("password: hunter3", "password_env: SET")).unwrap();
+    let config = read(&minimal_with("password: hunter3", "password_env: SET")).unwrap();
     for text in [format!("{config:?}"), config.masked_yaml()] {
         assert!(!text.contains("hunter2") && !text.contains("from-env"), "{text}");
     }

@@ -56,11 +56,11 @@ async fn fencing_task(
         fence: fence_of(server, true).await,
         // An unexpired lease gives the fence its full budget. On a busy machine the first query can use part of it.
         deadline: Deadline::new(Arc::new(AtomicU64::new(u64::MAX))),
-        orders: ordered,
+        requests: ordered,
         panic,
         killed: ExitRecord::new(&config),
         hooks,
-        last: None,
+        last_fence: None,
     };
     (fencer, orders, told)
 }
