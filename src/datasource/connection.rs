@@ -42,8 +42,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// # async fn main() {
 /// #     // An unreachable address.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
-/// #     let group = GroupDataSource::new(&watcher, Default::default(),
-/// ActiveDsSelector).waiting_up_to(std::time::Duration::ZERO);
+/// #     let group = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector)
+/// #         .waiting_up_to(std::time::Duration::ZERO);
 /// #     assert!(example(&group).await.unwrap_err().to_string().contains("timed out after"));
 /// # }
 /// # async fn example(group: &GroupDataSource) -> Result<(), Box<dyn std::error::Error>> {
@@ -94,8 +94,8 @@ pub(super) struct Opened {
 /// # async fn main() {
 /// #     // An unreachable address.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
-/// #     let primary = GroupDataSource::new(&watcher, Default::default(),
-/// ActiveDsSelector).waiting_up_to(std::time::Duration::ZERO);
+/// #     let primary = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector)
+/// #         .waiting_up_to(std::time::Duration::ZERO);
 /// #     assert!(matches!(example(&primary).await, Err(Error::NoneInTime { .. })));
 /// # }
 /// # async fn example(primary: &GroupDataSource) -> Result<(), Error> {

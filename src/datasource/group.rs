@@ -110,8 +110,8 @@ impl GroupDataSource {
     /// # async fn main() {
     /// #     // An unreachable address.
     /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
-    /// #     let primary = GroupDataSource::new(&watcher, Default::default(),
-    /// ActiveDsSelector).waiting_up_to(std::time::Duration::ZERO);
+    /// #     let primary = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector)
+    /// #         .waiting_up_to(std::time::Duration::ZERO);
     /// #     assert!(matches!(example(&primary).await, Err(Error::NoneInTime { .. })));
     /// # }
     /// # async fn example(primary: &GroupDataSource) -> Result<(), Error> {

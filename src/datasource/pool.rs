@@ -103,7 +103,8 @@ impl PoolOptions {
 /// #     assert!(example(&watcher, Default::default()).await.unwrap_err().to_string().contains("timed out after"));
 /// # }
 /// # async fn example(watcher: &ZkWatcher, account: mysql_async::OptsBuilder) -> Result<(), Box<dyn std::error::Error>>
-/// { let options = PoolOptions::default().min(5).waiting_up_to(Duration::from_secs(1));
+/// # {
+/// let options = PoolOptions::default().min(5).waiting_up_to(Duration::from_secs(1));
 /// let pool = ConnectionPool::new(GroupDataSource::new(watcher, account, ActiveDsSelector), options);
 /// let mut connection = pool.get_connection().await?;
 /// connection.exec_drop("INSERT INTO visits (page) VALUES (?)", ("start",)).await?;

@@ -41,8 +41,10 @@ const SLAVE: &str = "slave";
 /// #     assert!(example(&watcher, Default::default()).await.unwrap_err().to_string().contains("timed out after"));
 /// # }
 /// # async fn example(watcher: &ZkWatcher, account: mysql_async::OptsBuilder) -> Result<(), Box<dyn std::error::Error>>
-/// { let shop = RoutingDataSource::of_cluster(watcher, account,
-/// PoolOptions::default().waiting_up_to(Duration::from_secs(1))); let visits = shop.scope("slave", async {
+/// # {
+/// let options = PoolOptions::default().waiting_up_to(Duration::from_secs(1));
+/// let shop = RoutingDataSource::of_cluster(watcher, account, options);
+/// let visits = shop.scope("slave", async {
 ///     let mut replica = shop.get_connection().await?;
 ///     Ok::<Option<u64>, Box<dyn std::error::Error>>(replica.query_first("SELECT COUNT(*) FROM visits").await?)
 /// });

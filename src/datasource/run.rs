@@ -86,8 +86,8 @@ impl From<Failure> for Error {
 /// # async fn main() {
 /// #     // An unreachable address.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
-/// #     let primary = GroupDataSource::new(&watcher, Default::default(),
-/// ActiveDsSelector).waiting_up_to(std::time::Duration::ZERO);
+/// #     let primary = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector)
+/// #         .waiting_up_to(std::time::Duration::ZERO);
 /// #     let paid = run(&primary, Work::idempotent(), |transaction| pay(transaction, 7)).await;
 /// #     assert!(matches!(paid, Err(Error::NoneInTime { .. })));
 /// # }
@@ -138,7 +138,7 @@ impl Drop for Transaction {
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// #     let primary = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector);
 /// #     let pool = ConnectionPool::new(primary,
-/// PoolOptions::default().waiting_up_to(std::time::Duration::from_millis(10)));
+/// #         PoolOptions::default().waiting_up_to(std::time::Duration::from_millis(10)));
 /// #     assert!(matches!(example(&pool).await, Err(Error::NoneInTime { .. })));
 /// # }
 /// # async fn example(pool: &ConnectionPool) -> Result<(), Error> {
