@@ -145,38 +145,23 @@ pub fn examine(
     let budget = datadir::copy_budget(state_dir).max(MAX_DECODE_BYTES);
     // Must live until the copy is made, which reads the decrypted files.
     let decrypted = Decrypted::new(state_dir, client);
-    let findings =
-        match files.as_ref().ok_or_else(|| "cannot locate the data files from the server's variables".to_owned()) {
-            Ok(files) => {
-                let owner = store::last_seen(state_dir).read().and_then(|last_seen| last_seen.files.owner);
-                BinlogFindings::read(
-                    &ServerFiles { owner, ..files.clone() },
-                    server_uuid,
-                    extra,
-                    schema,
-                    &decrypted,
-                    budget,
-                )
-            }
-            Err(why) => Err(why),
-        };
+    let without_copy =
+        |verdict, fault| Examined { extra: extra.clone(), verdict, copy: None, whole: false, fault, heartbeats: false };
+    let files = files.clone().ok_or_else(|| "cannot locate the data files from the server's variables".to_owned());
+    let findings = files.and_then(|files| {
+        let owner = store::last_seen(state_dir).read().and_then(|last_seen| last_seen.files.owner);
+        BinlogFindings::read(&ServerFiles { owner, ..files }, server_uuid, extra, schema, &decrypted, budget)
+    });
     let findings = match findings {
         Ok(findings) => findings,
         Err(why) => {
             let verdict = Verdict { unacknowledged: GtidSet::new(), why: "the binlog is unreadable".to_owned() };
-            return Examined {
-                extra: extra.clone(),
-                verdict,
-                copy: None,
-                whole: false,
-                fault: Some(why),
-                heartbeats: false,
-            };
+            return without_copy(verdict, Some(why));
         }
     };
     if findings.heartbeats {
         let verdict = Verdict { unacknowledged: extra.clone(), why: String::new() };
-        return Examined { extra: extra.clone(), verdict, copy: None, whole: false, fault: None, heartbeats: true };
+        return Examined { heartbeats: true, ..without_copy(verdict, None) };
     }
     let verdict = classify(extra, server_uuid, topology, &former_incarnations(state_dir), &findings.traces);
     let about = About {
@@ -198,14 +183,7 @@ pub fn examine(
                 state_dir.join("diverged").display(),
                 RETRY_INTERVAL.as_secs()
             );
-            Examined {
-                extra: extra.clone(),
-                verdict,
-                copy: None,
-                whole: false,
-                fault: Some(message),
-                heartbeats: false,
-            }
+            without_copy(verdict, Some(message))
         }
     }
 }
@@ -461,9 +439,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let leftover = dir.path().join("decrypted");
         fs::create_dir(&leftover).unwrap();
-        let text = "cluster: c\nname: db1\nzookeeper: {hosts: ['zk1:2181']}\nfailover: {durability: async}\nmysql: \
-                    {socket: /s, user: a, password: b, advertise: 'db1:3306', replication: {user: r, password: s}}\n";
-        let config = crate::config::parse(text, "agent.yaml", &|_| None).unwrap();
+        let config = crate::config::tests::config_with("");
         let shared = Shared {
             own: watch::channel(Arc::new(run::node_config(&config, "instance", true).unwrap())).1,
             server: ServerCell::new(None, HighWaterMark::default(), None),

@@ -301,12 +301,7 @@ mod tests {
     use crate::model::records::Role;
 
     fn with_period(period: &str) -> Config {
-        let text = format!(
-            "cluster: orders\nname: db1\nzookeeper: {{hosts: ['zk1:2181']}}\nfailover: {{durability: lossless}}\n\
-             mysql: {{socket: /s, user: a, password: b, advertise: 'db1:3306', replication: {{user: r, password: s}}}}\n\
-             degrade: {{check_period: {period}}}\n"
-        );
-        crate::config::parse(&text, "agent.yaml", &|_| None).unwrap()
+        crate::config::tests::config_with(&format!("degrade: {{check_period: {period}}}"))
     }
 
     fn primary() -> Decision {

@@ -300,35 +300,6 @@ impl CliCommand {
                 | CliCommand::Resume
         )
     }
-
-    /// Returns the subcommand's name, for messages.
-    #[must_use]
-    pub fn name(&self) -> &'static str {
-        match self {
-            CliCommand::Run => "run",
-            CliCommand::Guard => "guard",
-            CliCommand::Check(_) => "check",
-            CliCommand::Promote(_) => "promote",
-            CliCommand::Status(_) => "status",
-            CliCommand::History(_) => "history",
-            CliCommand::Pause(_) => "pause",
-            CliCommand::Resume => "resume",
-            CliCommand::Handover => "handover",
-            CliCommand::Rejoin(_) => "rejoin",
-            CliCommand::Bootstrap => "bootstrap",
-            CliCommand::Fence => "fence",
-            CliCommand::Unfence => "unfence",
-            CliCommand::Prestart(_) => "prestart",
-            CliCommand::Prestop => "prestop",
-            CliCommand::Preremove => "preremove",
-            CliCommand::Remove(_) => "remove",
-            CliCommand::Leave => "leave",
-            CliCommand::Route => "route",
-            CliCommand::Config(ConfigCommand::Show) => "config show",
-            CliCommand::Config(ConfigCommand::Test) => "config test",
-            CliCommand::Documents(_) => "documents",
-        }
-    }
 }
 
 fn nonzero_duration(text: &str) -> Result<Duration, String> {
@@ -450,7 +421,9 @@ mod tests {
             ("config test", "config test"),
         ] {
             let cli = parse(args).unwrap_or_else(|e| panic!("{args}: {e}"));
-            assert_eq!(cli.subcommand.name(), name, "{args}");
+            let matches = Cli::command().get_matches_from(format!("mysql-ha-agent {args}").split_whitespace());
+            let path = std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand());
+            assert_eq!(path.map(|(name, _)| name).collect::<Vec<_>>().join(" "), name, "{args}");
             assert_eq!(cli.config.to_str(), Some("/etc/mysql-ha-agent/agent.yaml"));
         }
     }

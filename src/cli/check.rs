@@ -90,13 +90,12 @@ async fn promotion(config: &Config, report: &mut Report, snapshot: &ClusterSnaps
 
 fn guard(config: &Config, report: &mut Report) {
     let path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
-    let message = match presence::holder(&path) {
-        Some(pid) => (true, format!("the guard is running (pid {pid})")),
-        None => {
-            (false, "the guard is not running: if the agent fails, MySQL can stay writable without a lease".to_owned())
-        }
+    let pid = presence::holder(&path);
+    let message = match pid {
+        Some(pid) => format!("the guard is running (pid {pid})"),
+        None => "the guard is not running: if the agent fails, MySQL can stay writable without a lease".to_owned(),
     };
-    report.should("guard", message.0, message.1, "systemctl enable --now mysql-ha-guard");
+    report.should("guard", pid.is_some(), message, "systemctl enable --now mysql-ha-guard");
 }
 
 /// Checks that fencing can find the mysqld process, to kill it as a last resort.

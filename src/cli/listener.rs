@@ -96,12 +96,7 @@ mod tests {
     use super::*;
 
     fn listening_at(address: &str) -> Config {
-        let text = format!(
-            "cluster: orders\nname: db1\nzookeeper: {{hosts: ['zk1:2181']}}\nmysql: {{user: agent, password: a, advertise: \
-             'db1:3306', replication: {{user: repl, password: b}}}}\nfailover: {{durability: lossless}}\nhttp: {{listen: \
-             '{address}'}}\n"
-        );
-        crate::config::parse(&text, "agent.yaml", &|_| None).unwrap()
+        crate::config::tests::config_with(&format!("http: {{listen: '{address}'}}"))
     }
 
     /// Starts a server that replies with `response` and disconnects. Returns its address.

@@ -39,7 +39,7 @@ use tracing_subscriber::filter::LevelFilter;
 
 use crate::config::sections::Log;
 use crate::config::{self, Config};
-use crate::host::exit::Exit;
+use crate::host::exit::{Exit, ExitMessage};
 use crate::host::hint;
 
 /// Parses the command line, runs the subcommand and returns its exit code.
@@ -83,7 +83,7 @@ pub fn main() -> ExitCode {
         _ => Builder::new_multi_thread(),
     };
     builder.worker_threads(2);
-    block_on(&cli, builder, run_subcommand(cli.clone(), config))
+    block_on(&cli, builder, async { run_subcommand(cli.clone(), config).await.unwrap_or_else(fail) })
 }
 
 fn block_on(cli: &Cli, mut builder: Builder, command: impl Future<Output = ExitCode>) -> ExitCode {
@@ -111,9 +111,9 @@ fn startup_failure(cli: &Cli, why: &str) -> ExitCode {
     ExitCode::from(code)
 }
 
-async fn run_subcommand(cli: Cli, config: Config) -> ExitCode {
+async fn run_subcommand(cli: Cli, config: Config) -> Result<ExitCode, ExitMessage> {
     let json = cli.json;
-    match cli.subcommand {
+    Ok(match cli.subcommand {
         CliCommand::Run => {
             serve(&config.log, names(&config), crate::agent::run::run(config.clone(), &cli.config)).await
         }
@@ -130,9 +130,9 @@ async fn run_subcommand(cli: Cli, config: Config) -> ExitCode {
             show(json, &report, || report.text(args.verbose));
             report.exit().into()
         }
-        CliCommand::Status(args) => status_command(&config, json, args.watch).await,
-        CliCommand::History(args) => history_command(&config, json, args.last.get()).await,
-        CliCommand::Promote(args) => promote_command(&config, json, &args, false).await,
+        CliCommand::Status(args) => status_command(&config, json, args.watch).await?,
+        CliCommand::History(args) => history_command(&config, json, args.last.get()).await?,
+        CliCommand::Promote(args) => promote_command(&config, json, &args, false).await?,
         CliCommand::Config(ConfigCommand::Show) => {
             // YAML is data, so its values must not be split into hints.
             let _ = Screen::default().show(&if json { to_json(&config.masked()) } else { config.masked_yaml() });
@@ -140,22 +140,16 @@ async fn run_subcommand(cli: Cli, config: Config) -> ExitCode {
         }
         CliCommand::Config(ConfigCommand::Test) => print_result(json, would_start::would_start(&config)),
         CliCommand::Pause(args) => {
-            let mut tree = match session::open(&config).await {
-                Ok(tree) => tree,
-                Err(failure) => return fail(failure),
-            };
+            let mut tree = session::open(&config).await?;
             let reason = args.reason.as_deref().unwrap_or_default();
             print_result(json, pause::pause(&config, &mut tree, args.length, reason).await)
         }
-        CliCommand::Resume => match session::open(&config).await {
-            Ok(mut tree) => print_result(json, pause::resume(&config, &mut tree).await),
-            Err(failure) => fail(failure),
-        },
+        CliCommand::Resume => print_result(json, pause::resume(&config, &mut session::open(&config).await?).await),
         CliCommand::Fence => {
             let output = fence::fence(&config).await;
             match output.exit() {
                 Exit::Done => show(json, &output, || output.text.clone()),
-                exit => return fail((exit, output.text)),
+                exit => return Err((exit, output.text)),
             }
             Exit::Done.into()
         }
@@ -174,10 +168,10 @@ async fn run_subcommand(cli: Cli, config: Config) -> ExitCode {
         CliCommand::Unfence => print_result(json, fence::unfence(&config)),
         CliCommand::Bootstrap => print_result(json, bootstrap::bootstrap(&config).await),
         CliCommand::Remove(args) => print_result(json, remove::remove(&config, &args.names).await),
-        CliCommand::Handover => promote_command(&config, json, &PromoteArgs::for_best_candidate(), true).await,
+        CliCommand::Handover => promote_command(&config, json, &PromoteArgs::for_best_candidate(), true).await?,
         CliCommand::Rejoin(args) => print_result(json, rejoin::rejoin(&config, &args).await),
         CliCommand::Route | CliCommand::Documents(_) => unreachable!("handled before the full configuration is loaded"),
-    }
+    })
 }
 
 async fn route(config: config::Router) -> ExitCode {
@@ -190,7 +184,7 @@ fn names(config: &Config) -> [&str; 2] {
 }
 
 /// Starts logging, then runs `service` to completion. Futures are lazy, so it cannot log too early.
-async fn serve(log: &Log, [cluster, name]: [&str; 2], service: impl Future<Output = (Exit, String)>) -> ExitCode {
+async fn serve(log: &Log, [cluster, name]: [&str; 2], service: impl Future<Output = ExitMessage>) -> ExitCode {
     let log = crate::agent::log::start(LevelFilter::from_level(log.level), cluster, name);
     let (exit, text) = service.await;
     if !text.is_empty() {
@@ -216,7 +210,7 @@ fn to_json(value: &impl Serialize) -> String {
 }
 
 /// Prints a text result: to stdout on success, otherwise to stderr.
-fn print_result(json: bool, (exit, text): (Exit, String)) -> ExitCode {
+fn print_result(json: bool, (exit, text): ExitMessage) -> ExitCode {
     if exit != Exit::Done {
         return fail((exit, text));
     }
@@ -228,12 +222,12 @@ fn print_result(json: bool, (exit, text): (Exit, String)) -> ExitCode {
     exit.into()
 }
 
-fn fail((exit, text): (Exit, String)) -> ExitCode {
+fn fail((exit, text): ExitMessage) -> ExitCode {
     print_stderr(&text);
     exit.into()
 }
 
-async fn status_command(config: &Config, json: bool, watch: bool) -> ExitCode {
+async fn status_command(config: &Config, json: bool, watch: bool) -> Result<ExitCode, ExitMessage> {
     let mut tree = loop {
         let (exit, text) = match session::open(config).await {
             Ok(tree) => break tree,
@@ -244,32 +238,26 @@ async fn status_command(config: &Config, json: bool, watch: bool) -> ExitCode {
             false => text,
         };
         if !watch {
-            return fail((exit, text));
+            return Err((exit, text));
         }
         // `--watch` waits for ZooKeeper. The connection timeout paces the retries.
         print_stderr(&text);
     };
-    let own = match crate::agent::run::node_config(config, "status", false) {
-        Ok(own) => own,
-        Err(error) => return fail((Exit::Usage, format!("cannot inspect this host: {error}"))),
-    };
+    let own = session::node_config(config, "status")?;
     let screen = Screen::of_stdout(watch && !json);
     loop {
         let status = session::status(&mut tree, &own, &session::ages(config)).await;
         let text = if json { to_json(&status) } else { status::text(&status, screen.colours) };
         // Stop on a closed pipe (`| head`).
         if screen.show(&text).is_err() || !watch {
-            return status::exit(&status).into();
+            return Ok(status::exit(&status).into());
         }
         tree.changed().await;
     }
 }
 
-async fn history_command(config: &Config, json: bool, last: usize) -> ExitCode {
-    let mut tree = match session::open(config).await {
-        Ok(tree) => tree,
-        Err(failure) => return fail(failure),
-    };
+async fn history_command(config: &Config, json: bool, last: usize) -> Result<ExitCode, ExitMessage> {
+    let mut tree = session::open(config).await?;
     // One slow ZooKeeper server is not an outage. Give the session time to move to another.
     let deadline = tokio::time::Instant::now() + session::connect_timeout(config);
     let mut history = tree.writer.history(last).await;
@@ -277,32 +265,28 @@ async fn history_command(config: &Config, json: bool, last: usize) -> ExitCode {
         tree.changed().await;
         history = tree.writer.history(last).await;
     }
-    match history {
-        Ok(records) => {
-            show(json, &records, || status::history_text(&records));
-            Exit::Done.into()
-        }
-        Err(why) => fail((Exit::ZooKeeperUnreachable, format!("cannot read the history from ZooKeeper: {why}"))),
-    }
+    let records = history
+        .map_err(|why| (Exit::ZooKeeperUnreachable, format!("cannot read the history from ZooKeeper: {why}")))?;
+    show(json, &records, || status::history_text(&records));
+    Ok(Exit::Done.into())
 }
 
 /// Runs `promote`, or `handover` unless [`handover::reason_to_stay`] prevents it.
-async fn promote_command(config: &Config, json: bool, args: &PromoteArgs, handover: bool) -> ExitCode {
-    let mut tree = match session::open(config).await {
-        Ok(tree) => tree,
-        Err(failure) => return fail(failure),
-    };
-    let own = match crate::agent::run::node_config(config, "promote", false) {
-        Ok(own) => own,
-        Err(error) => return fail((Exit::Usage, format!("cannot inspect this host: {error}"))),
-    };
+async fn promote_command(
+    config: &Config,
+    json: bool,
+    args: &PromoteArgs,
+    handover: bool,
+) -> Result<ExitCode, ExitMessage> {
+    let mut tree = session::open(config).await?;
+    let own = session::node_config(config, "promote")?;
     if handover {
         promote::wait_for_running_switchover(&mut tree, args.timeout).await;
     }
     let mut plan = promote::plan(&own, &tree.now(), args.name.as_deref(), args.allow_data_loss, args.allow_newer);
     let skip = handover.then(|| handover::reason_to_stay(config, &tree.now(), &plan)).flatten();
     if let Some((exit, why)) = skip {
-        return print_result(json, (exit, format!("{why}\n")));
+        return Ok(print_result(json, (exit, format!("{why}\n"))));
     }
     // A handover runs unattended while the host shuts down, and must not wait for other members.
     if !handover {
@@ -312,10 +296,10 @@ async fn promote_command(config: &Config, json: bool, args: &PromoteArgs, handov
     if args.dry_run {
         plan.dry_run_report = Some(promote::dry_run_report(config, &own, &tree, &plan).await);
         show(json, &plan, || plan.text());
-        return if plan.refused.is_some() { Exit::Refused.into() } else { Exit::Done.into() };
+        return Ok(if plan.refused.is_some() { Exit::Refused } else { Exit::Done }.into());
     }
     if plan.refused.is_some() {
-        return fail((Exit::Refused, plan.text()));
+        return Err((Exit::Refused, plan.text()));
     }
     if plan.forced {
         // Show the operator the risks before acting.
@@ -325,7 +309,7 @@ async fn promote_command(config: &Config, json: bool, args: &PromoteArgs, handov
         promote::promote(&mut tree, &plan, args.timeout, promote::asked_by(config, handover.then_some("handover")))
             .await;
     if exit != Exit::Done {
-        return fail((exit, text));
+        return Err((exit, text));
     }
     #[derive(Serialize)]
     struct SwitchoverResult<'a> {
@@ -336,7 +320,7 @@ async fn promote_command(config: &Config, json: bool, args: &PromoteArgs, handov
     }
     text.extend(plan.warnings.iter().map(ToString::to_string));
     show(json, &SwitchoverResult { from: &plan.from, to: &plan.to, warnings: plan.warnings }, || text);
-    exit.into()
+    Ok(exit.into())
 }
 
 /// ZooKeeper fixtures for the subcommands' tests.

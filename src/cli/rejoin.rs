@@ -46,7 +46,7 @@ pub async fn rejoin(config: &Config, args: &RejoinArgs) -> (Exit, String) {
 async fn try_rejoin(config: &Config, args: &RejoinArgs) -> Result<(Exit, String), (Exit, String)> {
     let mut tree = session::open(config).await?;
     let host_error = |error: std::io::Error| (Exit::Usage, format!("cannot inspect this host: {error}\n"));
-    let own = crate::agent::run::node_config(config, "rejoin", false).map_err(host_error)?;
+    let own = session::node_config(config, "rejoin")?;
     let snapshot = tree.now();
     // A corrupt state file also means an unfinished clone. After an I/O error, writing the request fails anyway.
     let clone_unfinished =
@@ -128,13 +128,12 @@ async fn wait_for_rejoin(config: &Config, tree: &mut Tree, request: &RejoinReque
         let snapshot = tree.now();
         let agent = snapshot.agents.get(&config.name).map(|node| &node.record).filter(|_| snapshot.complete);
         match agent.and_then(|agent| rejoin_record(agent, &request.operation)) {
-            Some(RejoinRecord { progress: RejoinProgress::Done, detail, .. }) => {
+            Some(RejoinRecord {
+                progress: progress @ (RejoinProgress::Done | RejoinProgress::Failed), detail, ..
+            }) => {
                 display.end();
-                return (Exit::Done, format!("{}: {detail}\n", config.name));
-            }
-            Some(RejoinRecord { progress: RejoinProgress::Failed, detail, .. }) => {
-                display.end();
-                return (Exit::No, format!("{}: {detail}\n", config.name));
+                let exit = if *progress == RejoinProgress::Done { Exit::Done } else { Exit::No };
+                return (exit, format!("{}: {detail}\n", config.name));
             }
             Some(record) => {
                 last_report = Instant::now();
@@ -163,13 +162,12 @@ fn rejoin_record<'a>(agent: &'a AgentRecord, operation: &str) -> Option<&'a Rejo
 
 /// Withdraws a request that has not started, so that it cannot drop data later.
 fn withdraw(config: &Config, request: &RejoinRequest, detail: &str) -> (Exit, String) {
-    let text = match store::rejoin_request(&config.state_dir).remove() {
-        Ok(_) => format!("did not start within {} s and was withdrawn: {detail}\n", START_TIMEOUT.as_secs()),
-        Err(error) => {
-            format!("did not start within {} s and cannot be withdrawn ({error}): {detail}\n", START_TIMEOUT.as_secs())
-        }
+    let outcome = match store::rejoin_request(&config.state_dir).remove() {
+        Ok(_) => "was withdrawn".to_owned(),
+        Err(error) => format!("cannot be withdrawn ({error})"),
     };
-    (Exit::No, format!("rejoin request {} {}\n", request.operation, text.trim_end()))
+    let (operation, seconds, detail) = (&request.operation, START_TIMEOUT.as_secs(), detail.trim_end());
+    (Exit::No, format!("rejoin request {operation} did not start within {seconds} s and {outcome}: {detail}\n"))
 }
 
 #[derive(Default)]

@@ -147,6 +147,12 @@ impl Tree {
     }
 }
 
+/// Returns this host's settings as the core sees them. `subcommand` stands in for the agent's instance id.
+pub(super) fn node_config(config: &Config, subcommand: &str) -> Result<NodeConfig, (Exit, String)> {
+    crate::agent::run::node_config(config, subcommand, false)
+        .map_err(|error| (Exit::Usage, format!("cannot inspect this host: {error}")))
+}
+
 /// Builds a view from ZooKeeper alone, so that subcommands can evaluate the core's rules.
 #[must_use]
 pub fn view(own: &NodeConfig, snapshot: &ClusterSnapshot) -> View {

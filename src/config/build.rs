@@ -241,7 +241,7 @@ impl Values {
 
     /// Returns the secret from whichever of its three forms is set.
     fn secret(&self, path: &str) -> Secret {
-        let forms = ["", "_file", "_env"].map(|form| self.by_path.get(&format!("{path}{form}")));
+        let forms = super::cross_checks::FORMS.map(|form| self.by_path.get(&format!("{path}{form}")));
         match forms.into_iter().flatten().next() {
             Some(Value::Secret(secret)) => secret.clone(),
             other => wrong_kind(path, other),

@@ -71,7 +71,7 @@ fn is_off(reader: &Reader<'_>, path: &str) -> bool {
 }
 
 /// Key suffixes for the three forms of a secret.
-const FORMS: [&str; 3] = ["", "_file", "_env"];
+pub(super) const FORMS: [&str; 3] = ["", "_file", "_env"];
 
 fn secret(reader: &mut Reader<'_>, path: &str, required: bool) {
     let given: Vec<String> = FORMS.iter().map(|form| format!("{path}{form}")).filter(|p| reader.contains(p)).collect();

@@ -29,9 +29,12 @@ impl ConfigErrors {
         errors.sort_by_key(|error| error.line);
         Self { file: file.to_owned(), errors }
     }
-}
 
-impl ConfigErrors {
+    /// An error that concerns the whole file.
+    pub(super) fn of_file(file: &str, line: Option<usize>, what: String, hint: &str) -> Self {
+        Self::new(file, vec![ConfigError { line, key: String::new(), what, hint: hint.to_owned() }])
+    }
+
     #[must_use]
     pub fn first(&self) -> String {
         self.errors.first().map(|error| self.format_error(error)).unwrap_or_default()

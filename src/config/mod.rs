@@ -21,7 +21,7 @@ mod rule;
 mod secret;
 pub mod sections;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod value;
 
 use std::collections::BTreeSet;
@@ -76,13 +76,8 @@ fn open<T>(
     match std::fs::read_to_string(path) {
         Ok(text) => parse(&text, &file, &|name| std::env::var(name).ok()),
         Err(e) => {
-            let error = ConfigError {
-                line: None,
-                key: String::new(),
-                what: format!("cannot be read: {e}"),
-                hint: "create the file from agent.yaml.example, check its permissions, or pass --config".into(),
-            };
-            Err(ConfigErrors::new(&file, vec![error]))
+            let hint = "create the file from agent.yaml.example, check its permissions, or pass --config";
+            Err(ConfigErrors::of_file(&file, None, format!("cannot be read: {e}"), hint))
         }
     }
 }
@@ -107,19 +102,16 @@ fn parse_router(text: &str, file_name: &str, env: value::Environment<'_>) -> Res
 
 fn read(text: &str, file_name: &str, env: value::Environment<'_>, program: Program) -> Result<Values, ConfigErrors> {
     let document = Document::parse(text).map_err(|(line, what)| {
-        let what = format!("invalid YAML: {what}");
-        let hint = "check this line and the previous one for tabs or a missing colon or quote".into();
-        ConfigErrors::new(file_name, vec![ConfigError { line, key: String::new(), what, hint }])
+        let hint = "check this line and the previous one for tabs or a missing colon or quote";
+        ConfigErrors::of_file(file_name, line, format!("invalid YAML: {what}"), hint)
     })?;
     if matches!(document.root, Node::Null) {
-        let what = "is empty: no key is set".into();
-        let hint = "copy agent.yaml.example and edit it".into();
-        return Err(ConfigErrors::new(file_name, vec![ConfigError { line: None, key: String::new(), what, hint }]));
+        let hint = "copy agent.yaml.example and edit it";
+        return Err(ConfigErrors::of_file(file_name, None, "is empty: no key is set".into(), hint));
     }
     if !matches!(document.root, Node::Map(_)) {
         let what = format!("expected a mapping, found {}", document.root.kind());
-        let hint = "write keys and values as in agent.yaml.example".into();
-        return Err(ConfigErrors::new(file_name, vec![ConfigError { line: Some(1), key: String::new(), what, hint }]));
+        return Err(ConfigErrors::of_file(file_name, Some(1), what, "write keys and values as in agent.yaml.example"));
     }
     let mut reader = Reader::read(&document, env, program);
     cross_checks::check(&mut reader);

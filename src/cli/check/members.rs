@@ -429,9 +429,7 @@ mod tests {
 
     #[test]
     fn reports_duplicate_server_uuid_and_server_id() {
-        let text = "cluster: c\nname: db1\nzookeeper: {hosts: ['zk1:2181']}\nfailover: {durability: lossless}\n\
-                    mysql: {socket: /s, user: a, password: b, advertise: 'db1:3306', replication: {user: r, password: s}}\n";
-        let config = crate::config::parse(text, "agent.yaml", &|_| None).unwrap();
+        let config = crate::config::tests::config_with("");
         let verdicts = |uuid: &str, server_id: u32| {
             let mut report = Report::default();
             let other = snapshot(vec![agent("db2", "10.0.0.2:3306", "boot 2", "home", uuid)]);

@@ -50,12 +50,7 @@ mod tests {
     async fn timeout_returns_the_findings_so_far() {
         let dir = tempfile::tempdir().unwrap();
         mknodat(CWD, dir.path().join("member.json"), FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
-        let text = format!(
-            "cluster: orders\nname: db1\nzookeeper: {{hosts: ['zk1:2181']}}\nfailover: {{durability: lossless}}\nstate_dir: {}\n\
-             mysql: {{socket: /s, user: a, password: b, advertise: 'db1:3306', replication: {{user: r, password: s}}}}\n",
-            dir.path().display()
-        );
-        let config = crate::config::parse(&text, "agent.yaml", &|_| None).unwrap();
+        let config = crate::config::tests::config_with(&format!("state_dir: {}", dir.path().display()));
         let (mut limit, mut report) = (Duration::from_millis(10), Report::default());
         // A busy machine may finish no rule within the first limit.
         while report.findings.len() < 2 {

@@ -1,6 +1,6 @@
 //! Checks the privileges of the agent's account.
 
-use super::report::{QUERY_TIMEOUT, Report, Verdict};
+use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use crate::config::Config;
 use crate::mysql::connect::LazyConnection;
 use crate::mysql::grants::{self, Grants};
@@ -72,17 +72,16 @@ fn missing(grants: &Grants, schema: &str) -> (Verdict, Vec<String>) {
 }
 
 pub(super) async fn privileges(config: &Config, conn: &mut LazyConnection, report: &mut Report) {
-    const HINT: &str = "run packaging/grants.sql on the primary";
     let grants = match grants::of_session(conn, QUERY_TIMEOUT).await {
         Ok(grants) => grants,
-        Err(error) => return report.must("privileges", false, error.to_string(), HINT),
+        Err(error) => return report.must("privileges", false, error.to_string(), RUN_GRANTS),
     };
     let (verdict, missing) = missing(&grants, &config.heartbeat.schema);
     let message = match missing.is_empty() {
         true => "the agent's account has all required privileges".to_owned(),
         false => format!("missing privileges: {}", missing.join("; ")),
     };
-    report.add("privileges", missing.is_empty(), verdict, message, HINT);
+    report.add("privileges", missing.is_empty(), verdict, message, RUN_GRANTS);
     eviction_privileges(&grants, report);
 }
 
@@ -101,7 +100,7 @@ fn eviction_privileges(grants: &Grants, report: &mut Report) {
     } else {
         format!("missing privileges to evict a replica from the sync set: {}", missing.join(", "))
     };
-    report.should("shut-out-privileges", missing.is_empty(), message, "run packaging/grants.sql on the primary");
+    report.should("shut-out-privileges", missing.is_empty(), message, RUN_GRANTS);
 }
 
 #[cfg(test)]

@@ -1,14 +1,12 @@
 //! Settings that look harmless in normal operation but spoil a later failover. See `docs/readiness.md`.
 
-use super::report::{QUERY_TIMEOUT, Report};
+use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
 use crate::config::Config;
 use crate::core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
 use crate::model::facts::ServerFacts;
 use crate::mysql::connect::{LazyConnection, literal};
 use crate::mysql::error::MysqlError;
 use crate::mysql::grants;
-
-const RUN_GRANTS: &str = "run packaging/grants.sql on the primary";
 
 pub(super) async fn check(config: &Config, conn: &mut LazyConnection, report: &mut Report, facts: &ServerFacts) {
     filters(&config.heartbeat.schema, report, facts);

@@ -9,6 +9,8 @@ use crate::host::exit::Exit;
 
 /// Timeout for one statement.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The hint for a missing privilege.
+pub(super) const RUN_GRANTS: &str = "run packaging/grants.sql on the primary";
 
 /// A rule's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -5,7 +5,7 @@
 
 use std::io::ErrorKind;
 
-use super::report::{QUERY_TIMEOUT, Report};
+use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
 use crate::config::Config;
 use crate::core::recovery::rewind::XA_SINCE;
 use crate::host::datadir::{self, DatadirError};
@@ -53,7 +53,7 @@ pub(super) async fn rewind(
         Ok(settings) => obstacles.check_server(&settings, facts),
         Err(error) => {
             let message = format!("cannot read the settings that a rewind depends on: {error}");
-            return report.should(RULE, false, message, "run packaging/grants.sql on the primary");
+            return report.should(RULE, false, message, RUN_GRANTS);
         }
     }
     obstacles.check_files(config, facts);

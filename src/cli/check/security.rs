@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::report::{QUERY_TIMEOUT, Report};
+use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
 use crate::cli::session::Tree;
 use crate::config::{Config, SecretOrigin};
 use crate::host::private::foreign_parent;
@@ -89,7 +89,7 @@ pub(super) async fn replication(config: &Config, conn: &mut LazyConnection, repo
                performance_schema.replication_connection_configuration WHERE SSL_ALLOWED = 'NO') AS plain";
     let row = match conn.row(sql, QUERY_TIMEOUT).await {
         Ok(row) => row,
-        Err(error) => return report.must(RULE, false, error.to_string(), "run packaging/grants.sql on the primary"),
+        Err(error) => return report.must(RULE, false, error.to_string(), RUN_GRANTS),
     };
     let Some(tls) = config.mysql.replication.tls else {
         let refused = row.is_on("required") && (row.is_on("plain") || config.mysql.tls.is_none());

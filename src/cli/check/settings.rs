@@ -1,6 +1,6 @@
 //! Checks the server's variables, both now and after a restart.
 
-use super::report::{QUERY_TIMEOUT, Report, Verdict};
+use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use crate::config::Config;
 use crate::model::facts::ServerFacts;
 use crate::model::records::DurabilityMode;
@@ -20,7 +20,7 @@ pub(super) async fn settings(config: &Config, conn: &mut LazyConnection, report:
     let row = match conn.row(SETTINGS, QUERY_TIMEOUT).await {
         Ok(row) => row,
         Err(error) => {
-            return report.must("mysql-settings", false, error.to_string(), "run packaging/grants.sql on the primary");
+            return report.must("mysql-settings", false, error.to_string(), RUN_GRANTS);
         }
     };
     let on = |name: &str| row.is_on(name);

@@ -104,10 +104,7 @@ mod tests {
     /// `/proc` never has birth times.
     #[test]
     fn reports_a_file_system_without_birth_times() {
-        let text = "cluster: orders\nname: db1\nzookeeper: {hosts: ['zk1:2181']}\nfailover: {durability: lossless}\n\
-                    mysql: {user: a, password: b, advertise: 'db1:3306', socket: /s, \
-                    replication: {user: r, password: s}}\n";
-        let config = crate::config::parse(text, "agent.yaml", &|_| None).unwrap();
+        let config = crate::config::tests::config_with("");
         let findings = |temporary: &str| {
             let files = ServerFiles { temporary: temporary.into(), ..ServerFiles::default() };
             let facts = ServerFacts { files: Some(files), ..ServerFacts::default() };

@@ -5,16 +5,12 @@ use std::time::Duration;
 use super::super::keys::{Fallback, KEYS};
 use super::super::sections::{CommandLine, Endpoint, Mode, Readers, RejoinPolicy};
 use super::super::{Differences, HostPort};
-use super::{MINIMAL, minimal_with, read};
+use super::{config_with, minimal_with, read};
 use crate::model::records::DurabilityMode;
-
-fn with(lines: &str) -> super::super::Config {
-    read(&format!("{MINIMAL}{lines}")).unwrap_or_else(|errors| panic!("{errors}"))
-}
 
 #[test]
 fn minimal_file_has_the_documented_defaults() {
-    let config = with("");
+    let config = config_with("");
     assert_eq!(config.zookeeper.root, "/mysql-ha");
     assert_eq!(config.timing(config.zookeeper.session_timeout).sum(), Duration::from_millis(5800));
     assert_eq!(config.zookeeper.readers, Readers::World);
@@ -41,7 +37,7 @@ fn name_defaults_to_the_host_name() {
 
 #[test]
 fn special_value_forms() {
-    let config = with(
+    let config = config_with(
         "http: {listen: off}\ndegrade: {check_period: 0, allow_times: 0}\ntags: {rack.unit: '1'}\n\
          hooks: {fenced: /bin/tell me, pre_promote: [/bin/ask, 'may I?']}\nheartbeat:\n",
     );
@@ -54,7 +50,7 @@ fn special_value_forms() {
 
 #[test]
 fn only_a_detected_socket_may_change() {
-    assert_eq!(with("").usual_sockets(), ["/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock"]);
+    assert_eq!(config_with("").usual_sockets(), ["/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock"]);
     for given in ["socket: /run/mysqld/mysqld.sock", "host: db1"] {
         let config = read(&minimal_with("user: agent", &format!("{given}\n  user: agent"))).unwrap();
         assert!(config.usual_sockets().is_empty(), "{given}");
@@ -71,7 +67,8 @@ fn port_defaults_to_3306() {
 
 #[test]
 fn config_show_round_trips() {
-    let config = with("tags: {rack: a, x.y: 'true'}\nfencing: {spare_users: [a, b]}\nzone: '7'\nhttp: {listen: off}\n");
+    let config =
+        config_with("tags: {rack: a, x.y: 'true'}\nfencing: {spare_users: [a, b]}\nzone: '7'\nhttp: {listen: off}\n");
     let shown = config.masked_yaml();
     assert_eq!(shown.matches("'***'").count(), 2, "{shown}");
     let again = read(&shown.replacen("'***'", "hunter2", 1).replacen("'***'", "hunter3", 1)).unwrap();
@@ -81,7 +78,7 @@ fn config_show_round_trips() {
 
 #[test]
 fn reload_applies_only_reloadable_keys() {
-    let old = with("tags: {rack: a, row: b}\n");
+    let old = config_with("tags: {rack: a, row: b}\n");
     let changed = minimal_with("cluster: orders", "cluster: others");
     let new = read(&format!("{changed}tags: {{rack: c}}\nhooks: {{fenced: /bin/x}}\nstate_dir: /elsewhere\n")).unwrap();
     let differences = old.reload_differences(&new);

@@ -35,3 +35,8 @@ pub(super) fn minimal_with(line: &str, others: &str) -> String {
     assert!(MINIMAL.contains(line), "{line}");
     MINIMAL.replacen(line, others, 1)
 }
+
+/// Parses [`MINIMAL`] followed by `lines`.
+pub(crate) fn config_with(lines: &str) -> Config {
+    read(&format!("{MINIMAL}{lines}")).unwrap_or_else(|errors| panic!("{errors}"))
+}
