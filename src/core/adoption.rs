@@ -21,7 +21,6 @@ pub struct Unadopted {
 }
 
 impl Unadopted {
-    /// Adopts the replica set, or reports what is missing.
     pub fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState) -> Ruling {
         try_rule!(Rule::AwaitFirstProbe, await_first_probe(ctx));
         try_rule!(Rule::SeveralWritable, several_writable(ctx));
@@ -123,7 +122,6 @@ fn adoption_ops(ctx: &Context<'_>, reason: Reason) -> Option<Vec<Op>> {
     Some(ops)
 }
 
-/// Waits for the agent of a writable server to adopt the replica set.
 fn wait_for_adoption(ctx: &Context<'_>) -> Outcome {
     match ctx.others().find(|agent| is_writable(agent)) {
         Some(primary) => Outcome::wait(

@@ -17,7 +17,6 @@ const RESET_AFTER: Duration = Duration::from_secs(60);
 /// The backoff state of one repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
-    /// The number of attempts so far.
     pub tries: u32,
     /// The earliest time of the next attempt.
     next: Moment,

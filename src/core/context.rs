@@ -14,9 +14,7 @@ use crate::model::view::{LocalLease, View};
 /// A view and the time at which the rules evaluate it.
 #[derive(Debug, Clone, Copy)]
 pub struct Context<'a> {
-    /// The observed state.
     pub view: &'a View,
-    /// The current time.
     pub now: Moment,
 }
 
@@ -32,7 +30,6 @@ pub struct Term<'a> {
 }
 
 impl<'a> Context<'a> {
-    /// Returns this agent's name.
     #[must_use]
     pub fn me(&self) -> &'a str {
         &self.view.own.name
@@ -58,7 +55,6 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Returns the `topology` node.
     #[must_use]
     pub fn topology(&self) -> Option<&'a Versioned<Topology>> {
         self.view.snapshot.topology.present()
@@ -193,7 +189,6 @@ impl<'a> Context<'a> {
         self.view.snapshot.master.present().filter(|master| master.record.name != self.me())
     }
 
-    /// Returns the `lease` node.
     #[must_use]
     pub fn lease_node(&self) -> Option<&'a Versioned<Lease>> {
         self.view.snapshot.lease.present()
@@ -267,7 +262,6 @@ impl<'a> Context<'a> {
         self.view.snapshot.agents.values().map(|seen| &seen.record).filter(move |agent| agent.name != me)
     }
 
-    /// Returns the record of one agent.
     #[must_use]
     pub fn agent(&self, name: &str) -> Option<&'a AgentRecord> {
         self.view.snapshot.agents.get(name).map(|seen| &seen.record)

@@ -68,9 +68,7 @@ pub struct Epochs {
 /// An epoch in which a primary enabled writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenedEpoch {
-    /// The epoch.
     pub epoch: u64,
-    /// The primary's name.
     pub primary: String,
     /// When this agent first saw it, on its own clock.
     pub at: Moment,

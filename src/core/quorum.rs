@@ -140,7 +140,6 @@ pub(super) fn rank(me: &Ranking<'_>, others: &[Ranking<'_>]) -> u32 {
 /// A replica's published state before the election.
 #[derive(Debug, Clone)]
 pub struct Ranking<'a> {
-    /// Its agent's name.
     pub name: &'a str,
     /// `failover.priority`.
     pub priority: u32,

@@ -29,7 +29,6 @@ pub struct Rebuilding {
 }
 
 impl Rebuilding {
-    /// Drives the clone to completion.
     pub fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState, copy: &CloneRecord) -> Ruling {
         try_rule!(Rule::StartAfterClone, restart::after_clone(ctx, &mut local.restart));
         monitor(ctx, self, &mut local.cloning, copy).by(Rule::MonitorClone)

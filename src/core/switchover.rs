@@ -46,7 +46,6 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// This agent's side of a switchover away from its server. It outlasts the primary role.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Switchover {
-    /// The switchover in progress.
     pub switch: Option<ActiveSwitchover>,
     /// When a switchover demoted this server, if its clients must still be disconnected.
     pub demoted_at: Option<Moment>,
@@ -75,9 +74,7 @@ impl Switchover {
 /// The old primary's state during a switchover.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ActiveSwitchover {
-    /// The request's operation id.
     pub operation: String,
-    /// The target's name.
     pub to: String,
     /// When the request was first seen.
     pub started: Moment,
@@ -94,7 +91,6 @@ pub struct ActiveSwitchover {
 /// A failed attempt to disable writes for a switchover.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FailedAttempt {
-    /// The error message.
     pub why: String,
     /// The number of attempts that have blocked writes so far.
     pub tries: u32,
@@ -148,7 +144,6 @@ fn wait_or_refuse(
 /// An obstacle to a switchover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Obstacle {
-    /// A human-readable explanation.
     pub why: String,
     /// The obstacle is transient, so the switchover waits for it.
     pub passes: bool,

@@ -34,7 +34,6 @@ pub struct AckState<'a> {
     pub acknowledged: Option<Moment>,
     /// The send time of the heartbeat that is still waiting, if any.
     pub missing: Option<Moment>,
-    /// The primary's executed set.
     pub executed: &'a GtidSet,
 }
 

@@ -61,7 +61,6 @@ const READMIT_RETRY_DELAY: Duration = Duration::from_secs(15);
 pub struct Evictions {
     /// Sync set members without an agent, and since when.
     pub absent: BTreeMap<String, Moment>,
-    /// The eviction in progress.
     pub eviction: Option<Eviction>,
     /// The epoch and start time of the search for evictions that `topology` does not record.
     pub lock_search: Option<(u64, Moment)>,
@@ -70,9 +69,7 @@ pub struct Evictions {
 /// An eviction in progress. Steps completed in an earlier epoch do not count.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Eviction {
-    /// The member.
     pub member: String,
-    /// The epoch.
     pub epoch: u64,
     /// When locking the accounts was first requested, after the eviction was recorded.
     pub asked: Moment,

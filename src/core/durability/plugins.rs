@@ -38,7 +38,6 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Loading {
     /// When the current attempt was requested. `None` between attempts.
     pub asked: Option<Moment>,
-    /// The retry backoff.
     pub backoff: Backoff,
 }
 

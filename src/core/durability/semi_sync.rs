@@ -24,7 +24,6 @@ const MARKER_DELAY: Duration = Duration::from_secs(3);
 /// Maximum delay between markers.
 const MAX_MARKER_DELAY: Duration = Duration::from_secs(300);
 
-/// Updates the counters of received and missed acknowledgements.
 pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState) {
     let (Some(topology), Some(facts)) = (as_lossless_primary(ctx), ctx.facts()) else { return };
     let durability = &topology.record.durability;

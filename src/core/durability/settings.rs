@@ -142,7 +142,6 @@ fn leave_lossless(
     }
 }
 
-/// Changes the ack count.
 pub(crate) fn change_ack_count(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;

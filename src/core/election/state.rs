@@ -21,7 +21,6 @@ pub(super) const WAIT_SLICE: Duration = Duration::from_millis(500);
 pub struct Election {
     /// When this agent noticed that there is no primary.
     pub noticed: Moment,
-    /// Why the election started.
     pub cause: Reason,
     /// The previous primary.
     pub from: Option<String>,

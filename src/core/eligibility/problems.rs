@@ -33,7 +33,6 @@ const NO_PROGRESS: Duration = Duration::from_secs(30);
 /// What the eligibility of the local server depends on, besides its latest reading.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Eligibility {
-    /// The progress of the replication threads.
     pub progress: ReplicationProgress,
     /// When and why a promotion last failed to enable writes.
     pub write_enable_failure: Option<(Moment, String)>,

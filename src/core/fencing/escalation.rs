@@ -52,7 +52,6 @@ impl FenceStep {
 /// A fencing step and its deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScheduledStep {
-    /// The action.
     pub fence_step: FenceStep,
     /// The deadline, measured from the start of the fence.
     pub ends: Duration,

@@ -62,12 +62,10 @@ impl std::fmt::Display for Answer {
     }
 }
 
-/// The inputs of one step.
 #[derive(Debug, Clone)]
 pub struct GuardInputs {
     /// The lease, or `None` if no lease file from this boot has been seen.
     pub lease: Option<Lease>,
-    /// The marker.
     pub marker: Marker,
     /// The result of querying the server in this step, or `None` before the query.
     pub answer: Option<Answer>,
@@ -119,7 +117,6 @@ pub enum Action {
     },
 }
 
-/// A decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
     /// The stable id of the rule that matched.
@@ -128,7 +125,6 @@ pub struct Verdict {
     pub says: &'static str,
     /// Whether the guard cannot protect the server, which is logged as a warning.
     pub warns: bool,
-    /// The action to take.
     pub action: Action,
 }
 

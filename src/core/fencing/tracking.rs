@@ -49,13 +49,10 @@ use crate::model::time::Moment;
 /// The guard's report of its last fence. Cleared when the guard sees the server writable again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceReport {
-    /// The reason for the fence.
     pub reason: Reason,
-    /// The progress of the fence.
     pub state: FenceProgress,
 }
 
-/// The progress of the guard's fence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FenceProgress {
     /// In progress, with this deadline.
@@ -190,7 +187,6 @@ pub struct GuardReport {
 /// A mysqld that a fence killed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Killed {
-    /// When it was killed.
     pub at: Moment,
     /// The incarnation of the process.
     pub incarnation: String,

@@ -38,7 +38,6 @@ pub enum Outcome {
     Success,
     /// The server did not answer, or its storage is full or broken.
     Failure {
-        /// The error message.
         why: String,
     },
     /// The probe did not finish, but the server makes progress.
@@ -60,7 +59,6 @@ pub enum Outcome {
     },
     /// The server is alive but refuses the connection.
     Refused {
-        /// The error message.
         why: String,
     },
     /// The process that we watched has exited, or has closed all its sockets in order to exit.
@@ -78,7 +76,6 @@ pub enum Next {
     Retry,
 }
 
-/// The failure detector for one server.
 #[derive(Debug, Clone)]
 pub struct FailureDetector {
     config: Config,
@@ -113,13 +110,11 @@ impl FailureDetector {
         self.config = config;
     }
 
-    /// Returns the current health.
     #[must_use]
     pub fn health(&self) -> &Health {
         &self.health
     }
 
-    /// Returns the state of the mysqld process.
     #[must_use]
     pub fn process(&self) -> Process {
         self.process

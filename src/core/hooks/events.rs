@@ -28,7 +28,6 @@ pub enum Event {
 }
 
 impl Event {
-    /// Every event.
     pub const ALL: [Event; 5] =
         [Self::PrePromote, Self::PostPromote, Self::PostDemote, Self::Fenced, Self::FailoverFailed];
 
@@ -48,7 +47,6 @@ impl Event {
 /// A member, as passed to hooks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HookMember {
-    /// Its agent's name.
     pub name: String,
     /// `host:port`.
     pub address: String,
@@ -64,7 +62,6 @@ impl HookMember {
 /// A hook invocation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
-    /// The triggering event.
     pub event: Event,
     /// The current epoch, or the next one for `pre_promote`.
     pub epoch: u64,

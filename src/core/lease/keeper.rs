@@ -20,7 +20,6 @@ use crate::model::view::LocalLease;
 /// The ZooKeeper session in which all requests of an operation are sent.
 #[derive(Debug, Clone, Copy)]
 pub struct Connection {
-    /// The session's id.
     pub session: i64,
     /// The session timeout that ZooKeeper granted.
     pub granted: Duration,
@@ -31,7 +30,6 @@ pub struct Connection {
 pub struct LeaseNode {
     /// The record, or why it cannot be parsed.
     pub record: Result<Lease, String>,
-    /// The node's version.
     pub version: i32,
 }
 
@@ -47,7 +45,6 @@ pub type ReadResult = Result<Option<LeaseNode>, String>;
 
 /// A series of ZooKeeper requests that changes a [`Keeper`].
 pub trait Operation: Sized {
-    /// The result.
     type Output;
 
     /// Continues after [`Step::Read`].

@@ -21,17 +21,14 @@ pub enum Outcome {
         op: usize,
         /// Its node.
         path: Path,
-        /// The cause.
         why: Refusal,
     },
     /// The write may have been applied, or still may be. Call `Viewer::refresh_all` before doing anything else.
     Unknown {
-        /// The cause.
         why: String,
     },
     /// The write was never sent, or reading back showed that it was not applied.
     NotDone {
-        /// The cause.
         why: String,
     },
 }
@@ -68,7 +65,6 @@ pub enum Refusal {
     NoNode,
     /// Another client changed the node's version.
     BadVersion,
-    /// The node already exists.
     NodeExists,
     /// Permission denied: `zookeeper.auth` is missing or wrong.
     NoAuth,

@@ -15,7 +15,6 @@ const MASTER_VERSION: i32 = 0;
 /// A pause to record in the lease at the next renewal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PauseTerm {
-    /// Its operation id.
     pub operation: String,
     /// When the pause expires.
     pub until: Moment,
@@ -44,7 +43,6 @@ pub enum Renewal {
     NotHeld,
     /// The lease is definitely lost. [`Keeper::held`] is now `None`.
     Lost {
-        /// The cause.
         why: String,
     },
     /// An earlier session owns our `master` node. Renewals resume once a transaction recreates it and writes the lease.
@@ -52,12 +50,10 @@ pub enum Renewal {
     OtherSession,
     /// No response. The lease stays valid until it expires. The next renewal first resolves this one.
     Unknown {
-        /// The cause.
         why: String,
     },
     /// Definitely not applied. The lease stays valid until it expires.
     NotDone {
-        /// The cause.
         why: String,
     },
 }

@@ -27,9 +27,7 @@ use crate::model::time::Moment;
 /// The role of the published primary. Its state lasts for one term.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Primary {
-    /// Maintenance of the sync set.
     pub sync: SyncState,
-    /// Evictions of absent members.
     pub evictions: Evictions,
     /// Members without a server report, and since when.
     pub quiet: BTreeMap<String, Moment>,

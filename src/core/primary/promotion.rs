@@ -31,9 +31,7 @@ const FENCE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The role between claiming `master` and being published as the primary.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Promotion {
-    /// Its epoch.
     epoch: u64,
-    /// The reason for the promotion.
     cause: Reason,
     /// The previous primary.
     from: Option<String>,
@@ -121,7 +119,6 @@ impl Promotion {
     }
 }
 
-/// The stages of a promotion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     /// This agent holds `master`.

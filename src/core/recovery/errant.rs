@@ -15,7 +15,6 @@ const MAX_ERRANT_HEARTBEATS: u64 = 100;
 /// Errant transactions on the local server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Diverged {
-    /// The errant GTIDs.
     pub extra: GtidSet,
     /// When they were detected.
     pub since: Moment,

@@ -47,10 +47,8 @@ use crate::model::snapshot::ClusterSnapshot;
 /// Maximum replication lag of a clone donor, in milliseconds.
 const DONOR_LAG_MS: u64 = 30_000;
 
-/// A pending clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingClone<'a> {
-    /// The operation id.
     pub operation: &'a str,
     /// The required donor, if any.
     pub from: Option<&'a str>,

@@ -58,7 +58,6 @@ const MAX_UNIT_STATE_AGE: Duration = Duration::from_secs(10);
 pub struct Restart {
     /// When this agent noticed it.
     pub since: Moment,
-    /// The backoff for starting the unit.
     pub backoff: Backoff,
 }
 

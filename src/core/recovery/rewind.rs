@@ -93,7 +93,6 @@ pub struct FormerIncarnation {
 /// Distinguishes a file from others that had the same path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileId {
-    /// The inode.
     pub inode: u64,
     /// The creation time, in nanoseconds since the Unix epoch.
     pub born: u64,
@@ -102,7 +101,6 @@ pub struct FileId {
 /// `state_dir/started_on`: the newest binlog file when `prestart` last let mysqld start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartedOn {
-    /// Its path.
     pub path: String,
     /// The file's identity, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -112,7 +110,6 @@ pub struct StartedOn {
 /// The conditions under which an incarnation was last the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteConditions {
-    /// The epoch.
     pub epoch: u64,
     /// `topology` said `lossless`, not degraded.
     pub lossless: bool,
@@ -131,7 +128,6 @@ pub struct Tail {
     pub transactions: Vec<Transaction>,
     /// The end offset of the last complete transaction. Only a partial transaction can follow.
     pub whole: u64,
-    /// The file's length.
     pub length: u64,
 }
 
@@ -144,7 +140,6 @@ pub struct Transaction {
     pub gtid: GtidSet,
     /// The new primary lacks it.
     pub missing: bool,
-    /// How it ends.
     pub ending: Ending,
 }
 
@@ -167,11 +162,8 @@ pub const XA_SINCE: (u16, u16, u16) = (8, 0, 30);
 /// A decision not to rewind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoRewind {
-    /// The deciding rule.
     pub rule: RewindRule,
-    /// The category.
     pub kind: NoRewindKind,
-    /// A human-readable explanation.
     pub why: String,
 }
 
@@ -191,13 +183,11 @@ pub enum NoRewindKind {
 }
 
 impl NoRewind {
-    /// Reports that there is nothing to roll back.
     #[must_use]
     pub fn nothing(rule: RewindRule, why: impl Into<String>) -> Self {
         Self { rule, kind: NoRewindKind::Nothing, why: why.into() }
     }
 
-    /// Reports that a rewind cannot be proven safe.
     #[must_use]
     pub fn refused(rule: RewindRule, why: impl Into<String>) -> Self {
         Self { rule, kind: NoRewindKind::Refused, why: why.into() }
@@ -320,7 +310,6 @@ pub struct Cut {
     pub whole: u64,
     /// The transactions to roll back.
     pub gtids: GtidSet,
-    /// The number of transactions.
     pub count: usize,
 }
 

@@ -31,18 +31,14 @@ pub enum TakeoverProgress {
 /// The server that took over.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewPrimary {
-    /// Its agent's name.
     pub name: String,
-    /// Its MySQL address.
     pub address: String,
-    /// Its `server_uuid`.
     pub server_uuid: String,
 }
 
 /// Our server, which is down.
 #[derive(Debug, Clone, Copy)]
 pub struct DownServer<'a> {
-    /// Our agent's name.
     pub name: &'a str,
     /// What the agent last persisted about the server.
     pub seen: &'a LastSeen,

@@ -22,7 +22,6 @@ pub struct Replica {
 /// An attempt to change the replication source.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SourceChange {
-    /// The new source.
     pub source: String,
     /// The local server's incarnation.
     pub incarnation: String,
@@ -54,9 +53,7 @@ pub struct Comparison {
 /// A replication repair in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repair {
-    /// The problem to repair.
     pub fault: ReplicationFault,
-    /// The retry backoff.
     pub backoff: Backoff,
 }
 

@@ -56,7 +56,6 @@ pub(super) fn unavailable(ctx: &Context<'_>) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::Unhealthy, text))
 }
 
-/// A replica's steady state.
 pub(super) fn maintain(
     ctx: &Context<'_>,
     replica: &mut Replica,

@@ -24,9 +24,7 @@ const MAX_CYCLE_AGE: Duration = Duration::from_secs(5);
 /// A snapshot of the last control loop cycle.
 #[derive(Debug, Clone)]
 pub struct LoopSnapshot {
-    /// The cycle's inputs.
     pub view: View,
-    /// The cycle's decision.
     pub decision: Decision,
     /// When the cycle ran.
     pub at: Moment,
@@ -51,7 +49,6 @@ fn window(own: &NodeConfig) -> Duration {
     own.heartbeat_interval + own.heartbeat_timeout * 3
 }
 
-/// The inputs of a health check.
 #[derive(Debug, Clone, Copy)]
 pub struct HealthCheck<'a> {
     /// The last control loop cycle.

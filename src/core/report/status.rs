@@ -21,7 +21,6 @@ use crate::model::snapshot::{ClusterSnapshot, Node};
 /// A snapshot of the cluster, as printed by `status --json`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Status {
-    /// The cluster's name.
     pub cluster: String,
     /// True if there are no problems.
     pub healthy: bool,
@@ -49,10 +48,8 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
 }
 
-/// One server.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct MemberStatus {
-    /// Its agent's name.
     pub name: String,
     /// The server's `host:port`.
     pub address: String,
