@@ -67,8 +67,8 @@ fn several_writable(ctx: &Context<'_>) -> Option<Outcome> {
     let outcome = Outcome::wait(Role::Unknown, Reason::TwoWritableServers, text.clone());
     // Only the writable servers' agents exit. The others continue once the problem is fixed. Publish that we are
     // writable first, or the other writable server would not know and would adopt the set.
-    let told = ctx.agent(ctx.me()).is_some_and(is_writable);
-    Some(if ctx.writable() && told { outcome.act(Action::Refuse(text)) } else { outcome })
+    let published = ctx.agent(ctx.me()).is_some_and(is_writable);
+    Some(if ctx.writable() && published { outcome.act(Action::Refuse(text)) } else { outcome })
 }
 
 /// Adopts the replica set if this server is writable and others replicate from it.
@@ -82,27 +82,27 @@ fn adopt(ctx: &Context<'_>, state: &mut Unadopted, local: &mut LocalState) -> Op
              hint: run RESET REPLICA ALL if it is the primary, otherwise SET GLOBAL super_read_only=ON";
         return Some(Outcome::wait(Role::Unknown, Reason::TwoWritableServers, text));
     }
-    let followers: Vec<&AgentRecord> =
+    let replicas: Vec<&AgentRecord> =
         ctx.others().filter(|agent| topology::follows(agent, &facts.server_uuid)).collect();
-    if followers.is_empty() {
+    if replicas.is_empty() {
         let text = "this server is writable but has no replica with an agent; \
              hint: start the replicas' agents, or run 'mysql-ha-agent bootstrap' for a new cluster";
         return Some(Outcome::wait(Role::Unknown, Reason::NothingFollows, text));
     }
     // Give the agents of connected replicas one session timeout to appear, so that the first `topology` is complete.
     // Later ones join afterwards.
-    let (since, granted) = ctx.connected()?;
-    let known = |uuid: &String| {
-        followers.iter().any(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == *uuid))
+    let (since, session_timeout) = ctx.connected()?;
+    let has_agent = |uuid: &String| {
+        replicas.iter().any(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == *uuid))
     };
-    let unknown = facts.replicas.iter().filter(|uuid| !known(uuid)).count();
-    if unknown > 0 && ctx.now < since + granted {
-        let text = format!("adoption is waiting for the agents of connected replicas ({unknown} missing)");
+    let missing = facts.replicas.iter().filter(|uuid| !has_agent(uuid)).count();
+    if missing > 0 && ctx.now < since + session_timeout {
+        let text = format!("adoption is waiting for the agents of connected replicas ({missing} missing)");
         return Some(Outcome::wait(Role::Unknown, Reason::WaitingForAdoption, text).urgent());
     }
     local.opened_incarnation = Some(facts.incarnation.clone());
     state.adopting = Some(ctx.now);
-    let text = format!("adopting the replica set with this server as primary (replicas: {})", followers.len());
+    let text = format!("adopting the replica set with this server as primary (replicas: {})", replicas.len());
     Some(
         Outcome::wait(Role::Unknown, Reason::Adopted, text)
             .write(Purpose::Adopt, adoption_ops(ctx, Reason::Adopted)?)

@@ -21,19 +21,19 @@ pub struct Backoff {
     /// The earliest time of the next attempt.
     next: Moment,
     /// When the fault was last observed.
-    seen: Moment,
+    last_failure: Moment,
 }
 
 impl Backoff {
-    /// Starts a backoff for a fault seen at `now`. The first attempt is due after `patience`.
+    /// Starts a backoff for a fault seen at `now`. The first attempt is due after `initial_delay`.
     #[must_use]
-    pub fn new(now: Moment, patience: Duration) -> Self {
-        Self { tries: 0, next: now + patience, seen: now }
+    pub fn new(now: Moment, initial_delay: Duration) -> Self {
+        Self { tries: 0, next: now + initial_delay, last_failure: now }
     }
 
     /// Records that the fault persists.
     pub fn record_fault(&mut self, now: Moment) {
-        self.seen = now;
+        self.last_failure = now;
     }
 
     /// Returns the time until the next attempt, or `None` if it is due.
@@ -42,12 +42,15 @@ impl Backoff {
         (now < self.next).then(|| self.next.since(now))
     }
 
-    /// Records an attempt and returns its number. `first` is the base of the exponential delay.
-    pub fn count(&mut self, now: Moment, first: Duration) -> u32 {
+    /// Records an attempt and returns its number. `base_delay` is the base of the exponential delay.
+    pub fn count(&mut self, now: Moment, base_delay: Duration) -> u32 {
         self.tries = self.tries.saturating_add(1);
-        let pause =
-            if self.is_exhausted() { SLOW_RETRY_INTERVAL } else { first.saturating_mul(1 << self.tries.min(TRIES)) };
-        self.next = now + pause;
+        let delay = if self.is_exhausted() {
+            SLOW_RETRY_INTERVAL
+        } else {
+            base_delay.saturating_mul(1 << self.tries.min(TRIES))
+        };
+        self.next = now + delay;
         self.tries
     }
 
@@ -61,6 +64,6 @@ impl Backoff {
     /// so something an operator stops right afterwards gets the full initial delay.
     #[must_use]
     pub fn is_over(&self, now: Moment) -> bool {
-        self.tries == 0 || now.since(self.seen) > RESET_AFTER
+        self.tries == 0 || now.since(self.last_failure) > RESET_AFTER
     }
 }

@@ -24,7 +24,7 @@ pub struct Term<'a> {
     /// The `topology` of this epoch.
     pub topology: &'a Versioned<Topology>,
     /// The local lease, which may have expired.
-    pub held: &'a LocalLease,
+    pub lease: &'a LocalLease,
     /// The session timeout that ZooKeeper granted.
     pub ttl: Duration,
 }
@@ -41,8 +41,8 @@ impl<'a> Context<'a> {
     pub fn connected(&self) -> Option<(Moment, Duration)> {
         let snapshot = &self.view.snapshot;
         match snapshot.session {
-            Session::Connected { since, granted, id } if snapshot.complete => {
-                snapshot.agent_in(self.me(), id).map(|_| (since, granted))
+            Session::Connected { since, granted: session_timeout, id } if snapshot.complete => {
+                snapshot.agent_in(self.me(), id).map(|_| (since, session_timeout))
             }
             _ => None,
         }
@@ -93,8 +93,8 @@ impl<'a> Context<'a> {
     /// released (`docs/hazards.md#2-early-release`). Our statement that enables writes may still be in flight (case 12
     /// in [`crate::core::fencing::tracking`]).
     #[must_use]
-    pub fn stays_fenced(&self, held: &LocalLease) -> bool {
-        held.opened && self.view.server.opening.is_none_or(|until| self.facts_at() > Some(until))
+    pub fn stays_fenced(&self, lease: &LocalLease) -> bool {
+        lease.opened && self.view.server.opening.is_none_or(|until| self.facts_at() > Some(until))
     }
 
     /// Returns the `master` record if another agent holds it for the current epoch.
@@ -107,9 +107,10 @@ impl<'a> Context<'a> {
     /// Returns our term if we hold both `master` and the lease for the current epoch.
     #[must_use]
     pub fn term(&self) -> Option<Term<'a>> {
-        let (topology, held, (_, ttl)) = (self.topology()?, self.view.held.as_ref()?, self.connected()?);
-        let ours = self.own_master()?.record.epoch == topology.record.epoch && held.epoch == topology.record.epoch;
-        ours.then_some(Term { topology, held, ttl })
+        let (topology, lease, (_, ttl)) = (self.topology()?, self.view.held.as_ref()?, self.connected()?);
+        let is_current =
+            self.own_master()?.record.epoch == topology.record.epoch && lease.epoch == topology.record.epoch;
+        is_current.then_some(Term { topology, lease, ttl })
     }
 
     /// Returns whether mysqld is known to have exited.
@@ -145,7 +146,7 @@ impl<'a> Context<'a> {
     /// Returns our lease while it is usable. Fencing starts `fencing.budget` before it expires.
     #[must_use]
     pub fn lease(&self) -> Option<&'a LocalLease> {
-        self.view.held.as_ref().filter(|held| self.now + self.view.own.fencing_budget < held.until)
+        self.view.held.as_ref().filter(|lease| self.now + self.view.own.fencing_budget < lease.until)
     }
 
     /// Returns true if our server may be writable now, under its lease or the failsafe (`docs/protocol.md#failsafe`).
@@ -157,12 +158,12 @@ impl<'a> Context<'a> {
     /// Returns whether the lease allows writes, without relying on the failsafe.
     #[must_use]
     pub fn leased(&self) -> bool {
-        self.lease().is_some_and(|held| {
+        self.lease().is_some_and(|lease| {
             // An inherited lease has no epoch, so check instead that no other agent holds `master`.
-            let epoch_ours = |epoch: u64| {
-                if held.inherited { self.others_master().is_none() } else { epoch == held.epoch }
+            let is_our_epoch = |epoch: u64| {
+                if lease.inherited { self.others_master().is_none() } else { epoch == lease.epoch }
             };
-            held.opened && self.topology().is_none_or(|topology| epoch_ours(topology.record.epoch))
+            lease.opened && self.topology().is_none_or(|topology| is_our_epoch(topology.record.epoch))
         })
     }
 
@@ -176,11 +177,12 @@ impl<'a> Context<'a> {
     /// Returns `master` if an earlier session of this agent left it during the current boot.
     #[must_use]
     pub fn predecessors_master(&self) -> Option<&'a Versioned<Master>> {
-        let own = &self.view.own;
+        let config = &self.view.own;
         let master = self.view.snapshot.master.present()?;
         let record = &master.record;
-        let ours = record.name == own.name && record.boot_id == own.boot_id && Some(master.owner) != self.session_id();
-        ours.then_some(master)
+        let is_predecessor =
+            record.name == config.name && record.boot_id == config.boot_id && Some(master.owner) != self.session_id();
+        is_predecessor.then_some(master)
     }
 
     /// Returns `master` if another agent holds it.
@@ -222,8 +224,8 @@ impl<'a> Context<'a> {
         if self.was_never_opened() {
             durability.accept_any_boot();
         }
-        if let Some(unnamed) = self.last_writer().filter(|name| topology.last_writer.as_deref() != Some(*name)) {
-            durability.sync.retain(|name| name != unnamed);
+        if let Some(unpublished) = self.last_writer().filter(|name| topology.last_writer.as_deref() != Some(*name)) {
+            durability.sync.retain(|name| name != unpublished);
         }
         Some(durability)
     }
@@ -259,27 +261,27 @@ impl<'a> Context<'a> {
     /// Returns the records of the other registered agents.
     pub fn others(&self) -> impl Iterator<Item = &'a AgentRecord> {
         let me = self.me();
-        self.view.snapshot.agents.values().map(|seen| &seen.record).filter(move |agent| agent.name != me)
+        self.view.snapshot.agents.values().map(|node| &node.record).filter(move |agent| agent.name != me)
     }
 
     #[must_use]
     pub fn agent(&self, name: &str) -> Option<&'a AgentRecord> {
-        self.view.snapshot.agents.get(name).map(|seen| &seen.record)
+        self.view.snapshot.agents.get(name).map(|node| &node.record)
     }
 
     /// Returns whether a member is known to be in our zone.
     #[must_use]
     pub fn in_our_zone(&self, name: &str) -> bool {
-        let ours = self.view.own.zone.as_ref();
-        ours.is_some() && self.agent(name).is_some_and(|agent| agent.zone.as_ref() == ours)
+        let our_zone = self.view.own.zone.as_ref();
+        our_zone.is_some() && self.agent(name).is_some_and(|agent| agent.zone.as_ref() == our_zone)
     }
 
     /// Returns whether a member is known to be in another zone.
     #[must_use]
     pub fn in_another_zone(&self, name: &str) -> bool {
-        let ours = self.view.own.zone.as_ref();
-        let theirs = self.agent(name).and_then(|agent| agent.zone.as_ref());
-        ours.is_some() && theirs.is_some() && theirs != ours
+        let our_zone = self.view.own.zone.as_ref();
+        let their_zone = self.agent(name).and_then(|agent| agent.zone.as_ref());
+        our_zone.is_some() && their_zone.is_some() && their_zone != our_zone
     }
 
     /// Returns our election locks with their sequence numbers, lowest first.
@@ -297,31 +299,33 @@ impl<'a> Context<'a> {
 /// Returns until when acknowledged heartbeats allow writes regardless of the lease, or `None` if they do not.
 #[must_use]
 pub fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
-    let held = ctx.view.held.as_ref().filter(|held| held.opened && !held.inherited && !held.proof.is_zero())?;
+    let lease = ctx.view.held.as_ref().filter(|lease| lease.opened && !lease.inherited && !lease.proof.is_zero())?;
     let topology = &ctx.topology()?.record;
     let server = &ctx.view.server;
-    let beats = server.heartbeat.iter().chain(&server.earlier_heartbeats);
-    let beat = beats.take_while(|beat| beat.acknowledged_by.is_some()).find(|beat| is_acknowledged(topology, beat))?;
+    let heartbeats = server.heartbeat.iter().chain(&server.earlier_heartbeats);
+    let heartbeat = heartbeats
+        .take_while(|heartbeat| heartbeat.acknowledged_by.is_some())
+        .find(|heartbeat| is_acknowledged(topology, heartbeat))?;
     // An unlogged heartbeat returns without an acknowledgement.
     let logged = ctx.facts().is_none_or(|facts| facts.heartbeat_not_logged.is_none());
-    let counts = logged && ctx.view.own.failsafe && topology.epoch == held.epoch && ctx.others_master().is_none();
-    counts.then(|| beat.sent + lease_length(held.proof))
+    let applies = logged && ctx.view.own.failsafe && topology.epoch == lease.epoch && ctx.others_master().is_none();
+    applies.then(|| heartbeat.sent + lease_length(lease.proof))
 }
 
 /// Returns whether enough sync set members acknowledged the heartbeat in the current epoch.
-fn is_acknowledged(topology: &Topology, beat: &Heartbeat) -> bool {
+fn is_acknowledged(topology: &Topology, heartbeat: &Heartbeat) -> bool {
     let durability = &topology.durability;
     durability.mode == DurabilityMode::Lossless
         && !durability.degraded
         && !durability.sync.is_empty()
-        && beat.epoch == topology.epoch
-        && member_acks(topology, beat) >= durability.ack_count()
+        && heartbeat.epoch == topology.epoch
+        && member_acks(topology, heartbeat) >= durability.ack_count()
 }
 
 /// How many members of the sync set have certainly acknowledged the heartbeat.
-pub(super) fn member_acks(topology: &Topology, beat: &Heartbeat) -> u32 {
-    let unmanaged = beat.ack_senders.iter().filter(|id| !in_sync_set(topology, id)).count();
-    beat.acknowledged_by.unwrap_or(0).saturating_sub(saturate(unmanaged))
+pub(super) fn member_acks(topology: &Topology, heartbeat: &Heartbeat) -> u32 {
+    let unmanaged = heartbeat.ack_senders.iter().filter(|id| !in_sync_set(topology, id)).count();
+    heartbeat.acknowledged_by.unwrap_or(0).saturating_sub(saturate(unmanaged))
 }
 
 pub(super) fn in_sync_set(topology: &Topology, uuid: &str) -> bool {

@@ -84,27 +84,27 @@ pub struct Receiver {
     /// Since when this agent has kept the thread stopped.
     pub frozen: Frozen,
     /// Reachability checks of a primary that has stopped renewing its lease.
-    pub early: Option<ReachabilityChecks>,
+    pub reachability: Option<ReachabilityChecks>,
 }
 
 /// Tracks when the received set last grew, on the local clock. Growth shows that the primary is alive.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Growth {
-    seen: Option<(GtidSet, Moment)>,
+    latest: Option<(GtidSet, Moment)>,
     grew: Option<Moment>,
 }
 
 impl Growth {
     /// Processes a reading that started at `at`.
     pub fn note(&mut self, received: impl FnOnce() -> GtidSet, at: Moment) {
-        if self.seen.as_ref().is_some_and(|(_, seen)| *seen >= at) {
+        if self.latest.as_ref().is_some_and(|(_, latest)| *latest >= at) {
             return;
         }
         let received = received();
-        if self.seen.as_ref().is_some_and(|(before, _)| *before != received) {
+        if self.latest.as_ref().is_some_and(|(before, _)| *before != received) {
             self.grew = Some(at);
         }
-        self.seen = Some((received, at));
+        self.latest = Some((received, at));
     }
 
     /// Returns when the set last grew, or `None` if it has not since the agent started.
@@ -134,28 +134,31 @@ pub struct ReachabilityChecks {
     /// The number of consecutive failed checks before that one.
     pub missed: u32,
     /// Whether the primary was unreachable, so that the IO thread stays stopped for this lease version.
-    pub silent: bool,
+    pub unreachable: bool,
     /// Whether that was decided without a ZooKeeper session. If so, it can also be undone without one.
-    pub blind: bool,
+    pub without_session: bool,
 }
 
 /// Returns the failsafe window to record in our lease, or zero if the failsafe does not apply.
 pub(super) fn length(ctx: &Context<'_>) -> Duration {
-    let own = &ctx.view.own;
+    let config = &ctx.view.own;
     let lossless = ctx.topology().is_some_and(|topology| topology.record.durability.mode == DurabilityMode::Lossless);
-    let (true, true, Some((_, granted))) = (own.failsafe, lossless, ctx.connected()) else { return Duration::ZERO };
-    failsafe_window(granted, own.heartbeat_interval, own.heartbeat_timeout, own.fencing_budget).unwrap_or_default()
+    let (true, true, Some((_, session_timeout))) = (config.failsafe, lossless, ctx.connected()) else {
+        return Duration::ZERO;
+    };
+    failsafe_window(session_timeout, config.heartbeat_interval, config.heartbeat_timeout, config.fencing_budget)
+        .unwrap_or_default()
 }
 
 /// Returns `proof_ms` for a claim. It covers the window of the old primary too, which may still be writable.
-pub(super) fn claimed(ctx: &Context<'_>) -> u64 {
+pub(super) fn window_for_claim(ctx: &Context<'_>) -> u64 {
     let replaced = ctx.lease_node().filter(|lease| !lease.record.released).map_or(0, |lease| lease.record.proof_ms);
     milliseconds(length(ctx)).max(replaced)
 }
 
 /// Returns when the lease holder's failsafe window ends, according to the votes. The caller must also wait for the
 /// lease to expire.
-pub(super) fn over_at(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Moment {
+pub(super) fn window_end(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Moment {
     let Some(lease) = ctx.lease_node().filter(|lease| !lease.record.released && lease.record.proof_ms > 0) else {
         return Moment(0);
     };
@@ -163,18 +166,18 @@ pub(super) fn over_at(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Moment {
     if ctx.last_writer().is_some_and(|last| counted.iter().any(|(_, lock)| lock.record.name == last)) {
         return Moment(0);
     }
-    let proof = Duration::from_millis(lease.record.proof_ms);
-    let Some(durability) = &ctx.counted_by() else { return ctx.now + proof };
+    let window = Duration::from_millis(lease.record.proof_ms);
+    let Some(durability) = &ctx.counted_by() else { return ctx.now + window };
     // In a forced promotion, members that did not vote keep acknowledging until they see the claim and change their
     // source (found by simulation).
     if quorum::quorum_missing(counted, durability, None).is_some() {
-        return ctx.now + proof + ctx.view.own.op_timeout * 2;
+        return ctx.now + window + ctx.view.own.op_timeout * 2;
     }
-    let frozen = counted
+    let stop_times = counted
         .iter()
         .filter(|(_, lock)| durability.sync.contains(&lock.record.name))
         .map(|(_, lock)| lock.first_seen - Duration::from_millis(lock.record.frozen_ms));
-    frozen.max().unwrap_or(ctx.now) + proof
+    stop_times.max().unwrap_or(ctx.now) + window
 }
 
 /// Returns how long the local IO thread is known to have been stopped.
@@ -182,7 +185,7 @@ pub(super) fn io_stopped_for(ctx: &Context<'_>, receiver: &Receiver) -> Duration
     receiver.frozen.since.as_ref().map_or(Duration::ZERO, |(since, _)| ctx.now.since(*since))
 }
 
-/// Before a decision, records  whether the primary has entered the failsafe.
+/// Before a decision, records whether the primary has entered the failsafe.
 pub(super) fn note(ctx: &Context<'_>, state: &mut FailsafeState) {
     if ctx.lease().is_none() && ctx.may_write() && ctx.writable() {
         state.entered_at.get_or_insert(ctx.now);
@@ -202,16 +205,16 @@ pub(super) fn observe_receiver(ctx: &Context<'_>, receiver: &mut Receiver) {
 
 fn record_io_stopped(ctx: &Context<'_>, frozen: &mut Frozen) {
     let Some((facts, at)) = &ctx.view.server.facts else { return };
-    let runs = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
-    if runs {
+    let running = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
+    if running {
         frozen.thawed = frozen.thawed.max(Some(*at));
     }
-    let lives = |(since, incarnation): &(Moment, String)| {
+    let is_valid = |(since, incarnation): &(Moment, String)| {
         !ctx.reading_is_stale()
             && *incarnation == facts.incarnation
             && frozen.thawed.is_none_or(|thawed| thawed < *since)
     };
-    if frozen.since.as_ref().is_some_and(|since| !lives(since)) {
+    if frozen.since.as_ref().is_some_and(|since| !is_valid(since)) {
         frozen.since = None;
         // A restarted server or thread needs a new stop.
         frozen.thawed = frozen.thawed.max(Some(ctx.now));

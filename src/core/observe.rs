@@ -26,9 +26,9 @@ use crate::model::view::{LocalLease, View};
 
 /// Strips a decision of everything that has an effect.
 pub(super) fn report_only(mut decision: Decision) -> Decision {
-    let would: Vec<String> = decision.outcome.actions.drain(..).map(|action| describe(&action)).collect();
-    let said = if would.is_empty() { "nothing".to_owned() } else { would.join(", ") };
-    decision.outcome.detail = format!("observe mode; would do: {said}; decision: {}", decision.outcome.detail);
+    let actions: Vec<String> = decision.outcome.actions.drain(..).map(|action| describe(&action)).collect();
+    let summary = if actions.is_empty() { "nothing".to_owned() } else { actions.join(", ") };
+    decision.outcome.detail = format!("observe mode; would do: {summary}; decision: {}", decision.outcome.detail);
     // No action runs, so there is no result to poll for.
     decision.outcome.urgent = false;
     Decision {
@@ -63,30 +63,32 @@ pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now:
     if view.snapshot.topology != Node::Absent {
         return None;
     }
-    let agents: Vec<&AgentRecord> = view.snapshot.agents.values().map(|seen| &seen.record).collect();
+    let agents: Vec<&AgentRecord> = view.snapshot.agents.values().map(|versioned| &versioned.record).collect();
     let writable: Vec<&AgentRecord> =
         agents.iter().copied().filter(|agent| agent.server.as_ref().is_some_and(|server| server.writable)).collect();
     if let [primary] = writable[..] {
         // Rebuild each time, because some agents report late. Members stay after their agent disappears.
         let (epoch, members) = match &*simulated {
-            Some(known) if known.primary.as_ref() == Some(&primary.name) => (known.epoch, known.members.clone()),
-            known => (known.as_ref().map_or(1, |known| known.epoch + 1), BTreeMap::new()),
+            Some(previous) if previous.primary.as_ref() == Some(&primary.name) => {
+                (previous.epoch, previous.members.clone())
+            }
+            previous => (previous.as_ref().map_or(1, |previous| previous.epoch + 1), BTreeMap::new()),
         };
         *simulated = adopted(view, primary, &agents, epoch, members).or(simulated.take());
     }
     let mut topology = simulated.clone()?;
     let name = topology.primary.clone()?;
     // Assume that the accounts are recorded. Otherwise recording them would be the only action ever reported.
-    let told = |agent: &&AgentRecord| Some((agent.name.clone(), eviction::reported_users(agent)??));
-    topology.durability.accounts = agents.iter().filter(|agent| agent.name != name).filter_map(told).collect();
+    let accounts_of = |agent: &&AgentRecord| Some((agent.name.clone(), eviction::reported_users(agent)??));
+    topology.durability.accounts = agents.iter().filter(|agent| agent.name != name).filter_map(accounts_of).collect();
     let mut next = view.clone();
-    let mine = name == view.own.name;
+    let is_primary = name == view.own.name;
     // A failed primary's agent may still be running, so check the health that it reports.
     let alive =
         agents.iter().any(|agent| agent.name == name && agent.server.as_ref().is_some_and(|server| server.healthy));
-    if alive || mine {
+    if alive || is_primary {
         let owner = match view.snapshot.session {
-            Session::Connected { id, .. } if mine => id,
+            Session::Connected { id, .. } if is_primary => id,
             _ => 0,
         };
         let member = topology.members.get(&name)?;
@@ -98,10 +100,10 @@ pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now:
             boot_id: view.own.boot_id.clone(),
             instance: view.own.instance.clone(),
         };
-        next.snapshot.master = Node::Present(seen(master, owner, now));
-        next.snapshot.lease = Node::Present(seen(just_renewed(&name, topology.epoch, view), 0, now));
+        next.snapshot.master = Node::Present(versioned(master, owner, now));
+        next.snapshot.lease = Node::Present(versioned(just_renewed(&name, topology.epoch, view), 0, now));
         let until = now + view.own.cooldown.max(view.own.fencing_budget * 4);
-        next.held = mine.then_some(LocalLease {
+        next.held = is_primary.then_some(LocalLease {
             epoch: topology.epoch,
             until,
             opened: true,
@@ -112,7 +114,7 @@ pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now:
         topology.primary = None;
         topology.reason = Reason::MysqlDown;
     }
-    next.snapshot.topology = Node::Present(seen(topology, 0, now));
+    next.snapshot.topology = Node::Present(versioned(topology, 0, now));
     Some(next)
 }
 
@@ -132,7 +134,7 @@ fn just_renewed(name: &str, epoch: u64, view: &View) -> Lease {
     }
 }
 
-fn seen<T>(record: T, owner: i64, now: Moment) -> Versioned<T> {
+fn versioned<T>(record: T, owner: i64, now: Moment) -> Versioned<T> {
     Versioned { record, version: 0, owner, created: 0, first_seen: now }
 }
 

@@ -15,34 +15,34 @@ pub(super) fn own_master(ctx: &Context<'_>, epoch: u64) -> Option<Master> {
 }
 
 /// Returns our `master` node with an explicit `server_uuid`.
-pub(super) fn master_of(own: &NodeConfig, epoch: u64, server_uuid: String) -> Master {
+pub(super) fn master_of(config: &NodeConfig, epoch: u64, server_uuid: String) -> Master {
     Master {
-        name: own.name.clone(),
+        name: config.name.clone(),
         epoch,
-        address: own.address.clone(),
+        address: config.address.clone(),
         server_uuid,
-        boot_id: own.boot_id.clone(),
-        instance: own.instance.clone(),
+        boot_id: config.boot_id.clone(),
+        instance: config.instance.clone(),
     }
 }
 
 /// Returns the renewed lease, with our session's granted timeout as its TTL unless paused. `session_timeout` may have
 /// changed across a restart, and the old TTL could then expire between renewals.
 pub(super) fn next_lease(ctx: &Context<'_>) -> Option<Lease> {
-    let (_, granted) = ctx.connected()?;
+    let (_, session_timeout) = ctx.connected()?;
     let lease = &ctx.lease_node()?.record;
-    let ttl_ms = if lease.paused.is_some() { lease.ttl_ms } else { milliseconds(granted) };
+    let ttl_ms = if lease.paused.is_some() { lease.ttl_ms } else { milliseconds(session_timeout) };
     Some(Lease { sequence: lease.sequence + 1, ttl_ms, ..lease.clone() })
 }
 
 /// Returns a new lease for this server. The watermark is our executed set, which later candidates must have.
 pub(super) fn own_lease(ctx: &Context<'_>, epoch: u64, opened: bool) -> Option<Lease> {
-    let (_, granted) = ctx.connected()?;
+    let (_, session_timeout) = ctx.connected()?;
     Some(Lease {
         name: ctx.me().to_owned(),
         epoch,
         sequence: 0,
-        ttl_ms: u64::try_from(granted.as_millis()).unwrap_or(u64::MAX),
+        ttl_ms: u64::try_from(session_timeout.as_millis()).unwrap_or(u64::MAX),
         proof_ms: milliseconds(failsafe::length(ctx)),
         opened,
         watermark: ctx.facts()?.executed.clone(),
@@ -56,7 +56,7 @@ pub(super) fn own_lease(ctx: &Context<'_>, epoch: u64, opened: bool) -> Option<L
 /// Returns a write that replaces only the observed version of `lease`, or creates the node.
 pub(super) fn write_lease(ctx: &Context<'_>, lease: Lease) -> Op {
     match ctx.lease_node() {
-        Some(seen) => Op::Set(Path::Lease, Record::Lease(lease), seen.version),
+        Some(node) => Op::Set(Path::Lease, Record::Lease(lease), node.version),
         None => Op::Create(Path::Lease, Record::Lease(lease)),
     }
 }
@@ -64,7 +64,7 @@ pub(super) fn write_lease(ctx: &Context<'_>, lease: Lease) -> Op {
 /// Returns the lease for a claim. If no wait is needed it is already `opened`, which saves a renewal.
 pub(super) fn claim_lease(ctx: &Context<'_>, epoch: u64, wait_until: Moment) -> Option<Lease> {
     let lease = own_lease(ctx, epoch, ctx.now >= wait_until)?;
-    Some(Lease { proof_ms: failsafe::claimed(ctx), ..lease })
+    Some(Lease { proof_ms: failsafe::window_for_claim(ctx), ..lease })
 }
 
 /// Gives up the role. `proven` means that this server had writes enabled and is now certainly read-only or dead
@@ -80,8 +80,8 @@ pub(super) fn release_ops(
     let mut ops = vec![Op::set_topology(next, topology.version), Op::Delete(Path::Master, master.version)];
     // A dead or killed mysqld (perhaps still stuck in disk I/O) restarts writable unless read-only is persisted. In
     // that case let the lease expire, and fence the server when it returns.
-    let ends = ctx.exited() || ctx.view.server.termination.is_some();
-    if proven && (!ends || ctx.facts().is_some_and(|facts| facts.persisted_read_only)) {
+    let terminated = ctx.exited() || ctx.view.server.termination.is_some();
+    if proven && (!terminated || ctx.facts().is_some_and(|facts| facts.persisted_read_only)) {
         ops.push(released_lease(ctx)?);
     }
     Some(ops)

@@ -118,8 +118,8 @@ pub(super) fn pause_requested(ctx: &Context<'_>) -> bool {
 pub(super) fn paused(ctx: &Context<'_>) -> Option<String> {
     let lease = &ctx.lease_node()?.record;
     let operation = lease.paused.as_ref()?;
-    let asked = ctx.view.snapshot.pause.present().filter(|pause| pause.record.operation == *operation);
-    match asked {
+    let request = ctx.view.snapshot.pause.present().filter(|pause| pause.record.operation == *operation);
+    match request {
         // A lease released during a pause has no expiry. Use the pause's, or elections would be blocked forever.
         Some(pause) if paused_lease(ctx) || (lease.released && !is_over(ctx, pause)) => {
             Some(describe(lease, Some(&pause.record)))
@@ -146,7 +146,7 @@ pub(super) fn describe(lease: &Lease, pause: Option<&Pause>) -> String {
 
 /// Returns what prevents an automatic promotion of this server, if anything. Manual promotions ignore it.
 pub(super) fn promotion_blocker(ctx: &Context<'_>, epochs: &Epochs) -> Option<Blocker> {
-    let own = &ctx.view.own;
+    let config = &ctx.view.own;
     if let Some(why) = paused(ctx) {
         return Some((Reason::Paused, why));
     }
@@ -164,7 +164,7 @@ pub(super) fn promotion_blocker(ctx: &Context<'_>, epochs: &Epochs) -> Option<Bl
             (Reason::ReadOnlyByHand, text)
         });
     }
-    if own.mode == Mode::Manual {
+    if config.mode == Mode::Manual {
         let text = "failover.mode is manual; hint: mysql-ha-agent promote NAME".to_owned();
         return Some((Reason::NotAutomatic, text));
     }
@@ -182,33 +182,33 @@ pub(super) fn cooldown_left(ctx: &Context<'_>, epochs: &Epochs) -> Option<Durati
     let opened = epochs.opened.as_ref()?;
     // The cooldown guards against faults that move with the primary role. Skip it after a manual fence, and if the
     // primary served few or no writes: it could not enable them, or failed before it was published.
-    let unnamed = ctx.last_writer() != topology.last_writer.as_deref();
+    let unpublished = ctx.last_writer() != topology.last_writer.as_deref();
     let given_up = matches!(topology.reason, Reason::FencedByHand | Reason::CannotOpen);
-    let at_once = topology.primary.is_none() && (unnamed || given_up);
+    let exempt = topology.primary.is_none() && (unpublished || given_up);
     let left = (opened.at + ctx.view.own.cooldown).until(ctx.now);
-    (opened.failover && !at_once && !left.is_zero()).then_some(left)
+    (opened.failover && !exempt && !left.is_zero()).then_some(left)
 }
 
 /// Records when this agent first sees that an epoch has enabled writes.
 pub(super) fn record_opened_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
     let Some(topology) = ctx.connected().and_then(|_| ctx.topology()) else { return };
     let topology = &topology.record;
-    let known = epochs.opened.as_ref();
+    let previous = epochs.opened.as_ref();
     // A winner that died before it was published still recorded `opened` in its lease.
     let lease = ctx.lease_node().map(|lease| &lease.record);
-    let unnamed = lease.filter(|lease| lease.opened && lease.epoch == topology.epoch).map(|lease| &lease.name);
-    let who = topology.primary.as_ref().or(unnamed);
-    if known.is_some_and(|known| known.epoch >= topology.epoch || who.is_none()) {
+    let unpublished = lease.filter(|lease| lease.opened && lease.epoch == topology.epoch).map(|lease| &lease.name);
+    let primary = topology.primary.as_ref().or(unpublished);
+    if previous.is_some_and(|previous| previous.epoch >= topology.epoch || primary.is_none()) {
         return;
     }
     // If the primary is already lost, `reason` describes that loss. The epoch may then have begun with a failover.
     let failover = topology.reason.is_failover();
-    let same = who.is_some() && known.is_some_and(|known| who == Some(&known.primary));
+    let same_primary = primary.is_some() && previous.is_some_and(|previous| primary == Some(&previous.primary));
     epochs.opened = Some(OpenedEpoch {
         epoch: topology.epoch,
-        primary: who.cloned().unwrap_or_default(),
+        primary: primary.cloned().unwrap_or_default(),
         at: ctx.now,
-        failover: failover && !same,
+        failover: failover && !same_primary,
     });
 }
 
@@ -248,12 +248,12 @@ pub(super) fn acknowledge(ctx: &Context<'_>, recorded: Option<&PauseTerm>) -> Op
     let lease = ctx.lease_node().filter(|lease| lease.record.name == ctx.me() && !lease.record.released);
     lease.and_then(|lease| {
         let pause = ctx.view.snapshot.pause.present()?;
-        let asked = end_of(pause);
+        let requested_end = end_of(pause);
         // If the previous agent process recorded this pause, continue with the remaining time.
-        let carried = lease.record.paused.as_ref() == Some(&pause.record.operation);
-        let until = if carried { asked.min(ctx.lease_over_at()) } else { asked };
-        let known = recorded.filter(|known| known.operation == pause.record.operation);
-        let until = known.map_or(until, |known| known.until);
+        let in_lease = lease.record.paused.as_ref() == Some(&pause.record.operation);
+        let until = if in_lease { requested_end.min(ctx.lease_over_at()) } else { requested_end };
+        let current = recorded.filter(|current| current.operation == pause.record.operation);
+        let until = current.map_or(until, |current| current.until);
         (ctx.now < until).then(|| PauseTerm { operation: pause.record.operation.clone(), until })
     })
 }

@@ -24,13 +24,13 @@ pub type Lock<'a> = (i64, &'a Versioned<Vote>);
 /// Returns the valid votes for this `topology` version, lowest sequence first. If a candidate has requeued and has
 /// several locks, only the highest counts.
 pub(super) fn counted<'a>(locks: impl DoubleEndedIterator<Item = Lock<'a>>, topology_version: i32) -> Vec<Lock<'a>> {
-    let mut seen = BTreeSet::new();
+    let mut voters = BTreeSet::new();
     let mut counted: Vec<Lock<'a>> = locks
         .rev()
         // A member that voted under an earlier version may have acknowledged commits since
         // (`docs/hazards.md#3-stale-votes`).
         .filter(|(_, lock)| lock.record.frozen && lock.record.topology_version == topology_version)
-        .filter(|(_, lock)| seen.insert(lock.record.name.clone()))
+        .filter(|(_, lock)| voters.insert(lock.record.name.clone()))
         .collect();
     counted.reverse();
     counted
@@ -107,26 +107,26 @@ pub(super) fn sync_set_votes(counted: &[Lock<'_>], durability: &Durability) -> u
 
 /// Describes the votes that were rejected because of their incarnation, with a hint.
 fn not_counted(counted: &[Lock<'_>], durability: &Durability, last_writer: Option<&str>) -> Option<String> {
-    let asked = |name: &String| durability.sync.contains(name) || last_writer == Some(name);
-    let all: Vec<&str> = counted
+    let is_relevant = |name: &String| durability.sync.contains(name) || last_writer == Some(name);
+    let rejected: Vec<&str> = counted
         .iter()
         .map(|(_, lock)| &lock.record)
-        .filter(|vote| asked(&vote.name) && !durability.retains_all(&vote.name, &vote.incarnation))
+        .filter(|vote| is_relevant(&vote.name) && !durability.retains_all(&vote.name, &vote.incarnation))
         .map(|vote| vote.name.as_str())
         .collect();
-    if all.is_empty() {
+    if rejected.is_empty() {
         return None;
     }
-    let helps = match last_writer {
-        Some(name) if !all.contains(&name) => {
+    let advice = match last_writer {
+        Some(name) if !rejected.contains(&name) => {
             format!("bring the last primary ({name}) back or, if it is permanently lost")
         }
         _ => "as a last resort".to_owned(),
     };
     Some(format!(
         "; not counted: {} (may have lost acknowledged writes in a reboot or restore); \
-         hint: {helps}, run 'promote NAME --allow-data-loss'",
-        all.join(", ")
+         hint: {advice}, run 'promote NAME --allow-data-loss'",
+        rejected.join(", ")
     ))
 }
 
@@ -148,7 +148,7 @@ pub struct Ranking<'a> {
 }
 
 impl<'a> Ranking<'a> {
-    /// Returns an agent's standing. `no_ops` are ignored, because they say nothing about who is ahead.
+    /// Returns an agent's ranking. `no_ops` are ignored, because they say nothing about who is ahead.
     #[must_use]
     pub fn of(agent: &'a AgentRecord, no_ops: &GtidSet) -> Option<Self> {
         let received = agent.server.as_ref()?.received().subtract(no_ops);
@@ -156,7 +156,7 @@ impl<'a> Ranking<'a> {
     }
 
     fn is_ahead_of(&self, other: &Ranking<'_>) -> bool {
-        let key = |s: &Ranking<'_>| (s.priority > 0, s.received.count(), s.priority);
+        let key = |ranking: &Ranking<'_>| (ranking.priority > 0, ranking.received.count(), ranking.priority);
         key(self).cmp(&key(other)).then_with(|| other.name.cmp(self.name)).is_gt()
     }
 }
@@ -211,9 +211,9 @@ mod tests {
 
     #[test]
     fn stale_and_unfrozen_votes_do_not_count() {
-        let mut melted = vote("c", 9, 4);
-        melted.record.frozen = false;
-        let all = [vote("a", 9, 3), vote("b", 9, 4), melted];
+        let mut receiving = vote("c", 9, 4);
+        receiving.record.frozen = false;
+        let all = [vote("a", 9, 3), vote("b", 9, 4), receiving];
         let locks: Vec<Lock<'_>> = all.iter().enumerate().map(|(at, lock)| (at as i64, lock)).collect();
         let counted = counted(locks.into_iter(), 4);
         assert_eq!(counted.iter().map(|(_, l)| l.record.name.as_str()).collect::<Vec<_>>(), ["b"]);
@@ -253,9 +253,9 @@ mod tests {
     fn interleaving_07_vote_from_another_incarnation_does_not_count() {
         let all = [vote("b", 5, 4), vote("c", 7, 4)];
         let locks: Vec<Lock<'_>> = all.iter().enumerate().map(|(at, lock)| (at as i64, lock)).collect();
-        let in_incarnations = |lives: &[(&str, &str)]| {
+        let in_incarnations = |entries: &[(&str, &str)]| {
             let incarnations =
-                lives.iter().map(|(name, incarnation)| ((*name).to_owned(), (*incarnation).to_owned())).collect();
+                entries.iter().map(|(name, incarnation)| ((*name).to_owned(), (*incarnation).to_owned())).collect();
             Durability { incarnations, ..lossless(&["b", "c"], 1) }
         };
         assert_eq!(quorum_missing(&locks, &in_incarnations(&[("b", "life"), ("c", "life")]), Some("a")), None);
@@ -278,12 +278,9 @@ mod tests {
 
     #[test]
     fn rank_orders_by_received_then_priority_then_name() {
-        let standing = |name, priority, n| Ranking { name, priority, received: format!("{A}:1-{n}").parse().unwrap() };
-        let me = standing("b", 100, 5);
-        assert_eq!(
-            rank(&me, &[standing("a", 100, 5), standing("c", 200, 5), standing("d", 1, 6), standing("e", 0, 9)]),
-            3
-        );
-        assert_eq!(rank(&me, &[standing("c", 100, 5)]), 0);
+        let ranking = |name, priority, n| Ranking { name, priority, received: format!("{A}:1-{n}").parse().unwrap() };
+        let me = ranking("b", 100, 5);
+        assert_eq!(rank(&me, &[ranking("a", 100, 5), ranking("c", 200, 5), ranking("d", 1, 6), ranking("e", 0, 9)]), 3);
+        assert_eq!(rank(&me, &[ranking("c", 100, 5)]), 0);
     }
 }

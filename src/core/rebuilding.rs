@@ -29,9 +29,9 @@ pub struct Rebuilding {
 }
 
 impl Rebuilding {
-    pub fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState, copy: &CloneRecord) -> Ruling {
+    pub fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState, record: &CloneRecord) -> Ruling {
         try_rule!(Rule::StartAfterClone, restart::after_clone(ctx, &mut local.restart));
-        monitor(ctx, self, &mut local.cloning, copy).by(Rule::MonitorClone)
+        monitor(ctx, self, &mut local.cloning, record).by(Rule::MonitorClone)
     }
 }
 
@@ -47,19 +47,21 @@ enum Phase<'a> {
     Broken(String),
 }
 
-fn phase<'a>(ctx: &Context<'a>, last: Option<&Attempt>, copy: &CloneRecord) -> Phase<'a> {
-    let seen = ctx.view.server.cloning.as_ref().filter(|_| ctx.healthy());
-    let Some(begun) = seen.filter(|seen| seen.said.began != copy.before) else {
-        return phase_before_start(ctx, last, copy);
+fn phase<'a>(ctx: &Context<'a>, last: Option<&Attempt>, record: &CloneRecord) -> Phase<'a> {
+    let progress = ctx.view.server.cloning.as_ref().filter(|_| ctx.healthy());
+    let Some(current) = progress.filter(|progress| progress.said.began != record.before) else {
+        return phase_before_start(ctx, last, record);
     };
-    match begun.said.state {
+    match current.said.state {
         CloneState::Completed => Phase::Complete,
-        CloneState::InProgress if begun.said.running && begun.incarnation == copy.incarnation => Phase::Running(begun),
+        CloneState::InProgress if current.said.running && current.incarnation == record.incarnation => {
+            Phase::Running(current)
+        }
         CloneState::InProgress => Phase::Broken("mysqld exited during the clone".to_owned()),
-        CloneState::None if begun.said.error.is_empty() => {
+        CloneState::None if current.said.error.is_empty() => {
             Phase::Broken("this server has no record of the clone".to_owned())
         }
-        CloneState::Failed | CloneState::None => Phase::Broken(begun.said.error.clone()),
+        CloneState::Failed | CloneState::None => Phase::Broken(current.said.error.clone()),
     }
 }
 
@@ -84,66 +86,68 @@ fn phase_before_start<'a>(ctx: &Context<'a>, last: Option<&Attempt>, copy: &Clon
 }
 
 /// Drives an unfinished clone to completion, and keeps the server out of elections and replication meanwhile.
-fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>, copy: &CloneRecord) -> Outcome {
+fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>, record: &CloneRecord) -> Outcome {
     if let Some((sequence, lock)) = ctx.own_locks().next() {
         let text = "a clone is replacing this server's data; withdrawing its vote";
         let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
         return clone::waiting(text).write(Purpose::Withdraw, ops).urgent();
     }
-    let from = &copy.donor;
-    let now = phase(ctx, last.as_ref(), copy);
-    if !matches!(now, Phase::Broken(_)) {
+    let donor = &record.donor;
+    let current_phase = phase(ctx, last.as_ref(), record);
+    if !matches!(current_phase, Phase::Broken(_)) {
         state.failed_at = None;
     }
-    match now {
-        Phase::Beginning => clone::waiting(format!("starting to clone from {from}")),
+    match current_phase {
+        Phase::Beginning => clone::waiting(format!("starting to clone from {donor}")),
         Phase::Unknown if ctx.exited() => {
             let agent_may_start = ctx.view.own.service_unit.is_some() && ctx.member().is_some();
             let when = if agent_may_start { " only if it stays down" } else { "; the agent will not start it" };
             clone::waiting(format!(
-                "cloning from {from}: mysqld has exited, which is normal at the end of a clone; \
+                "cloning from {donor}: mysqld has exited, which is normal at the end of a clone; \
                  hint: start mysqld on {}{when}",
                 ctx.me()
             ))
         }
-        Phase::Unknown => clone::waiting(format!("cloning from {from}: waiting for the local MySQL server to respond")),
-        Phase::Running(seen) => report_progress(ctx, copy, seen),
+        Phase::Unknown => {
+            clone::waiting(format!("cloning from {donor}: waiting for the local MySQL server to respond"))
+        }
+        Phase::Running(progress) => report_progress(ctx, record, progress),
         Phase::Complete => {
-            let text = format!("the clone from {from} is complete; resetting the cloned replication channel");
-            let operation = copy.operation.clone();
+            let text = format!("the clone from {donor} is complete; resetting the cloned replication channel");
+            let operation = record.operation.clone();
             clone::waiting(text).mysql(MysqlAction::ForgetCopied { operation }).urgent()
         }
-        Phase::Broken(why) => handle_failure(ctx, state, last, copy, &why),
+        Phase::Broken(why) => handle_failure(ctx, state, last, record, &why),
     }
 }
 
 /// Hands a clone that failed at `since` over to an operator. The report ([`crate::core::report::agent_record`]) is
 /// delayed, because a completed clone can look failed until mysqld exits.
-fn left_to_operator(ctx: &Context<'_>, since: Moment, text: String) -> Outcome {
+fn await_operator(ctx: &Context<'_>, since: Moment, text: String) -> Outcome {
     let reason = if ctx.now.since(since) < RETRY_DELAY { Reason::Rebuilding } else { Reason::WaitingForRejoin };
     Outcome::wait(Role::Replica, reason, text)
 }
 
-fn report_progress(ctx: &Context<'_>, copy: &CloneRecord, seen: &CloneProgress) -> Outcome {
-    let percent = match seen.said.of {
+fn report_progress(ctx: &Context<'_>, record: &CloneRecord, progress: &CloneProgress) -> Outcome {
+    let percent = match progress.said.of {
         0 => String::new(),
-        of => format!(", {} %", seen.said.bytes.min(of) * 100 / of),
+        of => format!(", {} %", progress.said.bytes.min(of) * 100 / of),
     };
-    let megabytes = seen.said.bytes / 1_000_000;
+    let megabytes = progress.said.bytes / 1_000_000;
     // The stage is empty until the first one starts.
-    let stage = if seen.said.stage.is_empty() { String::new() } else { format!("{}, ", seen.said.stage) };
-    let attempt = numbered(copy.attempt);
-    let text = format!("cloning from {} ({stage}{megabytes} MB{percent}; {attempt})", copy.donor);
-    let server = ctx.agent(&copy.donor).and_then(|agent| agent.server.as_ref());
-    let donor_fails = server.is_none_or(|server| !server.healthy);
-    if donor_fails && ctx.now.since(seen.grew) > STALL_TIMEOUT {
+    let stage = if progress.said.stage.is_empty() { String::new() } else { format!("{}, ", progress.said.stage) };
+    let attempt = describe_attempt(record.attempt);
+    let text = format!("cloning from {} ({stage}{megabytes} MB{percent}; {attempt})", record.donor);
+    let server = ctx.agent(&record.donor).and_then(|agent| agent.server.as_ref());
+    let donor_is_down = server.is_none_or(|server| !server.healthy);
+    if donor_is_down && ctx.now.since(progress.grew) > STALL_TIMEOUT {
         let text = format!("{text}: aborting, because the donor is unavailable and the transfer has stalled");
         return clone::waiting(text).mysql(MysqlAction::EndCopy);
     }
     clone::waiting(text)
 }
 
-fn numbered(attempt: u32) -> String {
+fn describe_attempt(attempt: u32) -> String {
     match attempt {
         ..=ATTEMPTS => format!("attempt {attempt} of {ATTEMPTS}"),
         _ => format!("attempt {attempt}"),
@@ -154,84 +158,89 @@ fn handle_failure(
     ctx: &Context<'_>,
     state: &mut Rebuilding,
     last: &mut Option<Attempt>,
-    copy: &CloneRecord,
+    record: &CloneRecord,
     why: &str,
 ) -> Outcome {
     let server = &ctx.view.server;
-    let what = format!("the clone from {} failed ({}): {why}", copy.donor, numbered(copy.attempt));
+    let failure_text = format!("the clone from {} failed ({}): {why}", record.donor, describe_attempt(record.attempt));
     let since = *state.failed_at.get_or_insert(ctx.now);
     // A new manual request resets the attempt count.
-    let again = server.rejoin.as_ref().filter(|request| request.clone && request.operation != copy.operation);
-    if let Some(outcome) = handle_restored_backup(ctx, copy, since, &what).filter(|_| again.is_none()) {
+    let new_request = server.rejoin.as_ref().filter(|request| request.clone && request.operation != record.operation);
+    if let Some(outcome) = handle_restored_backup(ctx, record, since, &failure_text).filter(|_| new_request.is_none()) {
         return outcome;
     }
-    let drops = |seen: &CloneProgress| seen.said.began != copy.before && seen.said.dropped;
-    let dropped = copy.dropped || server.cloning.as_ref().is_some_and(drops);
+    let has_dropped = |progress: &CloneProgress| progress.said.began != record.before && progress.said.dropped;
+    let dropped = record.dropped || server.cloning.as_ref().is_some_and(has_dropped);
     // Data restored since then has not been dropped.
-    let dropped = dropped && !preconditions::holds_other_data(server, copy);
-    let (operation, from) = match again {
+    let dropped = dropped && !preconditions::holds_other_data(server, record);
+    let (operation, from) = match new_request {
         Some(request) => (request.operation.as_str(), request.from.as_deref()),
-        None => (copy.operation.as_str(), copy.from.as_deref()),
+        None => (record.operation.as_str(), record.from.as_deref()),
     };
-    let next = if again.is_some() { 1 } else { copy.attempt + 1 };
+    let next = if new_request.is_some() { 1 } else { record.attempt + 1 };
     if next > ATTEMPTS {
         if !dropped {
-            let detail = format!("gave up, and this server's data is unchanged; {what}");
+            let detail = format!("gave up, and this server's data is unchanged; {failure_text}");
             return clone::waiting(detail.clone()).act(clone::finish(operation, false, detail));
         }
         // If the state file is unreadable, the data may be good. Only an operator may discard it.
-        let unknown = copy.incarnation.is_empty();
+        let unknown = record.incarnation.is_empty();
         if unknown || ctx.now.since(since) < SLOW_RETRY_DELAY {
             let tries = if unknown { "" } else { ", retrying every 10 minutes" };
             let text = with_hint(
-                &format!("gave up, and this server's data is gone{tries}; {what}"),
+                &format!("gave up, and this server's data is gone{tries}; {failure_text}"),
                 &format!(
                     "fix the cause and run 'rejoin --clone' on {}, or restore a backup and run 'rejoin \
                      --data-complete'",
                     ctx.me()
                 ),
             );
-            return left_to_operator(ctx, since, text);
+            return await_operator(ctx, since, text);
         }
     }
-    let (text, urgent) = match preconditions::donor(ctx, from, Some(&copy.donor)) {
-        Err(none) => (join(&what, &format!("waiting for a donor: {none}")), None),
+    let (text, retry_donor) = match preconditions::donor(ctx, from, Some(&record.donor)) {
+        Err(reason) => (join(&failure_text, &format!("waiting for a donor: {reason}")), None),
         Ok(_) if ctx.facts().is_none_or(|facts| !facts.super_read_only) => {
-            (format!("cannot retry until this server is read-only; {what}"), None)
+            (format!("cannot retry until this server is read-only; {failure_text}"), None)
         }
         Ok(donor) if ctx.now.since(since) < RETRY_DELAY || failed_just_now(ctx) => {
-            (format!("retrying from {} shortly; {what}", donor.name), None)
+            (format!("retrying from {} shortly; {failure_text}", donor.name), None)
         }
-        Ok(donor) => (format!("retrying from {}; {what}", donor.name), Some(donor)),
+        Ok(donor) => (format!("retrying from {}; {failure_text}", donor.name), Some(donor)),
     };
-    match urgent {
+    match retry_donor {
         None => clone::waiting(text),
         Some(donor) => {
             clone::record_attempt(ctx, last, operation, next);
             // Attempts are numbered per request, and a new request supersedes the old one.
-            clone::waiting(text).mysql(preconditions::begin(donor, operation, from, next, dropped)).urgent()
+            clone::waiting(text).mysql(preconditions::clone_action(donor, operation, from, next, dropped)).urgent()
         }
     }
 }
 
 /// Handles a backup restored after a failed clone. Only an operator may accept or discard it.
-fn handle_restored_backup(ctx: &Context<'_>, copy: &CloneRecord, since: Moment, what: &str) -> Option<Outcome> {
+fn handle_restored_backup(
+    ctx: &Context<'_>,
+    record: &CloneRecord,
+    since: Moment,
+    failure_text: &str,
+) -> Option<Outcome> {
     let server = &ctx.view.server;
-    let said = server.rejoin.as_ref().is_some_and(|request| request.data_complete);
+    let declared_complete = server.rejoin.as_ref().is_some_and(|request| request.data_complete);
     // A server without any GTIDs cannot be complete, even with `--data-complete`.
-    if said && ctx.facts().is_some_and(|facts| !facts.executed.is_empty()) {
-        let detail = format!("clone cancelled by --data-complete; {what}");
-        return Some(clone::waiting(detail.clone()).act(clone::finish(&copy.operation, false, detail)));
+    if declared_complete && ctx.facts().is_some_and(|facts| !facts.executed.is_empty()) {
+        let detail = format!("clone cancelled by --data-complete; {failure_text}");
+        return Some(clone::waiting(detail.clone()).act(clone::finish(&record.operation, false, detail)));
     }
-    preconditions::holds_other_data(server, copy).then(|| {
+    preconditions::holds_other_data(server, record).then(|| {
         let text = with_hint(
-            &format!("this server has data that did not come from the clone; {what}"),
+            &format!("this server has data that did not come from the clone; {failure_text}"),
             &format!(
                 "run 'rejoin --data-complete' on {} to keep a complete backup, or 'rejoin --clone' to discard it",
                 ctx.me()
             ),
         );
-        left_to_operator(ctx, since, text)
+        await_operator(ctx, since, text)
     })
 }
 

@@ -19,22 +19,22 @@ pub(super) fn after_failsafe(ctx: &Context<'_>) -> Option<Outcome> {
     let topology = ctx.topology()?;
     let lease = ctx.lease_node()?;
     let record = &lease.record;
-    let ours = record.name == ctx.me()
+    let holds_lease = record.name == ctx.me()
         && record.epoch == topology.record.epoch
         && record.opened
         && !record.released
         && record.paused.is_none()
         && record.proof_ms > 0
         && ctx.last_writer() == Some(ctx.me());
-    let old = ctx.predecessors_master();
+    let old_master = ctx.predecessors_master();
     // If `master` and the lease survived, only the session was lost. P1 handles that without rewriting `topology`.
-    let lost = ctx.view.snapshot.master.present().is_none() || (old.is_some() && !ctx.leased());
-    if !ours || !lost || !ctx.may_write() || !ctx.writable() {
+    let lost = ctx.view.snapshot.master.present().is_none() || (old_master.is_some() && !ctx.leased());
+    if !holds_lease || !lost || !ctx.may_write() || !ctx.writable() {
         return None;
     }
     let next = Lease { proof_ms: milliseconds(failsafe::length(ctx)), ..next_lease(ctx)? };
     let mut ops = vec![Op::set_topology(topology::reclaimed(&topology.record, ctx), topology.version)];
-    ops.extend(old.map(|master| Op::Delete(Path::Master, master.version)));
+    ops.extend(old_master.map(|master| Op::Delete(Path::Master, master.version)));
     ops.push(Op::Create(Path::Master, Record::Master(own_master(ctx, topology.record.epoch)?)));
     ops.push(Op::Set(Path::Lease, Record::Lease(next), lease.version));
     let text = "ZooKeeper is available again; recreating the master node in the same epoch";
@@ -46,14 +46,15 @@ pub(super) fn after_restart(ctx: &Context<'_>) -> Option<Outcome> {
     let master = ctx.predecessors_master()?;
     let topology = ctx.topology()?;
     let lease = ctx.lease_node()?;
-    let ours = lease.record.name == ctx.me() && lease.record.epoch == topology.record.epoch && !lease.record.released;
-    if !ours || master.record.epoch != topology.record.epoch || ctx.now >= ctx.lease_over_at() {
+    let holds_lease =
+        lease.record.name == ctx.me() && lease.record.epoch == topology.record.epoch && !lease.record.released;
+    if !holds_lease || master.record.epoch != topology.record.epoch || ctx.now >= ctx.lease_over_at() {
         return None;
     }
     // A rejected login or a slow server must not cause a failover. Reuse the UUID recorded earlier in this boot.
     let refused =
         ctx.facts().is_none() && matches!(ctx.view.server.health, Health::Unreachable { .. } | Health::Slow { .. });
-    let own = match refused {
+    let new_master = match refused {
         true => master_of(&ctx.view.own, topology.record.epoch, master.record.server_uuid.clone()),
         false => own_master(ctx, topology.record.epoch)?,
     };
@@ -69,7 +70,7 @@ pub(super) fn after_restart(ctx: &Context<'_>) -> Option<Outcome> {
                 // The versions ensure that no other epoch has begun and that the lease was not renewed.
                 Op::Check(Path::Topology, topology.version),
                 Op::Delete(Path::Master, master.version),
-                Op::Create(Path::Master, Record::Master(own)),
+                Op::Create(Path::Master, Record::Master(new_master)),
                 Op::Set(Path::Lease, Record::Lease(next_lease(ctx)?), lease.version),
             ],
         )
@@ -83,8 +84,8 @@ pub(super) fn during_pause(ctx: &Context<'_>) -> Option<Outcome> {
     ctx.member()?;
     let topology = ctx.topology()?;
     let lease = ctx.lease_node().filter(|lease| lease.record.name == ctx.me())?;
-    let ours = policy::paused_lease(ctx) && lease.record.epoch == topology.record.epoch;
-    if !ours || ctx.view.snapshot.master.present().is_some() {
+    let holds_lease = policy::paused_lease(ctx) && lease.record.epoch == topology.record.epoch;
+    if !holds_lease || ctx.view.snapshot.master.present().is_some() {
         return None;
     }
     let ops = vec![

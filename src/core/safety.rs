@@ -14,10 +14,10 @@ use crate::model::time::Moment;
 
 /// Exits without changing anything if the agent cannot manage this server.
 pub(super) fn unsupported(ctx: &Context<'_>) -> Option<Outcome> {
-    let unsuited = || {
+    let bad_setting = || {
         problems::settings(ctx.facts()?, ctx.view.own.durability).into_iter().next().map(|ineligible| ineligible.why)
     };
-    let why = ctx.view.server.unsupported.clone().or_else(unsuited)?;
+    let why = ctx.view.server.unsupported.clone().or_else(bad_setting)?;
     let outcome = Outcome::wait(Role::Unknown, Reason::Unsupported, why.clone());
     // An existing member still needs its agent, to renew the lease or to fence.
     if ctx.member().is_some() { None } else { Some(outcome.act(Action::Refuse(why))) }
@@ -36,22 +36,23 @@ pub(super) fn duplicate_uuid(ctx: &Context<'_>) -> Option<Outcome> {
             .map(|(name, _)| name.clone())
     });
     let present = || {
-        let twin = ctx.others().find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == *uuid));
-        twin.map(|agent| agent.name.clone())
+        let duplicate =
+            ctx.others().find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == *uuid));
+        duplicate.map(|agent| agent.name.clone())
     };
     if ctx.member().is_some() && recorded.is_none() {
         return None; // the newcomer must exit instead
     }
-    let twin = recorded.or_else(present)?;
-    let copy = "stop mysqld, remove auto.cnf from the copied data directory, then start mysqld and the agent";
-    let hint = match ctx.agent(&twin) {
+    let duplicate = recorded.or_else(present)?;
+    let fix_copy = "stop mysqld, remove auto.cnf from the copied data directory, then start mysqld and the agent";
+    let hint = match ctx.agent(&duplicate) {
         Some(agent) if agent.boot_id == ctx.view.own.boot_id => {
             "two agents on one host manage the same server; stop one of them".to_owned()
         }
-        Some(_) => copy.to_owned(),
-        None => format!("if this server was renamed, set name: {twin} in agent.yaml; otherwise {copy}"),
+        Some(_) => fix_copy.to_owned(),
+        None => format!("if this server was renamed, set name: {duplicate} in agent.yaml; otherwise {fix_copy}"),
     };
-    let text = format!("server_uuid {uuid} is already used by {twin}; nothing was changed; hint: {hint}");
+    let text = format!("server_uuid {uuid} is already used by {duplicate}; nothing was changed; hint: {hint}");
     Some(Outcome::wait(Role::Unknown, Reason::DuplicateUuid, text.clone()).act(Action::Refuse(text)))
 }
 
@@ -84,7 +85,7 @@ pub(super) fn writable_without_lease(
     // may be a second agent on the lease holder's server. The lease must count before a new session registers the name,
     // because its first read may show a new epoch, which ends the failsafe.
 
-    let ours = ctx.view.own.managed || local.had_lease || (ctx.topology().is_some() && ctx.connected().is_some());
+    let managed = ctx.view.own.managed || local.had_lease || (ctx.topology().is_some() && ctx.connected().is_some());
     // `offline_mode` is not enough: CONNECTION_ADMIN accounts can still write, and commits waiting for semi-sync block
     // read-only until the fence escalates. Ignore a previous incarnation's facts, or we could kill a starting mysqld.
     let read_only = ctx.reading_is_stale() || ctx.facts().is_none_or(|facts| facts.super_read_only);
@@ -92,19 +93,19 @@ pub(super) fn writable_without_lease(
     let lifts = clone::may_clear_super_read_only(ctx, local.cloning.as_ref())
         || plugins::is_loading(ctx, local.loading.as_ref());
     let lifted = lifts && ctx.facts().is_some_and(|facts| facts.read_only);
-    if !ours || read_only || ctx.may_write() || lifted {
+    if !managed || read_only || ctx.may_write() || lifted {
         return None;
     }
-    if has_begun_epoch(ctx) || has_adopted(ctx, local, adopting) {
+    if started_current_epoch(ctx) || has_adopted(ctx, local, adopting) {
         let text = "started a new epoch; waiting for ZooKeeper to confirm the lease";
         return Some(Outcome::wait(Role::Primary, Reason::Adopted, text).urgent());
     }
     let (reason, why) = match (&ctx.view.held, ctx.topology()) {
-        (Some(held), Some(topology)) if held.epoch != topology.record.epoch => (
+        (Some(lease), Some(topology)) if lease.epoch != topology.record.epoch => (
             Reason::LeaseLost,
-            format!("epoch {} has started, but this agent's lease is for epoch {}", topology.record.epoch, held.epoch),
+            format!("epoch {} has started, but this agent's lease is for epoch {}", topology.record.epoch, lease.epoch),
         ),
-        (Some(held), _) if held.opened => (Reason::LeaseLost, "the lease could not be renewed in time".to_owned()),
+        (Some(lease), _) if lease.opened => (Reason::LeaseLost, "the lease could not be renewed in time".to_owned()),
         _ => (Reason::WritableWithoutLease, "the server is writable without a lease".to_owned()),
     };
     Some(
@@ -116,10 +117,12 @@ pub(super) fn writable_without_lease(
 ///
 /// The snapshot can show the new epoch before our write is confirmed, and a fence would then reject clients needlessly.
 /// Only our session can have created this `master`, and our previous lease is still valid.
-fn has_begun_epoch(ctx: &Context<'_>) -> bool {
+fn started_current_epoch(ctx: &Context<'_>) -> bool {
     let epoch = ctx.topology().map(|topology| topology.record.epoch);
-    let ours = ctx.own_master().map(|master| master.record.epoch);
-    epoch.is_some() && epoch == ours && ctx.lease().is_some_and(|held| held.opened && Some(held.epoch) < epoch)
+    let master_epoch = ctx.own_master().map(|master| master.record.epoch);
+    epoch.is_some()
+        && epoch == master_epoch
+        && ctx.lease().is_some_and(|lease| lease.opened && Some(lease.epoch) < epoch)
 }
 
 /// Returns true while a first adoption may be awaiting confirmation. The other members respect the lease it wrote.
@@ -134,14 +137,14 @@ pub(super) fn no_zookeeper(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
         return None;
     }
     Some(match ctx.lease() {
-        Some(held) if held.opened => Outcome::wait(
+        Some(lease) if lease.opened => Outcome::wait(
             Role::Primary,
             Reason::NoZookeeper,
             match &local.pause {
                 Some(_) => "paused: ZooKeeper is unavailable, but the primary stays writable".to_owned(),
                 None => format!(
                     "waiting for ZooKeeper; the lease allows writes for another {:.1} s; if it expires, {}",
-                    (held.until - ctx.view.own.fencing_budget).until(ctx.now).as_secs_f64(),
+                    (lease.until - ctx.view.own.fencing_budget).until(ctx.now).as_secs_f64(),
                     match failsafe_deadline(ctx) {
                         Some(_) => "writes continue while replicas acknowledge them (failover.failsafe)",
                         None => "the server is fenced",
@@ -191,9 +194,9 @@ pub(super) fn stray_master(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
         return None;
     }
     let epoch = ctx.topology().map(|topology| topology.record.epoch);
-    let ours =
-        ctx.view.held.as_ref().is_some_and(|held| Some(held.epoch) == epoch && master.record.epoch == held.epoch);
-    if ours {
+    let has_lease =
+        ctx.view.held.as_ref().is_some_and(|lease| Some(lease.epoch) == epoch && master.record.epoch == lease.epoch);
+    if has_lease {
         return None;
     }
     if may_still_hold_lease(ctx) {
@@ -224,10 +227,10 @@ pub(super) fn stray_master(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
 /// The reply to a claim, takeover or release may have been lost. The keeper drops its local lease before sending a
 /// release, and may have to repeat it. Removing `master` now would make the next primary wait for the full TTL.
 fn may_still_hold_lease(ctx: &Context<'_>) -> bool {
-    let own = &ctx.view.own;
+    let config = &ctx.view.own;
     let epoch = ctx.topology().map(|topology| topology.record.epoch);
-    let ours = |lease: &Lease| lease.name == own.name && Some(lease.epoch) == epoch && !lease.released;
+    let is_ours = |lease: &Lease| lease.name == config.name && Some(lease.epoch) == epoch && !lease.released;
     // Allow for that transaction and one renewal, each with a read to verify it.
-    let patience = (own.renew_interval + own.op_timeout) * 2;
-    ctx.lease_node().is_some_and(|lease| ours(&lease.record) && ctx.now < lease.first_seen + patience)
+    let timeout = (config.renew_interval + config.op_timeout) * 2;
+    ctx.lease_node().is_some_and(|lease| is_ours(&lease.record) && ctx.now < lease.first_seen + timeout)
 }

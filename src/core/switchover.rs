@@ -103,27 +103,28 @@ fn pending<'a>(ctx: &Context<'a>) -> Option<(&'a Versioned<SwitchoverRequest>, &
     ctx.own_master()?;
     let request = ctx.view.snapshot.switchover.present()?;
     let topology = ctx.topology()?;
-    let ours = request.record.progress == Progress::Requested && topology.record.primary.as_deref() == Some(ctx.me());
-    ours.then_some((request, topology))
+    let is_pending =
+        request.record.progress == Progress::Requested && topology.record.primary.as_deref() == Some(ctx.me());
+    is_pending.then_some((request, topology))
 }
 
-fn answer(seen: &Versioned<SwitchoverRequest>, progress: Progress, detail: String) -> Op {
-    let record = SwitchoverRequest { progress, detail, ..seen.record.clone() };
-    Op::Set(Path::Switchover, Record::Switchover(record), seen.version)
+fn answer(request: &Versioned<SwitchoverRequest>, progress: Progress, detail: String) -> Op {
+    let record = SwitchoverRequest { progress, detail, ..request.record.clone() };
+    Op::Set(Path::Switchover, Record::Switchover(record), request.version)
 }
 
 /// Ends a request as refused if writes were never blocked, and otherwise as rolled back.
-fn refuse(state: &mut Switchover, seen: &Versioned<SwitchoverRequest>, why: String) -> Outcome {
+fn refuse(state: &mut Switchover, request: &Versioned<SwitchoverRequest>, why: String) -> Outcome {
     let switch = state.switch.take();
     let tries = switch.as_ref().and_then(|switch| switch.failed.as_ref()).map_or(0, |failed| failed.tries);
-    // Keep the count so that a repeated answer is the same. `forget` clears it once the answer is visible.
+    // Keep the count so that a repeated answer is the same. `clear_if_finished` clears it once the answer is visible.
     state.switch = switch.filter(|_| tries > 0);
-    let (progress, reason, fence_report) = match tries {
+    let (progress, reason, verb) = match tries {
         0 => (Progress::Refused, Reason::SwitchoverRefused, "refused"),
         _ => (Progress::Undone, Reason::SwitchoverUndone, "rolled back"),
     };
-    Outcome::wait(Role::Primary, reason, format!("switchover to {} {fence_report}: {why}", seen.record.to))
-        .write(Purpose::Progress, vec![answer(seen, progress, why)])
+    Outcome::wait(Role::Primary, reason, format!("switchover to {} {verb}: {why}", request.record.to))
+        .write(Purpose::Progress, vec![answer(request, progress, why)])
         .urgent()
 }
 
@@ -131,13 +132,13 @@ fn refuse(state: &mut Switchover, seen: &Versioned<SwitchoverRequest>, why: Stri
 fn wait_or_refuse(
     ctx: &Context<'_>,
     state: &mut Switchover,
-    seen: &Versioned<SwitchoverRequest>,
+    request: &Versioned<SwitchoverRequest>,
     why: String,
 ) -> Outcome {
     if state.switch.as_ref().is_none_or(|switch| ctx.now >= switch.deadline) {
-        return refuse(state, seen, why);
+        return refuse(state, request, why);
     }
-    Outcome::wait(Role::Primary, Reason::Switchover, format!("switchover to {} is waiting: {why}", seen.record.to))
+    Outcome::wait(Role::Primary, Reason::Switchover, format!("switchover to {} is waiting: {why}", request.record.to))
         .urgent()
 }
 
@@ -152,9 +153,9 @@ pub struct Obstacle {
 /// Returns why `to` cannot take over now. Also used by `promote --dry-run`.
 #[must_use]
 pub fn obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<Obstacle> {
-    let lasting = |why| Obstacle { why, passes: false };
+    let permanent = |why| Obstacle { why, passes: false };
     permanent_obstacle(ctx, topology, to, allow_newer)
-        .map(lasting)
+        .map(permanent)
         .or_else(|| unclassified_errant(ctx, to))
         .or_else(|| not_replicating(ctx, topology, to))
 }
@@ -162,7 +163,7 @@ pub fn obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: b
 /// The target has extra transactions that its agent has not classified yet. It will report them as errant or as no-ops.
 /// Transactions too recent to show here are caught by the target itself, against the final set.
 fn unclassified_errant(ctx: &Context<'_>, to: &str) -> Option<Obstacle> {
-    let extra = topology::held_beyond_ours(ctx, to).filter(|extra| !extra.is_empty())?;
+    let extra = topology::extra_on_replica(ctx, to).filter(|extra| !extra.is_empty())?;
     Some(Obstacle { why: format!("{to} has {}", describe_errant(&extra)), passes: true })
 }
 
@@ -189,13 +190,14 @@ fn not_replicating(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<O
     if topology::follows(agent, &primary.server_uuid) && topology::receives(agent) {
         return None;
     }
-    let left_so = matches!(agent.reason, Reason::ReplicationBroken | Reason::WaitingForRejoin | Reason::Rebuilding);
+    let needs_operator =
+        matches!(agent.reason, Reason::ReplicationBroken | Reason::WaitingForRejoin | Reason::Rebuilding);
     // Quote its agent, since it may be receiving but not applying.
-    let why = match left_so {
+    let why = match needs_operator {
         true => format!("{to}: {}", agent.detail),
         false => format!("{to} is not replicating from the primary yet"),
     };
-    Some(Obstacle { why, passes: !left_so })
+    Some(Obstacle { why, passes: !needs_operator })
 }
 
 /// Returns the maximum lag of a caught-up target. Writing and observing a heartbeat each take up to one interval.
@@ -224,22 +226,22 @@ fn check_request(
     request: &Versioned<SwitchoverRequest>,
     topology: &Versioned<Topology>,
 ) -> Option<Outcome> {
-    let wanted = &request.record;
-    if wanted.epoch != topology.record.epoch || wanted.from != ctx.me() {
+    let record = &request.record;
+    if record.epoch != topology.record.epoch || record.from != ctx.me() {
         return Some(refuse(
             state,
             request,
-            format!("the request is for epoch {}, but the current epoch is {}", wanted.epoch, topology.record.epoch),
+            format!("the request is for epoch {}, but the current epoch is {}", record.epoch, topology.record.epoch),
         ));
     }
-    let known = state.switch.as_ref().is_some_and(|switch| switch.operation == wanted.operation);
+    let known = state.switch.as_ref().is_some_and(|switch| switch.operation == record.operation);
     if !known {
         state.switch = Some(ActiveSwitchover {
-            operation: wanted.operation.clone(),
-            to: wanted.to.clone(),
+            operation: record.operation.clone(),
+            to: record.to.clone(),
             started: ctx.now,
             // Count from first sight, so that a request made while we were not primary cannot run much later.
-            deadline: request.first_seen + Duration::from_millis(wanted.timeout_ms),
+            deadline: request.first_seen + Duration::from_millis(record.timeout_ms),
             preparing: None,
             closing: None,
             failed: None,
@@ -255,10 +257,10 @@ fn check_request(
         let why = failed.unwrap_or_else(|| format!("the primary {} is currently read-only", ctx.me()));
         return Some(refuse(state, request, why));
     }
-    if let Some(against) = obstacle(ctx, &topology.record, &wanted.to, wanted.allow_newer) {
-        return Some(match against.passes {
-            true => wait_or_refuse(ctx, state, request, against.why),
-            false => refuse(state, request, against.why),
+    if let Some(obstacle) = obstacle(ctx, &topology.record, &record.to, record.allow_newer) {
+        return Some(match obstacle.passes {
+            true => wait_or_refuse(ctx, state, request, obstacle.why),
+            false => refuse(state, request, obstacle.why),
         });
     }
     if let Some(outcome) = await_hook(ctx, state, request) {
@@ -282,12 +284,12 @@ fn check_request(
 
 /// Waits for the target's `pre_promote` hook while writes continue. Returns `None` if it approved or there is no hook.
 fn await_hook(ctx: &Context<'_>, state: &mut Switchover, request: &Versioned<SwitchoverRequest>) -> Option<Outcome> {
-    let (to, said) = (&request.record.to, ctx.agent(&request.record.to)?.pre_promote.as_ref()?);
-    if said.operation != request.record.operation {
+    let (to, result) = (&request.record.to, ctx.agent(&request.record.to)?.pre_promote.as_ref()?);
+    if result.operation != request.record.operation {
         let why = format!("hooks.pre_promote on {to} has not finished");
         return Some(wait_or_refuse(ctx, state, request, why));
     }
-    let why = format!("hooks.pre_promote on {to} refused the promotion: {}", said.refused.as_ref()?);
+    let why = format!("hooks.pre_promote on {to} refused the promotion: {}", result.refused.as_ref()?);
     Some(refuse(state, request, why))
 }
 
@@ -301,7 +303,7 @@ fn await_catch_up(
     // Require a probe taken after the request. A record published within one heartbeat interval may predate it.
     let fresh = switch.started + ctx.view.own.heartbeat_interval;
     let late = ctx.now >= switch.deadline;
-    if ctx.view.snapshot.agents.get(to).is_none_or(|seen| seen.first_seen <= fresh) && !late {
+    if ctx.view.snapshot.agents.get(to).is_none_or(|agent| agent.first_seen <= fresh) && !late {
         let text = format!("switchover: waiting for a status update from {to}");
         return Some(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent());
     }
@@ -327,7 +329,7 @@ pub(super) fn drain_clients(ctx: &Context<'_>, state: &mut Switchover) -> Option
     if switch.closing.is_some() || switch.failed.as_ref().is_some_and(|failed| ctx.now < failed.again) {
         return None;
     }
-    let says = |text: &str| {
+    let waiting = |text: &str| {
         let text = format!("switchover to {}: {text}", request.record.to);
         Some(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent())
     };
@@ -335,7 +337,8 @@ pub(super) fn drain_clients(ctx: &Context<'_>, state: &mut Switchover) -> Option
     match ctx.view.server.result_of(MysqlKind::LookBeforeClose, since) {
         // Once `closing` is set the check has passed, even if a later action replaced its result.
         None if !topology.record.closing => {
-            return says("checking for blocking sessions").map(|outcome| outcome.mysql(MysqlAction::LookBeforeClose));
+            return waiting("checking for blocking sessions")
+                .map(|outcome| outcome.mysql(MysqlAction::LookBeforeClose));
         }
         Some(Err(failure)) => {
             schedule_retry(switch, &failure.why, false, ctx.now);
@@ -344,9 +347,9 @@ pub(super) fn drain_clients(ctx: &Context<'_>, state: &mut Switchover) -> Option
         _ => {}
     }
     if !topology.record.closing {
-        return says("draining clients").map(|outcome| set_closing(outcome, topology, true));
+        return waiting("draining clients").map(|outcome| set_closing(outcome, topology, true));
     }
-    if ctx.now < topology.first_seen + DRAIN_TIME { says("waiting for clients to finish") } else { None }
+    if ctx.now < topology.first_seen + DRAIN_TIME { waiting("waiting for clients to finish") } else { None }
 }
 
 fn set_closing(outcome: Outcome, topology: &Versioned<Topology>, closing: bool) -> Outcome {
@@ -382,8 +385,8 @@ fn disable_writes(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> 
         let text = format!("switchover to {to}: retrying until the timeout: {}", failed.why);
         let outcome = Outcome::wait(Role::Primary, Reason::Switchover, text).urgent();
         // If the server is still read-only, writes must be enabled first. P11 then clears `closing`.
-        let may_come_back = topology.record.closing && ctx.writable();
-        return Some(if may_come_back { set_closing(outcome, topology, false) } else { outcome });
+        let may_release_clients = topology.record.closing && ctx.writable();
+        return Some(if may_release_clients { set_closing(outcome, topology, false) } else { outcome });
     }
     let limit = (switch.deadline.until(ctx.now) / 2).min(DISABLE_WRITES_TIMEOUT);
     let text = format!("switchover to {to}: disabling writes");
@@ -393,9 +396,9 @@ fn disable_writes(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> 
 /// Schedules another attempt. Writes and heartbeats continue until then. `touched` means that writes were blocked.
 fn schedule_retry(switch: &mut ActiveSwitchover, why: &str, touched: bool, now: Moment) {
     let before = switch.failed.as_ref().map_or(0, |failed| failed.tries);
-    let (tries, pause) = if touched { (before + 1, RETRY_DELAY) } else { (before, RECHECK_DELAY) };
+    let (tries, delay) = if touched { (before + 1, RETRY_DELAY) } else { (before, RECHECK_DELAY) };
     (switch.preparing, switch.closing) = (None, None);
-    switch.failed = Some(FailedAttempt { why: why.to_owned(), tries, again: now + pause });
+    switch.failed = Some(FailedAttempt { why: why.to_owned(), tries, again: now + delay });
 }
 
 /// Returns the final facts, read after the statement that disables writes has *returned*.
@@ -426,9 +429,9 @@ fn release(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> {
                 .urgent(),
         );
     }
-    let rest = switch.deadline.until(ctx.now);
+    let remaining = switch.deadline.until(ctx.now);
     // The others wait a little longer than we do, so a rollback needs no election.
-    let hold = rest + ctx.view.own.op_timeout * 2;
+    let hold = remaining + ctx.view.own.op_timeout * 2;
     let handover = Handover {
         operation: switch.operation.clone(),
         to: switch.to.clone(),
@@ -449,24 +452,24 @@ fn release(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> {
 /// Clears the state of a finished or abandoned switchover.
 pub(super) fn clear_if_finished(ctx: &Context<'_>, state: &mut Switchover) {
     let Some(switch) = &state.switch else { return };
-    let named = ctx.topology().is_some_and(|topology| topology.record.primary.as_deref() == Some(ctx.me()));
-    if !named && switch.closing.is_none() && ctx.own_master().is_some() {
+    let is_published = ctx.topology().is_some_and(|topology| topology.record.primary.as_deref() == Some(ctx.me()));
+    if !is_published && switch.closing.is_none() && ctx.own_master().is_some() {
         // The server became read-only for another reason, which rule P6 handles.
         state.switch = None;
         return;
     }
     let request = ctx.view.snapshot.switchover.record();
-    let over = request.is_none_or(|request| {
+    let finished = request.is_none_or(|request| {
         request.operation != switch.operation
             || matches!(request.progress, Progress::Done | Progress::Refused | Progress::Undone)
     });
-    if over {
+    if finished {
         // Disconnect clients only now, so that they find the new primary at once and do not slow its promotion.
-        let another = ctx
+        let has_successor = ctx
             .topology()
             .is_some_and(|topology| topology.record.primary.as_deref().is_some_and(|primary| primary != ctx.me()));
-        let to_end = another && switch.closing.is_some() && ctx.view.own.kill_connections;
-        state.demoted_at = to_end.then_some(ctx.now);
+        let disconnect = has_successor && switch.closing.is_some() && ctx.view.own.kill_connections;
+        state.demoted_at = disconnect.then_some(ctx.now);
         state.switch = None;
     }
 }

@@ -14,28 +14,28 @@ use crate::model::time::Moment;
 
 /// Returns the first topology of a running replica set, with this server as the primary.
 pub(super) fn adopted(ctx: &Context<'_>, reason: Reason) -> Option<Topology> {
-    let own = &ctx.view.own;
+    let config = &ctx.view.own;
     let facts = ctx.facts()?;
     let mut members: BTreeMap<String, Member> = ctx
         .others()
         .filter_map(|agent| Some((agent.name.clone(), replica_member(agent, &facts.server_uuid)?)))
         .collect();
-    members.insert(own.name.clone(), own_member(ctx, MemberState::ReadWrite)?);
+    members.insert(config.name.clone(), own_member(ctx, MemberState::ReadWrite)?);
     let mut topology = Topology {
         format: Topology::FORMAT,
-        cluster: own.cluster.clone(),
+        cluster: config.cluster.clone(),
         // If an earlier `topology` was deleted, continue from its lease. Epochs and `history` nodes must be unique.
         epoch: ctx.lease_node().map_or(1, |lease| lease.record.epoch + 1),
-        primary: Some(own.name.clone()),
+        primary: Some(config.name.clone()),
         since: ctx.view.wall.clone(),
         reason,
         members,
-        last_writer: Some(own.name.clone()),
+        last_writer: Some(config.name.clone()),
         durability: Durability {
             // Until semi-sync is enforced, acknowledged writes may exist only on this server.
-            degraded: own.durability == DurabilityMode::Lossless
-                && !facts.semi_sync.waits_for(own.sync_replicas.max(1)),
-            ..Durability::without_members(own.durability_settings())
+            degraded: config.durability == DurabilityMode::Lossless
+                && !facts.semi_sync.waits_for(config.sync_replicas.max(1)),
+            ..Durability::without_members(config.durability_settings())
         },
         handover: None,
         forced: None,
@@ -46,8 +46,8 @@ pub(super) fn adopted(ctx: &Context<'_>, reason: Reason) -> Option<Topology> {
     };
     topology.filters = filters::to_record(&topology, ctx);
     // An operator may have enabled semi-sync on any replica.
-    if own.durability == DurabilityMode::Lossless {
-        topology.durability.sync = topology.members.keys().filter(|name| **name != own.name).cloned().collect();
+    if config.durability == DurabilityMode::Lossless {
+        topology.durability.sync = topology.members.keys().filter(|name| **name != config.name).cloned().collect();
         record_incarnations(&mut topology.durability, ctx);
     }
     Some(topology)
@@ -87,9 +87,9 @@ pub fn left(mut topology: Topology, name: &str, floor: &GtidSet) -> Topology {
     let durability = &mut topology.durability;
     durability.forget(name);
     // Account locks on that server no longer concern the cluster.
-    durability.evicted.retain(|_, by| {
-        by.remove(name);
-        !by.is_empty()
+    durability.evicted.retain(|_, locked_on| {
+        locked_on.remove(name);
+        !locked_on.is_empty()
     });
     durability.floor = durability.floor.union(floor);
     topology
@@ -98,8 +98,8 @@ pub fn left(mut topology: Topology, name: &str, floor: &GtidSet) -> Topology {
 /// Returns the topology after the primary has disabled writes for a switchover.
 pub(super) fn handed_over(topology: &Topology, ctx: &Context<'_>, handover: Handover) -> Topology {
     let mut next = without_primary(topology, ctx, Reason::Switchover);
-    if let Some(own) = next.members.get_mut(ctx.me()) {
-        own.state = MemberState::Read;
+    if let Some(member) = next.members.get_mut(ctx.me()) {
+        member.state = MemberState::Read;
     }
     // Join the sync set if the target would otherwise have too few replicas to acknowledge. This is safe for the
     // quorum, because the target takes over with the whole final set.
@@ -125,8 +125,8 @@ pub(super) fn reclaimed(topology: &Topology, ctx: &Context<'_>) -> Topology {
     next.last_writer = next.primary.clone();
     next.handover = None;
     next.closing = false;
-    if let Some(own) = next.members.get_mut(ctx.me()) {
-        own.state = MemberState::ReadWrite;
+    if let Some(member) = next.members.get_mut(ctx.me()) {
+        member.state = MemberState::ReadWrite;
     }
     next
 }
@@ -162,12 +162,15 @@ pub(super) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) ->
 /// set before we enable writes, and stay until we evict them ourselves.
 fn evicted_by_others(topology: &Topology, ctx: &Context<'_>) -> Vec<String> {
     let durability = &topology.durability;
-    let silent = |name: &String| {
+    let confirmed_off = |name: &String| {
         let server = ctx.agent(name).and_then(|agent| agent.server.as_ref());
         server.is_some_and(|server| server.acknowledges == Some(false))
     };
     let counts = |name: &&String| {
-        topology.members.contains_key(*name) && *name != ctx.me() && !durability.sync.contains(name) && !silent(name)
+        topology.members.contains_key(*name)
+            && *name != ctx.me()
+            && !durability.sync.contains(name)
+            && !confirmed_off(name)
     };
     match durability.mode {
         DurabilityMode::Lossless => durability.evicted.keys().filter(counts).cloned().collect(),
@@ -194,7 +197,7 @@ pub(super) fn expected(topology: &Topology, ctx: &Context<'_>) -> GtidSet {
 
 /// Returns the GTIDs on this replica that the primary has not published, or `None` if unknown. Excludes no-ops, and the
 /// primary's own GTIDs, which reach a replica before they are published.
-pub(super) fn held_beyond_published(ctx: &Context<'_>) -> Option<GtidSet> {
+pub(super) fn unpublished_gtids(ctx: &Context<'_>) -> Option<GtidSet> {
     let topology = &ctx.topology()?.record;
     let primary = &ctx.others_master()?.record;
     // The lease may still be the previous primary's.
@@ -212,20 +215,20 @@ pub(super) fn held_beyond_published(ctx: &Context<'_>) -> Option<GtidSet> {
 /// Returns the GTIDs that a replica reports and this primary lacks. Returns `None` if the report is newer than our
 /// reading, because they may have committed here since. Excludes our own GTIDs, which reach replicas before they
 /// commit.
-pub(super) fn held_beyond_ours(ctx: &Context<'_>, name: &str) -> Option<GtidSet> {
-    let (own, asked) = ctx.view.server.facts.as_ref()?;
-    let told = ctx.view.snapshot.agents.get(name)?;
+pub(super) fn extra_on_replica(ctx: &Context<'_>, name: &str) -> Option<GtidSet> {
+    let (facts, read_at) = ctx.view.server.facts.as_ref()?;
+    let agent = ctx.view.snapshot.agents.get(name)?;
     // Include commits that still wait for an acknowledgement, possibly from this replica.
-    let ours = own.executed.union(&own.committing);
-    let replica = told.record.server.as_ref()?;
-    let extra = replica.received().subtract(&ours).subtract(&replica.no_ops).of_others(&own.server_uuid);
-    (extra.is_empty() || told.first_seen <= *asked).then_some(extra)
+    let local = facts.executed.union(&facts.committing);
+    let replica = agent.record.server.as_ref()?;
+    let extra = replica.received().subtract(&local).subtract(&replica.no_ops).of_others(&facts.server_uuid);
+    (extra.is_empty() || agent.first_seen <= *read_at).then_some(extra)
 }
 
 /// Returns whether a replica is known to have no errant transactions, which would keep it from voting. The primary
 /// checks this itself, because a newly started agent may not have compared its GTIDs yet.
-pub(super) fn holds_only_ours(ctx: &Context<'_>, name: &str) -> bool {
-    held_beyond_ours(ctx, name).is_some_and(|extra| extra.is_empty())
+pub(super) fn has_no_errant(ctx: &Context<'_>, name: &str) -> bool {
+    extra_on_replica(ctx, name).is_some_and(|extra| extra.is_empty())
 }
 
 /// Marks the epoch that `ops` starts as forced, meaning that it may lack acknowledged writes.
@@ -244,7 +247,7 @@ pub(super) fn published(topology: &Topology, ctx: &Context<'_>) -> Topology {
     next.primary = Some(ctx.me().to_owned());
     next.last_writer = next.primary.clone();
     next.since = ctx.view.wall.clone();
-    next.members = members_now(topology, ctx, &BTreeSet::new());
+    next.members = current_members(topology, ctx, &BTreeSet::new());
     // Keep the inherited sync set. Any other replica is recorded before it may acknowledge.
     next.durability.forget(ctx.me());
     next.durability.retiring.clear();
@@ -293,38 +296,39 @@ fn record_incarnations_at_claim(durability: &mut Durability, ctx: &Context<'_>) 
     }
 }
 
-/// Returns the topology with the primary's current view of the members, or `None` if nothing changed. `elsewhere` means
-/// that enough sync set members in other zones acknowledge, so that none from our zone should join.
+/// Returns the topology with the primary's current view of the members, or `None` if nothing changed. `enough_remote`
+/// means that enough sync set members in other zones acknowledge, so that none from our zone should join.
 pub(super) fn members_changed(
     topology: &Topology,
     ctx: &Context<'_>,
-    silent: &mut BTreeMap<String, Moment>,
-    elsewhere: bool,
+    unreported_since: &mut BTreeMap<String, Moment>,
+    enough_remote: bool,
 ) -> Option<Topology> {
     let mut next = topology.clone();
     // The announced switchover did not happen.
     next.closing = false;
-    next.members = members_now(topology, ctx, &silent_members(topology, ctx, silent));
+    next.members = current_members(topology, ctx, &briefly_unreported(topology, ctx, unreported_since));
     next.filters = filters::to_record(&next, ctx);
-    let own = next.members.get(ctx.me()).map(|member| member.server_uuid.clone());
+    let own_uuid = next.members.get(ctx.me()).map(|member| member.server_uuid.clone());
     let durability = &mut next.durability;
     if durability.mode == DurabilityMode::Lossless {
         // Adding members is safe: the quorum grows with the sync set, so it still covers every earlier write.
         let joins = |(name, member): (&String, &Member)| {
-            let knows = ctx.agent(name).is_some_and(|agent| {
+            let reports_acks = ctx.agent(name).is_some_and(|agent| {
                 let acknowledges = agent.server.as_ref().and_then(|server| server.acknowledges);
                 // An observing agent never enables semi-sync, so its server joins only if an operator did.
                 if agent.mode == Mode::Observe { acknowledges == Some(true) } else { acknowledges.is_some() }
             });
             // A replica that cannot receive (purged logs) never acknowledges, yet elections would wait for its vote.
             let receives = ctx.agent(name).is_some_and(receives);
-            let filtered = elsewhere && ctx.in_our_zone(name);
-            let whole = !ctx.agent(name).is_some_and(problems::lacks_data);
-            let wanted = knows && receives && whole && !filtered;
+            let excluded_by_zone = enough_remote && ctx.in_our_zone(name);
+            let has_all_data = !ctx.agent(name).is_some_and(problems::lacks_data);
+            let eligible = reports_acks && receives && has_all_data && !excluded_by_zone;
             // Right after a claim, a member can be readable without replicating from us yet.
-            let follows = ctx.agent(name).zip(own.as_ref()).is_some_and(|(agent, own)| follows(agent, own));
-            let joins = member.state == MemberState::Read && follows && wanted && !durability.sync.contains(name);
-            (name != ctx.me() && joins && holds_only_ours(ctx, name)).then(|| name.clone())
+            let follows =
+                ctx.agent(name).zip(own_uuid.as_ref()).is_some_and(|(agent, own_uuid)| follows(agent, own_uuid));
+            let joins = member.state == MemberState::Read && follows && eligible && !durability.sync.contains(name);
+            (name != ctx.me() && joins && has_no_errant(ctx, name)).then(|| name.clone())
         };
         let joining: Vec<String> = next.members.iter().filter_map(joins).collect();
         durability.sync.extend(joining);
@@ -342,26 +346,30 @@ const SOURCE_CHANGE_GRACE: Duration = Duration::from_secs(5);
 const AGENT_RESTART_GRACE: Duration = Duration::from_secs(3);
 
 /// Returns the members whose server report has been missing for less than `AGENT_RESTART_GRACE`.
-fn silent_members(topology: &Topology, ctx: &Context<'_>, silent: &mut BTreeMap<String, Moment>) -> BTreeSet<String> {
-    let tells = |name: &String| ctx.agent(name).is_some_and(|agent| agent.server.is_some());
-    silent.retain(|name, _| topology.members.contains_key(name) && !tells(name));
-    for name in topology.members.keys().filter(|name| !tells(name)) {
-        silent.entry(name.clone()).or_insert(ctx.now);
+fn briefly_unreported(
+    topology: &Topology,
+    ctx: &Context<'_>,
+    unreported_since: &mut BTreeMap<String, Moment>,
+) -> BTreeSet<String> {
+    let has_report = |name: &String| ctx.agent(name).is_some_and(|agent| agent.server.is_some());
+    unreported_since.retain(|name, _| topology.members.contains_key(name) && !has_report(name));
+    for name in topology.members.keys().filter(|name| !has_report(name)) {
+        unreported_since.entry(name.clone()).or_insert(ctx.now);
     }
-    let recent = silent.iter().filter(|(_, since)| ctx.now.since(**since) < AGENT_RESTART_GRACE);
+    let recent = unreported_since.iter().filter(|(_, since)| ctx.now.since(**since) < AGENT_RESTART_GRACE);
     recent.map(|(name, _)| name.clone()).collect()
 }
 
-fn members_now(topology: &Topology, ctx: &Context<'_>, quiet: &BTreeSet<String>) -> BTreeMap<String, Member> {
+fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet<String>) -> BTreeMap<String, Member> {
     let mut members = topology.members.clone();
-    let Some(own) = own_member(ctx, MemberState::ReadWrite) else { return members };
-    let own_uuid = own.server_uuid.clone();
+    let Some(primary) = own_member(ctx, MemberState::ReadWrite) else { return members };
+    let own_uuid = primary.server_uuid.clone();
     let claimed = ctx.own_master().is_some_and(|master| ctx.now.since(master.first_seen) < SOURCE_CHANGE_GRACE);
     for (name, member) in &mut members {
         let stays = claimed && member.state == MemberState::Read;
         // Without an agent, the server's state is unknown.
         member.state = match ctx.agent(name) {
-            _ if quiet.contains(name) => member.state,
+            _ if unreported.contains(name) => member.state,
             Some(agent) if follows(agent, &own_uuid) || (stays && is_readable(agent)) => MemberState::Read,
             _ => MemberState::Na,
         };
@@ -370,12 +378,13 @@ fn members_now(topology: &Topology, ctx: &Context<'_>, quiet: &BTreeSet<String>)
         let Some(member) = replica_member(agent, &own_uuid) else { continue };
         // Rule S2 refuses an agent with a duplicate server UUID, so never record one. Its entry would lock out the real
         // member, and every election would wait for it.
-        let twin = members.iter().any(|(name, known)| *name != agent.name && known.server_uuid == member.server_uuid);
-        if !twin {
+        let is_duplicate =
+            members.iter().any(|(name, other)| *name != agent.name && other.server_uuid == member.server_uuid);
+        if !is_duplicate {
             members.insert(agent.name.clone(), member);
         }
     }
-    members.insert(ctx.me().to_owned(), own);
+    members.insert(ctx.me().to_owned(), primary);
     members
 }
 

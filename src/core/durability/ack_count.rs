@@ -21,18 +21,19 @@ pub(super) fn enforced_since(
     unmanaged: &Tracker,
     count: u32,
 ) -> Result<Moment, Option<MysqlAction>> {
-    let Some((facts, read)) = &ctx.view.server.facts else { return Err(None) };
+    let Some((facts, read_at)) = &ctx.view.server.facts else { return Err(None) };
     let count = unmanaged.ack_count(count);
     let asked = state.setting.filter(|setting| setting.count == count);
     let setting = state.setting.insert(asked.unwrap_or(AckCountChange { count, asked: ctx.now, since: None }));
     let source = facts.semi_sync.source;
-    let as_asked = match count {
+    let matches_request = match count {
         0 => source.is_none_or(|source| !source.on),
         _ => facts.semi_sync.waits_for_exactly(count),
     };
+
     let came_back = ctx.view.server.result_of(MysqlKind::AwaitAcknowledgements, setting.asked).and_then(Result::ok);
-    let read_since = came_back.is_some_and(|at| *read > at);
-    setting.since = setting.since.or(read_since.then_some(*read)).filter(|_| as_asked);
+    let read_since = came_back.is_some_and(|at| *read_at > at);
+    setting.since = setting.since.or(read_since.then_some(*read_at)).filter(|_| matches_request);
     match setting.since {
         Some(since) => Ok(since),
         None if came_back.is_some() && !read_since => Err(None),
@@ -46,7 +47,7 @@ pub(super) fn enforced_since(
 /// version makes that write fail.
 pub(super) fn confirm_degraded(state: &mut SyncState, topology: &Versioned<Topology>) -> Option<Outcome> {
     let version = topology.version;
-    if state.degraded_over.is_some_and(|over| over < version) && state.restored_over < Some(version) {
+    if state.degraded_over.is_some_and(|replaced| replaced < version) && state.restored_over < Some(version) {
         return None;
     }
     state.degraded_over = Some(version);

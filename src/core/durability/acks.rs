@@ -47,18 +47,18 @@ fn required_change(ctx: &Context<'_>) -> Option<bool> {
     if on && ctx.agent(&master.record.name).is_some_and(problems::lacks_semi_sync_source) {
         return None;
     }
-    let as_it_should = match on {
+    let is_correct = match on {
         // The status stays off until the IO thread has connected.
         true => channel.io != IoThread::Yes || (replica.enabled && replica.active),
         false => !replica.enabled && !replica.active,
     };
     // In `async` mode no commit waits, so the setting is left to the operator.
-    (!as_it_should && lossless && retry_is_due(ctx)).then_some(on)
+    (!is_correct && lossless && retry_is_due(ctx)).then_some(on)
 }
 
 /// Whether `topology` lets this server acknowledge.
 pub(crate) fn allowed(ctx: &Context<'_>) -> bool {
-    if preconditions::leaving(ctx) {
+    if preconditions::must_stop_acknowledging(ctx) {
         return false;
     }
     let durability = ctx.topology().map(|topology| &topology.record.durability);

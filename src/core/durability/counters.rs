@@ -17,12 +17,12 @@ use crate::model::time::Moment;
 pub struct Counters {
     failures: u32,
     successes: u32,
-    /// Set by [`Counters::unfailed`], and cleared by the first failure.
-    unfailed: bool,
+    /// Set by [`Counters::never_failed`], and cleared by the first failure.
+    never_failed: bool,
     /// When the current period began.
     since: Option<Moment>,
     /// The send time of the last heartbeat acknowledged before this period. Any later one counts as a success.
-    counted: Option<Moment>,
+    last_counted: Option<Moment>,
     /// The executed set at the end of recent periods, oldest first. Replicas are compared with the first.
     executed: VecDeque<(Moment, GtidSet)>,
 }
@@ -41,8 +41,8 @@ impl Counters {
     /// Returns counters for a primary that this process has just adopted, promoted or switched to `lossless`. Nothing
     /// has failed yet, so semi-sync can be enabled without waiting for successes.
     #[must_use]
-    pub fn unfailed() -> Self {
-        Self { unfailed: true, ..Self::default() }
+    pub fn never_failed() -> Self {
+        Self { never_failed: true, ..Self::default() }
     }
 
     /// Updates the counters. `received` returns whether enough sync set members have received a GTID set.
@@ -50,34 +50,35 @@ impl Counters {
         &mut self,
         policy: Policy,
         degraded: bool,
-        seen: AckState<'_>,
+        acks: AckState<'_>,
         received: impl Fn(&GtidSet) -> bool,
         now: Moment,
     ) {
         let since = *self.since.get_or_insert(now);
         // An acknowledgement resets the failures immediately, even if its heartbeat was sent in an earlier period.
-        let came = seen.acknowledged > self.counted;
-        if !degraded && came {
+        let was_acknowledged = acks.acknowledged > self.last_counted;
+        if !degraded && was_acknowledged {
             self.failures = 0;
         }
         if now.since(since) < policy.period {
             return;
         }
-        let failed = seen.missing.is_some_and(|sent| now.since(sent) >= policy.period);
+        let failed = acks.missing.is_some_and(|sent| now.since(sent) >= policy.period);
         // Compare with an older set. Reports always trail a busy primary, which would otherwise stay degraded forever.
         while self.executed.get(1).is_some_and(|(at, _)| now.since(*at) >= policy.news) {
             self.executed.pop_front();
         }
-        let succeeded = if degraded { self.executed.front().is_none_or(|(_, set)| received(set)) } else { came };
+        let succeeded =
+            if degraded { self.executed.front().is_none_or(|(_, set)| received(set)) } else { was_acknowledged };
         if failed || (degraded && !succeeded) {
             self.failures = self.failures.saturating_add(1);
-            (self.successes, self.unfailed) = (0, false);
+            (self.successes, self.never_failed) = (0, false);
         } else if succeeded {
             self.failures = 0;
             self.successes = self.successes.saturating_add(1);
         }
-        (self.since, self.counted) = (Some(now), seen.acknowledged);
-        self.executed.push_back((now, seen.executed.clone()));
+        (self.since, self.last_counted) = (Some(now), acks.acknowledged);
+        self.executed.push_back((now, acks.executed.clone()));
     }
 
     /// Returns whether there were enough consecutive failures to degrade.
@@ -89,12 +90,12 @@ impl Counters {
     /// Returns whether there were enough consecutive successes to re-enable semi-sync.
     #[must_use]
     pub fn may_restore(&self, policy: Policy) -> bool {
-        self.unfailed || self.successes >= policy.times.unwrap_or(0)
+        self.never_failed || self.successes >= policy.times.unwrap_or(0)
     }
 
     /// Returns the consecutive `(failures, successes)`, for messages.
     #[must_use]
-    pub fn in_a_row(&self) -> (u32, u32) {
+    pub fn consecutive(&self) -> (u32, u32) {
         (self.failures, self.successes)
     }
 }
@@ -117,12 +118,12 @@ mod tests {
             let start = now;
             for step in 0..=4 {
                 now = start + step * 500;
-                let seen = AckState {
+                let acks = AckState {
                     acknowledged: Some(at(now)).filter(|_| *ok && !degraded),
                     missing: Some(at(start)).filter(|_| !*ok && !degraded),
                     executed: &GtidSet::new(),
                 };
-                counters.observe(POLICY, degraded, seen, |_| *ok, at(now));
+                counters.observe(POLICY, degraded, acks, |_| *ok, at(now));
             }
         }
         now
@@ -154,11 +155,11 @@ mod tests {
         let after = |late: u64| {
             let mut counters = Counters::default();
             for now in (1000..30_000).step_by(500) {
-                let seen = AckState { acknowledged: None, missing: None, executed: &upto(now) };
+                let acks = AckState { acknowledged: None, missing: None, executed: &upto(now) };
                 counters.observe(
                     POLICY,
                     true,
-                    seen,
+                    acks,
                     |set| upto(now.saturating_sub(late).max(1)).contains(set),
                     at(now),
                 );
@@ -173,19 +174,19 @@ mod tests {
     fn waiting_commits_count_as_one_failure_per_period() {
         let mut counters = Counters::default();
         run(&mut counters, false, 0, &[false]);
-        assert_eq!(counters.in_a_row().0, 1);
+        assert_eq!(counters.consecutive().0, 1);
     }
 
-    /// Returns whether the cluster degrades if each heartbeat is acknowledged after `takes` milliseconds.
-    fn degrades(takes: u64) -> bool {
-        let (mut counters, round) = (Counters::default(), takes + 500);
+    /// Returns whether the cluster degrades if each heartbeat is acknowledged after `latency_ms` milliseconds.
+    fn degrades(latency_ms: u64) -> bool {
+        let (mut counters, round) = (Counters::default(), latency_ms + 500);
         (0..60_000).step_by(500).any(|now| {
             let sent = now / round * round;
-            let waits = now < sent + takes;
+            let waits = now < sent + latency_ms;
             let last = if waits { sent.checked_sub(round) } else { Some(sent) };
             let missing = waits.then(|| at(sent));
-            let seen = AckState { acknowledged: last.map(at), missing, executed: &GtidSet::new() };
-            counters.observe(POLICY, false, seen, |_| true, at(now));
+            let acks = AckState { acknowledged: last.map(at), missing, executed: &GtidSet::new() };
+            counters.observe(POLICY, false, acks, |_| true, at(now));
             counters.too_many_failures(POLICY)
         })
     }
@@ -198,7 +199,7 @@ mod tests {
 
     #[test]
     fn new_primary_needs_no_successes_before_the_first_failure() {
-        let mut counters = Counters::unfailed();
+        let mut counters = Counters::never_failed();
         assert!(counters.may_restore(POLICY));
         run(&mut counters, true, 0, &[true, false]);
         assert!(!counters.may_restore(POLICY), "{counters:?}");

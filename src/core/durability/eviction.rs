@@ -78,10 +78,10 @@ pub struct Eviction {
 /// Returns a server's configured and current replication users. `None` if they are not known yet. `Some(None)` if the
 /// agent does not report them, as with older versions, which also ignore the recorded accounts.
 pub(crate) fn reported_users(agent: &AgentRecord) -> Option<Option<BTreeSet<String>>> {
-    let Some(of_file) = &agent.replication_user else { return Some(None) };
+    let Some(configured) = &agent.replication_user else { return Some(None) };
     let server = agent.server.as_ref()?;
-    let of_channel = server.source.as_ref().map(|source| source.user.clone());
-    let users: Option<BTreeSet<String>> = [Some(of_file.clone())].into_iter().chain(of_channel).collect();
+    let channel_user = server.source.as_ref().map(|source| source.user.clone());
+    let users: Option<BTreeSet<String>> = [Some(configured.clone())].into_iter().chain(channel_user).collect();
     Some(users.filter(|users| !users.contains("")))
 }
 
@@ -132,17 +132,18 @@ pub fn dedicated_accounts<'a>(
 ) -> Result<&'a BTreeSet<String>, String> {
     let durability = &topology.durability;
     let users = durability.accounts.get(name).ok_or("the member's replication account was never recorded")?;
-    let told = |of: &str| agents.get(of).and_then(|agent| reported_users(&agent.record)).flatten();
-    let others: BTreeSet<&String> = topology.members.keys().chain(agents.keys()).filter(|of| *of != name).collect();
+    let reported = |member: &str| agents.get(member).and_then(|agent| reported_users(&agent.record)).flatten();
+    let others: BTreeSet<&String> =
+        topology.members.keys().chain(agents.keys()).filter(|member| *member != name).collect();
     let mut sharing = Vec::new();
     for other in others {
-        let known: BTreeSet<String> =
-            durability.accounts.get(other).cloned().into_iter().chain(told(other)).flatten().collect();
-        let of_file = agents.get(other).and_then(|agent| agent.record.replication_user.as_ref());
-        if durability.sync.contains(other) && known.is_empty() && of_file.is_none() {
+        let other_users: BTreeSet<String> =
+            durability.accounts.get(other).cloned().into_iter().chain(reported(other)).flatten().collect();
+        let configured = agents.get(other).and_then(|agent| agent.record.replication_user.as_ref());
+        if durability.sync.contains(other) && other_users.is_empty() && configured.is_none() {
             return Err(format!("the replication account of {other} is unknown"));
         }
-        if known.iter().chain(of_file).any(|user| users.contains(user)) {
+        if other_users.iter().chain(configured).any(|user| users.contains(user)) {
             sharing.push(other.as_str());
         }
     }
@@ -159,7 +160,7 @@ fn member_to_evict<'a>(
     state: &mut Evictions,
     topology: &'a Topology,
 ) -> Option<(&'a String, &'a BTreeSet<String>)> {
-    let (_, granted) = ctx.connected()?;
+    let (_, session_timeout) = ctx.connected()?;
     let durability = &topology.durability;
     let agents = &ctx.view.snapshot.agents;
     for name in durability.sync.iter().filter(|name| !agents.contains_key(*name)) {
@@ -169,18 +170,19 @@ fn member_to_evict<'a>(
     if durability.degraded || policy::paused_lease(ctx) || ctx.view.snapshot.pause.present().is_some() {
         return None;
     }
-    let long = |name: &&String| state.absent.get(*name).is_some_and(|since| ctx.now.since(*since) > granted);
+    let absent_too_long =
+        |name: &&String| state.absent.get(*name).is_some_and(|since| ctx.now.since(*since) > session_timeout);
     let enough_without = |name: &&String| {
-        durability.is_enough(acknowledging_members(ctx, durability).filter(|able| able != name).count())
+        durability.is_enough(acknowledging_members(ctx, durability).filter(|other| other != name).count())
     };
-    let mut retiring = durability.retiring.iter().filter(long).filter(enough_without);
+    let mut retiring = durability.retiring.iter().filter(absent_too_long).filter(enough_without);
     retiring.find_map(|name| Some((name, dedicated_accounts(topology, agents, name).ok()?)))
 }
 
-fn retry_is_due(ctx: &Context<'_>, rest: Duration) -> bool {
-    let ours = |kind| matches!(kind, MysqlKind::ShutOut | MysqlKind::LetIn | MysqlKind::FindLocked);
-    let failure = ctx.view.server.failure.as_ref().filter(|failure| ours(failure.kind));
-    failure.is_none_or(|failure| ctx.now.since(failure.at) > rest)
+fn retry_is_due(ctx: &Context<'_>, delay: Duration) -> bool {
+    let is_account_action = |kind| matches!(kind, MysqlKind::ShutOut | MysqlKind::LetIn | MysqlKind::FindLocked);
+    let failure = ctx.view.server.failure.as_ref().filter(|failure| is_account_action(failure.kind));
+    failure.is_none_or(|failure| ctx.now.since(failure.at) > delay)
 }
 
 /// Evicts a member: records the intent, locks its accounts, awaits an acknowledged heartbeat, then shrinks the sync
@@ -224,7 +226,7 @@ fn remove_evicted(
     since: Moment,
 ) -> Option<Outcome> {
     let durability = &topology.record.durability;
-    let (facts, read) = ctx.view.server.facts.as_ref()?;
+    let (facts, read_at) = ctx.view.server.facts.as_ref()?;
     let uuid = &topology.record.members.get(name)?.server_uuid;
     // If it is still connected, it uses an unrecorded account.
     if facts.replicas.iter().any(|connected| connected.eq_ignore_ascii_case(uuid)) {
@@ -233,7 +235,7 @@ fn remove_evicted(
     }
     let watermark = acknowledged_since(ctx, since, durability.ack_count())?;
     // The heartbeat counts only if semi-sync was enforced throughout (`docs/hazards.md#9-semi-sync-fallback`).
-    if *read <= since || !facts.semi_sync.waits_for(durability.ack_count()) {
+    if *read_at <= since || !facts.semi_sync.waits_for(durability.ack_count()) {
         return None;
     }
     let mut next = durability.clone();
@@ -247,8 +249,8 @@ fn remove_evicted(
         ctx.me()
     );
     // Write the incident atomically with the record, since this rule repeats until the write succeeds.
-    let note = incident(ctx, Reason::ShutOut, name, text.clone());
-    Some(record_durability(topology, next, vec![note], text))
+    let incident_op = incident(ctx, Reason::ShutOut, name, text.clone());
+    Some(record_durability(topology, next, vec![incident_op], text))
 }
 
 /// Returns true if an evicted member may be readmitted: it counts in the sync set, or reports not acknowledging.
@@ -260,11 +262,11 @@ fn may_connect(ctx: &Context<'_>, topology: &Topology, name: &str) -> bool {
 /// Like `may_connect`, but does not exempt non-members. Absence from a recreated `topology` proves nothing.
 fn is_safe_to_readmit(ctx: &Context<'_>, durability: &Durability, name: &str) -> bool {
     let Some(agent) = ctx.agent(name) else { return false };
-    let silent = agent.server.as_ref().is_some_and(|server| server.acknowledges == Some(false));
+    let confirmed_off = agent.server.as_ref().is_some_and(|server| server.acknowledges == Some(false));
     match durability.mode {
         DurabilityMode::Async => true, // commits do not wait
         DurabilityMode::Lossless if durability.sync.iter().any(|member| member == name) => durability.counts_on(name),
-        DurabilityMode::Lossless => silent,
+        DurabilityMode::Lossless => confirmed_off,
     }
 }
 
@@ -273,8 +275,8 @@ fn is_safe_to_readmit(ctx: &Context<'_>, durability: &Durability, name: &str) ->
 pub(crate) fn readmit(ctx: &Context<'_>) -> Option<Outcome> {
     let topology = as_writable_primary(ctx)?;
     let durability = &topology.record.durability;
-    let by_us = |(_, by): &(&String, &BTreeSet<String>)| by.contains(ctx.me());
-    let mut evicted = durability.evicted.iter().filter(by_us).map(|(name, _)| name);
+    let locked_by_us = |(_, locked_on): &(&String, &BTreeSet<String>)| locked_on.contains(ctx.me());
+    let mut evicted = durability.evicted.iter().filter(locked_by_us).map(|(name, _)| name);
     let name = evicted.find(|name| may_connect(ctx, &topology.record, name))?;
     let action = MysqlAction::LetIn { member: name.clone() };
     // Readmission clears this entry. If it is back, a clone brought the lock with it.
@@ -286,7 +288,7 @@ pub(crate) fn readmit(ctx: &Context<'_>) -> Option<Outcome> {
     }
     let mut next = durability.clone();
     next.evicted.entry(name.clone()).or_default().remove(ctx.me());
-    next.evicted.retain(|_, by| !by.is_empty());
+    next.evicted.retain(|_, locked_on| !locked_on.is_empty());
     Some(record_durability(topology, next, Vec::new(), format!("{name} was readmitted")))
 }
 
@@ -294,9 +296,9 @@ pub(crate) fn readmit(ctx: &Context<'_>) -> Option<Outcome> {
 fn is_refused(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
     let Some(source) = agent.server.as_ref().and_then(|server| server.source.as_ref()) else { return false };
     let own_uuid = ctx.facts().map(|facts| facts.server_uuid.as_str());
-    let ours = source.address == ctx.view.own.address
+    let is_our_replica = source.address == ctx.view.own.address
         || (source.server_uuid.is_some() && source.server_uuid.as_deref() == own_uuid);
-    ours && !source.io_running && source.error.is_some()
+    is_our_replica && !source.io_running && source.error.is_some()
 }
 
 /// Records eviction locks that a recreated `topology` does not know about, so that normal readmission removes them.
@@ -307,16 +309,16 @@ pub(crate) fn recover_locks(ctx: &Context<'_>, state: &mut Evictions) -> Option<
     let topology = as_writable_primary(ctx)?;
     let (durability, epoch) = (&topology.record.durability, topology.record.epoch);
     let refused = ctx.others().find(|agent| is_refused(ctx, agent))?;
-    let of_this_term = state.lock_search.filter(|(of, _)| *of == epoch);
-    let (_, since) = *state.lock_search.insert(of_this_term.unwrap_or((epoch, ctx.now)));
+    let current_search = state.lock_search.filter(|(searched_epoch, _)| *searched_epoch == epoch);
+    let (_, since) = *state.lock_search.insert(current_search.unwrap_or((epoch, ctx.now)));
     let Some(locked) = ctx.view.server.locked.as_ref().filter(|locked| locked.begun >= since) else {
         let text = format!("{} cannot replicate; checking for accounts locked by an earlier eviction", refused.name);
         let outcome = Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::FindLocked);
         return retry_is_due(ctx, EVICT_RETRY_DELAY).then_some(outcome);
     };
-    let unknown =
+    let is_unrecorded =
         |name: &&String| !durability.is_locked_at(name, ctx.me()) && is_safe_to_readmit(ctx, durability, name);
-    let name = locked.members.iter().find(unknown)?;
+    let name = locked.members.iter().find(is_unrecorded)?;
     let mut next = durability.clone();
     next.evicted.entry(name.clone()).or_default().insert(ctx.me().to_owned());
     let text = format!("the account of {name} is locked by an unrecorded eviction; preparing to readmit it");
@@ -328,8 +330,9 @@ pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
     let topology = as_writable_primary(ctx)?;
     let failure = ctx.view.server.failure.as_ref();
     let failed = failure.filter(|failure| matches!(failure.kind, MysqlKind::ShutOut | MysqlKind::LetIn));
-    let what = describe_members(&topology.record, &ctx.view.snapshot.agents);
-    what.into_iter()
+    let members = describe_members(&topology.record, &ctx.view.snapshot.agents);
+    members
+        .into_iter()
         .map(|(name, text)| format!("{name}: {text}"))
         .chain(failed.map(|failure| format!("cannot lock or unlock a replication account: {}", failure.why)))
         .reduce(|all, next| join(&all, &next))
@@ -342,18 +345,20 @@ pub(crate) fn describe_members(
 ) -> BTreeMap<String, String> {
     let durability = &topology.durability;
     // A lock on a former primary does not affect a member that has returned.
-    let at_primary = |by: &BTreeSet<String>| topology.primary.as_ref().is_some_and(|primary| by.contains(primary));
-    let out = |(name, by): &(&String, &BTreeSet<String>)| {
-        !durability.sync.contains(*name) && (at_primary(by) || !agents.contains_key(*name))
+    let locked_on_primary =
+        |locked_on: &BTreeSet<String>| topology.primary.as_ref().is_some_and(|primary| locked_on.contains(primary));
+    let is_evicted = |(name, locked_on): &(&String, &BTreeSet<String>)| {
+        !durability.sync.contains(*name) && (locked_on_primary(locked_on) || !agents.contains_key(*name))
     };
-    let locked = durability.evicted.iter().filter(out).map(|(name, by)| {
-        let by = by.iter().cloned().collect::<Vec<_>>().join(", ");
-        let text =
-            format!("evicted from the sync set: its replication account is locked on {by} until its agent returns");
+    let locked = durability.evicted.iter().filter(is_evicted).map(|(name, locked_on)| {
+        let locked_on = locked_on.iter().cloned().collect::<Vec<_>>().join(", ");
+        let text = format!(
+            "evicted from the sync set: its replication account is locked on {locked_on} until its agent returns"
+        );
         (name.clone(), text)
     });
     let absent = |name: &&String| durability.mode == DurabilityMode::Lossless && !agents.contains_key(*name);
-    let kept = durability.retiring.iter().filter(absent).filter_map(|name| {
+    let not_evictable = durability.retiring.iter().filter(absent).filter_map(|name| {
         let why = dedicated_accounts(topology, agents, name).err()?;
         let text = format!(
             "cannot be evicted from the sync set, so its missing vote may block a failover: {why}; \
@@ -361,5 +366,5 @@ pub(crate) fn describe_members(
         );
         Some((name.clone(), text))
     });
-    locked.chain(kept).collect()
+    locked.chain(not_evictable).collect()
 }

@@ -19,11 +19,11 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 pub(super) fn as_writable_primary<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Topology>> {
     ctx.own_master()?;
     let topology = ctx.topology()?;
-    let named = topology.record.primary.as_deref() == Some(ctx.me());
-    (named && ctx.leased() && ctx.writable() && ctx.healthy()).then_some(topology)
+    let is_published = topology.record.primary.as_deref() == Some(ctx.me());
+    (is_published && ctx.leased() && ctx.writable() && ctx.healthy()).then_some(topology)
 }
 
-/// Like `writing`, but only in `lossless` mode.
+/// Like [`as_writable_primary`], but only in `lossless` mode.
 pub(super) fn as_lossless_primary<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Topology>> {
     as_writable_primary(ctx).filter(|topology| topology.record.durability.mode == DurabilityMode::Lossless)
 }
@@ -60,9 +60,9 @@ pub(super) fn acknowledging_members<'a>(
 /// acknowledged it. A heartbeat that returned while semi-sync was briefly off proves nothing, even if every probe shows
 /// it on (`docs/hazards.md#9-semi-sync-fallback`).
 pub(super) fn acknowledged_since<'a>(ctx: &Context<'a>, since: Moment, count: u32) -> Option<&'a GtidSet> {
-    let beat = ctx.view.server.heartbeat.as_ref()?;
-    let acknowledged = member_acks(&ctx.topology()?.record, beat) >= count;
-    (beat.sent > since && acknowledged).then_some(&beat.executed)
+    let heartbeat = ctx.view.server.heartbeat.as_ref()?;
+    let acknowledged = member_acks(&ctx.topology()?.record, heartbeat) >= count;
+    (heartbeat.sent > since && acknowledged).then_some(&heartbeat.executed)
 }
 
 /// Writes `durability` to `topology`, in one transaction with `checks`.

@@ -29,16 +29,16 @@ pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState) {
     let durability = &topology.record.durability;
     let server = &ctx.view.server;
     let executed = &facts.executed;
-    let acknowledged = server.heartbeat.as_ref().map(|beat| beat.sent);
-    let seen = AckState { acknowledged, missing: server.unacknowledged, executed };
+    let acknowledged = server.heartbeat.as_ref().map(|heartbeat| heartbeat.sent);
+    let acks = AckState { acknowledged, missing: server.unacknowledged, executed };
     let received = |set: &GtidSet| {
-        let has = |name: &&String| {
+        let has_received = |name: &&String| {
             let record = ctx.agent(name).and_then(|agent| agent.server.as_ref());
             record.is_some_and(|record| record.received().contains(set))
         };
-        durability.is_enough(acknowledging_members(ctx, durability).filter(has).count())
+        durability.is_enough(acknowledging_members(ctx, durability).filter(has_received).count())
     };
-    state.degrade.observe(ctx.view.own.degrade, durability.degraded, seen, received, ctx.now);
+    state.degrade.observe(ctx.view.own.degrade, durability.degraded, acks, received, ctx.now);
 }
 
 /// Degrades after too many consecutive missed acknowledgements. Records that before disabling semi-sync.
@@ -51,8 +51,8 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
         if !on || state.degrade.may_restore(policy) || !retry_is_due(ctx) {
             return None;
         }
-        if let Some(first) = ack_count::confirm_degraded(state, topology) {
-            return Some(first);
+        if let Some(outcome) = ack_count::confirm_degraded(state, topology) {
+            return Some(outcome);
         }
         let text = "degraded: disabling semi-sync";
         let action = MysqlAction::AwaitAcknowledgements { count: 0 };
@@ -68,9 +68,9 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
          commits may exist only on the primary, and automatic failover is off"
     );
     let next = Durability { degraded: true, ..durability.clone() };
-    let note = incident(ctx, Reason::Degraded, ctx.me(), text.clone());
+    let incident_op = incident(ctx, Reason::Degraded, ctx.me(), text.clone());
     // Write both atomically. The counters persist until that succeeds, so a failed write is retried at once.
-    Some(record_durability(topology, next, vec![note], text))
+    Some(record_durability(topology, next, vec![incident_op], text))
 }
 
 /// Commits a marker if commits are blocked and a member has since enabled semi-sync
@@ -85,21 +85,22 @@ pub(crate) fn write_marker(ctx: &Context<'_>, state: &mut SyncState) -> Option<O
     }
     if ctx.view.server.unacknowledged.is_none() {
         // Any later commit acts as a marker.
-        let needless = Marker { at: ctx.now, sent: true, before: 0 };
-        state.marked = acknowledging_members(ctx, durability).map(|name| (name.clone(), needless)).collect();
+        let unneeded = Marker { at: ctx.now, sent: true, retries: 0 };
+        state.marked = acknowledging_members(ctx, durability).map(|name| (name.clone(), unneeded)).collect();
         return None;
     }
-    let vain = |marker: &Marker| {
-        let pause = (MARKER_DELAY * 2_u32.saturating_pow(marker.before)).min(MAX_MARKER_DELAY);
-        ctx.now.since(marker.at) >= pause
+    let is_overdue = |marker: &Marker| {
+        let delay = (MARKER_DELAY * 2_u32.saturating_pow(marker.retries)).min(MAX_MARKER_DELAY);
+        ctx.now.since(marker.at) >= delay
     };
     // With too few replicas, each marker would block a session until the connections ran out.
     let enough = durability.is_enough(acknowledging_members(ctx, durability).count());
-    let due = |name: &&String| state.marked.get(*name).is_none_or(|marker| !marker.sent || (enough && vain(marker)));
+    let due =
+        |name: &&String| state.marked.get(*name).is_none_or(|marker| !marker.sent || (enough && is_overdue(marker)));
     let name = acknowledging_members(ctx, durability).find(due)?;
-    let marker = state.marked.entry(name.clone()).or_insert(Marker { at: ctx.now, sent: false, before: 0 });
+    let marker = state.marked.entry(name.clone()).or_insert(Marker { at: ctx.now, sent: false, retries: 0 });
     if marker.sent {
-        *marker = Marker { at: ctx.now, sent: false, before: marker.before + 1 };
+        *marker = Marker { at: ctx.now, sent: false, retries: marker.retries + 1 };
     }
     let asked = *marker;
     if ctx.view.server.result_of(MysqlKind::CommitMarker, asked.at).is_some() {
@@ -159,11 +160,11 @@ pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
     if !durability.degraded {
         return None;
     }
-    let able = acknowledging_members(ctx, durability).count();
+    let count = acknowledging_members(ctx, durability).count();
     let waits = ctx.facts()?.semi_sync.waits_for(durability.ack_count());
-    Some(match (durability.is_enough(able), waits) {
+    Some(match (durability.is_enough(count), waits) {
         (false, _) => format!(
-            "degraded: {able} of {} required replicas can acknowledge, so semi-sync and automatic failover are off",
+            "degraded: {count} of {} required replicas can acknowledge, so semi-sync and automatic failover are off",
             durability.ack_count()
         ),
         (true, false) => "degraded: about to enable semi-sync".to_owned(),

@@ -45,17 +45,18 @@ pub(super) fn is_leaving_lossless(ctx: &Context<'_>, durability: &Durability) ->
 
 /// Returns the other agents configured for `lossless`, except those in `observe` mode.
 fn lossless_agents<'a>(ctx: &Context<'a>) -> impl Iterator<Item = &'a str> {
-    let keeps = |durability_settings: DurabilitySettings| durability_settings.durability == DurabilityMode::Lossless;
+    let is_lossless = |settings: DurabilitySettings| settings.durability == DurabilityMode::Lossless;
     ctx.others()
-        .filter(move |agent| agent.mode != Mode::Observe && agent.proposes.is_some_and(keeps))
+        .filter(move |agent| agent.mode != Mode::Observe && agent.proposes.is_some_and(is_lossless))
         .map(|agent| agent.name.as_str())
 }
 
 /// Returns our configured ack count if it exceeds the recorded one and enough members acknowledge.
 pub(super) fn higher_ack_count(ctx: &Context<'_>, durability: &Durability) -> Option<u32> {
-    let wanted = Durability { sync_replicas: ctx.view.own.sync_replicas, ..durability.clone() };
-    (wanted.ack_count() > durability.ack_count() && wanted.is_enough(acknowledging_members(ctx, durability).count()))
-        .then(|| wanted.ack_count())
+    let configured = Durability { sync_replicas: ctx.view.own.sync_replicas, ..durability.clone() };
+    (configured.ack_count() > durability.ack_count()
+        && configured.is_enough(acknowledging_members(ctx, durability).count()))
+    .then(|| configured.ack_count())
 }
 
 /// Returns why `async` cannot become `lossless` yet.
@@ -66,10 +67,10 @@ fn why_not_lossless(ctx: &Context<'_>) -> Option<String> {
             "the semi-sync plugin is not loaded yet; hint: if this persists, check the agent's log".to_owned(),
         );
     }
-    let wanted = Durability { sync_replicas: ctx.view.own.sync_replicas, ..topology.durability.clone() };
-    let follow = topology.members.keys().filter(|name| replica_record(ctx, name).is_some()).count();
-    (!wanted.is_enough(follow))
-        .then(|| format!("only {follow} of {} required replicas are replicating", wanted.ack_count()))
+    let configured = Durability { sync_replicas: ctx.view.own.sync_replicas, ..topology.durability.clone() };
+    let replicating = topology.members.keys().filter(|name| replica_record(ctx, name).is_some()).count();
+    (!configured.is_enough(replicating))
+        .then(|| format!("only {replicating} of {} required replicas are replicating", configured.ack_count()))
 }
 
 /// Switches between `lossless` and `async`.
@@ -81,7 +82,7 @@ pub(crate) fn change_mode(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &
             leave_lossless(ctx, state, unmanaged, topology)
         }
         (DurabilityMode::Async, DurabilityMode::Lossless) if why_not_lossless(ctx).is_none() => {
-            state.degrade = Counters::unfailed();
+            state.degrade = Counters::never_failed();
             state.setting = None;
             let mut next = Durability {
                 mode: DurabilityMode::Lossless,
@@ -114,8 +115,8 @@ fn leave_lossless(
         let text = "failover.durability is changing to async; semi-sync will be disabled";
         return Some(record_with_incident(ctx, topology, next, text.to_owned()));
     }
-    if let Some(first) = ack_count::confirm_degraded(state, topology) {
-        return Some(first);
+    if let Some(outcome) = ack_count::confirm_degraded(state, topology) {
+        return Some(outcome);
     }
     let text = "failover.durability is async; disabling semi-sync";
     match ack_count::enforced_since(ctx, state, unmanaged, 0) {
@@ -172,25 +173,25 @@ pub(crate) fn change_ack_count(ctx: &Context<'_>, state: &mut SyncState, unmanag
 
 /// Writes the new settings and an incident atomically, since the rule repeats until the write succeeds.
 fn record_with_incident(ctx: &Context<'_>, topology: &Versioned<Topology>, next: Durability, text: String) -> Outcome {
-    let note = incident(ctx, Reason::DurabilityChanged, ctx.me(), text.clone());
-    record_durability(topology, next, vec![note], text).urgent()
+    let incident_op = incident(ctx, Reason::DurabilityChanged, ctx.me(), text.clone());
+    record_durability(topology, next, vec![incident_op], text).urgent()
 }
 
 /// Explains why our configured durability settings are not in effect, if they are not.
 pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
     let durability = &as_writable_primary(ctx)?.record.durability;
-    let own = ctx.view.own.durability_settings();
-    if durability.matches(&own) {
+    let configured = ctx.view.own.durability_settings();
+    if durability.matches(&configured) {
         return None;
     }
-    match (durability.mode, own.durability) {
+    match (durability.mode, configured.durability) {
         (DurabilityMode::Lossless, DurabilityMode::Async) => {
-            let keepers: Vec<&str> = lossless_agents(ctx).collect();
-            (!keepers.is_empty()).then(|| {
+            let names: Vec<&str> = lossless_agents(ctx).collect();
+            (!names.is_empty()).then(|| {
                 format!(
                     "failover.durability is async on {}, but lossless stays in effect while configured on {}",
                     ctx.me(),
-                    keepers.join(", ")
+                    names.join(", ")
                 )
             })
         }
@@ -200,7 +201,7 @@ pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
         }
         _ => Some(format!(
             "failover.sync_replicas is {} on {}, but {} is in effect (acknowledging replicas: {})",
-            own.sync_replicas,
+            configured.sync_replicas,
             ctx.me(),
             durability.ack_count(),
             acknowledging_members(ctx, durability).count()

@@ -39,7 +39,7 @@ pub struct Marker {
     /// Whether it was sent, or is unnecessary because no commit was waiting.
     pub sent: bool,
     /// The number of ineffective markers since commits began to wait.
-    pub before: u32,
+    pub retries: u32,
 }
 
 /// A sync set member whose incarnation differs from the recorded one (`docs/hazards.md#7-relay-log-loss`).

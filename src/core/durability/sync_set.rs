@@ -52,9 +52,9 @@ use crate::model::records::Role;
 pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    let (_, granted) = ctx.connected()?;
-    let elsewhere = zones::enough_in_other_zones(ctx, &state.degrade);
-    let filtered = |name: &str| elsewhere && ctx.in_our_zone(name);
+    let (_, session_timeout) = ctx.connected()?;
+    let enough_remote = zones::enough_in_other_zones(ctx, &state.degrade);
+    let excluded_by_zone = |name: &str| enough_remote && ctx.in_our_zone(name);
     // Require actual receiving, or a disconnected member would flap in and out of `retiring`. An evicted member is
     // exempt, because its account is unlocked only after it counts again.
     let locked = |name: &str| durability.is_locked_at(name, ctx.me());
@@ -63,17 +63,18 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     // A filtered replica cannot supply all that it acknowledged (`eligibility`). Others may return even while degraded,
     // since restoring semi-sync needs them.
     let lacks_data = |name: &str| ctx.agent(name).is_some_and(problems::lacks_data);
-    let comes_back =
-        |name: &&String| receives(name) && !filtered(name) && !lacks_data(name) && topology::holds_only_ours(ctx, name);
-    if let Some(back) = durability.retiring.iter().find(comes_back) {
+    let has_recovered = |name: &&String| {
+        receives(name) && !excluded_by_zone(name) && !lacks_data(name) && topology::has_no_errant(ctx, name)
+    };
+    if let Some(recovered) = durability.retiring.iter().find(has_recovered) {
         let mut next = durability.clone();
-        next.retiring.retain(|name| name != back);
-        state.missed.remove(back);
+        next.retiring.retain(|name| name != recovered);
+        state.missed.remove(recovered);
         return Some(record_durability(
             topology,
             next,
             Vec::new(),
-            format!("{back} is replicating and stays in the sync set"),
+            format!("{recovered} is replicating and stays in the sync set"),
         ));
     }
     if durability.degraded {
@@ -87,14 +88,14 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
         }
     }
     state.missed.retain(|name, _| durability.sync.contains(name));
-    let able_without =
+    let acknowledging_without =
         |leaving: &String| acknowledging_members(ctx, durability).filter(|name| *name != leaving).count();
-    let settled = zones::has_settled(ctx, &mut state.elsewhere, elsewhere, granted);
-    let missed = |name: &str| state.missed.get(name).is_some_and(|since| ctx.now.since(*since) > granted);
+    let settled = zones::has_settled(ctx, &mut state.elsewhere, enough_remote, session_timeout);
+    let missed = |name: &str| state.missed.get(name).is_some_and(|since| ctx.now.since(*since) > session_timeout);
     let leaving = durability.sync.iter().find(|name| {
         !durability.retiring.contains(name)
             && (missed(name) || lacks_data(name) || (settled && ctx.in_our_zone(name)))
-            && durability.is_enough(able_without(name))
+            && durability.is_enough(acknowledging_without(name))
     });
     let name = leaving?;
     let why = if missed(name) {
@@ -115,16 +116,16 @@ pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
     let confirmed = durability.retiring.iter().find_map(|name| {
-        let seen = ctx.view.snapshot.agents.get(name)?;
-        (seen.record.server.as_ref()?.acknowledges == Some(false)).then_some((name, seen))
+        let agent = ctx.view.snapshot.agents.get(name)?;
+        (agent.record.server.as_ref()?.acknowledges == Some(false)).then_some((name, agent))
     });
-    let Some((name, seen)) = confirmed else {
+    let Some((name, agent)) = confirmed else {
         state.confirmed = None;
         return None;
     };
     // Count from the first confirmation we saw. Any record version that still confirms is valid for the check.
     let since = match &state.confirmed {
-        Some((who, since)) if who == name => *since,
+        Some((member, since)) if member == name => *since,
         _ => ctx.now,
     };
     state.confirmed = Some((name.clone(), since));
@@ -140,7 +141,7 @@ pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     let mut next = durability.clone();
     next.forget(name);
     next.floor = watermark.clone();
-    let checks = vec![Op::Check(Path::Agent(name.clone()), seen.version)];
+    let checks = vec![Op::Check(Path::Agent(name.clone()), agent.version)];
     Some(record_durability(topology, next, checks, format!("{name} has left the sync set")))
 }
 
@@ -164,24 +165,27 @@ pub(crate) fn record_incarnation(ctx: &Context<'_>, state: &mut SyncState) -> Op
         return None;
     }
     let incarnation = |name: &str| ctx.agent(name)?.server.as_ref()?.incarnation.as_deref();
-    let anew = |name: &String| incarnation(name).filter(|incarnation| !durability.retains_all(name, incarnation));
+    let new_incarnation =
+        |name: &String| incarnation(name).filter(|incarnation| !durability.retains_all(name, incarnation));
     state
         .new_incarnations
-        .retain(|name, known| durability.sync.contains(name) && anew(name) == Some(&known.incarnation));
-    for (name, incarnation) in durability.sync.iter().filter_map(|name| Some((name, anew(name)?))) {
-        let first = NewIncarnation { incarnation: incarnation.to_owned(), since: ctx.now, watermark: None };
-        let known = state.new_incarnations.entry(name.clone()).or_insert(first);
-        known.watermark =
-            known.watermark.take().or_else(|| acknowledged_since(ctx, known.since, durability.ack_count()).cloned());
+        .retain(|name, pending| durability.sync.contains(name) && new_incarnation(name) == Some(&pending.incarnation));
+    for (name, incarnation) in durability.sync.iter().filter_map(|name| Some((name, new_incarnation(name)?))) {
+        let initial = NewIncarnation { incarnation: incarnation.to_owned(), since: ctx.now, watermark: None };
+        let pending = state.new_incarnations.entry(name.clone()).or_insert(initial);
+        pending.watermark = pending
+            .watermark
+            .take()
+            .or_else(|| acknowledged_since(ctx, pending.since, durability.ack_count()).cloned());
     }
-    let (name, known, seen) = state.new_incarnations.iter().find_map(|(name, known)| {
-        let seen = ctx.view.snapshot.agents.get(name)?;
-        let received = seen.record.server.as_ref()?.received();
-        received.contains(known.watermark.as_ref()?).then_some((name, known, seen))
+    let (name, pending, agent) = state.new_incarnations.iter().find_map(|(name, pending)| {
+        let agent = ctx.view.snapshot.agents.get(name)?;
+        let received = agent.record.server.as_ref()?.received();
+        received.contains(pending.watermark.as_ref()?).then_some((name, pending, agent))
     })?;
     let mut next = durability.clone();
-    next.incarnations.insert(name.clone(), known.incarnation.clone());
-    let checks = vec![Op::Check(Path::Agent(name.clone()), seen.version)];
+    next.incarnations.insert(name.clone(), pending.incarnation.clone());
+    let checks = vec![Op::Check(Path::Agent(name.clone()), agent.version)];
     let text = format!("{name} caught up after a restart; its vote counts again");
     Some(record_durability(topology, next, checks, text))
 }

@@ -64,21 +64,22 @@ impl Tracker {
 
     /// Updates the tracker from the latest facts. Runs before every decision.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
-        let (Some(topology), Some((facts, read))) = (ctx.topology(), &ctx.view.server.facts) else { return };
+        let (Some(topology), Some((facts, read_at))) = (ctx.topology(), &ctx.view.server.facts) else { return };
         let (topology, before) = (&topology.record, self.replicas.clone());
         let connected = connected(ctx);
         let guards_commits = is_lossless(topology) && !topology.durability.degraded && is_writer(ctx, topology);
         self.replicas.retain(|id, disconnected| {
-            let since = *disconnected.get_or_insert(*read);
+            let since = *disconnected.get_or_insert(*read_at);
             let reconfigured = facts.dump_threads.iter().any(|thread| thread.replica == *id && !thread.semi_sync);
             // A later heartbeat proves that no commit still waits with this replica's acknowledgement.
-            let drained = ctx.view.server.heartbeat.as_ref().is_some_and(|beat| beat.sent > since + grace(ctx));
-            let gone = drained && (reconfigured || read.since(since) > RETENTION);
+            let drained =
+                ctx.view.server.heartbeat.as_ref().is_some_and(|heartbeat| heartbeat.sent > since + grace(ctx));
+            let gone = drained && (reconfigured || read_at.since(since) > RETENTION);
             guards_commits && !gone && !in_sync_set(topology, id)
         });
         self.replicas.extend(connected.into_keys().map(|id| (id, None)));
         if self.replicas != before {
-            self.changed = Some(*read);
+            self.changed = Some(*read_at);
         }
         if ctx.view.server.unacknowledged.is_none() {
             self.disconnecting = None;
@@ -87,7 +88,7 @@ impl Tracker {
             .view
             .server
             .unacknowledged
-            .is_some_and(|sent| *read > sent.max(self.changed.unwrap_or(sent)) + grace(ctx))
+            .is_some_and(|sent| *read_at > sent.max(self.changed.unwrap_or(sent)) + grace(ctx))
             && !self.replicas.is_empty()
             && facts.semi_sync.waits_for_exactly(self.ack_count(topology.durability.ack_count()));
         if !stalled {
@@ -128,7 +129,7 @@ fn is_writer(ctx: &Context<'_>, topology: &Topology) -> bool {
 /// Also runs on replicas, so that a promotion starts with the right count. Members are ignored there: a former primary
 /// still lists the dump thread of its successor for a while.
 fn connected(ctx: &Context<'_>) -> BTreeMap<String, String> {
-    let topology = ctx.topology().map(|seen| &seen.record).filter(|topology| is_lossless(topology));
+    let topology = ctx.topology().map(|node| &node.record).filter(|topology| is_lossless(topology));
     let Some((topology, facts)) = topology.zip(ctx.facts()) else { return BTreeMap::new() };
     let expected = |uuid: &str| match is_writer(ctx, topology) {
         true => in_sync_set(topology, uuid),

@@ -22,20 +22,25 @@ use crate::model::time::Moment;
 pub(crate) fn enough_in_other_zones(ctx: &Context<'_>, counters: &Counters) -> bool {
     let Some(topology) = as_lossless_primary(ctx) else { return false };
     let durability = &topology.record.durability;
-    let elsewhere = acknowledging_members(ctx, durability)
+    let remote = acknowledging_members(ctx, durability)
         .filter(|name| ctx.in_another_zone(name) && !durability.retiring.contains(name))
         .count();
     // Members needed for a higher ack count must join before it can be raised.
-    let k = durability.ack_count().max(ctx.view.own.sync_replicas);
-    let (missing, _) = counters.in_a_row();
-    missing == 0 && u32::try_from(elsewhere).is_ok_and(|elsewhere| elsewhere >= k)
+    let ack_count = durability.ack_count().max(ctx.view.own.sync_replicas);
+    let (failures, _) = counters.consecutive();
+    failures == 0 && u32::try_from(remote).is_ok_and(|remote| remote >= ack_count)
 }
 
-/// Returns true if `elsewhere` has held for longer than `granted`.
-pub(super) fn has_settled(ctx: &Context<'_>, since: &mut Option<Moment>, elsewhere: bool, granted: Duration) -> bool {
-    if !elsewhere {
+/// Returns true if `enough_remote` has held for longer than `session_timeout`.
+pub(super) fn has_settled(
+    ctx: &Context<'_>,
+    since: &mut Option<Moment>,
+    enough_remote: bool,
+    session_timeout: Duration,
+) -> bool {
+    if !enough_remote {
         *since = None;
         return false;
     }
-    ctx.now.since(*since.get_or_insert(ctx.now)) > granted
+    ctx.now.since(*since.get_or_insert(ctx.now)) > session_timeout
 }

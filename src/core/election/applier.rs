@@ -15,10 +15,10 @@ const STALL_TIME: Duration = Duration::from_secs(2);
 /// Minimum interval between restarts of a failing applier.
 const RESTART_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Returns true if a failed applier should be restarted: periodically, and at once after taking the lead at `led`. The
-/// error may be transient (lock timeout, full disk), and rule F12 only retries when there is a primary.
-pub(super) fn should_restart(ctx: &Context<'_>, channel: &Channel, led: Option<Moment>) -> bool {
-    let recent = (ctx.now - RESTART_INTERVAL).max(led.unwrap_or(Moment(0)));
+/// Returns true if a failed applier should be restarted: periodically, and at once after taking the lead at `led_at`.
+/// The error may be transient (lock timeout, full disk), and rule F12 only retries when there is a primary.
+pub(super) fn should_restart(ctx: &Context<'_>, channel: &Channel, led_at: Option<Moment>) -> bool {
+    let recent = (ctx.now - RESTART_INTERVAL).max(led_at.unwrap_or(Moment(0)));
     !has_data_conflict(channel) && !started_since(ctx, recent)
 }
 
@@ -45,8 +45,8 @@ pub(super) fn delays_unique_transactions(ctx: &Context<'_>, counted: &[Lock<'_>]
 pub(super) fn has_unique_unapplied(ctx: &Context<'_>, counted: &[Lock<'_>]) -> bool {
     let Some(facts) = ctx.facts() else { return false };
     let others = counted.iter().filter(|(_, lock)| lock.record.name != ctx.me());
-    let elsewhere = others.fold(facts.executed.clone(), |all, (_, lock)| all.union(&lock.record.received));
-    !elsewhere.contains(&facts.received())
+    let available = others.fold(facts.executed.clone(), |all, (_, lock)| all.union(&lock.record.received));
+    !available.contains(&facts.received())
 }
 
 /// Returns true if the applier is stopped with work left and should be started. Data conflicts need an operator.

@@ -19,11 +19,13 @@ pub(super) fn claim_as_leader(ctx: &Context<'_>, election: &mut Election) -> Opt
         return Some(Outcome::wait(Role::Replica, Reason::Fetching, text).urgent());
     }
     let (counted, topology) = quorum::current_votes(ctx)?;
-    let Some((reason, answer)) = manual_promotion(ctx) else { return claim_role(ctx, election, cause, &counted) };
+    let Some((reason, request_update)) = manual_promotion(ctx) else {
+        return claim_role(ctx, election, cause, &counted);
+    };
     let mut outcome = claim_role(ctx, election, reason, &counted)?;
     for action in &mut outcome.actions {
         if let Action::Write(write) = action {
-            write.ops.push(answer.clone());
+            write.ops.push(request_update.clone());
             if reason == Reason::Forced {
                 topology::mark_forced(&mut write.ops, topology.record.epoch + 1);
             }
@@ -56,7 +58,7 @@ pub(super) fn claim_role(
     // A forced promotion does not wait for a paused lease, which may never end. The operator was warned.
     let (lease_over, wait_until) = match policy::paused_lease(ctx) {
         true => (ctx.now, ctx.now),
-        false => (ctx.lease_over_at(), ctx.lease_over_at().max(failsafe::over_at(ctx, counted))),
+        false => (ctx.lease_over_at(), ctx.lease_over_at().max(failsafe::window_end(ctx, counted))),
     };
     election.expected = topology::expected(&topology.record, ctx);
     election.caught_up.get_or_insert(ctx.now);

@@ -28,9 +28,9 @@ pub(super) fn accept(ctx: &Context<'_>, election: &mut Election, cause: Reason) 
     election.led.get_or_insert(now);
     election.received = handover.final_set.clone();
     // Anything outside the final set is errant, and a promotion would spread it to every member.
-    let extra = facts.received().subtract(&handover.final_set).subtract(&no_ops::known(ctx));
-    if !extra.is_empty() {
-        let text = format!("switchover: this server cannot be promoted: {}", describe_errant(&extra));
+    let errant = facts.received().subtract(&handover.final_set).subtract(&no_ops::known(ctx));
+    if !errant.is_empty() {
+        let text = format!("switchover: this server cannot be promoted: {}", describe_errant(&errant));
         return Some(Outcome::wait(Role::Replica, Reason::Diverged, text).urgent());
     }
     if !facts.executed.contains(&handover.final_set) {
@@ -40,8 +40,8 @@ pub(super) fn accept(ctx: &Context<'_>, election: &mut Election, cause: Reason) 
     }
     // The hook has normally run already. An older primary does not wait for it, and reclaims the role on a refusal.
     match pre_promote::for_switchover(ctx, &handover.operation) {
-        PrePromoteState::Given => {}
-        PrePromoteState::Awaited => {
+        PrePromoteState::Approved => {}
+        PrePromoteState::Pending => {
             let text = "switchover: waiting for hooks.pre_promote";
             return Some(Outcome::wait(Role::Replica, Reason::Racing, text).urgent());
         }
@@ -61,11 +61,11 @@ pub(super) fn accept(ctx: &Context<'_>, election: &mut Election, cause: Reason) 
 pub(super) fn reclaim(ctx: &Context<'_>, election: &mut Election, local: &LocalState) -> Option<Outcome> {
     let topology = ctx.topology()?;
     let handover = topology.record.handover.as_ref()?;
-    let mine = local.switchover.source_of(handover).is_some();
+    let is_ours = local.switchover.source_of(handover).is_some();
     let request = ctx.view.snapshot.switchover.record();
     let released = request
         .is_some_and(|request| request.operation == handover.operation && request.progress == Progress::Released);
-    if !mine
+    if !is_ours
         || !released
         || !ctx.healthy()
         || ctx.view.server.manually_fenced

@@ -34,18 +34,18 @@ pub(super) fn await_quorum(ctx: &Context<'_>, election: &mut Election) -> Option
         return Some(Outcome::wait(Role::Replica, Reason::NoQuorum, text).urgent());
     }
     let voted = |name: &str| counted.iter().any(|(_, lock)| lock.record.name == name);
-    let silent = ctx.others().find(|agent| !voted(&agent.name) && candidates::is_likely_voter(ctx, agent));
-    if let Some(agent) = silent
+    let awaited = ctx.others().find(|agent| !voted(&agent.name) && candidates::is_likely_voter(ctx, agent));
+    if let Some(agent) = awaited
         && ctx.now < election.noticed + VOTE_WAIT
     {
         let text = format!("leading the election, waiting briefly for the vote of {}", agent.name);
         return Some(Outcome::wait(Role::Replica, Reason::Racing, text).urgent());
     }
     if mode == DurabilityMode::Lossless && !forced {
-        let lacking = topology::not_received(&topology.record, ctx, &counted).subtract(&ctx.facts()?.received());
-        if !lacking.is_empty() {
+        let missing = topology::not_received(&topology.record, ctx, &counted).subtract(&ctx.facts()?.received());
+        if !missing.is_empty() {
             let text =
-                format!("failover is blocked: no candidate has received the acknowledged transactions {lacking}");
+                format!("failover is blocked: no candidate has received the acknowledged transactions {missing}");
             return Some(Outcome::wait(Role::Replica, Reason::BehindWatermark, text).urgent());
         }
     }
@@ -67,11 +67,11 @@ fn too_far_behind(
     if mode == DurabilityMode::Lossless || policy::promotion_for_us(ctx).is_some() {
         return None;
     }
-    let all_here = election.received.contains(&quorum::received(counted));
-    if !all_here || !ctx.facts()?.executed.contains(&election.received) {
+    let has_all_votes_data = election.received.contains(&quorum::received(counted));
+    if !has_all_votes_data || !ctx.facts()?.executed.contains(&election.received) {
         return None;
     }
-    let own = &ctx.view.own;
+    let config = &ctx.view.own;
     // The watermark is at most one renewal old. Having it outweighs the heartbeat's age.
     let watermark = ctx.lease_node().map(|lease| &lease.record.watermark)?;
     if !watermark.is_empty() && election.received.contains(watermark) {
@@ -82,7 +82,7 @@ fn too_far_behind(
         .heartbeat_age
         .map(|age| age.saturating_sub(ctx.facts_at().unwrap_or(ctx.now).since(election.noticed)));
     match age {
-        Some(age) if age <= own.max_lag => None,
+        Some(age) if age <= config.max_lag => None,
         _ if counted.iter().any(|(_, lock)| Some(lock.record.name.as_str()) == ctx.last_writer()) => None,
         age => {
             let lag = age.map_or_else(
@@ -91,7 +91,7 @@ fn too_far_behind(
             );
             let text = format!(
                 "this server cannot be promoted: replication lag {lag} failover.max_lag ({:.0} s)",
-                own.max_lag.as_secs_f64()
+                config.max_lag.as_secs_f64()
             );
             Some(Outcome::wait(Role::Replica, Reason::TooFarBehind, text).urgent())
         }
@@ -118,9 +118,10 @@ pub(super) fn yield_if_behind(ctx: &Context<'_>, election: &mut Election, local:
     let channel = facts.channel.as_ref()?;
     let broken = !channel.sql_running && !channel.sql_error.is_empty();
     // Time spent fetching does not count. Yielding gains nothing if the next leader needs our applier to finish.
-    let spent = election.led.is_some_and(|led| ctx.now.since(led.max(last_received)) > ctx.view.own.catch_up_timeout)
-        && !applier::has_unique_unapplied(ctx, &counted);
-    if !broken && !spent {
+    let timed_out =
+        election.led.is_some_and(|led| ctx.now.since(led.max(last_received)) > ctx.view.own.catch_up_timeout)
+            && !applier::has_unique_unapplied(ctx, &counted);
+    if !broken && !timed_out {
         return None;
     }
     if broken && applier::should_restart(ctx, channel, election.led) {
@@ -169,14 +170,14 @@ fn next_superset<'a>(ctx: &Context<'_>, election: &mut Election, counted: &[Lock
 fn far_ahead(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Option<(String, u64)> {
     let facts = ctx.facts().filter(|_| policy::promotion_for_us(ctx).is_none())?;
     let all = quorum::received(counted).union(&facts.received());
-    let ours = all.subtract(&facts.executed).count();
-    let theirs = |name: &str| Some(all.subtract(&ctx.agent(name)?.server.as_ref()?.executed).count());
+    let our_backlog = all.subtract(&facts.executed).count();
+    let backlog_of = |name: &str| Some(all.subtract(&ctx.agent(name)?.server.as_ref()?.executed).count());
     // The published set is slightly stale, so it can only overstate the other's backlog.
     let required = facts.received().subtract(&no_ops::known(ctx));
-    let whole = |vote: &Vote| vote.received.contains(&required);
-    let less = |vote: &Vote| theirs(&vote.name).is_some_and(|theirs| theirs + FAR < ours);
-    let other = rivals(ctx, counted).find(|vote| whole(vote) && less(vote))?;
-    Some((other.name.clone(), ours))
+    let has_everything = |vote: &Vote| vote.received.contains(&required);
+    let is_far_ahead = |vote: &Vote| backlog_of(&vote.name).is_some_and(|backlog_of| backlog_of + FAR < our_backlog);
+    let other = rivals(ctx, counted).find(|vote| has_everything(vote) && is_far_ahead(vote))?;
+    Some((other.name.clone(), our_backlog))
 }
 
 /// Yields after a failed fetch. Usually the source's binlogs are gone after a clone or purge, so retrying is futile.
@@ -199,8 +200,8 @@ fn cannot_fetch(
         return None;
     }
     let why = format!("cannot fetch missing transactions: {}", failure.why);
-    let go = if whole { requeue } else { yield_once };
-    go(ctx, election, local, Reason::Fetching, &why)
+    let yield_lead = if whole { requeue } else { yield_once };
+    yield_lead(ctx, election, local, Reason::Fetching, &why)
 }
 
 fn own_lock(ctx: &Context<'_>) -> Option<i64> {
@@ -227,8 +228,8 @@ fn yield_once(
 /// indefinitely. If no candidate can finish at once, they take equal turns. A new candidate may be the one that can, so
 /// each leader yields again immediately, once.
 fn has_yielded(ctx: &Context<'_>, election: &Election, counted: &[Lock<'_>]) -> bool {
-    let turn = |at: Moment| at.max(election.led.unwrap_or(at)) + HOOK_RETRY_INTERVAL;
-    let recent = election.requeued.is_some_and(|(lock, at)| Some(lock) != own_lock(ctx) && ctx.now < turn(at));
+    let turn_end = |at: Moment| at.max(election.led.unwrap_or(at)) + HOOK_RETRY_INTERVAL;
+    let recent = election.requeued.is_some_and(|(lock, at)| Some(lock) != own_lock(ctx) && ctx.now < turn_end(at));
     recent && rivals(ctx, counted).count() <= election.rivals
 }
 
@@ -308,8 +309,8 @@ pub(super) fn fetch(ctx: &Context<'_>, election: &mut Election) -> Option<Outcom
 /// Waits for the `pre_promote` hook. If it refuses, yields once. If all candidates refuse, the hooks are retried.
 pub(super) fn await_hook(ctx: &Context<'_>, election: &mut Election, local: &LocalState) -> Option<Outcome> {
     let why = match pre_promote::for_election(ctx, election.noticed) {
-        PrePromoteState::Given => return None,
-        PrePromoteState::Awaited => {
+        PrePromoteState::Approved => return None,
+        PrePromoteState::Pending => {
             let text = "leading the election, waiting for hooks.pre_promote";
             return Some(Outcome::wait(Role::Replica, Reason::Racing, text).urgent());
         }

@@ -20,9 +20,9 @@ pub(crate) fn cause(ctx: &Context<'_>, growth: &Growth) -> Option<Reason> {
     if ctx.own_master().is_some() {
         return None;
     }
-    let known = topology.record.primary.is_none() && ctx.lease_node().is_none_or(|lease| lease.record.released);
+    let released = topology.record.primary.is_none() && ctx.lease_node().is_none_or(|lease| lease.record.released);
     let cause = match topology.record.reason {
-        _ if !known => Reason::AgentLost,
+        _ if !released => Reason::AgentLost,
         // The role was released for a manual promotion, which may have been abandoned. A winner that inherited this
         // reason would appear manually read-only and never enable writes.
         Reason::ReadOnlyByHand => Reason::PromotedByHand,
@@ -42,11 +42,12 @@ pub(crate) fn cause(ctx: &Context<'_>, growth: &Growth) -> Option<Reason> {
 /// The primary's host or network has then failed, perhaps with the ZooKeeper leader, and a grace period is pointless. A
 /// primary that only lost ZooKeeper would have written until near the lease's end. False if we never saw it write.
 fn fell_silent_early(ctx: &Context<'_>, growth: &Growth) -> bool {
-    let Some((lease, ((_, granted), wrote))) = ctx.lease_node().zip(ctx.connected().zip(growth.grew())) else {
+    let Some((lease, ((_, session_timeout), last_received))) = ctx.lease_node().zip(ctx.connected().zip(growth.grew()))
+    else {
         return false;
     };
-    let half = granted.saturating_sub(ctx.view.own.fencing_budget) / 2;
-    ctx.now >= ctx.lease_over_at() && wrote <= lease.first_seen + half
+    let half = session_timeout.saturating_sub(ctx.view.own.fencing_budget) / 2;
+    ctx.now >= ctx.lease_over_at() && last_received <= lease.first_seen + half
 }
 
 /// Returns the grace period that the primary gets after we reconnect, before an election starts.
@@ -54,14 +55,14 @@ fn fell_silent_early(ctx: &Context<'_>, growth: &Growth) -> bool {
 /// Under the failsafe it may still be writable, and stopping IO threads would block its commits. It then gets two call
 /// timeouts, or a full lease TTL while its writes keep arriving.
 fn grace_period(ctx: &Context<'_>, growth: &Growth, calls: u32) -> Duration {
-    let own = &ctx.view.own;
+    let config = &ctx.view.own;
     let failsafe = ctx.lease_node().is_some_and(|lease| lease.record.proof_ms > 0);
-    let moment = own.renew_interval + own.op_timeout * if failsafe { 2 } else { calls };
-    let recent = own.heartbeat_interval * 3;
-    let writes = growth.grew().is_some_and(|grew| ctx.now.since(grew) <= recent);
+    let grace = config.renew_interval + config.op_timeout * if failsafe { 2 } else { calls };
+    let recent = config.heartbeat_interval * 3;
+    let is_writing = growth.grew().is_some_and(|at| ctx.now.since(at) <= recent);
     match ctx.connected() {
-        Some((_, granted)) if failsafe && writes => moment.max(granted),
-        _ => moment,
+        Some((_, session_timeout)) if failsafe && is_writing => grace.max(session_timeout),
+        _ => grace,
     }
 }
 
@@ -109,8 +110,8 @@ pub(super) fn clear_primary(ctx: &Context<'_>, cause: Reason) -> Option<Outcome>
 /// Returns operations that fail if `master` exists. They do not need a reachable MySQL server.
 fn check_no_master(ctx: &Context<'_>, epoch: u64) -> Vec<Op> {
     let server_uuid = ctx.facts().map(|facts| facts.server_uuid.clone()).unwrap_or_default();
-    let passing = master_of(&ctx.view.own, epoch, server_uuid);
-    vec![Op::Create(Path::Master, Record::Master(passing)), Op::Delete(Path::Master, 0)]
+    let placeholder = master_of(&ctx.view.own, epoch, server_uuid);
+    vec![Op::Create(Path::Master, Record::Master(placeholder)), Op::Delete(Path::Master, 0)]
 }
 
 /// Prevents an election while a paused lease may be in use, unless an operator requested a promotion.
@@ -119,7 +120,7 @@ pub(crate) fn paused(ctx: &Context<'_>) -> Option<Outcome> {
         return None;
     }
     let role = if ctx.may_write() { Role::Primary } else { Role::Replica };
-    Some(withdrawing(ctx, Outcome::wait(role, Reason::Paused, policy::paused(ctx)?)))
+    Some(with_vote_withdrawn(ctx, Outcome::wait(role, Reason::Paused, policy::paused(ctx)?)))
 }
 
 /// Stays out of the election if the mode, cooldown, a pause or a fence bars us from leading and no other member leads.
@@ -140,11 +141,11 @@ pub(crate) fn await_permission(ctx: &Context<'_>, local: &LocalState) -> Option<
     if quorum::leader(&counted).is_some_and(|(_, lock)| lock.record.name != ctx.me()) {
         return None;
     }
-    Some(withdrawing(ctx, Outcome::wait(Role::Replica, reason, why)))
+    Some(with_vote_withdrawn(ctx, Outcome::wait(Role::Replica, reason, why)))
 }
 
 /// Adds the withdrawal of our vote, which is valid only while we keep the IO thread stopped.
-fn withdrawing(ctx: &Context<'_>, outcome: Outcome) -> Outcome {
+fn with_vote_withdrawn(ctx: &Context<'_>, outcome: Outcome) -> Outcome {
     match ctx.own_locks().next() {
         Some((sequence, lock)) => {
             outcome.write(Purpose::Withdraw, vec![Op::Delete(Path::Lock(sequence), lock.version)]).urgent()

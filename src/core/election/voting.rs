@@ -30,16 +30,16 @@ const KEEP_DELAY_FOR: Duration = Duration::from_secs(2);
 
 /// Returns the priority for this agent's vote, or 0 if it must not lead now.
 fn priority(ctx: &Context<'_>, local: &LocalState) -> u32 {
-    let own = ctx.view.own.priority;
+    let configured = ctx.view.own.priority;
     match policy::manual_promotion(ctx) {
-        Some(request) if request.record.to == ctx.me() => own.max(1),
+        Some(request) if request.record.to == ctx.me() => configured.max(1),
         Some(_) => 0,
         None if policy::promotion_blocker(ctx, &local.epochs).is_some()
             || candidates::deprioritized(ctx, &local.eligibility).is_some() =>
         {
             0
         }
-        None => own,
+        None => configured,
     }
 }
 
@@ -94,11 +94,12 @@ fn errant_transactions(ctx: &Context<'_>) -> Option<GtidSet> {
     }
     let known = topology::acknowledged(topology, ctx).union(&no_ops::known(ctx));
     let extra = ctx.facts()?.received().subtract(&known).of_others(&writer.server_uuid);
-    let everyone = ctx.view.snapshot.agents.values().filter_map(|agent| agent.record.server.as_ref());
-    let extra = everyone.fold(extra, |extra, has| extra.subtract(&has.given));
-    let followers = ctx.others().filter(|agent| topology::follows(agent, &writer.server_uuid));
-    let extra =
-        followers.filter_map(|agent| agent.server.as_ref()).fold(extra, |extra, has| extra.subtract(&has.received()));
+    let servers = ctx.view.snapshot.agents.values().filter_map(|agent| agent.record.server.as_ref());
+    let extra = servers.fold(extra, |extra, server| extra.subtract(&server.given));
+    let replicas = ctx.others().filter(|agent| topology::follows(agent, &writer.server_uuid));
+    let extra = replicas
+        .filter_map(|agent| agent.server.as_ref())
+        .fold(extra, |extra, server| extra.subtract(&server.received()));
     (!extra.is_empty()).then_some(extra)
 }
 
@@ -138,28 +139,28 @@ pub(super) fn stop_io_thread(
 /// Casts one vote under the current `topology` version, and withdraws outdated ones.
 pub(super) fn vote(ctx: &Context<'_>, election: &Election, local: &LocalState) -> Option<Outcome> {
     let topology = ctx.topology()?;
-    let mut own: Vec<Lock<'_>> = ctx.own_locks().collect();
+    let mut own_locks: Vec<Lock<'_>> = ctx.own_locks().collect();
     let priority = priority(ctx, local);
     let valid = |lock: &Versioned<Vote>| {
         let vote = &lock.record;
         // The vote must reflect our current eligibility and incarnation. A new incarnation may have less data
         // (`docs/hazards.md#7-relay-log-loss`).
-        let lives = ctx.facts().is_none_or(|facts| facts.data_incarnation() == vote.incarnation);
-        vote.topology_version == topology.version && vote.priority == priority && lives && is_ours(ctx, lock)
+        let same_incarnation = ctx.facts().is_none_or(|facts| facts.data_incarnation() == vote.incarnation);
+        vote.topology_version == topology.version && vote.priority == priority && same_incarnation && is_ours(ctx, lock)
     };
-    if own.last().is_some_and(|(_, lock)| valid(lock)) {
-        own.pop();
+    if own_locks.last().is_some_and(|(_, lock)| valid(lock)) {
+        own_locks.pop();
     } else {
         let facts = ctx.facts()?;
         let (voted, _) = quorum::current_votes(ctx)?;
         let rank = rank(ctx, facts);
         // The delay only orders the votes, so it ends once the higher-ranked members have voted.
         let all_ahead_voted = u32::try_from(voted.len()).is_ok_and(|voted| voted >= rank);
-        if own.is_empty() && !all_ahead_voted && ctx.now < election.noticed + RANK_DELAY * rank {
+        if own_locks.is_empty() && !all_ahead_voted && ctx.now < election.noticed + RANK_DELAY * rank {
             let text = "waiting briefly for a higher-ranked replica to vote first";
             return Some(Outcome::wait(Role::Replica, Reason::Racing, text).urgent());
         }
-        if own.is_empty() {
+        if own_locks.is_empty() {
             return Some(
                 Outcome::wait(Role::Replica, Reason::Racing, "voting in the election")
                     .write(Purpose::Vote, vote_ops(ctx, local)?)
@@ -167,7 +168,7 @@ pub(super) fn vote(ctx: &Context<'_>, election: &Election, local: &LocalState) -
             );
         }
     }
-    let (sequence, lock) = own.first()?;
+    let (sequence, lock) = own_locks.first()?;
     let ops = vec![Op::Delete(Path::Lock(*sequence), lock.version)];
     Some(
         Outcome::wait(Role::Replica, Reason::Racing, "withdrawing an outdated vote")
@@ -233,7 +234,7 @@ pub(super) fn await_leader(ctx: &Context<'_>, election: &Election, local: &Local
         },
     };
     // Kill blocking sessions, such as a backup, only if that can lead to a promotion.
-    let may_end = || {
+    let may_kill_blockers = || {
         let forced = policy::manual_promotion(ctx).is_some_and(|request| request.record.force);
         forced || quorum::votes_missing(ctx, &counted).is_none()
     };
@@ -250,7 +251,7 @@ pub(super) fn await_leader(ctx: &Context<'_>, election: &Election, local: &Local
         {
             outcome.mysql(MysqlAction::LiftDelay)
         } else if applier::should_start(ctx)
-            || (applier::has_unapplied(ctx) && applier::is_stalled(ctx, local) && may_end())
+            || (applier::has_unapplied(ctx) && applier::is_stalled(ctx, local) && may_kill_blockers())
         {
             outcome.mysql(MysqlAction::StartApplier)
         } else {

@@ -36,7 +36,7 @@ pub fn why_not_promotable(
             topology.members.keys().cloned().collect::<Vec<_>>().join(", ")
         ));
     };
-    let Some(agent) = snapshot.agents.get(to).map(|seen| &seen.record) else {
+    let Some(agent) = snapshot.agents.get(to).map(|node| &node.record) else {
         return Some(format!("the agent on {to} is not running"));
     };
     let Some(server) = agent.server.as_ref() else {
@@ -64,16 +64,16 @@ pub fn why_not_promotable(
             server.server_uuid, member.server_uuid
         ));
     }
-    if let Some(ineligible) = server.ineligible.iter().find(|ineligible| !ineligible.is_last_resort()) {
-        return Some(format!("{to} cannot be promoted: {}", ineligible.why));
+    if let Some(problem) = server.ineligible.iter().find(|problem| !problem.is_last_resort()) {
+        return Some(format!("{to} cannot be promoted: {}", problem.why));
     }
     // An election restarts a stopped applier, but one with an error needs an operator.
     let broken = server.source.as_ref().filter(|source| !source.sql_running).and_then(|source| source.error.as_ref());
     if let Some(error) = broken.filter(|_| !server.executed.contains(&server.retrieved)) {
         return Some(format!("replication on {to} has failed: {error}"));
     }
-    let lost = topology.last_writer.as_deref();
-    let newer = too_new(snapshot, topology, to, lost).filter(|_| !allow_newer);
+    let failed_primary = topology.last_writer.as_deref();
+    let newer = too_new(snapshot, topology, to, failed_primary).filter(|_| !allow_newer);
     newer.map(|why| format!("{to} cannot be promoted: {why}"))
 }
 
@@ -96,16 +96,16 @@ pub(crate) fn deprioritized(ctx: &Context<'_>, state: &Eligibility) -> Option<St
         return None;
     }
     let topology = &ctx.topology()?.record;
-    let own = problems::local_problems(ctx, state);
-    if let Some(ineligible) = own.iter().find(|ineligible| !ineligible.is_last_resort()) {
-        return Some(ineligible.why.clone());
+    let problems = problems::local_problems(ctx, state);
+    if let Some(problem) = problems.iter().find(|problem| !problem.is_last_resort()) {
+        return Some(problem.why.clone());
     }
     if let Some(why) = too_new(&ctx.view.snapshot, topology, ctx.me(), ctx.last_writer()) {
         return Some(why);
     }
-    let ineligible = own.first()?;
+    let problem = problems.first()?;
     let better = other_eligible(ctx, topology)?;
-    Some(format!("{} is preferred over this server: {}", better.name, ineligible.why))
+    Some(format!("{} is preferred over this server: {}", better.name, problem.why))
 }
 
 /// Returns another agent that is fully eligible for promotion.
@@ -125,25 +125,31 @@ fn is_eligible(ctx: &Context<'_>, topology: &Topology, agent: &AgentRecord) -> b
 /// Returns whether a server has applied its relay log or soon will. Yielding to one with a stopped applier or a long
 /// backlog would prolong the outage.
 fn catches_up(server: &ServerRecord) -> bool {
-    let left = server.retrieved.subtract(&server.executed).count();
-    left == 0 || (left < FAR && server.source.as_ref().is_some_and(|source| source.sql_running))
+    let backlog = server.retrieved.subtract(&server.executed).count();
+    backlog == 0 || (backlog < FAR && server.source.as_ref().is_some_and(|source| source.sql_running))
 }
 
 /// Describes the members whose MySQL release series is older than that of `to`. MySQL does not support replicating from
-/// a newer series. The failed primary `lost` is ignored, so that it cannot block a failover.
-pub(crate) fn too_new(snapshot: &ClusterSnapshot, topology: &Topology, to: &str, lost: Option<&str>) -> Option<String> {
+/// a newer series. The failed primary `failed_primary` is ignored, so that it cannot block a failover.
+pub(crate) fn too_new(
+    snapshot: &ClusterSnapshot,
+    topology: &Topology,
+    to: &str,
+    failed_primary: Option<&str>,
+) -> Option<String> {
     let version = |name: &str| {
         let server = snapshot.agents.get(name)?.record.server.as_ref()?;
         Some((series(&server.version)?, server.version.as_str()))
     };
-    let (own, text) = version(to)?;
-    let follows = |name: &&String| *name != to && !(topology.primary.is_none() && lost == Some(name.as_str()));
+    let (target_series, text) = version(to)?;
+    let is_replica =
+        |name: &&String| *name != to && !(topology.primary.is_none() && failed_primary == Some(name.as_str()));
     let older: Vec<String> = topology
         .members
         .keys()
-        .filter(follows)
+        .filter(is_replica)
         .filter_map(|name| Some((name, version(name)?)))
-        .filter(|(_, (other, _))| *other < own)
+        .filter(|(_, (other, _))| *other < target_series)
         .map(|(name, (_, text))| format!("{name} ({text})"))
         .collect();
     (!older.is_empty()).then(|| {

@@ -13,14 +13,14 @@ use crate::model::records::Topology;
 /// Filters become shared once all members have them. They stay shared while the primary has them, and under an
 /// unfiltered primary while any member may have them: promoting that server must not disqualify all the others.
 pub(crate) fn to_record(topology: &Topology, ctx: &Context<'_>) -> Vec<String> {
-    let Some(own) = ctx.facts().map(ServerFacts::replication_filters) else { return topology.filters.clone() };
+    let Some(local) = ctx.facts().map(ServerFacts::replication_filters) else { return topology.filters.clone() };
     let agrees = |name: &String| {
         let server = ctx.agent(name).and_then(|agent| agent.server.as_ref());
-        name == ctx.me() || server.is_some_and(|server| server.filters == own)
+        name == ctx.me() || server.is_some_and(|server| server.filters == local)
     };
     if topology.members.keys().all(agrees) {
-        own.to_vec()
-    } else if own.is_empty() || topology.filters == own {
+        local.to_vec()
+    } else if local.is_empty() || topology.filters == local {
         topology.filters.clone()
     } else {
         Vec::new()
@@ -32,9 +32,9 @@ pub(crate) fn shared<'a>(ctx: &Context<'a>) -> &'a [String] {
     if let Some(topology) = ctx.topology() {
         return &topology.record.filters;
     }
-    let own = ctx.facts().map(ServerFacts::replication_filters).unwrap_or_default();
-    let identical = ctx.others().filter_map(|agent| agent.server.as_ref()).all(|server| server.filters == own);
-    if identical { own } else { &[] }
+    let local = ctx.facts().map(ServerFacts::replication_filters).unwrap_or_default();
+    let identical = ctx.others().filter_map(|agent| agent.server.as_ref()).all(|server| server.filters == local);
+    if identical { local } else { &[] }
 }
 
 /// Returns why the binary log filters exclude `schema`, followed by the fix; `None` if it is logged.

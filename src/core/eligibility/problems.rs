@@ -43,14 +43,14 @@ pub struct Eligibility {
 pub struct ReplicationProgress {
     read: Option<Moment>,
     /// The numbers of received and executed transactions.
-    had: (u64, u64),
+    counts: (u64, u64),
     /// The last values of the counters that advance within one large transaction.
     read_position: u64,
     row_operations: u64,
     /// When the running applier stalled with a backlog.
-    applies_nothing: Option<Moment>,
+    applier_stalled_since: Option<Moment>,
     /// When the running IO thread stalled behind the primary.
-    receives_nothing: Option<Moment>,
+    receiver_stalled_since: Option<Moment>,
 }
 
 impl ReplicationProgress {
@@ -61,44 +61,45 @@ impl ReplicationProgress {
             return;
         }
         let received = facts.received();
-        let has = (received.count(), facts.executed.count());
-        let had = std::mem::replace(&mut self.had, has);
+        let current = (received.count(), facts.executed.count());
+        let previous = std::mem::replace(&mut self.counts, current);
         self.read = Some(*at);
-        let since = |still: bool, before: Option<Moment>| if still { before.or(Some(*at)) } else { None };
+        let since = |stalled: bool, before: Option<Moment>| if stalled { before.or(Some(*at)) } else { None };
         let channel = facts.channel.as_ref();
         let applies = channel.is_some_and(|channel| channel.sql_running && channel.delay.is_zero());
-        let more = ctx
+        let primary_is_ahead = ctx
             .lease_node()
             .filter(|lease| lease.record.name != ctx.me() && !received.contains(&lease.record.watermark))
             .is_some();
-        let receives = channel.is_some_and(|channel| channel.io == IoThread::Yes) && more;
+        let receives = channel.is_some_and(|channel| channel.io == IoThread::Yes) && primary_is_ahead;
         let (position, rows) = channel.map_or((0, 0), |channel| (channel.read_position, channel.row_operations));
-        let applier_idle = has.1 == had.1 && rows == self.row_operations;
-        let receiver_idle = has.0 == had.0 && position == self.read_position;
+        let applier_idle = current.1 == previous.1 && rows == self.row_operations;
+        let receiver_idle = current.0 == previous.0 && position == self.read_position;
         (self.read_position, self.row_operations) = (position, rows);
-        self.applies_nothing = since(applies && has.1 < has.0 && applier_idle, self.applies_nothing);
-        self.receives_nothing = since(receives && receiver_idle, self.receives_nothing);
+        self.applier_stalled_since =
+            since(applies && current.1 < current.0 && applier_idle, self.applier_stalled_since);
+        self.receiver_stalled_since = since(receives && receiver_idle, self.receiver_stalled_since);
     }
 }
 
 impl ReplicationProgress {
-    /// Returns whether the running applier has been stalled with a backlog for at least `long`.
+    /// Returns whether the running applier has been stalled with a backlog for at least `duration`.
     #[must_use]
-    pub fn is_stalled(&self, long: Duration) -> bool {
-        self.applies_nothing.zip(self.read).is_some_and(|(since, read)| read >= since + long)
+    pub fn is_stalled(&self, duration: Duration) -> bool {
+        self.applier_stalled_since.zip(self.read).is_some_and(|(since, read_at)| read_at >= since + duration)
     }
 }
 
 /// Returns the settings that make a server unsuitable for any role in a cluster.
 #[must_use]
 pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Ineligibility> {
-    let mut all = Vec::new();
+    let mut problems = Vec::new();
     if facts.no_binary_log {
         let why = "binary logging is disabled; hint: remove skip_log_bin from my.cnf and restart mysqld";
-        all.push(Ineligibility::new(IneligibleKind::BinaryLog, why));
+        problems.push(Ineligibility::new(IneligibleKind::BinaryLog, why));
     } else if facts.no_replica_updates {
         let why = "log_replica_updates is OFF; hint: set log_replica_updates=ON in my.cnf and restart mysqld";
-        all.push(Ineligibility::new(IneligibleKind::BinaryLog, why));
+        problems.push(Ineligibility::new(IneligibleKind::BinaryLog, why));
     }
     if !facts.channels.is_empty() {
         let why = format!(
@@ -106,25 +107,25 @@ pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Ineligib
              hint: run STOP REPLICA FOR CHANNEL and RESET REPLICA ALL FOR CHANNEL on each",
             facts.channels.join(", ")
         );
-        all.push(Ineligibility::new(IneligibleKind::SeveralSources, why));
+        problems.push(Ineligibility::new(IneligibleKind::SeveralSources, why));
     }
     if durability == DurabilityMode::Lossless && facts.no_performance_schema {
         let why = "performance_schema is OFF, but lossless durability requires it; \
              hint: set performance_schema=ON in my.cnf and restart mysqld";
-        all.push(Ineligibility::new(IneligibleKind::PerformanceSchema, why));
+        problems.push(Ineligibility::new(IneligibleKind::PerformanceSchema, why));
     }
-    all
+    problems
 }
 
 /// Returns the local server's eligibility problems.
 pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Ineligibility> {
     let Some(facts) = ctx.facts() else { return Vec::new() };
-    let mut all = settings(facts, ctx.view.own.durability);
-    all.extend(filters(ctx, facts));
+    let mut problems = settings(facts, ctx.view.own.durability);
+    problems.extend(filters(ctx, facts));
     if let Some((problem, fix)) = &facts.heartbeat_not_logged {
-        all.push(Ineligibility::new(IneligibleKind::BinaryLog, format!("{problem}; hint: {fix}")));
+        problems.push(Ineligibility::new(IneligibleKind::BinaryLog, format!("{problem}; hint: {fix}")));
     }
-    all.extend(foreign_address(ctx, facts));
+    problems.extend(foreign_address(ctx, facts));
     if let Some(delay) = facts.channel.as_ref().map(|channel| channel.delay).filter(|delay| !delay.is_zero()) {
         let why = format!(
             "replication has a delay of {} s; \
@@ -133,17 +134,17 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
              docs/recovery.md#promote-a-delayed-replica)",
             delay.as_secs()
         );
-        all.push(Ineligibility::new(IneligibleKind::SourceDelay, why));
+        problems.push(Ineligibility::new(IneligibleKind::SourceDelay, why));
     }
-    all.extend(semi_sync_unavailable(ctx, facts));
-    all.extend(write_enable_failed(ctx, state));
-    all.extend(no_progress(ctx, state));
-    all.extend(ctx.view.server.disk_space.as_ref().and_then(nearly_full));
-    all.extend(ctx.view.server.login_refused.as_ref().map(|why| {
+    problems.extend(semi_sync_unavailable(ctx, facts));
+    problems.extend(write_enable_failed(ctx, state));
+    problems.extend(no_progress(ctx, state));
+    problems.extend(ctx.view.server.disk_space.as_ref().and_then(nearly_full));
+    problems.extend(ctx.view.server.login_refused.as_ref().map(|why| {
         let why = format!("MySQL refuses new connections from the agent: {why}");
         Ineligibility::new(IneligibleKind::LoginRefused, why)
     }));
-    all
+    problems
 }
 
 /// Reports filters that may have dropped data, including past replication filters ([`crate::model::filtered`]). Binary
@@ -152,25 +153,26 @@ fn filters(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibility> {
     let shared = filters::shared(ctx);
     let replication = facts.channel.as_ref().map(|channel| channel.filters.as_slice());
     let replication = replication.filter(|filters| *filters != shared).unwrap_or_default();
-    let known = ctx.view.server.filtered.as_ref();
-    let known = known.filter(|known| known.uuid == facts.server_uuid && known.filters != shared.join(", "));
+    let recorded = ctx.view.server.filtered.as_ref();
+    let recorded =
+        recorded.filter(|recorded| recorded.uuid == facts.server_uuid && recorded.filters != shared.join(", "));
     let members = ctx.topology().map(|topology| &topology.record.members);
     let differs = |agent: &AgentRecord| {
         let member = members.is_some_and(|members| members.contains_key(&agent.name));
         member && agent.server.as_ref().is_some_and(|server| server.log_filters != facts.log_filters)
     };
     let log: &[String] = if ctx.others().any(differs) { &facts.log_filters } else { &[] };
-    let all: BTreeSet<&str> = replication.iter().chain(log).map(String::as_str).collect();
-    if let Some(known) = known.filter(|_| all.is_empty()) {
+    let active: BTreeSet<&str> = replication.iter().chain(log).map(String::as_str).collect();
+    if let Some(recorded) = recorded.filter(|_| active.is_empty()) {
         let why = format!(
             "data may be missing because of an earlier replication filter ({}); \
              hint: run 'rejoin --clone', or 'rejoin --data-complete' if the data is known to be complete",
-            known.filters
+            recorded.filters
         );
         return Some(Ineligibility::new(IneligibleKind::Filters, why));
     }
-    (!all.is_empty()).then(|| {
-        let list = all.into_iter().collect::<Vec<_>>().join(", ");
+    (!active.is_empty()).then(|| {
+        let list = active.into_iter().collect::<Vec<_>>().join(", ");
         let why = format!(
             "data may be missing because of replication or binlog filters ({list}); \
              hint: remove the filters (CHANGE REPLICATION FILTER and my.cnf), then run 'rejoin --clone', or \
@@ -189,18 +191,19 @@ fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibili
         return None;
     }
     let address = &ctx.view.own.address;
-    let another = |uuid: &str| !uuid.is_empty() && uuid != facts.server_uuid;
-    if facts.channel.as_ref().is_some_and(|channel| channel.source == *address && another(&channel.source_uuid)) {
+    let is_other_server = |uuid: &str| !uuid.is_empty() && uuid != facts.server_uuid;
+    if facts.channel.as_ref().is_some_and(|channel| channel.source == *address && is_other_server(&channel.source_uuid))
+    {
         let why = format!(
             "mysql.advertise {address} is the address of the server's replication source; \
              hint: set mysql.advertise to the server's own host:port and restart the agent"
         );
         return Some(Ineligibility::new(IneligibleKind::Address, why));
     }
-    let has_it = |agent: &&AgentRecord| {
-        agent.address == *address && agent.server.as_ref().is_some_and(|server| another(&server.server_uuid))
+    let shares_address = |agent: &&AgentRecord| {
+        agent.address == *address && agent.server.as_ref().is_some_and(|server| is_other_server(&server.server_uuid))
     };
-    let name = &ctx.others().find(has_it)?.name;
+    let name = &ctx.others().find(shares_address)?.name;
     let why = format!(
         "{name} has the same mysql.advertise {address}; \
          hint: run 'mysql-ha-agent check' on both hosts, fix the wrong address and restart that agent"
@@ -229,12 +232,13 @@ pub(super) fn write_enable_failed(ctx: &Context<'_>, state: &Eligibility) -> Opt
 }
 
 fn no_progress(ctx: &Context<'_>, state: &Eligibility) -> Option<Ineligibility> {
-    let for_long = |since: Option<Moment>| {
+    let stalled_seconds = |since: Option<Moment>| {
         let since = since?;
         (state.progress.read? >= since + NO_PROGRESS).then(|| ctx.now.since(since).as_secs())
     };
     let progress = &state.progress;
-    let why = match (for_long(progress.applies_nothing), for_long(progress.receives_nothing)) {
+    let why = match (stalled_seconds(progress.applier_stalled_since), stalled_seconds(progress.receiver_stalled_since))
+    {
         (Some(seconds), _) => format!(
             "the applier has made no progress for {seconds} s; \
              hint: check SHOW PROCESSLIST and the error log for long-running DDL, a lock or a full disk"
@@ -250,8 +254,8 @@ fn no_progress(ctx: &Context<'_>, state: &Eligibility) -> Option<Ineligibility> 
 
 /// Reports free space below both 5% and 2 GiB, or below 64 MiB.
 fn nearly_full(disk_space: &DiskSpace) -> Option<Ineligibility> {
-    let little = (disk_space.free < disk_space.total / 20 && disk_space.free < 2 << 30) || disk_space.free < 64 << 20;
-    little.then(|| {
+    let is_low = (disk_space.free < disk_space.total / 20 && disk_space.free < 2 << 30) || disk_space.free < 64 << 20;
+    is_low.then(|| {
         let why = format!(
             "the disk for {} is nearly full ({} MiB of {} MiB free); hint: free up disk space",
             disk_space.path,
@@ -268,7 +272,7 @@ pub(crate) fn cannot_vote(ctx: &Context<'_>) -> Option<String> {
     if ctx.last_writer() == Some(ctx.me()) {
         return None;
     }
-    filters(ctx, ctx.facts()?).map(|ineligible| ineligible.why)
+    filters(ctx, ctx.facts()?).map(|problem| problem.why)
 }
 
 /// Returns whether an agent reports that filters may have dropped data.
@@ -281,7 +285,7 @@ pub(crate) fn lacks_semi_sync_source(agent: &AgentRecord) -> bool {
     has(agent, IneligibleKind::SemiSync)
 }
 
-/// Returns whether `agent` has published this fault.
-pub(crate) fn has(agent: &AgentRecord, fault: IneligibleKind) -> bool {
-    agent.server.as_ref().is_some_and(|server| server.ineligible.iter().any(|ineligible| ineligible.fault == fault))
+/// Returns whether `agent` has published a problem of this kind.
+pub(crate) fn has(agent: &AgentRecord, kind: IneligibleKind) -> bool {
+    agent.server.as_ref().is_some_and(|server| server.ineligible.iter().any(|problem| problem.fault == kind))
 }

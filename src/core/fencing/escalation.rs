@@ -58,7 +58,7 @@ pub struct ScheduledStep {
 }
 
 /// Each step's deadline as a percentage of the budget.
-const TABLE: [(FenceStep, u32); 5] = [
+const DEADLINE_PERCENT: [(FenceStep, u32); 5] = [
     (FenceStep::ReadOnly, 20),
     (FenceStep::Offline, 45),
     (FenceStep::KillSessions, 70),
@@ -69,12 +69,12 @@ const TABLE: [(FenceStep, u32); 5] = [
 /// Returns the fencing steps for a budget. Includes SIGKILL if `process_known`, and `fencing.command` if `command`.
 #[must_use]
 pub fn escalation(budget: Duration, process_known: bool, command: bool) -> Vec<ScheduledStep> {
-    let is_there = |fence_step: FenceStep| match fence_step {
+    let is_available = |fence_step: FenceStep| match fence_step {
         FenceStep::Command => command,
         FenceStep::KillProcess => process_known,
         FenceStep::ReadOnly | FenceStep::Offline | FenceStep::KillSessions => true,
     };
-    let fence_steps = TABLE.iter().filter(|(fence_step, _)| is_there(*fence_step));
+    let fence_steps = DEADLINE_PERCENT.iter().filter(|(fence_step, _)| is_available(*fence_step));
     let mut steps: Vec<ScheduledStep> =
         fence_steps.map(|&(fence_step, percent)| ScheduledStep { fence_step, ends: budget * percent / 100 }).collect();
     if let Some(last) = steps.last_mut() {
@@ -123,13 +123,13 @@ mod tests {
         }
     }
 
-    fn fence_steps(known: bool, command: bool) -> Vec<FenceStep> {
-        escalation(Duration::from_secs(1), known, command).iter().map(|step| step.fence_step).collect()
+    fn fence_steps(process_known: bool, command: bool) -> Vec<FenceStep> {
+        escalation(Duration::from_secs(1), process_known, command).iter().map(|step| step.fence_step).collect()
     }
 
     #[test]
     fn steps_are_ordered_and_fit_the_budget() {
-        for (budget, known, command) in [
+        for (budget, process_known, command) in [
             (1000, true, false),
             (1000, false, false),
             (1000, true, true),
@@ -138,7 +138,7 @@ mod tests {
             (0, true, false),
         ] {
             let budget = Duration::from_millis(budget);
-            let steps = escalation(budget, known, command);
+            let steps = escalation(budget, process_known, command);
             assert!(steps.is_sorted_by(|a, b| a.fence_step < b.fence_step && a.ends <= b.ends));
             assert_eq!(steps.last().map(|step| step.ends), Some(budget));
         }

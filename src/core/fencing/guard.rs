@@ -83,7 +83,7 @@ pub struct GuardState {
     /// Whether the last answer was [`Answer::Down`]. `None` before the first answer.
     pub down: Option<bool>,
     /// Whether a fence report existed before the current fence started.
-    pub earlier: bool,
+    pub had_report: bool,
     /// The state that is persisted for the agent and the next guard.
     pub told: GuardReport,
 }
@@ -129,23 +129,23 @@ pub struct Verdict {
 }
 
 impl GuardState {
-    /// Records the start of a fence with the deadline `by`. Publish this before the fence's first statement.
-    pub fn fence_begins(&mut self, reason: Reason, by: Moment) {
-        self.earlier = self.told.fence_report.is_some();
-        self.told.fence_report = Some(FenceReport { reason, state: FenceProgress::UnderWay(by) });
+    /// Records the start of a fence with the deadline `deadline`. Publish this before the fence's first statement.
+    pub fn fence_begins(&mut self, reason: Reason, deadline: Moment) {
+        self.had_report = self.told.fence_report.is_some();
+        self.told.fence_report = Some(FenceReport { reason, state: FenceProgress::UnderWay(deadline) });
     }
 
     /// Records the result of a fence. `lease` is the lease whose expiry caused it.
-    pub fn fence_ended(&mut self, ended: FenceResult, lease: Option<LeaseId>, now: Moment) {
-        if matches!(ended, FenceResult::NothingToDo | FenceResult::Closed) {
+    pub fn fence_ended(&mut self, result: FenceResult, lease: Option<LeaseId>, now: Moment) {
+        if matches!(result, FenceResult::NothingToDo | FenceResult::Closed) {
             self.prove(lease);
         }
-        match ended {
+        match result {
             // Someone else set read-only, unless an earlier fence of ours failed or was interrupted.
-            FenceResult::NothingToDo if !self.earlier => self.told.fence_report = None,
+            FenceResult::NothingToDo if !self.had_report => self.told.fence_report = None,
             FenceResult::NothingToDo | FenceResult::Closed | FenceResult::Withdrawn => {
-                if let Some(fence_report) = &mut self.told.fence_report {
-                    fence_report.state = FenceProgress::Returned(now);
+                if let Some(report) = &mut self.told.fence_report {
+                    report.state = FenceProgress::Returned(now);
                 }
             }
             FenceResult::Failed => {}
@@ -163,7 +163,7 @@ impl GuardState {
         self.told.killed = Some(Killed { at: now, incarnation });
     }
 
-    fn note(&mut self, answer: &Answer, ended: Option<&LeaseId>, now: Moment) {
+    fn record_answer(&mut self, answer: &Answer, expired: Option<&LeaseId>, now: Moment) {
         self.down = Some(*answer == Answer::Down);
         // mysqld has been restarted since we killed it.
         if matches!(answer, Answer::ReadOnly { .. } | Answer::Writable { .. }) {
@@ -172,35 +172,35 @@ impl GuardState {
         match answer {
             Answer::ReadOnly { uuid } => {
                 self.uuid = Some(uuid.clone());
-                self.prove(ended.cloned());
+                self.prove(expired.cloned());
                 // An interrupted fence left this report. The query detects waiting statements, and found none.
-                if let Some(fence_report) = &mut self.told.fence_report
-                    && matches!(fence_report.state, FenceProgress::UnderWay(_))
+                if let Some(report) = &mut self.told.fence_report
+                    && matches!(report.state, FenceProgress::UnderWay(_))
                 {
-                    fence_report.state = FenceProgress::Returned(now);
+                    report.state = FenceProgress::Returned(now);
                 }
             }
             Answer::Writable { uuid } => {
                 self.uuid = Some(uuid.clone());
                 self.told.fence_report = None;
             }
-            Answer::Down => self.prove(ended.cloned()),
+            Answer::Down => self.prove(expired.cloned()),
             Answer::Unresponsive(_) => {}
         }
     }
 }
 
 /// Evaluates the guard's rules in order. The first match decides.
-pub fn step(memory: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdict {
+pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdict {
     let verdict = |rule, says, action| Verdict { rule, says, warns: false, action };
     let warning = |rule, says, action| Verdict { rule, says, warns: true, action };
     let until = inputs.lease.as_ref().and_then(|lease| lease.until);
-    let ended =
+    let expired =
         inputs.lease.as_ref().zip(until).map(|(lease, until)| LeaseId { until, instance: lease.instance.clone() });
     if let Some(answer) = &inputs.answer {
         // An answer during the lease proves nothing about the time after it.
-        let over = until.is_none_or(|until| now >= until - inputs.budget);
-        memory.note(answer, ended.as_ref().filter(|_| over), now);
+        let lease_is_over = until.is_none_or(|until| now >= until - inputs.budget);
+        state.record_answer(answer, expired.as_ref().filter(|_| lease_is_over), now);
     }
     if inputs.observe {
         return verdict("G1", "failover.mode is observe: fencing is disabled", Action::Rest(None));
@@ -208,12 +208,12 @@ pub fn step(memory: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdi
     if let Some(start) = until.map(|until| until - inputs.budget).filter(|start| now < *start) {
         return verdict("G2", "the lease is valid", Action::Rest(Some(start)));
     }
-    match (&inputs.marker, &memory.uuid) {
+    match (&inputs.marker, &state.uuid) {
         (Marker::Absent, _) => {
             return verdict("G4", "the server is unmanaged: fencing is disabled", Action::Rest(None));
         }
         // Another server is using the socket. Keep querying, because the managed one may return.
-        (Marker::Of(ours), Some(uuid)) if ours != uuid => {
+        (Marker::Of(managed_uuid), Some(uuid)) if managed_uuid != uuid => {
             let action = if inputs.answer.is_some() { Action::Rest(None) } else { Action::Ask };
             return warning(
                 "G5",
@@ -223,11 +223,11 @@ pub fn step(memory: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdi
         }
         _ => {}
     }
-    let unproven = ended.filter(|ended| memory.told.proven.as_ref() != Some(ended));
+    let unproven = expired.filter(|expired| state.told.proven.as_ref() != Some(expired));
     let fence = |lease| Action::Fence { within: escalation::time_for(inputs.budget, until, now), lease };
     match (&inputs.answer, unproven) {
         // The fence queries the server first anyway, so skip the extra round trip.
-        (None, Some(lease)) if memory.down == Some(false) => {
+        (None, Some(lease)) if state.down == Some(false) => {
             verdict("G6", "the lease was not renewed in time", fence(Some(lease)))
         }
         (None, _) => verdict("G0", "no lease; checking the server", Action::Ask),
@@ -256,7 +256,7 @@ pub fn step(memory: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdi
 mod tests {
     use super::*;
 
-    const OURS: &str = "uuid-1";
+    const UUID: &str = "uuid-1";
     const BUDGET: Duration = Duration::from_secs(1);
 
     fn at(seconds: u64) -> Moment {
@@ -268,105 +268,105 @@ mod tests {
     }
 
     fn inputs(lease: Option<Lease>, answer: Option<Answer>) -> GuardInputs {
-        GuardInputs { lease, marker: Marker::Of(OURS.into()), answer, observe: false, budget: BUDGET }
+        GuardInputs { lease, marker: Marker::Of(UUID.into()), answer, observe: false, budget: BUDGET }
     }
 
     fn writable() -> Option<Answer> {
-        Some(Answer::Writable { uuid: OURS.into() })
+        Some(Answer::Writable { uuid: UUID.into() })
     }
 
     fn read_only() -> Option<Answer> {
-        Some(Answer::ReadOnly { uuid: OURS.into() })
+        Some(Answer::ReadOnly { uuid: UUID.into() })
     }
 
     /// A guard that has seen its server answer.
-    fn acquainted() -> GuardState {
-        GuardState { uuid: Some(OURS.into()), down: Some(false), ..GuardState::default() }
+    fn connected_guard() -> GuardState {
+        GuardState { uuid: Some(UUID.into()), down: Some(false), ..GuardState::default() }
     }
 
-    fn fenced(memory: &mut GuardState, ended: FenceResult, now: u64) -> Option<FenceProgress> {
-        memory.fence_begins(Reason::LeaseLost, at(now + 1));
-        memory.fence_ended(ended, None, at(now));
-        memory.told.fence_report.as_ref().map(|fence_report| fence_report.state)
+    fn fenced(state: &mut GuardState, result: FenceResult, now: u64) -> Option<FenceProgress> {
+        state.fence_begins(Reason::LeaseLost, at(now + 1));
+        state.fence_ended(result, None, at(now));
+        state.told.fence_report.as_ref().map(|report| report.state)
     }
 
-    fn rule(memory: &mut GuardState, inputs: &GuardInputs, now: u64) -> &'static str {
-        step(memory, inputs, at(now)).rule
+    fn rule(state: &mut GuardState, inputs: &GuardInputs, now: u64) -> &'static str {
+        step(state, inputs, at(now)).rule
     }
 
-    fn fences(memory: &mut GuardState, inputs: &GuardInputs, now: u64) -> bool {
-        matches!(step(memory, inputs, at(now)).action, Action::Fence { .. })
+    fn fences(state: &mut GuardState, inputs: &GuardInputs, now: u64) -> bool {
+        matches!(step(state, inputs, at(now)).action, Action::Fence { .. })
     }
 
     #[test]
     fn fences_exactly_from_the_start_of_the_budget() {
-        let mut memory = acquainted();
+        let mut state = connected_guard();
         let inputs = inputs(Some(lease(Some(10))), None);
-        let before = step(&mut memory, &inputs, Moment(at(9).0 - 1));
+        let before = step(&mut state, &inputs, Moment(at(9).0 - 1));
         assert_eq!((before.rule, before.action), ("G2", Action::Rest(Some(at(9)))));
-        let then = step(&mut memory, &inputs, at(9));
+        let then = step(&mut state, &inputs, at(9));
         let id = LeaseId { until: at(10), instance: "agent".into() };
         assert_eq!((then.rule, then.action), ("G6", Action::Fence { within: BUDGET, lease: Some(id) }));
     }
 
     #[test]
     fn renewal_counts_as_a_new_lease() {
-        let mut memory = acquainted();
-        let ended = step(&mut memory, &inputs(Some(lease(Some(10))), read_only()), at(9));
+        let mut state = connected_guard();
+        let ended = step(&mut state, &inputs(Some(lease(Some(10))), read_only()), at(9));
         assert_eq!(ended.rule, "G11");
-        assert_eq!(rule(&mut memory, &inputs(Some(lease(Some(10))), None), 11), "G0", "proven: asked, not fenced");
-        assert_eq!(rule(&mut memory, &inputs(Some(lease(Some(20))), None), 11), "G2");
-        assert_eq!(rule(&mut memory, &inputs(Some(lease(Some(20))), None), 19), "G6");
+        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(10))), None), 11), "G0", "proven: asked, not fenced");
+        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(20))), None), 11), "G2");
+        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(20))), None), 19), "G6");
     }
 
     #[test]
     fn read_only_during_the_lease_proves_nothing_after_expiry() {
-        let mut memory = GuardState::default();
-        assert_eq!(rule(&mut memory, &inputs(Some(lease(Some(10))), read_only()), 5), "G2");
-        assert_eq!(rule(&mut memory, &inputs(Some(lease(Some(10))), None), 9), "G6");
+        let mut state = GuardState::default();
+        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(10))), read_only()), 5), "G2");
+        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(10))), None), 9), "G6");
     }
 
     /// The guard fences every time writes are enabled after the deadline (`docs/hazards.md#14-late-write-enable`).
     #[test]
     fn interleaving_14_server_is_fenced_each_time_it_becomes_writable() {
-        let mut memory = acquainted();
+        let mut state = connected_guard();
         let lease = Some(lease(Some(10)));
-        assert!(fences(&mut memory, &inputs(lease.clone(), None), 9));
-        memory.fence_ended(FenceResult::Closed, Some(LeaseId { until: at(10), instance: "agent".into() }), at(9));
+        assert!(fences(&mut state, &inputs(lease.clone(), None), 9));
+        state.fence_ended(FenceResult::Closed, Some(LeaseId { until: at(10), instance: "agent".into() }), at(9));
         for now in [11, 20, 3000] {
-            assert_eq!(rule(&mut memory, &inputs(lease.clone(), None), now), "G0");
-            assert!(fences(&mut memory, &inputs(lease.clone(), writable()), now));
-            assert_eq!(rule(&mut memory, &inputs(lease.clone(), read_only()), now), "G11");
+            assert_eq!(rule(&mut state, &inputs(lease.clone(), None), now), "G0");
+            assert!(fences(&mut state, &inputs(lease.clone(), writable()), now));
+            assert_eq!(rule(&mut state, &inputs(lease.clone(), read_only()), now), "G11");
         }
     }
 
     #[test]
     fn without_a_lease_only_a_responding_server_is_fenced() {
         for lease in [None, Some(lease(None))] {
-            let mut memory = acquainted();
-            assert_eq!(rule(&mut memory, &inputs(lease.clone(), None), 5), "G0");
-            assert!(fences(&mut memory, &inputs(lease.clone(), writable()), 5));
-            assert_eq!(rule(&mut memory, &inputs(lease.clone(), read_only()), 5), "G11");
-            assert_eq!(rule(&mut memory, &inputs(lease.clone(), Some(Answer::Down)), 5), "G12");
+            let mut state = connected_guard();
+            assert_eq!(rule(&mut state, &inputs(lease.clone(), None), 5), "G0");
+            assert!(fences(&mut state, &inputs(lease.clone(), writable()), 5));
+            assert_eq!(rule(&mut state, &inputs(lease.clone(), read_only()), 5), "G11");
+            assert_eq!(rule(&mut state, &inputs(lease.clone(), Some(Answer::Down)), 5), "G12");
             // The guard ignores a replica that hangs or rejects an outdated password.
-            let silent = Some(Answer::Unresponsive("no answer".into()));
-            assert_eq!(rule(&mut memory, &inputs(lease, silent), 5), "G8");
+            let unresponsive = Some(Answer::Unresponsive("no answer".into()));
+            assert_eq!(rule(&mut state, &inputs(lease, unresponsive), 5), "G8");
         }
     }
 
     #[test]
     fn unresponsive_server_is_fenced_after_expiry_unless_proven_read_only() {
-        let silent = Some(Answer::Unresponsive("no answer".into()));
-        let mut memory = GuardState::default();
+        let unresponsive = Some(Answer::Unresponsive("no answer".into()));
+        let mut state = GuardState::default();
         let lease = Some(lease(Some(10)));
         assert_eq!(
-            rule(&mut memory, &inputs(lease.clone(), None), 20),
+            rule(&mut state, &inputs(lease.clone(), None), 20),
             "G0",
             "a guard that has just started asks first"
         );
-        assert_eq!(rule(&mut memory, &inputs(lease.clone(), silent.clone()), 20), "G7");
-        assert_eq!(rule(&mut memory, &inputs(lease.clone(), Some(Answer::Down)), 20), "G12");
-        assert_eq!(rule(&mut memory, &inputs(lease, silent), 20), "G8", "a dead one that starts is read-only");
+        assert_eq!(rule(&mut state, &inputs(lease.clone(), unresponsive.clone()), 20), "G7");
+        assert_eq!(rule(&mut state, &inputs(lease.clone(), Some(Answer::Down)), 20), "G12");
+        assert_eq!(rule(&mut state, &inputs(lease, unresponsive), 20), "G8", "a dead one that starts is read-only");
     }
 
     #[test]
@@ -374,49 +374,49 @@ mod tests {
         for lease in [None, Some(lease(None)), Some(lease(Some(10)))] {
             for answer in [None, writable(), Some(Answer::Unresponsive(String::new()))] {
                 let absent = GuardInputs { marker: Marker::Absent, ..inputs(lease.clone(), answer.clone()) };
-                assert!(!fences(&mut acquainted(), &absent, 20), "no marker");
+                assert!(!fences(&mut connected_guard(), &absent, 20), "no marker");
                 let observe = GuardInputs { observe: true, ..inputs(lease.clone(), answer.clone()) };
-                assert!(!fences(&mut acquainted(), &observe, 20), "observe");
-                let mut stranger = GuardState { uuid: Some("another".into()), ..acquainted() };
+                assert!(!fences(&mut connected_guard(), &observe, 20), "observe");
+                let mut other_server = GuardState { uuid: Some("another".into()), ..connected_guard() };
                 let answer = answer.map(|answer| match answer {
                     Answer::Writable { .. } => Answer::Writable { uuid: "another".into() },
                     other => other,
                 });
-                assert!(!fences(&mut stranger, &inputs(lease.clone(), answer), 20), "another server_uuid");
+                assert!(!fences(&mut other_server, &inputs(lease.clone(), answer), 20), "another server_uuid");
             }
         }
-        let mut memory = GuardState { uuid: Some("another".into()), ..acquainted() };
-        assert!(fences(&mut memory, &inputs(None, writable()), 20), "ours came back");
+        let mut state = GuardState { uuid: Some("another".into()), ..connected_guard() };
+        assert!(fences(&mut state, &inputs(None, writable()), 20), "ours came back");
     }
 
     #[test]
     fn lease_decides_if_the_marker_is_unreadable() {
         let unknown = |lease, answer| GuardInputs { marker: Marker::Unknown, ..inputs(lease, answer) };
-        assert_eq!(rule(&mut acquainted(), &unknown(None, writable()), 20), "G9");
-        assert!(fences(&mut acquainted(), &unknown(Some(lease(Some(10))), writable()), 20));
+        assert_eq!(rule(&mut connected_guard(), &unknown(None, writable()), 20), "G9");
+        assert!(fences(&mut connected_guard(), &unknown(Some(lease(Some(10))), writable()), 20));
     }
 
     #[test]
     fn fence_is_reported_until_the_server_is_writable() {
-        for ended in [FenceResult::Closed, FenceResult::Withdrawn] {
-            let mut memory = acquainted();
-            assert_eq!(fenced(&mut memory, ended, 5), Some(FenceProgress::Returned(at(5))));
+        for result in [FenceResult::Closed, FenceResult::Withdrawn] {
+            let mut state = connected_guard();
+            assert_eq!(fenced(&mut state, result, 5), Some(FenceProgress::Returned(at(5))));
             // The agent holds the lease but has not enabled writes yet.
-            step(&mut memory, &inputs(Some(lease(Some(30))), read_only()), at(6));
-            assert!(memory.told.fence_report.is_some());
-            step(&mut memory, &inputs(Some(lease(Some(30))), writable()), at(7));
-            assert_eq!(memory.told.fence_report, None);
+            step(&mut state, &inputs(Some(lease(Some(30))), read_only()), at(6));
+            assert!(state.told.fence_report.is_some());
+            step(&mut state, &inputs(Some(lease(Some(30))), writable()), at(7));
+            assert_eq!(state.told.fence_report, None);
         }
     }
 
     /// The guard does not report an operator's read-only as its own fence (case 6 in `core::fencing::tracking`).
     #[test]
     fn external_read_only_is_not_reported_as_a_fence() {
-        let mut memory = acquainted();
-        assert_eq!(fenced(&mut memory, FenceResult::NothingToDo, 5), None);
-        assert_eq!(fenced(&mut memory, FenceResult::Closed, 6), Some(FenceProgress::Returned(at(6))));
+        let mut state = connected_guard();
+        assert_eq!(fenced(&mut state, FenceResult::NothingToDo, 5), None);
+        assert_eq!(fenced(&mut state, FenceResult::Closed, 6), Some(FenceProgress::Returned(at(6))));
         assert_eq!(
-            fenced(&mut memory, FenceResult::NothingToDo, 7),
+            fenced(&mut state, FenceResult::NothingToDo, 7),
             Some(FenceProgress::Returned(at(7))),
             "ours from before"
         );
@@ -425,12 +425,9 @@ mod tests {
     /// Case 5 in `core::fencing::tracking`.
     #[test]
     fn interrupted_fence_is_reported_as_finished_once_confirmed() {
-        let mut memory = acquainted();
-        assert_eq!(fenced(&mut memory, FenceResult::Failed, 5), Some(FenceProgress::UnderWay(at(6))));
-        step(&mut memory, &inputs(Some(lease(Some(4))), read_only()), at(8));
-        assert_eq!(
-            memory.told.fence_report.map(|fence_report| fence_report.state),
-            Some(FenceProgress::Returned(at(8)))
-        );
+        let mut state = connected_guard();
+        assert_eq!(fenced(&mut state, FenceResult::Failed, 5), Some(FenceProgress::UnderWay(at(6))));
+        step(&mut state, &inputs(Some(lease(Some(4))), read_only()), at(8));
+        assert_eq!(state.told.fence_report.map(|report| report.state), Some(FenceProgress::Returned(at(8))));
     }
 }

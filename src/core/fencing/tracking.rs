@@ -27,7 +27,7 @@
 //! 7. **An older reading arrives after a fence or action has updated the view.** It is ignored.
 //! 8. **A reading starts before a fence returns, and is used afterwards.** It lacks the commits that the fence waited
 //!    for, so a vote or handover would lose them (found by simulation). Only readings after `Server::fenced_at` are
-//!    complete (`Case::read_since_fence`). An earlier one cannot mark the server writable.
+//!    complete (`Context::read_since_fence`). An earlier one cannot mark the server writable.
 //! 9. **A fence is interrupted**, because the lease is valid again or the process is killed. The server may be
 //!    read-only without a report. If that counted as manual, it would stay read-only forever (found by simulation). So
 //!    `Server::fence_begun` stays set until the server is made or seen writable.
@@ -72,7 +72,7 @@ enum ReadOnlyCause {
 }
 
 impl FenceReport {
-    fn means(&self, lifted: Option<Moment>, now: Moment) -> ReadOnlyCause {
+    fn read_only_cause(&self, lifted: Option<Moment>, now: Moment) -> ReadOnlyCause {
         match self.state {
             FenceProgress::Returned(at) if lifted.is_none_or(|lifted| lifted < at) => {
                 ReadOnlyCause::Fenced(self.reason, at)
@@ -84,14 +84,8 @@ impl FenceReport {
 }
 
 impl Server {
-    /// Applies a reading that started at `asked`. `word` is the guard's report, which must be read after the server.
-    pub fn take_reading(
-        &mut self,
-        mut facts: ServerFacts,
-        asked: Moment,
-        fence_report: Option<&FenceReport>,
-        now: Moment,
-    ) {
+    /// Applies a reading that started at `asked`. `report` is the guard's report, which must be read after the server.
+    pub fn take_reading(&mut self, mut facts: ServerFacts, asked: Moment, report: Option<&FenceReport>, now: Moment) {
         if matches!(self.enabling, Enabling::Returned(at) if asked >= at) {
             self.enabling = Enabling::No;
         }
@@ -106,7 +100,7 @@ impl Server {
         self.filtered = FilteredData::after(self.filtered.take(), &facts);
         if facts.super_read_only {
             if self.fenced.is_none() {
-                match fence_report.map_or(ReadOnlyCause::Nothing, |fence_report| fence_report.means(self.lifted, now)) {
+                match report.map_or(ReadOnlyCause::Nothing, |report| report.read_only_cause(self.lifted, now)) {
                     ReadOnlyCause::Nothing => {}
                     ReadOnlyCause::Fenced(reason, at) => self.fence_returned(reason, at),
                     ReadOnlyCause::Wait => {
@@ -120,7 +114,7 @@ impl Server {
         } else {
             self.lifted = self.lifted.max(Some(asked)); // case 2
             self.fenced = None; // case 3
-            self.fence_begun = self.fence_begun.filter(|begun| *begun >= asked); // case 9
+            self.fence_begun = self.fence_begun.filter(|at| *at >= asked); // case 9
         }
         self.facts = Some((facts, asked));
     }
@@ -164,10 +158,10 @@ impl Server {
         (self.fenced, self.fence_begun) = (Some(Reason::Switchover), None);
     }
 
-    /// Clears earlier fences after an action that started at `begun` has made the server writable or a replica.
-    pub fn lift_fence(&mut self, begun: Moment) {
-        self.lifted = self.lifted.max(Some(begun)); // case 1
-        if self.fenced_at.is_none_or(|at| at <= begun) {
+    /// Clears earlier fences after an action that started at `started` has made the server writable or a replica.
+    pub fn lift_fence(&mut self, started: Moment) {
+        self.lifted = self.lifted.max(Some(started)); // case 1
+        if self.fenced_at.is_none_or(|at| at <= started) {
             (self.fenced, self.fence_begun) = (None, None); // case 10
         }
     }
@@ -200,12 +194,12 @@ impl GuardReport {
         if let Some(proven) = &self.proven {
             text.push_str(&format!(" proven {} {}", proven.until.0, proven.instance));
         }
-        if let Some(fence_report) = &self.fence_report {
-            let (state, at) = match fence_report.state {
+        if let Some(report) = &self.fence_report {
+            let (state, at) = match report.state {
                 FenceProgress::UnderWay(until) => ("fencing", until),
                 FenceProgress::Returned(at) => ("fenced", at),
             };
-            text.push_str(&format!(" {state} {} {}", at.0, fence_report.reason.code()));
+            text.push_str(&format!(" {state} {} {}", at.0, report.reason.code()));
         }
         if let Some(killed) = &self.killed {
             text.push_str(&format!(" killed {} {}", killed.at.0, killed.incarnation));
@@ -216,23 +210,23 @@ impl GuardReport {
     /// Parses the file, stopping at the first malformed entry. A file from another boot counts as empty.
     #[must_use]
     pub fn parse(text: &str, boot_id: &str) -> Self {
-        let mut words = text.split(' ');
-        let mut told = Self::default();
-        if words.next() != Some(boot_id) {
-            return told;
+        let mut fields = text.split(' ');
+        let mut parsed = Self::default();
+        if fields.next() != Some(boot_id) {
+            return parsed;
         }
-        while let (Some(what), Some(at), Some(name)) = (words.next(), words.next(), words.next()) {
-            let Ok(at) = at.parse().map(Moment) else { return told };
-            let fence_report = |state| Some(FenceReport { reason: Reason::from_code(name), state });
-            match what {
-                "proven" => told.proven = Some(LeaseId { until: at, instance: name.to_owned() }),
-                "fencing" => told.fence_report = fence_report(FenceProgress::UnderWay(at)),
-                "fenced" => told.fence_report = fence_report(FenceProgress::Returned(at)),
-                "killed" => told.killed = Some(Killed { at, incarnation: name.to_owned() }),
-                _ => return told,
+        while let (Some(key), Some(at), Some(name)) = (fields.next(), fields.next(), fields.next()) {
+            let Ok(at) = at.parse().map(Moment) else { return parsed };
+            let report = |state| Some(FenceReport { reason: Reason::from_code(name), state });
+            match key {
+                "proven" => parsed.proven = Some(LeaseId { until: at, instance: name.to_owned() }),
+                "fencing" => parsed.fence_report = report(FenceProgress::UnderWay(at)),
+                "fenced" => parsed.fence_report = report(FenceProgress::Returned(at)),
+                "killed" => parsed.killed = Some(Killed { at, incarnation: name.to_owned() }),
+                _ => return parsed,
             }
         }
-        told
+        parsed
     }
 }
 
@@ -253,19 +247,19 @@ mod tests {
         ServerFacts { super_read_only, read_only: super_read_only, ..ServerFacts::default() }
     }
 
-    fn fence_report(state: FenceProgress) -> FenceReport {
+    fn report(state: FenceProgress) -> FenceReport {
         FenceReport { reason: Reason::LeaseLost, state }
     }
 
-    /// A server as read at `read`.
-    fn server(super_read_only: bool, read: u64) -> Server {
+    /// A server as read at `read_at`.
+    fn server(super_read_only: bool, read_at: u64) -> Server {
         let mut server = Server::default();
-        server.take_reading(facts(super_read_only), Moment(read), None, Moment(read));
+        server.take_reading(facts(super_read_only), Moment(read_at), None, Moment(read_at));
         server
     }
 
     fn fenced_after(mut server: Server, asked: u64, state: FenceProgress) -> Option<Reason> {
-        server.take_reading(facts(true), Moment(asked), Some(&fence_report(state)), Moment(asked + 1));
+        server.take_reading(facts(true), Moment(asked), Some(&report(state)), Moment(asked + 1));
         server.fenced
     }
 
@@ -306,7 +300,7 @@ mod tests {
     #[test]
     fn fences_4_running_fence_is_neither_proof_nor_a_manual_change() {
         let mut server = server(false, 5);
-        let under_way = fence_report(FenceProgress::UnderWay(Moment(100)));
+        let under_way = report(FenceProgress::UnderWay(Moment(100)));
         server.take_reading(facts(true), Moment(20), Some(&under_way), Moment(21));
         assert_eq!(server.fenced, None);
         assert!(server.facts.as_ref().is_some_and(|(facts, _)| !facts.super_read_only), "the reading has to wait");
@@ -315,7 +309,7 @@ mod tests {
     #[test]
     fn fences_5_unfinished_fence_expires() {
         let mut server = server(false, 5);
-        let under_way = fence_report(FenceProgress::UnderWay(Moment(100)));
+        let under_way = report(FenceProgress::UnderWay(Moment(100)));
         server.take_reading(facts(true), Moment(120), Some(&under_way), Moment(121));
         assert_eq!(server.fenced, None);
         assert!(server.facts.as_ref().is_some_and(|(facts, _)| facts.super_read_only));
@@ -350,18 +344,14 @@ mod tests {
         let proven = Some(LeaseId { until: Moment(7), instance: "agent".into() });
         let killed = Some(Killed { at: Moment(9), incarnation: "boot/7/9".into() });
         for state in [FenceProgress::UnderWay(Moment(8)), FenceProgress::Returned(Moment(9))] {
-            for told in [
+            for guard_report in [
                 GuardReport::default(),
                 GuardReport { proven: proven.clone(), ..GuardReport::default() },
-                GuardReport {
-                    fence_report: Some(fence_report(state)),
-                    killed: killed.clone(),
-                    ..GuardReport::default()
-                },
-                GuardReport { proven: proven.clone(), fence_report: Some(fence_report(state)), killed: killed.clone() },
+                GuardReport { fence_report: Some(report(state)), killed: killed.clone(), ..GuardReport::default() },
+                GuardReport { proven: proven.clone(), fence_report: Some(report(state)), killed: killed.clone() },
             ] {
-                let text = told.text("boot");
-                assert_eq!(GuardReport::parse(&text, "boot"), told, "{text}");
+                let text = guard_report.text("boot");
+                assert_eq!(GuardReport::parse(&text, "boot"), guard_report, "{text}");
                 assert_eq!(GuardReport::parse(&text, "another"), GuardReport::default());
             }
         }

@@ -37,9 +37,7 @@ pub enum Outcome {
     /// The probe completed.
     Success,
     /// The server did not answer, or its storage is full or broken.
-    Failure {
-        why: String,
-    },
+    Failure { why: String },
     /// The probe did not finish, but the server makes progress.
     Slow {
         /// What did not finish.
@@ -58,9 +56,7 @@ pub enum Outcome {
         by: String,
     },
     /// The server is alive but refuses the connection.
-    Refused {
-        why: String,
-    },
+    Refused { why: String },
     /// The process that we watched has exited, or has closed all its sockets in order to exit.
     Exited,
     /// A new process is listening on the socket.
@@ -162,7 +158,7 @@ impl FailureDetector {
     /// Returns when to probe next. The retry interval applies after a failure, until the server has failed or exited.
     #[must_use]
     pub fn next(&self) -> Next {
-        let counting = self.failures > 0 && !self.is_failed() && !self.is_gone();
+        let counting = self.failures > 0 && !self.is_failed() && !self.has_exited();
         if counting { Next::Retry } else { Next::Interval }
     }
 
@@ -176,7 +172,7 @@ impl FailureDetector {
         matches!(self.health, Health::Failed { .. })
     }
 
-    fn is_gone(&self) -> bool {
+    fn has_exited(&self) -> bool {
         matches!(self.process, Process::Exited { .. })
     }
 
@@ -216,14 +212,14 @@ impl FailureDetector {
 
     /// An answer proves that mysqld runs, even if the process monitor has not found it yet.
     fn answered(&mut self) {
-        if self.is_gone() || self.process == Process::Started {
+        if self.has_exited() || self.process == Process::Started {
             self.process = Process::Alive;
         }
     }
 
     fn failed(&mut self, why: String, now: Moment) {
         self.successes = 0;
-        if self.is_gone() {
+        if self.has_exited() {
             // Do not count retries after an exit. They would cut a longer `exit_grace` short.
             self.tick(now);
             return;
@@ -238,7 +234,7 @@ impl FailureDetector {
     fn exited(&mut self, now: Moment) {
         self.stalled_since = None;
         self.successes = 0;
-        if !self.is_gone() {
+        if !self.has_exited() {
             self.process = Process::Exited { at: now };
         }
         self.tick(now);

@@ -105,17 +105,17 @@ pub struct HookTracker {
     term: Option<u64>,
     /// The last fence before that `post_promote`. A later fence undoes the hook's effects, so it must run again.
     fenced_at: Option<Moment>,
-    /// The last known primary and its epoch. `before` is its predecessor.
-    named: Option<(u64, HookMember)>,
-    before: Option<HookMember>,
+    /// The last known primary and its epoch. `previous_primary` is its predecessor.
+    primary: Option<(u64, HookMember)>,
+    previous_primary: Option<HookMember>,
     /// Set while there is no primary.
-    vacant: Option<Vacancy>,
+    vacancy: Option<Vacancy>,
 }
 
 #[derive(Debug)]
 struct Vacancy {
     since: Moment,
-    told: bool,
+    reported: bool,
 }
 
 impl HookTracker {
@@ -133,17 +133,17 @@ impl HookTracker {
 
     /// Updates the state and returns the hook that is due, if any.
     pub fn observe(&mut self, ctx: &Context<'_>, decision: &Decision) -> Option<Call> {
-        self.record_names(ctx);
+        self.record_primary(ctx);
         self.role(ctx).or_else(|| self.vacancy(ctx, decision))
     }
 
-    fn record_names(&mut self, ctx: &Context<'_>) {
-        let Some(topology) = ctx.connected().and_then(|_| ctx.topology()).map(|seen| &seen.record) else { return };
+    fn record_primary(&mut self, ctx: &Context<'_>) {
+        let Some(topology) = ctx.connected().and_then(|_| ctx.topology()).map(|node| &node.record) else { return };
         let Some(primary) = &topology.primary else { return };
-        let known = self.named.as_ref().map(|(epoch, _)| *epoch);
-        if known != Some(topology.epoch) {
-            self.before =
-                self.named.replace((topology.epoch, HookMember::of(topology, primary))).map(|(_, party)| party);
+        let known_epoch = self.primary.as_ref().map(|(epoch, _)| *epoch);
+        if known_epoch != Some(topology.epoch) {
+            self.previous_primary =
+                self.primary.replace((topology.epoch, HookMember::of(topology, primary))).map(|(_, member)| member);
         }
     }
 
@@ -151,76 +151,76 @@ impl HookTracker {
         let topology = &ctx.topology()?.record;
         if ctx.may_write() && ctx.writable() {
             let fenced_at = ctx.view.server.fenced_at;
-            let known = self.term == Some(topology.epoch) && self.fenced_at == fenced_at;
-            return (topology.primary.as_deref() == Some(ctx.me()) && !known).then(|| {
+            let already_ran = self.term == Some(topology.epoch) && self.fenced_at == fenced_at;
+            return (topology.primary.as_deref() == Some(ctx.me()) && !already_ran).then(|| {
                 (self.term, self.fenced_at) = (Some(topology.epoch), fenced_at);
                 self.call(ctx, Event::PostPromote, topology.reason)
             });
         }
-        let closed = ctx.exited() || (!ctx.reading_is_stale() && ctx.facts().is_some_and(|facts| !facts.writable()));
-        if self.term.is_none() || ctx.may_write() || !closed {
+        let read_only = ctx.exited() || (!ctx.reading_is_stale() && ctx.facts().is_some_and(|facts| !facts.writable()));
+        if self.term.is_none() || ctx.may_write() || !read_only {
             return None;
         }
-        let named = topology.primary.as_deref() == Some(ctx.me());
+        let is_published = topology.primary.as_deref() == Some(ctx.me());
         // Wait for `topology` to show the demotion and its reason.
-        if named && ctx.connected().is_some() {
+        if is_published && ctx.connected().is_some() {
             return None;
         }
         self.term = None;
-        let own = ctx.view.server.fenced.unwrap_or(Reason::LeaseLost);
-        Some(self.call(ctx, Event::PostDemote, if named { own } else { topology.reason }))
+        let fence_reason = ctx.view.server.fenced.unwrap_or(Reason::LeaseLost);
+        Some(self.call(ctx, Event::PostDemote, if is_published { fence_reason } else { topology.reason }))
     }
 
     /// Returns `failover_failed` when due, only on the first agent by name. Waits longer while an agent makes progress.
     fn vacancy(&mut self, ctx: &Context<'_>, decision: &Decision) -> Option<Call> {
-        let (_, granted) = ctx.connected()?;
+        let (_, session_timeout) = ctx.connected()?;
         let topology = &ctx.topology()?.record;
-        let taken = topology.primary.is_some() || ctx.view.snapshot.master.present().is_some();
-        if taken || policy::paused(ctx).is_some() {
-            self.vacant = None;
+        let has_primary = topology.primary.is_some() || ctx.view.snapshot.master.present().is_some();
+        if has_primary || policy::paused(ctx).is_some() {
+            self.vacancy = None;
             return None;
         }
-        let vacant = self.vacant.get_or_insert(Vacancy { since: ctx.now, told: false });
-        let reasons = || ctx.view.snapshot.agents.values().map(|seen| seen.record.reason);
-        let patience = match reasons().any(makes_progress) {
-            true => granted + ctx.view.own.catch_up_timeout,
-            false => granted,
+        let vacancy = self.vacancy.get_or_insert(Vacancy { since: ctx.now, reported: false });
+        let reasons = || ctx.view.snapshot.agents.values().map(|node| node.record.reason);
+        let timeout = match reasons().any(makes_progress) {
+            true => session_timeout + ctx.view.own.catch_up_timeout,
+            false => session_timeout,
         };
-        let first = ctx.view.snapshot.agents.keys().next().is_some_and(|name| name == ctx.me());
-        if vacant.told || !first || ctx.now < vacant.since + patience {
+        let is_first_agent = ctx.view.snapshot.agents.keys().next().is_some_and(|name| name == ctx.me());
+        if vacancy.reported || !is_first_agent || ctx.now < vacancy.since + timeout {
             return None;
         }
-        vacant.told = true;
+        vacancy.reported = true;
         // The election leader's reason says what blocks the failover.
-        let own = Some(decision.outcome.reason).filter(|reason| *reason != Reason::AnotherLeads);
-        let reason = own.or_else(|| reasons().find(|reason| *reason != Reason::AnotherLeads));
+        let own_reason = Some(decision.outcome.reason).filter(|reason| *reason != Reason::AnotherLeads);
+        let reason = own_reason.or_else(|| reasons().find(|reason| *reason != Reason::AnotherLeads));
         Some(self.call(ctx, Event::FailoverFailed, reason.unwrap_or(topology.reason)))
     }
 
     /// Returns the reason for promoting this server.
     #[must_use]
     pub fn cause(ctx: &Context<'_>) -> Reason {
-        let vacant = ctx.topology().map(|seen| &seen.record).filter(|topology| topology.primary.is_none());
-        vacant.map_or(Reason::Switchover, |topology| topology.reason)
+        let vacancy = ctx.topology().map(|node| &node.record).filter(|topology| topology.primary.is_none());
+        vacancy.map_or(Reason::Switchover, |topology| topology.reason)
     }
 
     /// Builds the call for an event that the caller has detected.
     #[must_use]
     pub fn call(&self, ctx: &Context<'_>, event: Event, reason: Reason) -> Call {
-        let topology = ctx.topology().map(|seen| &seen.record);
+        let topology = ctx.topology().map(|node| &node.record);
         let epoch = topology.map_or(0, |topology| topology.epoch);
         let new = match event {
             Event::PrePromote | Event::PostPromote => Some(ctx.me()),
             _ => topology.and_then(|topology| {
-                let heir = topology.handover.as_ref().map(|handover| handover.to.as_str());
-                topology.primary.as_deref().or(heir).filter(|name| *name != ctx.me())
+                let target = topology.handover.as_ref().map(|handover| handover.to.as_str());
+                topology.primary.as_deref().or(target).filter(|name| *name != ctx.me())
             }),
         };
         // If the new primary is already published in this epoch, the old one is its predecessor.
-        let named = self.named.as_ref().map(|(epoch, party)| (Some(*epoch), party));
-        let old = match named {
-            Some((at, party)) if at != Some(epoch) || new != Some(party.name.as_str()) => Some(party.clone()),
-            _ => self.before.clone(),
+        let primary = self.primary.as_ref().map(|(epoch, member)| (Some(*epoch), member));
+        let old = match primary {
+            Some((at, member)) if at != Some(epoch) || new != Some(member.name.as_str()) => Some(member.clone()),
+            _ => self.previous_primary.clone(),
         };
         Call {
             event,

@@ -21,9 +21,9 @@ pub const HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PrePromoteState<'a> {
     /// The promotion is allowed.
-    Given,
+    Approved,
     /// The hook has not finished yet.
-    Awaited,
+    Pending,
     /// The hook vetoed the promotion for this reason.
     Refused(&'a str),
 }
@@ -35,12 +35,12 @@ pub(crate) fn to_ask(ctx: &Context<'_>, leading: Option<Moment>) -> Option<Strin
         return None;
     }
     let asked = ctx.view.server.asked.as_ref();
-    if let Some(operation) = planned(ctx) {
+    if let Some(operation) = active_switchover(ctx) {
         let known = asked.is_some_and(|asked| asked.occasion == operation);
         return (!known).then(|| operation.to_owned());
     }
     let election_start = leading?;
-    let occasion = epoch_to_begin(ctx).filter(|_| is_promotion(ctx))?;
+    let occasion = election_attempt(ctx).filter(|_| is_promotion(ctx))?;
     let asked = asked.filter(|asked| asked.occasion == occasion && asked.at >= election_start);
     let due = asked.is_none_or(|asked| {
         asked.answer.as_ref().is_some_and(|(answer, at)| answer.is_err() && ctx.now >= *at + HOOK_RETRY_INTERVAL)
@@ -58,21 +58,21 @@ pub fn held_until(topology: &Versioned<Topology>, operation: &str) -> Option<Mom
 }
 
 /// Returns the operation id of an active switchover to this server.
-fn planned<'a>(ctx: &Context<'a>) -> Option<&'a str> {
+fn active_switchover<'a>(ctx: &Context<'a>) -> Option<&'a str> {
     let request = &ctx.view.snapshot.switchover.present()?.record;
-    let seen = ctx.topology()?;
-    let topology = &seen.record;
-    let open = match request.progress {
+    let node = ctx.topology()?;
+    let topology = &node.record;
+    let is_active = match request.progress {
         Progress::Requested => request.epoch == topology.epoch && topology.primary.as_ref() == Some(&request.from),
         // After the deadline, the target joins a normal election. That would wait forever for the hook if the
         // switchover still counted as active.
-        Progress::Released => held_until(seen, &request.operation).is_some_and(|until| ctx.now < until),
+        Progress::Released => held_until(node, &request.operation).is_some_and(|until| ctx.now < until),
         Progress::Done | Progress::Refused | Progress::Undone => false,
     };
-    (open && request.to == ctx.me() && !request.after_loss).then_some(&request.operation)
+    (is_active && request.to == ctx.me() && !request.after_loss).then_some(&request.operation)
 }
 
-fn epoch_to_begin(ctx: &Context<'_>) -> Option<String> {
+fn election_attempt(ctx: &Context<'_>) -> Option<String> {
     Some(format!("epoch {}", ctx.topology()?.record.epoch + 1))
 }
 
@@ -83,25 +83,25 @@ fn is_promotion(ctx: &Context<'_>) -> bool {
 
 /// Returns the hook's result for this election.
 pub(crate) fn for_election<'a>(ctx: &Context<'a>, election_start: Moment) -> PrePromoteState<'a> {
-    match epoch_to_begin(ctx).filter(|_| is_promotion(ctx)) {
-        Some(occasion) => said(ctx, &occasion, election_start),
-        None => PrePromoteState::Given,
+    match election_attempt(ctx).filter(|_| is_promotion(ctx)) {
+        Some(occasion) => hook_state(ctx, &occasion, election_start),
+        None => PrePromoteState::Approved,
     }
 }
 
 /// Returns the hook's result for this switchover.
 pub(crate) fn for_switchover<'a>(ctx: &Context<'a>, operation: &str) -> PrePromoteState<'a> {
-    said(ctx, operation, Moment(0))
+    hook_state(ctx, operation, Moment(0))
 }
 
-fn said<'a>(ctx: &Context<'a>, occasion: &str, since: Moment) -> PrePromoteState<'a> {
+fn hook_state<'a>(ctx: &Context<'a>, occasion: &str, since: Moment) -> PrePromoteState<'a> {
     if !ctx.view.own.pre_promote {
-        return PrePromoteState::Given;
+        return PrePromoteState::Approved;
     }
     let asked = ctx.view.server.asked.as_ref().filter(|asked| asked.occasion == occasion && asked.at >= since);
     match asked.and_then(|asked| asked.answer.as_ref()) {
-        None => PrePromoteState::Awaited,
-        Some((Ok(()), _)) => PrePromoteState::Given,
+        None => PrePromoteState::Pending,
+        Some((Ok(()), _)) => PrePromoteState::Approved,
         Some((Err(why), _)) => PrePromoteState::Refused(why),
     }
 }
@@ -111,10 +111,10 @@ pub(crate) fn record(ctx: &Context<'_>) -> Option<PrePromoteRecord> {
     if !ctx.view.own.pre_promote {
         return None;
     }
-    let answered = planned(ctx).and_then(|operation| {
+    let answered = active_switchover(ctx).and_then(|operation| {
         let refused = match for_switchover(ctx, operation) {
-            PrePromoteState::Awaited => return None,
-            PrePromoteState::Given => None,
+            PrePromoteState::Pending => return None,
+            PrePromoteState::Approved => None,
             PrePromoteState::Refused(why) => Some(why.to_owned()),
         };
         Some(PrePromoteRecord { operation: operation.to_owned(), refused })

@@ -185,8 +185,8 @@ impl Keeper {
 
     /// Records a write before it is sent, unless it can neither acquire nor change a lease of ours.
     pub(super) fn begin(&mut self, attempt: Attempt) {
-        let matters = self.confirmed.is_some() || self.is_ours(&attempt.record);
-        self.pending = matters.then_some(attempt);
+        let affects_our_lease = self.confirmed.is_some() || self.is_ours(&attempt.record);
+        self.pending = affects_our_lease.then_some(attempt);
     }
 
     /// Records that the pending write was applied.
@@ -253,6 +253,6 @@ pub(super) fn describe_loss(node: Option<&LeaseNode>) -> String {
 /// `opened` lease, it may not.
 #[must_use]
 pub fn writable_until(lease: Option<&LocalLease>, failsafe: Option<Moment>) -> Option<Moment> {
-    let until = lease.filter(|held| held.opened)?.until;
+    let until = lease.filter(|lease| lease.opened)?.until;
     Some(failsafe.map_or(until, |failsafe| until.max(failsafe)))
 }

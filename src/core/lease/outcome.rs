@@ -24,13 +24,9 @@ pub enum Outcome {
         why: Refusal,
     },
     /// The write may have been applied, or still may be. Call `Viewer::refresh_all` before doing anything else.
-    Unknown {
-        why: String,
-    },
+    Unknown { why: String },
     /// The write was never sent, or reading back showed that it was not applied.
-    NotDone {
-        why: String,
-    },
+    NotDone { why: String },
 }
 
 impl Outcome {

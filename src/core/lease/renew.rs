@@ -42,20 +42,14 @@ pub enum Renewal {
     /// We hold no lease. The driver must publish the agent record itself.
     NotHeld,
     /// The lease is definitely lost. [`Keeper::held`] is now `None`.
-    Lost {
-        why: String,
-    },
+    Lost { why: String },
     /// An earlier session owns our `master` node. Renewals resume once a transaction recreates it and writes the lease.
     /// The lease stays valid until it expires. The driver must publish the agent record itself.
     OtherSession,
     /// No response. The lease stays valid until it expires. The next renewal first resolves this one.
-    Unknown {
-        why: String,
-    },
+    Unknown { why: String },
     /// Definitely not applied. The lease stays valid until it expires.
-    NotDone {
-        why: String,
-    },
+    NotDone { why: String },
 }
 
 /// A renewal in progress. One transaction checks that `master` exists, requires the `lease` version of our last write,

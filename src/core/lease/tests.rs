@@ -78,7 +78,7 @@ fn holder() -> (Keeper, LeaseNode) {
 }
 
 fn until(keeper: &Keeper) -> Option<Moment> {
-    keeper.held().map(|held| held.until)
+    keeper.held().map(|local| local.until)
 }
 
 #[test]
@@ -95,13 +95,13 @@ fn renewal_counts_from_its_sending_once_confirmed() {
 #[test]
 fn unanswered_renewal_is_resolved_by_reading_the_node() {
     let (_, before) = holder();
-    let (_, ours) = expect_write(renew(&mut holder().0, CONNECTION, at(1_000)));
-    let theirs = LeaseNode { record: Ok(Lease { name: "db2".into(), ..lease() }), version: ours.version };
+    let (_, our_node) = expect_write(renew(&mut holder().0, CONNECTION, at(1_000)));
+    let other_node = LeaseNode { record: Ok(Lease { name: "db2".into(), ..lease() }), version: our_node.version };
     for (read, expected) in [
-        (Ok(Some(ours)), Some(at(10_800))),
+        (Ok(Some(our_node)), Some(at(10_800))),
         (Ok(Some(before)), Some(at(9_800))),
         (Err("timeout".to_owned()), Some(at(9_800))),
-        (Ok(Some(theirs)), None),
+        (Ok(Some(other_node)), None),
         (Ok(None), None),
     ] {
         let (mut keeper, _) = holder();
@@ -116,8 +116,8 @@ fn unanswered_renewal_is_resolved_by_reading_the_node() {
 fn shorter_lease_applies_as_soon_as_it_is_sent() {
     let (mut keeper, _) = holder();
     expect_write(commit(&mut keeper, Lease { ttl_ms: 1_000, proof_ms: 500, ..lease() }, at(100)));
-    let held = keeper.held().unwrap();
-    assert_eq!((held.until, held.proof), (at(1_080), Duration::from_millis(500)));
+    let local = keeper.held().unwrap();
+    assert_eq!((local.until, local.proof), (at(1_080), Duration::from_millis(500)));
 }
 
 #[test]

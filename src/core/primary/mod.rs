@@ -37,7 +37,7 @@ impl Primary {
     /// Returns the state of a primary that has just been adopted or promoted. No acknowledgement has been missed yet.
     #[must_use]
     pub fn new_term() -> Self {
-        Self { sync: SyncState { degrade: Counters::unfailed(), ..SyncState::default() }, ..Self::default() }
+        Self { sync: SyncState { degrade: Counters::never_failed(), ..SyncState::default() }, ..Self::default() }
     }
 
     /// Keeps the primary writable and its commits protected, or gives up the role.
@@ -98,8 +98,8 @@ impl Primary {
         if !(ctx.healthy() && ctx.writable() && ctx.leased()) {
             return None;
         }
-        let elsewhere = zones::enough_in_other_zones(ctx, &self.sync.degrade);
-        let next = topology::members_changed(&topology.record, ctx, &mut self.quiet, elsewhere)?;
+        let enough_remote = zones::enough_in_other_zones(ctx, &self.sync.degrade);
+        let next = topology::members_changed(&topology.record, ctx, &mut self.quiet, enough_remote)?;
         let mut ops = check_new_members(ctx, &topology.record, &next);
         ops.push(Op::set_topology(next, topology.version));
         Some(ops)

@@ -63,7 +63,7 @@ impl Promotion {
     pub fn new(ctx: &Context<'_>, term: Term<'_>, election: Option<&Election>) -> Self {
         let topology = &term.topology.record;
         let claim = election.and_then(|election| election.claim);
-        let proof = Duration::from_millis(ctx.lease_node().map_or(0, |lease| lease.record.proof_ms));
+        let failsafe_window = Duration::from_millis(ctx.lease_node().map_or(0, |lease| lease.record.proof_ms));
         let noticed = election.map_or(ctx.now, |election| election.noticed);
         let led = election.and_then(|election| election.led).unwrap_or(noticed);
         let caught_up = election.and_then(|election| election.caught_up).unwrap_or(led);
@@ -73,7 +73,7 @@ impl Promotion {
             from: election.and_then(|election| election.from.clone()).or_else(|| topology.last_writer.clone()),
             received: election.map(|election| election.received.clone()).unwrap_or_default(),
             expected: election.map_or_else(|| topology.lost.clone(), |election| election.expected.clone()),
-            wait_until: claim.map_or(ctx.now + term.ttl.max(proof), |claim| claim.wait_until),
+            wait_until: claim.map_or(ctx.now + term.ttl.max(failsafe_window), |claim| claim.wait_until),
             lease_over: claim.map_or(ctx.now + term.ttl, |claim| claim.lease_over),
             released: claim.is_some_and(|claim| claim.released),
             heartbeat: newest_heartbeat(ctx),
@@ -136,15 +136,15 @@ pub(crate) fn is_needed(ctx: &Context<'_>, topology: &Topology) -> bool {
 
 /// Returns when the newest applied heartbeat was written. `None` if that is unknown or predates this host's boot.
 fn newest_heartbeat(ctx: &Context<'_>) -> Option<Moment> {
-    let (age, read) = ctx.facts()?.heartbeat_age.zip(ctx.facts_at())?;
-    (read.since(Moment(0)) > age).then(|| read - age)
+    let (age, read_at) = ctx.facts()?.heartbeat_age.zip(ctx.facts_at())?;
+    (read_at.since(Moment(0)) > age).then(|| read_at - age)
 }
 
 /// Returns who requested the promotion that began this epoch.
 fn requested_by(ctx: &Context<'_>, epoch: u64) -> Option<String> {
     let request = ctx.view.snapshot.switchover.record()?;
-    let carried_out = matches!(request.progress, Progress::Released | Progress::Done);
-    request.by.clone().filter(|_| carried_out && request.to == ctx.me() && request.epoch + 1 == epoch)
+    let executed = matches!(request.progress, Progress::Released | Progress::Done);
+    request.by.clone().filter(|_| executed && request.to == ctx.me() && request.epoch + 1 == epoch)
 }
 
 /// Ends a phase of the promotion now.
@@ -174,15 +174,15 @@ fn await_old_lease(
     ctx: &Context<'_>,
     promotion: &mut Promotion,
     local: &mut LocalState,
-    Term { topology, held, .. }: Term<'_>,
+    Term { topology, lease, .. }: Term<'_>,
 ) -> Option<Outcome> {
     let proven = proven_after_lease(ctx, promotion);
-    let waits = !held.opened && ctx.now < promotion.wait_until && !proven;
+    let waits = !lease.opened && ctx.now < promotion.wait_until && !proven;
     let for_proof = waits && ctx.now >= promotion.lease_over;
     let old = promotion.from.clone().filter(|name| name != ctx.me());
     // Time out before the wait ends, so that the executor is free to enable writes.
-    let rest = promotion.wait_until.until(ctx.now);
-    let limit = if waits { (rest * 3 / 4).min(Duration::from_secs(1)) } else { FENCE_TIMEOUT };
+    let remaining = promotion.wait_until.until(ctx.now);
+    let limit = if waits { (remaining * 3 / 4).min(Duration::from_secs(1)) } else { FENCE_TIMEOUT };
     let asked = promotion.remote_fence;
     // A busy executor drops actions, so repeat the request until it completes or times out.
     let tried =
@@ -200,9 +200,9 @@ fn await_old_lease(
     let text = match waits {
         true if for_proof => format!(
             "promotion: waiting up to {:.1} s until the old primary is fenced or its failsafe window ends",
-            rest.as_secs_f64()
+            remaining.as_secs_f64()
         ),
-        true => format!("promotion: waiting {:.1} s for the old primary's lease to expire", rest.as_secs_f64()),
+        true => format!("promotion: waiting {:.1} s for the old primary's lease to expire", remaining.as_secs_f64()),
         false => "promotion: the old primary did not release its lease; fencing it remotely".to_owned(),
     };
     let outcome = Outcome::wait(Role::Replica, Reason::WaitingOldLease, text).urgent();
@@ -225,8 +225,8 @@ fn proven_after_lease(ctx: &Context<'_>, promotion: &Promotion) -> bool {
         topology.members.get(topology.last_writer.as_ref()?)
     });
     let proven = ctx.view.server.fenced_remote.as_ref();
-    proven.zip(last_writer).is_some_and(|((uuid, begun), last)| {
-        uuid.eq_ignore_ascii_case(&last.server_uuid) && *begun >= promotion.lease_over
+    proven.zip(last_writer).is_some_and(|((uuid, started), last)| {
+        uuid.eq_ignore_ascii_case(&last.server_uuid) && *started >= promotion.lease_over
     })
 }
 
@@ -302,17 +302,17 @@ fn publish(
 
 /// Marks a released switchover request as done or undone, in the transaction that publishes the primary.
 fn finished_request(ctx: &Context<'_>) -> Option<Op> {
-    let seen = ctx.view.snapshot.switchover.present()?;
-    if seen.record.progress != Progress::Released {
+    let request = ctx.view.snapshot.switchover.present()?;
+    if request.record.progress != Progress::Released {
         return None;
     }
-    let progress = if seen.record.to == ctx.me() { Progress::Done } else { Progress::Undone };
+    let progress = if request.record.to == ctx.me() { Progress::Done } else { Progress::Undone };
     let detail = match progress {
-        Progress::Undone => format!("{} did not take over in time; {} is now the primary", seen.record.to, ctx.me()),
+        Progress::Undone => format!("{} did not take over in time; {} is now the primary", request.record.to, ctx.me()),
         _ => String::new(),
     };
-    let record = SwitchoverRequest { progress, detail, ..seen.record.clone() };
-    Some(Op::Set(Path::Switchover, Record::Switchover(record), seen.version))
+    let record = SwitchoverRequest { progress, detail, ..request.record.clone() };
+    Some(Op::Set(Path::Switchover, Record::Switchover(record), request.version))
 }
 
 /// Writes the history record of a completed promotion.
@@ -356,7 +356,7 @@ pub(crate) fn record_history(
     let ops = vec![Op::Create(Path::History(record.epoch), Record::History(Box::new(record)))];
     let outcome = Outcome::wait(Role::Primary, Reason::Primary, text).write(Purpose::History, ops).urgent();
     Some(match lost {
-        Some(note) => outcome.write(Purpose::Incident, vec![note]),
+        Some(incident_op) => outcome.write(Purpose::Incident, vec![incident_op]),
         None => outcome,
     })
 }

@@ -35,9 +35,13 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
     }
     let server = &ctx.view.server;
     // If the process is unknown, the incarnation never changes. Detect a restart from the uptime instead.
-    let younger = facts.uptime.zip(server.lifted).zip(ctx.facts_at()).is_some_and(|((ran, open), at)| at >= open + ran);
-    let restarted =
-        younger || local.opened_incarnation.as_ref().is_some_and(|incarnation| *incarnation != facts.incarnation);
+    let uptime_is_shorter = facts
+        .uptime
+        .zip(server.lifted)
+        .zip(ctx.facts_at())
+        .is_some_and(|((uptime, enabled_at), at)| at >= enabled_at + uptime);
+    let restarted = uptime_is_shorter
+        || local.opened_incarnation.as_ref().is_some_and(|incarnation| *incarnation != facts.incarnation);
     // Only fences set `offline_mode`. Neither an obsolete local fence nor a late remote one from a resumed host may
     // leave the primary read-only for good.
     //
@@ -49,11 +53,13 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
     let late = tried || recent(server.opened) || recent(local.failsafe.resumed) || local.failsafe.entered_at.is_some();
     // The fence from [`release_for_promotion`] must not undo the operator's setting. The promotion request may expire
     // before the lease is released.
-    let made_way = server.fenced.or(server.fence_begun.and(server.fence_for)) == Some(Reason::ReadOnlyByHand);
+    let fenced_for_promotion =
+        server.fenced.or(server.fence_begun.and(server.fence_for)) == Some(Reason::ReadOnlyByHand);
     // `closing` is recorded before a switchover disables writes. It may be the only trace if the agent then died.
-    let for_switch = topology.record.closing;
-    let ours = server.fenced.is_some() || server.fence_begun.is_some() || facts.offline_mode || late || for_switch;
-    if !restarted && (made_way || !ours) {
+    let for_switchover = topology.record.closing;
+    let fenced_by_agent =
+        server.fenced.is_some() || server.fence_begun.is_some() || facts.offline_mode || late || for_switchover;
+    if !restarted && (fenced_for_promotion || !fenced_by_agent) {
         let text = "the primary was manually set read-only, so no server is writable; \
              hint: SET GLOBAL super_read_only=OFF, read_only=OFF";
         let outcome = Outcome::wait(Role::Primary, Reason::ReadOnlyByHand, text);
@@ -61,8 +67,8 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
             return Some(outcome);
         }
         let mut next = topology::without_primary(&topology.record, ctx, Reason::ReadOnlyByHand);
-        if let Some(own) = next.members.get_mut(ctx.me()) {
-            own.state = MemberState::Read;
+        if let Some(member) = next.members.get_mut(ctx.me()) {
+            member.state = MemberState::Read;
         }
         return Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]));
     }
@@ -77,15 +83,15 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
 
 /// Gives up the role of a manually read-only primary when an operator promotes another member. An election follows. Our
 /// own fence must complete first, since the variable reads ON while the operator's statement waits for commits.
-fn release_for_promotion(ctx: &Context<'_>, Term { topology, held, .. }: Term<'_>, to: &str) -> Option<Outcome> {
-    let closed = ctx.view.server.fenced.is_some() && ctx.facts().is_some_and(|facts| facts.super_read_only);
-    if !closed {
+fn release_for_promotion(ctx: &Context<'_>, Term { topology, lease, .. }: Term<'_>, to: &str) -> Option<Outcome> {
+    let fenced = ctx.view.server.fenced.is_some() && ctx.facts().is_some_and(|facts| facts.super_read_only);
+    if !fenced {
         let text = format!("manually set read-only; fencing this server so that {to} can be promoted");
         let fence = Action::Fence(Reason::ReadOnlyByHand);
         return Some(Outcome::wait(Role::Primary, Reason::ReadOnlyByHand, text).act(fence).urgent());
     }
     let text = format!("manually set read-only; releasing the lease so that {to} can be promoted");
-    let ops = release_ops(ctx, topology, Reason::ReadOnlyByHand, ctx.stays_fenced(held))?;
+    let ops = release_ops(ctx, topology, Reason::ReadOnlyByHand, ctx.stays_fenced(lease))?;
     Some(Outcome::wait(Role::Replica, Reason::ReadOnlyByHand, text).write(Purpose::Release, ops).urgent())
 }
 

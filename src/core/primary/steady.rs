@@ -52,12 +52,12 @@ pub(super) fn maintain(
         }
     };
     let (reason, text) = match semi_sync::describe(ctx) {
-        Some(note) if reason == Reason::Primary => (Reason::Degraded, join(&text, &note)),
-        Some(note) => (reason, join(&text, &note)),
+        Some(detail) if reason == Reason::Primary => (Reason::Degraded, join(&text, &detail)),
+        Some(detail) => (reason, join(&text, &detail)),
         None => (reason, text),
     };
-    let text = settings::describe(ctx).map_or_else(|| text.clone(), |note| join(&text, &note));
-    let text = eviction::describe(ctx).map_or_else(|| text.clone(), |note| join(&text, &note));
+    let text = settings::describe(ctx).map_or_else(|| text.clone(), |detail| join(&text, &detail));
+    let text = eviction::describe(ctx).map_or_else(|| text.clone(), |detail| join(&text, &detail));
     let unfenced = old_primary::retry_fence(ctx, local);
     let (reason, text) = match &unfenced {
         Some((old, _)) => (
@@ -82,13 +82,13 @@ pub(super) fn maintain(
         outcome = outcome.write(Purpose::Members, ops);
     }
     let retry = ctx.view.server.failed_at().is_none_or(|at| ctx.now.since(at) > Duration::from_secs(10));
-    let missing = ctx.facts().filter(|_| ctx.healthy() && retry).and_then(|facts| pending_setup(ctx, topology, facts));
+    let setup = ctx.facts().filter(|_| ctx.healthy() && retry).and_then(|facts| pending_setup(ctx, topology, facts));
     let load = if ctx.accepts_writes() {
         plugins::load(ctx, &mut local.loading, &local.eligibility.progress, false)
     } else {
         None
     };
-    let action = load.or(missing).or(unfenced.and_then(|(_, fence)| fence));
+    let action = load.or(setup).or(unfenced.and_then(|(_, fence)| fence));
     match action {
         Some(action) => outcome.mysql(action),
         None => outcome,
@@ -134,9 +134,9 @@ fn has_leftover_channel(topology: &Topology, facts: &ServerFacts) -> bool {
 pub(super) fn expire_pause(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
     let pause = ctx.view.snapshot.pause.present()?;
     // If the lease carries the pause but `local` does not, `policy::acknowledge` has expired it.
-    let carried = ctx.lease_node().is_some_and(|lease| lease.record.paused.as_ref() == Some(&pause.record.operation));
-    let ended = pause.record.for_ms.is_some() && (carried || policy::is_over(ctx, pause));
-    if !ended || local.pause.is_some() {
+    let in_lease = ctx.lease_node().is_some_and(|lease| lease.record.paused.as_ref() == Some(&pause.record.operation));
+    let expired = pause.record.for_ms.is_some() && (in_lease || policy::is_over(ctx, pause));
+    if !expired || local.pause.is_some() {
         return None;
     }
     let text = "the pause has expired; resuming normal operation";

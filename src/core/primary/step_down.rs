@@ -29,12 +29,12 @@ pub(super) fn has_exited(ctx: &Context<'_>) -> bool {
 }
 
 /// Gives up the role when mysqld has exited. The server is proven dead, so the failover need not wait.
-fn mysqld_exited(ctx: &Context<'_>, local: &mut LocalState, Term { topology, held, .. }: Term<'_>) -> Option<Outcome> {
+fn mysqld_exited(ctx: &Context<'_>, local: &mut LocalState, Term { topology, lease, .. }: Term<'_>) -> Option<Outcome> {
     if !has_exited(ctx) {
         return None;
     }
-    if let Some(stays) = keeps_role(ctx, topology, &restart::describe_exit(ctx)) {
-        return Some(restart::as_primary(ctx, &mut local.restart, stays));
+    if let Some(outcome) = keeps_role(ctx, topology, &restart::describe_exit(ctx)) {
+        return Some(restart::as_primary(ctx, &mut local.restart, outcome));
     }
     // If our fence killed mysqld, record the original failure as the cause.
     let cause = ctx.view.server.exit_cause();
@@ -43,26 +43,26 @@ fn mysqld_exited(ctx: &Context<'_>, local: &mut LocalState, Term { topology, hel
         _ => format!("mysqld was stopped by a fence ({cause}); releasing the lease"),
     };
     let outcome = Outcome::wait(Role::Replica, cause, text);
-    Some(outcome.write(Purpose::Release, release_ops(ctx, topology, cause, held.opened)?).urgent())
+    Some(outcome.write(Purpose::Release, release_ops(ctx, topology, cause, lease.opened)?).urgent())
 }
 
 /// Fences an unresponsive mysqld, with SIGKILL if necessary. Gives up the role once the fence is confirmed.
 fn mysqld_unresponsive(
     ctx: &Context<'_>,
     local: &LocalState,
-    Term { topology, held, .. }: Term<'_>,
+    Term { topology, lease, .. }: Term<'_>,
 ) -> Option<Outcome> {
     let Health::Failed { since, why } = &ctx.view.server.health else { return None };
-    if let Some(stays) = keeps_role(ctx, topology, why) {
-        return Some(stays);
+    if let Some(outcome) = keeps_role(ctx, topology, why) {
+        return Some(outcome);
     }
     // The fence must have completed. The variable already reads ON while the statement waits for commits.
     let server = &ctx.view.server;
-    let seen = ctx.facts_at().max(server.fenced_at).is_some_and(|at| at > *since);
-    let read_only_since = server.fenced.is_some() && seen && !ctx.writable();
+    let observed_since_failure = ctx.facts_at().max(server.fenced_at).is_some_and(|at| at > *since);
+    let read_only_since = server.fenced.is_some() && observed_since_failure && !ctx.writable();
     if read_only_since {
         let text = format!("releasing the lease of the fenced primary: {why}");
-        let ops = release_ops(ctx, topology, Reason::MysqlSilent, ctx.stays_fenced(held))?;
+        let ops = release_ops(ctx, topology, Reason::MysqlSilent, ctx.stays_fenced(lease))?;
         return Some(Outcome::wait(Role::Replica, Reason::MysqlSilent, text).write(Purpose::Release, ops).urgent());
     }
     if let Some(reason) = reason_not_to_fence(ctx, local, *since) {
@@ -89,7 +89,7 @@ fn reason_not_to_fence(ctx: &Context<'_>, local: &LocalState, since: Moment) -> 
 fn manually_fenced(
     ctx: &Context<'_>,
     local: &mut LocalState,
-    Term { topology, held, .. }: Term<'_>,
+    Term { topology, lease, .. }: Term<'_>,
 ) -> Option<Outcome> {
     if !ctx.view.server.manually_fenced {
         return None;
@@ -104,15 +104,15 @@ fn manually_fenced(
     }
     local.switchover.switch = None;
     let text = "manually fenced and read-only; releasing the lease";
-    let ops = release_ops(ctx, topology, Reason::FencedByHand, ctx.stays_fenced(held))?;
+    let ops = release_ops(ctx, topology, Reason::FencedByHand, ctx.stays_fenced(lease))?;
     Some(Outcome::wait(Role::Replica, Reason::FencedByHand, text).write(Purpose::Release, ops).urgent())
 }
 
 /// The primary has failed but keeps its role. If mysqld has exited, `topology` stops naming it
 /// (`docs/protocol.md#guarantees`). An unresponsive server stays named, because it may accept writes at any moment.
 fn keeps_role(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &str) -> Option<Outcome> {
-    let (reason, stays) = policy::failover_blocker(ctx)?;
-    let outcome = Outcome::wait(Role::Primary, reason, join(why, &stays));
+    let (reason, blocker) = policy::failover_blocker(ctx)?;
+    let outcome = Outcome::wait(Role::Primary, reason, join(why, &blocker));
     if topology.record.primary.is_none() || !ctx.exited() {
         return Some(outcome);
     }

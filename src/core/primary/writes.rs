@@ -26,15 +26,15 @@ pub(super) fn is_manually_read_only(topology: &Topology) -> bool {
 /// Adds the write-enable action once a renewal has recorded `opened` (`Decision::want_opened`) and no retry delay runs.
 pub(super) fn enable(ctx: &Context<'_>, local: &LocalState, topology: &Topology, outcome: Outcome) -> Outcome {
     let failed = ctx.view.server.failure_of(MysqlKind::Open);
-    let rests = failed.is_some_and(|failure| ctx.now.since(failure.at) < RETRY_DELAY);
+    let backing_off = failed.is_some_and(|failure| ctx.now.since(failure.at) < RETRY_DELAY);
     let outcome = Outcome { opens_lease: true, ..outcome };
     match ctx.lease() {
-        Some(held) if held.opened && !rests => outcome.mysql(enable_action(ctx, local, held, topology)),
+        Some(lease) if lease.opened && !backing_off => outcome.mysql(enable_action(ctx, local, lease, topology)),
         _ => outcome,
     }
 }
 
-fn enable_action(ctx: &Context<'_>, local: &LocalState, held: &LocalLease, topology: &Topology) -> MysqlAction {
+fn enable_action(ctx: &Context<'_>, local: &LocalState, lease: &LocalLease, topology: &Topology) -> MysqlAction {
     let durability = &topology.durability;
     let acknowledgements = match durability.mode {
         DurabilityMode::Lossless if !durability.degraded => local.unmanaged.ack_count(durability.sync_replicas),
@@ -42,7 +42,7 @@ fn enable_action(ctx: &Context<'_>, local: &LocalState, held: &LocalLease, topol
     };
     // A paused lease is long. Limit the deadline so that an old decision cannot take effect
     // (`docs/hazards.md#14-late-write-enable`).
-    let end = held.until - ctx.view.own.fencing_budget;
+    let end = lease.until - ctx.view.own.fencing_budget;
     let not_after = if policy::paused_lease(ctx) { end.min(ctx.now + OPEN_WITHIN) } else { end };
     MysqlAction::Open { not_after, acknowledgements }
 }

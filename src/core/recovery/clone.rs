@@ -34,9 +34,9 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(700);
 /// across an agent restart, and a fence by the new process would kill mysqld midway.
 pub(crate) fn may_clear_super_read_only(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
     let server = &ctx.view.server;
-    let goes_on = || server.cloning.as_ref().is_none_or(|seen| seen.said.running);
-    let of_before = server.clone_record.is_some() && last.is_none();
-    is_starting(ctx, last) || (of_before && goes_on())
+    let still_running = || server.cloning.as_ref().is_none_or(|progress| progress.said.running);
+    let from_previous_agent = server.clone_record.is_some() && last.is_none();
+    is_starting(ctx, last) || (from_previous_agent && still_running())
 }
 
 /// Returns true if the action that starts a clone may be running.
@@ -61,13 +61,13 @@ pub(crate) fn start(
         }
         *last = None;
     }
-    let new = last.is_none();
+    let is_first = last.is_none();
     record_attempt(ctx, last, operation, 1);
     let errant = &ctx.view.server.errant;
     let lost = if errant.is_empty() { String::new() } else { format!(", including {},", describe_errant(errant)) };
     let text = format!("dropping this server's data{lost} and cloning from {}", donor.name);
-    let outcome = waiting(text.clone()).mysql(preconditions::begin(donor, operation, from, 1, false)).urgent();
-    match new {
+    let outcome = waiting(text.clone()).mysql(preconditions::clone_action(donor, operation, from, 1, false)).urgent();
+    match is_first {
         true => outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Rebuilding, ctx.me(), text)]),
         false => outcome,
     }
@@ -90,7 +90,7 @@ pub(crate) fn finish(operation: &str, done: bool, detail: impl Into<String>) -> 
 
 /// Clears the state of a finished clone.
 pub(crate) fn clear_if_finished(ctx: &Context<'_>, last: &mut Option<Attempt>) {
-    if ctx.view.server.clone_record.is_none() && preconditions::wanted(ctx).is_none() {
+    if ctx.view.server.clone_record.is_none() && preconditions::pending_clone(ctx).is_none() {
         *last = None;
     }
 }

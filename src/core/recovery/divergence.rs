@@ -45,19 +45,19 @@ pub struct Trace {
     pub suffix: GtidSet,
 }
 
-/// Classifies the errant set `extra`, which must come from reading the local GTIDs before the primary's. `formers` are
+/// Classifies `errant`, which must come from reading the local GTIDs before the primary's. `former_incarnations` are
 /// the agent's records of earlier mysqld processes.
 #[must_use]
 pub fn classify(
-    extra: &GtidSet,
+    errant: &GtidSet,
     server_uuid: &str,
     topology: Option<&Topology>,
-    formers: &[FormerIncarnation],
+    former_incarnations: &[FormerIncarnation],
     traces: &[Trace],
 ) -> Verdict {
     let (mut unacknowledged, mut why) = (GtidSet::new(), None);
     for trace in traces {
-        match check_unacknowledged(trace, topology, formers) {
+        match check_unacknowledged(trace, topology, former_incarnations) {
             Ok(()) => {
                 // A replicated transaction commits without waiting, so one in the tail invalidates the proof.
                 let suffix = &trace.suffix;
@@ -65,12 +65,12 @@ pub fn classify(
                     unacknowledged = unacknowledged.union(suffix);
                 }
             }
-            Err(because) => why = why.or(Some(because)),
+            Err(reason) => why = why.or(Some(reason)),
         }
     }
     // Deliberately checked in release builds too.
-    assert!(extra.contains(&unacknowledged), "the unacknowledged set includes non-errant transactions");
-    let why = match unacknowledged == *extra {
+    assert!(errant.contains(&unacknowledged), "the unacknowledged set includes non-errant transactions");
+    let why = match unacknowledged == *errant {
         true => String::new(),
         false => why.unwrap_or("no sign of a crash during commit").to_owned(),
     };
@@ -81,12 +81,12 @@ pub fn classify(
 fn check_unacknowledged(
     trace: &Trace,
     topology: Option<&Topology>,
-    formers: &[FormerIncarnation],
+    former_incarnations: &[FormerIncarnation],
 ) -> Result<(), &'static str> {
     if trace.closed {
         return Err("mysqld shut down cleanly, which releases commits waiting for semi-sync");
     }
-    let Some(former) = formers.iter().find(|former| trace.files.contains(&former.log)) else {
+    let Some(former) = former_incarnations.iter().find(|former| trace.files.contains(&former.log)) else {
         return Err("the agent has no record that this server was the primary at the time");
     };
     if !former.wrote.lossless {
@@ -124,7 +124,7 @@ mod tests {
     }
 
     fn topology() -> Topology {
-        let durability_settings = DurabilitySettings { durability: DurabilityMode::Lossless, sync_replicas: 1 };
+        let settings = DurabilitySettings { durability: DurabilityMode::Lossless, sync_replicas: 1 };
         Topology {
             format: 1,
             cluster: "c".into(),
@@ -134,7 +134,7 @@ mod tests {
             reason: Reason::MysqlDown,
             members: Default::default(),
             last_writer: None,
-            durability: Durability::without_members(durability_settings),
+            durability: Durability::without_members(settings),
             handover: None,
             forced: None,
             kept_since: Some(5),

@@ -26,11 +26,11 @@ pub struct Diverged {
 /// times out.
 pub(crate) fn incident_is_due(ctx: &Context<'_>, last: &mut Option<Diverged>, examined: bool) -> bool {
     let errant = &ctx.view.server.errant;
-    let fresh = Diverged { extra: errant.clone(), since: ctx.now, told: false };
-    let known = last.take().filter(|known| known.extra == *errant).unwrap_or(fresh);
-    let tells = !known.told && (examined || ctx.now.since(known.since) > SCAN_TIMEOUT);
-    *last = Some(Diverged { told: known.told || tells, ..known });
-    tells
+    let initial = Diverged { extra: errant.clone(), since: ctx.now, told: false };
+    let diverged = last.take().filter(|diverged| diverged.extra == *errant).unwrap_or(initial);
+    let is_due = !diverged.told && (examined || ctx.now.since(diverged.since) > SCAN_TIMEOUT);
+    *last = Some(Diverged { told: diverged.told || is_due, ..diverged });
+    is_due
 }
 
 /// Returns true if all errant transactions are heartbeats that can be copied to the primary.

@@ -57,10 +57,10 @@ pub struct PendingClone<'a> {
 }
 
 /// The operation id of a clone started by `rejoin.policy`.
-const BY_POLICY: &str = "policy";
+const POLICY_OPERATION: &str = "policy";
 
 /// Returns the clone that an operator or `rejoin.policy` calls for, if any.
-pub(crate) fn wanted<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
+pub(crate) fn pending_clone<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
     let server = &ctx.view.server;
     if let Some(request) = &server.rejoin {
         let from = request.from.as_deref();
@@ -68,17 +68,18 @@ pub(crate) fn wanted<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
     }
     let purged = || ctx.facts().and_then(|facts| facts.channel.as_ref()).is_some_and(Channel::is_purged);
     // Errant heartbeats do not justify a clone, and the primary may need this server's acknowledgements.
-    let apart = (!server.errant.is_empty() && !errant::are_only_heartbeats(ctx)) || purged();
-    (ctx.view.own.rejoin == Policy::Clone && apart && ctx.member().is_some()).then_some(PendingClone {
-        operation: BY_POLICY,
+    let needs_clone = (!server.errant.is_empty() && !errant::are_only_heartbeats(ctx)) || purged();
+    (ctx.view.own.rejoin == Policy::Clone && needs_clone && ctx.member().is_some()).then_some(PendingClone {
+        operation: POLICY_OPERATION,
         from: None,
         manual: false,
     })
 }
 
 /// Returns true if this server must stop acknowledging because its data is about to be replaced.
-pub(crate) fn leaving(ctx: &Context<'_>) -> bool {
-    ctx.view.server.clone_record.is_some() || wanted(ctx).is_some_and(|wanted| clone_blocker(ctx, &wanted).is_none())
+pub(crate) fn must_stop_acknowledging(ctx: &Context<'_>) -> bool {
+    ctx.view.server.clone_record.is_some()
+        || pending_clone(ctx).is_some_and(|pending| clone_blocker(ctx, &pending).is_none())
 }
 
 /// Returns true if this server may be the only replica that has an acknowledged write.
@@ -93,7 +94,7 @@ pub(crate) fn counted_on(ctx: &Context<'_>, topology: &Topology) -> bool {
 
 /// Returns why a clone cannot start yet. The server is left unchanged meanwhile.
 #[must_use]
-pub fn clone_blocker(ctx: &Context<'_>, wanted: &PendingClone<'_>) -> Option<String> {
+pub fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
     let Some(topology) = ctx.topology() else { return Some("the cluster has no topology".to_owned()) };
     let topology = &topology.record;
     if topology.primary.as_deref() == Some(ctx.me()) || ctx.own_master().is_some() {
@@ -103,12 +104,12 @@ pub fn clone_blocker(ctx: &Context<'_>, wanted: &PendingClone<'_>) -> Option<Str
     if master.is_none() || topology.primary.is_none() {
         return Some("the cluster has no primary".to_owned());
     }
-    let switch = ctx.view.snapshot.switchover.record().filter(|request| request.epoch == topology.epoch);
-    let asked = |request: &&SwitchoverRequest| matches!(request.progress, Progress::Requested | Progress::Released);
-    if topology.handover.is_some() || switch.filter(asked).is_some() {
+    let switchover = ctx.view.snapshot.switchover.record().filter(|request| request.epoch == topology.epoch);
+    let is_active = |request: &&SwitchoverRequest| matches!(request.progress, Progress::Requested | Progress::Released);
+    if topology.handover.is_some() || switchover.filter(is_active).is_some() {
         return Some("a switchover is in progress".to_owned());
     }
-    if !wanted.manual && ctx.view.snapshot.pause.present().is_some() {
+    if !pending.manual && ctx.view.snapshot.pause.present().is_some() {
         return Some("failover is paused".to_owned());
     }
     if ctx.facts().is_some_and(ServerFacts::writable) {
@@ -117,7 +118,7 @@ pub fn clone_blocker(ctx: &Context<'_>, wanted: &PendingClone<'_>) -> Option<Str
     if ctx.own_locks().next().is_some() {
         return Some("an election is in progress".to_owned());
     }
-    if let Some(why) = holds_only_copy(ctx).filter(|_| !wanted.manual) {
+    if let Some(why) = holds_only_copy(ctx).filter(|_| !pending.manual) {
         return Some(why);
     }
     if !counted_on(ctx, topology) {
@@ -147,7 +148,7 @@ pub fn others_acknowledge(snapshot: &ClusterSnapshot, topology: &Topology, me: &
 fn holds_only_copy(ctx: &Context<'_>) -> Option<String> {
     let server = &ctx.view.server;
     // The errant set may be stale. A server that lacks purged transactions has usually never been compared.
-    if !topology::held_beyond_published(ctx).is_some_and(|extra| server.errant.contains(&extra)) {
+    if !topology::unpublished_gtids(ctx).is_some_and(|extra| server.errant.contains(&extra)) {
         return Some("the server has not been checked for errant transactions yet".to_owned());
     }
     if server.errant.is_empty() {
@@ -171,13 +172,15 @@ fn holds_only_copy(ctx: &Context<'_>) -> Option<String> {
 ///
 /// A clone that fails while dropping tables leaves the GTID set unchanged. The clone status, which is stored with the
 /// data, distinguishes that case.
-pub(crate) fn holds_other_data(server: &Server, copy: &CloneRecord) -> bool {
-    let Some(((facts, _), seen)) = server.facts.as_ref().zip(server.cloning.as_ref()) else { return false };
+pub(crate) fn holds_other_data(server: &Server, record: &CloneRecord) -> bool {
+    let Some(((facts, _), progress)) = server.facts.as_ref().zip(server.cloning.as_ref()) else { return false };
     // The UUID is discarded along with the old data.
-    let another = copy.server_uuid.as_ref().is_some_and(|uuid| *uuid != facts.server_uuid);
-    let no_clone_known = seen.said.state == CloneState::None && seen.said.error.is_empty();
+    let uuid_changed = record.server_uuid.as_ref().is_some_and(|uuid| *uuid != facts.server_uuid);
+    let no_clone_known = progress.said.state == CloneState::None && progress.said.error.is_empty();
     // A status from an earlier incarnation may describe a clone that has since completed.
-    (another || (copy.dropped && no_clone_known)) && seen.incarnation == facts.incarnation && !facts.executed.is_empty()
+    (uuid_changed || (record.dropped && no_clone_known))
+        && progress.incarnation == facts.incarnation
+        && !facts.executed.is_empty()
 }
 
 /// Chooses a clone donor. Prefers a healthy replica to the primary, and uses `avoid` only as a last resort.
@@ -187,29 +190,29 @@ pub(crate) fn holds_other_data(server: &Server, copy: &CloneRecord) -> bool {
 pub fn donor<'a>(ctx: &Context<'a>, from: Option<&str>, avoid: Option<&str>) -> Result<&'a AgentRecord, String> {
     let Some(topology) = ctx.topology() else { return Err("the cluster has no topology".to_owned()) };
     let topology = &topology.record;
-    let mut fit = Vec::new();
-    let mut against = Vec::new();
+    let mut eligible = Vec::new();
+    let mut rejections = Vec::new();
     for name in topology.members.keys().filter(|name| *name != ctx.me()) {
         if from.is_some_and(|from| from != name) {
             continue;
         }
-        match ineligible(ctx, topology, name) {
-            Ok(agent) => fit.push(agent),
-            Err(why) => against.push(format!("{name}: {why}")),
+        match check_donor(ctx, topology, name) {
+            Ok(agent) => eligible.push(agent),
+            Err(why) => rejections.push(format!("{name}: {why}")),
         }
     }
     let key = |agent: &&AgentRecord| {
         let lag = agent.server.as_ref().and_then(|server| server.lag_ms).unwrap_or(0);
         (avoid == Some(agent.name.as_str()), topology.primary.as_ref() == Some(&agent.name), lag, agent.name.clone())
     };
-    fit.into_iter().min_by_key(key).ok_or_else(|| match from {
-        Some(from) if against.is_empty() => format!("{from} is not another member of the cluster"),
-        _ => format!("no clone donor is available ({})", against.join("; ")),
+    eligible.into_iter().min_by_key(key).ok_or_else(|| match from {
+        Some(from) if rejections.is_empty() => format!("{from} is not another member of the cluster"),
+        _ => format!("no clone donor is available ({})", rejections.join("; ")),
     })
 }
 
 /// Returns the member's record, or the reason it cannot be a donor.
-fn ineligible<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result<&'a AgentRecord, &'static str> {
+fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result<&'a AgentRecord, &'static str> {
     let agent = ctx.agent(name).ok_or("the agent is not running")?;
     // MySQL would reject the address only after we had disabled `super_read_only`.
     if agent.address.starts_with('[') {
@@ -245,7 +248,7 @@ fn ineligible<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result<
 }
 
 /// Returns the action that starts a clone attempt.
-pub(crate) fn begin(
+pub(crate) fn clone_action(
     donor: &AgentRecord,
     operation: &str,
     from: Option<&str>,
@@ -273,6 +276,6 @@ pub(crate) fn published_stopped(ctx: &Context<'_>) -> bool {
 }
 
 /// Returns true if the IO thread is running, or the server could acknowledge once it starts.
-pub(crate) fn receives(facts: &ServerFacts) -> bool {
+pub(crate) fn may_receive(facts: &ServerFacts) -> bool {
     facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No) || facts.semi_sync.may_acknowledge()
 }

@@ -64,24 +64,24 @@ pub struct Restart {
 /// A mysqld that is down because of a fence or a clone.
 struct Down<'a> {
     unit: &'a str,
-    end: &'a Termination,
+    termination: &'a Termination,
 }
 
 fn down<'a>(ctx: &Context<'a>) -> Option<Down<'a>> {
     ctx.connected()?;
     let server = &ctx.view.server;
-    let (unit, end) = (ctx.view.own.service_unit.as_deref()?, server.termination.as_ref()?);
+    let (unit, termination) = (ctx.view.own.service_unit.as_deref()?, server.termination.as_ref()?);
     // Let other rules withdraw our vote first.
-    let takes_part = ctx.member().is_some() && ctx.own_locks().next().is_none();
-    (takes_part && server.is_down()).then_some(Down { unit, end })
+    let may_start = ctx.member().is_some() && ctx.own_locks().next().is_none();
+    (may_start && server.is_down()).then_some(Down { unit, termination })
 }
 
 /// Starts mysqld after it exited at the end of a clone.
 pub(crate) fn after_clone(ctx: &Context<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
-    let copy = ctx.view.server.clone_record.as_ref()?;
-    let down = down(ctx).filter(|down| down.end.hand == Terminator::Clone)?;
-    let what = format!("the clone from {} is complete and mysqld has exited", copy.donor);
-    Some(start(ctx, state, &down, INITIAL_DELAY, Reason::Rebuilding, &what))
+    let record = ctx.view.server.clone_record.as_ref()?;
+    let down = down(ctx).filter(|down| down.termination.hand == Terminator::Clone)?;
+    let cause = format!("the clone from {} is complete and mysqld has exited", record.donor);
+    Some(start(ctx, state, &down, INITIAL_DELAY, Reason::Rebuilding, &cause))
 }
 
 /// Starts a mysqld that a fence killed, while there is no primary.
@@ -96,12 +96,12 @@ pub(crate) fn as_replica(ctx: &Context<'_>, state: &mut Option<Restart>) -> Opti
     Some(start(ctx, state, &down, INITIAL_DELAY, Reason::Unhealthy, FENCED))
 }
 
-/// Starts a mysqld that a fence killed, on a primary that keeps its role (`stays`). There is no election to wait for.
-pub(crate) fn as_primary(ctx: &Context<'_>, state: &mut Option<Restart>, stays: Outcome) -> Outcome {
-    // Let `stays` publish first that no server is writable.
-    let Some(down) = down_by_fence(ctx).filter(|_| stays.actions.is_empty()) else { return stays };
-    let started = start(ctx, state, &down, INITIAL_DELAY, stays.reason, FENCED);
-    Outcome { role: stays.role, detail: join(&stays.detail, &started.detail), ..started }
+/// Starts a mysqld that a fence killed, on a primary that keeps its role (`outcome`). There is no election to wait for.
+pub(crate) fn as_primary(ctx: &Context<'_>, state: &mut Option<Restart>, outcome: Outcome) -> Outcome {
+    // Let `outcome` publish first that no server is writable.
+    let Some(down) = down_by_fence(ctx).filter(|_| outcome.actions.is_empty()) else { return outcome };
+    let started = start(ctx, state, &down, INITIAL_DELAY, outcome.reason, FENCED);
+    Outcome { role: outcome.role, detail: join(&outcome.detail, &started.detail), ..started }
 }
 
 const FENCED: &str = "mysqld was stopped by a fence";
@@ -114,18 +114,19 @@ pub(crate) fn describe_exit(ctx: &Context<'_>) -> String {
     if down_by_fence(ctx).is_some() {
         return EXITED.to_owned();
     }
-    let by_fence = ctx.view.server.termination.as_ref().is_some_and(|end| end.hand == Terminator::Fence);
-    let what = if by_fence { FENCED } else { EXITED };
+    let by_fence =
+        ctx.view.server.termination.as_ref().is_some_and(|termination| termination.hand == Terminator::Fence);
+    let cause = if by_fence { FENCED } else { EXITED };
     if let Some(unit) = &ctx.view.own.service_unit {
-        return format!("{what}; hint: run 'systemctl start {unit}' unless systemd restarts it");
+        return format!("{cause}; hint: run 'systemctl start {unit}' unless systemd restarts it");
     }
     // `mysql.service_unit` would only help after a fence.
     let why = if by_fence { "; set mysql.service_unit to let the agent start it" } else { "" };
-    format!("{what}; hint: start mysqld unless its service manager does{why}")
+    format!("{cause}; hint: start mysqld unless its service manager does{why}")
 }
 
 fn down_by_fence<'a>(ctx: &Context<'a>) -> Option<Down<'a>> {
-    down(ctx).filter(|down| down.end.hand == Terminator::Fence)
+    down(ctx).filter(|down| down.termination.hand == Terminator::Fence)
 }
 
 /// Starts the unit when an attempt is due, or reports why not.
@@ -133,19 +134,19 @@ fn start(
     ctx: &Context<'_>,
     state: &mut Option<Restart>,
     down: &Down<'_>,
-    patience: Duration,
+    delay: Duration,
     reason: Reason,
-    what: &str,
+    cause: &str,
 ) -> Outcome {
-    let wait = |text: String| Outcome::wait(Role::Replica, reason, format!("{what}; {text}"));
-    let fresh = Restart { since: ctx.now, backoff: Backoff::new(ctx.now, INITIAL_DELAY) };
-    let restart = state.get_or_insert(fresh);
+    let wait = |text: String| Outcome::wait(Role::Replica, reason, format!("{cause}; {text}"));
+    let initial = Restart { since: ctx.now, backoff: Backoff::new(ctx.now, INITIAL_DELAY) };
+    let restart = state.get_or_insert(initial);
     restart.backoff.record_fault(ctx.now);
     if let Some(why) = why_not_start(ctx, down) {
         return wait(why);
     }
-    let settled = restart.since + patience;
-    let left = restart.backoff.left(ctx.now).max((ctx.now < settled).then(|| settled.since(ctx.now)));
+    let earliest = restart.since + delay;
+    let left = restart.backoff.left(ctx.now).max((ctx.now < earliest).then(|| earliest.since(ctx.now)));
     if let Some(left) = left {
         return wait(match restart.backoff.is_exhausted() {
             true => describe_failure(ctx, down.unit),
@@ -153,14 +154,14 @@ fn start(
         });
     }
     let tries = restart.backoff.count(ctx.now, INITIAL_DELAY);
-    let (starts, given_up) = (format!("starting {}", down.unit), describe_failure(ctx, down.unit));
-    let outcome = wait(if tries > TRIES { given_up.clone() } else { starts.clone() }).act(Action::StartUnit);
-    let told = match tries {
-        1..=TRIES => format!("{what}; {starts}, attempt {tries} of {TRIES}{}", last_error(ctx)),
-        _ if tries == TRIES + 1 => format!("{what}; {given_up}"),
+    let (starting, given_up) = (format!("starting {}", down.unit), describe_failure(ctx, down.unit));
+    let outcome = wait(if tries > TRIES { given_up.clone() } else { starting.clone() }).act(Action::StartUnit);
+    let detail = match tries {
+        1..=TRIES => format!("{cause}; {starting}, attempt {tries} of {TRIES}{}", last_error(ctx)),
+        _ if tries == TRIES + 1 => format!("{cause}; {given_up}"),
         _ => return outcome,
     };
-    outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Repaired, ctx.me(), told)])
+    outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Repaired, ctx.me(), detail)])
 }
 
 /// Returns why the unit must not be started now.
@@ -183,13 +184,15 @@ fn why_not_start(ctx: &Context<'_>, down: &Down<'_>) -> Option<String> {
         Start::None => None,
     };
     // A state read before the last start completed is stale.
-    let seen =
-        server.unit.as_ref().filter(|seen| Some(seen.at) >= answered && ctx.now.since(seen.at) < MAX_UNIT_STATE_AGE);
-    let Some(seen) = seen else { return Some(format!("querying systemd for the state of {unit}")) };
-    if seen.unit.may_start(down.end.hand) {
+    let status = server
+        .unit
+        .as_ref()
+        .filter(|status| Some(status.at) >= answered && ctx.now.since(status.at) < MAX_UNIT_STATE_AGE);
+    let Some(status) = status else { return Some(format!("querying systemd for the state of {unit}")) };
+    if status.unit.may_start(down.termination.hand) {
         return None;
     }
-    Some(match &seen.unit {
+    Some(match &status.unit {
         Unit::Unresponsive(why) => {
             format!("cannot get the state of {unit} from systemd ({why}); hint: start mysqld manually")
         }

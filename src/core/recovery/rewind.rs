@@ -66,13 +66,13 @@ impl LastSeen {
     /// Returns the summary to keep after a restart: of this incarnation if it was writable, otherwise the previous one.
     #[must_use]
     pub fn as_former(&self) -> Option<FormerIncarnation> {
-        let of_this = self.wrote.zip(self.log.clone()).map(|(wrote, log)| FormerIncarnation {
+        let current = self.wrote.zip(self.log.clone()).map(|(wrote, log)| FormerIncarnation {
             log,
             wrote,
             answers: self.answers,
             unmanaged_replicas: !self.unmanaged_replicas.is_empty(),
         });
-        of_this.or_else(|| self.former.clone())
+        current.or_else(|| self.former.clone())
     }
 }
 
@@ -220,9 +220,9 @@ pub struct StoppedServer<'a> {
 impl StoppedServer<'_> {
     /// Returns true if `prestart` has already let mysqld start on this binlog. The name is not enough, because
     /// numbering restarts after `RESET BINARY LOGS AND GTIDS` or a restore.
-    fn tried(&self) -> bool {
-        let same = |on: &StartedOn| on.id.zip(self.id).is_none_or(|(noted, found)| noted == found);
-        self.started_on.is_some_and(|on| on.path == self.file && same(on))
+    fn was_started_before(&self) -> bool {
+        let same = |started: &StartedOn| started.id.zip(self.id).is_none_or(|(recorded, found)| recorded == found);
+        self.started_on.is_some_and(|started| started.path == self.file && same(started))
     }
 }
 
@@ -230,11 +230,11 @@ impl StoppedServer<'_> {
 ///
 /// # Errors
 /// The first rule that fails.
-pub fn on_this_host(site: &StoppedServer<'_>) -> Result<WriteConditions, NoRewind> {
-    let seen = site.seen;
-    if seen.cluster != site.cluster || site.server_uuid != Some(&seen.server_uuid) {
+pub fn on_this_host(server: &StoppedServer<'_>) -> Result<WriteConditions, NoRewind> {
+    let last_seen = server.seen;
+    if last_seen.cluster != server.cluster || server.server_uuid != Some(&last_seen.server_uuid) {
         // The agent discards the UUID only after CLONE has dropped the data.
-        if site.copied && seen.cluster == site.cluster {
+        if server.copied && last_seen.cluster == server.cluster {
             return Err(NoRewind::nothing(
                 RewindRule::FreshClone,
                 "the data directory is a fresh clone (rejoin --clone)",
@@ -242,39 +242,40 @@ pub fn on_this_host(site: &StoppedServer<'_>) -> Result<WriteConditions, NoRewin
         }
         let text = format!(
             "the state file (server {}, cluster '{}') does not match this cluster or the data directory {}",
-            seen.server_uuid, seen.cluster, seen.files.datadir
+            last_seen.server_uuid, last_seen.cluster, last_seen.files.datadir
         );
         return Err(NoRewind::refused(RewindRule::OtherServer, text));
     }
     // A clean shutdown, crash recovery, or a rotation that hit a full disk clears the flag. In each case the
     // transactions are committed, or about to be.
-    if !site.in_use {
+    if !server.in_use {
         return Err(NoRewind::nothing(
             RewindRule::CleanShutdown,
-            format!("{} was closed cleanly, so all its transactions are committed", site.file),
+            format!("{} was closed cleanly, so all its transactions are committed", server.file),
         ));
     }
     // A shutdown releases waiting commits, yet leaves the flag set if SIGKILL interrupts it.
-    if seen.ending {
+    if last_seen.ending {
         let text = "mysqld was killed during shutdown, which may have released commits waiting for semi-sync";
         return Err(NoRewind::refused(RewindRule::KilledInShutdown, text));
     }
-    let Some(wrote) = seen.wrote else {
+    let Some(wrote) = last_seen.wrote else {
         return Err(NoRewind::nothing(
             RewindRule::NotWritable,
             "the agent has no record that this server was writable since mysqld last started",
         ));
     };
     // An interrupted crash recovery leaves the flag set, but may have committed transactions.
-    if site.tried() {
+    if server.was_started_before() {
         return Err(NoRewind::refused(
             RewindRule::InterruptedRecovery,
-            format!("an earlier mysqld start may already have committed the transactions in {}", site.file),
+            format!("an earlier mysqld start may already have committed the transactions in {}", server.file),
         ));
     }
     // Catches a start that bypassed `prestart`, and an incarnation that the agent never observed.
-    if site.incarnation != Some(seen.incarnation) {
-        let text = format!("mysqld was restarted since the agent last saw it ({} has changed)", seen.files.temporary);
+    if server.incarnation != Some(last_seen.incarnation) {
+        let text =
+            format!("mysqld was restarted since the agent last saw it ({} has changed)", last_seen.files.temporary);
         return Err(NoRewind::refused(RewindRule::Restarted, text));
     }
     if !wrote.lossless || !wrote.waited {
@@ -283,16 +284,16 @@ pub fn on_this_host(site: &StoppedServer<'_>) -> Result<WriteConditions, NoRewin
         return Err(NoRewind::refused(RewindRule::NotLossless, text));
     }
     // Without syncing, a host crash can leave files that are not a prefix of the acknowledged writes.
-    if !seen.synced {
+    if !last_seen.synced {
         return Err(NoRewind::refused(
             RewindRule::UnsyncedCommits,
             "sync_binlog or innodb_flush_log_at_trx_commit was not 1",
         ));
     }
-    if !seen.unmanaged_replicas.is_empty() {
+    if !last_seen.unmanaged_replicas.is_empty() {
         let text = format!(
             "unmanaged replicas were connected and may have received the in-flight commits: {}",
-            seen.unmanaged_replicas.join(", ")
+            last_seen.unmanaged_replicas.join(", ")
         );
         return Err(NoRewind::refused(RewindRule::UnmanagedReplicas, text));
     }
@@ -320,7 +321,7 @@ pub struct Cut {
 /// The first rule that fails.
 pub fn cut(
     tail: &Tail,
-    seen: &LastSeen,
+    last_seen: &LastSeen,
     executed: &GtidSet,
     snapshot: &ClusterSnapshot,
     version: (u16, u16, u16),
@@ -349,7 +350,7 @@ pub fn cut(
             ));
         }
         // Replicated transactions commit without waiting for semi-sync.
-        if !gtid.of_others(&seen.server_uuid).is_empty() {
+        if !gtid.of_others(&last_seen.server_uuid).is_empty() {
             return Err(NoRewind::refused(
                 RewindRule::AlreadyApplied,
                 format!("the new primary lacks {gtid}, which this server has applied and committed"),
@@ -377,7 +378,7 @@ pub fn cut(
     let received = |server: &ServerRecord| !gtids.subtract(&server.received()).eq(&gtids);
     let holder = snapshot.agents.values().find(|agent| {
         let server = agent.record.server.as_ref();
-        server.is_some_and(|server| server.server_uuid != seen.server_uuid && received(server))
+        server.is_some_and(|server| server.server_uuid != last_seen.server_uuid && received(server))
     });
     if let Some(holder) = holder {
         return Err(NoRewind::refused(

@@ -78,16 +78,16 @@ pub enum ExitCause {
 impl ExitCause {
     /// Classifies an exit that no fence caused.
     #[must_use]
-    pub fn by(leave: &NoRewind) -> Self {
-        if leave.rule == RewindRule::NoZookeeper { Self::Unasked } else { Self::Asked }
+    pub fn by(no_rewind: &NoRewind) -> Self {
+        if no_rewind.rule == RewindRule::NoZookeeper { Self::Unasked } else { Self::Asked }
     }
 }
 
 /// Whether the recorded exit time still applies. Waiting for ZooKeeper must not use up the time allowed for a failover.
 /// After a zone loses power, the failover can start only once ZooKeeper is back.
 #[must_use]
-pub fn still_counts(leave: &NoRewind, down: Down) -> bool {
-    down.noted != ExitCause::Unasked || ExitCause::by(leave) == ExitCause::Unasked
+pub fn still_counts(no_rewind: &NoRewind, down: Down) -> bool {
+    down.noted != ExitCause::Unasked || ExitCause::by(no_rewind) == ExitCause::Unasked
 }
 
 /// Time limits derived from the configuration.
@@ -120,35 +120,35 @@ pub struct TakeoverTimeouts {
 /// The delay normally costs only stale reads, because mysqld starts read-only. If this server is the last writer and
 /// has no successor (C5), writes may be waiting for it.
 #[must_use]
-pub fn held(leave: &NoRewind, down: Down, patience: TakeoverTimeouts) -> Option<Duration> {
+pub fn held(no_rewind: &NoRewind, down: Down, timeouts: TakeoverTimeouts) -> Option<Duration> {
     let fenced = down.noted == ExitCause::Fenced;
-    let bound = match leave.rule {
+    let bound = match no_rewind.rule {
         RewindRule::NoZookeeper | RewindRule::SuccessorUnreachable | RewindRule::SuccessorLost if fenced => HOLD,
-        RewindRule::NoWritableSuccessor if fenced => patience.catch_up,
+        RewindRule::NoWritableSuccessor if fenced => timeouts.catch_up,
         RewindRule::NoZookeeper
         | RewindRule::SuccessorUnreachable
         | RewindRule::PromotionInProgress
         | RewindRule::UnknownReceiver
         | RewindRule::DiskStalled
-        | RewindRule::TimedOut => patience.catch_up,
-        RewindRule::FailoverExpected => patience.begin,
-        RewindRule::SuccessorLost => patience.cooldown + patience.catch_up,
+        | RewindRule::TimedOut => timeouts.catch_up,
+        RewindRule::FailoverExpected => timeouts.begin,
+        RewindRule::SuccessorLost => timeouts.cooldown + timeouts.catch_up,
         _ => return None,
     };
     bound.checked_sub(down.ago).filter(|left| !left.is_zero())
 }
 
-/// Turns `leave` (rule C3, no successor yet) into C10 if a failover is forecast. Our agent died with mysqld or lost
+/// Turns `no_rewind` (rule C3, no successor yet) into C10 if a failover is forecast. Our agent died with mysqld or lost
 /// ZooKeeper, so the others are waiting for its lease to expire.
 #[must_use]
-pub fn about_to(leave: NoRewind, forecast: &Forecast) -> NoRewind {
-    if forecast.ready { NoRewind::refused(RewindRule::FailoverExpected, forecast.text.clone()) } else { leave }
+pub fn about_to(no_rewind: NoRewind, forecast: &Forecast) -> NoRewind {
+    if forecast.ready { NoRewind::refused(RewindRule::FailoverExpected, forecast.text.clone()) } else { no_rewind }
 }
 
 /// Determines from the ZooKeeper snapshot whether another server has replaced ours.
 #[must_use]
-pub fn roles(snapshot: &ClusterSnapshot, ours: DownServer<'_>, may_move: MayMove) -> TakeoverProgress {
-    let DownServer { name: me, seen, wrote, .. } = ours;
+pub fn roles(snapshot: &ClusterSnapshot, down_server: DownServer<'_>, may_move: MayMove) -> TakeoverProgress {
+    let DownServer { name: me, seen: last_seen, wrote, .. } = down_server;
     let topology = match &snapshot.topology {
         Node::Present(topology) => topology,
         _ => {
@@ -159,24 +159,28 @@ pub fn roles(snapshot: &ClusterSnapshot, ours: DownServer<'_>, may_move: MayMove
         }
     };
     let record = &topology.record;
-    if record.members.get(me).is_none_or(|member| member.server_uuid != seen.server_uuid) {
+    if record.members.get(me).is_none_or(|member| member.server_uuid != last_seen.server_uuid) {
         return TakeoverProgress::Never(NoRewind::refused(
             RewindRule::NotInTopology,
-            format!("the topology has no member {me} with server_uuid {}", seen.server_uuid),
+            format!("the topology has no member {me} with server_uuid {}", last_seen.server_uuid),
         ));
     }
     let other = record.primary.as_deref().filter(|primary| *primary != me);
     if record.epoch <= wrote.epoch {
-        if let Some(leave) = taking_over(snapshot, topology, me) {
-            return TakeoverProgress::Unsettled(leave);
+        if let Some(no_rewind) = taking_over(snapshot, topology, me) {
+            return TakeoverProgress::Unsettled(no_rewind);
         }
         // No other server has been promoted. If none ever is, the local data is authoritative.
-        let leave = NoRewind::nothing(
+        let no_rewind = NoRewind::nothing(
             RewindRule::NoSuccessor,
             "no other server has been promoted, so this server keeps its in-flight commits",
         );
         let paused = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some());
-        return if may_move.0 && !paused { TakeoverProgress::Unsettled(leave) } else { TakeoverProgress::Never(leave) };
+        return if may_move.0 && !paused {
+            TakeoverProgress::Unsettled(no_rewind)
+        } else {
+            TakeoverProgress::Never(no_rewind)
+        };
     }
     if !record.has_kept_all_since(wrote.epoch) {
         let text = format!(
@@ -189,31 +193,31 @@ pub fn roles(snapshot: &ClusterSnapshot, ours: DownServer<'_>, may_move: MayMove
     let not_yet = |why: String| {
         // An attempt that ends between a claim and the first write must not let mysqld start. This was seen with a
         // repeatedly killed primary.
-        let taking = taking_over(snapshot, topology, me);
+        let promoting = taking_over(snapshot, topology, me);
         let writer = snapshot.last_writer().filter(|writer| *writer != me && has_other_candidate(snapshot, me));
-        let gone = writer.map(|writer| {
+        let successor_lost = writer.map(|writer| {
             NoRewind::refused(
                 RewindRule::SuccessorLost,
                 format!("{writer} was promoted after this server but is not writable now"),
             )
         });
         TakeoverProgress::Unsettled(
-            taking.or(gone).unwrap_or_else(|| NoRewind::refused(RewindRule::NoWritableSuccessor, why)),
+            promoting.or(successor_lost).unwrap_or_else(|| NoRewind::refused(RewindRule::NoWritableSuccessor, why)),
         )
     };
     let Some((name, member)) = other.and_then(|other| record.members.get_key_value(other)) else {
         return not_yet("no server is writable yet".to_owned());
     };
-    let holds = |master: &Versioned<Master>| master.record.name == *name && master.record.epoch == record.epoch;
+    let is_current = |master: &Versioned<Master>| master.record.name == *name && master.record.epoch == record.epoch;
     if member.state != MemberState::ReadWrite
-        || !snapshot.master.present().is_some_and(holds)
+        || !snapshot.master.present().is_some_and(is_current)
         || record.handover.is_some()
     {
         return not_yet(format!("{name} is recorded as the primary but is not active"));
     }
     let primary =
         NewPrimary { name: name.clone(), address: member.address.clone(), server_uuid: member.server_uuid.clone() };
-    match unknown_server(snapshot, record, name, ours) {
+    match unknown_server(snapshot, record, name, down_server) {
         None => TakeoverProgress::Settled(primary),
         Some(unknown) => {
             let text = format!(
@@ -233,8 +237,9 @@ fn has_other_candidate(snapshot: &ClusterSnapshot, me: &str) -> bool {
 /// log.
 fn taking_over(snapshot: &ClusterSnapshot, topology: &Versioned<Topology>, me: &str) -> Option<NoRewind> {
     let durability = &topology.record.durability;
-    let holds = |master: &&Versioned<Master>| master.record.name != me && master.record.epoch == topology.record.epoch;
-    if let Some(master) = snapshot.master.present().filter(holds) {
+    let is_current =
+        |master: &&Versioned<Master>| master.record.name != me && master.record.epoch == topology.record.epoch;
+    if let Some(master) = snapshot.master.present().filter(is_current) {
         let why = format!("{} is being promoted and is not writable yet", master.record.name);
         return Some(NoRewind::refused(RewindRule::PromotionInProgress, why));
     }
@@ -271,25 +276,25 @@ fn unknown_server(
     snapshot: &ClusterSnapshot,
     topology: &Topology,
     primary: &str,
-    ours: DownServer<'_>,
+    down_server: DownServer<'_>,
 ) -> Option<String> {
-    let DownServer { name: me, seen, wrote, told_from } = ours;
+    let DownServer { name: me, seen: last_seen, wrote, told_from } = down_server;
     let server = |name: &String| snapshot.agents.get(name).and_then(|agent| agent.record.server.as_ref());
     let read_since = |server: &ServerRecord| server.read_in >= Some(topology.epoch);
-    let told_since = |name: &String| snapshot.agents.get(name).is_some_and(|agent| agent.first_seen >= told_from);
+    let published_since = |name: &String| snapshot.agents.get(name).is_some_and(|agent| agent.first_seen >= told_from);
     let our_address = topology.members.get(me).map(|member| &member.address);
     let from_us = |source: &SourceRecord| match &source.server_uuid {
-        Some(uuid) => uuid.eq_ignore_ascii_case(&seen.server_uuid),
+        Some(uuid) => uuid.eq_ignore_ascii_case(&last_seen.server_uuid),
         // The channel has never connected, so only the address is known.
         None => Some(&source.address) == our_address,
     };
     let may_receive =
-        |name: &String, source: &SourceRecord| from_us(source) && (source.io_running || !told_since(name));
+        |name: &String, source: &SourceRecord| from_us(source) && (source.io_running || !published_since(name));
     let known = |name: &String, server_uuid: &String| {
         server(name).is_some_and(|server| {
-            let has_told =
+            let is_up_to_date =
                 read_since(server) && !server.source.as_ref().is_some_and(|source| may_receive(name, source));
-            server.server_uuid == *server_uuid && (has_told || server.led_in.is_some_and(|led| led > wrote.epoch))
+            server.server_uuid == *server_uuid && (is_up_to_date || server.led_in.is_some_and(|led| led > wrote.epoch))
         })
     };
     let members = topology.members.iter().filter(|(name, member)| !known(name, &member.server_uuid));

@@ -30,17 +30,17 @@ pub(super) fn report(
         return None;
     }
     let examined = ctx.view.server.examined.as_ref().filter(|examined| examined.extra == *errant);
-    let known = examined.map(|examined| format!("; {}", examined.text())).unwrap_or_default();
-    let holds = format!("{} not on {}{known}", describe_errant(errant), primary.name);
-    let waits = preconditions::wanted(ctx)
-        .filter(|wanted| !wanted.manual)
-        .and_then(|wanted| preconditions::clone_blocker(ctx, &wanted));
-    let waits = waits.map(|why| format!("; rejoin.policy cannot rebuild it now: {why}")).unwrap_or_default();
+    let scan_result = examined.map(|examined| format!("; {}", examined.text())).unwrap_or_default();
+    let summary = format!("{} not on {}{scan_result}", describe_errant(errant), primary.name);
+    let blocker = preconditions::pending_clone(ctx)
+        .filter(|pending| !pending.manual)
+        .and_then(|pending| preconditions::clone_blocker(ctx, &pending));
+    let blocker = blocker.map(|why| format!("; rejoin.policy cannot rebuild it now: {why}")).unwrap_or_default();
     let channel = ctx.facts().and_then(|facts| facts.channel.as_ref());
     let stopped = channel.filter(|channel| !channel.sql_running && channel.sql_errno != 0);
     let applier = stopped.map(|channel| format!("the applier stopped with error {}; ", channel.sql_errno));
     let text = with_hint(
-        &join(&holds, &format!("{}this server cannot be promoted{waits}", applier.unwrap_or_default())),
+        &join(&summary, &format!("{}this server cannot be promoted{blocker}", applier.unwrap_or_default())),
         &format!("run 'mysql-ha-agent rejoin --clone' on {0}, which deletes all data on {0}", ctx.me()),
     );
     let manual = ctx.view.own.rejoin == Policy::Manual;
@@ -51,7 +51,7 @@ pub(super) fn report(
         Outcome::wait(Role::Replica, Reason::Diverged, text)
     };
     Some(match errant::incident_is_due(ctx, &mut local.diverged, examined.is_some()) {
-        true => outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Diverged, ctx.me(), holds)]),
+        true => outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Diverged, ctx.me(), summary)]),
         false => outcome,
     })
 }
@@ -64,7 +64,7 @@ pub(super) fn report(
 pub(super) fn compare(ctx: &Context<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
     // Changing the source includes its own comparison.
     let replicates = ctx.facts().is_some_and(|facts| ctx.healthy() && !source::needs_change(facts, primary));
-    let extra = topology::held_beyond_published(ctx).filter(|extra| replicates && !extra.is_empty());
+    let extra = topology::unpublished_gtids(ctx).filter(|extra| replicates && !extra.is_empty());
     let Some(extra) = extra else {
         replica.compared = None;
         return None;

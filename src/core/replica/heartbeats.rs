@@ -46,26 +46,26 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) fn copy_to_primary(ctx: &Context<'_>, local: &mut LocalState, primary: &Master) -> Option<Outcome> {
     let server = &ctx.view.server;
     let errant = &server.errant;
-    let rebuilt = server.rejoin.as_ref().is_some_and(|request| request.clone);
-    if errant.is_empty() || rebuilt || !ctx.healthy() {
+    let clone_requested = server.rejoin.as_ref().is_some_and(|request| request.clone);
+    if errant.is_empty() || clone_requested || !ctx.healthy() {
         return None;
     }
     if !errant::are_only_heartbeats(ctx) {
         return await_scan(ctx);
     }
-    let what = format!("{} ({errant}) to {}", plural(errant.count(), "errant heartbeat"), primary.name);
+    let subject = format!("{} ({errant}) to {}", plural(errant.count(), "errant heartbeat"), primary.name);
     let failure = server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::GiveHeartbeats);
     if let Some(failure) = failure.filter(|failure| ctx.now.since(failure.at) < RETRY_DELAY) {
-        let text = format!("cannot copy {what}, retrying: {}", failure.why);
+        let text = format!("cannot copy {subject}, retrying: {}", failure.why);
         // Let a pending `rejoin` request report the failure and finish.
         return server.rejoin.is_none().then(|| Outcome::wait(Role::Replica, Reason::Diverged, text));
     }
     let published = ctx.agent(ctx.me()).and_then(|agent| agent.server.as_ref());
     if !published.is_some_and(|server| server.given.contains(errant)) {
-        let text = format!("notifying the other agents before copying {what}");
+        let text = format!("notifying the other agents before copying {subject}");
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text));
     }
-    let text = format!("copying {what} before rejoining");
+    let text = format!("copying {subject} before rejoining");
     let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text.clone()).mysql(action(primary, ctx)).urgent();
     Some(match errant::incident_is_due(ctx, &mut local.diverged, true) {
         true => outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Diverged, ctx.me(), text)]),

@@ -32,9 +32,9 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// host responds (`resume`).
 pub(crate) fn without_session(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
     let Session::Lost { .. } = ctx.view.snapshot.session else { return None };
-    let ours = ctx.agent(ctx.me()).is_some_and(|agent| agent.instance == ctx.view.own.instance);
-    let late = ctx.now >= ctx.lease_over_at() && local.receiver.early.is_none_or(|early| !early.silent);
-    if !ours || late || ctx.writable() || ctx.lease().is_some() {
+    let is_registered = ctx.agent(ctx.me()).is_some_and(|agent| agent.instance == ctx.view.own.instance);
+    let too_late = ctx.now >= ctx.lease_over_at() && local.receiver.reachability.is_none_or(|early| !early.unreachable);
+    if !is_registered || too_late || ctx.writable() || ctx.lease().is_some() {
         return None;
     }
     check_primary(ctx, replica, local)
@@ -46,35 +46,36 @@ pub(crate) fn without_session(ctx: &Context<'_>, replica: &mut Replica, local: &
 /// must also have stopped growing, so one lost packet does not trigger it.
 pub(super) fn check_primary(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
     let Some(lease) = ageing_lease(ctx, &local.epochs) else {
-        local.receiver.early = None;
+        local.receiver.reachability = None;
         return None;
     };
     let stopped = ctx.facts()?.channel.as_ref().is_none_or(|channel| channel.io == IoThread::No);
     // An old renewal that only becomes visible after a reconnect must not reset the state.
-    let known = local.receiver.early.filter(|early| early.lease == lease.version || (early.silent && stopped));
-    if stopped && known.is_none_or(|early| !early.silent) {
+    let previous =
+        local.receiver.reachability.filter(|early| early.lease == lease.version || (early.unreachable && stopped));
+    if stopped && previous.is_none_or(|early| !early.unreachable) {
         return None; // we did not stop it
     }
     let due = ReachabilityChecks {
         lease: lease.version,
         asked: ctx.now,
         missed: 0,
-        silent: false,
-        blind: has_no_session(ctx),
+        unreachable: false,
+        without_session: has_no_session(ctx),
     };
-    local.receiver.early = Some(ReachabilityChecks { lease: lease.version, ..known.unwrap_or(due) });
+    local.receiver.reachability = Some(ReachabilityChecks { lease: lease.version, ..previous.unwrap_or(due) });
     let name = &lease.record.name;
     match probe_state(ctx, &mut local.receiver)? {
-        ProbeState::Silent if !stopped => Some(stopped_early(name).mysql(MysqlAction::StopIo)),
-        ProbeState::Silent => while_stopped(ctx, replica, local, name),
-        ProbeState::NotYet => Some(probing(ctx, lease)),
-        ProbeState::Rests => None,
-        ProbeState::Again { missed } => {
-            let early = local.receiver.early.as_mut()?;
+        ProbeState::Unreachable if !stopped => Some(stopped_early(name).mysql(MysqlAction::StopIo)),
+        ProbeState::Unreachable => while_stopped(ctx, replica, local, name),
+        ProbeState::Inconclusive => Some(probing(ctx, lease)),
+        ProbeState::Idle => None,
+        ProbeState::Due { missed } => {
+            let early = local.receiver.reachability.as_mut()?;
             (early.asked, early.missed) = (ctx.now, missed);
             reach(ctx, name, probing(ctx, lease))
         }
-        ProbeState::AsksStill => reach(ctx, name, probing(ctx, lease)),
+        ProbeState::Pending => reach(ctx, name, probing(ctx, lease)),
     }
 }
 
@@ -95,45 +96,45 @@ fn would_have_seen_renewal(ctx: &Context<'_>) -> bool {
 /// The result of the reachability checks on the primary's host.
 enum ProbeState {
     /// The host is unreachable and has stopped sending transactions.
-    Silent,
+    Unreachable,
     /// The check failed, but transactions arrived too recently to be sure.
-    NotYet,
+    Inconclusive,
     /// The host responds or still sends transactions. The next check is not due yet.
-    Rests,
+    Idle,
     /// The next check is due.
-    Again {
+    Due {
         /// Consecutive failed checks so far.
         missed: u32,
     },
     /// The current check is pending or was dropped.
-    AsksStill,
+    Pending,
 }
 
 fn probe_state(ctx: &Context<'_>, receiver: &mut Receiver) -> Option<ProbeState> {
     let grew = receiver.growth.grew();
-    let early = receiver.early.as_mut()?;
-    if early.silent {
-        return Some(ProbeState::Silent);
+    let early = receiver.reachability.as_mut()?;
+    if early.unreachable {
+        return Some(ProbeState::Unreachable);
     }
     let (silence, misses) = if would_have_seen_renewal(ctx) { (1, 1) } else { (2, 2) };
-    let rests_until = |at: Moment, missed| {
-        if ctx.now < at + PROBE_INTERVAL { ProbeState::Rests } else { ProbeState::Again { missed } }
+    let next_check = |at: Moment, missed| {
+        if ctx.now < at + PROBE_INTERVAL { ProbeState::Idle } else { ProbeState::Due { missed } }
     };
     let failed = match ctx.view.server.result_of(MysqlKind::Reach, early.asked) {
-        None => return Some(ProbeState::AsksStill),
-        Some(Ok(at)) => return Some(rests_until(at, 0)),
+        None => return Some(ProbeState::Pending),
+        Some(Ok(at)) => return Some(next_check(at, 0)),
         Some(Err(failure)) => failure.at,
     };
     let recent = grew.is_some_and(|grew| ctx.now.since(grew) < ctx.view.own.heartbeat_interval * silence);
     if !recent && early.missed + 1 >= misses {
-        (early.silent, early.blind) = (true, has_no_session(ctx));
-        return Some(ProbeState::Silent);
+        (early.unreachable, early.without_session) = (true, has_no_session(ctx));
+        return Some(ProbeState::Unreachable);
     }
     Some(match grew.is_some_and(|grew| grew > failed) {
         // Transactions arrived after the failed check, so the host is alive.
-        true => rests_until(failed, 0),
-        false if early.missed + 1 < misses => ProbeState::Again { missed: early.missed + 1 },
-        false => ProbeState::NotYet,
+        true => next_check(failed, 0),
+        false if early.missed + 1 < misses => ProbeState::Due { missed: early.missed + 1 },
+        false => ProbeState::Inconclusive,
     })
 }
 
@@ -142,9 +143,9 @@ fn probe_state(ctx: &Context<'_>, receiver: &mut Receiver) -> Option<ProbeState>
 /// be the last to reconnect (simulation seed 21007386). Without a session, this applies only to a stop made without
 /// one. A candidate never gets here, because the leader may rely on its stop (`docs/hazards.md#3-stale-votes`).
 fn while_stopped(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, name: &str) -> Option<Outcome> {
-    let early = local.receiver.early.as_mut()?;
-    let stays = if has_no_session(ctx) { !early.blind } else { would_have_seen_renewal(ctx) };
-    if stays {
+    let early = local.receiver.reachability.as_mut()?;
+    let stays_stopped = if has_no_session(ctx) { !early.without_session } else { would_have_seen_renewal(ctx) };
+    if stays_stopped {
         return Some(stopped_early(name));
     }
     match ctx.view.server.result_of(MysqlKind::Reach, early.asked) {
@@ -167,8 +168,8 @@ fn reach(ctx: &Context<'_>, name: &str, outcome: Outcome) -> Option<Outcome> {
 /// Reports a probe of the primary. With a short lease TTL, probing starts before the next renewal is even due, so it
 /// also happens in a healthy cluster.
 fn probing(ctx: &Context<'_>, lease: &Versioned<Lease>) -> Outcome {
-    let (name, own) = (&lease.record.name, &ctx.view.own);
-    let overdue = ctx.now.since(lease.first_seen) > own.renew_interval + own.op_timeout;
+    let (name, config) = (&lease.record.name, &ctx.view.own);
+    let overdue = ctx.now.since(lease.first_seen) > config.renew_interval + config.op_timeout;
     if !overdue && !has_no_session(ctx) {
         let text = format!("routine connectivity check of {name}");
         return Outcome::wait(Role::Replica, Reason::Following, text).urgent().routine();
@@ -189,7 +190,7 @@ fn stopped_early(name: &str) -> Outcome {
 /// excludes us leaves too few replicas to acknowledge the old primary's commits.
 fn resume(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
     let primary = &ctx.others_master()?.record;
-    local.receiver.early = None;
+    local.receiver.reachability = None;
     let text = format!("{} is reachable again; resuming replication", primary.name);
     Some(source::change(ctx, replica, primary, Reason::Following, text))
 }
@@ -201,14 +202,15 @@ fn ageing_lease<'a>(ctx: &Context<'a>, epochs: &Epochs) -> Option<&'a Versioned<
     let master = &ctx.others_master()?.record;
     let lease = ctx.lease_node()?;
     let record = &lease.record;
-    let holds = record.name == master.name && record.epoch == epoch && master.epoch == epoch;
-    if !holds || record.released || record.paused.is_some() || record.proof_ms == 0 || !ctx.healthy() {
+    let is_current = record.name == master.name && record.epoch == epoch && master.epoch == epoch;
+    if !is_current || record.released || record.paused.is_some() || record.proof_ms == 0 || !ctx.healthy() {
         return None;
     }
     // Do not stop replicating while the promotion policy forbids an election (`policy`).
     if policy::promotion_blocker(ctx, epochs).is_some() {
         return None;
     }
-    let old = Duration::from_millis(record.ttl_ms.saturating_sub(record.proof_ms)).saturating_sub(CONNECT_TIMEOUT);
-    (ctx.now >= lease.first_seen + old).then_some(lease)
+    let threshold =
+        Duration::from_millis(record.ttl_ms.saturating_sub(record.proof_ms)).saturating_sub(CONNECT_TIMEOUT);
+    (ctx.now >= lease.first_seen + threshold).then_some(lease)
 }

@@ -22,23 +22,23 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a pending clone, after this server has left the sync set.
 pub(super) fn start_clone(ctx: &Context<'_>, local: &mut LocalState) -> Option<Outcome> {
-    let wanted = preconditions::wanted(ctx)?;
+    let pending = preconditions::pending_clone(ctx)?;
     let topology = &ctx.topology()?.record;
     if let Some(outcome) = cancel_if_stale(ctx, topology.epoch) {
         return Some(outcome);
     }
     // A former primary must be fenced first, which F5 does.
-    if !ctx.healthy() || preconditions::clone_blocker(ctx, &wanted).is_some() || local.may_still_commit(ctx) {
+    if !ctx.healthy() || preconditions::clone_blocker(ctx, &pending).is_some() || local.may_still_commit(ctx) {
         return None;
     }
     // Let F4 report the errant transactions first, once they have been saved if possible.
     let errant = &ctx.view.server.errant;
-    let told = local.diverged.as_ref().is_some_and(|known| known.extra == *errant && known.told);
-    if !errant.is_empty() && !told {
+    let reported = local.diverged.as_ref().is_some_and(|diverged| diverged.extra == *errant && diverged.told);
+    if !errant.is_empty() && !reported {
         return None;
     }
     let facts = ctx.facts()?;
-    if preconditions::receives(facts) || ctx.view.server.enabling != Enabling::No {
+    if preconditions::may_receive(facts) || ctx.view.server.enabling != Enabling::No {
         let text = "preparing to clone: stopping the IO thread and semi-sync";
         return Some(clone::waiting(text).mysql(MysqlAction::StopIo).urgent());
     }
@@ -50,16 +50,16 @@ pub(super) fn start_clone(ctx: &Context<'_>, local: &mut LocalState) -> Option<O
             "preparing to clone: waiting to leave the sync set (one session timeout plus two heartbeats)",
         ));
     }
-    Some(match preconditions::donor(ctx, wanted.from, None) {
-        Err(none) => clone::waiting(format!("cannot clone yet: {none}")),
-        Ok(donor) => clone::start(ctx, &mut local.cloning, donor, wanted.operation, wanted.from),
+    Some(match preconditions::donor(ctx, pending.from, None) {
+        Err(reason) => clone::waiting(format!("cannot clone yet: {reason}")),
+        Ok(donor) => clone::start(ctx, &mut local.cloning, donor, pending.operation, pending.from),
     })
 }
 
 /// Cancels a request from an earlier epoch. No data has been dropped for it yet.
 fn cancel_if_stale(ctx: &Context<'_>, epoch: u64) -> Option<Outcome> {
     let request = ctx.view.server.rejoin.as_ref()?;
-    if request.epoch.is_none_or(|of| of == epoch) {
+    if request.epoch.is_none_or(|requested_in| requested_in == epoch) {
         return None;
     }
     let detail = "rejoin cancelled because the primary changed; hint: check 'mysql-ha-agent status', then try again";
@@ -125,18 +125,18 @@ pub(super) fn on_request(
         }
     }
     // Thread errors from before the change refer to the previous source.
-    let stands = match came {
+    let error = match came {
         Some(Err(failure)) => Some(failure.why.clone()),
         Some(Ok(_)) => channel.and_then(errors::describe),
         None => None,
     };
     if came.is_some() && ctx.now.since(asked) > CONNECT_TIMEOUT {
-        let why = stands.unwrap_or_else(|| "replication is not running, and MySQL reports no error".to_owned());
+        let why = error.unwrap_or_else(|| "replication is not running, and MySQL reports no error".to_owned());
         let detail = format!("not replicating from {} after {} s: {why}", primary.name, CONNECT_TIMEOUT.as_secs());
         let outcome = Outcome::wait(Role::Replica, Reason::ReplicationBroken, detail.clone());
         return Some(outcome.act(clone::finish(&request.operation, false, detail)));
     }
-    let why = stands.map(|why| format!(": {why}")).unwrap_or_default();
+    let why = error.map(|why| format!(": {why}")).unwrap_or_default();
     let text = format!("changing the replication source to {}{why}", primary.name);
     let due = came.is_none() || source::retry_is_due(ctx, replica, primary);
     Some(match due {
@@ -158,9 +158,9 @@ pub(super) fn await_request(
         return None;
     }
     let ran = replica.follow.as_ref().is_some_and(|attempt| attempt.ran && attempt.incarnation == facts.incarnation);
-    let runs = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No || channel.sql_running);
+    let running = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No || channel.sql_running);
     let switched = ctx.view.server.fenced == Some(Reason::Switchover) || local.switchover.switch.is_some();
-    if ran || runs || switched {
+    if ran || running || switched {
         return None;
     }
     let text = format!(
@@ -177,15 +177,15 @@ pub(super) fn non_member(ctx: &Context<'_>, primary: &Master) -> Option<Outcome>
     }
     let receives = |channel: &Channel| channel.source == primary.address && channel.io != IoThread::No;
     let recorded = ctx.topology()?.record.members.contains_key(ctx.me());
-    let who = match recorded {
+    let problem = match recorded {
         true => "this server's server_uuid has changed (new data directory or lost auto.cnf)",
         false => "this server is not a cluster member",
     };
     let text = if ctx.facts()?.channel.as_ref().is_some_and(receives) {
-        format!("{who}; waiting for its source {} to add it", primary.name)
+        format!("{problem}; waiting for its source {} to add it", primary.name)
     } else {
         format!(
-            "{who}; hint: run 'mysql-ha-agent rejoin' on {} to replicate from {} ({}), or 'rejoin --clone' \
+            "{problem}; hint: run 'mysql-ha-agent rejoin' on {} to replicate from {} ({}), or 'rejoin --clone' \
              if data is missing",
             ctx.me(),
             primary.name,

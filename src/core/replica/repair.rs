@@ -37,7 +37,7 @@ pub const MANUAL_STOP_DELAY: Duration = Duration::from_secs(30);
 const INITIAL_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns the fault to repair and its description.
-fn find_fault(
+fn diagnose(
     ctx: &Context<'_>,
     replica: &Replica,
     local: &LocalState,
@@ -59,16 +59,20 @@ fn find_fault(
     if has_data_conflict(channel) || channel.is_purged() {
         return None;
     }
-    let because = |error: &str| if error.is_empty() { "without an error".to_owned() } else { error.to_owned() };
+    let describe_error = |error: &str| if error.is_empty() { "without an error".to_owned() } else { error.to_owned() };
     let stopped = channel.io == IoThread::No;
-    let both_manually = stopped && channel.io_error.is_empty() && channel.sql_error.is_empty();
+    let both_stopped_cleanly = stopped && channel.io_error.is_empty() && channel.sql_error.is_empty();
     // A mysqld restart also leaves both threads stopped. That is a fault only if they ran in this incarnation.
-    if !channel.sql_running && (!stopped || !channel.sql_error.is_empty() || (both_manually && ran)) {
-        return Some((ReplicationFault::Applier, format!("the applier stopped ({})", because(&channel.sql_error))));
+    if !channel.sql_running && (!stopped || !channel.sql_error.is_empty() || (both_stopped_cleanly && ran)) {
+        return Some((
+            ReplicationFault::Applier,
+            format!("the applier stopped ({})", describe_error(&channel.sql_error)),
+        ));
     }
-    let frozen = local.receiver.frozen.since.as_ref().is_some_and(|(_, incarnation)| *incarnation == facts.incarnation);
-    (stopped && ran && !frozen)
-        .then(|| (ReplicationFault::Receiver, format!("the IO thread stopped ({})", because(&channel.io_error))))
+    let stopped_by_agent =
+        local.receiver.frozen.since.as_ref().is_some_and(|(_, incarnation)| *incarnation == facts.incarnation);
+    (stopped && ran && !stopped_by_agent)
+        .then(|| (ReplicationFault::Receiver, format!("the IO thread stopped ({})", describe_error(&channel.io_error))))
 }
 
 /// Returns the delay between detecting a fault and the first repair.
@@ -76,8 +80,9 @@ fn initial_delay(ctx: &Context<'_>, replica: &Replica, local: &LocalState, fault
     let Some(facts) = ctx.facts() else { return INITIAL_DELAY };
     let clean = facts.channel.as_ref().is_some_and(|channel| channel.sql_error.is_empty());
     // The previous agent process died while turning this former primary into a replica.
-    let ours = replica.follow.is_none() && local.opened_incarnation.as_ref() == Some(&facts.incarnation);
-    if fault == ReplicationFault::Applier && clean && !ours { MANUAL_STOP_DELAY } else { INITIAL_DELAY }
+    let interrupted_demotion =
+        replica.follow.is_none() && local.opened_incarnation.as_ref() == Some(&facts.incarnation);
+    if fault == ReplicationFault::Applier && clean && !interrupted_demotion { MANUAL_STOP_DELAY } else { INITIAL_DELAY }
 }
 
 /// Repairs a replication fault, with backoff.
@@ -87,7 +92,7 @@ pub(super) fn repair_replication(
     local: &LocalState,
     primary: &Master,
 ) -> Option<Outcome> {
-    let Some((fault, words)) = find_fault(ctx, replica, local, primary) else {
+    let Some((fault, description)) = diagnose(ctx, replica, local, primary) else {
         replica.repair = replica.repair.take().filter(|repair| !repair.backoff.is_over(ctx.now));
         return None;
     };
@@ -95,41 +100,43 @@ pub(super) fn repair_replication(
     if policy::paused_lease(ctx) && fault != ReplicationFault::Source {
         replica.repair = None;
         return wait(format!(
-            "{words}; not repairing during the pause; hint: run 'mysql-ha-agent resume' or START REPLICA"
+            "{description}; not repairing during the pause; hint: run 'mysql-ha-agent resume' or START REPLICA"
         ));
     }
-    let patience = initial_delay(ctx, replica, local, fault);
-    let fresh = Repair { fault, backoff: Backoff::new(ctx.now, patience) };
-    let repair = replica.repair.take().filter(|repair| repair.fault == fault).unwrap_or(fresh);
+    let delay = initial_delay(ctx, replica, local, fault);
+    let initial = Repair { fault, backoff: Backoff::new(ctx.now, delay) };
+    let repair = replica.repair.take().filter(|repair| repair.fault == fault).unwrap_or(initial);
     let repair = replica.repair.insert(repair);
     repair.backoff.record_fault(ctx.now);
     if let Some(left) = repair.backoff.left(ctx.now) {
-        return wait(describe_wait(&words, repair, left));
+        return wait(describe_wait(&description, repair, left));
     }
-    let tries = repair.backoff.count(ctx.now, patience);
-    let (mends, given_up) =
-        (format!("{words}; {}", describe_repair(fault, primary)), format!("{words}; {}", describe_failure(fault)));
-    let text = if tries > TRIES { given_up.clone() } else { mends.clone() };
+    let tries = repair.backoff.count(ctx.now, delay);
+    let (repairing, given_up) = (
+        format!("{description}; {}", describe_repair(fault, primary)),
+        format!("{description}; {}", describe_failure(fault)),
+    );
+    let text = if tries > TRIES { given_up.clone() } else { repairing.clone() };
     let outcome = source::change(ctx, replica, primary, Reason::ReplicationBroken, text);
     // Otherwise replication would look as if it had never run, and be restarted without backoff.
     if let Some(attempt) = &mut replica.follow {
         attempt.ran = true;
     }
-    let told = match tries {
-        1..=TRIES => format!("{mends}, attempt {tries} of {TRIES}"),
+    let detail = match tries {
+        1..=TRIES => format!("{repairing}, attempt {tries} of {TRIES}"),
         _ if tries == TRIES + 1 => given_up,
         _ => return Some(outcome),
     };
-    Some(outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Repaired, ctx.me(), told)]))
+    Some(outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Repaired, ctx.me(), detail)]))
 }
 
-fn describe_wait(words: &str, repair: &Repair, left: Duration) -> String {
+fn describe_wait(description: &str, repair: &Repair, left: Duration) -> String {
     if repair.backoff.is_exhausted() {
-        return format!("{words}; {}", describe_failure(repair.fault));
+        return format!("{description}; {}", describe_failure(repair.fault));
     }
     let left = left.as_secs_f64().ceil();
     format!(
-        "{words}; repairing in {left} s (attempt {} of {TRIES}); \
+        "{description}; repairing in {left} s (attempt {} of {TRIES}); \
          hint: to keep a thread stopped, run 'mysql-ha-agent pause'",
         repair.backoff.tries + 1
     )

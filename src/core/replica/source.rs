@@ -38,12 +38,12 @@ pub(super) fn change_if_needed(
         let fence = Action::Fence(Reason::LeaseLost);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).act(fence).urgent());
     }
-    let gives = local.switchover.is_handing_over(ctx.now);
-    if gives && ctx.topology()?.record.primary.is_none() && enough_others(ctx, &primary.name) {
+    let is_old_primary = local.switchover.is_handing_over(ctx.now);
+    if is_old_primary && ctx.topology()?.record.primary.is_none() && enough_others(ctx, &primary.name) {
         let text = format!("switchover: waiting for {} to become writable", primary.name);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
     }
-    if gives && is_announcing_acks(ctx) {
+    if is_old_primary && is_announcing_acks(ctx) {
         let text = format!("switchover: preparing to replicate with semi-sync from {}", primary.name);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
     }
@@ -54,9 +54,9 @@ pub(super) fn change_if_needed(
         }
         None => format!("changing the replication source to {}", primary.name),
     };
-    if let Some(again) = must_resubmit(ctx, replica, &primary.address, MysqlKind::Follow) {
+    if let Some(resubmit) = must_resubmit(ctx, replica, &primary.address, MysqlKind::Follow) {
         let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
-        return Some(if again { outcome.mysql(change_action(ctx, primary)) } else { outcome });
+        return Some(if resubmit { outcome.mysql(change_action(ctx, primary)) } else { outcome });
     }
     Some(change(ctx, replica, primary, Reason::Repointing, text))
 }
@@ -156,20 +156,20 @@ fn connect_to_target(
 ) -> Option<MysqlAction> {
     let target = ctx.topology()?.record.members.get(&handover.to)?;
     let facts = ctx.facts().filter(|_| ctx.healthy() && ctx.view.server.errant.is_empty())?;
-    let gives = local.switchover.source_of(handover).is_some();
-    if gives && enough_others(ctx, &handover.to) {
+    let is_old_primary = local.switchover.source_of(handover).is_some();
+    if is_old_primary && enough_others(ctx, &handover.to) {
         return None;
     }
     // Skip a replica's stopped channel, which is deliberate or broken. The old primary's is only a leftover. A server
     // with more than the final set needs the regular errant transaction check.
-    let runs = match &facts.channel {
+    let may_connect = match &facts.channel {
         Some(channel) if channel.source == target.address && channel.io != IoThread::No => return None,
-        Some(channel) => gives || (channel.io != IoThread::No && channel.sql_running && channel.auto_position),
-        None => gives,
+        Some(channel) => is_old_primary || (channel.io != IoThread::No && channel.sql_running && channel.auto_position),
+        None => is_old_primary,
     };
     let recent = must_resubmit(ctx, replica, &target.address, MysqlKind::FollowTarget);
-    let waits = recent == Some(false) || (gives && is_announcing_acks(ctx));
-    if !runs || waits || ctx.own_locks().next().is_some() || !handover.final_set.contains(&facts.received()) {
+    let waits = recent == Some(false) || (is_old_primary && is_announcing_acks(ctx));
+    if !may_connect || waits || ctx.own_locks().next().is_some() || !handover.final_set.contains(&facts.received()) {
         return None;
     }
     if recent.is_none() {
@@ -193,8 +193,8 @@ fn connect_to_target(
 /// Connecting earlier would need an IO thread restart, which delays the first commits. With two nodes that takes 1 s,
 /// because source-side semi-sync is disabled first (3 of 10 switchovers on 9.7).
 fn is_announcing_acks(ctx: &Context<'_>) -> bool {
-    let soon = ctx.topology().is_some_and(|topology| ctx.now < topology.first_seen + ANNOUNCE_TIMEOUT);
-    soon && acks::allowed(ctx) && !acks::announced(ctx)
+    let within_timeout = ctx.topology().is_some_and(|topology| ctx.now < topology.first_seen + ANNOUNCE_TIMEOUT);
+    within_timeout && acks::allowed(ctx) && !acks::announced(ctx)
 }
 
 /// Whether enough servers besides us can acknowledge the first write of `primary`.

@@ -96,15 +96,19 @@ pub(super) fn maintain(
 /// recorded ([`crate::core::durability::eviction`]). If the new login fails, the channel is left unchanged.
 fn change_account(ctx: &Context<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
     let channel = ctx.facts()?.channel.as_ref()?;
-    let wanted = &ctx.view.own.replication_user;
+    let configured_user = &ctx.view.own.replication_user;
     let failed = ctx.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
     let retry_due = failed.is_none_or(|failure| ctx.now.since(failure.at) > ACCOUNT_RETRY_DELAY);
-    if wanted.is_empty() || channel.user == *wanted || channel.io != IoThread::Yes || !channel.sql_running {
+    if configured_user.is_empty()
+        || channel.user == *configured_user
+        || channel.io != IoThread::Yes
+        || !channel.sql_running
+    {
         return None;
     }
     let text = match failed {
         Some(failure) => format!("replicating from {}, still as '{}': {}", primary.name, channel.user, failure.why),
-        None => format!("replicating from {}, switching to account '{wanted}'", primary.name),
+        None => format!("replicating from {}, switching to account '{configured_user}'", primary.name),
     };
     // Keep the executor free during a switchover to this server.
     if !retry_due || is_switchover_target(ctx) {

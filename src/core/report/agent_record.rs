@@ -13,7 +13,7 @@ use crate::model::time::{Moment, Wall};
 /// Returns the agent's record for the latest observation and decision.
 #[must_use]
 pub fn agent_record(
-    own: &NodeConfig,
+    config: &NodeConfig,
     server: &Server,
     decision: Option<&Decision>,
     wall: Wall,
@@ -21,37 +21,37 @@ pub fn agent_record(
 ) -> AgentRecord {
     let outcome = decision.map(|decision| &decision.outcome);
     AgentRecord {
-        name: own.name.clone(),
-        address: own.address.clone(),
-        boot_id: own.boot_id.clone(),
-        home: own.home.clone(),
-        instance: own.instance.clone(),
-        agent_version: own.agent_version.clone(),
+        name: config.name.clone(),
+        address: config.address.clone(),
+        boot_id: config.boot_id.clone(),
+        home: config.home.clone(),
+        instance: config.instance.clone(),
+        agent_version: config.agent_version.clone(),
         at: wall,
-        zone: own.zone.clone(),
-        priority: own.priority,
-        mode: own.mode,
+        zone: config.zone.clone(),
+        priority: config.priority,
+        mode: config.mode,
         manually_fenced: server.manually_fenced,
-        tags: own.tags.clone(),
+        tags: config.tags.clone(),
         role: outcome.map_or(Role::Unknown, |outcome| outcome.role),
         rule: decision.map_or_else(String::new, |decision| decision.rule.to_owned()),
         reason: outcome.map_or(Reason::Starting, |outcome| outcome.reason),
         detail: outcome.map_or_else(String::new, |outcome| outcome.detail.clone()),
-        proposes: Some(own.durability_settings()),
-        limits: Some(own.limits()),
-        replication_user: Some(own.replication_user.clone()).filter(|user| !user.is_empty()),
+        proposes: Some(config.durability_settings()),
+        limits: Some(config.limits()),
+        replication_user: Some(config.replication_user.clone()).filter(|user| !user.is_empty()),
         guard: None,
         pre_promote: decision.and_then(|decision| decision.pre_promote_result.clone()),
         rejoin: rejoin_record(server, outcome),
         server: server.facts.as_ref().map(|(facts, at)| {
-            let intends = decision.is_some_and(|decision| decision.may_acknowledge);
+            let may_acknowledge = decision.is_some_and(|decision| decision.may_acknowledge);
             ServerRecord {
                 ineligible: decision.map(|decision| decision.ineligible.clone()).unwrap_or_default(),
                 unmanaged_semi_sync: decision.and_then(|decision| decision.unmanaged.clone()),
                 // The observation may be newer than the decision, but never older.
                 read_in: decision.and_then(|decision| decision.read_in),
                 led_in: decision.and_then(|decision| decision.led_in),
-                ..server_record(server, facts, now.since(*at), intends)
+                ..server_record(server, facts, now.since(*at), may_acknowledge)
             }
         }),
     }
@@ -59,7 +59,7 @@ pub fn agent_record(
 
 /// Reports the unfinished clone if there is one, then a pending request, then the last result.
 fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRecord> {
-    let says = outcome.map_or("", |outcome| &outcome.detail);
+    let message = outcome.map_or("", |outcome| &outcome.detail);
     let record = |operation: &str, progress, detail: &str| RejoinRecord {
         operation: operation.to_owned(),
         progress,
@@ -68,30 +68,30 @@ fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRec
         bytes: None,
         of: None,
     };
-    if let Some(copy) = &server.clone_record {
-        let seen = server.cloning.as_ref().filter(|seen| seen.said.began != copy.before);
+    if let Some(clone) = &server.clone_record {
+        let status = server.cloning.as_ref().filter(|status| status.said.began != clone.before);
         // A new request replaces the clone's operation id.
-        let anew = server.rejoin.as_ref().filter(|request| request.clone).map(|request| &request.operation);
+        let new_operation = server.rejoin.as_ref().filter(|request| request.clone).map(|request| &request.operation);
         // Rule C1 has handed the clone over to an operator.
-        let given_up = anew.is_none_or(|anew| *anew == copy.operation)
+        let given_up = new_operation.is_none_or(|new_operation| *new_operation == clone.operation)
             && outcome.is_some_and(|outcome| outcome.reason == Reason::WaitingForRejoin);
         let progress = if given_up { RejoinProgress::Failed } else { RejoinProgress::Copying };
         return Some(RejoinRecord {
-            dropped: given_up || copy.dropped || seen.is_some_and(|seen| seen.said.dropped),
-            bytes: seen.map(|seen| seen.said.bytes),
-            of: seen.map(|seen| seen.said.of),
-            ..record(anew.unwrap_or(&copy.operation), progress, says)
+            dropped: given_up || clone.dropped || status.is_some_and(|status| status.said.dropped),
+            bytes: status.map(|status| status.said.bytes),
+            of: status.map(|status| status.said.of),
+            ..record(new_operation.unwrap_or(&clone.operation), progress, message)
         });
     }
     if let Some(request) = &server.rejoin {
-        return Some(record(&request.operation, RejoinProgress::Asked, says));
+        return Some(record(&request.operation, RejoinProgress::Asked, message));
     }
-    let ended = server.rejoined.as_ref()?;
-    let progress = if ended.done { RejoinProgress::Done } else { RejoinProgress::Failed };
-    Some(record(&ended.operation, progress, &ended.detail))
+    let result = server.rejoined.as_ref()?;
+    let progress = if result.done { RejoinProgress::Done } else { RejoinProgress::Failed };
+    Some(record(&result.operation, progress, &result.detail))
 }
 
-fn server_record(server: &Server, facts: &ServerFacts, age: Duration, intends: bool) -> ServerRecord {
+fn server_record(server: &Server, facts: &ServerFacts, age: Duration, may_acknowledge: bool) -> ServerRecord {
     let exited = matches!(server.process, Process::Exited { .. });
     let healthy = server.health.is_up();
     ServerRecord {
@@ -116,7 +116,7 @@ fn server_record(server: &Server, facts: &ServerFacts, age: Duration, intends: b
         // Once `skip_replica_start` is persisted, mysqld restarts with replication stopped.
         acknowledges: Some(
             !(exited && facts.persisted_read_only)
-                && (intends || server.enabling != Enabling::No || facts.semi_sync.may_acknowledge()),
+                && (may_acknowledge || server.enabling != Enabling::No || facts.semi_sync.may_acknowledge()),
         ),
         acknowledging: !exited && facts.semi_sync.replica.is_some_and(|replica| replica.active),
         unmanaged_semi_sync: None,

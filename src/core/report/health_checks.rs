@@ -2,7 +2,7 @@
 //!
 //! Each check uses the time of the request. A process that resumes after a stall has an old [`LoopSnapshot`], and must
 //! not report a writable server from it. Three inputs expire: the lease (at `until − fencing.budget`), the last probe
-//! (`window`), and the last control loop cycle (`MAX_CYCLE_AGE`).
+//! (`max_probe_age`), and the last control loop cycle (`MAX_CYCLE_AGE`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,15 +45,15 @@ pub struct ReplicaFilter {
 }
 
 /// Returns the maximum age of a fresh probe: one interval, plus timeouts for the read, the write and the blocker query.
-fn window(own: &NodeConfig) -> Duration {
-    own.heartbeat_interval + own.heartbeat_timeout * 3
+fn max_probe_age(config: &NodeConfig) -> Duration {
+    config.heartbeat_interval + config.heartbeat_timeout * 3
 }
 
 #[derive(Debug, Clone, Copy)]
 pub struct HealthCheck<'a> {
     /// The last control loop cycle.
     pub last_cycle: &'a LoopSnapshot,
-    /// The latest server state, which may be newer than `sight`.
+    /// The latest server state, which may be newer than `last_cycle`.
     pub server: &'a Server,
     /// The time of the request.
     pub now: Moment,
@@ -72,7 +72,7 @@ impl<'a> HealthCheck<'a> {
         self.last_cycle.cooldown.is_some_and(|until| self.now < until)
     }
 
-    fn own(&self) -> &'a NodeConfig {
+    fn config(&self) -> &'a NodeConfig {
         &self.last_cycle.view.own
     }
 
@@ -83,11 +83,11 @@ impl<'a> HealthCheck<'a> {
             Process::Started => return Err("mysqld has started but has not responded yet".to_owned()),
             Process::Alive | Process::Unknown => {}
         }
-        let (facts, asked) = self.server.facts.as_ref().ok_or("the agent has not reached MySQL yet")?;
-        let age = self.now.since(*asked);
+        let (facts, read_at) = self.server.facts.as_ref().ok_or("the agent has not reached MySQL yet")?;
+        let age = self.now.since(*read_at);
         // A slow server may delay the facts while it answers the liveness query. It must stay in the load balancer.
         let slow = matches!(self.server.health, Health::Slow { .. }) && !self.server.probe_retrying;
-        if age > window(self.own()) && !slow {
+        if age > max_probe_age(self.config()) && !slow {
             return Err(format!("the server was last seen {} ago", written(age)));
         }
         Ok(facts)
@@ -135,13 +135,13 @@ impl<'a> HealthCheck<'a> {
         }
     }
 
-    /// Checks that this server is a readable replica (`READ` in `topology`) that satisfies `wish`.
+    /// Checks that this server is a readable replica (`READ` in `topology`) that satisfies `filter`.
     ///
     /// The IO thread may be stopped, so that reads continue during an election. Use `lag` to limit staleness.
     ///
     /// # Errors
     /// Describes the first condition that fails.
-    pub fn replicates(&self, request: &ReplicaFilter) -> Verdict {
+    pub fn replicates(&self, filter: &ReplicaFilter) -> Verdict {
         let outcome = &self.last_cycle.decision.outcome;
         // The role is unknown without ZooKeeper, but a replica can still serve reads.
         if outcome.role != Role::Replica && outcome.reason != Reason::NoZookeeper {
@@ -162,14 +162,14 @@ impl<'a> HealthCheck<'a> {
         if !channel.sql_running {
             return Err("the applier is not running".to_owned());
         }
-        self.matches(request)?;
+        self.matches(filter)?;
         Ok(self.last_cycle.decision.outcome.detail.clone())
     }
 
     /// Checks that this server can serve reads, as the primary or as a replica.
     ///
     /// # Errors
-    /// The server is neither, or does not satisfy `wish`.
+    /// The server is neither, or does not satisfy `filter`.
     pub fn is_readable(&self, filter: &ReplicaFilter) -> Verdict {
         match self.accepts_writes() {
             // A primary does not lag.
@@ -181,16 +181,16 @@ impl<'a> HealthCheck<'a> {
     /// Returns the age of the newest applied heartbeat. `None` if it is unknown or the server is not a replica.
     #[must_use]
     pub fn lag(&self) -> Option<Duration> {
-        let (facts, asked) = self.server.facts.as_ref()?;
+        let (facts, read_at) = self.server.facts.as_ref()?;
         facts.channel.as_ref()?;
-        Some(facts.heartbeat_age? + self.now.since(*asked))
+        Some(facts.heartbeat_age? + self.now.since(*read_at))
     }
 
     fn matches(&self, filter: &ReplicaFilter) -> Result<(), String> {
-        if let Some(most) = filter.lag {
+        if let Some(max_lag) = filter.lag {
             match self.lag() {
                 None => return Err("replication lag is unknown".to_owned()),
-                Some(lag) if lag > most => return Err(format!("replication lag is {}", written(lag))),
+                Some(lag) if lag > max_lag => return Err(format!("replication lag is {}", written(lag))),
                 Some(_) => {}
             }
         }
@@ -198,7 +198,7 @@ impl<'a> HealthCheck<'a> {
     }
 
     fn has_tags(&self, filter: &ReplicaFilter) -> Result<(), String> {
-        let tags = &self.own().tags;
+        let tags = &self.config().tags;
         let other = filter.tags.iter().find(|(name, value)| tags.get(*name) != Some(value));
         other.map_or(Ok(()), |(name, value)| Err(format!("tag {name} is not {value}")))
     }

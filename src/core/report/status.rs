@@ -84,7 +84,7 @@ impl MemberStatus {
 }
 
 /// Grace period for a member to resume replication after a switchover.
-const RETURNING: Duration = Duration::from_secs(10);
+const REJOIN_GRACE: Duration = Duration::from_secs(10);
 
 /// Builds the status from a ZooKeeper snapshot.
 #[must_use]
@@ -103,17 +103,17 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
     }
     let switched = topology.is_some_and(|topology| {
         let planned = matches!(topology.reason, Reason::Switchover | Reason::SwitchoverUndone);
-        planned && (ages.between)(&topology.since, &ages.now).is_some_and(|age| age < RETURNING)
+        planned && (ages.between)(&topology.since, &ages.now).is_some_and(|age| age < REJOIN_GRACE)
     });
-    let (returning, others): (Vec<&MemberStatus>, Vec<&MemberStatus>) =
-        members.iter().partition(|member| switched && returns(member));
+    let (rejoining, others): (Vec<&MemberStatus>, Vec<&MemberStatus>) =
+        members.iter().partition(|member| switched && is_rejoining(member));
     let problems = problems(snapshot, &others);
-    let returning = returning
+    let rejoining = rejoining
         .iter()
         .map(|member| format!("{}: rejoining as a replica after the switchover: {}", member.name, member.says()));
-    let warnings = silent_primary(snapshot, &members)
+    let warnings = overdue_renewal(snapshot, &members)
         .into_iter()
-        .chain(returning)
+        .chain(rejoining)
         .chain(warnings(&members))
         .chain(unmanaged_replicas(snapshot).into_iter().map(|line| format!("{line}; hint: {}", HINT)))
         .chain(eligibility_warnings(topology, snapshot))
@@ -137,7 +137,7 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
 
 fn member(name: &str, snapshot: &ClusterSnapshot) -> MemberStatus {
     let recorded = snapshot.topology.record().and_then(|topology| topology.members.get(name));
-    let agent = snapshot.agents.get(name).map(|seen| seen.record.clone());
+    let agent = snapshot.agents.get(name).map(|node| node.record.clone());
     let server = agent.as_ref().and_then(|agent| agent.server.as_ref());
     MemberStatus {
         name: name.to_owned(),
@@ -169,15 +169,15 @@ fn wanted(name: &str, topology: &Topology, snapshot: &ClusterSnapshot) -> Option
 }
 
 /// Returns true if a healthy member is still changing its source to the new primary.
-fn returns(member: &MemberStatus) -> bool {
+fn is_rejoining(member: &MemberStatus) -> bool {
     let Some(agent) = member.agent.as_ref().filter(|_| member.last_word_ms.is_none()) else { return false };
-    let on_its_way = matches!(
+    let in_transition = matches!(
         agent.reason,
         Reason::Switchover | Reason::HeldBack | Reason::WaitingForPrimary | Reason::Repointing | Reason::Following
     );
     let server = agent.server.as_ref();
     member.state == Some(MemberState::Na)
-        && on_its_way
+        && in_transition
         && !agent.manually_fenced
         && server.is_some_and(|server| server.healthy && server.errant.is_empty())
 }
@@ -217,15 +217,15 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
     problems.extend(paused(snapshot));
     problems.extend(mixed_modes(snapshot));
     problems.extend(mismatched_settings(snapshot));
-    let kept_out = snapshot.topology.record().map(|topology| eviction::describe_members(topology, &snapshot.agents));
-    let kept_out = kept_out.unwrap_or_default();
+    let evictions = snapshot.topology.record().map(|topology| eviction::describe_members(topology, &snapshot.agents));
+    let evictions = evictions.unwrap_or_default();
     for member in members {
         match (&member.agent, member.state) {
-            (None, _) if no_agents && !kept_out.contains_key(&member.name) => {}
+            (None, _) if no_agents && !evictions.contains_key(&member.name) => {}
             (None, _) => {
-                let more = kept_out.get(&member.name).map(|text| format!("; {text}")).unwrap_or_default();
+                let eviction = evictions.get(&member.name).map(|text| format!("; {text}")).unwrap_or_default();
                 let hint = format!("run 'systemctl start mysql-ha-agent' on {}", member.name);
-                problems.push(with_hint(&format!("{}: the agent is not running{more}", member.name), &hint));
+                problems.push(with_hint(&format!("{}: the agent is not running{eviction}", member.name), &hint));
             }
             (Some(agent), _)
                 if matches!(
@@ -255,7 +255,7 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
             // Show in full what each member is waiting for, since the table is too narrow.
             (Some(_), Some(_)) if leaderless => problems.push(format!("{}: {}", member.name, member.says())),
             (Some(agent), Some(MemberState::Read)) => {
-                let why = receives_nothing(agent);
+                let why = io_thread_problem(agent);
                 problems.extend(why.map(|why| format!("{}: {why}; {}", member.name, member.says())));
             }
             _ => {}
@@ -265,11 +265,11 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
 }
 
 /// Lag, in milliseconds, above which a stopped IO thread is a problem.
-const RECEIVES_AGAIN: u64 = 5_000;
+const MAX_STOPPED_LAG_MS: u64 = 5_000;
 
 /// Reports a stopped IO thread at once if it has an error, and otherwise once the replica lags. This tolerates the
 /// brief restart after a role change.
-fn receives_nothing(agent: &AgentRecord) -> Option<String> {
+fn io_thread_problem(agent: &AgentRecord) -> Option<String> {
     let server = agent.server.as_ref()?;
     let source = server.source.as_ref().filter(|source| !source.io_running)?;
     // Lag measures how long the IO thread has been stopped only once the applier has drained the relay log.
@@ -278,7 +278,7 @@ fn receives_nothing(agent: &AgentRecord) -> Option<String> {
     match &source.error {
         Some(error) => Some(format!("not replicating from {}: {error}", source.address)),
         None if catching_up => None,
-        None if server.lag_ms.is_none_or(|lag| lag > RECEIVES_AGAIN) => {
+        None if server.lag_ms.is_none_or(|lag| lag > MAX_STOPPED_LAG_MS) => {
             Some(format!("not replicating from {}: the IO thread is not running", source.address))
         }
         None => None,
@@ -287,17 +287,17 @@ fn receives_nothing(agent: &AgentRecord) -> Option<String> {
 
 /// Warns that the primary has stopped renewing its lease. A newly connected subcommand can only compare wall clocks.
 /// This is therefore just a warning, so that clock skew pages no one.
-fn silent_primary(snapshot: &ClusterSnapshot, members: &[MemberStatus]) -> Option<String> {
+fn overdue_renewal(snapshot: &ClusterSnapshot, members: &[MemberStatus]) -> Option<String> {
     let primary = snapshot.topology.record()?.primary.as_ref()?;
     // Age means nothing without ZooKeeper, and a paused lease stays valid without renewals.
     let renews = |lease: &&Lease| lease.name == *primary && !lease.released && lease.paused.is_none();
     let lease = snapshot.lease.record().filter(|_| snapshot.is_usable()).filter(renews)?;
-    let silent = members.iter().find(|member| member.name == *primary)?.last_word_ms?;
+    let age_ms = members.iter().find(|member| member.name == *primary)?.last_word_ms?;
     let seconds = |ms: u64| Duration::from_millis(ms).as_secs_f64();
     Some(format!(
         "{primary} (primary) has not renewed its lease for {:.0} s; the lease expires in {:.0} s",
-        seconds(silent),
-        seconds(lease.ttl_ms.saturating_sub(silent))
+        seconds(age_ms),
+        seconds(lease.ttl_ms.saturating_sub(age_ms))
     ))
 }
 
@@ -338,8 +338,8 @@ fn not_promoted(topology: Option<&Topology>, snapshot: &ClusterSnapshot) -> BTre
 /// Returns warnings for eligibility problems. Deliberate exclusions (`failover.priority`, `fence`) are omitted.
 fn eligibility_warnings(topology: Option<&Topology>, snapshot: &ClusterSnapshot) -> Vec<String> {
     let mut all = Vec::new();
-    for (name, seen) in &snapshot.agents {
-        let ineligible = seen.record.server.iter().flat_map(|server| &server.ineligible);
+    for (name, node) in &snapshot.agents {
+        let ineligible = node.record.server.iter().flat_map(|server| &server.ineligible);
         all.extend(ineligible.map(|ineligible| format!("{name} has an eligibility problem: {}", ineligible.why)));
         let primary = topology.and_then(|topology| topology.primary.as_ref());
         let newer = topology.filter(|topology| topology.members.contains_key(name) && primary != Some(name));
@@ -367,9 +367,9 @@ fn paused(snapshot: &ClusterSnapshot) -> Option<String> {
 
 /// Reports agents that disagree on `failover.mode`. Each follows its own setting, so a mix is rarely intended.
 fn mixed_modes(snapshot: &ClusterSnapshot) -> Option<String> {
-    let mode = |name: &String| snapshot.agents.get(name).map(|seen| seen.record.mode);
+    let mode = |name: &String| snapshot.agents.get(name).map(|node| node.record.mode);
     let differs = snapshot.agents.keys().any(|name| mode(name) != snapshot.agents.keys().next().and_then(mode));
-    let list = || snapshot.agents.iter().map(|(name, seen)| format!("{name} {:?}", seen.record.mode).to_lowercase());
+    let list = || snapshot.agents.iter().map(|(name, node)| format!("{name} {:?}", node.record.mode).to_lowercase());
     differs.then(|| format!("failover.mode differs between the agents: {}", list().collect::<Vec<_>>().join(", ")))
 }
 
@@ -379,25 +379,18 @@ fn mismatched_settings(snapshot: &ClusterSnapshot) -> Option<String> {
     let list: Vec<String> = snapshot
         .agents
         .values()
-        .map(|seen| &seen.record)
+        .map(|node| &node.record)
         .filter(|agent| agent.mode != Mode::Observe)
-        .filter_map(|agent| {
-            Some((&agent.name, agent.proposes.filter(|durability_settings| !durability.matches(durability_settings))?))
-        })
-        .map(|(name, durability_settings)| {
-            format!(
-                "{name} {} with sync_replicas {}",
-                durability_settings.durability, durability_settings.sync_replicas
-            )
-        })
+        .filter_map(|agent| Some((&agent.name, agent.proposes.filter(|settings| !durability.matches(settings))?)))
+        .map(|(name, settings)| format!("{name} {} with sync_replicas {}", settings.durability, settings.sync_replicas))
         .collect();
-    let in_force = match durability.mode {
+    let in_effect = match durability.mode {
         DurabilityMode::Lossless => format!("lossless with failover.sync_replicas {}", durability.ack_count()),
         DurabilityMode::Async => "async".to_owned(),
     };
     (!list.is_empty()).then(|| {
         format!(
-            "failover.durability is {in_force}, but some hosts are configured differently: {}; \
+            "failover.durability is {in_effect}, but some hosts are configured differently: {}; \
              hint: use the same settings on every host and reload; the primary's settings apply",
             list.join(", ")
         )
@@ -405,14 +398,14 @@ fn mismatched_settings(snapshot: &ClusterSnapshot) -> Option<String> {
 }
 
 /// Failover obstacles that are already reported as problems.
-const SAID_ALREADY: [Readiness; 5] =
+const ALREADY_REPORTED: [Readiness; 5] =
     [Readiness::NoZookeeper, Readiness::NotAdopted, Readiness::NoPrimary, Readiness::Paused, Readiness::Degraded];
 
 impl Status {
     /// Adds failover readiness. An obstacle that is not yet reported becomes the first warning.
     #[must_use]
     pub fn with_failover(mut self, forecast: Forecast) -> Self {
-        if !forecast.ready && SAID_ALREADY.iter().all(|readiness| readiness.code() != forecast.reason) {
+        if !forecast.ready && ALREADY_REPORTED.iter().all(|readiness| readiness.code() != forecast.reason) {
             self.warnings.insert(0, format!("{}: {}", forecast.verdict(), forecast.text));
         }
         self.failover = Some(forecast);
