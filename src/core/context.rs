@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use crate::model::facts::ServerFacts;
+use crate::model::facts::{Channel, ServerFacts};
 use crate::model::gtid::GtidSet;
-use crate::model::records::{AgentRecord, Durability, DurabilityMode, Lease, Master, Member, Topology, Vote};
+use crate::model::records::{
+    AgentRecord, Durability, DurabilityMode, Lease, Master, Member, ServerRecord, Topology, Vote,
+};
 use crate::model::server::{Heartbeat, Process};
 use crate::model::snapshot::{Session, Versioned};
 use crate::model::time::Moment;
@@ -74,6 +76,11 @@ impl<'a> Context<'a> {
     #[must_use]
     pub fn facts(&self) -> Option<&'a ServerFacts> {
         self.view.server.facts.as_ref().map(|(facts, _)| facts)
+    }
+    /// Returns the local server's replication channel, as of the latest reading.
+    #[must_use]
+    pub fn channel(&self) -> Option<&'a Channel> {
+        self.facts()?.channel.as_ref()
     }
 
     /// Returns when the latest reading started.
@@ -267,6 +274,11 @@ impl<'a> Context<'a> {
     #[must_use]
     pub fn agent(&self, name: &str) -> Option<&'a AgentRecord> {
         self.view.snapshot.agents.get(name).map(|node| &node.record)
+    }
+    /// Returns what an agent has published about its server.
+    #[must_use]
+    pub fn server_of(&self, name: &str) -> Option<&'a ServerRecord> {
+        self.agent(name)?.server.as_ref()
     }
 
     /// Returns whether a member is known to be in our zone.

@@ -42,7 +42,7 @@ pub(super) fn own_lease(ctx: &Context<'_>, epoch: u64, opened: bool) -> Option<L
         name: ctx.me().to_owned(),
         epoch,
         sequence: 0,
-        ttl_ms: u64::try_from(session_timeout.as_millis()).unwrap_or(u64::MAX),
+        ttl_ms: milliseconds(session_timeout),
         proof_ms: milliseconds(failsafe::length(ctx)),
         opened,
         watermark: ctx.facts()?.executed.clone(),

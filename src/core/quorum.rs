@@ -14,6 +14,7 @@
 use std::collections::BTreeSet;
 
 use super::context::Context;
+use crate::model::action::{Op, Path};
 use crate::model::gtid::GtidSet;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Topology, Vote};
 use crate::model::snapshot::Versioned;
@@ -166,6 +167,12 @@ pub(super) fn current_votes<'a>(ctx: &Context<'a>) -> Option<(Vec<Lock<'a>>, &'a
     let topology = ctx.topology()?;
     let locks = ctx.view.snapshot.locks.iter().map(|(sequence, lock)| (*sequence, lock));
     Some((counted(locks, topology.version), topology))
+}
+
+/// Returns the transaction that deletes our lowest lock, if we hold any.
+pub(super) fn withdraw_ops(ctx: &Context<'_>) -> Option<Vec<Op>> {
+    let (sequence, lock) = ctx.own_locks().next()?;
+    Some(vec![Op::Delete(Path::Lock(sequence), lock.version)])
 }
 
 /// Applies [`quorum_missing`] with the effective durability settings. `None` without a `topology`.

@@ -6,9 +6,10 @@ use super::context::Context;
 use super::decision::{Outcome, Ruling, try_rule};
 use super::local_state::LocalState;
 use super::message::{join, with_hint};
+use super::quorum;
 use super::recovery::clone::{self, Attempt, RETRY_DELAY, START_TIMEOUT};
 use super::recovery::{preconditions, restart};
-use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose};
+use crate::model::action::{MysqlAction, MysqlKind, Purpose};
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::rejoin::{ATTEMPTS, CloneProgress, CloneRecord, CloneState};
@@ -87,9 +88,8 @@ fn phase_before_start<'a>(ctx: &Context<'a>, last: Option<&Attempt>, copy: &Clon
 
 /// Drives an unfinished clone to completion, and keeps the server out of elections and replication meanwhile.
 fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>, record: &CloneRecord) -> Outcome {
-    if let Some((sequence, lock)) = ctx.own_locks().next() {
+    if let Some(ops) = quorum::withdraw_ops(ctx) {
         let text = "a clone is replacing this server's data; withdrawing its vote";
-        let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
         return clone::waiting(text).write(Purpose::Withdraw, ops).urgent();
     }
     let donor = &record.donor;
@@ -138,7 +138,7 @@ fn report_progress(ctx: &Context<'_>, record: &CloneRecord, progress: &CloneProg
     let stage = if progress.said.stage.is_empty() { String::new() } else { format!("{}, ", progress.said.stage) };
     let attempt = describe_attempt(record.attempt);
     let text = format!("cloning from {} ({stage}{megabytes} MB{percent}; {attempt})", record.donor);
-    let server = ctx.agent(&record.donor).and_then(|agent| agent.server.as_ref());
+    let server = ctx.server_of(&record.donor);
     let donor_is_down = server.is_none_or(|server| !server.healthy);
     if donor_is_down && ctx.now.since(progress.grew) > STALL_TIMEOUT {
         let text = format!("{text}: aborting, because the donor is unavailable and the transfer has stalled");

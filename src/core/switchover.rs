@@ -26,7 +26,7 @@ use crate::model::records::{Handover, Progress, Role, SwitchoverRequest, Topolog
 use crate::model::rule::Rule;
 use crate::model::server::Health;
 use crate::model::snapshot::Versioned;
-use crate::model::time::Moment;
+use crate::model::time::{Moment, milliseconds};
 
 /// How long one attempt to disable writes may block them.
 const DISABLE_WRITES_TIMEOUT: Duration = Duration::from_secs(1);
@@ -175,7 +175,7 @@ fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_ne
     if let Some(why) = candidates::why_not_promotable(&ctx.view.snapshot, topology, to, allow_newer) {
         return Some(why);
     }
-    let server = ctx.agent(to)?.server.as_ref()?;
+    let server = ctx.server_of(to)?;
     if let Some(ineligible) = server.ineligible.first() {
         return Some(format!("{to} cannot be promoted: {}", ineligible.why));
     }
@@ -307,7 +307,7 @@ fn await_catch_up(
         let text = format!("switchover: waiting for a status update from {to}");
         return Some(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent());
     }
-    let lag = ctx.agent(to)?.server.as_ref()?.lag_ms.map(Duration::from_millis);
+    let lag = ctx.server_of(to)?.lag_ms.map(Duration::from_millis);
     if lag.is_some_and(|lag| lag <= max_target_lag(ctx)) {
         let why = "the request timed out before the switchover could start".to_owned();
         return late.then(|| refuse(state, request, why));
@@ -436,7 +436,7 @@ fn release(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> {
         operation: switch.operation.clone(),
         to: switch.to.clone(),
         final_set: facts.executed.clone(),
-        hold_ms: u64::try_from(hold.as_millis()).unwrap_or(u64::MAX),
+        hold_ms: milliseconds(hold),
     };
     let next = topology::handed_over(&topology.record, ctx, handover);
     let ops = vec![

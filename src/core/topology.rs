@@ -163,7 +163,7 @@ pub(super) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) ->
 fn evicted_by_others(topology: &Topology, ctx: &Context<'_>) -> Vec<String> {
     let durability = &topology.durability;
     let confirmed_off = |name: &String| {
-        let server = ctx.agent(name).and_then(|agent| agent.server.as_ref());
+        let server = ctx.server_of(name);
         server.is_some_and(|server| server.acknowledges == Some(false))
     };
     let counts = |name: &&String| {
@@ -266,7 +266,7 @@ pub(super) fn record_incarnations(durability: &mut Durability, ctx: &Context<'_>
     let Durability { sync, incarnations, evicted, .. } = durability;
     incarnations.retain(|name, _| sync.contains(name) || evicted.contains_key(name));
     for name in sync.iter().filter(|name| *name != ctx.me()) {
-        match ctx.agent(name).and_then(|agent| agent.server.as_ref()).map(|server| &server.incarnation) {
+        match ctx.server_of(name).map(|server| &server.incarnation) {
             Some(Some(incarnation)) => drop(incarnations.entry(name.clone()).or_insert_with(|| incarnation.clone())),
             // An older agent reports no incarnation, so its vote always counts.
             Some(None) => drop(incarnations.remove(name)),

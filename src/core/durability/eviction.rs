@@ -88,7 +88,7 @@ pub(crate) fn reported_users(agent: &AgentRecord) -> Option<Option<BTreeSet<Stri
 /// Returns true if our recorded accounts, if any, include both the configured user and the channel's.
 pub(super) fn accounts_are_recorded(ctx: &Context<'_>, durability: &Durability) -> bool {
     let Some(entry) = durability.accounts.get(ctx.me()) else { return true };
-    let channel = ctx.facts().and_then(|facts| facts.channel.as_ref());
+    let channel = ctx.channel();
     entry.contains(&ctx.view.own.replication_user) && channel.is_none_or(|channel| entry.contains(&channel.user))
 }
 

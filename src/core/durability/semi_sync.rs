@@ -33,7 +33,7 @@ pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState) {
     let acks = AckState { acknowledged, missing: server.unacknowledged, executed };
     let received = |set: &GtidSet| {
         let has_received = |name: &&String| {
-            let record = ctx.agent(name).and_then(|agent| agent.server.as_ref());
+            let record = ctx.server_of(name);
             record.is_some_and(|record| record.received().contains(set))
         };
         durability.is_enough(acknowledging_members(ctx, durability).filter(has_received).count())

@@ -164,7 +164,7 @@ pub(crate) fn record_incarnation(ctx: &Context<'_>, state: &mut SyncState) -> Op
         state.new_incarnations.clear();
         return None;
     }
-    let incarnation = |name: &str| ctx.agent(name)?.server.as_ref()?.incarnation.as_deref();
+    let incarnation = |name: &str| ctx.server_of(name)?.incarnation.as_deref();
     let new_incarnation =
         |name: &String| incarnation(name).filter(|incarnation| !durability.retains_all(name, incarnation));
     state

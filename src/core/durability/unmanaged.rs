@@ -108,7 +108,7 @@ impl Tracker {
         let Some(topology) = ctx.topology().filter(|_| !self.blocked.is_empty()) else { return false };
         let durability = &topology.record.durability;
         let others = durability.sync.iter().filter(|name| *name != ctx.me());
-        let servers = others.filter_map(|name| ctx.agent(name)?.server.as_ref());
+        let servers = others.filter_map(|name| ctx.server_of(name));
         durability.is_enough(servers.filter(|server| server.received().contains(&self.blocked)).count())
     }
 }

@@ -37,7 +37,7 @@ pub(super) fn is_stalled(ctx: &Context<'_>, local: &LocalState) -> bool {
 /// Returns true if this is a delayed replica with unapplied transactions that no other voter has. The leader's fetch,
 /// and so the outage, would last for the whole delay.
 pub(super) fn delays_unique_transactions(ctx: &Context<'_>, counted: &[Lock<'_>]) -> bool {
-    let channel = ctx.facts().and_then(|facts| facts.channel.as_ref());
+    let channel = ctx.channel();
     channel.is_some_and(|channel| !channel.delay.is_zero()) && has_unique_unapplied(ctx, counted)
 }
 
@@ -51,7 +51,7 @@ pub(super) fn has_unique_unapplied(ctx: &Context<'_>, counted: &[Lock<'_>]) -> b
 
 /// Returns true if the applier is stopped with work left and should be started. Data conflicts need an operator.
 pub(super) fn should_start(ctx: &Context<'_>) -> bool {
-    let channel = ctx.facts().and_then(|facts| facts.channel.as_ref());
+    let channel = ctx.channel();
     let idle = channel.is_some_and(|channel| {
         !channel.sql_running && (channel.sql_error.is_empty() || should_restart(ctx, channel, None))
     });

@@ -171,7 +171,7 @@ fn far_ahead(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Option<(String, u64)> {
     let facts = ctx.facts().filter(|_| policy::promotion_for_us(ctx).is_none())?;
     let all = quorum::received(counted).union(&facts.received());
     let our_backlog = all.subtract(&facts.executed).count();
-    let backlog_of = |name: &str| Some(all.subtract(&ctx.agent(name)?.server.as_ref()?.executed).count());
+    let backlog_of = |name: &str| Some(all.subtract(&ctx.server_of(name)?.executed).count());
     // The published set is slightly stale, so it can only overstate the other's backlog.
     let required = facts.received().subtract(&no_ops::known(ctx));
     let has_everything = |vote: &Vote| vote.received.contains(&required);

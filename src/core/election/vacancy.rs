@@ -145,11 +145,9 @@ pub(crate) fn await_permission(ctx: &Context<'_>, local: &LocalState) -> Option<
 }
 
 /// Adds the withdrawal of our vote, which is valid only while we keep the IO thread stopped.
-fn with_vote_withdrawn(ctx: &Context<'_>, outcome: Outcome) -> Outcome {
-    match ctx.own_locks().next() {
-        Some((sequence, lock)) => {
-            outcome.write(Purpose::Withdraw, vec![Op::Delete(Path::Lock(sequence), lock.version)]).urgent()
-        }
+pub(super) fn with_vote_withdrawn(ctx: &Context<'_>, outcome: Outcome) -> Outcome {
+    match quorum::withdraw_ops(ctx) {
+        Some(ops) => outcome.write(Purpose::Withdraw, ops).urgent(),
         None => outcome,
     }
 }

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use super::applier;
 use super::state::{self, Election};
+use super::{applier, vacancy};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::{candidates, no_ops, problems};
@@ -58,13 +58,7 @@ pub(super) fn abstain(ctx: &Context<'_>) -> Option<Outcome> {
     } else {
         return None;
     };
-    let outcome = Outcome::wait(Role::Replica, reason, text).urgent();
-    Some(match ctx.own_locks().next() {
-        Some((sequence, lock)) => {
-            outcome.write(Purpose::Withdraw, vec![Op::Delete(Path::Lock(sequence), lock.version)])
-        }
-        None => outcome,
-    })
+    Some(vacancy::with_vote_withdrawn(ctx, Outcome::wait(Role::Replica, reason, text).urgent()))
 }
 
 fn why_unhealthy<'a>(ctx: &Context<'a>) -> &'a str {
@@ -201,7 +195,7 @@ fn rank(ctx: &Context<'_>, facts: &ServerFacts) -> u32 {
         .filter(|agent| candidates::is_likely_voter(ctx, agent))
         .filter_map(|agent| Ranking::of(agent, &no_ops))
         .collect();
-    let published = ctx.agent(ctx.me()).and_then(|agent| agent.server.as_ref());
+    let published = ctx.server_of(ctx.me());
     // Compare published sets. Using a fresher local one would make every agent rank itself first.
     let received = published.map_or_else(|| facts.received(), ServerRecord::received).subtract(&no_ops);
     quorum::rank(&Ranking { name: ctx.me(), priority: ctx.view.own.priority, received }, &others)

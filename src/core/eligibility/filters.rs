@@ -15,7 +15,7 @@ use crate::model::records::Topology;
 pub(crate) fn to_record(topology: &Topology, ctx: &Context<'_>) -> Vec<String> {
     let Some(local) = ctx.facts().map(ServerFacts::replication_filters) else { return topology.filters.clone() };
     let agrees = |name: &String| {
-        let server = ctx.agent(name).and_then(|agent| agent.server.as_ref());
+        let server = ctx.server_of(name);
         name == ctx.me() || server.is_some_and(|server| server.filters == local)
     };
     if topology.members.keys().all(agrees) {

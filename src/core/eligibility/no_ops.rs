@@ -95,7 +95,7 @@ pub(crate) fn reconcile(ctx: &Context<'_>, last_attempt: &mut Option<Moment>, pr
     let topology = &ctx.topology()?.record;
     let stable = topology.primary.is_some() && !topology.closing;
     // Publish first: if the primary dies right after the commit, the other replicas need our proof.
-    let published = ctx.agent(ctx.me())?.server.as_ref()?.no_ops.contains(&set);
+    let published = ctx.server_of(ctx.me())?.no_ops.contains(&set);
     let due = last_attempt.is_none_or(|at| ctx.now.since(at) >= RECONCILE_INTERVAL);
     if set.is_empty() || !stable || !published || !due {
         return None;

@@ -80,9 +80,7 @@ impl ReplicationProgress {
             since(applies && current.1 < current.0 && applier_idle, self.applier_stalled_since);
         self.receiver_stalled_since = since(receives && receiver_idle, self.receiver_stalled_since);
     }
-}
 
-impl ReplicationProgress {
     /// Returns whether the running applier has been stalled with a backlog for at least `duration`.
     #[must_use]
     pub fn is_stalled(&self, duration: Duration) -> bool {

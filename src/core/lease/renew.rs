@@ -7,7 +7,7 @@ use super::outcome::{Outcome, Refusal};
 use crate::model::action::{Op, Path, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::records::Lease;
-use crate::model::time::Moment;
+use crate::model::time::{Moment, milliseconds};
 
 /// `master` is created and deleted, never rewritten.
 const MASTER_VERSION: i32 = 0;
@@ -116,11 +116,10 @@ impl Renew {
     }
 
     fn next_record(&self, last: &Lease, now: Moment) -> Lease {
-        let ms = |length: Duration| u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
         // The granted timeout can change with `session_timeout` or the ensemble's limits.
         let granted = self.connection.granted;
         let ttl = self.pause.as_ref().map_or(granted, |pause| pause.until.until(now).max(granted));
-        let proof_ms = match self.proof.map(ms) {
+        let proof_ms = match self.proof.map(milliseconds) {
             None => last.proof_ms,
             Some(wanted) if last.opened => wanted,
             // The previous holder may still be in failsafe mode, and our successor must wait for that too.
@@ -128,7 +127,7 @@ impl Renew {
         };
         Lease {
             sequence: last.sequence + 1,
-            ttl_ms: ms(ttl).min(Lease::FOREVER_MS),
+            ttl_ms: milliseconds(ttl).min(Lease::FOREVER_MS),
             proof_ms,
             // Never clear `opened`: the request may predate the acquisition.
             opened: last.opened || self.opened,

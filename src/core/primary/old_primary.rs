@@ -32,8 +32,7 @@ pub(super) fn fence_result(ctx: &Context<'_>, asked: Moment) -> Option<bool> {
 /// Returns the old primary's name, and a remote fence if one is due, until its agent or a fence confirms it read-only.
 pub(super) fn retry_fence(ctx: &Context<'_>, local: &mut LocalState) -> Option<(String, Option<MysqlAction>)> {
     let name = local.unfenced.clone().filter(|name| name != ctx.me())?;
-    let confirmed_by_agent =
-        ctx.agent(&name).and_then(|agent| agent.server.as_ref()).is_some_and(|server| !server.writable);
+    let confirmed_by_agent = ctx.server_of(&name).is_some_and(|server| !server.writable);
     let member = ctx.topology()?.record.members.get(&name);
     let (Some(member), false) = (member, confirmed_by_agent || fence_result(ctx, Moment(0)) == Some(true)) else {
         local.unfenced = None;

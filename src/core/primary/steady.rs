@@ -7,20 +7,19 @@ use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::durability::{eviction, plugins, semi_sync, settings};
 use crate::core::local_state::LocalState;
-use crate::core::message::join;
-use crate::core::policy;
-use crate::model::action::{MysqlAction, Op, Path, Purpose, Record};
+use crate::core::message::{incident, join};
+use crate::core::{policy, quorum};
+use crate::model::action::{MysqlAction, Op, Path, Purpose};
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::reason::Reason;
-use crate::model::records::{Incident, Role, Topology};
+use crate::model::records::{Role, Topology};
 use crate::model::server::Health;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// Removes our votes from the election that we won.
 pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
-    let (sequence, lock) = ctx.own_locks().next()?;
-    let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
+    let ops = quorum::withdraw_ops(ctx)?;
     Some(
         Outcome::wait(Role::Primary, Reason::Primary, "the election is over; withdrawing this server's vote")
             .write(Purpose::Withdraw, ops),
@@ -109,16 +108,8 @@ fn pending_setup(ctx: &Context<'_>, topology: &Versioned<Topology>, facts: &Serv
 /// Returns an incident that records how long the failsafe kept the primary writable.
 fn failsafe_incident(ctx: &Context<'_>, since: Moment) -> Op {
     let length = ctx.now.since(since).as_secs_f64();
-    Op::Create(
-        Path::NewIncident,
-        Record::Incident(Incident {
-            at: ctx.view.wall.clone(),
-            kind: Reason::Failsafe,
-            subject: ctx.me().to_owned(),
-            noticed_by: ctx.me().to_owned(),
-            detail: format!("ZooKeeper was unavailable; the failsafe kept the primary writable for {length:.1} s"),
-        }),
-    )
+    let detail = format!("ZooKeeper was unavailable; the failsafe kept the primary writable for {length:.1} s");
+    incident(ctx, Reason::Failsafe, ctx.me(), detail)
 }
 
 /// Returns true if a stopped channel to another member can be removed. Any other channel belongs to the operator.

@@ -66,7 +66,7 @@ pub(crate) fn pending_clone<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
         let from = request.from.as_deref();
         return request.clone.then_some(PendingClone { operation: &request.operation, from, manual: true });
     }
-    let purged = || ctx.facts().and_then(|facts| facts.channel.as_ref()).is_some_and(Channel::is_purged);
+    let purged = || ctx.channel().is_some_and(Channel::is_purged);
     // Errant heartbeats do not justify a clone, and the primary may need this server's acknowledgements.
     let needs_clone = (!server.errant.is_empty() && !errant::are_only_heartbeats(ctx)) || purged();
     (ctx.view.own.rejoin == Policy::Clone && needs_clone && ctx.member().is_some()).then_some(PendingClone {
@@ -269,7 +269,7 @@ pub(crate) fn clone_action(
 /// Returns true if our record in ZooKeeper says that we neither receive nor acknowledge. The `topology` in the same
 /// snapshot is at least as recent.
 pub(crate) fn published_stopped(ctx: &Context<'_>) -> bool {
-    let server = ctx.agent(ctx.me()).and_then(|agent| agent.server.as_ref());
+    let server = ctx.server_of(ctx.me());
     server.is_some_and(|server| {
         server.acknowledges == Some(false) && server.source.as_ref().is_none_or(|source| !source.io_running)
     })

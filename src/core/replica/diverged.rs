@@ -36,7 +36,7 @@ pub(super) fn report(
         .filter(|pending| !pending.manual)
         .and_then(|pending| preconditions::clone_blocker(ctx, &pending));
     let blocker = blocker.map(|why| format!("; rejoin.policy cannot rebuild it now: {why}")).unwrap_or_default();
-    let channel = ctx.facts().and_then(|facts| facts.channel.as_ref());
+    let channel = ctx.channel();
     let stopped = channel.filter(|channel| !channel.sql_running && channel.sql_errno != 0);
     let applier = stopped.map(|channel| format!("the applier stopped with error {}; ", channel.sql_errno));
     let text = with_hint(

@@ -16,7 +16,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Reports broken replication from the correct source. Retries after a purged binlog or a rejected login, since the
 /// configuration may have a newer password than the channel.
 pub(super) fn report(ctx: &Context<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
-    let channel = ctx.facts()?.channel.as_ref()?;
+    let channel = ctx.channel()?;
     let mut text = describe(channel)?;
     let durability = &ctx.topology()?.record.durability;
     if channel.io != IoThread::Yes && durability.is_locked_at(ctx.me(), &primary.name) {

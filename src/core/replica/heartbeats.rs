@@ -60,7 +60,7 @@ pub(super) fn copy_to_primary(ctx: &Context<'_>, local: &mut LocalState, primary
         // Let a pending `rejoin` request report the failure and finish.
         return server.rejoin.is_none().then(|| Outcome::wait(Role::Replica, Reason::Diverged, text));
     }
-    let published = ctx.agent(ctx.me()).and_then(|agent| agent.server.as_ref());
+    let published = ctx.server_of(ctx.me());
     if !published.is_some_and(|server| server.given.contains(errant)) {
         let text = format!("notifying the other agents before copying {subject}");
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text));

@@ -82,8 +82,8 @@ pub(super) fn change(
     reason: Reason,
     text: String,
 ) -> Outcome {
-    let incarnation = ctx.facts().map(|facts| facts.incarnation.clone()).unwrap_or_default();
-    replica.follow = Some(SourceChange { source: primary.address.clone(), incarnation, at: ctx.now, ran: false });
+    let incarnation = ctx.facts().map_or("", |facts| &facts.incarnation);
+    replica.follow = Some(SourceChange::new(&primary.address, incarnation, ctx.now));
     Outcome::wait(Role::Replica, reason, text).mysql(change_action(ctx, primary)).urgent()
 }
 
@@ -173,12 +173,7 @@ fn connect_to_target(
         return None;
     }
     if recent.is_none() {
-        replica.follow = Some(SourceChange {
-            source: target.address.clone(),
-            incarnation: facts.incarnation.clone(),
-            at: ctx.now,
-            ran: false,
-        });
+        replica.follow = Some(SourceChange::new(&target.address, &facts.incarnation, ctx.now));
     }
     Some(MysqlAction::FollowTarget {
         address: target.address.clone(),

@@ -32,6 +32,10 @@ pub struct SourceChange {
 }
 
 impl SourceChange {
+    pub(super) fn new(source: &str, incarnation: &str, at: Moment) -> Self {
+        Self { source: source.to_owned(), incarnation: incarnation.to_owned(), at, ran: false }
+    }
+
     /// Returns whether replication from `source` was seen running in this incarnation.
     #[must_use]
     pub fn ran_from(&self, source: &str, incarnation: &str) -> bool {

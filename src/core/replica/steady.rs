@@ -10,9 +10,10 @@ use crate::core::decision::Outcome;
 use crate::core::durability::plugins;
 use crate::core::eligibility::no_ops;
 use crate::core::local_state::LocalState;
+use crate::core::quorum;
 use crate::core::recovery::restart;
 use crate::core::switchover::Switchover;
-use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose};
+use crate::model::action::{MysqlAction, MysqlKind, Purpose};
 use crate::model::facts::IoThread;
 use crate::model::reason::Reason;
 use crate::model::records::{Master, Progress, Role};
@@ -24,8 +25,7 @@ const ACCOUNT_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Removes our lock from a finished election. A member may replicate and acknowledge again only once its lock is known
 /// to be gone (`docs/hazards.md#3-stale-votes`).
 pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
-    let (sequence, lock) = ctx.own_locks().next()?;
-    let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
+    let ops = quorum::withdraw_ops(ctx)?;
     Some(
         Outcome::wait(Role::Replica, Reason::Repointing, "the election is over; withdrawing this server's vote")
             .write(Purpose::Withdraw, ops)
@@ -65,12 +65,8 @@ pub(super) fn maintain(
     let facts = ctx.facts()?;
     if !replica.follow.as_ref().is_some_and(|attempt| attempt.ran_from(&primary.address, &facts.incarnation)) {
         // Replication has run, so a later stop of both threads in this incarnation is deliberate.
-        replica.follow = Some(SourceChange {
-            source: primary.address.clone(),
-            incarnation: facts.incarnation.clone(),
-            at: ctx.now,
-            ran: true,
-        });
+        replica.follow =
+            Some(SourceChange { ran: true, ..SourceChange::new(&primary.address, &facts.incarnation, ctx.now) });
     }
     if let Some(outcome) = change_account(ctx, replica, primary) {
         return Some(outcome);
@@ -95,7 +91,7 @@ pub(super) fn maintain(
 /// Switches the channel to the configured replication account. A sync set member acknowledges only once the account is
 /// recorded ([`crate::core::durability::eviction`]). If the new login fails, the channel is left unchanged.
 fn change_account(ctx: &Context<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
-    let channel = ctx.facts()?.channel.as_ref()?;
+    let channel = ctx.channel()?;
     let configured_user = &ctx.view.own.replication_user;
     let failed = ctx.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
     let retry_due = failed.is_none_or(|failure| ctx.now.since(failure.at) > ACCOUNT_RETRY_DELAY);
