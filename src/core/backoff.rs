@@ -17,7 +17,7 @@ const RESET_AFTER: Duration = Duration::from_secs(60);
 /// The backoff state of one repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
-    pub tries: u32,
+    pub(super) tries: u32,
     /// The earliest time of the next attempt.
     next: Moment,
     /// When the fault was last observed.

@@ -84,7 +84,7 @@ pub struct Receiver {
     /// Since when this agent has kept the thread stopped.
     pub frozen: Frozen,
     /// Reachability checks of a primary that has stopped renewing its lease.
-    pub reachability: Option<ReachabilityChecks>,
+    pub(super) reachability: Option<ReachabilityChecks>,
 }
 
 /// Tracks when the received set last grew, on the local clock. Growth shows that the primary is alive.
@@ -128,15 +128,15 @@ pub struct Frozen {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReachabilityChecks {
     /// The unchanged version of `lease`.
-    pub lease: i32,
+    pub(super) lease: i32,
     /// When the last check was requested.
     pub asked: Moment,
     /// The number of consecutive failed checks before that one.
-    pub missed: u32,
+    pub(super) missed: u32,
     /// Whether the primary was unreachable, so that the IO thread stays stopped for this lease version.
-    pub unreachable: bool,
+    pub(super) unreachable: bool,
     /// Whether that was decided without a ZooKeeper session. If so, it can also be undone without one.
-    pub without_session: bool,
+    pub(super) without_session: bool,
 }
 
 /// Returns the failsafe window to record in our lease, or zero if the failsafe does not apply.

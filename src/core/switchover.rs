@@ -48,7 +48,7 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Switchover {
     pub switch: Option<ActiveSwitchover>,
     /// When a switchover demoted this server, if its clients must still be disconnected.
-    pub demoted_at: Option<Moment>,
+    pub(super) demoted_at: Option<Moment>,
 }
 
 impl Switchover {

@@ -38,7 +38,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Loading {
     /// When the current attempt was requested. `None` between attempts.
     pub asked: Option<Moment>,
-    pub backoff: Backoff,
+    backoff: Backoff,
 }
 
 /// Returns the action that loads the plugins, if `lossless` needs them and an attempt is due. `lift` is true on a

@@ -12,15 +12,15 @@ pub struct SyncState {
     /// Counts of successful and missing acknowledgements.
     pub degrade: Counters,
     /// The state of the marker commit for each acknowledging sync set member.
-    pub marked: BTreeMap<String, Marker>,
+    pub(super) marked: BTreeMap<String, Marker>,
     /// When each unreliable sync set member was first seen as such.
     pub missed: BTreeMap<String, Moment>,
     /// Since when enough sync set members in other zones have been acknowledging.
     pub elsewhere: Option<Moment>,
     /// The member that confirmed that it stopped acknowledging, and when we learned of it.
-    pub confirmed: Option<(String, Moment)>,
+    pub(super) confirmed: Option<(String, Moment)>,
     /// Sync set members with a new incarnation, until their votes count again.
-    pub new_incarnations: BTreeMap<String, NewIncarnation>,
+    pub(super) new_incarnations: BTreeMap<String, NewIncarnation>,
     /// A change of the ack count that is not recorded in `topology` yet.
     pub setting: Option<AckCountChange>,
     /// The `topology` version that we last replaced to record `degraded`. None of our earlier writes can succeed after
@@ -30,27 +30,33 @@ pub struct SyncState {
     pub restored_over: Option<i32>,
 }
 
+impl SyncState {
+    pub(crate) fn new_term() -> Self {
+        Self { degrade: Counters::never_failed(), ..Self::default() }
+    }
+}
+
 /// A commit that makes a sync set member acknowledge what it received before it enabled semi-sync
 /// (`docs/hazards.md#16-stuck-commits`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Marker {
     /// When the marker was first requested, or when it was sent.
-    pub at: Moment,
+    pub(super) at: Moment,
     /// Whether it was sent, or is unnecessary because no commit was waiting.
-    pub sent: bool,
+    pub(super) sent: bool,
     /// The number of ineffective markers since commits began to wait.
-    pub retries: u32,
+    pub(super) retries: u32,
 }
 
 /// A sync set member whose incarnation differs from the recorded one (`docs/hazards.md#7-relay-log-loss`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewIncarnation {
     /// The new incarnation.
-    pub incarnation: String,
+    pub(super) incarnation: String,
     /// When this agent first saw it.
-    pub since: Moment,
+    pub(super) since: Moment,
     /// The GTIDs executed before the first acknowledged heartbeat that was sent after `since`.
-    pub watermark: Option<GtidSet>,
+    pub(super) watermark: Option<GtidSet>,
 }
 
 /// A change of the ack count.

@@ -20,36 +20,36 @@ pub(super) const WAIT_SLICE: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone, PartialEq)]
 pub struct Election {
     /// When this agent noticed that there is no primary.
-    pub noticed: Moment,
-    pub cause: Reason,
+    pub(crate) noticed: Moment,
+    pub(super) cause: Reason,
     /// The previous primary.
     pub from: Option<String>,
     /// When this agent became the leader with a quorum.
     pub led: Option<Moment>,
     /// The local received set at that time.
-    pub received: GtidSet,
+    pub(crate) received: GtidSet,
     /// When the local server had applied everything.
-    pub caught_up: Option<Moment>,
+    pub(crate) caught_up: Option<Moment>,
     /// The GTIDs known to be acknowledged by the last primary. Any that the winner lacks are lost.
     pub expected: GtidSet,
     /// The latest attempt to claim `master`.
     pub claim: Option<Claim>,
     /// When a fetch from another voter was last requested.
-    pub fetching: Option<Moment>,
+    pub(super) fetching: Option<Moment>,
     /// When we started to prove, before the claim, that the holder of a paused lease is read-only.
-    pub proving: Option<Moment>,
+    pub(super) proving: Option<Moment>,
     /// Whether that proof succeeded.
-    pub proven: bool,
+    pub(super) proven: bool,
     /// The lock that we withdrew in order to requeue, and when. The requeue is incomplete while that lock exists,
     /// because a busy executor drops writes.
     pub requeued: Option<(i64, Moment)>,
     /// How many other members could have led at that time.
-    pub rivals: usize,
+    pub(super) rivals: usize,
     /// The voters with more transactions that we yielded to, each with the sequence of the lock we withdrew.
     /// `None` for a voter that was ahead but not eligible.
-    pub yielded_to: BTreeMap<String, Option<i64>>,
+    pub(super) yielded_to: BTreeMap<String, Option<i64>>,
     /// When we requested the remote fence that precedes stopping the IO thread.
-    pub closing: Option<Moment>,
+    pub(super) closing: Option<Moment>,
 }
 
 impl Election {

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 
 use crate::core::context::{Context, Term};
 use crate::core::decision::{Ruling, try_rule};
-use crate::core::durability::counters::Counters;
 use crate::core::durability::eviction::{self, Evictions};
 use crate::core::durability::state::SyncState;
 use crate::core::durability::unmanaged::{self, Tracker};
@@ -37,7 +36,7 @@ impl Primary {
     /// Returns the state of a primary that has just been adopted or promoted. No acknowledgement has been missed yet.
     #[must_use]
     pub fn new_term() -> Self {
-        Self { sync: SyncState { degrade: Counters::never_failed(), ..SyncState::default() }, ..Self::default() }
+        Self { sync: SyncState::new_term(), ..Self::default() }
     }
 
     /// Keeps the primary writable and its commits protected, or gives up the role.

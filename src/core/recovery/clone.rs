@@ -16,9 +16,9 @@ use crate::model::time::Moment;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
     /// The id of the `rejoin` request.
-    pub operation: String,
+    pub(crate) operation: String,
     /// The attempt number, starting at 1.
-    pub number: u32,
+    pub(crate) number: u32,
     /// When the attempt was first requested.
     pub asked: Moment,
 }

@@ -15,9 +15,9 @@ const MAX_ERRANT_HEARTBEATS: u64 = 100;
 /// Errant transactions on the local server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Diverged {
-    pub extra: GtidSet,
+    pub(crate) extra: GtidSet,
     /// When they were detected.
-    pub since: Moment,
+    since: Moment,
     /// Whether the incident for this set has been written.
     pub told: bool,
 }

@@ -57,8 +57,8 @@ const MAX_UNIT_STATE_AGE: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restart {
     /// When this agent noticed it.
-    pub since: Moment,
-    pub backoff: Backoff,
+    since: Moment,
+    backoff: Backoff,
 }
 
 /// A mysqld that is down because of a fence or a clone.

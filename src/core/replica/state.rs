@@ -8,27 +8,27 @@ use crate::model::time::Moment;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Replica {
     /// The last attempt to change the replication source.
-    pub follow: Option<SourceChange>,
+    pub(super) follow: Option<SourceChange>,
     /// The replication repair in progress.
-    pub repair: Option<Repair>,
+    pub(super) repair: Option<Repair>,
     /// The check of possibly errant transactions against the primary.
-    pub compared: Option<Comparison>,
+    pub(super) compared: Option<Comparison>,
     /// When `rejoin` started to change this server's source to the primary.
-    pub rejoining: Option<Moment>,
+    pub(crate) rejoining: Option<Moment>,
     /// When this replica last tried to commit its no-ops on the primary.
-    pub reconciled_at: Option<Moment>,
+    pub(super) reconciled_at: Option<Moment>,
 }
 
 /// An attempt to change the replication source.
 #[derive(Debug, Clone, PartialEq)]
-pub struct SourceChange {
-    pub source: String,
+pub(super) struct SourceChange {
+    pub(super) source: String,
     /// The local server's incarnation.
-    pub incarnation: String,
+    pub(super) incarnation: String,
     /// When the attempt was requested.
-    pub at: Moment,
+    pub(super) at: Moment,
     /// Whether replication has been seen running since. A busy executor may have dropped the request.
-    pub ran: bool,
+    pub(super) ran: bool,
 }
 
 impl SourceChange {
@@ -37,33 +37,32 @@ impl SourceChange {
     }
 
     /// Returns whether replication from `source` was seen running in this incarnation.
-    #[must_use]
-    pub fn ran_from(&self, source: &str, incarnation: &str) -> bool {
+    pub(super) fn ran_from(&self, source: &str, incarnation: &str) -> bool {
         self.ran && self.source == source && self.incarnation == incarnation
     }
 }
 
 /// A check of transactions that the primary was not known to have.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Comparison {
+pub(super) struct Comparison {
     /// The GTIDs to check.
-    pub extra: GtidSet,
+    pub(super) extra: GtidSet,
     /// When the comparison was first requested.
     pub asked: Moment,
     /// When it completed.
-    pub ended: Option<Moment>,
+    pub(super) ended: Option<Moment>,
 }
 
 /// A replication repair in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Repair {
-    pub fault: ReplicationFault,
-    pub backoff: Backoff,
+pub(super) struct Repair {
+    pub(super) fault: ReplicationFault,
+    pub(super) backoff: Backoff,
 }
 
 /// A repairable replication fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReplicationFault {
+pub(super) enum ReplicationFault {
     /// The IO thread is stopped.
     Receiver,
     /// The applier is stopped, with or without an error.
