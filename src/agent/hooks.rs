@@ -123,7 +123,7 @@ impl HookScheduler {
             let ctx = Context { view: &last_cycle.view, now: last_cycle.at };
             self.tracker.call(&ctx, event, reason.unwrap_or_else(|| HookTracker::cause(&ctx)))
         });
-        (call.unwrap_or_else(|| Call::blind(event, reason.unwrap_or(Reason::Unknown))), hook_run)
+        (call.unwrap_or_else(|| Call::without_topology(event, reason.unwrap_or(Reason::Unknown))), hook_run)
     }
 
     fn job_for_cycle(&mut self) -> Option<Job> {

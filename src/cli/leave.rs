@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use super::session::{self, Tree};
 use crate::config::Config;
-use crate::core::recovery::preconditions::others_acknowledge;
+use crate::core::recovery::preconditions::count_other_acknowledgers;
 use crate::core::topology;
 use crate::host::exit::{Exit, refused};
 use crate::local::target::own_target;
@@ -169,7 +169,7 @@ fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&'a Member, 
 fn missed(me: &str, snapshot: &ClusterSnapshot) -> Option<String> {
     let topology = snapshot.topology.record()?;
     let durability = &topology.durability;
-    let others = others_acknowledge(snapshot, topology, me);
+    let others = count_other_acknowledgers(snapshot, topology, me);
     let waits = durability.mode == DurabilityMode::Lossless && !durability.degraded;
     (waits && !durability.is_enough(others)).then(|| {
         format!(
@@ -245,7 +245,7 @@ fn is_gone(snapshot: &ClusterSnapshot, name: &str) -> bool {
 }
 
 fn removal(config: &Config, topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, floor: &GtidSet) -> Vec<Op> {
-    let next = topology::left(topology.record.clone(), &config.name, floor);
+    let next = topology::after_leave(topology.record.clone(), &config.name, floor);
     let mut ops = vec![Op::set_topology(next, topology.version)];
     // Delete the stopped agent's node, or the primary would add this host again.
     ops.extend(

@@ -4,7 +4,7 @@
 //!
 //! mysqld waits for this command, so every step has a time limit. The exception is work that grows with the binlog,
 //! which continues as long as it makes progress. If roles are unsettled, ZooKeeper is unreachable or the disk stalls,
-//! exit code 7 makes the drop-in try again instead of starting mysqld (`successor::held`).
+//! exit code 7 makes the drop-in try again instead of starting mysqld (`successor::remaining_delay`).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,8 +22,8 @@ use crate::core::context::Context;
 use crate::core::readiness;
 use crate::core::recovery::rewind::{FileId, LastSeen, NoRewind, NoRewindKind, WriteConditions};
 use crate::core::recovery::successor::{
-    self, Down, DownServer, ExitCause, MayMove, NewPrimary, TakeoverProgress, TakeoverTimeouts, held, roles,
-    still_counts,
+    self, Down, DownServer, ExitCause, MayMove, NewPrimary, TakeoverProgress, TakeoverTimeouts, exit_time_applies,
+    remaining_delay, takeover_progress,
 };
 use crate::host::clock;
 use crate::host::exit::Exit;
@@ -220,7 +220,7 @@ async fn start_delay(
 ) -> Option<Duration> {
     let record = ExitRecord::new(config);
     let now = clock::now();
-    let down = record.down(incarnation, now).filter(|down| still_counts(leave, *down));
+    let down = record.down(incarnation, now).filter(|down| exit_time_applies(leave, *down));
     let down = down.map(|down| Down { ago: down.ago.saturating_sub(scan_time), ..down });
     let noted = ExitCause::by(leave);
     let patience = TakeoverTimeouts {
@@ -228,7 +228,7 @@ async fn start_delay(
         begin: config.zookeeper.session_timeout + ELECTION_START_TIMEOUT,
         cooldown: config.failover.cooldown,
     };
-    let left = held(leave, down.unwrap_or(Down { ago: Duration::ZERO, noted }), patience)?;
+    let left = remaining_delay(leave, down.unwrap_or(Down { ago: Duration::ZERO, noted }), patience)?;
     if down.is_none()
         && let Err(error) = on_blocking_thread(move || Ok(record.write(now, noted))).await.ok()?
     {
@@ -277,17 +277,17 @@ async fn settled(
     // A published observation can be one renewal interval plus one heartbeat interval old.
     let old = config.zookeeper.renew_interval + config.heartbeat.interval;
     let now = clock::now();
-    let told_from = now
+    let published_after = now
         + old.saturating_sub(
             ExitRecord::new(config).down(seen.incarnation, now).map_or(Duration::ZERO, |down| down.ago),
         );
-    let ours = DownServer { name: &config.name, seen, wrote, told_from };
+    let ours = DownServer { name: &config.name, seen, wrote, published_after };
     let may_move = MayMove(config.failover.mode == Mode::Automatic && config.heartbeat.exit_grace.is_zero());
     loop {
         let over = Instant::now() >= end;
         let snapshot = tree.now();
         let found = match snapshot.complete {
-            true => roles(&snapshot, ours, may_move),
+            true => takeover_progress(&snapshot, ours, may_move),
             false => TakeoverProgress::Unsettled(unreachable("the connection to ZooKeeper was lost".into())),
         };
         let known = match found {
@@ -315,7 +315,7 @@ async fn settled(
     }
 }
 
-/// If there is no new primary yet, decides whether to wait for an imminent one (`successor::about_to`).
+/// If there is no new primary yet, decides whether to wait for an imminent one (`successor::expect_failover`).
 async fn awaited(config: &Config, tree: &Tree, leave: NoRewind) -> NoRewind {
     let own = crate::agent::run::node_config(config, "prestart", false)
         .ok()
@@ -331,7 +331,7 @@ async fn awaited(config: &Config, tree: &Tree, leave: NoRewind) -> NoRewind {
     let ctx = Context { view: &view, now: clock::now() };
     let newest = timeout(FINAL_CHECK_TIME, tree.writer.history(1)).await.ok().and_then(Result::ok).unwrap_or_default();
     let cooling = readiness::cooldown_active(&ctx, &session::ages(config), newest.last());
-    successor::about_to(leave, &readiness::forecast(&ctx, cooling))
+    successor::expect_failover(leave, &readiness::forecast(&ctx, cooling))
 }
 
 /// Reads the new primary's executed set from its server.

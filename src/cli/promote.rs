@@ -65,7 +65,7 @@ pub fn plan(
         Some("a switchover is possible without data loss; hint: omit --allow-data-loss".to_owned())
     } else {
         let against = wanted.and_then(|name| obstacle(&ctx, topology, name, allow_newer));
-        against.filter(|against| !against.passes).map(|against| against.why)
+        against.filter(|against| !against.transient).map(|against| against.why)
     };
     if plan.refused.is_none() {
         plan.to = wanted.map(str::to_owned).or_else(|| best(&ctx, &plan.candidates));
@@ -86,7 +86,7 @@ fn candidates(ctx: &Context<'_>, topology: &Topology, allow_newer: bool) -> Vec<
                 Some(ms) => format!("replicating, last heartbeat {ms} ms ago"),
                 None => "replicating, lag unknown".to_owned(),
             };
-            let (fit, soon) = (against.is_none(), against.as_ref().is_some_and(|against| against.passes));
+            let (fit, soon) = (against.is_none(), against.as_ref().is_some_and(|against| against.transient));
             Candidate { name: name.clone(), fit, soon, why: against.map_or(follows, |against| against.why) }
         })
         .collect()

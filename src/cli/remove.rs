@@ -151,7 +151,7 @@ async fn check_locked_everywhere(
 }
 
 fn removal(topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, names: &[String]) -> Vec<Op> {
-    let next = names.iter().fold(topology.record.clone(), |next, name| topology::removed(next, name));
+    let next = names.iter().fold(topology.record.clone(), |next, name| topology::after_remove(next, name));
     let mut ops = vec![Op::set_topology(next, topology.version)];
     ops.extend(snapshot.master.present().map(|master| Op::Check(Path::Master, master.version)));
     ops

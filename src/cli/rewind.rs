@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use crate::binlog::head::{self, Head};
 use crate::binlog::tail;
 use crate::core::recovery::rewind::{
-    Cut, LastSeen, NoRewind, StartedOn, StoppedServer, WriteConditions, cut, on_this_host,
+    Cut, LastSeen, NoRewind, StartedOn, StoppedServer, WriteConditions, check_local_state, cut,
 };
 use crate::host::datadir::{self, DatadirError, Stopped};
 use crate::host::rewind::save_rewound;
@@ -140,7 +140,7 @@ impl StoppedBinlog {
         let head = head::read(&binlog, length).map_err(|fault| self.not_understood(&fault))?;
         let file = self.file.display().to_string();
         let uuid = datadir::server_uuid(Path::new(&self.seen.files.datadir));
-        let wrote = on_this_host(&StoppedServer {
+        let wrote = check_local_state(&StoppedServer {
             seen: &self.seen,
             cluster,
             server_uuid: uuid.as_deref(),

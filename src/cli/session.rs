@@ -169,12 +169,12 @@ pub async fn status(tree: &mut Tree, own: &NodeConfig, ages: &Ages) -> Status {
     let view = view(own, &snapshot);
     let ctx = Context { view: &view, now: clock::now() };
     let mut status = status::status(&own.cluster, &snapshot, ages)
-        .with_newest(newest.last())
+        .with_history(newest.last())
         .with_failover(readiness::forecast(&ctx, readiness::cooldown_active(&ctx, ages, newest.last())));
     if let Some(why) = misnamed {
         status.problems = vec![why];
     }
-    if snapshot.is_usable() { status } else { status.seen_last(snapshot.lost_for(ctx.now)) }
+    if snapshot.is_usable() { status } else { status.mark_stale(snapshot.lost_for(ctx.now)) }
 }
 
 /// Returns the current time and the threshold for judging the age of records.

@@ -200,7 +200,7 @@ fn row(member: &MemberStatus) -> [String; 9] {
 /// Adds each agent's latest decision and tags, and the members that cannot be promoted.
 fn add_details(page: &mut Page<'_>, status: &Status) {
     let reporting = status.members.iter().filter(|member| member.agent.is_some());
-    let decisions: Vec<_> = reporting.map(|member| format!("{}: {}", member.name, member.says())).collect();
+    let decisions: Vec<_> = reporting.map(|member| format!("{}: {}", member.name, member.message())).collect();
     page.add_once(None, "", &decisions);
     for member in &status.members {
         let Some(agent) = &member.agent else { continue };
@@ -456,7 +456,7 @@ mod tests {
 
     #[test]
     fn stale_status_shows_its_age() {
-        let status = status_at(&switched("following"), 12).seen_last(Some(Duration::from_millis(12_400)));
+        let status = status_at(&switched("following"), 12).mark_stale(Some(Duration::from_millis(12_400)));
         let expected = "!  ZooKeeper unavailable for 12 s: showing the last known state";
         assert_eq!(text(&status, false).lines().next(), Some(expected));
         assert!(!status.healthy);

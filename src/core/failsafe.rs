@@ -42,7 +42,7 @@
 //!     without a session (F11). After a false alarm, the next renewal restarts replication (F5). **Without a session no
 //!     renewal is seen**, which would leave a healthy primary without acknowledgements. So until it sees a renewal
 //!     again, the replica needs two failed checks and a longer silence, and resumes as soon as the host answers.
-//! 11. **The agent, a restart or an operator starts a stopped IO thread.** [`Frozen`] counts from a stop that completed
+//! 11. **The agent, a restart or an operator starts a stopped IO thread.** [`IoStop`] counts from a stop that completed
 //!     after every possible start, within one mysqld process. Any reading that shows the thread running resets it.
 //! 12. **The agent restarts during the outage.** The new process has no `topology`, so heartbeats prove nothing. Its
 //!     server is fenced at the deadline in the lease file. When ZooKeeper returns, its own vote is enough to resume the
@@ -82,7 +82,7 @@ pub struct Receiver {
     /// When the received set last grew.
     pub growth: Growth,
     /// Since when this agent has kept the thread stopped.
-    pub frozen: Frozen,
+    pub io_stop: IoStop,
     /// Reachability checks of a primary that has stopped renewing its lease.
     pub(super) reachability: Option<ReachabilityChecks>,
 }
@@ -96,7 +96,7 @@ pub struct Growth {
 
 impl Growth {
     /// Processes a reading that started at `at`.
-    pub fn note(&mut self, received: impl FnOnce() -> GtidSet, at: Moment) {
+    pub fn observe(&mut self, received: impl FnOnce() -> GtidSet, at: Moment) {
         if self.latest.as_ref().is_some_and(|(_, latest)| *latest >= at) {
             return;
         }
@@ -117,11 +117,11 @@ impl Growth {
 /// Tracks how long the IO thread has been stopped. The time counts from the first
 /// `MysqlAction::StopIo` that completed after the last action that may have started the thread.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Frozen {
+pub struct IoStop {
     /// The stop time and the mysqld incarnation.
     pub since: Option<(Moment, String)>,
     /// The last time that the thread ran or may have been started. Earlier stops do not count.
-    pub thawed: Option<Moment>,
+    pub last_running: Option<Moment>,
 }
 
 /// Reachability checks of a primary that has stopped renewing its lease.
@@ -182,7 +182,7 @@ pub(super) fn window_end(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Moment {
 
 /// Returns how long the local IO thread is known to have been stopped.
 pub(super) fn io_stopped_for(ctx: &Context<'_>, receiver: &Receiver) -> Duration {
-    receiver.frozen.since.as_ref().map_or(Duration::ZERO, |(since, _)| ctx.now.since(*since))
+    receiver.io_stop.since.as_ref().map_or(Duration::ZERO, |(since, _)| ctx.now.since(*since))
 }
 
 /// Before a decision, records whether the primary has entered the failsafe.
@@ -198,32 +198,32 @@ pub(super) fn note(ctx: &Context<'_>, state: &mut FailsafeState) {
 /// Before a decision, records whether the IO thread has received anything, and whether it is stopped.
 pub(super) fn observe_receiver(ctx: &Context<'_>, receiver: &mut Receiver) {
     if let Some((facts, at)) = &ctx.view.server.facts {
-        receiver.growth.note(|| facts.received(), *at);
+        receiver.growth.observe(|| facts.received(), *at);
     }
-    record_io_stopped(ctx, &mut receiver.frozen);
+    record_io_stopped(ctx, &mut receiver.io_stop);
 }
 
-fn record_io_stopped(ctx: &Context<'_>, frozen: &mut Frozen) {
+fn record_io_stopped(ctx: &Context<'_>, io_stop: &mut IoStop) {
     let Some((facts, at)) = &ctx.view.server.facts else { return };
     let running = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
     if running {
-        frozen.thawed = frozen.thawed.max(Some(*at));
+        io_stop.last_running = io_stop.last_running.max(Some(*at));
     }
     let is_valid = |(since, incarnation): &(Moment, String)| {
         !ctx.reading_is_stale()
             && *incarnation == facts.incarnation
-            && frozen.thawed.is_none_or(|thawed| thawed < *since)
+            && io_stop.last_running.is_none_or(|last_running| last_running < *since)
     };
-    if frozen.since.as_ref().is_some_and(|since| !is_valid(since)) {
-        frozen.since = None;
+    if io_stop.since.as_ref().is_some_and(|since| !is_valid(since)) {
+        io_stop.since = None;
         // A restarted server or thread needs a new stop.
-        frozen.thawed = frozen.thawed.max(Some(ctx.now));
+        io_stop.last_running = io_stop.last_running.max(Some(ctx.now));
     }
     let stopped = ctx.view.server.succeeded_at(MysqlKind::StopIo);
     if let Some(stopped) =
-        stopped.filter(|stopped| !ctx.reading_is_stale() && frozen.thawed.is_none_or(|at| at < *stopped))
+        stopped.filter(|stopped| !ctx.reading_is_stale() && io_stop.last_running.is_none_or(|at| at < *stopped))
     {
-        frozen.since.get_or_insert_with(|| (stopped, facts.incarnation.clone()));
+        io_stop.since.get_or_insert_with(|| (stopped, facts.incarnation.clone()));
     }
 }
 
@@ -237,6 +237,6 @@ pub(super) fn record_decision(ctx: &Context<'_>, receiver: &mut Receiver, outcom
         )
     };
     if outcome.actions.iter().any(starts) {
-        receiver.frozen = Frozen { since: None, thawed: Some(ctx.now) };
+        receiver.io_stop = IoStop { since: None, last_running: Some(ctx.now) };
     }
 }

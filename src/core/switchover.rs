@@ -147,13 +147,13 @@ fn wait_or_refuse(
 pub struct Obstacle {
     pub why: String,
     /// The obstacle is transient, so the switchover waits for it.
-    pub passes: bool,
+    pub transient: bool,
 }
 
 /// Returns why `to` cannot take over now. Also used by `promote --dry-run`.
 #[must_use]
 pub fn obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<Obstacle> {
-    let permanent = |why| Obstacle { why, passes: false };
+    let permanent = |why| Obstacle { why, transient: false };
     permanent_obstacle(ctx, topology, to, allow_newer)
         .map(permanent)
         .or_else(|| unclassified_errant(ctx, to))
@@ -164,7 +164,7 @@ pub fn obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: b
 /// Transactions too recent to show here are caught by the target itself, against the final set.
 fn unclassified_errant(ctx: &Context<'_>, to: &str) -> Option<Obstacle> {
     let extra = topology::extra_on_replica(ctx, to).filter(|extra| !extra.is_empty())?;
-    Some(Obstacle { why: format!("{to} has {}", describe_errant(&extra)), passes: true })
+    Some(Obstacle { why: format!("{to} has {}", describe_errant(&extra)), transient: true })
 }
 
 /// Returns an obstacle that waiting will not resolve.
@@ -197,7 +197,7 @@ fn not_replicating(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<O
         true => format!("{to}: {}", agent.detail),
         false => format!("{to} is not replicating from the primary yet"),
     };
-    Some(Obstacle { why, passes: !needs_operator })
+    Some(Obstacle { why, transient: !needs_operator })
 }
 
 /// Returns the maximum lag of a caught-up target. Writing and observing a heartbeat each take up to one interval.
@@ -258,7 +258,7 @@ fn check_request(
         return Some(refuse(state, request, why));
     }
     if let Some(obstacle) = obstacle(ctx, &topology.record, &record.to, record.allow_newer) {
-        return Some(match obstacle.passes {
+        return Some(match obstacle.transient {
             true => wait_or_refuse(ctx, state, request, obstacle.why),
             false => refuse(state, request, obstacle.why),
         });

@@ -72,7 +72,7 @@ pub(super) fn without_primary(topology: &Topology, ctx: &Context<'_>, reason: Re
 
 /// Returns the topology after `remove` has dropped a member that is permanently down.
 #[must_use]
-pub fn removed(mut topology: Topology, name: &str) -> Topology {
+pub fn after_remove(mut topology: Topology, name: &str) -> Topology {
     topology.members.remove(name);
     // Its account must never be unlocked, even if the cluster returns to `lossless`.
     topology.durability.evicted.remove(name);
@@ -82,7 +82,7 @@ pub fn removed(mut topology: Topology, name: &str) -> Topology {
 
 /// Returns the topology after a member has left. The others must have acknowledged everything in `floor`.
 #[must_use]
-pub fn left(mut topology: Topology, name: &str, floor: &GtidSet) -> Topology {
+pub fn after_leave(mut topology: Topology, name: &str, floor: &GtidSet) -> Topology {
     topology.members.remove(name);
     let durability = &mut topology.durability;
     durability.forget(name);

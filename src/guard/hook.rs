@@ -43,7 +43,7 @@ impl FencedHook {
         if self.running.as_ref().is_some_and(|running| !running.is_finished()) {
             return;
         }
-        let environment = Call::blind(Event::Fenced, reason).environment(&self.cluster, &self.name).to_vec();
+        let environment = Call::without_topology(Event::Fenced, reason).environment(&self.cluster, &self.name).to_vec();
         let (secret_variables, limit) = (self.secret_variables.clone(), self.limit);
         self.running = Some(tokio::spawn(async move {
             // `run` logs the result.

@@ -141,7 +141,7 @@ impl Guard {
             files: Files::new(config, &boot_id),
             fence,
             killed: ExitRecord::new(config),
-            memory: GuardState { told: report.clone(), ..GuardState::default() },
+            memory: GuardState { report: report.clone(), ..GuardState::default() },
             presence,
             notifier: Notifier::default(),
             written_report: report,
@@ -172,7 +172,7 @@ impl Guard {
                 self.footprint = Footprint::Start;
                 RETRY_DELAY
             }
-            Action::Rest(start) => {
+            Action::Wait(start) => {
                 self.log_decision(&verdict, answer.as_ref());
                 // The timeouts in `keep_open` assume the lease just read, but a lease shrinks when a pause ends.
                 let fence_due = self.files.fence_due(self.budget);
@@ -184,7 +184,7 @@ impl Guard {
                 let remaining = until.map(|until| (until - self.budget).until(clock::now()));
                 remaining.map_or(POLL_INTERVAL, |remaining| remaining.clamp(Duration::from_millis(1), POLL_INTERVAL))
             }
-            Action::Ask => POLL_INTERVAL,
+            Action::Query => POLL_INTERVAL,
         };
         self.write_report();
         self.check_agent();
@@ -198,13 +198,13 @@ impl Guard {
         let mut inputs =
             GuardInputs { lease, marker: Marker::Unknown, answer: None, observe: self.observe, budget: self.budget };
         let verdict = step(&mut self.memory.clone(), &inputs, clock::now());
-        if matches!(verdict.action, Action::Rest(_)) {
+        if matches!(verdict.action, Action::Wait(_)) {
             return (verdict, None);
         }
         // A fence may follow, so check that the server is managed.
         inputs.marker = self.files.marker().await;
         let verdict = step(&mut self.memory, &inputs, clock::now());
-        if verdict.action != Action::Ask {
+        if verdict.action != Action::Query {
             return (verdict, None);
         }
         let answer = self.probe(PROBE_TIMEOUT).await;
@@ -292,7 +292,7 @@ impl Guard {
         let report = self.fence.escalate(within, || !files.is_lease_renewed(budget, clock::now())).await;
         let result = match &report.fenced {
             Fenced::ReadOnly | Fenced::Dead if report.fence_step.is_none() => FenceResult::NothingToDo,
-            Fenced::ReadOnly | Fenced::Dead => FenceResult::Closed,
+            Fenced::ReadOnly | Fenced::Dead => FenceResult::Fenced,
             Fenced::Withdrawn => FenceResult::Withdrawn,
             Fenced::Failed(_) => FenceResult::Failed,
         };
@@ -307,7 +307,7 @@ impl Guard {
             self.fence.mark().await;
         }
         // At lease expiry, run the hook even if a remote fence came first. The local agent is usually down.
-        if result == FenceResult::Closed || (result == FenceResult::NothingToDo && reason == Reason::LeaseLost) {
+        if result == FenceResult::Fenced || (result == FenceResult::NothingToDo && reason == Reason::LeaseLost) {
             self.hook.start(reason);
         }
         self.log_fence(verdict, reason, &report, clock::now().since(started), answer);
@@ -329,7 +329,7 @@ impl Guard {
         match &report.fenced {
             Fenced::Failed(why) => {
                 error!(event = "fence_failed", %reason, rule = verdict.rule, step, ms, %why, details,
-                    "cannot make the server read-only, retrying: {}", verdict.says);
+                    "cannot make the server read-only, retrying: {}", verdict.message);
                 return;
             }
             Fenced::Withdrawn => {
@@ -344,7 +344,7 @@ impl Guard {
                 info!(
                     event = "fenced", %reason, rule = verdict.rule, step, ms, server,
                     "the server is already read-only or down: {}",
-                    verdict.says
+                    verdict.message
                 );
             }
             _ => warn!(
@@ -358,20 +358,20 @@ impl Guard {
                 answer = answer.map(tracing::field::display),
                 details,
                 "the guard fenced the server: {}",
-                verdict.says
+                verdict.message
             ),
         }
-        self.notifier.status(&format!("fenced ({})", verdict.says));
+        self.notifier.status(&format!("fenced ({})", verdict.message));
     }
 
     /// Writes a changed fence report for the agent and the next guard. `run_dir` is in memory, so this cannot stall on
     /// a disk. Returns `false` if the change could not be written.
     fn write_report(&mut self) -> bool {
         let Some(presence) = &self.presence else { return false };
-        if self.written_report == self.memory.told {
+        if self.written_report == self.memory.report {
             return true;
         }
-        self.written_report.clone_from(&self.memory.told);
+        self.written_report.clone_from(&self.memory.report);
         let written = presence.write(&self.written_report.text(&self.boot_id));
         if let Err(error) = &written {
             warn!(
@@ -386,11 +386,11 @@ impl Guard {
         if std::mem::replace(&mut self.rule, verdict.rule) == verdict.rule {
             return;
         }
-        self.notifier.status(verdict.says);
+        self.notifier.status(verdict.message);
         let answer = answer.map(tracing::field::display);
-        match verdict.warns {
-            true => warn!(event = "guard", rule = verdict.rule, answer, "{}", verdict.says),
-            false => info!(event = "guard", rule = verdict.rule, answer, "{}", verdict.says),
+        match verdict.is_warning {
+            true => warn!(event = "guard", rule = verdict.rule, answer, "{}", verdict.message),
+            false => info!(event = "guard", rule = verdict.rule, answer, "{}", verdict.message),
         }
     }
 

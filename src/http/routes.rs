@@ -88,12 +88,12 @@ fn cluster_status(state: &AgentState<'_>) -> Response {
     let Some(health) = state.health_input() else { return unavailable(STARTING) };
     let view = &health.last_cycle.view;
     let status = status::status(&view.own.cluster, &view.snapshot, state.ages)
-        .with_newest(state.history.and_then(<[_]>::last))
-        .with_failover(readiness::forecast(&health.context(), health.is_cooling()));
+        .with_history(state.history.and_then(<[_]>::last))
+        .with_failover(readiness::forecast(&health.context(), health.is_in_cooldown()));
     if view.snapshot.is_usable() {
         return json(StatusCode::OK, &status);
     }
-    json(StatusCode::SERVICE_UNAVAILABLE, &status.seen_last(view.snapshot.lost_for(state.now)))
+    json(StatusCode::SERVICE_UNAVAILABLE, &status.mark_stale(view.snapshot.lost_for(state.now)))
 }
 
 /// Returns the current `topology`. Never serves a stale copy during an outage, because clients would route by it.

@@ -521,7 +521,7 @@ fn in_zones(world: World) -> World {
 
 /// The sync set excludes the primary's zone (`docs/protocol.md#zones`).
 fn zones(case: Add<'_>) {
-    let long = |w: &mut World| w.primary_state().sync.elsewhere = Some(NOW - T - Duration::from_millis(1));
+    let long = |w: &mut World| w.primary_state().sync.remote_since = Some(NOW - T - Duration::from_millis(1));
     let db3_fails = |w: &mut World| {
         w.agent("db3").source.as_mut().unwrap().io_running = false;
     };
@@ -676,7 +676,7 @@ fn adoption_and_promotion_need_no_prior_successes() {
 
 #[test]
 fn zone_change_asks_before_removing_and_records_before_adding() {
-    let mut leaves = in_zones(primary()).with(|w| w.primary_state().sync.elsewhere = Some(NOW - T * 2));
+    let mut leaves = in_zones(primary()).with(|w| w.primary_state().sync.remote_since = Some(NOW - T * 2));
     let next = recorded(&leaves.step());
     assert_eq!((next.sync, next.retiring), (vec!["db2".to_owned(), "db3".to_owned()], vec!["db2".to_owned()]));
     let mut joins = in_zones(primary()).with(|w| {

@@ -148,7 +148,7 @@ fn replica_stays_readable_during_an_agent_restart() {
     let back = primary().with(|world| world.view.snapshot.agents.get_mut("db3").unwrap().record.server = None);
     for mut world in [gone, back] {
         assert!(topology(&world.step()).is_none_or(|next| next.members["db3"].state == MemberState::Read));
-        *world.primary_state().quiet.get_mut("db3").unwrap() = NOW - Duration::from_secs(4);
+        *world.primary_state().unreported_since.get_mut("db3").unwrap() = NOW - Duration::from_secs(4);
         assert_eq!(topology(&world.step()).unwrap().members["db3"].state, MemberState::Na);
     }
 }

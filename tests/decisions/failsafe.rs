@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::failsafe::{Frozen, Growth};
+use mysql_ha_agent::core::failsafe::{Growth, IoStop};
 use mysql_ha_agent::model::action::{MysqlAction, MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::gtid::GtidSet;
@@ -83,8 +83,8 @@ fn failed(kind: MysqlKind, at: Moment) -> Option<Failure> {
 /// The received set last grew at `at`.
 fn grew(at: Moment) -> Growth {
     let mut growth = Growth::default();
-    growth.note(GtidSet::new, at - ms(1));
-    growth.note(|| gtids(9), at);
+    growth.observe(GtidSet::new, at - ms(1));
+    growth.observe(|| gtids(9), at);
     growth
 }
 
@@ -434,7 +434,7 @@ fn frozen_since(readings: &[Reading]) -> Option<Moment> {
         world.view.server.success = done.and_then(|(kind, at)| success(kind, NOW + ms(at)));
         world.step();
     }
-    world.local().receiver.frozen.since.as_ref().map(|(since, _)| *since)
+    world.local().receiver.io_stop.since.as_ref().map(|(since, _)| *since)
 }
 
 #[test]
@@ -453,25 +453,25 @@ fn stop_time_counts_only_after_every_possible_io_thread_start() {
 fn stop_time_resets_before_an_action_that_may_start_the_io_thread() {
     let mut world = replica().with(|w| {
         w.channel().io = IoThread::No;
-        w.local().receiver.frozen = Frozen { since: Some((NOW - T, "db2/1".into())), thawed: None };
+        w.local().receiver.io_stop = IoStop { since: Some((NOW - T, "db2/1".into())), last_running: None };
     });
     let decision = world.step();
     assert!(matches!(names(&decision).as_slice(), [only] if only == "Follow"), "{decision:?}");
-    assert_eq!(world.local().receiver.frozen, Frozen { since: None, thawed: Some(NOW) });
+    assert_eq!(world.local().receiver.io_stop, IoStop { since: None, last_running: Some(NOW) });
 }
 
 #[test]
 fn new_incarnation_needs_its_own_io_thread_stop() {
     let mut world = cut_off().with(|w| {
         w.channel().io = IoThread::No;
-        w.local().receiver.frozen = Frozen { since: Some((NOW - T, "db2/1".into())), thawed: None };
+        w.local().receiver.io_stop = IoStop { since: Some((NOW - T, "db2/1".into())), last_running: None };
         w.view.server.success = success(MysqlKind::StopIo, NOW - T);
     });
     world.step();
-    assert_eq!(world.local().receiver.frozen.since.as_ref().map(|(since, _)| *since), Some(NOW - T));
+    assert_eq!(world.local().receiver.io_stop.since.as_ref().map(|(since, _)| *since), Some(NOW - T));
     world.facts().incarnation = "db2/2".into();
     world.step();
-    assert_eq!(world.local().receiver.frozen.since, None);
+    assert_eq!(world.local().receiver.io_stop.since, None);
 }
 
 #[test]

@@ -6,10 +6,11 @@ use std::time::Duration;
 use mysql_ha_agent::core::readiness::Forecast;
 use mysql_ha_agent::core::recovery::rewind::{
     Ending, FileId, LastSeen, NoRewind, NoRewindKind, StartedOn, StoppedServer, Tail, Transaction, WriteConditions,
-    cut, on_this_host,
+    check_local_state, cut,
 };
 use mysql_ha_agent::core::recovery::successor::{
-    Down, DownServer, ExitCause, HOLD, MayMove, TakeoverProgress, TakeoverTimeouts, about_to, held, roles, still_counts,
+    Down, DownServer, ExitCause, HOLD, MayMove, TakeoverProgress, TakeoverTimeouts, exit_time_applies, expect_failover,
+    remaining_delay, takeover_progress,
 };
 use mysql_ha_agent::model::facts::ServerFiles;
 use mysql_ha_agent::model::gtid::GtidSet;
@@ -56,9 +57,9 @@ fn site(seen: &LastSeen) -> StoppedServer<'_> {
 #[test]
 fn local_conditions_rule_out_a_rewind() {
     let noted = seen();
-    assert_eq!(on_this_host(&site(&noted)), Ok(WROTE));
+    assert_eq!(check_local_state(&site(&noted)), Ok(WROTE));
     assert_eq!(
-        on_this_host(&StoppedServer { copied: true, ..site(&noted) }),
+        check_local_state(&StoppedServer { copied: true, ..site(&noted) }),
         Ok(WROTE),
         "nothing was dropped for it yet"
     );
@@ -87,7 +88,7 @@ fn local_conditions_rule_out_a_rewind() {
         change(&mut seen);
         let mut site = site(&seen);
         move_on(&mut site);
-        let leave = on_this_host(&site).unwrap_err();
+        let leave = check_local_state(&site).unwrap_err();
         assert_eq!((leave.rule.id(), leave.kind), (rule, kind), "{leave:?}");
     }
 }
@@ -98,7 +99,8 @@ fn only_the_binlog_of_the_last_start_counts_as_tried() {
     let noted = seen();
     let rule = |path: &str, then, now| {
         let on = StartedOn { path: path.into(), id: then };
-        on_this_host(&StoppedServer { id: now, started_on: Some(&on), ..site(&noted) }).map_err(|leave| leave.rule.id())
+        check_local_state(&StoppedServer { id: now, started_on: Some(&on), ..site(&noted) })
+            .map_err(|leave| leave.rule.id())
     };
     let another = Some(FileId { born: 5, ..LOG });
     assert_eq!(rule("binlog.000006", Some(LOG), Some(LOG)), Ok(WROTE));
@@ -115,8 +117,8 @@ fn taken_over() -> World {
 }
 
 fn told_of(world: &World, name: &str, seen: &LastSeen, wrote: WriteConditions, may_move: bool) -> TakeoverProgress {
-    let ours = DownServer { name, seen, wrote, told_from: NOW };
-    roles(&world.view.snapshot, ours, MayMove(may_move))
+    let ours = DownServer { name, seen, wrote, published_after: NOW };
+    takeover_progress(&world.view.snapshot, ours, MayMove(may_move))
 }
 
 fn told(world: &World, may_move: bool) -> TakeoverProgress {
@@ -381,7 +383,7 @@ fn waits_until_the_new_primary_responds() {
     ] {
         let leave = refused(rule);
         for (noted, bound) in [(ExitCause::Fenced, fenced), (ExitCause::by(&leave), died)] {
-            let after = |ago| held(&leave, Down { ago, noted }, patience);
+            let after = |ago| remaining_delay(&leave, Down { ago, noted }, patience);
             assert_eq!(after(second), bound.map(|bound| bound - second), "{rule} {noted:?}");
             assert_eq!(after(bound.unwrap_or(second)), None, "{rule} {noted:?}: long enough");
         }
@@ -393,7 +395,7 @@ fn waits_until_the_new_primary_responds() {
 fn server_about_to_be_replaced_is_not_started() {
     let rule = |ready| {
         let forecast = Forecast { ready, reason: "", text: "db2 would take over".into(), would_be_lost: None };
-        about_to(NoRewind::nothing(RewindRule::NoSuccessor, "why"), &forecast).rule.id()
+        expect_failover(NoRewind::nothing(RewindRule::NoSuccessor, "why"), &forecast).rule.id()
     };
     assert_eq!([rule(true), rule(false)], ["C10", "C3"]);
 }
@@ -402,10 +404,13 @@ fn server_about_to_be_replaced_is_not_started() {
 #[test]
 fn waiting_for_zookeeper_does_not_use_up_the_time_for_a_takeover() {
     let noted = |leave: &NoRewind| Down { ago: Duration::from_secs(55), noted: ExitCause::by(leave) };
-    assert!(still_counts(&refused("C1"), noted(&refused("C1"))));
-    assert!(!still_counts(&refused("C8"), noted(&refused("C1"))), "the clock starts anew, once");
-    assert!(still_counts(&refused("C1"), noted(&refused("C8"))), "and not again when ZooKeeper is silent once more");
-    assert!(still_counts(&refused("C8"), Down { noted: ExitCause::Fenced, ..noted(&refused("C1")) }));
+    assert!(exit_time_applies(&refused("C1"), noted(&refused("C1"))));
+    assert!(!exit_time_applies(&refused("C8"), noted(&refused("C1"))), "the clock starts anew, once");
+    assert!(
+        exit_time_applies(&refused("C1"), noted(&refused("C8"))),
+        "and not again when ZooKeeper is silent once more"
+    );
+    assert!(exit_time_applies(&refused("C8"), Down { noted: ExitCause::Fenced, ..noted(&refused("C1")) }));
 }
 
 #[test]

@@ -441,7 +441,7 @@ fn policy_never_discards_the_only_copy() {
         });
         change(&mut world);
         world.step();
-        world.local().diverged.as_mut().expect("F4 has seen it").told = true;
+        world.local().diverged.as_mut().expect("F4 has seen it").reported = true;
         let decision = world.step();
         (from(&decision).is_some(), decision.outcome.detail)
     };

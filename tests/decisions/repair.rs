@@ -76,7 +76,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     // An IO thread that the agent stopped is not a fault, and restarts immediately.
     let frozen = |w: &mut World| {
         w.channel().io = IoThread::No;
-        w.local().receiver.frozen.since = Some((NOW + Duration::from_secs(1), w.facts().incarnation.clone()));
+        w.local().receiver.io_stop.since = Some((NOW + Duration::from_secs(1), w.facts().incarnation.clone()));
         later(w, Duration::from_secs(2));
     };
     case("F5", "repointing", "Follow", "its IO thread was stopped by us", ran().with(frozen));

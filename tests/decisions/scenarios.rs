@@ -491,7 +491,7 @@ fn holder(case: Add<'_>) {
         "a replica's agent has gone, and is not back in a moment",
         primary().with(|w| {
             w.view.snapshot.agents.remove("db3");
-            w.primary_state().quiet.insert("db3".into(), NOW - Duration::from_secs(4));
+            w.primary_state().unreported_since.insert("db3".into(), NOW - Duration::from_secs(4));
         }),
     );
     case(

@@ -38,7 +38,7 @@ pub(crate) struct Guard {
 impl Guard {
     /// `told` is the fence report left by the previous guard.
     pub(crate) fn new(alive: bool, told: GuardReport, now: u64) -> Self {
-        let memory = GuardState { told, ..GuardState::default() };
+        let memory = GuardState { report: told, ..GuardState::default() };
         Self {
             alive,
             frozen: false,
@@ -73,7 +73,7 @@ impl World {
         let Some(verdict) = self.verdict(i) else { return };
         if verdict.rule != self.guards[i].rule {
             self.guards[i].rule = verdict.rule;
-            self.say(i, format!("guard: {} {}", verdict.rule, verdict.says));
+            self.say(i, format!("guard: {} {}", verdict.rule, verdict.message));
         }
         let now = self.now(i);
         match verdict.action {
@@ -86,12 +86,12 @@ impl World {
                 let climb = self.begin_escalation(i, u64::try_from(within.as_millis()).unwrap());
                 self.guards[i].climb = Some((climb, lease));
             }
-            Action::Rest(start) => {
+            Action::Wait(start) => {
                 self.keep_open(i);
                 let rest = start.map_or(LOOK, |start| u64::try_from(start.until(now).as_millis()).unwrap().min(LOOK));
                 self.guards[i].next = self.t + rest.max(10);
             }
-            Action::Ask => unreachable!("it was asked"),
+            Action::Query => unreachable!("it was asked"),
         }
     }
 
@@ -110,7 +110,7 @@ impl World {
         match self.climb(i, &mut climb) {
             EscalationResult::NotYet => self.guards[i].climb = Some((climb, lease)),
             EscalationResult::Done => {
-                let ended = if self.guards[i].nothing_to_do { FenceResult::NothingToDo } else { FenceResult::Closed };
+                let ended = if self.guards[i].nothing_to_do { FenceResult::NothingToDo } else { FenceResult::Fenced };
                 self.fence_ended(i, ended, lease);
                 self.guards[i].next = self.t + AGAIN;
             }
@@ -126,7 +126,7 @@ impl World {
 
     /// Writes the guard's fence report.
     fn tell(&mut self, i: usize) {
-        self.hosts[i].told.clone_from(&self.guards[i].memory.told);
+        self.hosts[i].told.clone_from(&self.guards[i].memory.report);
     }
 
     /// Returns the guard's decision, or `None` while a query is pending.
@@ -141,13 +141,13 @@ impl World {
             budget: Duration::from_millis(BUDGET),
         };
         let first = step(&mut self.guards[i].memory.clone(), &inputs, now);
-        if self.guards[i].asking.is_none() && matches!(first.action, Action::Rest(_)) {
+        if self.guards[i].asking.is_none() && matches!(first.action, Action::Wait(_)) {
             return Some(first);
         }
         inputs.marker = marker;
         if self.guards[i].asking.is_none() {
             let verdict = step(&mut self.guards[i].memory, &inputs, now);
-            if verdict.action != Action::Ask {
+            if verdict.action != Action::Query {
                 return Some(verdict);
             }
         }

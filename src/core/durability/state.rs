@@ -16,7 +16,7 @@ pub struct SyncState {
     /// When each unreliable sync set member was first seen as such.
     pub missed: BTreeMap<String, Moment>,
     /// Since when enough sync set members in other zones have been acknowledging.
-    pub elsewhere: Option<Moment>,
+    pub remote_since: Option<Moment>,
     /// The member that confirmed that it stopped acknowledging, and when we learned of it.
     pub(super) confirmed: Option<(String, Moment)>,
     /// Sync set members with a new incarnation, until their votes count again.

@@ -90,7 +90,7 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     state.missed.retain(|name, _| durability.sync.contains(name));
     let acknowledging_without =
         |leaving: &String| acknowledging_members(ctx, durability).filter(|name| *name != leaving).count();
-    let settled = zones::has_settled(ctx, &mut state.elsewhere, enough_remote, session_timeout);
+    let settled = zones::has_settled(ctx, &mut state.remote_since, enough_remote, session_timeout);
     let missed = |name: &str| state.missed.get(name).is_some_and(|since| ctx.now.since(*since) > session_timeout);
     let leaving = durability.sync.iter().find(|name| {
         !durability.retiring.contains(name)

@@ -85,7 +85,7 @@ pub struct GuardState {
     /// Whether a fence report existed before the current fence started.
     pub had_report: bool,
     /// The state that is persisted for the agent and the next guard.
-    pub told: GuardReport,
+    pub report: GuardReport,
 }
 
 /// The result of a fence by the guard.
@@ -94,7 +94,7 @@ pub enum FenceResult {
     /// The server was already read-only or dead.
     NothingToDo,
     /// The server is now read-only or dead.
-    Closed,
+    Fenced,
     /// Cancelled because a lease is valid again. The agent re-enables writes if necessary.
     Withdrawn,
     /// The server may still be writable.
@@ -105,9 +105,9 @@ pub enum FenceResult {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Do nothing until this time, if any, but keep checking the lease file.
-    Rest(Option<Moment>),
+    Wait(Option<Moment>),
     /// Query the server and step again with the answer.
-    Ask,
+    Query,
     /// Make the server read-only.
     Fence {
         /// The time allowed for the fence.
@@ -122,29 +122,29 @@ pub struct Verdict {
     /// The stable id of the rule that matched.
     pub rule: &'static str,
     /// The log message.
-    pub says: &'static str,
+    pub message: &'static str,
     /// Whether the guard cannot protect the server, which is logged as a warning.
-    pub warns: bool,
+    pub is_warning: bool,
     pub action: Action,
 }
 
 impl GuardState {
     /// Records the start of a fence with the deadline `deadline`. Publish this before the fence's first statement.
     pub fn fence_begins(&mut self, reason: Reason, deadline: Moment) {
-        self.had_report = self.told.fence_report.is_some();
-        self.told.fence_report = Some(FenceReport { reason, state: FenceProgress::UnderWay(deadline) });
+        self.had_report = self.report.fence_report.is_some();
+        self.report.fence_report = Some(FenceReport { reason, state: FenceProgress::UnderWay(deadline) });
     }
 
     /// Records the result of a fence. `lease` is the lease whose expiry caused it.
     pub fn fence_ended(&mut self, result: FenceResult, lease: Option<LeaseId>, now: Moment) {
-        if matches!(result, FenceResult::NothingToDo | FenceResult::Closed) {
+        if matches!(result, FenceResult::NothingToDo | FenceResult::Fenced) {
             self.prove(lease);
         }
         match result {
             // Someone else set read-only, unless an earlier fence of ours failed or was interrupted.
-            FenceResult::NothingToDo if !self.had_report => self.told.fence_report = None,
-            FenceResult::NothingToDo | FenceResult::Closed | FenceResult::Withdrawn => {
-                if let Some(report) = &mut self.told.fence_report {
+            FenceResult::NothingToDo if !self.had_report => self.report.fence_report = None,
+            FenceResult::NothingToDo | FenceResult::Fenced | FenceResult::Withdrawn => {
+                if let Some(report) = &mut self.report.fence_report {
                     report.state = FenceProgress::Returned(now);
                 }
             }
@@ -154,27 +154,27 @@ impl GuardState {
 
     fn prove(&mut self, lease: Option<LeaseId>) {
         if lease.is_some() {
-            self.told.proven = lease;
+            self.report.proven = lease;
         }
     }
 
     /// Records that a fence killed this mysqld incarnation.
     pub fn killed(&mut self, incarnation: String, now: Moment) {
-        self.told.killed = Some(Killed { at: now, incarnation });
+        self.report.killed = Some(Killed { at: now, incarnation });
     }
 
     fn record_answer(&mut self, answer: &Answer, expired: Option<&LeaseId>, now: Moment) {
         self.down = Some(*answer == Answer::Down);
         // mysqld has been restarted since we killed it.
         if matches!(answer, Answer::ReadOnly { .. } | Answer::Writable { .. }) {
-            self.told.killed = None;
+            self.report.killed = None;
         }
         match answer {
             Answer::ReadOnly { uuid } => {
                 self.uuid = Some(uuid.clone());
                 self.prove(expired.cloned());
                 // An interrupted fence left this report. The query detects waiting statements, and found none.
-                if let Some(report) = &mut self.told.fence_report
+                if let Some(report) = &mut self.report.fence_report
                     && matches!(report.state, FenceProgress::UnderWay(_))
                 {
                     report.state = FenceProgress::Returned(now);
@@ -182,7 +182,7 @@ impl GuardState {
             }
             Answer::Writable { uuid } => {
                 self.uuid = Some(uuid.clone());
-                self.told.fence_report = None;
+                self.report.fence_report = None;
             }
             Answer::Down => self.prove(expired.cloned()),
             Answer::Unresponsive(_) => {}
@@ -192,8 +192,8 @@ impl GuardState {
 
 /// Evaluates the guard's rules in order. The first match decides.
 pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdict {
-    let verdict = |rule, says, action| Verdict { rule, says, warns: false, action };
-    let warning = |rule, says, action| Verdict { rule, says, warns: true, action };
+    let verdict = |rule, message, action| Verdict { rule, message, is_warning: false, action };
+    let warning = |rule, message, action| Verdict { rule, message, is_warning: true, action };
     let until = inputs.lease.as_ref().and_then(|lease| lease.until);
     let expired =
         inputs.lease.as_ref().zip(until).map(|(lease, until)| LeaseId { until, instance: lease.instance.clone() });
@@ -203,18 +203,18 @@ pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdic
         state.record_answer(answer, expired.as_ref().filter(|_| lease_is_over), now);
     }
     if inputs.observe {
-        return verdict("G1", "failover.mode is observe: fencing is disabled", Action::Rest(None));
+        return verdict("G1", "failover.mode is observe: fencing is disabled", Action::Wait(None));
     }
     if let Some(start) = until.map(|until| until - inputs.budget).filter(|start| now < *start) {
-        return verdict("G2", "the lease is valid", Action::Rest(Some(start)));
+        return verdict("G2", "the lease is valid", Action::Wait(Some(start)));
     }
     match (&inputs.marker, &state.uuid) {
         (Marker::Absent, _) => {
-            return verdict("G4", "the server is unmanaged: fencing is disabled", Action::Rest(None));
+            return verdict("G4", "the server is unmanaged: fencing is disabled", Action::Wait(None));
         }
         // Another server is using the socket. Keep querying, because the managed one may return.
         (Marker::Of(managed_uuid), Some(uuid)) if managed_uuid != uuid => {
-            let action = if inputs.answer.is_some() { Action::Rest(None) } else { Action::Ask };
+            let action = if inputs.answer.is_some() { Action::Wait(None) } else { Action::Query };
             return warning(
                 "G5",
                 "server_uuid has changed (normal after a clone): fencing is disabled until the server rejoins",
@@ -223,32 +223,32 @@ pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdic
         }
         _ => {}
     }
-    let unproven = expired.filter(|expired| state.told.proven.as_ref() != Some(expired));
+    let unproven = expired.filter(|expired| state.report.proven.as_ref() != Some(expired));
     let fence = |lease| Action::Fence { within: escalation::time_for(inputs.budget, until, now), lease };
     match (&inputs.answer, unproven) {
         // The fence queries the server first anyway, so skip the extra round trip.
         (None, Some(lease)) if state.down == Some(false) => {
             verdict("G6", "the lease was not renewed in time", fence(Some(lease)))
         }
-        (None, _) => verdict("G0", "no lease; checking the server", Action::Ask),
+        (None, _) => verdict("G0", "no lease; checking the server", Action::Query),
         // The server was writable under that lease, and may still be.
         (Some(Answer::Unresponsive(_)), Some(lease)) => {
             verdict("G7", "the lease has expired and the server is not responding", fence(Some(lease)))
         }
         (Some(Answer::Unresponsive(_)), None) => {
-            warning("G8", "the server is not responding, but was not seen writable without a lease", Action::Rest(None))
+            warning("G8", "the server is not responding, but was not seen writable without a lease", Action::Wait(None))
         }
         // With an unreadable marker, only a lease shows that the server is managed.
         (Some(Answer::Writable { .. }), None) if inputs.marker == Marker::Unknown && until.is_none() => {
-            warning("G9", "cannot determine whether the server is managed", Action::Rest(None))
+            warning("G9", "cannot determine whether the server is managed", Action::Wait(None))
         }
         (Some(Answer::Writable { .. }), lease) => {
             verdict("G10", "the server was found writable without a valid lease", fence(lease))
         }
         (Some(Answer::ReadOnly { .. }), _) => {
-            verdict("G11", "no lease, and the server is read-only", Action::Rest(None))
+            verdict("G11", "no lease, and the server is read-only", Action::Wait(None))
         }
-        (Some(Answer::Down), _) => verdict("G12", "no lease, and the server is down", Action::Rest(None)),
+        (Some(Answer::Down), _) => verdict("G12", "no lease, and the server is down", Action::Wait(None)),
     }
 }
 
@@ -287,7 +287,7 @@ mod tests {
     fn fenced(state: &mut GuardState, result: FenceResult, now: u64) -> Option<FenceProgress> {
         state.fence_begins(Reason::LeaseLost, at(now + 1));
         state.fence_ended(result, None, at(now));
-        state.told.fence_report.as_ref().map(|report| report.state)
+        state.report.fence_report.as_ref().map(|report| report.state)
     }
 
     fn rule(state: &mut GuardState, inputs: &GuardInputs, now: u64) -> &'static str {
@@ -303,7 +303,7 @@ mod tests {
         let mut state = connected_guard();
         let inputs = inputs(Some(lease(Some(10))), None);
         let before = step(&mut state, &inputs, Moment(at(9).0 - 1));
-        assert_eq!((before.rule, before.action), ("G2", Action::Rest(Some(at(9)))));
+        assert_eq!((before.rule, before.action), ("G2", Action::Wait(Some(at(9)))));
         let then = step(&mut state, &inputs, at(9));
         let id = LeaseId { until: at(10), instance: "agent".into() };
         assert_eq!((then.rule, then.action), ("G6", Action::Fence { within: BUDGET, lease: Some(id) }));
@@ -332,7 +332,7 @@ mod tests {
         let mut state = connected_guard();
         let lease = Some(lease(Some(10)));
         assert!(fences(&mut state, &inputs(lease.clone(), None), 9));
-        state.fence_ended(FenceResult::Closed, Some(LeaseId { until: at(10), instance: "agent".into() }), at(9));
+        state.fence_ended(FenceResult::Fenced, Some(LeaseId { until: at(10), instance: "agent".into() }), at(9));
         for now in [11, 20, 3000] {
             assert_eq!(rule(&mut state, &inputs(lease.clone(), None), now), "G0");
             assert!(fences(&mut state, &inputs(lease.clone(), writable()), now));
@@ -398,14 +398,14 @@ mod tests {
 
     #[test]
     fn fence_is_reported_until_the_server_is_writable() {
-        for result in [FenceResult::Closed, FenceResult::Withdrawn] {
+        for result in [FenceResult::Fenced, FenceResult::Withdrawn] {
             let mut state = connected_guard();
             assert_eq!(fenced(&mut state, result, 5), Some(FenceProgress::Returned(at(5))));
             // The agent holds the lease but has not enabled writes yet.
             step(&mut state, &inputs(Some(lease(Some(30))), read_only()), at(6));
-            assert!(state.told.fence_report.is_some());
+            assert!(state.report.fence_report.is_some());
             step(&mut state, &inputs(Some(lease(Some(30))), writable()), at(7));
-            assert_eq!(state.told.fence_report, None);
+            assert_eq!(state.report.fence_report, None);
         }
     }
 
@@ -414,7 +414,7 @@ mod tests {
     fn external_read_only_is_not_reported_as_a_fence() {
         let mut state = connected_guard();
         assert_eq!(fenced(&mut state, FenceResult::NothingToDo, 5), None);
-        assert_eq!(fenced(&mut state, FenceResult::Closed, 6), Some(FenceProgress::Returned(at(6))));
+        assert_eq!(fenced(&mut state, FenceResult::Fenced, 6), Some(FenceProgress::Returned(at(6))));
         assert_eq!(
             fenced(&mut state, FenceResult::NothingToDo, 7),
             Some(FenceProgress::Returned(at(7))),
@@ -428,6 +428,6 @@ mod tests {
         let mut state = connected_guard();
         assert_eq!(fenced(&mut state, FenceResult::Failed, 5), Some(FenceProgress::UnderWay(at(6))));
         step(&mut state, &inputs(Some(lease(Some(4))), read_only()), at(8));
-        assert_eq!(state.told.fence_report.map(|report| report.state), Some(FenceProgress::Returned(at(8))));
+        assert_eq!(state.report.fence_report.map(|report| report.state), Some(FenceProgress::Returned(at(8))));
     }
 }

@@ -76,7 +76,7 @@ pub struct Call {
 impl Call {
     /// Creates a call without an epoch or roles, for the guard or an agent that has no topology yet.
     #[must_use]
-    pub fn blind(event: Event, reason: Reason) -> Self {
+    pub fn without_topology(event: Event, reason: Reason) -> Self {
         Self { event, epoch: 0, reason, old: None, new: None }
     }
 

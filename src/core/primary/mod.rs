@@ -29,7 +29,7 @@ pub struct Primary {
     pub sync: SyncState,
     pub evictions: Evictions,
     /// Members without a server report, and since when.
-    pub quiet: BTreeMap<String, Moment>,
+    pub unreported_since: BTreeMap<String, Moment>,
 }
 
 impl Primary {
@@ -98,7 +98,7 @@ impl Primary {
             return None;
         }
         let enough_remote = zones::enough_in_other_zones(ctx, &self.sync.degrade);
-        let next = topology::members_changed(&topology.record, ctx, &mut self.quiet, enough_remote)?;
+        let next = topology::members_changed(&topology.record, ctx, &mut self.unreported_since, enough_remote)?;
         let mut ops = check_new_members(ctx, &topology.record, &next);
         ops.push(Op::set_topology(next, topology.version));
         Some(ops)

@@ -19,17 +19,17 @@ pub struct Diverged {
     /// When they were detected.
     since: Moment,
     /// Whether the incident for this set has been written.
-    pub told: bool,
+    pub reported: bool,
 }
 
 /// Returns true if the divergence incident is due. It is written once per errant set, after the binlog scan finishes or
 /// times out.
 pub(crate) fn incident_is_due(ctx: &Context<'_>, last: &mut Option<Diverged>, examined: bool) -> bool {
     let errant = &ctx.view.server.errant;
-    let initial = Diverged { extra: errant.clone(), since: ctx.now, told: false };
+    let initial = Diverged { extra: errant.clone(), since: ctx.now, reported: false };
     let diverged = last.take().filter(|diverged| diverged.extra == *errant).unwrap_or(initial);
-    let is_due = !diverged.told && (examined || ctx.now.since(diverged.since) > SCAN_TIMEOUT);
-    *last = Some(Diverged { told: diverged.told || is_due, ..diverged });
+    let is_due = !diverged.reported && (examined || ctx.now.since(diverged.since) > SCAN_TIMEOUT);
+    *last = Some(Diverged { reported: diverged.reported || is_due, ..diverged });
     is_due
 }
 

@@ -124,7 +124,7 @@ pub fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<St
     if !counted_on(ctx, topology) {
         return None;
     }
-    let others = others_acknowledge(&ctx.view.snapshot, topology, ctx.me());
+    let others = count_other_acknowledgers(&ctx.view.snapshot, topology, ctx.me());
     (!topology.durability.is_enough(others)).then(|| {
         format!(
             "commits need {} semi-sync acknowledgement(s), but only {others} other replica(s) acknowledge; \
@@ -136,7 +136,7 @@ pub fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<St
 
 /// Counts the sync set members, other than `me`, that report that they acknowledge.
 #[must_use]
-pub fn others_acknowledge(snapshot: &ClusterSnapshot, topology: &Topology, me: &str) -> usize {
+pub fn count_other_acknowledgers(snapshot: &ClusterSnapshot, topology: &Topology, me: &str) -> usize {
     let acknowledges = |name: &&String| {
         let server = snapshot.agents.get(*name).and_then(|agent| agent.record.server.as_ref());
         name.as_str() != me && server.is_some_and(|server| server.acknowledging)

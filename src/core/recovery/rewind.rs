@@ -230,7 +230,7 @@ impl StoppedServer<'_> {
 ///
 /// # Errors
 /// The first rule that fails.
-pub fn on_this_host(server: &StoppedServer<'_>) -> Result<WriteConditions, NoRewind> {
+pub fn check_local_state(server: &StoppedServer<'_>) -> Result<WriteConditions, NoRewind> {
     let last_seen = server.seen;
     if last_seen.cluster != server.cluster || server.server_uuid != Some(&last_seen.server_uuid) {
         // The agent discards the UUID only after CLONE has dropped the data.

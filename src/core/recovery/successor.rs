@@ -45,7 +45,7 @@ pub struct DownServer<'a> {
     /// The server's last term as primary.
     pub wrote: WriteConditions,
     /// Agent records published from this time on were read after our server exited.
-    pub told_from: Moment,
+    pub published_after: Moment,
 }
 
 /// Whether an automatic failover is expected: the mode is `automatic` and there is no `heartbeat.exit_grace`.
@@ -86,7 +86,7 @@ impl ExitCause {
 /// Whether the recorded exit time still applies. Waiting for ZooKeeper must not use up the time allowed for a failover.
 /// After a zone loses power, the failover can start only once ZooKeeper is back.
 #[must_use]
-pub fn still_counts(no_rewind: &NoRewind, down: Down) -> bool {
+pub fn exit_time_applies(no_rewind: &NoRewind, down: Down) -> bool {
     down.noted != ExitCause::Unasked || ExitCause::by(no_rewind) == ExitCause::Unasked
 }
 
@@ -120,7 +120,7 @@ pub struct TakeoverTimeouts {
 /// The delay normally costs only stale reads, because mysqld starts read-only. If this server is the last writer and
 /// has no successor (C5), writes may be waiting for it.
 #[must_use]
-pub fn held(no_rewind: &NoRewind, down: Down, timeouts: TakeoverTimeouts) -> Option<Duration> {
+pub fn remaining_delay(no_rewind: &NoRewind, down: Down, timeouts: TakeoverTimeouts) -> Option<Duration> {
     let fenced = down.noted == ExitCause::Fenced;
     let bound = match no_rewind.rule {
         RewindRule::NoZookeeper | RewindRule::SuccessorUnreachable | RewindRule::SuccessorLost if fenced => HOLD,
@@ -141,13 +141,17 @@ pub fn held(no_rewind: &NoRewind, down: Down, timeouts: TakeoverTimeouts) -> Opt
 /// Turns `no_rewind` (rule C3, no successor yet) into C10 if a failover is forecast. Our agent died with mysqld or lost
 /// ZooKeeper, so the others are waiting for its lease to expire.
 #[must_use]
-pub fn about_to(no_rewind: NoRewind, forecast: &Forecast) -> NoRewind {
+pub fn expect_failover(no_rewind: NoRewind, forecast: &Forecast) -> NoRewind {
     if forecast.ready { NoRewind::refused(RewindRule::FailoverExpected, forecast.text.clone()) } else { no_rewind }
 }
 
 /// Determines from the ZooKeeper snapshot whether another server has replaced ours.
 #[must_use]
-pub fn roles(snapshot: &ClusterSnapshot, down_server: DownServer<'_>, may_move: MayMove) -> TakeoverProgress {
+pub fn takeover_progress(
+    snapshot: &ClusterSnapshot,
+    down_server: DownServer<'_>,
+    may_move: MayMove,
+) -> TakeoverProgress {
     let DownServer { name: me, seen: last_seen, wrote, .. } = down_server;
     let topology = match &snapshot.topology {
         Node::Present(topology) => topology,
@@ -278,10 +282,11 @@ fn unknown_server(
     primary: &str,
     down_server: DownServer<'_>,
 ) -> Option<String> {
-    let DownServer { name: me, seen: last_seen, wrote, told_from } = down_server;
+    let DownServer { name: me, seen: last_seen, wrote, published_after } = down_server;
     let server = |name: &String| snapshot.agents.get(name).and_then(|agent| agent.record.server.as_ref());
     let read_since = |server: &ServerRecord| server.read_in >= Some(topology.epoch);
-    let published_since = |name: &String| snapshot.agents.get(name).is_some_and(|agent| agent.first_seen >= told_from);
+    let published_since =
+        |name: &String| snapshot.agents.get(name).is_some_and(|agent| agent.first_seen >= published_after);
     let our_address = topology.members.get(me).map(|member| &member.address);
     let from_us = |source: &SourceRecord| match &source.server_uuid {
         Some(uuid) => uuid.eq_ignore_ascii_case(&last_seen.server_uuid),

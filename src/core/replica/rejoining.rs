@@ -33,7 +33,7 @@ pub(super) fn start_clone(ctx: &Context<'_>, local: &mut LocalState) -> Option<O
     }
     // Let F4 report the errant transactions first, once they have been saved if possible.
     let errant = &ctx.view.server.errant;
-    let reported = local.diverged.as_ref().is_some_and(|diverged| diverged.extra == *errant && diverged.told);
+    let reported = local.diverged.as_ref().is_some_and(|diverged| diverged.extra == *errant && diverged.reported);
     if !errant.is_empty() && !reported {
         return None;
     }

@@ -12,7 +12,7 @@
 //! **Safety.** A repair uses `MysqlAction::Follow`, which never purges unapplied
 //! transactions. The exception is an unreadable relay log whose transactions the primary has.
 //!
-//! **The agent's own stops** are not faults. It remembers stopping the IO thread (`Receiver::frozen`), and an election
+//! **The agent's own stops** are not faults. It remembers stopping the IO thread (`Receiver::io_stop`), and an election
 //! ends the replica role. Rule F5 then restarts replication without an incident.
 
 use std::time::Duration;
@@ -70,7 +70,7 @@ fn diagnose(
         ));
     }
     let stopped_by_agent =
-        local.receiver.frozen.since.as_ref().is_some_and(|(_, incarnation)| *incarnation == facts.incarnation);
+        local.receiver.io_stop.since.as_ref().is_some_and(|(_, incarnation)| *incarnation == facts.incarnation);
     (stopped && ran && !stopped_by_agent)
         .then(|| (ReplicationFault::Receiver, format!("the IO thread stopped ({})", describe_error(&channel.io_error))))
 }

@@ -68,7 +68,7 @@ impl<'a> HealthCheck<'a> {
 
     /// Returns true while `failover.cooldown` is active.
     #[must_use]
-    pub fn is_cooling(&self) -> bool {
+    pub fn is_in_cooldown(&self) -> bool {
         self.last_cycle.cooldown.is_some_and(|until| self.now < until)
     }
 

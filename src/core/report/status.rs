@@ -74,7 +74,7 @@ pub struct MemberStatus {
 impl MemberStatus {
     /// Returns the agent's status message, with its age if it is stale.
     #[must_use]
-    pub fn says(&self) -> String {
+    pub fn message(&self) -> String {
         let detail = self.agent.as_ref().map_or("-", |agent| &agent.detail);
         match self.last_word_ms {
             Some(ms) => format!("last report {:.0} s ago: {detail}", ms as f64 / 1000.0),
@@ -110,7 +110,7 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
     let problems = problems(snapshot, &others);
     let rejoining = rejoining
         .iter()
-        .map(|member| format!("{}: rejoining as a replica after the switchover: {}", member.name, member.says()));
+        .map(|member| format!("{}: rejoining as a replica after the switchover: {}", member.name, member.message()));
     let warnings = overdue_renewal(snapshot, &members)
         .into_iter()
         .chain(rejoining)
@@ -237,26 +237,26 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
                         | Reason::ReplicationBroken
                 ) =>
             {
-                problems.push(format!("{}: {}", member.name, member.says()));
+                problems.push(format!("{}: {}", member.name, member.message()));
             }
             (Some(agent), _) if agent.manually_fenced => {
                 problems.push(format!(
                     "{}: manually fenced, not eligible until 'mysql-ha-agent unfence'; {}",
                     member.name,
-                    member.says()
+                    member.message()
                 ));
             }
-            (Some(_), Some(MemberState::Na) | None) => problems.push(format!("{}: {}", member.name, member.says())),
+            (Some(_), Some(MemberState::Na) | None) => problems.push(format!("{}: {}", member.name, member.message())),
             (Some(agent), Some(_))
                 if agent.server.as_ref().is_none_or(|server| !server.healthy || !server.errant.is_empty()) =>
             {
-                problems.push(format!("{}: {}", member.name, member.says()));
+                problems.push(format!("{}: {}", member.name, member.message()));
             }
             // Show in full what each member is waiting for, since the table is too narrow.
-            (Some(_), Some(_)) if leaderless => problems.push(format!("{}: {}", member.name, member.says())),
+            (Some(_), Some(_)) if leaderless => problems.push(format!("{}: {}", member.name, member.message())),
             (Some(agent), Some(MemberState::Read)) => {
                 let why = io_thread_problem(agent);
-                problems.extend(why.map(|why| format!("{}: {why}; {}", member.name, member.says())));
+                problems.extend(why.map(|why| format!("{}: {why}; {}", member.name, member.message())));
             }
             _ => {}
         }
@@ -414,7 +414,7 @@ impl Status {
 
     /// Marks the status as stale because ZooKeeper is unavailable. `ago` is the length of the outage, if known.
     #[must_use]
-    pub fn seen_last(mut self, ago: Option<Duration>) -> Self {
+    pub fn mark_stale(mut self, ago: Option<Duration>) -> Self {
         let since = ago.map(|ago| format!(" for {:.0} s", ago.as_secs_f64())).unwrap_or_default();
         self.problems.insert(0, format!("ZooKeeper unavailable{since}: showing the last known state"));
         self.healthy = false;
@@ -423,7 +423,7 @@ impl Status {
 
     /// Adds the lost transactions from the newest history record, if it belongs to the current epoch.
     #[must_use]
-    pub fn with_newest(mut self, newest: Option<&HistoryRecord>) -> Self {
+    pub fn with_history(mut self, newest: Option<&HistoryRecord>) -> Self {
         let Some(record) = newest.filter(|record| record.epoch == self.epoch && !record.lost.is_empty()) else {
             return self;
         };
