@@ -76,13 +76,13 @@ fn diagnose(
 }
 
 /// Returns the delay between detecting a fault and the first repair.
-fn initial_delay(ctx: &Context<'_>, replica: &Replica, local: &LocalState, fault: ReplicationFault) -> Duration {
+fn initial_delay(ctx: &Context<'_>, replica: &Replica, local: &LocalState, kind: ReplicationFault) -> Duration {
     let Some(facts) = ctx.facts() else { return INITIAL_DELAY };
     let clean = facts.channel.as_ref().is_some_and(|channel| channel.sql_error.is_empty());
     // The previous agent process died while turning this former primary into a replica.
     let interrupted_demotion =
         replica.follow.is_none() && local.opened_incarnation.as_ref() == Some(&facts.incarnation);
-    if fault == ReplicationFault::Applier && clean && !interrupted_demotion { MANUAL_STOP_DELAY } else { INITIAL_DELAY }
+    if kind == ReplicationFault::Applier && clean && !interrupted_demotion { MANUAL_STOP_DELAY } else { INITIAL_DELAY }
 }
 
 /// Repairs a replication fault, with backoff.
@@ -92,20 +92,20 @@ pub(super) fn repair_replication(
     local: &LocalState,
     primary: &Master,
 ) -> Option<Outcome> {
-    let Some((fault, description)) = diagnose(ctx, replica, local, primary) else {
+    let Some((kind, description)) = diagnose(ctx, replica, local, primary) else {
         replica.repair = replica.repair.take().filter(|repair| !repair.backoff.is_over(ctx.now));
         return None;
     };
     let wait = |text: String| Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text));
-    if policy::paused_lease(ctx) && fault != ReplicationFault::Source {
+    if policy::paused_lease(ctx) && kind != ReplicationFault::Source {
         replica.repair = None;
         return wait(format!(
             "{description}; not repairing during the pause; hint: run 'mysql-ha-agent resume' or START REPLICA"
         ));
     }
-    let delay = initial_delay(ctx, replica, local, fault);
-    let initial = Repair { fault, backoff: Backoff::new(ctx.now, delay) };
-    let repair = replica.repair.take().filter(|repair| repair.fault == fault).unwrap_or(initial);
+    let delay = initial_delay(ctx, replica, local, kind);
+    let initial = Repair { kind, backoff: Backoff::new(ctx.now, delay) };
+    let repair = replica.repair.take().filter(|repair| repair.kind == kind).unwrap_or(initial);
     let repair = replica.repair.insert(repair);
     repair.backoff.record_fault(ctx.now);
     if let Some(left) = repair.backoff.left(ctx.now) {
@@ -113,8 +113,8 @@ pub(super) fn repair_replication(
     }
     let tries = repair.backoff.count(ctx.now, delay);
     let (repairing, given_up) = (
-        format!("{description}; {}", describe_repair(fault, primary)),
-        format!("{description}; {}", describe_failure(fault)),
+        format!("{description}; {}", describe_repair(kind, primary)),
+        format!("{description}; {}", describe_failure(kind)),
     );
     let text = if tries > TRIES { given_up.clone() } else { repairing.clone() };
     let outcome = source::change(ctx, replica, primary, Reason::ReplicationBroken, text);
@@ -132,7 +132,7 @@ pub(super) fn repair_replication(
 
 fn describe_wait(description: &str, repair: &Repair, left: Duration) -> String {
     if repair.backoff.is_exhausted() {
-        return format!("{description}; {}", describe_failure(repair.fault));
+        return format!("{description}; {}", describe_failure(repair.kind));
     }
     let left = left.as_secs_f64().ceil();
     format!(
@@ -142,15 +142,15 @@ fn describe_wait(description: &str, repair: &Repair, left: Duration) -> String {
     )
 }
 
-fn describe_repair(fault: ReplicationFault, primary: &Master) -> String {
-    match fault {
+fn describe_repair(kind: ReplicationFault, primary: &Master) -> String {
+    match kind {
         ReplicationFault::Receiver | ReplicationFault::Applier => "restarting replication".to_owned(),
         ReplicationFault::Source => format!("changing the source to {} ({})", primary.name, primary.address),
     }
 }
 
-fn describe_failure(fault: ReplicationFault) -> &'static str {
-    match fault {
+fn describe_failure(kind: ReplicationFault) -> &'static str {
+    match kind {
         ReplicationFault::Receiver | ReplicationFault::Applier => {
             "repeated repairs failed, retrying every 10 minutes; \
              hint: fix the cause and run START REPLICA, or rebuild this server"

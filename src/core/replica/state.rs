@@ -56,7 +56,7 @@ pub(super) struct Comparison {
 /// A replication repair in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Repair {
-    pub(super) fault: ReplicationFault,
+    pub(super) kind: ReplicationFault,
     pub(super) backoff: Backoff,
 }
 
