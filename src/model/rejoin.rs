@@ -41,7 +41,7 @@ pub struct RejoinRequest {
 /// An unfinished clone, persisted in `state_dir` before it starts. The server's data is untrusted until it completes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CloneRecord {
-    /// The request's operation id, or `BY_POLICY` for an automatic clone.
+    /// The request's operation id, or `policy` for an automatic clone.
     pub operation: String,
     /// The donor's name.
     pub donor: String,
