@@ -400,6 +400,9 @@ impl Injection<'_> {
         let end = self.cluster.subcommand(&self.host.name, &["promote", "--timeout", "5s"]).await;
         // Exit code 2 would be a bug, because the arguments and configuration are valid.
         assert_ne!(end.code, 2, "promote: {end:?}");
+        if end.code != 0 {
+            println!("promote did not complete: {end:?}");
+        }
         open(&self.struck.switches).push(end.code);
     }
 

@@ -1,8 +1,10 @@
 //! Agents that stop and start again.
 
+use std::path::PathBuf;
+
 use mysql_ha_agent::zookeeper::archive::MAX_INCIDENTS;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed, two_leases_pass};
-use support::{Cluster, Kind, run, wait_for};
+use support::{WriterOptions, binary, Cluster, Kind, run, wait_for};
 use zookeeper_client::{Acls, CreateMode};
 
 /// a1: a killed agent that restarts in time takes over its lease. No role changes and no write fails.
@@ -92,6 +94,40 @@ fn agents_restarted_one_by_one_while_a_replica_is_down() {
         renewed(&scene.cluster, 20).await;
         scene.returns("db3", "db1").await;
         nothing_happened(scene, before).await;
+    });
+}
+
+/// Upgrades from the binary in `MYSQL_HA_AGENT_PREVIOUS`, or from this build if that is not set.
+#[test]
+#[ignore = "needs servers"]
+fn rolling_upgrade_changes_no_role_and_fails_no_write() {
+    run("rolling_upgrade", async |stage| {
+        let previous = std::env::var_os("MYSQL_HA_AGENT_PREVIOUS").map_or_else(binary, PathBuf::from);
+        println!("upgrading from {}", previous.display());
+        let cluster = Cluster::start(&stage, lossless().standalone().set("*", "zookeeper.session_timeout", "6s")).await;
+        for host in &cluster.hosts {
+            host.start_build(Kind::Guard, &previous);
+            host.start_build(Kind::Agent, &previous);
+        }
+        let bed = TestBed::with_running_agents(cluster, WriterOptions::default()).await;
+        let before = epoch(&bed.cluster).await;
+        for host in ["db3", "db2", "db1"] {
+            let node = format!("agents/{host}");
+            let old = instance_of(&bed.cluster, &node).await;
+            for kind in [Kind::Guard, Kind::Agent] {
+                bed.cluster.host(host).stop(kind).await;
+                bed.cluster.host(host).start(kind);
+            }
+            wait_for("the new agent has registered", LIMIT, async || {
+                let new = instance_of(&bed.cluster, &node).await;
+                if !new.is_empty() && new != old { Ok(()) } else { Err(format!("the instance is {new}")) }
+            })
+            .await;
+            // Longer than a lease, so that the mixed versions have to work together.
+            renewed(&bed.cluster, 25).await;
+        }
+        at_rest(&bed.cluster, "db1").await;
+        nothing_happened(bed, before).await;
     });
 }
 

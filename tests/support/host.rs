@@ -83,6 +83,13 @@ impl Host {
         *slot = Some(self.spawn(kind, &self.launches[kind as usize].1, more));
     }
 
+    /// Like `start`, with another build of the agent or the guard.
+    pub fn start_build(&self, kind: Kind, program: &Path) {
+        let (namespace, arguments) = (self.namespace.as_ref().map(Namespace::pid), &self.launches[kind as usize].1);
+        let process = Process::start(self.bond, namespace, program, arguments, &self.environment, &self.log(kind));
+        assert!(self.processes()[kind as usize].replace(process).is_none(), "{kind:?} was already started");
+    }
+
     fn spawn(&self, kind: Kind, arguments: &[String], more: &[(String, String)]) -> Process {
         let (program, _) = &self.launches[kind as usize];
         let namespace = self.namespace.as_ref().map(Namespace::pid);

@@ -48,6 +48,11 @@ impl TestBed {
     /// Like `of`, with the given writer options.
     pub async fn with(cluster: Cluster, client: WriterOptions) -> Self {
         cluster.start_agents();
+        Self::with_running_agents(cluster, client).await
+    }
+
+    /// Like `with`, if the caller has started the agents.
+    pub async fn with_running_agents(cluster: Cluster, client: WriterOptions) -> Self {
         at_rest(&cluster, "db1").await;
         let writer = Writer::start(&cluster, client);
         let probe = ReadOnlyProbe::start(&cluster);
