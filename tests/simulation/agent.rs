@@ -8,6 +8,7 @@ use mysql_ha_agent::core::dispatcher::{Busy, Command, Dispatcher, Prerequisite};
 use mysql_ha_agent::core::execution::{Execution, ReadBack};
 use mysql_ha_agent::core::fencing::guard::Lease;
 use mysql_ha_agent::core::health::detector::{Config, FailureDetector, Next, Outcome};
+use mysql_ha_agent::core::health::write_progress::{LogBytes, WriteProgress};
 use mysql_ha_agent::core::lease::{Keeper, Schedule, writable_until};
 use mysql_ha_agent::core::report::agent_record::agent_record;
 use mysql_ha_agent::model::action::{ActionId, MysqlAction, Path, Record, Write};
@@ -45,11 +46,10 @@ pub(crate) struct Doing {
     pub(crate) half_way: bool,
 }
 
-/// A probe that waits for its heartbeat's acknowledgement or for an unresponsive server.
-struct Waiting {
-    tx: Option<Tx>,
+/// A heartbeat whose commit has not returned. It outlasts its probe, and no other is sent meanwhile.
+struct PendingHeartbeat {
+    tx: Tx,
     before: Heartbeat,
-    limit: u64,
 }
 
 pub(crate) struct Agent {
@@ -83,7 +83,12 @@ pub(crate) struct Agent {
     pub(crate) executor_rests_until: u64,
     pub(crate) notes: Vec<Write>,
     pub(crate) doing: Option<Doing>,
-    probe: Option<Waiting>,
+    /// When the running probe times out.
+    probe: Option<u64>,
+    heartbeat: Option<PendingHeartbeat>,
+    progress: WriteProgress,
+    /// The mysqld incarnation that `heartbeat` and `progress` refer to.
+    probed_incarnation: u32,
     next_probe: u64,
     pub(crate) watermark: GtidSet,
     pub(crate) decision: Option<Arc<Decision>>,
@@ -163,6 +168,9 @@ impl Agent {
             notes: vec![],
             doing: None,
             probe: None,
+            heartbeat: None,
+            progress: WriteProgress::default(),
+            probed_incarnation: 0,
             next_probe: now,
             watermark: GtidSet::new(),
             decision: None,
@@ -292,55 +300,71 @@ impl World {
         if !up {
             return;
         }
-        if let Some(waiting) = &self.agents[i].probe {
-            let server = &self.servers[i];
-            let done = waiting.tx.is_some_and(|tx| server.executed.all.contains(&tx));
-            if done && server.answers() {
-                let before = waiting.before.clone();
-                self.agents[i].watermark = before.executed.clone();
-                let counts = before.acknowledged_by.filter(|count| *count == server.acknowledgements);
-                self.agents[i].server.heartbeat = Some(Heartbeat { acknowledged_by: counts, ..before });
-                self.agents[i].server.unacknowledged = None;
-                self.probed(i, Outcome::Success);
-            } else if t >= waiting.limit {
-                let blocked = waiting.tx.is_some() && server.answers();
-                let sent = waiting.before.sent;
-                self.agents[i].server.unacknowledged = blocked.then_some(sent);
-                self.probed(
-                    i,
-                    match blocked {
-                        true => Outcome::Blocked { by: "no acknowledgement".into() },
-                        false => Outcome::Failure { why: "no answer".into() },
-                    },
-                );
-            }
-            return;
+        let (agent, incarnation) = (&mut self.agents[i], self.servers[i].incarnation);
+        if std::mem::replace(&mut agent.probed_incarnation, incarnation) != incarnation {
+            (agent.heartbeat, agent.progress) = (None, WriteProgress::default());
         }
-        if t < self.agents[i].next_probe {
-            return;
+        match agent.probe {
+            Some(limit) => self.continue_probe(i, limit),
+            None if t >= agent.next_probe => self.start_probe(i, now),
+            None => {}
         }
-        let writes = self.agents[i].decision.as_ref().is_some_and(|decision| decision.heartbeat_write);
-        let server = &mut self.servers[i];
-        let before = Heartbeat {
-            sent: now,
-            executed: server.executed.gtids(),
-            epoch: self.agents[i].decision.as_ref().map_or(0, |decision| decision.epoch),
-            ack_senders: Default::default(),
-            acknowledged_by: Some(server.acknowledgements).filter(|count| *count > 0),
-        };
-        let (waits, tx) = match (server.answers(), writes) {
-            (false, _) => (true, None),
-            (true, false) => (false, None),
-            (true, true) => match server.commit(t, false) {
-                Some((tx, _)) => (true, Some(tx)),
-                None => (false, None),
-            },
-        };
-        if waits {
-            self.agents[i].probe = Some(Waiting { tx, before, limit: t + PROBE_LIMIT });
+    }
+
+    fn start_probe(&mut self, i: usize, now: Moment) {
+        let (agent, server) = (&mut self.agents[i], &mut self.servers[i]);
+        let decision = agent.decision.as_ref().filter(|decision| decision.heartbeat_write);
+        if let Some(decision) = decision.filter(|_| agent.heartbeat.is_none()) {
+            let before = Heartbeat {
+                sent: now,
+                executed: server.executed.gtids(),
+                epoch: decision.epoch,
+                ack_senders: Default::default(),
+                acknowledged_by: Some(server.acknowledgements).filter(|count| *count > 0),
+            };
+            agent.heartbeat = server.commit(self.t, false).map(|(tx, _)| PendingHeartbeat { tx, before });
+        }
+        if agent.heartbeat.is_some() || !server.answers() {
+            agent.probe = Some(self.t + PROBE_LIMIT);
         } else {
+            agent.server.unacknowledged = None;
             self.probed(i, Outcome::Success);
         }
+    }
+
+    /// Ends the probe if its heartbeat has returned or `limit` has passed. Classifies a wait as `mysql::probe` does.
+    fn continue_probe(&mut self, i: usize, limit: u64) {
+        let now = self.now(i);
+        let (agent, server) = (&mut self.agents[i], &self.servers[i]);
+        let returned = agent.heartbeat.take_if(|beat| server.answers() && server.executed.all.contains(&beat.tx));
+        if returned.is_none() && self.t < limit {
+            return;
+        }
+        if server.answers() {
+            agent.progress.record_executed(u64::try_from(server.executed.all.len()).unwrap());
+            agent.progress.record_logs(LogBytes { binlog: server.binlog_bytes, redo: 0 }, now);
+        }
+        agent.server.unacknowledged = None;
+        let outcome = match (returned, agent.heartbeat.as_ref().filter(|_| server.answers())) {
+            (Some(PendingHeartbeat { before, .. }), _) => {
+                agent.watermark = before.executed.clone();
+                let counts = before.acknowledged_by.filter(|count| *count == server.acknowledgements);
+                agent.server.heartbeat = Some(Heartbeat { acknowledged_by: counts, ..before });
+                agent.progress.reset();
+                Outcome::Success
+            }
+            (None, Some(beat)) if server.awaiting_acknowledgement().next().is_some() => {
+                agent.server.unacknowledged = Some(beat.before.sent);
+                agent.progress.reset();
+                Outcome::Blocked { by: "no acknowledgement".into() }
+            }
+            (None, Some(_)) => {
+                let why = "the heartbeat write is waiting".into();
+                if agent.progress.take(now) { Outcome::Slow { why } } else { Outcome::Stalled { why } }
+            }
+            (None, None) => Outcome::Failure { why: "no answer".into() },
+        };
+        self.probed(i, outcome);
     }
 
     fn probed(&mut self, i: usize, outcome: Outcome) {

@@ -1,8 +1,8 @@
 //! Runs the real decision core in a simulated environment. Runs are seeded, so failures are reproducible.
 //!
 //! The seed selects the configuration (`plan.rs`): three or five hosts, the ack count, the durability and failover
-//! modes, and whether guards run. It also selects the faults (`faults.rs`) and operator commands, including `promote
-//! --allow-data-loss`. The invariants are in `invariants.rs`.
+//! modes, whether guards run, and transaction sizes and speeds (`throughput.rs`). It also selects the faults
+//! (`faults.rs`) and operator commands, including `promote --allow-data-loss`. The invariants are in `invariants.rs`.
 //!
 //! By default each test runs a small sample. `SIM_SEEDS=standard` runs 3,700 seeds in total.
 //!
@@ -32,6 +32,7 @@ mod plan;
 mod power;
 mod scenarios;
 mod script;
+mod throughput;
 mod world;
 mod zones;
 

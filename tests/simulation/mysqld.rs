@@ -7,8 +7,21 @@ use std::time::Duration;
 use mysql_ha_agent::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
 use mysql_ha_agent::model::gtid::GtidSet;
 
-/// A transaction: originating server, sequence number and commit time in milliseconds.
-pub(crate) type Tx = (usize, u32, u64);
+use super::throughput::{SMALL, Speeds, advance, per_tick};
+
+/// The size of a row, for counting the applier's row operations.
+const ROW_BYTES: u64 = 100;
+
+/// A transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Tx {
+    /// The server that first committed it.
+    origin: usize,
+    number: u32,
+    /// When the commit began, in milliseconds.
+    pub(crate) time: u64,
+    pub(crate) bytes: u64,
+}
 
 /// A grow-only set of transactions. Its `GtidSet` is cached by length.
 #[derive(Default)]
@@ -37,7 +50,7 @@ pub(crate) fn to_gtids(all: &BTreeSet<Tx>) -> GtidSet {
     let write = |text: &mut String, (host, from, to): (usize, u32, u32)| {
         text.push_str(&format!("{}:{from}-{to},", uuid(host)));
     };
-    for &(host, n, _) in all {
+    for &Tx { origin: host, number: n, .. } in all {
         run = match run {
             Some((h, from, to)) if h == host && n == to + 1 => Some((h, from, n)),
             other => {
@@ -67,7 +80,9 @@ pub(crate) struct Replication {
     pub(crate) acknowledges: bool,
     /// The read position in the source's log.
     pub(crate) position: usize,
-    /// No transaction arrives before this time: a large one is in transit.
+    /// How many bytes of the transaction at `position` have arrived. A new connection starts it again.
+    pub(crate) partial: u64,
+    /// No transaction arrives before this time: the source is searching its binary logs.
     pub(crate) first_arrival: u64,
     /// The source incarnation that accepted this connection. The connection survives short stalls and partitions.
     pub(crate) readmit: Option<u32>,
@@ -75,10 +90,11 @@ pub(crate) struct Replication {
     pub(crate) user: String,
 }
 
-/// A commit that waits for acknowledgements. `client` says whether a client still waits for the result.
+/// A commit that waits for the disk or for acknowledgements. `client` says whether a client still waits for the result.
 pub(crate) struct Waiting {
     pub(crate) tx: Tx,
-    pub(crate) at: usize,
+    /// Its position in the binary log, once it has been written and synced.
+    at: Option<usize>,
     pub(crate) client: bool,
     /// The replicas that have acknowledged it.
     by: BTreeSet<usize>,
@@ -111,10 +127,19 @@ pub(crate) struct Mysqld {
     /// The applier is stalled.
     pub(crate) stalled: bool,
     pub(crate) newest: Option<u64>,
+    pub(crate) speeds: Speeds,
+    /// The disk's progress in the first commit that waits for it: its size to write it, and its size again to sync it.
+    flushed: u64,
+    /// How many bytes of the relay log's first transaction have been applied.
+    applied: u64,
+    /// The counters that advance within a transaction.
+    pub(crate) binlog_bytes: u64,
+    pub(crate) received_bytes: u64,
+    applied_bytes: u64,
 }
 
 impl Mysqld {
-    pub(crate) fn new(id: usize, acknowledgements: u32, user: String) -> Self {
+    pub(crate) fn new(id: usize, acknowledgements: u32, user: String, speeds: Speeds) -> Self {
         let channel = (id > 0).then_some(Replication {
             source: 0,
             io: true,
@@ -122,6 +147,7 @@ impl Mysqld {
             connected: true,
             acknowledges: acknowledgements > 0,
             position: 0,
+            partial: 0,
             first_arrival: 0,
             readmit: Some(1),
             user: user.clone(),
@@ -148,6 +174,12 @@ impl Mysqld {
             slow: false,
             stalled: false,
             newest: None,
+            speeds,
+            flushed: 0,
+            applied: 0,
+            binlog_bytes: 0,
+            received_bytes: 0,
+            applied_bytes: 0,
         }
     }
 
@@ -166,30 +198,68 @@ impl Mysqld {
         self.waiting.iter_mut().for_each(|waiting| waiting.client = false);
     }
 
-    /// Starts a commit, if writable. Returns the transaction and whether it completed immediately.
+    /// Starts a small commit, if writable. Returns the transaction and whether it completed immediately.
     pub(crate) fn commit(&mut self, now: u64, client: bool) -> Option<(Tx, bool)> {
+        self.commit_bytes(now, client, SMALL)
+    }
+
+    /// Like `commit`, for any size. Commits enter the binary log in order, so a large one delays all later ones.
+    pub(crate) fn commit_bytes(&mut self, now: u64, client: bool, bytes: u64) -> Option<(Tx, bool)> {
         if !self.accepts() {
             return None;
         }
         self.next += 1;
-        let tx = (self.id, self.next, now);
-        self.log.push(tx);
-        if self.acknowledgements > 0 {
-            self.waiting.push(Waiting { tx, at: self.log.len() - 1, client, by: BTreeSet::new() });
-            return Some((tx, false));
+        let tx = Tx { origin: self.id, number: self.next, time: now, bytes };
+        let mut at = None;
+        if bytes <= SMALL && self.speeds.disk > 0 && !self.is_flushing() {
+            at = Some(self.log.len());
+            self.log.push(tx);
+            self.binlog_bytes += bytes;
+            if self.acknowledgements == 0 {
+                self.execute(tx);
+                return Some((tx, true));
+            }
         }
-        self.execute(tx);
-        Some((tx, true))
+        self.waiting.push(Waiting { tx, at, client, by: BTreeSet::new() });
+        Some((tx, false))
+    }
+
+    /// Returns whether a commit waits for the disk.
+    pub(crate) fn is_flushing(&self) -> bool {
+        self.waiting.last().is_some_and(|waiting| waiting.at.is_none())
+    }
+
+    /// Returns the commits that are in the binary log but not executed yet.
+    pub(crate) fn awaiting_acknowledgement(&self) -> impl Iterator<Item = Tx> {
+        self.waiting.iter().filter(|waiting| waiting.at.is_some()).map(|waiting| waiting.tx)
+    }
+
+    /// Writes and syncs the binary log for one tick. Returns the client commits that complete.
+    pub(crate) fn flush(&mut self) -> Vec<Tx> {
+        if !self.answers() || !self.is_flushing() {
+            return vec![];
+        }
+        let mut budget = per_tick(self.speeds.disk);
+        for waiting in self.waiting.iter_mut().filter(|waiting| waiting.at.is_none()) {
+            // No counter moves during the sync.
+            self.binlog_bytes += waiting.tx.bytes.saturating_sub(self.flushed).min(budget);
+            if !advance(&mut self.flushed, 2 * waiting.tx.bytes, &mut budget) {
+                break;
+            }
+            waiting.at = Some(self.log.len());
+            self.log.push(waiting.tx);
+        }
+        self.answer()
     }
 
     fn execute(&mut self, tx: Tx) {
         self.executed.insert(tx);
-        self.newest = self.newest.max(Some(tx.2));
+        self.newest = self.newest.max(Some(tx.time));
     }
 
     /// Acknowledges all commits up to and including `position`. Returns the client commits that complete.
     pub(crate) fn acknowledged(&mut self, by: usize, position: usize) -> Vec<Tx> {
-        for waiting in self.waiting.iter_mut().filter(|waiting| waiting.at <= position) {
+        for waiting in self.waiting.iter_mut().filter(|waiting| waiting.at.is_some_and(|at| at <= position)) {
             waiting.by.insert(by);
         }
         self.answer()
@@ -203,8 +273,9 @@ impl Mysqld {
 
     fn answer(&mut self) -> Vec<Tx> {
         let enough = usize::try_from(self.acknowledgements).unwrap();
-        let (done, waiting): (Vec<Waiting>, Vec<Waiting>) =
-            std::mem::take(&mut self.waiting).into_iter().partition(|waiting| waiting.by.len() >= enough);
+        let (done, waiting): (Vec<Waiting>, Vec<Waiting>) = std::mem::take(&mut self.waiting)
+            .into_iter()
+            .partition(|waiting| waiting.at.is_some() && waiting.by.len() >= enough);
         self.waiting = waiting;
         done.iter().for_each(|done| self.execute(done.tx));
         done.into_iter().filter(|done| done.client).map(|done| done.tx).collect()
@@ -214,28 +285,58 @@ impl Mysqld {
         self.executed.all.contains(&tx) || self.retrieved.all.contains(&tx)
     }
 
-    pub(crate) fn receive(&mut self, tx: Tx) {
-        self.retrieved.insert(tx);
-        self.relay.push_back(tx);
+    /// Receives one tick's share of `next`, the source's log from the read position on. Returns the position of the
+    /// last transaction that arrived completely.
+    pub(crate) fn receive(&mut self, next: &[Tx]) -> Option<usize> {
+        let full = per_tick(self.speeds.link);
+        let (mut budget, mut last) = (full, None);
+        for &tx in next {
+            let is_new = !self.has_received(tx);
+            let channel = self.channel.as_mut().unwrap();
+            if is_new {
+                if !advance(&mut channel.partial, tx.bytes, &mut budget) {
+                    break;
+                }
+                self.retrieved.insert(tx);
+                self.relay.push_back(tx);
+                last = Some(channel.position);
+            }
+            channel.position += 1;
+        }
+        self.received_bytes += full - budget;
+        last
     }
 
-    /// One step of the applier.
+    /// Runs the applier for one tick. It commits at most two transactions, however small they are.
     pub(crate) fn apply(&mut self) {
         if !self.answers() || !self.channel.as_ref().is_some_and(|channel| channel.sql) {
             return;
         }
-        if let Some(tx) = self.relay.pop_front()
-            && !self.executed.all.contains(&tx)
-        {
-            self.log.push(tx);
-            self.execute(tx);
+        let full = per_tick(self.speeds.applier);
+        let mut budget = full;
+        for _ in 0..2 {
+            let Some(&tx) = self.relay.front() else { break };
+            if !self.executed.all.contains(&tx) {
+                if !advance(&mut self.applied, tx.bytes, &mut budget) {
+                    break;
+                }
+                self.log.push(tx);
+                self.execute(tx);
+            }
+            self.relay.pop_front();
         }
+        self.applied_bytes += full - budget;
     }
 
     pub(crate) fn kill(&mut self) {
         self.up = false;
         self.frozen = false;
+        // Crash recovery rolls back what is not in the binary log, and its GTIDs are used again.
+        if let Some(first) = self.waiting.iter().find(|waiting| waiting.at.is_none()) {
+            self.next = first.tx.number - 1;
+        }
         self.waiting.clear();
+        (self.flushed, self.applied, self.binlog_bytes) = (0, 0, 0);
     }
 
     /// Simulates a power failure that leaves only `kept` unapplied transactions in the relay log. Applied transactions
@@ -287,6 +388,7 @@ impl Mysqld {
             connected: false,
             acknowledges,
             position,
+            partial: 0,
             first_arrival: 0,
             readmit: None,
             user: user.to_owned(),
@@ -311,7 +413,7 @@ impl Mysqld {
             uptime: None,
             persisted_read_only: true,
             executed: self.executed.gtids(),
-            committing: GtidSet::new(),
+            committing: to_gtids(&self.awaiting_acknowledgement().collect()),
             channel: self.channel.as_ref().map(|channel| Channel {
                 source: address(channel.source),
                 user: channel.user.clone(),
@@ -319,8 +421,8 @@ impl Mysqld {
                 io: io(channel),
                 sql_running: channel.sql,
                 retrieved: self.retrieved.gtids(),
-                read_position: 0,
-                row_operations: 0,
+                read_position: self.received_bytes,
+                row_operations: if self.relay.is_empty() { 0 } else { self.applied_bytes / ROW_BYTES },
                 auto_position: true,
                 delay: Duration::ZERO,
                 filters: vec![],

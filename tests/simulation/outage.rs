@@ -122,7 +122,7 @@ impl World {
         assert_eq!(topology.epoch, 1, "a role has changed");
         let primary = &self.servers[0];
         assert!(primary.accepts(), "the primary takes no writes");
-        let oldest = primary.waiting.iter().map(|waiting| self.t - waiting.tx.2).max();
+        let oldest = primary.waiting.iter().map(|waiting| self.t - waiting.tx.time).max();
         assert!(oldest.is_none_or(|age| age < PROMPT + MOMENT), "a commit waits for {oldest:?} ms");
     }
 }

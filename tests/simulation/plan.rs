@@ -5,6 +5,7 @@ use std::time::Duration;
 use mysql_ha_agent::model::records::{DurabilityMode, Mode};
 use support::rng::Rng;
 
+use super::throughput::Speeds;
 use super::zones::ZONES;
 
 /// An index below `end`.
@@ -34,6 +35,10 @@ pub(crate) struct Plan {
     pub(crate) accounts: Accounts,
     /// Adds long outages of hosts or agents.
     pub(crate) absences: bool,
+    /// Clients also commit transactions that take up to seconds to write, transfer and apply.
+    pub(crate) large_transactions: bool,
+    /// Every server's initial speeds.
+    pub(crate) speeds: Speeds,
 }
 
 /// How replication accounts are assigned.
@@ -69,6 +74,8 @@ impl Plan {
             quiet: false,
             accounts: Accounts::Unknown,
             absences: false,
+            large_transactions: false,
+            speeds: Speeds::FAST,
         }
     }
 
@@ -126,6 +133,8 @@ impl Plan {
             quiet,
             accounts,
             absences,
+            large_transactions: chance.percent(35),
+            speeds: Speeds::random(chance),
         }
     }
 
@@ -147,7 +156,7 @@ impl Plan {
     pub(crate) fn text(&self) -> String {
         let manual = self.modes.iter().filter(|mode| **mode == Mode::Manual).count();
         format!(
-            "{} hosts, {:?}, k = {}, max_lag {:?}, cooldown {:?}, {manual} manual, guards: {}, --allow-data-loss: {}, more faults: {}, rooms: {:?}, quiet: {}, accounts: {:?}",
+            "{} hosts, {:?}, k = {}, max_lag {:?}, cooldown {:?}, {manual} manual, guards: {}, --allow-data-loss: {}, more faults: {}, rooms: {:?}, quiet: {}, accounts: {:?}, large transactions: {}, {:?}",
             self.hosts,
             self.durability,
             self.k,
@@ -158,7 +167,9 @@ impl Plan {
             self.more_faults,
             self.zones,
             self.quiet,
-            self.accounts
+            self.accounts,
+            self.large_transactions,
+            self.speeds
         )
     }
 }

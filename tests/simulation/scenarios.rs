@@ -8,8 +8,10 @@ use mysql_ha_agent::model::records::{DurabilityMode, Progress};
 use mysql_ha_agent::model::server::Health;
 
 use super::disk::DiskFault;
+use super::mysqld::Tx;
 use super::plan::Plan;
 use super::script::run;
+use super::throughput::MB;
 use super::world::World;
 
 const DB1: usize = 0;
@@ -311,5 +313,105 @@ fn transactions_in_the_floor_do_not_exclude_their_claimant() {
         w.reconnect(DB3);
         w.run_until("db3 is the primary", |w| w.primary() == Some(DB3));
         assert_eq!(w.epoch(), 4);
+    });
+}
+
+fn commit_megabytes(w: &mut World, megabytes: u64) -> Tx {
+    w.servers[DB1].commit_bytes(w.t, true, megabytes * MB).expect("db1 is writable").0
+}
+
+fn db1_keeps_its_role(w: &World) -> bool {
+    w.epoch() == 1 && w.primary() == Some(DB1) && w.servers[DB1].accepts() && w.servers[DB1].incarnation == 1
+}
+
+fn is_degraded(w: &World) -> bool {
+    w.topology().unwrap().durability.degraded
+}
+
+/// Returns whether the agent reports a reason against promoting its server.
+fn is_ineligible(w: &World, i: usize) -> bool {
+    !w.agents[i].decision.as_ref().unwrap().ineligible.is_empty()
+}
+
+/// The write and the sync each take longer than `heartbeat.stall_timeout`. No counter moves during the sync.
+#[test]
+fn large_commit_causes_no_fence_or_role_change() {
+    run(lossless, |w| {
+        (w.servers[DB1].speeds.disk, w.servers[DB2].speeds.link) = (12, 1_000);
+        let tx = commit_megabytes(w, 400);
+        let executed = w.servers[DB1].executed.all.len();
+        w.run_for(1_000);
+        w.assert_for(65_000, "db1 is a slow primary", |w| {
+            db1_keeps_its_role(w) && matches!(w.agents[DB1].server.health, Health::Slow { .. })
+        });
+        assert!(w.servers[DB1].executed.all.len() <= executed + 1, "later commits wait");
+        w.assert_for(3_000, "db1 is a lossless primary", |w| db1_keeps_its_role(w) && !is_degraded(w));
+        assert!(w.servers[DB1].executed.all.contains(&tx));
+    });
+}
+
+/// Unlike a large commit, this wait shows no progress.
+#[test]
+fn hung_disk_causes_a_failover_after_the_stall_timeout() {
+    run(lossless, |w| {
+        w.servers[DB1].speeds.disk = 0;
+        w.assert_for(29_000, "db1 is the primary", db1_keeps_its_role);
+        w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+        w.servers[DB1].speeds = w.plan.speeds;
+    });
+}
+
+/// The documented limit in `docs/failure-detection.md#limits`.
+#[test]
+fn slow_transfer_degrades_the_cluster_without_a_role_change() {
+    run(lossless, |w| {
+        (w.servers[DB2].speeds.link, w.servers[DB3].speeds.link) = (5, 5);
+        let tx = commit_megabytes(w, 40);
+        w.assert_for(6_000, "db1 is the primary", db1_keeps_its_role);
+        assert!(is_degraded(w) && w.servers[DB1].executed.all.contains(&tx) && !w.servers[DB2].has_received(tx));
+        w.assert_for(10_000, "db1 is the primary", db1_keeps_its_role);
+        assert!(!is_degraded(w));
+    });
+}
+
+/// db2 applies one transaction, and db3 receives it, for longer than a replica may stall.
+#[test]
+fn replicas_that_work_on_a_large_transaction_stay_eligible() {
+    run(lossless, |w| {
+        (w.servers[DB2].speeds.applier, w.servers[DB3].speeds.link) = (1, 1);
+        let tx = commit_megabytes(w, 40);
+        w.assert_for(35_000, "both replicas are eligible", |w| !is_ineligible(w, DB2) && !is_ineligible(w, DB3));
+        assert!(w.servers[DB2].relay.contains(&tx) && !w.servers[DB3].has_received(tx));
+    });
+}
+
+/// The backlog takes longer to apply than `failover.catch_up_timeout`.
+#[test]
+fn failover_with_a_relay_log_backlog_loses_nothing() {
+    run(lossless, |w| {
+        (w.servers[DB2].speeds.applier, w.servers[DB3].speeds.applier) = (5, 5);
+        let tx = commit_megabytes(w, 60);
+        w.run_for(2_500);
+        let acknowledged = w.servers[DB1].executed.gtids();
+        assert!(w.servers[DB1].executed.all.contains(&tx));
+        assert!([DB2, DB3].iter().all(|i| w.servers[*i].relay.len() > 5));
+        w.crash_mysqld(DB1);
+        w.assert_for(8_000, "no server is writable", |w| !w.servers.iter().any(|server| server.accepts()));
+        w.run_until("another server is the primary", |w| w.epoch() > 1 && w.primary().is_some());
+        assert!(w.servers[w.primary().unwrap()].executed.gtids().contains(&acknowledged));
+    });
+}
+
+/// db2 has no backlog and would be ready sooner, but only db3 has received the acknowledged transaction.
+#[test]
+fn failover_keeps_a_large_transaction_that_one_replica_received() {
+    run(lossless, |w| {
+        (w.servers[DB2].speeds.link, w.servers[DB3].speeds.applier) = (5, 5);
+        let tx = commit_megabytes(w, 40);
+        w.run_until("the commit has returned", |w| w.servers[DB1].executed.all.contains(&tx));
+        w.crash_mysqld(DB1);
+        assert!(!w.servers[DB2].has_received(tx) && w.servers[DB3].relay.contains(&tx));
+        w.run_until("another server is the primary", |w| w.epoch() > 1 && w.primary().is_some());
+        assert!(w.servers[w.primary().unwrap()].executed.all.contains(&tx));
     });
 }

@@ -23,7 +23,7 @@ use super::power::Power;
 use super::zones::ZoneFailures;
 
 /// One tick, milliseconds.
-const TICK: u64 = 10;
+pub(crate) const TICK: u64 = 10;
 /// The time at which fault injection stops.
 pub(crate) const TROUBLE: u64 = 25_000;
 /// The time by which the cluster must have recovered.
@@ -73,6 +73,7 @@ pub(crate) struct World {
     pub(crate) next_fault: u64,
     pub(crate) next_other_fault: u64,
     pub(crate) next_absence: u64,
+    pub(crate) next_large_transaction: u64,
     /// The number of evictions.
     pub(crate) evicted: u64,
     /// Two hosts that are partitioned from each other, and when that ends.
@@ -132,7 +133,10 @@ impl World {
             fetch_time: if seed.is_multiple_of(3) { 3000 } else { 0 },
             power: (story == FaultScenario::Power).then(|| Power::new(seed)),
             calm: story == FaultScenario::Calm,
-            servers: ids.clone().map(|id| Mysqld::new(id, plan.acknowledgements(), plan.account(id))).collect(),
+            servers: ids
+                .clone()
+                .map(|id| Mysqld::new(id, plan.acknowledgements(), plan.account(id), plan.speeds))
+                .collect(),
             agents: ids.clone().map(|id| Agent::new(id, 1, 1, &plan, 0)).collect(),
             guards: ids.map(|_| Guard::new(plan.guards, GuardReport::default(), 0)).collect(),
             hosts,
@@ -140,6 +144,7 @@ impl World {
             next_fault: chance.between(5_000, 8_000),
             next_other_fault: more.between(5_000, 8_000),
             next_absence: 4_000,
+            next_large_transaction: 4_000,
             evicted: 0,
             apart: None,
             operations: 0,
@@ -231,6 +236,8 @@ impl World {
     fn run_components(&mut self) {
         self.come_back();
         self.clients();
+        self.large_transactions();
+        self.flush_binary_logs();
         self.replicate();
         for i in 0..self.plan.hosts {
             if self.agents[i].works() && self.hosts[i].up {
@@ -267,7 +274,6 @@ impl World {
             let applies = (!self.servers[i].slow || self.chance.percent(15)) && !self.servers[i].stalled;
             if applies {
                 self.servers[i].apply();
-                self.servers[i].apply();
             }
             let Some(channel) = &self.servers[i].channel else { continue };
             let (source, io) = (channel.source, channel.io);
@@ -280,24 +286,13 @@ impl World {
                 continue;
             }
             let channel = self.servers[i].channel.as_mut().unwrap();
+            channel.connected = true;
             if self.t < channel.first_arrival {
-                channel.connected = true;
                 continue;
             }
-            let from = channel.position;
-            let news: Vec<Tx> = self.servers[source].log.iter().skip(from).take(20).copied().collect();
-            let upto = from + news.len();
-            let mut received = None;
-            for (at, tx) in news.into_iter().enumerate() {
-                if !self.servers[i].has_received(tx) {
-                    self.servers[i].receive(tx);
-                    received = Some(from + at);
-                }
-            }
-            let channel = self.servers[i].channel.as_mut().unwrap();
-            (channel.position, channel.connected) = (upto, true);
-            let acknowledges = channel.acknowledges;
-            if let Some(position) = received.filter(|_| acknowledges) {
+            let (from, acknowledges) = (channel.position, channel.acknowledges);
+            let next: Vec<Tx> = self.servers[source].log.iter().skip(from).take(20).copied().collect();
+            if let Some(position) = self.servers[i].receive(&next).filter(|_| acknowledges) {
                 self.acknowledges_within(i, source);
                 for tx in self.servers[source].acknowledged(i, position) {
                     self.acknowledge(source, tx);
@@ -314,6 +309,7 @@ impl World {
         let channel = self.servers[i].channel.as_mut().unwrap();
         if channel.readmit != Some(incarnation) {
             channel.readmit = (!refused).then_some(incarnation);
+            channel.partial = 0;
         }
         channel.readmit.is_some()
     }
