@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use mysql_ha_agent::zookeeper::archive::MAX_INCIDENTS;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed, two_leases_pass};
-use support::{WriterOptions, binary, Cluster, Kind, run, wait_for};
+use support::{Cluster, Kind, WriterOptions, binary, run, wait_for};
 use zookeeper_client::{Acls, CreateMode};
 
 /// a1: a killed agent that restarts in time takes over its lease. No role changes and no write fails.

@@ -98,6 +98,8 @@ pub(crate) struct Agent {
     pub(crate) last_fence: Option<u64>,
     /// The deadline last written to the lease file.
     pub(crate) mirrored: Option<Moment>,
+    /// When the running `pre_promote` hook exits.
+    pub(crate) hook_exits: Option<u64>,
 }
 
 impl Agent {
@@ -130,8 +132,8 @@ impl Agent {
             failsafe: true,
             degrade: Policy { period: ms(400), news: ms(400), times: Some(5) },
             rejoin: Default::default(),
-            service_unit: None,
-            pre_promote: false,
+            service_unit: plan.service_unit.then(|| "mysql.service".into()),
+            pre_promote: plan.hook.is_some(),
             managed: false,
         };
         let keeper = Keeper::new(own.name.clone(), own.instance.clone(), own.cluster.clone());
@@ -179,6 +181,7 @@ impl Agent {
             fencing: None,
             last_fence: None,
             mirrored: None,
+            hook_exits: None,
         }
     }
 
@@ -211,6 +214,9 @@ impl World {
         self.renew(i);
         self.watch_server(i);
         self.fencer(i);
+        self.watch_unit(i);
+        self.watch_rejoin(i);
+        self.poll_hook(i);
         self.act(i);
         self.decide(i);
         self.mirror(i);
@@ -265,12 +271,9 @@ impl World {
         let agent = &mut self.agents[i];
         match command {
             Command::Exit(why) => panic!("agent {i} refuses: {why}"),
-            // The simulated operator never requests a rejoin.
-            Command::FinishRejoin(ended) => panic!("agent {i} ends a rejoin: {ended:?}"),
-            // No `hooks.pre_promote` here.
-            Command::RunHook(occasion) => panic!("agent {i} asks a hook for {occasion}"),
-            // `mysql.service_unit` is not set. The simulation restarts mysqld itself.
-            Command::StartUnit => panic!("agent {i} starts a unit"),
+            Command::FinishRejoin(result) => self.finish_rejoin(i, result),
+            Command::RunHook(occasion) => self.ask_hook(i, occasion),
+            Command::StartUnit => self.start_unit(i),
             Command::Fence(reason) => self.start_fence(i, reason),
             Command::Mysql { id, action, after } => self.start_action(i, id, action, after),
             Command::Archive(write) => agent.notes.push(write),

@@ -22,6 +22,12 @@ enum Done {
     Failed(String),
 }
 
+impl From<Result<(), String>> for Done {
+    fn from(result: Result<(), String>) -> Self {
+        result.map_or_else(Self::Failed, |()| Self::Yes)
+    }
+}
+
 fn host_of(at: &str) -> usize {
     (0..9).find(|host| address(*host) == at).unwrap()
 }
@@ -247,10 +253,9 @@ impl World {
                 self.servers[i].locked.retain(|_, of| of != member);
                 Done::Yes
             }
-            // Only the live tests cover cloning.
-            MysqlAction::Clone(_) | MysqlAction::EndCopy | MysqlAction::ForgetCopied { .. } => {
-                panic!("server {i} is rebuilt: {action:?}")
-            }
+            MysqlAction::Clone(params) => self.start_clone(i, params).into(),
+            MysqlAction::EndCopy => self.cancel_clone(i).into(),
+            MysqlAction::ForgetCopied { operation } => self.clean_up_clone(i, operation).into(),
             // These need replication errors or binary log contents, which are not simulated.
             MysqlAction::FindLocked | MysqlAction::GiveHeartbeats { .. } | MysqlAction::ReconcileNoOps { .. } => {
                 panic!("server {i}: {action:?}")

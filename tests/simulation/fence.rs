@@ -2,6 +2,7 @@
 
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::time::Moment;
+use mysql_ha_agent::model::unit::Terminator;
 
 use super::agent::BUDGET;
 use super::world::World;
@@ -60,7 +61,7 @@ impl World {
             return EscalationResult::NotYet;
         }
         self.say(i, "fence: SIGKILL".into());
-        self.kill_mysqld(i);
+        self.terminate_mysqld(i, Terminator::Fence);
         EscalationResult::Done
     }
 

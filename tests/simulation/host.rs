@@ -2,9 +2,13 @@
 
 use mysql_ha_agent::core::fencing::guard;
 use mysql_ha_agent::core::fencing::tracking::GuardReport;
+
+use mysql_ha_agent::model::rejoin::{CloneRecord, RejoinRequest};
+use mysql_ha_agent::model::unit::Termination;
 use support::rng::Rng;
 
 use super::disk::Disk;
+use super::hooks::Hook;
 
 /// The time at which each failed component recovers.
 #[derive(Default)]
@@ -57,10 +61,15 @@ pub(crate) struct Host {
     pub(crate) back: Back,
     /// When mysqld last resumed.
     pub(crate) thawed: u64,
+    pub(crate) hook: Option<Hook>,
+    /// Persisted in `state_dir`: the mysqld that a fence or clone ended, the `rejoin` request and an unfinished clone.
+    pub(crate) termination: Option<Termination>,
+    pub(crate) rejoin: Option<RejoinRequest>,
+    pub(crate) clone_record: Option<CloneRecord>,
 }
 
 impl Host {
-    pub(crate) fn new(chance: &mut Rng) -> Self {
+    pub(crate) fn new(chance: &mut Rng, hook: Option<Hook>) -> Self {
         Self {
             up: true,
             zookeeper_cut: false,
@@ -77,6 +86,10 @@ impl Host {
             instances: 1,
             back: Back::default(),
             thawed: 0,
+            hook,
+            termination: None,
+            rejoin: None,
+            clone_record: None,
         }
     }
 }

@@ -122,6 +122,15 @@ impl World {
         assert!(counts || member, "db{} acknowledges and is not in S: {:?}", by + 1, durability.sync);
     }
 
+    /// Asserts that a clone drops the data of neither the primary nor a replica that the sync set relies on.
+    pub(crate) fn assert_data_is_dispensable(&self, i: usize) {
+        assert_ne!(self.primary(), Some(i), "a clone drops the primary's data");
+        let durability = &self.topology().unwrap().durability;
+        let is_strict = durability.mode == DurabilityMode::Lossless && !durability.degraded;
+        let is_member = durability.sync.iter().any(|name| host_of(name) == i);
+        assert!(!(is_strict && is_member), "a clone drops the data of db{}, which is in the sync set", i + 1);
+    }
+
     fn count_evicted(&mut self) {
         let Some(durability) = self.topology().map(|topology| &topology.durability) else { return };
         let left = |name: &&String| !durability.sync.contains(name) && durability.evicted.contains_key(*name);

@@ -15,6 +15,7 @@
 
 mod agent;
 mod client;
+mod clone;
 mod disk;
 mod ensemble;
 mod executor;
@@ -22,6 +23,7 @@ mod faults;
 mod fence;
 mod files;
 mod guard;
+mod hooks;
 mod host;
 mod invariants;
 mod lease;
@@ -33,6 +35,7 @@ mod power;
 mod scenarios;
 mod script;
 mod throughput;
+mod unit;
 mod world;
 mod zones;
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use mysql_ha_agent::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
 use mysql_ha_agent::model::gtid::GtidSet;
 
+use super::clone::CloneJob;
 use super::throughput::{SMALL, Speeds, advance, per_tick};
 
 /// The size of a row, for counting the applier's row operations.
@@ -136,6 +137,7 @@ pub(crate) struct Mysqld {
     pub(crate) binlog_bytes: u64,
     pub(crate) received_bytes: u64,
     applied_bytes: u64,
+    pub(crate) clone_job: Option<CloneJob>,
 }
 
 impl Mysqld {
@@ -180,6 +182,7 @@ impl Mysqld {
             binlog_bytes: 0,
             received_bytes: 0,
             applied_bytes: 0,
+            clone_job: None,
         }
     }
 
@@ -337,6 +340,29 @@ impl Mysqld {
         }
         self.waiting.clear();
         (self.flushed, self.applied, self.binlog_bytes) = (0, 0, 0);
+        if let Some(job) = &mut self.clone_job {
+            job.status.running = false;
+        }
+    }
+
+    /// Drops all data and logs, as a clone does first.
+    pub(crate) fn drop_data(&mut self) {
+        (self.log, self.executed, self.newest) = (vec![], Set::default(), None);
+        (self.relay, self.retrieved, self.applied) = (VecDeque::new(), Set::default(), 0);
+        (self.channel, self.replica_enabled, self.acknowledgements) = (None, false, 0);
+    }
+
+    /// Takes over a donor's executed transactions and its channel, for the next start.
+    pub(crate) fn copy_data(&mut self, donor: &Self) {
+        self.log = donor.log.iter().filter(|tx| donor.executed.all.contains(tx)).copied().collect();
+        if let Some(channel) = &donor.channel {
+            self.point_at(channel.source, &channel.user);
+        }
+    }
+
+    /// Returns `ServerFacts::incarnation`.
+    pub(crate) fn incarnation_id(&self, boot: u32) -> String {
+        format!("boot{boot}/{}", self.incarnation)
     }
 
     /// Simulates a power failure that leaves only `kept` unapplied transactions in the relay log. Applied transactions
@@ -438,7 +464,7 @@ impl Mysqld {
             heartbeat_not_logged: None,
             global_filters: vec![],
             replicas: vec![],
-            incarnation: format!("boot{boot}/{}", self.incarnation),
+            incarnation: self.incarnation_id(boot),
             relay_log_recovery: false,
             synced_commits: true,
             files: None,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use mysql_ha_agent::model::records::{DurabilityMode, Mode};
 use support::rng::Rng;
 
+use super::hooks::Hook;
 use super::throughput::Speeds;
 use super::zones::ZONES;
 
@@ -39,6 +40,10 @@ pub(crate) struct Plan {
     pub(crate) large_transactions: bool,
     /// Every server's initial speeds.
     pub(crate) speeds: Speeds,
+    /// Every host's initial `hooks.pre_promote`.
+    pub(crate) hook: Option<Hook>,
+    /// `mysql.service_unit` is set, and only the agent starts a mysqld that a fence or a clone has ended.
+    pub(crate) service_unit: bool,
 }
 
 /// How replication accounts are assigned.
@@ -76,6 +81,8 @@ impl Plan {
             absences: false,
             large_transactions: false,
             speeds: Speeds::FAST,
+            hook: None,
+            service_unit: false,
         }
     }
 
@@ -135,6 +142,8 @@ impl Plan {
             absences,
             large_transactions: chance.percent(35),
             speeds: Speeds::random(chance),
+            hook: chance.percent(15).then(|| Hook { takes: chance.between(10, 1_500), vetoes: false }),
+            service_unit: false,
         }
     }
 
@@ -156,7 +165,7 @@ impl Plan {
     pub(crate) fn text(&self) -> String {
         let manual = self.modes.iter().filter(|mode| **mode == Mode::Manual).count();
         format!(
-            "{} hosts, {:?}, k = {}, max_lag {:?}, cooldown {:?}, {manual} manual, guards: {}, --allow-data-loss: {}, more faults: {}, rooms: {:?}, quiet: {}, accounts: {:?}, large transactions: {}, {:?}",
+            "{} hosts, {:?}, k = {}, max_lag {:?}, cooldown {:?}, {manual} manual, guards: {}, --allow-data-loss: {}, more faults: {}, rooms: {:?}, quiet: {}, accounts: {:?}, large transactions: {}, {:?}, hook: {:?}",
             self.hosts,
             self.durability,
             self.k,
@@ -169,7 +178,8 @@ impl Plan {
             self.quiet,
             self.accounts,
             self.large_transactions,
-            self.speeds
+            self.speeds,
+            self.hook
         )
     }
 }

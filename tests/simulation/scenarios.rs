@@ -8,6 +8,7 @@ use mysql_ha_agent::model::records::{DurabilityMode, Progress};
 use mysql_ha_agent::model::server::Health;
 
 use super::disk::DiskFault;
+use super::hooks::Hook;
 use super::mysqld::Tx;
 use super::plan::Plan;
 use super::script::run;
@@ -413,5 +414,137 @@ fn failover_keeps_a_large_transaction_that_one_replica_received() {
         assert!(!w.servers[DB2].has_received(tx) && w.servers[DB3].relay.contains(&tx));
         w.run_until("another server is the primary", |w| w.epoch() > 1 && w.primary().is_some());
         assert!(w.servers[w.primary().unwrap()].executed.all.contains(&tx));
+    });
+}
+
+fn with_hook(takes: u64) -> Plan {
+    Plan { hook: Some(Hook { takes, vetoes: false }), ..lossless() }
+}
+
+fn with_service_unit() -> Plan {
+    Plan { service_unit: true, ..lossless() }
+}
+
+fn run_until_hook_starts(w: &mut World) -> usize {
+    let running = |w: &World| w.agents.iter().position(|agent| agent.hook_exits.is_some());
+    w.run_until("a pre_promote hook runs", |w| running(w).is_some());
+    running(w).unwrap()
+}
+
+#[test]
+fn pre_promote_veto_lets_the_other_candidate_win() {
+    run(
+        || with_hook(100),
+        |w| {
+            w.crash_mysqld(DB1);
+            let leader = run_until_hook_starts(w);
+            w.hosts[leader].hook.as_mut().unwrap().vetoes = true;
+            w.run_until("a claim is applied", |w| w.epoch() == 2);
+            assert_eq!(w.master(), Some(other_replica(leader)));
+        },
+    );
+}
+
+#[test]
+fn election_waits_for_a_slow_pre_promote_hook() {
+    run(
+        || with_hook(4_000),
+        |w| {
+            w.crash_mysqld(DB1);
+            let leader = run_until_hook_starts(w);
+            w.assert_for(3_900, "no claim is applied", |w| w.epoch() == 1);
+            w.run_for(1_000);
+            assert_eq!(w.primary(), Some(leader));
+        },
+    );
+}
+
+#[test]
+fn pre_promote_veto_refuses_a_switchover_without_downtime() {
+    run(
+        || with_hook(1_000),
+        |w| {
+            w.hosts[DB2].hook.as_mut().unwrap().vetoes = true;
+            w.ask_for_a_switch(DB2);
+            w.assert_for(2_000, "db1 is the primary", db1_keeps_its_role);
+            assert_eq!(w.switchover_progress(), Some(Progress::Refused));
+        },
+    );
+}
+
+/// Isolates db1 with a commit that waits for an acknowledgement, so that its fence must kill mysqld. Crash recovery
+/// later makes that commit an errant transaction.
+fn fail_over_from_a_killed_primary(w: &mut World) -> Tx {
+    w.isolate(DB1);
+    let (tx, _) = w.servers[DB1].commit(w.t, true).expect("db1 is writable");
+    w.run_until("the fence has killed mysqld", |w| !w.servers[DB1].up);
+    w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+    tx
+}
+
+#[test]
+fn agent_starts_the_unit_after_its_fence_killed_mysqld() {
+    run(with_service_unit, |w| {
+        fail_over_from_a_killed_primary(w);
+        w.assert_for(8_000, "mysqld stays down without ZooKeeper", |w| !w.servers[DB1].up);
+        w.reconnect(DB1);
+        w.assert_for(4_000, "systemd gets time to restart mysqld", |w| !w.servers[DB1].up);
+        w.run_until("mysqld runs", |w| w.servers[DB1].up);
+        w.assert_for(1_000, "db1 is read-only", |w| w.servers[DB1].super_read_only);
+    });
+}
+
+/// Returns the errant transaction and the donor, once a clone of the diverged db1 is running.
+fn start_to_rebuild_db1(w: &mut World) -> (Tx, usize) {
+    let errant = fail_over_from_a_killed_primary(w);
+    w.reconnect(DB1);
+    w.run_until("db1 reports errant transactions", |w| w.is_diverged(DB1));
+    assert!(w.servers[DB1].executed.all.contains(&errant));
+    w.request_rejoin(DB1, true);
+    w.run_until("the clone runs", |w| w.servers[DB1].clone_job.is_some());
+    (errant, w.servers[DB1].clone_job.as_ref().unwrap().donor)
+}
+
+fn finish_rebuilding_db1(w: &mut World, errant: Tx) {
+    w.run_until("the rejoin has ended", |w| w.agents[DB1].server.rejoined.is_some());
+    assert!(w.agents[DB1].server.rejoined.as_ref().unwrap().done);
+    assert!(!w.is_diverged(DB1) && !w.servers[DB1].has_received(errant));
+    assert_eq!((w.epoch(), w.source(DB1)), (2, w.primary()));
+}
+
+/// mysqld exits at the end of the clone, so the agent must also start the unit.
+#[test]
+fn diverged_server_is_rebuilt_by_a_clone() {
+    run(with_service_unit, |w| {
+        let (errant, donor) = start_to_rebuild_db1(w);
+        assert_eq!(donor, other_replica(w.primary().unwrap()));
+        finish_rebuilding_db1(w, errant);
+        w.run_until("db1 is in the sync set", |w| w.topology().unwrap().durability.counts_on("db1"));
+    });
+}
+
+#[test]
+fn clone_continues_across_an_agent_restart() {
+    run(lossless, |w| {
+        let (errant, _) = start_to_rebuild_db1(w);
+        let began = |w: &World| w.servers[DB1].clone_job.as_ref().unwrap().status.began.clone();
+        let first = began(w);
+        w.crash_agent(DB1);
+        w.run_for(300);
+        w.restart_agent(DB1);
+        finish_rebuilding_db1(w, errant);
+        assert_eq!(began(w), first);
+    });
+}
+
+#[test]
+fn clone_from_a_lost_donor_is_cancelled_and_repeated() {
+    run(lossless, |w| {
+        let (errant, donor) = start_to_rebuild_db1(w);
+        w.cut_power(donor);
+        w.run_until("the clone is cancelled", |w| !w.servers[DB1].clone_job.as_ref().unwrap().status.running);
+        w.assert_for(4_000, "the empty server does not replicate", |w| w.source(DB1).is_none());
+        finish_rebuilding_db1(w, errant);
+        assert_eq!(w.servers[DB1].clone_job.as_ref().map(|job| job.donor), w.primary());
     });
 }

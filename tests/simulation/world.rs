@@ -106,7 +106,7 @@ impl World {
             FaultScenario::Power => Plan::lossless(&mut more),
             FaultScenario::Absent => Plan::absences(&mut more),
         };
-        let hosts: Vec<Host> = (0..plan.hosts).map(|_| Host::new(&mut chance)).collect();
+        let hosts: Vec<Host> = (0..plan.hosts).map(|_| Host::new(&mut chance, plan.hook)).collect();
         plan.cooldown = Duration::from_secs(if chance.percent(20) { 4 } else { 0 });
         Self::assemble(seed, story, plan, hosts, chance, more)
     }
@@ -114,7 +114,7 @@ impl World {
     /// Creates a world for a script. The seed selects only latencies, clock drift and client writes.
     pub(crate) fn scripted(seed: u64, plan: Plan) -> Self {
         let mut chance = Rng::new(seed);
-        let hosts = (0..plan.hosts).map(|_| Host::new(&mut chance)).collect();
+        let hosts = (0..plan.hosts).map(|_| Host::new(&mut chance, plan.hook)).collect();
         let mut world = Self::assemble(seed, FaultScenario::Mixed, plan, hosts, chance, Rng::new(!seed));
         (world.purged, world.fetch_time, world.outages.account_refused) = (None, 0, false);
         world
@@ -239,6 +239,7 @@ impl World {
         self.large_transactions();
         self.flush_binary_logs();
         self.replicate();
+        self.transfer_clones();
         for i in 0..self.plan.hosts {
             if self.agents[i].works() && self.hosts[i].up {
                 self.agent(i);
