@@ -410,8 +410,11 @@ impl World {
         if let Some((_, at)) = &mut server.facts {
             *at = (*at).min(sent - Duration::from_nanos(1));
         }
-        let fence_report =
-            self.hosts[i].told.fence_report.clone().filter(|_| facts.super_read_only && server.fenced.is_none());
+        let fence_report = self.hosts[i]
+            .guard_report
+            .fence_report
+            .clone()
+            .filter(|_| facts.super_read_only && server.fenced.is_none());
         ReadBack { sent, facts: Some(facts), fence_report }
     }
 

@@ -127,7 +127,7 @@ impl World {
                 if !self.reaches(i, primary) || !self.servers[primary].answers() {
                     return Done::Failed("cannot connect".into());
                 }
-                let extra = self.beyond(i, primary, server_uuid, &GtidSet::new());
+                let extra = self.errant_gtids(i, primary, server_uuid, &GtidSet::new());
                 if extra.is_empty() { Done::Yes } else { Done::Diverged(extra) }
             }
             MysqlAction::FollowTarget { address, server_uuid, final_set, acknowledge } => {
@@ -293,8 +293,8 @@ impl World {
     }
 
     /// Returns the server's errant GTIDs relative to `primary`, as `mysql::follow` does.
-    fn beyond(&self, i: usize, primary: usize, server_uuid: &str, promised: &GtidSet) -> GtidSet {
-        let mut own = self.servers[i].received().subtract(promised);
+    fn errant_gtids(&self, i: usize, primary: usize, server_uuid: &str, final_set: &GtidSet) -> GtidSet {
+        let mut own = self.servers[i].received().subtract(final_set);
         if self.servers[i].channel.as_ref().is_some_and(|channel| channel.source == primary) {
             own = own.subtract(&format!("{server_uuid}:1-9999999").parse().unwrap());
         }
@@ -312,7 +312,7 @@ impl World {
         true
     }
 
-    fn follow(&mut self, i: usize, primary: usize, server_uuid: &str, promised: &GtidSet, acknowledge: bool) -> Done {
+    fn follow(&mut self, i: usize, primary: usize, server_uuid: &str, final_set: &GtidSet, acknowledge: bool) -> Done {
         assert_eq!(uuid(primary), server_uuid);
         if self.agents[i].doing.as_ref().unwrap().half_way {
             let server = &mut self.servers[i];
@@ -330,7 +330,7 @@ impl World {
         }
         let server = &mut self.servers[i];
         (server.super_read_only, server.offline, server.closing) = (true, false, false);
-        let extra = self.beyond(i, primary, server_uuid, promised);
+        let extra = self.errant_gtids(i, primary, server_uuid, final_set);
         if !extra.is_empty() {
             return Done::Diverged(extra);
         }

@@ -9,17 +9,17 @@ use mysql_ha_agent::model::view::LocalLease;
 use super::agent::Agent;
 use super::guard::Guard;
 use super::plan::below;
-use super::world::{TROUBLE, World};
+use super::world::{FAULTS_END, World};
 
 impl World {
-    pub(crate) fn trouble(&mut self) {
-        self.operator_watches();
+    pub(crate) fn inject_faults(&mut self) {
+        self.promote_manually();
         if !self.plan.quiet {
-            self.edit_files(self.t >= TROUBLE);
+            self.edit_files(self.t >= FAULTS_END);
         }
-        if self.t >= TROUBLE {
+        if self.t >= FAULTS_END {
             if self.faults || std::mem::take(&mut self.plan.quiet) {
-                self.no_more_trouble();
+                self.end_faults();
             }
             return;
         }
@@ -50,12 +50,12 @@ impl World {
         self.power_fails();
     }
 
-    pub(crate) fn no_more_trouble(&mut self) {
+    pub(crate) fn end_faults(&mut self) {
         self.say(0, "--- no more faults".into());
         self.faults = false;
         let soon = self.t + 10;
         for host in &mut self.hosts {
-            host.back.hurry(soon);
+            host.back.expedite(soon);
             host.manually_fenced = false;
             host.disk.fault = None;
         }
@@ -221,7 +221,7 @@ impl World {
         self.guards[i].alive = false;
         let host = &mut self.hosts[i];
         host.up = false;
-        (host.lease_file, host.disk.journal, host.told) = (None, None, GuardReport::default());
+        (host.lease_file, host.disk.journal, host.guard_report) = (None, None, GuardReport::default());
         host.back.host = Some(until);
         (host.back.agent, host.back.guard, host.back.mysqld) = (None, None, None);
         if let Some(power) = &mut self.power {
@@ -230,7 +230,7 @@ impl World {
         }
     }
 
-    pub(crate) fn come_back(&mut self) {
+    pub(crate) fn recover_components(&mut self) {
         let t = self.t;
         if self.apart.is_some_and(|(.., until)| until <= t) {
             self.apart = None;
@@ -258,7 +258,7 @@ impl World {
                 self.say(i, "--- agent starts".into());
             }
             if due(&mut self.hosts[i].back.guard) && !self.guards[i].alive {
-                self.guards[i] = Guard::new(true, self.hosts[i].told.clone(), t);
+                self.guards[i] = Guard::new(true, self.hosts[i].guard_report.clone(), t);
                 self.say(i, "--- guard starts".into());
             }
         }

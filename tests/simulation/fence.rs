@@ -26,7 +26,7 @@ pub(crate) enum EscalationResult {
 /// An agent's fence in progress.
 pub(crate) struct Fencing {
     reason: Reason,
-    climb: Escalation,
+    escalation: Escalation,
     /// The lease deadline when the fence began. A renewal cancels a fence that was caused by lease expiry.
     until: Option<Moment>,
 }
@@ -40,16 +40,16 @@ impl World {
     }
 
     /// Advances an escalation.
-    pub(crate) fn climb(&mut self, i: usize, climb: &mut Escalation) -> EscalationResult {
-        let age = self.t - climb.started;
+    pub(crate) fn escalate(&mut self, i: usize, escalation: &mut Escalation) -> EscalationResult {
+        let age = self.t - escalation.started;
         let server = &mut self.servers[i];
         if !server.up {
             return EscalationResult::Done;
         }
         if server.answers() {
-            let closes = server.waiting.is_empty() && age >= climb.takes;
-            if !climb.offline && (closes || age >= climb.within / 5) {
-                climb.offline = true;
+            let closes = server.waiting.is_empty() && age >= escalation.takes;
+            if !escalation.offline && (closes || age >= escalation.within / 5) {
+                escalation.offline = true;
                 server.go_offline();
             }
             if closes {
@@ -57,7 +57,7 @@ impl World {
                 return EscalationResult::Done;
             }
         }
-        if age < climb.within * 7 / 10 {
+        if age < escalation.within * 7 / 10 {
             return EscalationResult::NotYet;
         }
         self.say(i, "fence: SIGKILL".into());
@@ -71,10 +71,10 @@ impl World {
         }
         self.say(i, format!("FENCE {reason}"));
         let until = self.agents[i].deadline();
-        let climb = self.begin_escalation(i, BUDGET);
+        let escalation = self.begin_escalation(i, BUDGET);
         let now = self.now(i);
         self.agents[i].server.fence_begins_for(reason, now);
-        self.agents[i].fencing = Some(Fencing { reason, climb, until });
+        self.agents[i].fencing = Some(Fencing { reason, escalation, until });
     }
 
     /// One tick of the fencing task.
@@ -83,14 +83,14 @@ impl World {
         let held = self.agents[i].deadline();
         if let Some(mut fencing) = self.agents[i].fencing.take() {
             let renewed = fencing.reason == Reason::LeaseLost && held > fencing.until;
-            let age = t - fencing.climb.started;
-            if renewed && age >= fencing.climb.within * 45 / 100 {
+            let age = t - fencing.escalation.started;
+            if renewed && age >= fencing.escalation.within * 45 / 100 {
                 self.say(i, "fence: the lease was renewed, not needed any more".into());
                 self.servers[i].closing = false;
                 self.agents[i].last_fence = Some(t);
                 return;
             }
-            match self.climb(i, &mut fencing.climb) {
+            match self.escalate(i, &mut fencing.escalation) {
                 EscalationResult::NotYet => self.agents[i].fencing = Some(fencing),
                 EscalationResult::Done => self.fenced(i, fencing.reason),
             }

@@ -9,7 +9,7 @@ use super::world::World;
 /// Each host's configured durability settings, and the schedule of edits.
 pub(crate) struct Files {
     /// A separate generator, so that runs without edits are unaffected.
-    chance: Rng,
+    rng: Rng,
     /// The time of the next edit, if any.
     next: Option<u64>,
     durability_settings: Vec<(DurabilityMode, u32)>,
@@ -19,10 +19,10 @@ pub(crate) struct Files {
 
 impl Files {
     pub(crate) fn new(seed: u64, plan: &Plan) -> Self {
-        let mut chance = Rng::new(seed ^ 0xF11E);
-        let edits = chance.percent(40) && plan.more_faults;
-        let next = edits.then(|| chance.between(4_000, 12_000));
-        Self { chance, next, durability_settings: vec![(plan.durability, plan.k); plan.hosts], strike: None }
+        let mut rng = Rng::new(seed ^ 0xF11E);
+        let edits = rng.percent(40) && plan.more_faults;
+        let next = edits.then(|| rng.between(4_000, 12_000));
+        Self { rng, next, durability_settings: vec![(plan.durability, plan.k); plan.hosts], strike: None }
     }
 }
 
@@ -47,13 +47,13 @@ impl World {
         if self.t < due {
             return;
         }
-        let chance = &mut self.files.chance;
-        self.files.next = Some(self.t + chance.between(500, 6_000));
-        let mode = if chance.percent(75) { DurabilityMode::Lossless } else { DurabilityMode::Async };
-        let k = if chance.percent(50) { 2 } else { 1 };
-        let all = chance.percent(70);
-        let reloaded: Vec<bool> = (0..self.plan.hosts).map(|_| chance.percent(60)).collect();
-        self.files.strike = chance.percent(40).then(|| self.t + chance.between(0, 600));
+        let rng = &mut self.files.rng;
+        self.files.next = Some(self.t + rng.between(500, 6_000));
+        let mode = if rng.percent(75) { DurabilityMode::Lossless } else { DurabilityMode::Async };
+        let k = if rng.percent(50) { 2 } else { 1 };
+        let all = rng.percent(70);
+        let reloaded: Vec<bool> = (0..self.plan.hosts).map(|_| rng.percent(60)).collect();
+        self.files.strike = rng.percent(40).then(|| self.t + rng.between(0, 600));
         for (i, reads) in reloaded.iter().copied().enumerate() {
             // Some hosts may keep an old file.
             if all || reads {
@@ -72,9 +72,9 @@ impl World {
     fn strike(&mut self) {
         let Some(first) = self.primary() else { return };
         let hosts = self.plan.hosts;
-        let second = (first + 1 + below(&mut self.files.chance, hosts - 1)) % hosts;
+        let second = (first + 1 + below(&mut self.files.rng, hosts - 1)) % hosts;
         for i in [first, second] {
-            let until = self.t + self.files.chance.between(4_000, 8_000);
+            let until = self.t + self.files.rng.between(4_000, 8_000);
             self.host_dies(i, until);
             self.say(i, "--- host dies".into());
         }

@@ -25,7 +25,7 @@ pub(crate) struct Guard {
     /// When the guard last started or resumed.
     pub(crate) since: u64,
     memory: GuardState,
-    climb: Option<(Escalation, Option<LeaseId>)>,
+    escalation: Option<(Escalation, Option<LeaseId>)>,
     /// The server was already read-only or down when the fence began.
     nothing_to_do: bool,
     /// When the pending query was sent.
@@ -36,15 +36,15 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// `told` is the fence report left by the previous guard.
-    pub(crate) fn new(alive: bool, told: GuardReport, now: u64) -> Self {
-        let memory = GuardState { report: told, ..GuardState::default() };
+    /// `guard_report` is the fence report left by the previous guard.
+    pub(crate) fn new(alive: bool, guard_report: GuardReport, now: u64) -> Self {
+        let memory = GuardState { report: guard_report, ..GuardState::default() };
         Self {
             alive,
             frozen: false,
             since: now,
             memory,
-            climb: None,
+            escalation: None,
             nothing_to_do: false,
             asking: None,
             next: now,
@@ -53,19 +53,19 @@ impl Guard {
         }
     }
 
-    pub(crate) fn looks(&self) -> bool {
+    pub(crate) fn works(&self) -> bool {
         self.alive && !self.frozen
     }
 
     pub(crate) fn fences(&self) -> bool {
-        self.climb.is_some()
+        self.escalation.is_some()
     }
 }
 
 impl World {
     pub(crate) fn guard(&mut self, i: usize) {
-        if self.guards[i].climb.is_some() {
-            return self.climbs(i);
+        if self.guards[i].escalation.is_some() {
+            return self.continue_guard_fence(i);
         }
         if self.t < self.guards[i].next {
             return;
@@ -83,8 +83,8 @@ impl World {
                 self.tell(i);
                 let server = &self.servers[i];
                 self.guards[i].nothing_to_do = !server.up || (server.super_read_only && !server.closing);
-                let climb = self.begin_escalation(i, u64::try_from(within.as_millis()).unwrap());
-                self.guards[i].climb = Some((climb, lease));
+                let escalation = self.begin_escalation(i, u64::try_from(within.as_millis()).unwrap());
+                self.guards[i].escalation = Some((escalation, lease));
             }
             Action::Wait(start) => {
                 self.keep_open(i);
@@ -95,20 +95,20 @@ impl World {
         }
     }
 
-    fn climbs(&mut self, i: usize) {
+    fn continue_guard_fence(&mut self, i: usize) {
         let until = self.hosts[i].lease_file.as_ref().and_then(|lease| lease.until);
         let now = self.now(i);
         let budget = Duration::from_millis(BUDGET);
         if until.is_some_and(|until| now < until - budget) {
             self.say(i, "guard: a lease holds again: fences no more".into());
             self.servers[i].closing = false;
-            let lease = self.guards[i].climb.take().and_then(|(_, lease)| lease);
+            let lease = self.guards[i].escalation.take().and_then(|(_, lease)| lease);
             self.fence_ended(i, FenceResult::Withdrawn, lease);
             return;
         }
-        let (mut climb, lease) = self.guards[i].climb.take().expect("one is under way");
-        match self.climb(i, &mut climb) {
-            EscalationResult::NotYet => self.guards[i].climb = Some((climb, lease)),
+        let (mut escalation, lease) = self.guards[i].escalation.take().expect("one is under way");
+        match self.escalate(i, &mut escalation) {
+            EscalationResult::NotYet => self.guards[i].escalation = Some((escalation, lease)),
             EscalationResult::Done => {
                 let ended = if self.guards[i].nothing_to_do { FenceResult::NothingToDo } else { FenceResult::Fenced };
                 self.fence_ended(i, ended, lease);
@@ -126,7 +126,7 @@ impl World {
 
     /// Writes the guard's fence report.
     fn tell(&mut self, i: usize) {
-        self.hosts[i].told.clone_from(&self.guards[i].memory.report);
+        self.hosts[i].guard_report.clone_from(&self.guards[i].memory.report);
     }
 
     /// Returns the guard's decision, or `None` while a query is pending.

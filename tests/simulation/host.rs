@@ -12,7 +12,7 @@ use super::hooks::Hook;
 
 /// The time at which each failed component recovers.
 #[derive(Default)]
-pub(crate) struct Back {
+pub(crate) struct Recovery {
     pub(crate) agent: Option<u64>,
     pub(crate) guard: Option<u64>,
     pub(crate) mysqld: Option<u64>,
@@ -23,9 +23,9 @@ pub(crate) struct Back {
     pub(crate) guard_thaws: Option<u64>,
 }
 
-impl Back {
+impl Recovery {
     /// Reschedules pending recoveries to `t`, except a mysqld restart.
-    pub(crate) fn hurry(&mut self, t: u64) {
+    pub(crate) fn expedite(&mut self, t: u64) {
         for at in [
             &mut self.agent,
             &mut self.guard,
@@ -56,9 +56,9 @@ pub(crate) struct Host {
     /// The lease file in `/run`. `None` if it has not been written since boot.
     pub(crate) lease_file: Option<guard::Lease>,
     /// The guard's fence report in `/run`.
-    pub(crate) told: GuardReport,
+    pub(crate) guard_report: GuardReport,
     pub(crate) instances: u32,
-    pub(crate) back: Back,
+    pub(crate) back: Recovery,
     /// When mysqld last resumed.
     pub(crate) thawed: u64,
     pub(crate) hook: Option<Hook>,
@@ -69,22 +69,22 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    pub(crate) fn new(chance: &mut Rng, hook: Option<Hook>) -> Self {
+    pub(crate) fn new(rng: &mut Rng, hook: Option<Hook>) -> Self {
         Self {
             up: true,
             zookeeper_cut: false,
             network_cut: false,
             calls_delayed: false,
             boot: 1,
-            offset: chance.between(1, 1_000_000),
+            offset: rng.between(1, 1_000_000),
             // Two clocks differ by less than the 2 % that a lease allows for.
-            rate: i64::try_from(chance.between(0, 18_000)).unwrap() - 9_000,
+            rate: i64::try_from(rng.between(0, 18_000)).unwrap() - 9_000,
             disk: Disk::default(),
             manually_fenced: false,
             lease_file: None,
-            told: GuardReport::default(),
+            guard_report: GuardReport::default(),
             instances: 1,
-            back: Back::default(),
+            back: Recovery::default(),
             thawed: 0,
             hook,
             termination: None,

@@ -22,7 +22,7 @@ pub(crate) struct History {
     /// The sync set at the previous tick.
     sync: Vec<String>,
     /// The durability mode recorded when each server was last the primary.
-    promised: BTreeMap<usize, DurabilityMode>,
+    recorded_mode: BTreeMap<usize, DurabilityMode>,
     /// The latest claimed epoch, and the latest whose primary was published.
     began: u64,
     named: u64,
@@ -36,11 +36,11 @@ pub(crate) struct History {
     /// A forced epoch has begun, and no primary has been published since.
     loss_allowed: bool,
     /// The primary that a forced promotion replaced, until it learns of that.
-    outcast: Option<EvictedMember>,
+    deposed: Option<DeposedPrimary>,
 }
 
 #[derive(Clone, Copy)]
-struct EvictedMember {
+struct DeposedPrimary {
     host: usize,
     /// Its lease was paused, so it may never expire.
     paused: bool,
@@ -49,8 +49,8 @@ struct EvictedMember {
 impl History {
     pub(crate) fn acknowledged(&mut self, by: usize, tx: Tx) {
         // `async` does not protect writes that an old primary accepts after a promotion.
-        let kept = self.promised.get(&by) != Some(&DurabilityMode::Async);
-        if kept && self.outcast.is_none_or(|outcast| outcast.host != by) {
+        let kept = self.recorded_mode.get(&by) != Some(&DurabilityMode::Async);
+        if kept && self.deposed.is_none_or(|deposed| deposed.host != by) {
             self.acknowledged.insert(tx);
         }
     }
@@ -60,18 +60,18 @@ impl World {
     pub(crate) fn check(&mut self) {
         self.epochs();
         self.count_evicted();
-        self.outcast();
+        self.end_exemption();
         if let Some((p, mode)) = self.primary().zip(self.topology().map(|topology| topology.durability.mode)) {
-            self.seen.promised.insert(p, mode);
+            self.seen.recorded_mode.insert(p, mode);
         }
-        let forgiven = self.seen.outcast.filter(|outcast| outcast.paused).map(|outcast| outcast.host);
+        let exempt = self.seen.deposed.filter(|deposed| deposed.paused).map(|deposed| deposed.host);
         let writable: Vec<usize> = (0..self.plan.hosts)
-            .filter(|i| self.servers[*i].accepts() && self.is_watched(*i) && forgiven != Some(*i))
+            .filter(|i| self.servers[*i].accepts() && self.is_watched(*i) && exempt != Some(*i))
             .collect();
         assert!(writable.len() < 2, "two servers take writes at once: {writable:?}");
-        self.what_the_operator_asked_for();
+        self.assert_pause_is_respected();
         if self.calm {
-            self.nothing_happens();
+            self.assert_undisturbed();
         }
         if self.topology().is_none() {
             return;
@@ -92,7 +92,7 @@ impl World {
                 let executed = &self.servers[p].executed.all;
                 self.seen.acknowledged.retain(|tx| executed.contains(tx));
             }
-            self.nothing_lost(p);
+            self.assert_nothing_lost(p);
         }
     }
 
@@ -101,7 +101,7 @@ impl World {
     fn is_watched(&self, i: usize) -> bool {
         let long = |since: u64| self.t - since.max(self.hosts[i].thawed) > 2 * BUDGET;
         let (agent, guard) = (&self.agents[i], &self.guards[i]);
-        (agent.works() && long(agent.since_work)) || (guard.looks() && long(guard.since))
+        (agent.works() && long(agent.since_work)) || (guard.works() && long(guard.since))
     }
 
     /// Returns the agent's lease deadline, or the lease file's if the agent is down or stalled.
@@ -114,7 +114,7 @@ impl World {
     }
 
     /// Asserts that a replica that acknowledges the primary's commits is in the recorded sync set.
-    pub(crate) fn acknowledges_within(&self, by: usize, source: usize) {
+    pub(crate) fn assert_in_sync_set(&self, by: usize, source: usize) {
         let Some(topology) = self.topology().filter(|_| self.primary() == Some(source)) else { return };
         let durability = &topology.durability;
         let counts = durability.mode != DurabilityMode::Lossless || durability.degraded;
@@ -154,24 +154,24 @@ impl World {
             if forced == Some(epoch) {
                 seen.loss_allowed = true;
                 let before = seen.lease.as_ref().filter(|lease| !lease.released);
-                seen.outcast =
-                    before.map(|lease| EvictedMember { host: host_of(&lease.name), paused: lease.paused.is_some() });
+                seen.deposed =
+                    before.map(|lease| DeposedPrimary { host: host_of(&lease.name), paused: lease.paused.is_some() });
             }
         }
         (seen.lease, seen.floor) = (lease, floor);
     }
 
     /// Ends the exemption of a forcibly replaced primary once it is a replica or the primary again.
-    fn outcast(&mut self) {
-        let Some(EvictedMember { host: i, .. }) = self.seen.outcast else { return };
+    fn end_exemption(&mut self) {
+        let Some(DeposedPrimary { host: i, .. }) = self.seen.deposed else { return };
         let primary = self.primary();
         let follows = self.servers[i].channel.as_ref().is_some_and(|channel| Some(channel.source) == primary);
         if primary == Some(i) || (follows && self.servers[i].super_read_only) {
-            self.seen.outcast = None;
+            self.seen.deposed = None;
         }
     }
 
-    fn nothing_lost(&mut self, i: usize) {
+    fn assert_nothing_lost(&mut self, i: usize) {
         let server = &self.servers[i];
         // Use the recorded mode, not the configured one.
         if self.topology().is_some_and(|topology| topology.durability.mode == DurabilityMode::Async) {
@@ -184,7 +184,7 @@ impl World {
     }
 
     /// The history of a promotion lists every transaction known to be lost (`docs/protocol.md#guarantees`).
-    fn losses_are_listed(&self) {
+    fn assert_losses_are_listed(&self) {
         for node in self.zk.nodes.values() {
             let Record::History(history) = &node.record else { continue };
             let Some(expected) = self.seen.expected.get(&history.epoch) else { continue };
@@ -194,7 +194,7 @@ impl World {
     }
 
     /// Asserts that only an operator command starts an epoch during an indefinite pause.
-    fn what_the_operator_asked_for(&mut self) {
+    fn assert_pause_is_respected(&mut self) {
         let Some(lease) = self.lease() else { return };
         let carries = lease.paused.is_some() && !lease.released;
         let over = lease.ttl_ms < Lease::FOREVER_MS; // the pause may have expired
@@ -227,8 +227,8 @@ impl World {
         };
         let healed = (0..self.plan.hosts).all(|i| i == p || follows(i));
         if healed {
-            self.nothing_lost(p);
-            self.losses_are_listed();
+            self.assert_nothing_lost(p);
+            self.assert_losses_are_listed();
         }
         healed
     }

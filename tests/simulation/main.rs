@@ -60,21 +60,21 @@ const MIN_SAMPLE: u64 = 20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Run {
     seed: u64,
-    story: FaultScenario,
+    scenario: FaultScenario,
 }
 
 impl Run {
     /// Returns the trace and the number of events that the scenario targets, such as promotions, outages or evictions.
     /// On failure, returns the trace followed by the panic message.
     fn run(self) -> Result<(u64, String), String> {
-        let mut world = World::new(self.seed, self.story);
+        let mut world = World::new(self.seed, self.scenario);
         let outcome = catch_unwind(AssertUnwindSafe(|| world.run()));
         let trace = world.recent_trace();
         match outcome {
             Ok(()) => {
-                let happened = match self.story {
+                let happened = match self.scenario {
                     FaultScenario::Calm => world.outages.count,
-                    FaultScenario::Rooms => world.zones.kept,
+                    FaultScenario::Zones => world.zones.kept,
                     FaultScenario::Absent => world.evicted * 4,
                     FaultScenario::Mixed | FaultScenario::Power => world.promotions,
                 };
@@ -94,9 +94,9 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 /// Runs `SIM_SEED` if set, otherwise a range of seeds.
-fn run_all(story: FaultScenario, standard: u64) {
+fn run_all(scenario: FaultScenario, standard: u64) {
     if let Some(seed) = number("SIM_SEED") {
-        match (Run { seed, story }).run() {
+        match (Run { seed, scenario }).run() {
             Ok((count, trace)) => println!("{trace}\n{count} promotions or outages, nothing wrong"),
             Err(trace) => panic!("{trace}"),
         }
@@ -107,7 +107,7 @@ fn run_all(story: FaultScenario, standard: u64) {
         Ok("standard") => standard,
         _ => number("SIM_SEEDS").unwrap_or((standard / SAMPLE_DIVISOR).max(MIN_SAMPLE)),
     };
-    all_hold(&(first..first + count).map(|seed| Run { seed, story }).collect::<Vec<_>>());
+    all_hold(&(first..first + count).map(|seed| Run { seed, scenario }).collect::<Vec<_>>());
 }
 
 fn all_hold(all: &[Run]) {
@@ -162,7 +162,7 @@ fn zookeeper_outage_does_not_stop_writes() {
 /// (`docs/protocol.md#zones`).
 #[test]
 fn another_zone_takes_over_from_a_lost_zone() {
-    run_all(FaultScenario::Rooms, ZONES);
+    run_all(FaultScenario::Zones, ZONES);
 }
 
 /// A vote does not count if its incarnation may have lost acknowledged transactions

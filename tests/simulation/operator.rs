@@ -112,14 +112,14 @@ impl World {
     }
 
     /// In `manual` mode, eventually requests a promotion if there is no primary.
-    pub(super) fn operator_watches(&mut self) {
-        if !self.plan.waits_for_operator() || self.t < self.operator_looks {
+    pub(super) fn promote_manually(&mut self) {
+        if !self.plan.waits_for_operator() || self.t < self.next_operator_check {
             return;
         }
-        self.operator_looks = self.t + 1_000;
+        self.next_operator_check = self.t + 1_000;
         if self.topology().is_some_and(|topology| topology.primary.is_none()) {
             // Outlast the request's timeout, so that the next one does not overwrite it.
-            self.operator_looks = self.t + 4_000;
+            self.next_operator_check = self.t + 4_000;
             let to = below(&mut self.more, self.plan.hosts);
             self.say(to, "--- promote, since nobody takes writes".into());
             self.promote_after_loss(to);

@@ -24,7 +24,7 @@ const FOUND_AGAIN: u64 = 1_500;
 
 /// The outage schedule and the current outage.
 pub(crate) struct Outages {
-    chance: Rng,
+    rng: Rng,
     next: u64,
     until: Option<u64>,
     is_stalled: bool,
@@ -42,15 +42,15 @@ pub(crate) struct Outages {
 impl Outages {
     /// Uses separate generators, so that a seed's other faults are unaffected.
     pub(crate) fn new(seed: u64, often: bool, hosts: usize) -> Self {
-        let mut chance = Rng::new(seed ^ 0x5EED);
-        let next = match often || chance.percent(40) {
-            true => chance.between(5_000, 15_000),
+        let mut rng = Rng::new(seed ^ 0x5EED);
+        let next = match often || rng.percent(40) {
+            true => rng.between(5_000, 15_000),
             false => u64::MAX,
         };
-        let account_refused = chance.percent(30);
+        let account_refused = rng.percent(30);
         let moments = Rng::new(seed ^ 0x40_3E27);
         let back = vec![0; hosts];
-        Self { chance, account_refused, next, until: None, is_stalled: false, moment: None, moments, back, count: 0 }
+        Self { rng, account_refused, next, until: None, is_stalled: false, moment: None, moments, back, count: 0 }
     }
 
     pub(crate) fn lasts(&self) -> bool {
@@ -70,8 +70,8 @@ impl World {
         let outages = &mut self.outages;
         if outages.until.is_some_and(|until| t >= until.min(last)) {
             outages.until = None;
-            outages.next = t + outages.chance.between(4_000, 12_000);
-            outages.back.iter_mut().for_each(|back| *back = t + outages.chance.between(0, FOUND_AGAIN));
+            outages.next = t + outages.rng.between(4_000, 12_000);
+            outages.back.iter_mut().for_each(|back| *back = t + outages.rng.between(0, FOUND_AGAIN));
             if outages.is_stalled {
                 self.zk.sessions.values_mut().for_each(|heard| *heard = t);
             }
@@ -79,9 +79,9 @@ impl World {
             outages.moment = outages.moment.filter(|(begins, _)| *begins <= t);
             self.say(0, "--- the ensemble is back".into());
         } else if outages.until.is_none() && t >= outages.next && t < last {
-            let length = outages.chance.between(200, 9_000);
+            let length = outages.rng.between(200, 9_000);
             outages.until = Some(t + length);
-            outages.is_stalled = outages.chance.percent(50);
+            outages.is_stalled = outages.rng.percent(50);
             outages.count += 1;
             let begins = t + outages.moments.between(0, length);
             let ends = begins + outages.moments.between(50, 700).min(MOMENT);
@@ -111,7 +111,7 @@ impl World {
     }
 
     /// Asserts that ZooKeeper outages cause no failed or blocked write and no role change.
-    pub(crate) fn nothing_happens(&self) {
+    pub(crate) fn assert_undisturbed(&self) {
         let Some(topology) = self.topology().filter(|_| self.plan.durability == DurabilityMode::Lossless) else {
             return;
         };

@@ -10,8 +10,8 @@ use super::throughput::Speeds;
 use super::zones::ZONES;
 
 /// An index below `end`.
-pub(crate) fn below(chance: &mut Rng, end: usize) -> usize {
-    usize::try_from(chance.between(0, u64::try_from(end).unwrap())).unwrap()
+pub(crate) fn below(rng: &mut Rng, end: usize) -> usize {
+    usize::try_from(rng.between(0, u64::try_from(end).unwrap())).unwrap()
 }
 
 pub(crate) struct Plan {
@@ -59,8 +59,8 @@ pub(crate) enum Accounts {
 
 impl Plan {
     /// Three hosts with only the basic faults, usually in `lossless` mode.
-    pub(crate) fn plain(chance: &mut Rng) -> Self {
-        Self::three_hosts(if chance.percent(85) { DurabilityMode::Lossless } else { DurabilityMode::Async })
+    pub(crate) fn plain(rng: &mut Rng) -> Self {
+        Self::three_hosts(if rng.percent(85) { DurabilityMode::Lossless } else { DurabilityMode::Async })
     }
 
     /// Three hosts with automatic failover, an ack count of 1, and no guards.
@@ -87,10 +87,10 @@ impl Plan {
     }
 
     /// `lossless` mode, with outages long enough to cause evictions.
-    pub(crate) fn absences(chance: &mut Rng) -> Self {
-        let accounts = if chance.percent(90) { Accounts::Own } else { Accounts::Shared };
-        let more_faults = chance.percent(40);
-        let mixed = Self::mixed(chance);
+    pub(crate) fn absences(rng: &mut Rng) -> Self {
+        let accounts = if rng.percent(90) { Accounts::Own } else { Accounts::Shared };
+        let more_faults = rng.percent(40);
+        let mixed = Self::mixed(rng);
         Self { durability: DurabilityMode::Lossless, accounts, absences: true, force: false, more_faults, ..mixed }
     }
 
@@ -104,26 +104,26 @@ impl Plan {
     }
 
     /// Five hosts in three zones, with or without other faults.
-    pub(crate) fn zones(chance: &mut Rng) -> Self {
-        let [guards, more_faults, quiet] = [70, 50, 50].map(|percent| chance.percent(percent));
+    pub(crate) fn zones(rng: &mut Rng) -> Self {
+        let [guards, more_faults, quiet] = [70, 50, 50].map(|percent| rng.percent(percent));
         let (hosts, zones) = (ZONES.len(), ZONES.to_vec());
         let modes = vec![Mode::Automatic; hosts];
-        Self { hosts, modes, guards, more_faults, zones, quiet, ..Self::plain(chance) }
+        Self { hosts, modes, guards, more_faults, zones, quiet, ..Self::plain(rng) }
     }
 
     /// A random combination of settings.
-    pub(crate) fn mixed(chance: &mut Rng) -> Self {
-        let durability = if chance.percent(80) { DurabilityMode::Lossless } else { DurabilityMode::Async };
-        let hosts = if chance.percent(25) { 5 } else { 3 };
-        let k = 1 + u32::from(chance.percent(if hosts == 5 { 50 } else { 15 }));
-        let max_lag = Duration::from_secs(if chance.percent(50) { 30 } else { 1 });
+    pub(crate) fn mixed(rng: &mut Rng) -> Self {
+        let durability = if rng.percent(80) { DurabilityMode::Lossless } else { DurabilityMode::Async };
+        let hosts = if rng.percent(25) { 5 } else { 3 };
+        let k = 1 + u32::from(rng.percent(if hosts == 5 { 50 } else { 15 }));
+        let max_lag = Duration::from_secs(if rng.percent(50) { 30 } else { 1 });
         let mut modes = vec![Mode::Automatic; hosts];
-        match chance.between(0, 10) {
+        match rng.between(0, 10) {
             0 => modes.fill(Mode::Manual),
-            1 => modes[below(chance, hosts)] = Mode::Manual,
+            1 => modes[below(rng, hosts)] = Mode::Manual,
             _ => {}
         }
-        let [guards, force, more_faults] = [70, 30, 70].map(|percent| chance.percent(percent));
+        let [guards, force, more_faults] = [70, 30, 70].map(|percent| rng.percent(percent));
         let (cooldown, zones, quiet) = (Duration::ZERO, vec![], false);
         let (accounts, absences) = (Accounts::Unknown, false);
         Self {
@@ -140,16 +140,16 @@ impl Plan {
             quiet,
             accounts,
             absences,
-            large_transactions: chance.percent(35),
-            speeds: Speeds::random(chance),
-            hook: chance.percent(15).then(|| Hook { takes: chance.between(10, 1_500), vetoes: false }),
+            large_transactions: rng.percent(35),
+            speeds: Speeds::random(rng),
+            hook: rng.percent(15).then(|| Hook { takes: rng.between(10, 1_500), vetoes: false }),
             service_unit: false,
         }
     }
 
     /// Like `mixed`, but always `lossless` and without forced promotions.
-    pub(crate) fn lossless(chance: &mut Rng) -> Self {
-        Self { durability: DurabilityMode::Lossless, force: false, ..Self::mixed(chance) }
+    pub(crate) fn lossless(rng: &mut Rng) -> Self {
+        Self { durability: DurabilityMode::Lossless, force: false, ..Self::mixed(rng) }
     }
 
     /// How many acknowledgements a commit waits for.
@@ -165,7 +165,7 @@ impl Plan {
     pub(crate) fn text(&self) -> String {
         let manual = self.modes.iter().filter(|mode| **mode == Mode::Manual).count();
         format!(
-            "{} hosts, {:?}, k = {}, max_lag {:?}, cooldown {:?}, {manual} manual, guards: {}, --allow-data-loss: {}, more faults: {}, rooms: {:?}, quiet: {}, accounts: {:?}, large transactions: {}, {:?}, hook: {:?}",
+            "{} hosts, {:?}, k = {}, max_lag {:?}, cooldown {:?}, {manual} manual, guards: {}, --allow-data-loss: {}, more faults: {}, zones: {:?}, quiet: {}, accounts: {:?}, large transactions: {}, {:?}, hook: {:?}",
             self.hosts,
             self.durability,
             self.k,

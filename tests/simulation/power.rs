@@ -8,20 +8,20 @@ use super::world::World;
 
 /// The schedule of power failures.
 pub(crate) struct Power {
-    chance: Rng,
+    rng: Rng,
     next: u64,
 }
 
 impl Power {
     pub(crate) fn new(seed: u64) -> Self {
-        let mut chance = Rng::new(seed ^ 0x0FF5_EED0_0FF5);
-        let next = chance.between(5_000, 8_000);
-        Self { chance, next }
+        let mut rng = Rng::new(seed ^ 0x0FF5_EED0_0FF5);
+        let next = rng.between(5_000, 8_000);
+        Self { rng, next }
     }
 
     /// Picks how many of a relay log's transactions had reached the disk.
     pub(crate) fn kept(&mut self, received: usize) -> usize {
-        below(&mut self.chance, received + 1)
+        below(&mut self.rng, received + 1)
     }
 }
 
@@ -31,10 +31,10 @@ impl World {
         let (t, hosts) = (self.t, self.plan.hosts);
         let Some(power) = self.power.as_mut().filter(|power| t >= power.next) else { return };
         self.faults = true;
-        power.next = t + power.chance.between(500, 4_000);
-        let i = below(&mut power.chance, hosts);
-        let until = t + power.chance.between(100, 3_000);
-        let what = match power.chance.between(0, 10) {
+        power.next = t + power.rng.between(500, 4_000);
+        let i = below(&mut power.rng, hosts);
+        let until = t + power.rng.between(100, 3_000);
+        let what = match power.rng.between(0, 10) {
             0..5 => {
                 self.servers[i].stalled = !self.servers[i].stalled;
                 "applier stops or goes on"

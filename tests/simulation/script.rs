@@ -45,7 +45,7 @@ impl World {
 
     /// Ends all faults, and waits for one primary from which all servers without errant transactions replicate.
     pub(crate) fn recover(&mut self) {
-        self.no_more_trouble();
+        self.end_faults();
         (0..self.plan.hosts).for_each(|i| self.restart_mysqld(i));
         self.tick();
         let deadline = self.t + TIMEOUT;

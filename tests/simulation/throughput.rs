@@ -2,7 +2,7 @@
 
 use support::rng::Rng;
 
-use super::world::{TICK, TROUBLE, World};
+use super::world::{FAULTS_END, TICK, World};
 
 pub(crate) const MB: u64 = 1 << 20;
 
@@ -48,7 +48,7 @@ pub(crate) fn advance(done: &mut u64, size: u64, budget: &mut u64) -> bool {
 impl World {
     /// Commits a large transaction every few seconds, on any server that allows it.
     pub(crate) fn large_transactions(&mut self) {
-        if !self.plan.large_transactions || self.t < self.next_large_transaction || self.t >= TROUBLE {
+        if !self.plan.large_transactions || self.t < self.next_large_transaction || self.t >= FAULTS_END {
             return;
         }
         self.next_large_transaction = self.t + self.more.between(2_000, 7_000);

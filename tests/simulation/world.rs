@@ -25,7 +25,7 @@ use super::zones::ZoneFailures;
 /// One tick, milliseconds.
 pub(crate) const TICK: u64 = 10;
 /// The time at which fault injection stops.
-pub(crate) const TROUBLE: u64 = 25_000;
+pub(crate) const FAULTS_END: u64 = 25_000;
 /// The time by which the cluster must have recovered.
 const END: u64 = 75_000;
 /// How many lines of a failed run are printed.
@@ -39,7 +39,7 @@ pub(crate) enum FaultScenario {
     /// ZooKeeper outages, some with a brief partition of the primary.
     Calm,
     /// Zone failures. Half of the seeds have no other faults.
-    Rooms,
+    Zones,
     /// Like `Mixed`, plus power failures that lose unsynced data.
     Power,
     /// Like [`FaultScenario::Mixed`], plus long outages of hosts or agents.
@@ -80,7 +80,7 @@ pub(crate) struct World {
     pub(crate) apart: Option<(usize, usize, u64)>,
     pub(crate) operations: u32,
     /// When the operator next checks whether a manual promotion is needed.
-    pub(crate) operator_looks: u64,
+    pub(crate) next_operator_check: u64,
     pub(crate) seen: History,
     healed_since: Option<u64>,
     pub(crate) trace: Vec<String>,
@@ -96,19 +96,19 @@ fn purged(seed: u64, hosts: usize) -> Option<usize> {
 }
 
 impl World {
-    pub(crate) fn new(seed: u64, story: FaultScenario) -> Self {
+    pub(crate) fn new(seed: u64, scenario: FaultScenario) -> Self {
         let mut chance = Rng::new(seed);
         let mut more = Rng::new(seed ^ 0x5EED_0F07_4E12);
-        let mut plan = match story {
+        let mut plan = match scenario {
             FaultScenario::Calm => Plan::plain(&mut chance),
             FaultScenario::Mixed => Plan::mixed(&mut more),
-            FaultScenario::Rooms => Plan::zones(&mut more),
+            FaultScenario::Zones => Plan::zones(&mut more),
             FaultScenario::Power => Plan::lossless(&mut more),
             FaultScenario::Absent => Plan::absences(&mut more),
         };
         let hosts: Vec<Host> = (0..plan.hosts).map(|_| Host::new(&mut chance, plan.hook)).collect();
         plan.cooldown = Duration::from_secs(if chance.percent(20) { 4 } else { 0 });
-        Self::assemble(seed, story, plan, hosts, chance, more)
+        Self::assemble(seed, scenario, plan, hosts, chance, more)
     }
 
     /// Creates a world for a script. The seed selects only latencies, clock drift and client writes.
@@ -120,19 +120,26 @@ impl World {
         world
     }
 
-    fn assemble(seed: u64, story: FaultScenario, plan: Plan, hosts: Vec<Host>, mut chance: Rng, mut more: Rng) -> Self {
+    fn assemble(
+        seed: u64,
+        scenario: FaultScenario,
+        plan: Plan,
+        hosts: Vec<Host>,
+        mut chance: Rng,
+        mut more: Rng,
+    ) -> Self {
         let ids = 0..plan.hosts;
         let mut world = Self {
             t: 0,
             files: Files::new(seed, &plan),
             disk_faults: DiskFaults::new(seed, &plan),
             zk: Zookeeper::default(),
-            outages: Outages::new(seed, story == FaultScenario::Calm, plan.hosts),
-            zones: ZoneFailures::new(seed, story == FaultScenario::Rooms),
+            outages: Outages::new(seed, scenario == FaultScenario::Calm, plan.hosts),
+            zones: ZoneFailures::new(seed, scenario == FaultScenario::Zones),
             purged: purged(seed, plan.hosts),
             fetch_time: if seed.is_multiple_of(3) { 3000 } else { 0 },
-            power: (story == FaultScenario::Power).then(|| Power::new(seed)),
-            calm: story == FaultScenario::Calm,
+            power: (scenario == FaultScenario::Power).then(|| Power::new(seed)),
+            calm: scenario == FaultScenario::Calm,
             servers: ids
                 .clone()
                 .map(|id| Mysqld::new(id, plan.acknowledgements(), plan.account(id), plan.speeds))
@@ -148,7 +155,7 @@ impl World {
             evicted: 0,
             apart: None,
             operations: 0,
-            operator_looks: 0,
+            next_operator_check: 0,
             seen: History::default(),
             healed_since: None,
             trace: vec![],
@@ -190,7 +197,7 @@ impl World {
         while self.t < END {
             self.t += TICK;
             if !self.plan.quiet {
-                self.outages(TROUBLE);
+                self.outages(FAULTS_END);
             }
             if self.calm {
                 self.moments();
@@ -199,9 +206,9 @@ impl World {
             if !self.outages.is_stalled() {
                 self.zk.expire(self.t);
             }
-            self.trouble();
+            self.inject_faults();
             self.run_components();
-            if self.t >= TROUBLE && !self.faults && self.healed() {
+            if self.t >= FAULTS_END && !self.faults && self.healed() {
                 let since = *self.healed_since.get_or_insert(self.t);
                 if self.t - since > 1_000 {
                     return;
@@ -222,7 +229,7 @@ impl World {
             );
             self.say(i, text);
         }
-        panic!("not healed {} s after the last fault", (END - TROUBLE) / 1000);
+        panic!("not healed {} s after the last fault", (END - FAULTS_END) / 1000);
     }
 
     /// Advances by one tick without injecting faults.
@@ -234,7 +241,7 @@ impl World {
 
     /// Runs the clients, servers, agents and guards for one tick, then checks the invariants.
     fn run_components(&mut self) {
-        self.come_back();
+        self.recover_components();
         self.clients();
         self.large_transactions();
         self.flush_binary_logs();
@@ -248,7 +255,7 @@ impl World {
                 // Requests sent before the agent stopped still arrive.
                 self.land(i);
             }
-            if self.guards[i].looks() && self.hosts[i].up {
+            if self.guards[i].works() && self.hosts[i].up {
                 self.guard(i);
             }
         }
@@ -294,7 +301,7 @@ impl World {
             let (from, acknowledges) = (channel.position, channel.acknowledges);
             let next: Vec<Tx> = self.servers[source].log.iter().skip(from).take(20).copied().collect();
             if let Some(position) = self.servers[i].receive(&next).filter(|_| acknowledges) {
-                self.acknowledges_within(i, source);
+                self.assert_in_sync_set(i, source);
                 for tx in self.servers[source].acknowledged(i, position) {
                     self.acknowledge(source, tx);
                 }

@@ -8,7 +8,7 @@ use support::rng::Rng;
 
 use super::ensemble::T;
 use super::plan::below;
-use super::world::{TROUBLE, World, host_of};
+use super::world::{FAULTS_END, World, host_of};
 
 /// Each host's zone.
 pub(crate) const ZONES: [&str; 5] = ["a", "a", "b", "b", "c"];
@@ -18,7 +18,7 @@ const TAKE_OVER: u64 = 3 * T;
 
 /// The schedule of zone failures.
 pub(crate) struct ZoneFailures {
-    chance: Rng,
+    rng: Rng,
     next: u64,
     /// The epoch and zone that failed, and the deadline for another zone to take over.
     due: Option<(u64, &'static str, u64)>,
@@ -29,9 +29,9 @@ pub(crate) struct ZoneFailures {
 impl ZoneFailures {
     /// Uses a separate generator, so that a seed's other faults are unaffected.
     pub(crate) fn new(seed: u64, zones: bool) -> Self {
-        let mut chance = Rng::new(seed ^ 0x2008);
-        let next = if zones { chance.between(7_000, 14_000) } else { u64::MAX };
-        Self { chance, next, due: None, kept: 0 }
+        let mut rng = Rng::new(seed ^ 0x2008);
+        let next = if zones { rng.between(7_000, 14_000) } else { u64::MAX };
+        Self { rng, next, due: None, kept: 0 }
     }
 }
 
@@ -39,24 +39,24 @@ impl World {
     /// Checks the pending zone failover, and injects the next zone failure when due.
     pub(crate) fn zones(&mut self) {
         self.another_zone_takes_over();
-        if self.t < self.zones.next || self.t >= TROUBLE {
+        if self.t < self.zones.next || self.t >= FAULTS_END {
             return;
         }
-        let (t, chance) = (self.t, &mut self.zones.chance);
-        let (of_primary, dies) = (chance.percent(70), chance.percent(60));
-        let any = below(chance, ZONES.len());
-        let until = t + chance.between(1_000, 4 * TAKE_OVER);
-        self.zones.next = until + self.zones.chance.between(8_000, 14_000);
-        let room = ZONES[self.primary().filter(|_| of_primary).unwrap_or(any)];
-        let promised = self.plan.quiet
+        let (t, rng) = (self.t, &mut self.zones.rng);
+        let (of_primary, dies) = (rng.percent(70), rng.percent(60));
+        let any = below(rng, ZONES.len());
+        let until = t + rng.between(1_000, 4 * TAKE_OVER);
+        self.zones.next = until + self.zones.rng.between(8_000, 14_000);
+        let zone = ZONES[self.primary().filter(|_| of_primary).unwrap_or(any)];
+        let guaranteed = self.plan.quiet
             && until > t + TAKE_OVER
-            && self.primary().is_some_and(|primary| ZONES[primary] == room)
-            && self.topology().is_some_and(|topology| filtered(topology, room));
-        if promised {
+            && self.primary().is_some_and(|primary| ZONES[primary] == zone)
+            && self.topology().is_some_and(|topology| survives_loss_of(topology, zone));
+        if guaranteed {
             let epoch = self.topology().map_or(0, |topology| topology.epoch);
-            self.zones.due = Some((epoch, room, t + TAKE_OVER));
+            self.zones.due = Some((epoch, zone, t + TAKE_OVER));
         }
-        for i in (0..ZONES.len()).filter(|i| ZONES[*i] == room) {
+        for i in (0..ZONES.len()).filter(|i| ZONES[*i] == zone) {
             if dies {
                 self.host_dies(i, until);
             } else {
@@ -65,25 +65,25 @@ impl World {
             }
         }
         let how = if dies { "dies" } else { "is cut off" };
-        self.say(0, format!("--- room {room} {how} for {} ms, promised: {promised}", until - t));
+        self.say(0, format!("--- zone {zone} {how} for {} ms, guaranteed: {guaranteed}", until - t));
     }
 
     fn another_zone_takes_over(&mut self) {
-        let Some((epoch, room, by)) = self.zones.due else { return };
-        let primary = self.primary().filter(|primary| ZONES[*primary] != room);
+        let Some((epoch, zone, by)) = self.zones.due else { return };
+        let primary = self.primary().filter(|primary| ZONES[*primary] != zone);
         if primary.is_some_and(|primary| self.servers[primary].accepts()) {
             self.zones.due = None;
             self.zones.kept += 1;
             return;
         }
-        assert!(self.t < by, "room {room} was lost in epoch {epoch}, and no other room has taken over");
+        assert!(self.t < by, "zone {zone} was lost in epoch {epoch}, and no other zone has taken over");
     }
 }
 
 /// Returns whether every acknowledged write is on a server outside the zone.
-fn filtered(topology: &Topology, room: &str) -> bool {
+fn survives_loss_of(topology: &Topology, zone: &str) -> bool {
     let durability = &topology.durability;
     !durability.degraded
         && !durability.sync.is_empty()
-        && durability.sync.iter().all(|name| ZONES[host_of(name)] != room)
+        && durability.sync.iter().all(|name| ZONES[host_of(name)] != zone)
 }
