@@ -256,8 +256,9 @@ mod tests {
         assert!(quorum_missing(&locks, &degraded, Some("a")).is_some());
     }
 
+    /// See `docs/hazards.md#7-relay-log-loss`.
     #[test]
-    fn interleaving_07_vote_from_another_incarnation_does_not_count() {
+    fn vote_from_another_incarnation_does_not_count() {
         let all = [vote("b", 5, 4), vote("c", 7, 4)];
         let locks: Vec<Lock<'_>> = all.iter().enumerate().map(|(at, lock)| (at as i64, lock)).collect();
         let in_incarnations = |entries: &[(&str, &str)]| {

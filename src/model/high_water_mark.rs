@@ -101,8 +101,9 @@ mod tests {
         incarnation
     }
 
+    /// See `docs/hazards.md#7-relay-log-loss`.
     #[test]
-    fn interleaving_07_lost_transactions_start_a_new_incarnation() {
+    fn lost_transactions_start_a_new_incarnation() {
         let mut high_water = HighWaterMark::default();
         assert_eq!(incarnation(&mut high_water, &[5, 9, 9]), "boot");
         assert_eq!(incarnation(&mut high_water, &[0, 3]), "boot+1", "a copy that was broken off");

@@ -39,8 +39,9 @@ fn a_claim_checks_each_counted_lock_and_replaces_exactly_what_was_seen() {
     assert!(lease.unwrap().opened, "a released lease: nothing to wait for");
 }
 
+/// See `docs/hazards.md#3-stale-votes`.
 #[test]
-fn interleaving_03_vote_checks_its_topology_and_lease_versions() {
+fn vote_checks_its_topology_and_lease_versions() {
     let decision = vacant().step();
     let vote = write(&decision);
     assert_eq!(vote.purpose, Purpose::Vote);
@@ -80,8 +81,9 @@ fn enabling_writes_expires_before_the_lease_and_requires_acks() {
     assert_eq!(decision.outcome.actions, [Action::Mysql(expected)], "interleaving 14");
 }
 
+/// See `docs/hazards.md#2-early-release`.
 #[test]
-fn interleaving_02_holder_that_never_enabled_writes_does_not_release_the_lease() {
+fn holder_that_never_enabled_writes_does_not_release_the_lease() {
     for opened in [true, false] {
         let mut world = promoted();
         world.held().opened = opened;
@@ -95,8 +97,9 @@ fn interleaving_02_holder_that_never_enabled_writes_does_not_release_the_lease()
 }
 
 /// The last writer has every write that it acknowledged, so it can resume without a quorum. Earlier writers cannot.
+/// See `docs/hazards.md#13-last-writer-lockout`.
 #[test]
-fn interleaving_13_the_last_writer_needs_no_quorum() {
+fn the_last_writer_needs_no_quorum() {
     for (last_writer, rule) in [("db2", "R14"), ("db1", "R10")] {
         let mut world = vacant().lock(1, "db2", 9).with(|w| {
             w.lease().name = last_writer.into();
@@ -108,8 +111,9 @@ fn interleaving_13_the_last_writer_needs_no_quorum() {
 }
 
 /// A server may enable writes and die before `topology` names it. Its predecessor may lack those writes.
+/// See `docs/hazards.md#13-last-writer-lockout`.
 #[test]
-fn interleaving_13_last_writer_is_the_holder_that_recorded_opened() {
+fn last_writer_is_the_holder_that_recorded_opened() {
     let mut world = vacant().lock(1, "db2", 9).with(|w| {
         w.topology().last_writer = Some("db2".into());
         w.view.snapshot.agents.remove("db3");
@@ -119,9 +123,9 @@ fn interleaving_13_last_writer_is_the_holder_that_recorded_opened() {
 }
 
 /// Removing a member or restoring semi-sync needs a later heartbeat that was acknowledged under the new settings. The
-/// GTIDs executed before that heartbeat become the floor.
+/// GTIDs executed before that heartbeat become the floor. See `docs/hazards.md#5-quorum-change`.
 #[test]
-fn interleaving_05_floor_includes_later_acks_before_a_removal_or_restore() {
+fn floor_includes_later_acks_before_a_removal_or_restore() {
     for (sent_after, rule) in [(0, "P11"), (1, "D4")] {
         let mut removing = retiring().with(|w| {
             w.step();
@@ -168,8 +172,9 @@ fn next_topology(decision: &Decision) -> Topology {
 }
 
 /// A semi-sync wait that can time out guarantees nothing, so a heartbeat committed under it proves nothing.
+/// See `docs/hazards.md#9-semi-sync-fallback`.
 #[test]
-fn interleaving_09_semi_sync_timeout_is_repaired_and_proves_nothing() {
+fn semi_sync_timeout_is_repaired_and_proves_nothing() {
     let weak = |w: &mut World| w.facts().semi_sync.source.as_mut().unwrap().strict = false;
     let decision = primary().with(weak).step();
     assert_eq!((decision.rule, names(&decision).join(" ")), ("D1", "AwaitAcknowledgements".to_owned()));
@@ -184,8 +189,9 @@ fn interleaving_09_semi_sync_timeout_is_repaired_and_proves_nothing() {
 }
 
 /// A heartbeat can commit while an operator briefly disables semi-sync between two probes.
+/// See `docs/hazards.md#9-semi-sync-fallback`.
 #[test]
-fn interleaving_09_unacknowledged_heartbeat_proves_nothing() {
+fn unacknowledged_heartbeat_proves_nothing() {
     let leaving = retiring().with(|w| drop(w.step()));
     let degraded = primary().with(|w| {
         w.topology().durability.degraded = true;
@@ -201,8 +207,9 @@ fn interleaving_09_unacknowledged_heartbeat_proves_nothing() {
 }
 
 /// A sync set member publishes that it may acknowledge, and enables semi-sync only once its snapshot shows that.
+/// See `docs/hazards.md#18-stale-membership`.
 #[test]
-fn interleaving_18_member_publishes_before_it_acknowledges() {
+fn member_publishes_before_it_acknowledges() {
     for (said, actions) in [(false, ""), (true, "Acknowledge")] {
         let mut world = replica().with(|w| {
             w.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: false, active: false });
@@ -214,8 +221,9 @@ fn interleaving_18_member_publishes_before_it_acknowledges() {
     }
 }
 
+/// See `docs/hazards.md#19-abandoned-switchover`.
 #[test]
-fn interleaving_19_request_from_an_old_epoch_or_past_its_timeout_is_void() {
+fn request_from_an_old_epoch_or_past_its_timeout_is_void() {
     let mut ended = request(Progress::Requested);
     ended.epoch = 6;
     let late = Duration::from_millis(ended.timeout_ms);

@@ -617,8 +617,9 @@ fn joining_the_sync_set_checks_the_agent_node() {
     assert!(checked, "it may have left the cluster since it was seen: {decision:?}");
 }
 
+/// See `docs/hazards.md#5-quorum-change`.
 #[test]
-fn interleaving_05_ack_count_is_raised_with_a_floor_and_lowered_without() {
+fn ack_count_is_raised_with_a_floor_and_lowered_without() {
     let mut world = primary().with(|w| {
         w.view.own.sync_replicas = 2;
         settled(w, 2);
@@ -632,8 +633,9 @@ fn interleaving_05_ack_count_is_raised_with_a_floor_and_lowered_without() {
     assert_eq!((lowered.sync_replicas, lowered.floor.is_empty()), (1, true));
 }
 
+/// See `docs/hazards.md#5-quorum-change`.
 #[test]
-fn interleaving_05_async_empties_the_sync_set_and_lossless_fills_it() {
+fn async_empties_the_sync_set_and_lossless_fills_it() {
     let mut world = primary().with(|w| {
         w.view.own.durability = DurabilityMode::Async;
         w.topology().durability.degraded = true;
@@ -698,24 +700,27 @@ fn reports_configured_durability_that_is_not_in_force() {
     assert!(less.contains("configured on db2"), "{less}");
 }
 
+/// See `docs/hazards.md#7-relay-log-loss`.
 #[test]
-fn interleaving_07_new_incarnation_is_recorded_with_a_version_check() {
+fn new_incarnation_is_recorded_with_a_version_check() {
     let decision = anew().with(|w| acknowledged(w, 1, 9)).step();
     assert_eq!(recorded(&decision).incarnations["db3"], "db3 anew");
     let checked = write(&decision).ops.iter().any(|op| matches!(op, Op::Check(Path::Agent(name), _) if name == "db3"));
     assert!(checked, "restarted once more, it would be counted on for a life that has ended: {decision:?}");
 }
 
+/// See `docs/hazards.md#7-relay-log-loss`.
 #[test]
-fn interleaving_07_missing_quorum_lists_rejected_votes_and_a_hint() {
+fn missing_quorum_lists_rejected_votes_and_a_hint() {
     let detail = voted().with(|w| w.vote(2).incarnation = "another life".into()).step().outcome.detail;
     for part in ["1 of 2", "not counted: db3", "last primary (db1) back", "--allow-data-loss"] {
         assert!(detail.contains(part), "{detail}");
     }
 }
 
+/// See `docs/hazards.md#7-relay-log-loss`.
 #[test]
-fn interleaving_07_removal_drops_the_incarnation_and_a_winner_needs_none() {
+fn removal_drops_the_incarnation_and_a_winner_needs_none() {
     let mut leaves = primary().with(|w| {
         w.topology().durability.retiring = vec!["db3".into()];
         w.agent("db3").source.as_mut().unwrap().sql_running = false;

@@ -322,8 +322,9 @@ fn next(decision: &Decision) -> (Topology, Vec<Op>) {
     }
 }
 
+/// See `docs/hazards.md#18-stale-membership`.
 #[test]
-fn interleaving_18_account_is_recorded_with_a_version_check() {
+fn account_is_recorded_with_a_version_check() {
     let told = primary().with(|w| {
         w.topology().durability.accounts.remove("db3");
         w.agent("db3").source.as_mut().unwrap().user = Some("repl".into());
@@ -334,8 +335,9 @@ fn interleaving_18_account_is_recorded_with_a_version_check() {
     assert_eq!(checks, [Op::Check(Path::Agent("db3".into()), VERSION)]);
 }
 
+/// See `docs/hazards.md#6-incomplete-eviction`.
 #[test]
-fn interleaving_06_evicted_member_leaves_the_sync_set_with_a_floor() {
+fn evicted_member_leaves_the_sync_set_with_a_floor() {
     let (topology, beside) = next(&done(499).step());
     let told = |op: &Op| matches!(op, Op::Create(Path::NewIncident, Record::Incident(told)) if told.subject == "db3");
     assert!(beside.iter().all(told) && beside.len() == 1, "told with the record, or not at all: {beside:?}");
@@ -346,9 +348,9 @@ fn interleaving_06_evicted_member_leaves_the_sync_set_with_a_floor() {
     assert_eq!(durability.accounts["db3"], one(&account("db3")), "the next primary has to lock it too");
 }
 
-/// The account is locked only on the previous primary.
+/// The account is locked only on the previous primary. See `docs/hazards.md#6-incomplete-eviction`.
 #[test]
-fn interleaving_06_eviction_carries_over_to_the_next_primary() {
+fn eviction_carries_over_to_the_next_primary() {
     let claim = |change: fn(&mut World)| {
         let mut world = voted().with(|w| {
             w.topology().durability.sync = vec!["db2".into()];

@@ -251,8 +251,9 @@ fn killed_server_releases_its_role_before_it_exits() {
 }
 
 /// An in-flight statement may enable writes after the fence, so the others must wait for the lease to expire.
+/// See `docs/hazards.md#2-early-release`.
 #[test]
-fn interleaving_02_lease_is_not_released_while_writes_are_being_enabled() {
+fn lease_is_not_released_while_writes_are_being_enabled() {
     type Change = fn(&mut World);
     let causes: [(&str, Change); 3] = [
         ("O3", |w| w.view.server.manually_fenced = true),

@@ -377,8 +377,9 @@ fn forced(case: Add<'_>) {
 }
 
 /// Until it renews its lease, the primary may not know that the pause has ended and may still be writable.
+/// See `docs/hazards.md#12-unseen-resume`.
 #[test]
-fn interleaving_12_no_election_while_a_paused_lease_may_be_in_use() {
+fn no_election_while_a_paused_lease_may_be_in_use() {
     let resumed = |ttl_ms, paused: Option<&str>| {
         replica().with(in_pause).with(|w| {
             w.view.snapshot.master = Node::Absent;

@@ -36,8 +36,8 @@ pub(super) async fn publishes_against(cluster: &Cluster, host: &str, why: &str) 
 /// The agent reconnects each time.
 #[test]
 #[ignore = "needs servers"]
-fn a2_connections_killed_repeatedly() {
-    run("a2_connections_killed", async |stage| {
+fn agent_connections_killed_repeatedly() {
+    run("connections_killed", async |stage| {
         let scene = TestBed::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
         let mut roots = Vec::new();
@@ -59,8 +59,8 @@ fn a2_connections_killed_repeatedly() {
 /// The agent reports a changed password whether or not its connections survive, and recovers once it is restored.
 #[test]
 #[ignore = "needs servers"]
-fn a2_password_rotated() {
-    run("a2_password_rotated", async |stage| {
+fn agent_password_rotated() {
+    run("password_rotated", async |stage| {
         let scene = TestBed::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
         let db1 = scene.cluster.host("db1");
@@ -102,8 +102,8 @@ fn a2_password_rotated() {
 /// new password.
 #[test]
 #[ignore = "needs servers"]
-fn a2_replication_password_rotated() {
-    run("a2_replication_password", async |stage| {
+fn replication_password_rotated() {
+    run("replication_password", async |stage| {
         let scene = TestBed::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
         scene.cluster.host("db1").execute(&["ALTER USER repl IDENTIFIED BY 'another'"]).await;
@@ -135,8 +135,8 @@ fn a2_replication_password_rotated() {
 /// The agent cannot reconnect because the primary is at `max_connections`. It only reports the problem.
 #[test]
 #[ignore = "needs servers"]
-fn m1_all_connections_taken() {
-    run("m1_connections_taken", async |stage| {
+fn primary_runs_out_of_connections() {
+    run("connections_taken", async |stage| {
         let scene = TestBed::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
         let db1 = scene.cluster.host("db1");

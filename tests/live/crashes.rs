@@ -17,8 +17,8 @@ async fn running_events(cluster: &Cluster, host: &str) -> Result<Vec<String>, St
 /// event runs only on the new primary, and the disabled one stays disabled.
 #[test]
 #[ignore = "needs servers"]
-fn m1_mysqld_killed_and_back_as_a_replica() {
-    run("m1_mysqld_killed", async |stage| {
+fn mysqld_killed_and_back_as_a_replica() {
+    run("mysqld_killed", async |stage| {
         let (mut options, own_file) = (lossless().standalone(), stage.folder().join("my.cnf"));
         std::fs::write(&own_file, "").expect("it can be written");
         options.environment.push(("MYSQLD_OPTION_FILE".into(), own_file.display().to_string()));
@@ -125,8 +125,8 @@ async fn tells_its_story(cluster: &Cluster, primary: &str, before: &str) {
 /// m1: the primary's mysqld is paused. It is killed before another server becomes writable.
 #[test]
 #[ignore = "needs servers"]
-fn m1_mysqld_frozen() {
-    run("m1_mysqld_frozen", async |stage| {
+fn primary_mysqld_frozen() {
+    run("mysqld_frozen", async |stage| {
         let scene = TestBed::start(&stage, lossless().standalone()).await;
         scene.cluster.host("db1").pause(Kind::Mysqld);
         scene.failed_over_from("db1").await;
@@ -144,8 +144,8 @@ fn m1_mysqld_frozen() {
 /// a4, m2: the primary's host loses power, along with its ZooKeeper member.
 #[test]
 #[ignore = "needs servers"]
-fn a4_m2_host_killed() {
-    run("a4_m2_host_killed", async |stage| {
+fn primary_host_killed() {
+    run("host_killed", async |stage| {
         let scene = TestBed::start(&stage, lossless()).await;
         let before = epoch(&scene.cluster).await;
         scene.cluster.kill_host("db1");

@@ -100,10 +100,10 @@ async fn db3_has_all_that_waits(cluster: &Cluster) {
 }
 
 /// With `degrade.allow_times: 0`, commits block until a replica acknowledges again. A replica does not acknowledge what
-/// it received earlier, so the primary's agent commits a marker.
+/// it received earlier, so the primary's agent commits a marker. See `docs/hazards.md#16-stuck-commits`.
 #[test]
 #[ignore = "needs servers"]
-fn interleaving_16_blocks_without_degrading_until_a_replica_returns() {
+fn blocks_without_degrading_until_a_replica_returns() {
     run("block", async |stage| {
         let cluster = Cluster::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
         // The client must not time out, because its next write would do the marker's job.
@@ -136,10 +136,10 @@ fn interleaving_16_blocks_without_degrading_until_a_replica_returns() {
 
 /// An account statement holds the ACL cache lock while it awaits its acknowledgement, which blocks all logins. The
 /// agent's sessions have an active role, so it still recognizes a semi-sync wait. Degrading ends the wait without a
-/// restart, failover or lost write.
+/// restart, failover or lost write. See `docs/hazards.md#16-stuck-commits`.
 #[test]
 #[ignore = "needs servers"]
-fn interleaving_16_blocked_account_statement_is_not_a_server_failure() {
+fn blocked_account_statement_is_not_a_server_failure() {
     run("accounts_wait", async |stage| {
         let scene = TestBed::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
         let before = epoch(&scene.cluster).await;

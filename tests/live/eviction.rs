@@ -21,10 +21,10 @@ fn sync(expected: Value) -> impl Fn(&Value) -> bool {
 }
 
 /// After db3 is evicted, db2 can be promoted without its vote. db2 then counts db3 in the sync set until it has
-/// repeated the eviction. db3 is readmitted when it returns.
+/// repeated the eviction. db3 is readmitted when it returns. See `docs/hazards.md#6-incomplete-eviction`.
 #[test]
 #[ignore = "needs servers"]
-fn interleaving_06_a_dead_host_leaves_the_sync_set_and_the_other_alone_can_take_over() {
+fn dead_host_is_evicted_and_the_remaining_replica_can_take_over() {
     run("shut_out", async |stage| {
         let scene = TestBed::start(&stage, own_accounts()).await;
         let cluster = &scene.cluster;
@@ -63,9 +63,10 @@ fn interleaving_06_a_dead_host_leaves_the_sync_set_and_the_other_alone_can_take_
 }
 
 /// A shared account cannot be locked, so the dead replica stays in the sync set. `status` and `check` report that.
+/// See `docs/hazards.md#6-incomplete-eviction`.
 #[test]
 #[ignore = "needs servers"]
-fn interleaving_06_a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_is_reported() {
+fn a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_is_reported() {
     run("shut_out_shared", async |stage| {
         let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;

@@ -36,8 +36,8 @@ fn primary_host_frozen_and_thawed() {
 /// a1: the primary's agent is paused. The winner fences the old primary remotely before it enables writes.
 #[test]
 #[ignore = "needs servers"]
-fn a1_agent_frozen_and_thawed() {
-    run("a1_agent_frozen_alone", async |stage| {
+fn agent_frozen_and_thawed() {
+    run("agent_frozen_alone", async |stage| {
         let scene = TestBed::start(&stage, lossless().standalone()).await;
         scene.cluster.host("db1").pause(Kind::Agent);
         let primary = scene.failed_over_from("db1").await;
@@ -51,8 +51,8 @@ fn a1_agent_frozen_and_thawed() {
 /// back.
 #[test]
 #[ignore = "needs servers"]
-fn a1_agent_killed_and_kept_down() {
-    run("a1_agent_kept_down_alone", async |stage| {
+fn agent_killed_and_kept_down() {
+    run("agent_kept_down_alone", async |stage| {
         let scene = TestBed::start(&stage, lossless().standalone()).await;
         scene.cluster.host("db1").kill(Kind::Agent);
         let primary = scene.failed_over_from("db1").await;

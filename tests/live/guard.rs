@@ -86,8 +86,8 @@ async fn guard_fenced(host: &Host) {
 /// The guard fences within the last `fencing.budget` of the lease, before another server becomes writable.
 #[test]
 #[ignore = "needs servers"]
-fn a1_agent_killed_and_kept_down() {
-    run("a1_agent_kept_down", async |stage| {
+fn agent_killed_and_kept_down() {
+    run("agent_kept_down", async |stage| {
         let scene = guarded(&stage, guard_in_time()).await;
         let db1 = scene.cluster.host("db1");
         db1.kill(Kind::Agent);
@@ -107,8 +107,8 @@ fn a1_agent_killed_and_kept_down() {
 /// The host is partitioned, so a remote fence is impossible and only the guard can act.
 #[test]
 #[ignore = "needs root"]
-fn a1_agent_killed_on_a_host_that_is_cut_off() {
-    run("a1_agent_cut_off", async |stage| {
+fn agent_killed_on_a_host_that_is_cut_off() {
+    run("agent_cut_off", async |stage| {
         stage.require_namespaces();
         let scene = guarded(&stage, guard_in_time()).await;
         let db1 = scene.cluster.host("db1");
@@ -127,8 +127,8 @@ fn a1_agent_killed_on_a_host_that_is_cut_off() {
 /// The guard fences for a hung agent. Once resumed, the agent rejoins its server as a replica.
 #[test]
 #[ignore = "needs servers"]
-fn a1_agent_frozen() {
-    run("a1_agent_frozen", async |stage| {
+fn agent_frozen() {
+    run("agent_frozen", async |stage| {
         let scene = guarded(&stage, guard_in_time()).await;
         let db1 = scene.cluster.host("db1");
         db1.pause(Kind::Agent);
@@ -147,8 +147,8 @@ fn a1_agent_frozen() {
 /// writes again or another server is promoted. The fence must not be mistaken for a manual read-only.
 #[test]
 #[ignore = "needs servers"]
-fn a1_agent_frozen_and_back_before_another_takes_over() {
-    run("a1_agent_back_late", async |stage| {
+fn agent_frozen_and_back_before_another_takes_over() {
+    run("agent_back_late", async |stage| {
         let scene = guarded(&stage, lossless().standalone()).await;
         let db1 = scene.cluster.host("db1");
         // A commit left waiting after the replicas stop their IO threads would force a SIGKILL.
@@ -171,8 +171,8 @@ fn a1_agent_frozen_and_back_before_another_takes_over() {
 /// commits. It is fenced within a second after they resume.
 #[test]
 #[ignore = "needs root"]
-fn a1_agent_and_guard_frozen_and_thawed() {
-    run("a1_both_frozen", async |stage| {
+fn agent_and_guard_frozen_and_thawed() {
+    run("both_frozen", async |stage| {
         stage.require_namespaces();
         let scene = guarded(&stage, lossless().standalone()).await;
         let db1 = scene.cluster.host("db1");
@@ -277,8 +277,8 @@ fn guard_alone_killed() {
 /// it, and does so again after writes are enabled manually.
 #[test]
 #[ignore = "needs servers"]
-fn a1_agent_never_started_after_a_crash() {
-    run("a1_never_started", async |stage| {
+fn agent_never_started_after_a_crash() {
+    run("never_started", async |stage| {
         let scene = guarded(&stage, lossless().standalone()).await;
         let db1 = scene.cluster.host("db1");
         for kind in [Kind::Agent, Kind::Guard] {
@@ -306,8 +306,8 @@ fn a1_agent_never_started_after_a_crash() {
 /// A prompt agent restart does not trigger the guard.
 #[test]
 #[ignore = "needs servers"]
-fn a1_agent_restarted_in_time_under_the_guard() {
-    run("a1_restarted_guarded", async |stage| {
+fn agent_restarted_in_time_under_the_guard() {
+    run("restarted_guarded", async |stage| {
         let scene = guarded(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
         let db1 = scene.cluster.host("db1");

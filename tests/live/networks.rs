@@ -10,15 +10,15 @@ use super::crashes::votes_first_with_less;
 /// Only the primary's requests to ZooKeeper are dropped.
 #[test]
 #[ignore = "needs root"]
-fn a3_requests_to_zookeeper_lost() {
-    one_way("a3_requests_lost", Direction::Out);
+fn requests_to_zookeeper_lost() {
+    one_way("requests_lost", Direction::Out);
 }
 
 /// Only ZooKeeper's responses are dropped, so writes that time out have been committed.
 #[test]
 #[ignore = "needs root"]
-fn a3_zookeeper_responses_lost() {
-    one_way("a3_answers_lost", Direction::In);
+fn zookeeper_responses_lost() {
+    one_way("answers_lost", Direction::In);
 }
 
 fn one_way(name: &str, way: Direction) {
@@ -36,8 +36,8 @@ fn one_way(name: &str, way: Direction) {
 /// a3: the primary repeatedly loses ZooKeeper for less than its lease TTL. No role changes and no write fails.
 #[test]
 #[ignore = "needs root"]
-fn a3_zookeeper_intermittent() {
-    run("a3_intermittent", async |stage| {
+fn zookeeper_intermittent() {
+    run("intermittent", async |stage| {
         stage.require_namespaces();
         // The lease must survive one-second outages.
         let options = lossless().set("*", "zookeeper.session_timeout", "6s");

@@ -271,7 +271,7 @@ fn pause_suspends_failover_and_resume_restores_it() {
 /// (`docs/hazards.md#12-unseen-resume`).
 #[test]
 #[ignore = "needs root"]
-fn interleaving_12_resume_after_a_partition_has_one_writer() {
+fn resume_after_a_partition_has_one_writer() {
     run("resume_partition", async |stage| {
         stage.require_namespaces();
         let scene = TestBed::start(&stage, lossless().standalone()).await;

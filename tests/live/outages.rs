@@ -120,8 +120,8 @@ fn the_whole_ensemble_cut_off_from_all() {
 /// mysqld survives and rejoins without errant transactions.
 #[test]
 #[ignore = "needs root"]
-fn a3_isolated_primary_is_fenced_by_the_others() {
-    run("a3_closed_by_others", async |stage| {
+fn isolated_primary_is_fenced_by_the_others() {
+    run("closed_by_others", async |stage| {
         stage.require_namespaces();
         let scene = guarded(&stage, options().standalone()).await;
         let db1 = scene.cluster.host("db1");
@@ -142,8 +142,8 @@ fn a3_isolated_primary_is_fenced_by_the_others() {
 /// window then adds no delay.
 #[test]
 #[ignore = "needs root"]
-fn a4_replicas_stop_io_threads_early_for_a_dead_host() {
-    run("a4_frozen_early", async |stage| {
+fn replicas_stop_io_threads_early_for_a_dead_host() {
+    run("frozen_early", async |stage| {
         stage.require_namespaces();
         let scene = TestBed::start(&stage, options()).await;
         scene.cluster.kill_host("db1");

@@ -6,8 +6,8 @@ use support::{Kind, next_heartbeat, run, wait_for};
 /// a3: the primary's agent loses ZooKeeper. Its server is read-only before another is writable, and later rejoins.
 #[test]
 #[ignore = "needs root"]
-fn a3_zookeeper_traffic_of_the_primary_dropped() {
-    run("a3_zookeeper_dropped", async |stage| {
+fn zookeeper_traffic_of_the_primary_dropped() {
+    run("zookeeper_dropped", async |stage| {
         stage.require_namespaces();
         let scene = TestBed::start(&stage, lossless().standalone()).await;
         scene.cluster.cut_zookeeper("db1");
@@ -22,8 +22,8 @@ fn a3_zookeeper_traffic_of_the_primary_dropped() {
 /// commits that heartbeat. The server still rejoins automatically.
 #[test]
 #[ignore = "needs root"]
-fn m3_host_cut_off() {
-    run("m3_host_cut_off", async |stage| {
+fn primary_host_cut_off() {
+    run("host_cut_off", async |stage| {
         stage.require_namespaces();
         let scene = TestBed::start(&stage, lossless()).await;
         let primary = db1_dies_with_a_heartbeat(&scene).await;
@@ -36,8 +36,8 @@ fn m3_host_cut_off() {
 /// new primary therefore blocks, but db1 must still rejoin.
 #[test]
 #[ignore = "needs root"]
-fn m3_host_cut_off_whose_server_is_the_only_replica() {
-    run("m3_only_replica", async |stage| {
+fn isolated_host_is_the_only_replica() {
+    run("only_replica", async |stage| {
         stage.require_namespaces();
         let scene = TestBed::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
         scene.cluster.host("db3").kill(Kind::Mysqld);

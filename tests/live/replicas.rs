@@ -306,10 +306,10 @@ async fn purge_binary_logs(cluster: &Cluster, host: &str) {
 
 /// An aborted clone empties a replica, and the others have no old binlogs because they were cloned too. The replica
 /// reports that it needs a rebuild, gets a new incarnation and leaves the sync set. If it leads an election, it yields
-/// to a complete server. Found by chaos testing.
+/// to a complete server. Found by chaos testing. See `docs/hazards.md#7-relay-log-loss`.
 #[test]
 #[ignore = "needs servers"]
-fn interleaving_07_interrupted_clone_does_not_mislead_the_election() {
+fn interrupted_clone_does_not_mislead_the_election() {
     run("broken_copy", async |stage| {
         let scene = TestBed::start(&stage, db3_degrades_soon()).await;
         let cluster = &scene.cluster;

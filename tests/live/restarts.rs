@@ -10,7 +10,7 @@ use zookeeper_client::{Acls, CreateMode};
 /// a1: a killed agent that restarts in time takes over its lease. No role changes and no write fails.
 #[test]
 #[ignore = "needs servers"]
-fn a1_agent_killed_and_back_in_time() {
+fn agent_killed_and_back_in_time() {
     run("agent_restarted", async |stage| {
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
         let scene = TestBed::start(&stage, options).await;
@@ -233,10 +233,10 @@ fn a_primary_that_is_stopped_hands_over_first() {
 }
 
 /// With `heartbeat.exit_grace`, `prestop` does not switch over. No unacknowledged commit gets an OK, failover is
-/// immediate, and the server rejoins without `unfence`.
+/// immediate, and the server rejoins without `unfence`. See `docs/hazards.md#8-clean-shutdown`.
 #[test]
 #[ignore = "needs servers"]
-fn interleaving_08_busy_primary_shuts_down_cleanly() {
+fn busy_primary_shuts_down_cleanly() {
     run("orderly_stop", async |stage| {
         let scene = TestBed::start(&stage, lossless().standalone().set("*", "heartbeat.exit_grace", "1ms")).await;
         let db1 = scene.cluster.host("db1");

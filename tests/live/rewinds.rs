@@ -82,9 +82,10 @@ async fn taken_back(cluster: &Cluster, host: &str) {
 
 /// With `prestart`, the old primary rejoins automatically, without a clone or errant transactions. The next primary
 /// crashes in the same way but starts without `prestart`. It has errant transactions, stays out and is reported.
+/// See `docs/hazards.md#11-unsafe-rewind`.
 #[test]
 #[ignore = "needs root"]
-fn interleaving_11_in_flight_commits_are_rewound_after_a_promotion() {
+fn in_flight_commits_are_rewound_after_a_promotion() {
     run("rewind", async |stage| {
         stage.require_namespaces();
         let scene = TestBed::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
@@ -217,9 +218,10 @@ fn an_old_primary_that_lost_its_agent_too_waits_for_the_takeover() {
 }
 
 /// A shutdown without `prestop` returns OK to waiting commits. They must not be rewound if mysqld is then killed.
+/// See `docs/hazards.md#11-unsafe-rewind`.
 #[test]
 #[ignore = "needs root"]
-fn interleaving_11_interrupted_clean_shutdown_rewinds_nothing() {
+fn interrupted_clean_shutdown_rewinds_nothing() {
     run("end_cut_short", async |stage| {
         stage.require_namespaces();
         let scene = TestBed::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;

@@ -10,8 +10,8 @@ use super::eligibility::both_warn;
 /// space is freed.
 #[test]
 #[ignore = "needs root"]
-fn m1_disk_full() {
-    run("m1_disk_full", async |stage| {
+fn primary_disk_full() {
+    run("disk_full", async |stage| {
         stage.require_namespaces();
         let options = ClusterOptions { small_disks: Some(400), ..lossless().standalone() };
         let scene = TestBed::start(&stage, options).await;
@@ -27,8 +27,8 @@ fn m1_disk_full() {
 /// The failover must not wait for that, and the server later rejoins.
 #[test]
 #[ignore = "needs root"]
-fn m1_disk_hangs() {
-    run("m1_disk_hangs", async |stage| {
+fn primary_disk_hangs() {
+    run("disk_hangs", async |stage| {
         stage.require_namespaces();
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
         put_on_one_disk(&cluster, "db1").await;

@@ -13,8 +13,8 @@ fn in_zones(hosts: u8, zones: &[(&str, &str)]) -> ClusterOptions {
 /// zone would acknowledge first, so it must not be in the sync set.
 #[test]
 #[ignore = "needs servers"]
-fn m4_zone_of_the_primary_fails() {
-    run("m4_room", async |stage| {
+fn zone_of_the_primary_fails() {
+    run("room", async |stage| {
         let zones = [("db1", "a"), ("db2", "a"), ("db3", "b"), ("db4", "b"), ("db5", "c")];
         let scene = TestBed::start(&stage, in_zones(5, &zones)).await;
         let before = epoch(&scene.cluster).await;

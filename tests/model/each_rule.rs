@@ -60,15 +60,17 @@ fn one_claim_for_one_version() {
     needs(Rule::OneClaim, ONE_WRITER, Scope { faults: 0, delay: Delay::Only(Slow::Claims), ..Scope::small() });
 }
 
+/// See `docs/hazards.md#1-stale-renewal`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_01_deposed_primary_renews() {
+fn renewal_must_check_the_lease_version() {
     needs(Rule::RenewOwnVersion, ONE_WRITER, Scope::small());
 }
 
+/// See `docs/hazards.md#2-early-release`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_02_a_winner_that_never_opened_releases() {
+fn release_requires_having_enabled_writes() {
     needs(Rule::ReleaseOpenedOnly, ONE_WRITER, Scope { epochs: 3, faults: 2, ..Scope::small() });
 }
 
@@ -80,43 +82,47 @@ fn release_only_when_read_only_has_come() {
 }
 
 /// A winner accepts a write and loses its lease before deleting its vote. That stale vote then counts as the last
-/// writer's.
+/// writer's. See `docs/hazards.md#3-stale-votes`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_03_votes_of_an_earlier_version() {
+fn votes_must_match_the_topology_version() {
     needs(Rule::VoteVersion, NOTHING_LOST, Scope { epochs: 3, faults: 0, ..Scope::small() });
 }
 
+/// See `docs/hazards.md#3-stale-votes`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_03_unfreezing_with_a_vote_left() {
+fn io_thread_must_stay_stopped_while_a_vote_exists() {
     needs(Rule::UnfreezeWithoutLock, NOTHING_LOST, Scope::small());
 }
 
 /// While a vote is in flight, the primary renews and enables writes again (rule P6, which does not write `topology`).
 /// The voter does not see its vote, resumes replication and acknowledges a write. The vote then arrives and counts
-/// without that write. A vote must therefore check both `topology` and `lease`.
+/// without that write. A vote must therefore check both `topology` and `lease`. See `docs/hazards.md#3-stale-votes`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_03_a_vote_that_lands_after_the_primary_is_back() {
+fn delayed_vote_must_check_the_lease() {
     needs(Rule::VoteChecksLease, NOTHING_LOST, Scope { faults: 0, delay: Delay::Only(Slow::Votes), ..Scope::small() });
 }
 
+/// See `docs/hazards.md#4-ack-after-vote`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_04_a_vote_before_the_io_thread_has_stopped() {
+fn vote_requires_a_stopped_io_thread() {
     needs(Rule::FreezeIo, NOTHING_LOST, Scope::small());
 }
 
+/// See `docs/hazards.md#4-ack-after-vote`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_04_replication_that_resumes_after_a_restart() {
+fn replication_must_not_resume_after_a_restart() {
     needs(Rule::FreezeSurvivesRestart, NOTHING_LOST, Scope { faults: 2, ..Scope::small() });
 }
 
+/// See `docs/hazards.md#7-relay-log-loss`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_07_received_shrinks() {
+fn relay_log_must_survive_a_crash() {
     needs(Rule::RelaySurvives, NOTHING_LOST, Scope { faults: 2, relay: true, ..Scope::small() });
 }
 
@@ -124,42 +130,47 @@ fn power() -> Scope {
     Scope { relay: true, kinds: Faults { power: true, ..NO_FAULTS }, ..Scope::small() }
 }
 
-/// A member votes with only the transactions that survived a power failure.
+/// A member votes with only the transactions that survived a power failure. See `docs/hazards.md#7-relay-log-loss`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_07_vote_from_another_incarnation() {
+fn vote_must_come_from_the_recorded_incarnation() {
     needs(Rule::KnownLife, NOTHING_LOST, power());
 }
 
 /// A member's vote counts again before it has received the transactions that it lost.
+/// See `docs/hazards.md#7-relay-log-loss`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_07_counted_on_again_too_early() {
+fn new_incarnation_must_catch_up_before_it_counts() {
     needs(Rule::CaughtUp, NOTHING_LOST, power());
 }
 
+/// See `docs/hazards.md#13-last-writer-lockout`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_13_the_last_writer_is_who_recorded_opened() {
+fn last_writer_must_have_recorded_opened() {
     needs(Rule::OpenedIsLastWriter, NOTHING_LOST, Scope { epochs: 3, faults: 0, ..Scope::small() });
 }
 
+/// See `docs/hazards.md#14-late-write-enable`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_14_checked_paused_opened() {
+fn enabling_writes_must_include_the_lease_deadline() {
     needs(Rule::OpenCarriesEnd, ONE_WRITER, Scope { faults: 2, ..Scope::small() });
 }
 
+/// See `docs/hazards.md#19-abandoned-switchover`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_19_undo_reclaims_master_first() {
+fn switchover_rollback_must_reclaim_master_first() {
     needs(Rule::UndoTakesMaster, ONE_WRITER, switches());
 }
 
 /// A claim is applied after it has timed out. Its `master` node blocks all other claims.
+/// See `docs/hazards.md#20-ambiguous-write`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_20_an_ambiguous_claim_lands_late() {
+fn master_from_a_delayed_claim_must_be_removed() {
     let kinds = Faults { lost_answer: true, ..NO_FAULTS };
     needs(Rule::DropStray, HEALS, Scope { delay: Delay::Only(Slow::Claims), kinds, heals: true, ..Scope::small() });
 }
@@ -173,20 +184,22 @@ fn recorded_before_it_acknowledges() {
 /// Semi-sync is off, but the existing connection keeps acknowledging (`docs/hazards.md#6-incomplete-eviction`).
 #[test]
 #[ignore = "slow"]
-fn interleaving_06_certain_before_it_is_removed() {
+fn member_must_stop_acknowledging_before_removal() {
     needs(Rule::CertainBeforeRemoving, NOTHING_LOST, sync_changes());
 }
 
 /// No member of the new sync set has the writes that only the removed member acknowledged.
+/// See `docs/hazards.md#5-quorum-change`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_05_a_floor_with_every_removal() {
+fn removal_must_record_a_floor() {
     needs(Rule::FloorOnRemoval, NOTHING_LOST, sync_changes());
 }
 
+/// See `docs/hazards.md#18-stale-membership`.
 #[test]
 #[ignore = "slow"]
-fn interleaving_18_enabling_on_a_stale_read() {
+fn member_must_publish_intent_before_acknowledging() {
     needs(Rule::IntentBeforeEnabling, NOTHING_LOST, sync_changes());
 }
 

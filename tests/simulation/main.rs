@@ -145,9 +145,9 @@ fn invariants_hold_under_faults() {
 }
 
 /// A long-absent member leaves the sync set, by an account lock if its agent cannot confirm. It must not acknowledge
-/// while evicted, whenever it returns.
+/// while evicted, whenever it returns. See `docs/hazards.md#6-incomplete-eviction`.
 #[test]
-fn interleaving_06_absent_member_is_evicted_and_readmitted() {
+fn absent_member_is_evicted_and_readmitted() {
     run_all(FaultScenario::Absent, ABSENT);
 }
 
@@ -168,6 +168,6 @@ fn another_zone_takes_over_from_a_lost_zone() {
 /// A vote does not count if its incarnation may have lost acknowledged transactions
 /// (`docs/hazards.md#7-relay-log-loss`). The cluster recovers automatically, even if every host lost power.
 #[test]
-fn interleaving_07_hosts_lose_what_was_not_synced() {
+fn hosts_lose_what_was_not_synced() {
     run_all(FaultScenario::Power, POWER);
 }

@@ -328,7 +328,7 @@ mod tests {
 
     /// The guard fences every time writes are enabled after the deadline (`docs/hazards.md#14-late-write-enable`).
     #[test]
-    fn interleaving_14_server_is_fenced_each_time_it_becomes_writable() {
+    fn server_is_fenced_each_time_it_becomes_writable() {
         let mut state = connected_guard();
         let lease = Some(lease(Some(10)));
         assert!(fences(&mut state, &inputs(lease.clone(), None), 9));

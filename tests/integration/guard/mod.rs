@@ -99,7 +99,7 @@ async fn guard_paused_across_lease_expiry() {
 /// 5: the guard fences every time writes are enabled again (`docs/hazards.md#14-late-write-enable`).
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_14_reopened_and_fenced_again() {
+async fn fences_again_when_writes_are_reenabled() {
     let bench = Bench::managed().await;
     bench.lease_file().write(None).unwrap();
     let guard = bench.guard();
@@ -279,7 +279,7 @@ async fn unmanaged_server_is_left_alone() {
 /// (`docs/hazards.md#6-incomplete-eviction`).
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_06_a_replica_keeps_its_semi_sync() {
+async fn a_replica_keeps_its_semi_sync() {
     let bench = Bench::managed().await;
     bench.server.root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=ON", "SET GLOBAL super_read_only=ON"]).await;
     bench.lease_file().write(None).unwrap();
@@ -295,7 +295,7 @@ async fn interleaving_06_a_replica_keeps_its_semi_sync() {
 /// (`docs/hazards.md#10-released-commits`).
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_10_a_waiting_commit_never_returns_ok() {
+async fn a_waiting_commit_never_returns_ok() {
     let bench = Bench::managed().await;
     let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
     bench.server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;

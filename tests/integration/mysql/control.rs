@@ -155,9 +155,10 @@ async fn lifting_the_delay_applies_the_relay_log() {
 }
 
 /// Unapplied transactions survive a source change, even if the old source is gone.
+/// See `docs/hazards.md#15-relay-log-purge`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_15_source_change_keeps_the_relay_log() {
+async fn source_change_keeps_the_relay_log() {
     let (mut old, replica) = pair().await;
     let new = Server::start().await;
     new.replicate_from(&old).await;
@@ -178,10 +179,10 @@ async fn interleaving_15_source_change_keeps_the_relay_log() {
 }
 
 /// The source change starts the applier, which fails at once. With both threads stopped, MySQL would purge the relay
-/// log.
+/// log. See `docs/hazards.md#15-relay-log-purge`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_15_source_change_waits_for_a_failing_applier() {
+async fn source_change_waits_for_a_failing_applier() {
     let (mut old, replica) = pair().await;
     let new = Server::start().await;
     new.replicate_from(&old).await;
@@ -294,10 +295,10 @@ async fn enabling_writes_needs_an_applied_relay_log_and_ends_replication() {
     Connection::open(&replica.app(), LONG).await.unwrap().run("INSERT INTO app.x VALUES (2)", LONG).await.unwrap();
 }
 
-/// The lease expires before the action starts.
+/// The lease expires before the action starts. See `docs/hazards.md#14-late-write-enable`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_14_expired_lease_cannot_enable_writes() {
+async fn expired_lease_cannot_enable_writes() {
     let server = Server::start().await;
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
     let error = open_until(&server, clock::now() - Duration::from_millis(1)).await.unwrap_err();
@@ -306,9 +307,10 @@ async fn interleaving_14_expired_lease_cannot_enable_writes() {
 }
 
 /// The agent stalls between building and sending the statement. The server itself checks the deadline.
+/// See `docs/hazards.md#14-late-write-enable`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_14_a_statement_that_arrives_late_leaves_the_server_read_only() {
+async fn a_statement_that_arrives_late_leaves_the_server_read_only() {
     let server = Server::start().await;
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
     let mut agent = hold(&server.agent(), &[]).await;
@@ -320,9 +322,10 @@ async fn interleaving_14_a_statement_that_arrives_late_leaves_the_server_read_on
     assert_eq!(server.value(both).await, "00");
 }
 
+/// See `docs/hazards.md#14-late-write-enable`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_14_server_resumed_after_lease_expiry_stays_read_only() {
+async fn server_resumed_after_lease_expiry_stays_read_only() {
     let server = Server::start().await;
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
     let mut control = control(&server);
@@ -555,9 +558,10 @@ async fn heartbeat_table_is_created_once() {
     assert_eq!(server.value("(SELECT COUNT(*) FROM mysql_ha.heartbeat)").await, "0");
 }
 
+/// See `docs/hazards.md#4-ack-after-vote`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_04_restarted_server_never_acknowledges() {
+async fn restarted_server_never_acknowledges() {
     let (_primary, replica) = pair().await;
     act(&replica, MysqlAction::Acknowledge { on: true }).await.unwrap();
     let status = "(SELECT VARIABLE_VALUE FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Rpl_semi_sync_replica_status')";
@@ -571,9 +575,10 @@ async fn interleaving_04_restarted_server_never_acknowledges() {
     replica.until(&format!("{status} = 'OFF'")).await;
 }
 
+/// See `docs/hazards.md#4-ack-after-vote`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_04_stopped_replica_does_not_acknowledge_after_a_manual_start() {
+async fn stopped_replica_does_not_acknowledge_after_a_manual_start() {
     let (_primary, replica) = pair().await;
     act(&replica, MysqlAction::Acknowledge { on: true }).await.unwrap();
     act(&replica, MysqlAction::StopIo).await.unwrap();

@@ -30,10 +30,10 @@ async fn readmit(server: &Server, member: &str) {
 }
 
 /// Eviction writes no binlog, so it works when no other replica can acknowledge. After readmission, the replica
-/// acknowledges the waiting commits together with the next one.
+/// acknowledges the waiting commits together with the next one. See `docs/hazards.md#6-incomplete-eviction`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_06_evicted_replica_stops_acknowledging_and_is_readmitted() {
+async fn evicted_replica_stops_acknowledging_and_is_readmitted() {
     let (primary, replica) = acknowledging_pair().await;
     act(&primary, MysqlAction::CreateHeartbeatTable).await.unwrap();
     let before = executed(&primary).await;
@@ -78,9 +78,10 @@ async fn is_sent(server: &Server) {
 }
 
 /// The replica is paused during its eviction, and resumes with events buffered in its socket.
+/// See `docs/hazards.md#6-incomplete-eviction`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_06_evicted_replica_does_not_acknowledge_after_a_pause() {
+async fn evicted_replica_does_not_acknowledge_after_a_pause() {
     let (primary, replica) = acknowledging_pair().await;
     replica.signal("STOP");
     let commit = hanging(&primary, &primary.app(), "INSERT INTO app.x VALUES (1)", WAITS).await;

@@ -168,7 +168,7 @@ async fn spared_user_stays_connected_unless_it_blocks() {
 /// The commit must not succeed, whichever fencing step is needed (`docs/hazards.md#10-released-commits`).
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_10_a_commit_that_waits_for_an_acknowledgement_never_returns_ok() {
+async fn a_commit_that_waits_for_an_acknowledgement_never_returns_ok() {
     let server = server().await;
     let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
     server.root_runs(&never).await;

@@ -36,9 +36,10 @@ async fn commits(server: &Server, id: u32) {
     client.run(&format!("INSERT INTO app.x VALUES ({id})"), LONG).await.unwrap();
 }
 
+/// See `docs/hazards.md#4-ack-after-vote`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_04_disabled_semi_sync_acknowledges_until_the_io_thread_restarts() {
+async fn disabled_semi_sync_acknowledges_until_the_io_thread_restarts() {
     let (primary, replica) = acknowledging_pair().await;
     replica.root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=OFF"]).await;
     commits(&primary, 1).await;
@@ -49,10 +50,10 @@ async fn interleaving_04_disabled_semi_sync_acknowledges_until_the_io_thread_res
 }
 
 /// Shows why a member leaves the sync set only after its agent confirms, or after a full eviction: lock the account,
-/// kill the dump thread, verify that it is gone.
+/// kill the dump thread, verify that it is gone. See `docs/hazards.md#6-incomplete-eviction`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_06_a_locked_account_or_an_ended_dump_thread_alone_stops_no_acknowledgement() {
+async fn a_locked_account_or_an_ended_dump_thread_alone_stops_no_acknowledgement() {
     let (primary, replica) = acknowledging_pair().await;
     let end_dump = async || {
         let dump =
@@ -73,9 +74,10 @@ async fn interleaving_06_a_locked_account_or_an_ended_dump_thread_alone_stops_no
     assert!(!commit.is_finished());
 }
 
+/// See `docs/hazards.md#7-relay-log-loss`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_07_relay_log_recovery_throws_away_what_was_acknowledged() {
+async fn relay_log_recovery_throws_away_what_was_acknowledged() {
     let (mut primary, mut replica) = acknowledging_pair().await;
     // Keeps replication stopped after each restart.
     act(&replica, MysqlAction::PersistReadOnly).await.unwrap();
@@ -92,9 +94,10 @@ async fn interleaving_07_relay_log_recovery_throws_away_what_was_acknowledged() 
 }
 
 /// The facts show which restarts can lose received transactions, and whether a host crash can lose commits.
+/// See `docs/hazards.md#7-relay-log-loss`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_07_restart_risks_are_detected() {
+async fn restart_risks_are_detected() {
     let mut server = server().await;
     let facts = async |server: &Server| match reading(server).await {
         Reading::Facts(facts) => *facts,
@@ -110,18 +113,19 @@ async fn interleaving_07_restart_risks_are_detected() {
     assert_eq!((loses.data_incarnation().as_str(), loses.synced_commits), ("boot/start/pid", true));
 }
 
+/// See `docs/hazards.md#7-relay-log-loss`.
 #[test]
-fn interleaving_07_the_shipped_settings_keep_relay_logs() {
+fn the_shipped_settings_keep_relay_logs() {
     let settings = include_str!("../../../packaging/mysql-ha.cnf");
     let kept = settings.lines().any(|line| line.replace(' ', "") == "relay_log_recovery=OFF");
     assert!(kept, "packaging/mysql-ha.cnf: a killed replica would lose what it has acknowledged");
 }
 
 /// Compares a clean shutdown with a fence while a commit is unacknowledged. The client is an administrator, because
-/// `offline_mode` does not disconnect those.
+/// `offline_mode` does not disconnect those. See `docs/hazards.md#8-clean-shutdown`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_08_shutdown_returns_ok_and_a_fence_does_not() {
+async fn shutdown_returns_ok_and_a_fence_does_not() {
     for fenced in [false, true] {
         let server = server().await;
         no_acknowledgement(&server).await;
@@ -140,9 +144,10 @@ async fn interleaving_08_shutdown_returns_ok_and_a_fence_does_not() {
     }
 }
 
+/// See `docs/hazards.md#9-semi-sync-fallback`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_09_semi_sync_times_out_by_default() {
+async fn semi_sync_times_out_by_default() {
     let server = server().await;
     let semi_sync = async || {
         let Reading::Facts(facts) = reading(&server).await else { panic!("unsupported") };
@@ -166,9 +171,10 @@ async fn interleaving_09_semi_sync_times_out_by_default() {
 }
 
 /// With both threads stopped, even changing a retry setting purges the relay log. A running applier prevents that.
+/// See `docs/hazards.md#15-relay-log-purge`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_15_a_change_with_both_threads_stopped_purges() {
+async fn source_change_with_both_threads_stopped_purges_the_relay_log() {
     let (primary, replica) = pair().await;
     let received = async || {
         let retrieved: GtidSet = status(&replica, "Retrieved_Gtid_Set").await.parse().unwrap();
@@ -198,9 +204,10 @@ async fn interleaving_15_a_change_with_both_threads_stopped_purges() {
 }
 
 /// A commit received before semi-sync was enabled on the replica is only acknowledged together with a later one.
+/// See `docs/hazards.md#16-stuck-commits`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_16_a_replica_enabled_late_acknowledges_with_the_next_commit() {
+async fn a_replica_enabled_late_acknowledges_with_the_next_commit() {
     let (primary, replica) = pair().await;
     act(&primary, MysqlAction::CreateHeartbeatTable).await.unwrap();
     act(&primary, MysqlAction::AwaitAcknowledgements { count: 1 }).await.unwrap();
@@ -249,18 +256,19 @@ async fn seen_while_an_account_statement_waits(server: &Server) -> Outcome {
     shown
 }
 
-/// Sessions with an active role cache their privileges.
+/// Sessions with an active role cache their privileges. See `docs/hazards.md#16-stuck-commits`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_16_sessions_with_an_active_role_see_the_account_statement_that_waits() {
+async fn sessions_with_an_active_role_see_the_account_statement_that_waits() {
     let shown = seen_while_an_account_statement_waits(&primary().await).await;
     assert!(matches!(&shown, Outcome::Blocked { by } if by.contains("prevents all logins")), "{shown:?}");
 }
 
 /// Without an active role most statements block too, so the probes see a stalled server.
+/// See `docs/hazards.md#16-stuck-commits`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_16_waiting_account_statement_blocks_logins_until_mysqld_is_killed() {
+async fn waiting_account_statement_blocks_logins_until_mysqld_is_killed() {
     let server = primary().await;
     let mut root = Connection::open(&server.root(), LONG).await.unwrap();
     for sql in [
@@ -277,9 +285,10 @@ async fn interleaving_16_waiting_account_statement_blocks_logins_until_mysqld_is
     assert!(matches!(shown, Outcome::Stalled { .. }), "{shown:?}");
 }
 
+/// See `docs/hazards.md#17-inflated-watermark`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_17_gtid_executed_includes_unacknowledged_commits_after_a_crash() {
+async fn gtid_executed_includes_unacknowledged_commits_after_a_crash() {
     let mut server = primary().await;
     let mut prober = prober(&server);
     outcome(&mut prober, LONG).await;

@@ -272,10 +272,10 @@ async fn paths_that_the_mysql_user_controls_are_not_followed() {
     assert_eq!([victim, original].map(|path| fs::metadata(path).unwrap().len()), [length, done.cut.at]);
 }
 
-/// Control case: without `prestart` the crash leaves three errant transactions.
+/// Control case: without `prestart` the crash leaves three errant transactions. See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_a_start_commits_what_was_in_flight() {
+async fn a_start_commits_what_was_in_flight() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
     bed.server.kill();
@@ -284,9 +284,10 @@ async fn interleaving_11_a_start_commits_what_was_in_flight() {
     assert_eq!(executed(&bed.server).await.subtract(&bed.before).count(), 3);
 }
 
+/// See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_three_in_flight_inserts_are_rewound() {
+async fn three_in_flight_inserts_are_rewound() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
     let done = bed.taken_back(3).await;
@@ -307,9 +308,10 @@ async fn interleaving_11_three_in_flight_inserts_are_rewound() {
 }
 
 /// Concurrent sessions cause group commits, and the binlog ends inside a transaction.
+/// See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_many_waiters_and_a_torn_end() {
+async fn many_waiting_commits_and_a_torn_tail_are_rewound() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&["INSERT INTO app.x VALUES (10)"]).await;
     for id in 0..24 {
@@ -331,9 +333,10 @@ async fn interleaving_11_many_waiters_and_a_torn_end() {
 }
 
 /// Rewinds concurrent atomic DDL. Each statement must succeed again afterwards, because replication may repeat it.
+/// See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_atomic_ddl_is_rewound() {
+async fn atomic_ddl_is_rewound() {
     // One table per statement avoids lock waits.
     let tables = ["altered", "indexed", "dropped", "emptied", "renamed"];
     let made = tables.map(|table| format!("CREATE TABLE app.{table} (id INT PRIMARY KEY) SELECT id FROM app.x"));
@@ -366,10 +369,10 @@ async fn interleaving_11_atomic_ddl_is_rewound() {
 }
 
 /// These statements have effects outside the InnoDB transaction. All are in flight together, and each in turn is the
-/// first that the new primary lacks.
+/// first that the new primary lacks. See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_other_ddl_and_engines_are_not_rewound() {
+async fn other_ddl_and_engines_are_not_rewound() {
     let mut bed = Bed::with(&[
         "CREATE DATABASE dropped",
         "CREATE TABLE app.dropped (id INT) ENGINE=MyISAM",
@@ -402,9 +405,10 @@ async fn interleaving_11_other_ddl_and_engines_are_not_rewound() {
     assert_eq!(bed.length(), length);
 }
 
+/// See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_xa_prepare_is_rewound_and_xa_commit_is_not() {
+async fn xa_prepare_is_rewound_and_xa_commit_is_not() {
     let branch = |name: &str, row: u8| {
         [format!("XA START '{name}'"), format!("INSERT INTO app.x VALUES ({row})"), format!("XA END '{name}'")]
     };
@@ -426,9 +430,10 @@ async fn interleaving_11_xa_prepare_is_rewound_and_xa_commit_is_not() {
     bed.left("T6", "XA COMMIT");
 }
 
+/// See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_compressed_transactions_are_rewound() {
+async fn compressed_transactions_are_rewound() {
     let mut bed = Bed::with(&[
         "SET PERSIST binlog_transaction_compression=ON",
         "CREATE TABLE app.big (id INT PRIMARY KEY, v LONGBLOB)",
@@ -458,9 +463,10 @@ async fn interleaving_11_compressed_transactions_are_rewound() {
     bed.left("T6", "non-transactional table");
 }
 
+/// See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_encrypted_files_are_not_rewound() {
+async fn encrypted_files_are_not_rewound() {
     let server = Server::start_with(encrypted).await;
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
     let mut bed = Bed::of(server, &[]).await;
@@ -468,9 +474,10 @@ async fn interleaving_11_encrypted_files_are_not_rewound() {
     bed.left("T1", "binlog_encryption");
 }
 
+/// See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_tagged_gtids_are_not_rewound() {
+async fn tagged_gtids_are_not_rewound() {
     let mut bed = Bed::with(&[]).await;
     bed.waits(&["SET gtid_next='AUTOMATIC:tag'"], "INSERT INTO app.x VALUES (11)").await;
     bed.left("T1", "tagged GTID");
@@ -481,18 +488,20 @@ async fn interleaving_11_tagged_gtids_are_not_rewound() {
     bed.left("T1", "Previous_gtids");
 }
 
+/// See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_no_rewind_without_checksums() {
+async fn no_rewind_without_checksums() {
     let mut bed = Bed::with(&["SET GLOBAL binlog_checksum=NONE"]).await;
     bed.in_flight(&THREE).await;
     bed.left("T1", "checksum");
 }
 
 /// The commits in flight are in a fresh binlog. A rotation that waits for them leaves that file unchanged.
+/// See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_crash_around_a_binlog_rotation() {
+async fn crash_around_a_binlog_rotation() {
     let mut bed = Bed::with(&["FLUSH LOCAL BINARY LOGS"]).await;
     bed.in_flight(&THREE).await;
     let mut rotates = session(&bed.server.root(), &[]).await;
@@ -502,10 +511,10 @@ async fn interleaving_11_crash_around_a_binlog_rotation() {
     assert_eq!(bed.rows().await, "1");
 }
 
-/// The cases differ only in the agent's state file.
+/// The cases differ only in the agent's state file. See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_no_rewind_if_unsynced_degraded_or_async() {
+async fn no_rewind_if_unsynced_degraded_or_async() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
     let mut noted = Vec::new();
@@ -525,10 +534,10 @@ async fn interleaving_11_no_rewind_if_unsynced_degraded_or_async() {
     }
 }
 
-/// Covers a running, a paused and a cleanly stopped server.
+/// Covers a running, a paused and a cleanly stopped server. See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_no_rewind_while_mysqld_runs() {
+async fn no_rewind_while_mysqld_runs() {
     let mut bed = Bed::with(&[]).await;
     for signal in ["CONT", "STOP"] {
         bed.server.signal(signal);
@@ -542,9 +551,10 @@ async fn interleaving_11_no_rewind_while_mysqld_runs() {
 }
 
 /// A clean shutdown returns OK to waiting clients, so their commits must be kept.
+/// See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_no_rewind_after_a_clean_shutdown() {
+async fn no_rewind_after_a_clean_shutdown() {
     let mut bed = Bed::with(&[]).await;
     let waits = hanging(&bed.server, &bed.server.root(), THREE[0], "Waiting for semi-sync ACK").await;
     bed.server.terminate().await;
@@ -553,9 +563,10 @@ async fn interleaving_11_no_rewind_after_a_clean_shutdown() {
     assert!(leave.rule.id() == "L6", "{leave:?}");
 }
 
+/// See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_mysqld_waits_for_prestart() {
+async fn mysqld_waits_for_prestart() {
     let mut bed = Bed::with(&[]).await;
     bed.server.kill();
     let scene = bed.scene().unwrap();
@@ -571,10 +582,10 @@ async fn interleaving_11_mysqld_waits_for_prestart() {
 }
 
 /// An interrupted crash recovery may have committed transactions, whether or not `prestart` ran before it. Detection
-/// relies on InnoDB having recreated its temporary tablespace by then.
+/// relies on InnoDB having recreated its temporary tablespace by then. See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_no_rewind_after_a_failed_start() {
+async fn no_rewind_after_a_failed_start() {
     for ahead in [false, true] {
         let leave = died_while_it_recovered(ahead).await.prestart(false).unwrap_err();
         // A completed recovery clears the binlog's in-use flag (L6).
@@ -612,10 +623,10 @@ async fn died_while_it_recovered(ahead: bool) -> Bed {
 }
 
 /// InnoDB persists the GTIDs that it commits. A wrong truncation therefore shows up after the restart, and the agent
-/// reports it.
+/// reports it. See `docs/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_a_committed_transaction_without_its_event_is_found_again() {
+async fn a_committed_transaction_without_its_event_is_found_again() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
     // Simulate a clean shutdown that releases the commits but crashes before closing the binlog.

@@ -90,9 +90,10 @@ async fn sessions_of_the_agent(server: &Server) -> String {
     server.value("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent')").await
 }
 
+/// See `docs/hazards.md#17-inflated-watermark`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_17_the_watermark_lies_before_the_heartbeat_that_proves_it() {
+async fn watermark_precedes_the_heartbeat_that_proves_it() {
     let server = primary().await;
     let mut prober = prober(&server);
     let before = server.value("@@global.gtid_executed").await;

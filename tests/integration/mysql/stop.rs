@@ -45,10 +45,10 @@ fn said(output: &Output) -> String {
 }
 
 /// An ordinary client and an administrator, whom `offline_mode` spares, each have an unacknowledged commit. A plain
-/// shutdown returns OK to at least one. After `prestop` neither gets an OK.
+/// shutdown returns OK to at least one. After `prestop` neither gets an OK. See `docs/hazards.md#8-clean-shutdown`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_08_shutdown_returns_ok_unless_prestop_runs_first() {
+async fn shutdown_returns_ok_unless_prestop_runs_first() {
     for ahead in [false, true] {
         let server = server().await;
         no_acknowledgement(&server).await;
@@ -73,9 +73,10 @@ async fn interleaving_08_shutdown_returns_ok_unless_prestop_runs_first() {
 }
 
 /// `prestop` disconnects the clients, mysqld exits cleanly, and no setting survives the restart.
+/// See `docs/hazards.md#8-clean-shutdown`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_08_without_waiting_commits_mysqld_ends_cleanly() {
+async fn without_waiting_commits_mysqld_ends_cleanly() {
     let mut server = server().await;
     let mut client = session(&server.app(), &["INSERT INTO app.x VALUES (1)"]).await;
     let _locks = session(&server.root(), &["LOCK TABLES app.x WRITE"]).await;
@@ -89,10 +90,10 @@ async fn interleaving_08_without_waiting_commits_mysqld_ends_cleanly() {
     assert_eq!(server.value("CONCAT(@@global.offline_mode, @@global.super_read_only)").await, "00", "it was persisted");
 }
 
-/// A replica's clients stay connected until mysqld exits.
+/// A replica's clients stay connected until mysqld exits. See `docs/hazards.md#8-clean-shutdown`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_08_a_replica_is_left_as_it_is() {
+async fn prestop_leaves_a_replica_unchanged() {
     let (_primary, mut replica) = pair().await;
     let mut reader = session(&replica.app(), &["SELECT 1"]).await;
     let output = prestop(&replica, "agent-secret").await;
@@ -104,9 +105,10 @@ async fn interleaving_08_a_replica_is_left_as_it_is() {
 }
 
 /// An unresponsive server may have waiting commits and is killed. One that refuses the login is only reported.
+/// See `docs/hazards.md#8-clean-shutdown`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_08_without_a_login_only_an_unresponsive_server_is_killed() {
+async fn without_a_login_only_an_unresponsive_server_is_killed() {
     let mut server = server().await;
     let refused = said(&prestop(&server, "wrong").await);
     assert!(refused.starts_with("Some(4) mysqld was left running") && refused.contains("access denied"), "{refused}");

@@ -157,9 +157,10 @@ async fn dethroned(server: &Server) -> (Agent, Agent) {
     (a, b)
 }
 
+/// See `docs/hazards.md#1-stale-renewal`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn interleaving_01_deposed_primary_cannot_renew() {
+async fn deposed_primary_cannot_renew() {
     let server = Server::start().await;
     let (a, b) = dethroned(&server).await;
     let renewal = a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await;
@@ -172,9 +173,10 @@ async fn interleaving_01_deposed_primary_cannot_renew() {
 }
 
 /// Control case for the previous test: without the lease version check, the stale write succeeds.
+/// See `docs/hazards.md#1-stale-renewal`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn interleaving_01_checking_only_master_is_insufficient() {
+async fn checking_only_master_is_insufficient() {
     let server = Server::start().await;
     let (a, b) = dethroned(&server).await;
     let weak = write(
@@ -229,9 +231,10 @@ async fn release_uses_the_latest_version_and_ends_the_lease() {
     assert_eq!(seen.master, Node::Absent);
 }
 
+/// See `docs/hazards.md#20-ambiguous-write`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn interleaving_20_unknown_outcome_is_read_back() {
+async fn unknown_outcome_is_read_back() {
     let server = Server::start().await;
     let mut a = Agent::ready(&server, "db1").await;
     assert_done(&a.keeper.commit(&adopt("db1")).await);
@@ -297,17 +300,19 @@ async fn claimed_in_vain() -> (Server, Agent, Moment) {
     (server, a, gave_up)
 }
 
+/// See `docs/hazards.md#20-ambiguous-write`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn interleaving_20_cancelled_claim_is_renewed() {
+async fn cancelled_claim_is_renewed() {
     let (_server, a, _) = claimed_in_vain().await;
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
     assert_eq!(a.look().await.lease.record().unwrap().sequence, 2);
 }
 
+/// See `docs/hazards.md#20-ambiguous-write`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn interleaving_20_cancelled_claim_counts_from_its_send_time() {
+async fn cancelled_claim_counts_from_its_send_time() {
     let (_server, a, gave_up) = claimed_in_vain().await;
     let next = a.keeper.commit(&claim("db1", 2, &*a.look().await)).await;
     assert!(matches!(next, Outcome::NotDone { .. }), "decided without the lease that it had: {next:?}");
@@ -315,9 +320,10 @@ async fn interleaving_20_cancelled_claim_counts_from_its_send_time() {
     assert!(held.epoch == 1 && held.until <= gave_up + lease_length(Duration::from_secs(20)), "{held:?}");
 }
 
+/// See `docs/hazards.md#20-ambiguous-write`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn interleaving_20_cancelled_renewal_is_not_forgotten() {
+async fn cancelled_renewal_is_not_forgotten() {
     let (server, mut a) = patient_holder().await;
     server.freeze();
     let record = a.record();
@@ -332,7 +338,7 @@ async fn interleaving_20_cancelled_renewal_is_not_forgotten() {
 /// (`docs/hazards.md#12-unseen-resume`).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn interleaving_12_paused_lease_is_shortened_from_the_send_time() {
+async fn paused_lease_is_shortened_from_the_send_time() {
     let (server, mut a) = patient_holder().await;
     let record = a.record();
     let hour = Duration::from_secs(3600);
