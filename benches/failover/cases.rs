@@ -210,7 +210,7 @@ impl Bench {
 
     async fn next_primary(&self, before: u64) -> String {
         let changed = |topology: &Value| topology["primary"].is_string() && topology["epoch"].as_u64() > Some(before);
-        let topology = self.cluster.wait_for_topology("another epoch has its primary", LIMIT, changed).await;
+        let topology = self.cluster.wait_for_topology("a new epoch has a primary", LIMIT, changed).await;
         topology["primary"].as_str().unwrap_or_default().to_owned()
     }
 
@@ -315,7 +315,7 @@ fn wall(instant: Instant, clocks: (Instant, SystemTime)) -> SystemTime {
 }
 
 fn rfc3339(at: SystemTime) -> String {
-    format!("{:.6}", jiff::Timestamp::try_from(at).expect("now is within the calendar"))
+    format!("{:.6}", jiff::Timestamp::try_from(at).expect("the current time is representable"))
 }
 
 /// Splits the gap into the phases described in [`crate`].
@@ -323,7 +323,8 @@ fn phases(gap: Gap, clocks: (Instant, SystemTime), history: &Value) -> Vec<(&'st
     let recorded: Vec<(&'static str, f64)> =
         RECORDED.into_iter().map(|name| (name, history["phases"][name].as_f64().unwrap_or(f64::NAN))).collect();
     let total: f64 = recorded.iter().map(|(_, ms)| ms).sum();
-    let published: jiff::Timestamp = history["at"].as_str().unwrap_or_default().parse().expect("history has its time");
+    let published: jiff::Timestamp =
+        history["at"].as_str().unwrap_or_default().parse().expect("the history record has a timestamp");
     let published = SystemTime::from(published);
     let since = |later: SystemTime, earlier: SystemTime| match later.duration_since(earlier) {
         Ok(length) => ms(length),

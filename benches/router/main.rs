@@ -53,7 +53,7 @@ fn main() {
             for (way, found) in ways.iter().zip(&mut all) {
                 // Spawn a task, as applications do. Waking the main future would add a thread hop.
                 let alone = tokio::spawn(answers(way.connect().await, Instant::now() + TURN));
-                found.times.extend(alone.await.expect("it does not panic"));
+                found.times.extend(alone.await.expect("the task does not panic"));
                 found.rates.push(rate(way).await);
             }
         }
@@ -72,7 +72,7 @@ async fn answers(mut conn: Conn, end: Instant) -> Vec<f64> {
     let mut times = Vec::new();
     while Instant::now() < end {
         let asked = Instant::now();
-        conn.query_drop("DO 1").await.expect("it answers");
+        conn.query_drop("DO 1").await.expect("the server responds");
         times.push(asked.elapsed().as_secs_f64() * 1e6);
     }
     times

@@ -96,7 +96,7 @@ fn mysqlrouter(hand: &ManualTopology, folder: &Path, server: &str, connections: 
 /// Writes `text` to a configuration file and starts the program with that file as its last argument.
 fn start(hand: &ManualTopology, folder: &Path, name: &str, words: &[&str], text: &str) -> Through {
     let file = folder.join(name).with_extension("conf").display().to_string();
-    std::fs::write(&file, text).expect("its configuration can be written");
+    std::fs::write(&file, text).expect("the configuration can be written");
     let program = repository().join("target/servers/bin").join(name);
     Through::Other(hand.cluster.start_program(name, &program, &[words, &[&file]].concat()))
 }

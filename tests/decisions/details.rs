@@ -22,7 +22,10 @@ fn a_claim_checks_each_counted_lock_and_replaces_exactly_what_was_seen() {
     let claim = write(&decision);
     assert_eq!(claim.purpose, Purpose::Claim);
     for sequence in [1, 2] {
-        assert!(claim.ops.contains(&Op::Check(Path::Lock(sequence), VERSION)), "interleaving 3: {claim:?}");
+        assert!(
+            claim.ops.contains(&Op::Check(Path::Lock(sequence), VERSION)),
+            "the claim must check every vote: {claim:?}"
+        );
     }
     let topology = claim.ops.iter().find_map(|op| match op {
         Op::Set(Path::Topology, Record::Topology(next), version) => Some((next, *version)),
@@ -30,13 +33,13 @@ fn a_claim_checks_each_counted_lock_and_replaces_exactly_what_was_seen() {
     });
     let (next, version) = topology.unwrap();
     assert_eq!((next.epoch, &next.primary, version), (8, &None, VERSION));
-    assert_eq!(next.durability.floor, gtids(9), "interleaving 5");
+    assert_eq!(next.durability.floor, gtids(9), "the claim must record a floor");
     assert!(claim.ops.iter().any(|op| matches!(op, Op::Create(Path::Master, _))));
     let lease = claim.ops.iter().find_map(|op| match op {
         Op::Set(Path::Lease, Record::Lease(lease), VERSION) => Some(lease),
         _ => None,
     });
-    assert!(lease.unwrap().opened, "a released lease: nothing to wait for");
+    assert!(lease.unwrap().opened, "a released lease needs no wait");
 }
 
 /// See `docs/hazards.md#3-stale-votes`.
@@ -57,7 +60,7 @@ fn claim_over_an_unreleased_lease_does_not_enable_writes() {
     let decision = world.step();
     let opened =
         write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, Record::Lease(l), _) if l.opened));
-    assert!(!opened, "interleaving 2");
+    assert!(!opened, "the claim must not record `opened` before the wait ends");
     assert_eq!(world.election().claim.unwrap().wait_until, NOW + Duration::from_secs(9));
 }
 
@@ -78,7 +81,7 @@ fn enabling_writes_expires_before_the_lease_and_requires_acks() {
     let until = world.held().until;
     let decision = world.step();
     let expected = MysqlAction::Open { not_after: until - Duration::from_secs(1), acknowledgements: 1 };
-    assert_eq!(decision.outcome.actions, [Action::Mysql(expected)], "interleaving 14");
+    assert_eq!(decision.outcome.actions, [Action::Mysql(expected)], "enabling writes must include the lease deadline");
 }
 
 /// See `docs/hazards.md#2-early-release`.
@@ -92,7 +95,7 @@ fn holder_that_never_enabled_writes_does_not_release_the_lease() {
         let decision = world.step();
         assert_eq!(decision.rule, "P2");
         let released = write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, ..)));
-        assert_eq!(released, opened, "interleaving 2");
+        assert_eq!(released, opened, "only a holder that enabled writes may release the lease");
     }
 }
 
@@ -397,7 +400,7 @@ fn answered_switchover_is_forgotten() {
     assert_eq!(world.local().switchover.switch, None, "W0");
     let mut world = asked();
     world.step();
-    assert!(world.local().switchover.switch.is_some(), "W0 leaves one that is under way");
+    assert!(world.local().switchover.switch.is_some(), "W0 must not cancel a switchover in progress");
 }
 
 #[test]
@@ -419,10 +422,13 @@ fn deleted_topology_is_readopted_over_our_own_master() {
     let decision = world.step();
     let adopt = write(&decision);
     assert_eq!(adopt.purpose, Purpose::Adopt);
-    assert!(adopt.ops.iter().any(|op| matches!(op, Op::Delete(Path::Master, _))), "it is there: {adopt:?}");
+    assert!(
+        adopt.ops.iter().any(|op| matches!(op, Op::Delete(Path::Master, _))),
+        "the existing `master` must be deleted: {adopt:?}"
+    );
     let epoch = adopt.ops.iter().find_map(|op| match op {
         Op::Create(Path::Topology, Record::Topology(next)) => Some(next.epoch),
         _ => None,
     });
-    assert_eq!(epoch, Some(8), "the lease knows epoch 7");
+    assert_eq!(epoch, Some(8), "the epoch must exceed the lease's epoch 7");
 }

@@ -41,7 +41,7 @@ fn durability_settings(case: Add<'_>) {
         let beat = beat_at(NOW + Duration::from_millis(after));
         w.view.server.heartbeat = Some(Heartbeat { acknowledged_by: Some(by), ..beat });
     };
-    case("D8", "durability_changed", "AwaitAcknowledgements", "k is raised: the server first", wants(2));
+    case("D8", "durability_changed", "AwaitAcknowledgements", "ack count raised: on the server first", wants(2));
     case("P11", "primary", "", "the same, set, and no reading since", {
         wants(2).with(|w| {
             settled(w, 2);
@@ -78,14 +78,14 @@ fn durability_settings(case: Add<'_>) {
             beat(w, 1, 2);
         })
     });
-    case("P11", "primary", "", "k is raised, and fewer members of S acknowledge", {
+    case("P11", "primary", "", "ack count raised, but too few members acknowledge", {
         wants(2).with(|w| w.agent("db3").acknowledging = false)
     });
     case(
         "D1",
         "primary",
         "AwaitAcknowledgements",
-        "k was raised on the server, and a member fails before the record",
+        "ack count raised on the server, and a member fails before it is recorded",
         {
             wants(2).with(|w| {
                 settled(w, 2);
@@ -99,14 +99,14 @@ fn durability_settings(case: Add<'_>) {
             w.facts().semi_sync.source.as_mut().unwrap().count = 2;
         })
     };
-    case("D8", "primary", "Members", "k is lowered: the record first", lowered());
+    case("D8", "primary", "Members", "ack count lowered: recorded first", lowered());
     case("D1", "primary", "AwaitAcknowledgements", "then the server", {
         lowered().with(|w| w.topology().durability.sync_replicas = 1)
     });
-    case("D8", "primary", "Members", "degraded: k is lowered at once", {
+    case("D8", "primary", "Members", "degraded: the ack count is lowered at once", {
         lowered().with(|w| w.topology().durability.degraded = true)
     });
-    case("D2", "degraded", "AwaitAcknowledgements", "degraded: k is raised only after it was restored", {
+    case("D2", "degraded", "AwaitAcknowledgements", "degraded: the ack count is raised only after the restore", {
         wants(2).with(|w| w.topology().durability.degraded = true)
     });
 
@@ -122,7 +122,13 @@ fn durability_settings(case: Add<'_>) {
         })
     });
     let degraded = || wants_async().with(|w| w.topology().durability.degraded = true);
-    case("D7", "primary", "Members", "it was degraded, and its end may land: replaced first", degraded());
+    case(
+        "D7",
+        "primary",
+        "Members",
+        "was degraded, and the restore may still be applied: superseded first",
+        degraded(),
+    );
     let giving_up = || degraded().with(|w| w.primary_state().sync.degraded_over = Some(VERSION - 1));
     case("D7", "durability_changed", "AwaitAcknowledgements", "then commits stop waiting", giving_up());
     case("D7", "durability_changed", "AwaitAcknowledgements", "off by a reading from before our action", {
@@ -143,11 +149,11 @@ fn durability_settings(case: Add<'_>) {
             w.facts().semi_sync.source.as_mut().unwrap().on = false;
         })
     };
-    case("D7", "primary", "Members", "lossless: recorded as degraded, all in S", in_async());
+    case("D7", "primary", "Members", "lossless: recorded as degraded, with all members in the sync set", in_async());
     case("P11", "primary", "LoadSemiSync", "lossless, and the plugin is not loaded", {
         in_async().with(|w| w.facts().semi_sync.source = None)
     });
-    case("P11", "primary", "", "lossless, and fewer follow than are to acknowledge", {
+    case("P11", "primary", "", "lossless, with fewer replicas than the ack count", {
         in_async().with(|w| w.view.own.sync_replicas = 3)
     });
 }
@@ -161,7 +167,7 @@ fn sync_set(case: Add<'_>) {
     case("P11", "degraded", "", "the same after a restart of our agent: successes are counted first", {
         degraded().with(source_off).with(|w| w.primary_state().sync.degrade = Counters::default())
     });
-    case("P11", "degraded", "", "degraded, nobody acknowledges", {
+    case("P11", "degraded", "", "degraded, no replica acknowledges", {
         degraded().with(source_off).with(|w| {
             for replica in ["db2", "db3"] {
                 w.agent(replica).acknowledges = Some(false);
@@ -172,7 +178,7 @@ fn sync_set(case: Add<'_>) {
     let beat = |w: &mut World, after: u64| {
         w.view.server.heartbeat = Some(beat_at(NOW + Duration::from_millis(after)));
     };
-    case("D2", "degraded", "AwaitAcknowledgements", "commits wait; what was asked for before may still stop that", {
+    case("D2", "degraded", "AwaitAcknowledgements", "commits wait, but an earlier action may still undo that", {
         degraded().with(|w| beat(w, 1))
     });
     let settled = |w: &mut World| settled(w, 1);
@@ -202,7 +208,7 @@ fn sync_set(case: Add<'_>) {
         "D6",
         "blocked",
         "CommitMarker",
-        "for three seconds: a replica may have been connected anew unseen",
+        "for three seconds: a replica may have reconnected unnoticed",
         unacknowledged(2),
     );
     case("D5", "primary", "Members", "acknowledgements are missing three times in a row", unacknowledged(3));
@@ -219,13 +225,7 @@ fn sync_set(case: Add<'_>) {
         }
     };
     let degraded_since = || unacknowledged(3).with(recorded);
-    case(
-        "D5",
-        "degraded",
-        "AwaitAcknowledgements",
-        "recorded as degraded: then nobody is waited for",
-        degraded_since(),
-    );
+    case("D5", "degraded", "AwaitAcknowledgements", "recorded as degraded: commits stop waiting", degraded_since());
     case(
         "D5",
         "degraded",
@@ -244,7 +244,7 @@ fn sync_set(case: Add<'_>) {
     case("D5", "degraded", "AwaitAcknowledgements", "the same, replaced", {
         degraded_since().with(|w| w.primary_state().sync.restored_over = Some(VERSION + 1)).with(recorded)
     });
-    case("D5", "primary", "Members", "degraded before our agent was restarted: what it had sent is not known", {
+    case("D5", "primary", "Members", "degraded before the agent restarted: its pending actions are unknown", {
         degraded_since().with(|w| w.primary_state().sync.degraded_over = None)
     });
     case("P11", "primary", "", "degrade.allow_times 0: blocks", {
@@ -282,25 +282,31 @@ fn sync_set(case: Add<'_>) {
     let missed = |since: Duration| {
         failing(primary()).with(|w| w.primary_state().sync.missed = [("db3".into(), NOW - since)].into())
     };
-    case("P11", "primary", "", "a member of S fails, for less than T", missed(T));
-    case("D3", "primary", "Members", "a member of S fails for longer", missed(T + Duration::from_millis(1)));
-    case("P11", "primary", "", "the same, and nobody else is left", {
+    case("P11", "primary", "", "a sync set member fails for less than the lease TTL", missed(T));
+    case(
+        "D3",
+        "primary",
+        "Members",
+        "a sync set member fails for longer than the lease TTL",
+        missed(T + Duration::from_millis(1)),
+    );
+    case("P11", "primary", "", "the same, and no other member is left", {
         missed(T * 2).with(|w| {
             w.agent("db2").source.as_mut().unwrap().sql_running = false;
             w.topology().members.get_mut("db2").unwrap().state = MemberState::Na;
         })
     });
     let retiring = |world: World| world.with(|w| w.topology().durability.retiring = vec!["db3".into()]);
-    case("D3", "primary", "Members", "a retiring member follows again", retiring(primary()));
+    case("D3", "primary", "Members", "a retiring member replicates again", retiring(primary()));
     let receives_nothing = |w: &mut World| w.agent("db3").source.as_mut().unwrap().io_running = false;
     case(
         "P11",
         "primary",
         "",
-        "it follows and receives nothing: stays retiring",
+        "connected but receives nothing: stays retiring",
         retiring(primary()).with(receives_nothing),
     );
-    case("P11", "primary", "", "it follows and receives nothing: does not join", {
+    case("P11", "primary", "", "connected but receives nothing: does not join", {
         primary().with(receives_nothing).with(|w| w.topology().durability.forget("db3"))
     });
     let confirmed = |after: u64| {
@@ -335,8 +341,8 @@ fn sync_set(case: Add<'_>) {
     let silent = |w: &mut World| {
         w.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: false, active: false });
     };
-    case("F9", "following", "Acknowledge", "recorded, and has said so", replica().with(silent));
-    case("F9", "following", "", "recorded, and has not said so yet", {
+    case("F9", "following", "Acknowledge", "recorded, and has published its intent", replica().with(silent));
+    case("F9", "following", "", "recorded, and has not published its intent yet", {
         replica().with(silent).with(|w| w.agent("db2").acknowledges = Some(false))
     });
     case("F14", "following", "Acknowledge", "not recorded: switches off", {
@@ -346,19 +352,19 @@ fn sync_set(case: Add<'_>) {
         replica().with(|w| w.topology().durability.retiring = vec!["db2".into()])
     });
     let retiring = |w: &mut World| w.topology().durability.retiring = vec!["db2".into()];
-    case("F14", "following", "Acknowledge", "retiring, with transactions of its own", {
+    case("F14", "following", "Acknowledge", "retiring, with errant transactions", {
         replica().with(retiring).with(|w| w.view.server.errant = gtids(3))
     });
-    case("F14", "following", "Acknowledge", "retiring, and its applier is to be mended", {
+    case("F14", "following", "Acknowledge", "retiring, and its applier needs repair", {
         replica().with(retiring).with(|w| {
             w.channel().sql_running = false;
             w.channel().sql_error = "disk full".into();
         })
     });
-    case("F4", "diverged", "Follow", "transactions of its own, and it acknowledges nothing", {
+    case("F4", "diverged", "Follow", "errant transactions, and not acknowledging", {
         replica().with(retiring).with(silent).with(|w| w.view.server.errant = gtids(3))
     });
-    case("F14", "following", "Acknowledge", "off, and the IO thread was not restarted (interleaving 4)", {
+    case("F14", "following", "Acknowledge", "semi-sync is off, but the IO thread was not restarted", {
         replica().with(|w| {
             w.topology().durability.sync.retain(|name| name != "db2");
             w.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: false, active: true });
@@ -383,12 +389,12 @@ fn anew() -> World {
 
 /// The recorded incarnations of sync set members (`docs/hazards.md#7-relay-log-loss`).
 fn lives(case: Add<'_>) {
-    case("P11", "primary", "", "a member lives anew: no heartbeat sent since is acknowledged", anew());
+    case("P11", "primary", "", "a member has a new incarnation: no later heartbeat is acknowledged", anew());
     case("D12", "primary", "Members", "one is, and it has received all that was executed before", {
         anew().with(|w| acknowledged(w, 1, 9))
     });
     case("P11", "primary", "", "one is, and it has not caught up", anew().with(|w| acknowledged(w, 1, 10)));
-    case("D12", "primary", "Members", "it has, and the next heartbeat is ahead of it already", {
+    case("D12", "primary", "Members", "caught up, and the next heartbeat is already ahead of it", {
         anew().with(|w| {
             acknowledged(w, 1, 9);
             w.agent("db3").retrieved = gtids(8);
@@ -405,7 +411,7 @@ fn lives(case: Add<'_>) {
             w.agent("db3").incarnation = Some("db3 once more".into());
         })
     });
-    case("D2", "degraded", "AwaitAcknowledgements", "degraded: what others acknowledge says nothing", {
+    case("D2", "degraded", "AwaitAcknowledgements", "degraded: acknowledgements from others prove nothing", {
         anew().with(|w| {
             acknowledged(w, 1, 9);
             w.topology().durability.degraded = true;
@@ -415,7 +421,7 @@ fn lives(case: Add<'_>) {
     case("P11", "primary", "Members", "an agent of an earlier version has come back: counted as it always was", {
         primary().with(|w| w.agent("db3").incarnation = None)
     });
-    case("P11", "primary", "Members", "a member whose life was not recorded: taken as it is", {
+    case("P11", "primary", "Members", "a member without a recorded incarnation is accepted", {
         primary().with(|w| drop(w.topology().durability.incarnations.remove("db3")))
     });
     case("P11", "primary", "Members", "our own commits are not synced: recorded", {
@@ -423,13 +429,13 @@ fn lives(case: Add<'_>) {
     });
 
     let another = |sequence: i64| move |w: &mut World| w.vote(sequence).incarnation = "another life".into();
-    case("R10", "no_quorum", "", "a vote from another life than the recorded one", voted().with(another(2)));
+    case("R10", "no_quorum", "", "a vote from an incarnation other than the recorded one", voted().with(another(2)));
     case("R14", "mysql_down", "Claim", "the same, and a heartbeat later it had been recorded", {
         voted().with(another(2)).with(|w| {
             w.topology().durability.incarnations.insert("db3".into(), "another life".into());
         })
     });
-    case("R14", "mysql_down", "Claim", "the same, and S was recorded by an earlier version", {
+    case("R14", "mysql_down", "Claim", "the same, and an earlier version recorded the sync set", {
         voted().with(another(2)).with(|w| w.topology().durability.incarnations.clear())
     });
     case("R14", "mysql_down", "Claim", "the same, and the last writer votes", {
@@ -439,7 +445,7 @@ fn lives(case: Add<'_>) {
         "R14",
         "mysql_down",
         "Claim",
-        "the same, and the last epoch was never opened: all that counts is in its floor",
+        "the same, and the last epoch never enabled writes: its floor has everything",
         {
             voted().with(another(2)).with(|w| {
                 w.lease().opened = false;
@@ -467,10 +473,10 @@ fn lives(case: Add<'_>) {
         w.lease().name = "db2".into();
         w.topology().durability.incarnations.insert("db2".into(), "the life in which it wrote".into());
     };
-    case("R10", "no_quorum", "", "the last writer's commits were not synced, and it lives anew", {
+    case("R10", "no_quorum", "", "the last writer's commits were not synced, and it has a new incarnation", {
         vacant().lock(1, "db2", 9).with(unsynced)
     });
-    case("R13", "fetching", "Fetch", "a vote from another life has received more: fetched from all the same", {
+    case("R13", "fetching", "Fetch", "a vote from another incarnation has received more: still fetched from", {
         vacant()
             .lock(1, "db2", 9)
             .lock(2, "db3", 11)
@@ -486,7 +492,7 @@ fn lives(case: Add<'_>) {
         })
     };
     case("R14", "fetching", "", "whose vote promised more is gone: the fetch may be under way still", fetches());
-    case("R14", "mysql_down", "Claim", "it has come back, and what it brought has been read", {
+    case("R14", "mysql_down", "Claim", "the fetch has returned, and its result has been read", {
         fetches().with(|w| {
             w.view.server.success = success(MysqlKind::Fetch, w.now);
             w.view.server.facts.as_mut().unwrap().1 = w.now;
@@ -495,10 +501,10 @@ fn lives(case: Add<'_>) {
     case("R14", "mysql_down", "Claim", "nothing has come back for longer than it may take", {
         fetches().with(|w| w.now = NOW + Duration::from_secs(3))
     });
-    case("R8", "racing", "Withdraw", "our own vote is from a life that has ended", {
+    case("R8", "racing", "Withdraw", "this server's vote is from an earlier incarnation", {
         vacant().lock(1, "db2", 9).with(another(1))
     });
-    case("R9", "another_leads", "", "mysqld alone was restarted: what it had been sent is kept", {
+    case("R9", "another_leads", "", "only mysqld was restarted: received transactions are kept", {
         vacant().lock(1, "db3", 9).lock(2, "db2", 9).with(|w| w.facts().incarnation = "db2/2".into())
     });
     case("R8", "racing", "Withdraw", "the same, and relay_log_recovery throws it away", {
@@ -525,15 +531,15 @@ fn zones(case: Add<'_>) {
     let db3_fails = |w: &mut World| {
         w.agent("db3").source.as_mut().unwrap().io_running = false;
     };
-    case("P11", "primary", "", "enough acknowledge in another room, for less than T", in_zones(primary()));
+    case("P11", "primary", "", "enough acknowledge in another zone, for less than the lease TTL", in_zones(primary()));
     case(
         "D3",
         "primary",
         "Members",
-        "the same for longer: the member in our room is to leave",
+        "the same for longer: the member in this zone retires",
         in_zones(primary()).with(long),
     );
-    case("P11", "primary", "", "the same, and the room of nobody else is known", {
+    case("P11", "primary", "", "the same, and no other member's zone is known", {
         in_zones(primary()).with(long).with(|w| {
             w.view.snapshot.agents.get_mut("db3").unwrap().record.zone = None;
         })
@@ -549,12 +555,12 @@ fn zones(case: Add<'_>) {
         })
     });
     let retiring = || in_zones(primary()).with(|w| w.topology().durability.retiring = vec!["db2".into()]);
-    case("P11", "primary", "", "retiring, and it follows as before: it stays so", retiring());
+    case("P11", "primary", "", "retiring, and still replicating: stays retiring", retiring());
     case(
         "D3",
         "primary",
         "Members",
-        "retiring, and too few elsewhere acknowledge: taken back",
+        "retiring, and too few acknowledge in other zones: reinstated",
         retiring().with(db3_fails),
     );
     let filtered = || {
@@ -563,7 +569,7 @@ fn zones(case: Add<'_>) {
             w.topology().durability.incarnations.remove("db2");
         })
     };
-    case("P11", "primary", "", "left out: it follows and does not join", filtered());
+    case("P11", "primary", "", "excluded: replicates and does not join", filtered());
     case(
         "P11",
         "primary",
@@ -605,7 +611,7 @@ fn replica_with_errant_gtids_joins_only_after_the_comparison() {
     assert_eq!(recorded(&world().step()).sync, ["db2", "db3"]);
     assert_eq!(names(&world().with(manual).step()), [""; 0]);
     let retiring = || primary().with(|w| w.topology().durability.retiring = vec!["db3".into()]);
-    assert_eq!(recorded(&retiring().step()).retiring, [""; 0], "it follows again");
+    assert_eq!(recorded(&retiring().step()).retiring, [""; 0], "the member must replicate again");
     assert_eq!(names(&retiring().with(manual).step()), [""; 0]);
 }
 
@@ -614,7 +620,7 @@ fn joining_the_sync_set_checks_the_agent_node() {
     let mut world = primary().with(|w| drop(w.topology().members.remove("db3")));
     let decision = world.step();
     let checked = write(&decision).ops.iter().any(|op| matches!(op, Op::Check(Path::Agent(name), _) if name == "db3"));
-    assert!(checked, "it may have left the cluster since it was seen: {decision:?}");
+    assert!(checked, "the member may have left since it was read: {decision:?}");
 }
 
 /// See `docs/hazards.md#5-quorum-change`.
@@ -652,9 +658,9 @@ fn async_empties_the_sync_set_and_lossless_fills_it() {
     assert_eq!(
         (next.mode, next.degraded),
         (DurabilityMode::Lossless, true),
-        "nobody is promoted before a commit waits"
+        "the cluster must stay degraded until commits wait for acknowledgements"
     );
-    assert_eq!(next.sync, ["db2", "db3"], "any of them may acknowledge");
+    assert_eq!(next.sync, ["db2", "db3"], "either replica may acknowledge");
 }
 
 /// Without earlier failures, semi-sync is enabled as soon as enough replicas acknowledge.
@@ -706,7 +712,7 @@ fn new_incarnation_is_recorded_with_a_version_check() {
     let decision = anew().with(|w| acknowledged(w, 1, 9)).step();
     assert_eq!(recorded(&decision).incarnations["db3"], "db3 anew");
     let checked = write(&decision).ops.iter().any(|op| matches!(op, Op::Check(Path::Agent(name), _) if name == "db3"));
-    assert!(checked, "restarted once more, it would be counted on for a life that has ended: {decision:?}");
+    assert!(checked, "another restart would leave a stale incarnation recorded: {decision:?}");
 }
 
 /// See `docs/hazards.md#7-relay-log-loss`.

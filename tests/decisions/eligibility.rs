@@ -122,7 +122,7 @@ fn stalled_applier_is_handled() {
         assert_eq!(names(&world.step()), [expected], "after {seconds} s");
     }
     world.view.server.applier_started = Some(world.now);
-    assert_eq!(names(&world.step()), ["WaitApplied"], "not all the time");
+    assert_eq!(names(&world.step()), ["WaitApplied"], "the action must not repeat on every step");
 }
 
 /// Changing to a new source takes tenths of a second and must not disconnect readers.
@@ -132,7 +132,7 @@ fn replica_stays_readable_while_changing_source() {
         let mut world = primary();
         world.agent("db3").source.as_mut().unwrap().server_uuid = Some(uuid("db2"));
         world.agent("db3").healthy = healthy;
-        let Node::Present(master) = &mut world.view.snapshot.master else { panic!("it is the primary") };
+        let Node::Present(master) = &mut world.view.snapshot.master else { panic!("expected a `master` node") };
         master.first_seen = NOW - Duration::from_secs(age);
         topology(&world.step()).map_or(MemberState::Read, |next| next.members["db3"].state)
     };
@@ -217,7 +217,7 @@ fn filtered_replica_does_not_vote() {
     for change in FILTERS {
         let decision = voted().with(change).step();
         assert_eq!((decision.rule, decision.outcome.reason), ("R6", Reason::NotTrusted), "{}", decision.outcome.detail);
-        assert_eq!(names(&decision), ["Withdraw"], "what it has received cannot be fetched from it whole");
+        assert_eq!(names(&decision), ["Withdraw"], "its received transactions cannot all be fetched");
     }
 }
 
@@ -314,7 +314,7 @@ fn cluster_wide_problems_only_lower_the_priority() {
         w.agent("db3").ineligible = vec![Ineligibility { fault: IneligibleKind::DiskNearlyFull, why }];
     };
     assert_eq!(priority(vacant().with(ineligible)), 100, "all disks are full");
-    assert_eq!(priority(vacant().with(|w| w.agent("db3").healthy = false)), 100, "nobody else is there");
+    assert_eq!(priority(vacant().with(|w| w.agent("db3").healthy = false)), 100, "no other candidate is healthy");
     // Both have received transactions up to `last`; db3 has applied 9 of them.
     let behind = |last: u64, applies: bool| {
         vacant().with(|w| {
@@ -324,10 +324,10 @@ fn cluster_wide_problems_only_lower_the_priority() {
             server.source.as_mut().unwrap().sql_running = applies;
         })
     };
-    assert_eq!(priority(behind(9, false)), 0, "its applier has stopped, with nothing left to do");
-    assert_eq!(priority(behind(12, true)), 0, "it applies the last three");
-    assert_eq!(priority(behind(12, false)), 100, "its applier has stopped before that");
-    assert_eq!(priority(behind(1_000, true)), 100, "it would take long");
+    assert_eq!(priority(behind(9, false)), 0, "the applier has stopped without a backlog");
+    assert_eq!(priority(behind(12, true)), 0, "the applier is applying the last three transactions");
+    assert_eq!(priority(behind(12, false)), 100, "the applier has stopped with a backlog");
+    assert_eq!(priority(behind(1_000, true)), 100, "the backlog is too large");
 }
 
 /// The agents cannot tell which replica's address is wrong. The primary's is right, since replicas connect to it.
@@ -362,7 +362,7 @@ fn stalled_threads_are_reported_after_a_delay() {
     let told = read(&mut world, 31);
     assert!(told[0].0 == IneligibleKind::NoProgress && told[0].1.contains("applier"), "{told:?}");
     world.facts().executed = gtids(6);
-    assert_eq!(read(&mut world, 32), vec![], "it goes on");
+    assert_eq!(read(&mut world, 32), vec![], "the applier is making progress");
     // The IO thread receives nothing although the primary is ahead.
     let mut world = replica();
     world.facts().executed = gtids(9);
@@ -398,7 +398,7 @@ fn newer_version_leads_only_with_allow_newer() {
     }
     // In a failover, the lost primary's version does not matter.
     let lost = vacant().with(newer);
-    assert_eq!(vote(&votes(lost.clone()).step()).unwrap().priority, 0, "db3 could not follow");
+    assert_eq!(vote(&votes(lost.clone()).step()).unwrap().priority, 0, "db3 could not replicate from it");
     let rest = lost.with(|w| w.agent("db3").version = "10.0.0".into());
     assert_eq!(vote(&votes(rest).step()).unwrap().priority, 100);
     // The primary's agent honours `--allow-newer`.
@@ -423,7 +423,7 @@ fn server_with_a_different_uuid_is_not_the_member() {
 #[test]
 fn diverged_server_is_reported_once_with_details() {
     let mut world = replica().with(|w| w.view.server.errant = gtids(2));
-    assert_eq!(incident(&world.step()), None, "what its binary log tells is waited for");
+    assert_eq!(incident(&world.step()), None, "the incident must wait for the binlog analysis");
     let verdict = Verdict { unacknowledged: gtids(2), why: String::new() };
     let examined = |extra| Examined {
         extra,
@@ -434,7 +434,7 @@ fn diverged_server_is_reported_once_with_details() {
         heartbeats: false,
     };
     world.view.server.examined = Some(examined(gtids(1)));
-    assert_eq!(incident(&world.step()), None, "of another set");
+    assert_eq!(incident(&world.step()), None, "the analysis is for another GTID set");
     world.view.server.examined = Some(examined(gtids(2)));
     let decision = world.step();
     let told = incident(&decision).expect("an incident");
@@ -449,7 +449,7 @@ fn diverged_server_is_reported_once_with_details() {
     assert_eq!(
         incident(&world.step()).map(|told| told.kind),
         Some(Reason::Diverged),
-        "a disk that hangs keeps nothing back"
+        "a hanging disk must not delay the incident"
     );
 }
 
@@ -496,8 +496,8 @@ fn readiness_uses_the_limits_of_the_candidates() {
         let world = limited(cooldowns, 30_000);
         cooldown_active(&Context { view: &world.view, now: world.now }, &ages, None)
     };
-    assert!(cools([3_600_000, 3_600_000]), "two minutes of an hour are over");
-    assert!(!cools([3_600_000, 60_000]), "one of them may");
+    assert!(cools([3_600_000, 3_600_000]), "only two minutes of the one-hour cooldown have passed");
+    assert!(!cools([3_600_000, 60_000]), "one candidate's cooldown has expired");
     let ready = |max_lag_ms| {
         let mut world = limited([0, 0], max_lag_ms);
         world.topology().durability.mode = DurabilityMode::Async;

@@ -45,7 +45,7 @@ fn learning(case: Add<'_>) {
     case("P11", "primary", "", "its agent has just started and not seen its server: the entry stays", {
         primary().with(|w| w.view.snapshot.agents.get_mut("db3").unwrap().record.server = None)
     });
-    case("P11", "primary", "", "somebody who is not in S does not tell", {
+    case("P11", "primary", "", "a server outside the sync set reports no account", {
         primary().with(|w| {
             w.topology().durability.forget("db3");
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
@@ -100,13 +100,13 @@ fn failed(w: &mut World, age: Duration) {
 
 fn eviction(case: Add<'_>) {
     case("D10", "primary", "Members", "its agent is gone: recorded first", long_gone());
-    case("P11", "primary", "", "its agent has been gone for T", gone(T));
+    case("P11", "primary", "", "its agent has been gone for the lease TTL", gone(T));
     case("P11", "primary", "", "its account is ours too", {
         long_gone().with(|w| {
             w.view.snapshot.agents.get_mut("db1").unwrap().record.replication_user = Some(account("db3"));
         })
     });
-    case("P11", "primary", "", "its account is that of a server outside S too", {
+    case("P11", "primary", "", "it shares its account with a server outside the sync set", {
         long_gone().with(|w| {
             let mut other = w.view.snapshot.agents["db2"].clone();
             other.record.name = "db4".into();
@@ -118,7 +118,13 @@ fn eviction(case: Add<'_>) {
     case("P11", "primary", "", "its account was never recorded", {
         long_gone().with(|w| drop(w.topology().durability.accounts.remove("db3")))
     });
-    case("P11", "primary", "", "nobody else would be left", long_gone().with(|w| w.agent("db2").acknowledging = false));
+    case(
+        "P11",
+        "primary",
+        "",
+        "no other member would be left",
+        long_gone().with(|w| w.agent("db2").acknowledging = false),
+    );
     case("D2", "degraded", "AwaitAcknowledgements", "degraded", {
         long_gone().with(|w| w.topology().durability.degraded = true)
     });
@@ -162,10 +168,10 @@ fn eviction(case: Add<'_>) {
     case("D10", "shut_out", "ShutOut", "another account was locked", {
         recorded().with(|w| changed(w, evicted(one("repl")), 1_000, 500))
     });
-    case("D10", "shut_out", "ShutOut", "let in since", {
+    case("D10", "shut_out", "ShutOut", "readmitted since", {
         done(400).with(|w| changed(w, MysqlAction::LetIn { member: "db3".into() }, 300, 200))
     });
-    case("D10", "primary", "Members", "done, and a heartbeat sent since is acknowledged: out of S", done(499));
+    case("D10", "primary", "Members", "done, and a later heartbeat is acknowledged: leaves the sync set", done(499));
     case("P11", "primary", "", "done, and the heartbeat was sent before", done(500));
     case("P11", "primary", "", "done, and it is connected all the same", {
         done(499).with(|w| w.facts().replicas.push(uuid("db3")))
@@ -193,13 +199,13 @@ fn back_outside(acknowledges: bool) -> World {
 }
 
 fn letting_in(case: Add<'_>) {
-    case("D11", "primary", "LetIn", "it is back, and counts in S", back());
-    case("D11", "primary", "LetIn", "it is back, and acknowledges nothing", back_outside(false));
-    case("P11", "primary", "Members", "it is back, and may acknowledge: recorded first", back_outside(true));
-    case("D3", "primary", "Members", "it is back, retiring, and follows: taken back first", {
+    case("D11", "primary", "LetIn", "back, and in the sync set", back());
+    case("D11", "primary", "LetIn", "back, and not acknowledging", back_outside(false));
+    case("P11", "primary", "Members", "back, and may acknowledge: recorded first", back_outside(true));
+    case("D3", "primary", "Members", "back, retiring and replicating: reinstated first", {
         back().with(|w| w.topology().durability.retiring = vec!["db3".into()])
     });
-    case("P11", "primary", "", "it is back, retiring, and may acknowledge", {
+    case("P11", "primary", "", "back, retiring, and may acknowledge", {
         back().with(|w| {
             w.topology().durability.retiring = vec!["db3".into()];
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
@@ -223,7 +229,7 @@ fn letting_in(case: Add<'_>) {
             w.topology().durability.forget("db3");
         })
     });
-    case("D11", "primary", "LetIn", "async: nobody is waited for", {
+    case("D11", "primary", "LetIn", "async: commits wait for no replica", {
         back_outside(true).with(|w| {
             w.topology().durability.mode = DurabilityMode::Async;
             w.view.own.durability = DurabilityMode::Async;
@@ -263,20 +269,20 @@ fn found(members: &[&str]) -> World {
 
 fn locks_taken_over(case: Add<'_>) {
     case("D13", "primary", "FindLocked", "a replica is refused: is it locked out here?", refused());
-    case("D13", "primary", "FindLocked", "looked for in an earlier term", {
+    case("D13", "primary", "FindLocked", "locked accounts were listed in an earlier term", {
         found(&["db3"])
             .with(|w| w.primary_state().evictions.lock_search = Some((w.topology().epoch - 1, NOW - ms(500))))
     });
-    case("D13", "primary", "Members", "it is, and nobody has recorded it", found(&["db3"]));
-    case("P11", "primary", "", "it is not: the operator's own lock stays", found(&[]));
-    case("P11", "primary", "", "it is, and may acknowledge without being in S", {
+    case("D13", "primary", "Members", "locked, but not recorded", found(&["db3"]));
+    case("P11", "primary", "", "not locked by an agent: the operator's lock stays", found(&[]));
+    case("P11", "primary", "", "locked, and may acknowledge outside the sync set", {
         found(&["db3"]).with(|w| w.agent("db3").acknowledges = Some(true))
     });
-    case("P11", "primary", "", "somebody else is, whose agent is gone", found(&["db4"]));
+    case("P11", "primary", "", "another member is locked, and its agent is gone", found(&["db4"]));
     case("D11", "primary", "LetIn", "recorded: the ordinary way", {
         found(&["db3"]).with(|w| w.topology().durability.evicted = [("db3".into(), one("db1"))].into())
     });
-    case("D11", "primary", "LetIn", "the same, let in before this server got the data of another", {
+    case("D11", "primary", "LetIn", "the same, readmitted before this server was cloned", {
         found(&["db3"]).with(|w| {
             w.topology().durability.evicted = [("db3".into(), one("db1"))].into();
             changed(w, MysqlAction::LetIn { member: "db3".into() }, 900, 800);
@@ -305,7 +311,7 @@ fn used_as_recorded(case: Add<'_>) {
         })
     };
     case("F7", "following", "Follow", "the file names another account, and both are recorded", both());
-    case("F7", "following", "", "the same, and it was not let in by it", {
+    case("F7", "following", "", "the same, and not readmitted by this server", {
         both().with(|w| {
             w.view.server.failure = failure(MysqlKind::Follow, "denied", NOW - ms(60_000), true);
         })
@@ -331,7 +337,7 @@ fn account_is_recorded_with_a_version_check() {
     });
     let (topology, checks) = next(&told.clone().step());
     let both: BTreeSet<String> = ["repl".to_owned(), account("db3")].into();
-    assert_eq!(topology.durability.accounts["db3"], both, "that of its file and that of its channel");
+    assert_eq!(topology.durability.accounts["db3"], both, "expected the configured account and the channel's account");
     assert_eq!(checks, [Op::Check(Path::Agent("db3".into()), VERSION)]);
 }
 
@@ -340,12 +346,12 @@ fn account_is_recorded_with_a_version_check() {
 fn evicted_member_leaves_the_sync_set_with_a_floor() {
     let (topology, beside) = next(&done(499).step());
     let told = |op: &Op| matches!(op, Op::Create(Path::NewIncident, Record::Incident(told)) if told.subject == "db3");
-    assert!(beside.iter().all(told) && beside.len() == 1, "told with the record, or not at all: {beside:?}");
+    assert!(beside.iter().all(told) && beside.len() == 1, "the incident must be written with the record: {beside:?}");
     let durability = topology.durability;
     assert_eq!((durability.sync, durability.retiring), (vec!["db2".to_owned()], vec![]));
-    assert_eq!(durability.floor, gtids(9), "what was executed before the heartbeat");
-    assert_eq!(durability.evicted["db3"], one("db1"), "who is to unlock it");
-    assert_eq!(durability.accounts["db3"], one(&account("db3")), "the next primary has to lock it too");
+    assert_eq!(durability.floor, gtids(9), "the floor must be the set executed before the heartbeat");
+    assert_eq!(durability.evicted["db3"], one("db1"), "the record must list where the account is locked");
+    assert_eq!(durability.accounts["db3"], one(&account("db3")), "the next primary must also lock the account");
 }
 
 /// The account is locked only on the previous primary. See `docs/hazards.md#6-incomplete-eviction`.
@@ -364,7 +370,11 @@ fn eviction_carries_over_to_the_next_primary() {
     let gone = claim(|w| drop((w.view.snapshot.agents.remove("db3"), w.view.snapshot.locks.remove(&2))));
     assert_eq!(gone, ["db2", "db3"]);
     assert_eq!(claim(|w| w.agent("db3").acknowledges = Some(true)), ["db2", "db3"]);
-    assert_eq!(claim(|w| w.agent("db3").acknowledges = Some(false)), ["db2"], "its agent says that it does not");
+    assert_eq!(
+        claim(|w| w.agent("db3").acknowledges = Some(false)),
+        ["db2"],
+        "db3 reports that it does not acknowledge"
+    );
 }
 
 #[test]
@@ -386,5 +396,5 @@ fn readmitted_member_is_no_longer_locked() {
     let readmit = MysqlAction::LetIn { member: "db3".into() };
     let running = w.start(readmit, NOW - ms(2));
     w.succeed(running, NOW - ms(1));
-    assert_eq!(w.view.server.locked.unwrap().members, one("db4"), "else it would be recorded once more");
+    assert_eq!(w.view.server.locked.unwrap().members, one("db4"), "the member would otherwise be recorded again");
 }

@@ -103,11 +103,17 @@ fn entered_at(case: Add<'_>) {
     case("S4", "lease_lost", "Fence", "no heartbeat", outage().with(|w| w.view.server.heartbeat = None));
     case("S4", "lease_lost", "Fence", "degraded", outage().with(|w| w.topology().durability.degraded = true));
     case("S4", "lease_lost", "Fence", "async", outage().with(|w| w.topology().durability.mode = DurabilityMode::Async));
-    case("S4", "lease_lost", "Fence", "nobody in S", outage().with(|w| w.topology().durability.sync.clear()));
+    case("S4", "lease_lost", "Fence", "empty sync set", outage().with(|w| w.topology().durability.sync.clear()));
     case("S4", "lease_lost", "Fence", "failover.failsafe: false", outage().with(|w| w.view.own.failsafe = false));
-    case("S4", "lease_lost", "Fence", "P not acknowledged", outage().with(|w| w.held().proof = Duration::ZERO));
+    case(
+        "S4",
+        "lease_lost",
+        "Fence",
+        "no acknowledgement within the failsafe window",
+        outage().with(|w| w.held().proof = Duration::ZERO),
+    );
     let unproven = outage().with(|w| beat(w).acknowledged_by = None);
-    case("S4", "lease_lost", "Fence", "it came back, perhaps without its acknowledgement", unproven);
+    case("S4", "lease_lost", "Fence", "the heartbeat returned, perhaps unacknowledged", unproven);
     let fewer = outage().with(|w| w.topology().durability.sync_replicas = 2);
     case("S4", "lease_lost", "Fence", "acknowledged by fewer than are recorded", fewer);
     case("S4", "lease_lost", "Fence", "a heartbeat of an earlier epoch", outage().with(|w| beat(w).epoch = 6));
@@ -115,7 +121,7 @@ fn entered_at(case: Add<'_>) {
     let anothers = outage().with(|w| w.view.snapshot.master = Node::Present(seen(master("db2", 7), 2, T)));
     case("S4", "lease_lost", "Fence", "another holds master", anothers);
     let inherited = outage().with(|w| w.held().inherited = true);
-    assert!(!inherited.clone().step().want_opened, "the lease of the last process opens no later claim at once");
+    assert!(!inherited.clone().step().want_opened, "an inherited lease must not let a later claim skip its wait");
     case("S4", "lease_lost", "Fence", "a restarted agent knows of no proof", inherited);
     let new_session = back().with(|w| {
         w.topology().epoch = 8;
@@ -147,27 +153,21 @@ fn zookeeper_is_back(case: Add<'_>) {
     let old = back().with(|w| w.view.snapshot.master = Node::Present(seen(master("db1", 7), 99, T)));
     case("P12", "failsafe", "TakeBack", "back, with the node of our last session", old.clone());
     let unnamed = back().with(|w| w.topology().primary = None);
-    case("P12", "failsafe", "TakeBack", "back, and the others have named nobody", unnamed);
+    case("P12", "failsafe", "TakeBack", "reconnected, and the others have cleared the primary", unnamed);
     let holds = old.with(|w| {
         w.held().until = NOW + ms(5000);
         first_seen(w, NOW - ms(4000));
     });
     case("P1", "agent_restarted", "TakeOver", "the session alone was lost: topology stays as it is", holds);
     let released = back().with(|w| w.lease().released = true);
-    case(
-        "R7",
-        "primary",
-        "Fence",
-        "what was released is not taken back",
-        released.with(|w| w.topology().primary = None),
-    );
+    case("R7", "primary", "Fence", "a released lease is not reclaimed", released.with(|w| w.topology().primary = None));
     // The session survived, so `master` still exists. Nothing is published until the lease is renewed.
     let resumed = outage().with(|w| {
         w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 1 };
         w.view.snapshot.complete = true;
         w.agent("db3").healthy = false;
     });
-    case("P11", "primary", "", "its session lives: a member that fails is not recorded yet", resumed.clone());
+    case("P11", "primary", "", "its session is alive: a failing member is not recorded yet", resumed.clone());
     let renewed = resumed.with(|w| {
         w.held().until = NOW + ms(9000);
         w.local().failsafe.entered_at = Some(NOW - T);
@@ -177,7 +177,7 @@ fn zookeeper_is_back(case: Add<'_>) {
         w.facts().super_read_only = true;
         w.facts().offline_mode = true;
     });
-    case("P6", "opening", "Open", "made read-only over the network and back in time: no operator's wish", offline);
+    case("P6", "opening", "Open", "fenced over the network and back in time: not attributed to an operator", offline);
 }
 
 fn the_others(case: Add<'_>) {
@@ -198,10 +198,10 @@ fn the_others(case: Add<'_>) {
         back_since(3300, Growth::default()),
     );
     case("R2", "agent_lost", "Members", "and no more", back_since(3400, Growth::default()));
-    case("R1", "settling", "", "it goes on writing to us: it gets all of T", back_since(9900, wrote()));
-    case("R2", "agent_lost", "Members", "and no more than T", back_since(10_000, wrote()));
+    case("R1", "settling", "", "the primary keeps sending: it gets the full lease TTL", back_since(9900, wrote()));
+    case("R2", "agent_lost", "Members", "and no more than the lease TTL", back_since(10_000, wrote()));
 
-    case("R15", "agent_lost", "FenceRemote", "before it freezes, the old primary is closed", cut_off());
+    case("R15", "agent_lost", "FenceRemote", "the old primary is fenced before the IO thread stops", cut_off());
     let answered = |failure| {
         cut_off().with(move |w| {
             w.step();
@@ -209,14 +209,20 @@ fn the_others(case: Add<'_>) {
             w.view.server.remote_failure = failure;
         })
     };
-    case("R7", "racing", "StopIo", "it could not be", answered(failed(MysqlKind::FenceRemote, NOW + ms(40))));
+    case(
+        "R7",
+        "racing",
+        "StopIo",
+        "the old primary could not be fenced",
+        answered(failed(MysqlKind::FenceRemote, NOW + ms(40))),
+    );
     case("R15", "agent_lost", "FenceRemote", "no answer yet", answered(None));
     case("R7", "racing", "StopIo", "none at all", answered(None).with(|w| w.now = NOW + ms(900)));
     let plain = cut_off().with(|w| w.lease().proof_ms = 0);
     case("R7", "racing", "StopIo", "without a failsafe it has fenced itself by then", plain);
 
     case("F7", "following", "", "unrenewed, not for long enough", unrenewed(ms(5699)));
-    case("F10", "following", "Reach", "T − P less the time of one look", unrenewed(ms(5700)));
+    case("F10", "following", "Reach", "lease TTL minus the failsafe window and one check", unrenewed(ms(5700)));
     case("F7", "following", "", "the same without a failsafe", unrenewed(ms(5700)).with(|w| w.lease().proof_ms = 0));
     let looked = |growth: Option<u64>, silent: bool| {
         unrenewed(ms(6000)).with(move |w| {
@@ -231,20 +237,20 @@ fn the_others(case: Add<'_>) {
     };
     case("F10", "frozen_early", "StopIo", "its server does not answer", looked(Some(1000), true));
     case("F10", "following", "", "a lost packet is no silence while something comes", looked(Some(999), true));
-    case("F7", "following", "", "its server answers: never frozen for", looked(Some(5000), false));
+    case("F7", "following", "", "the primary's server answers: the IO thread keeps running", looked(Some(5000), false));
     let again = looked(Some(5000), false).with(|w| w.now = NOW + ms(1000));
-    case("F10", "following", "Reach", "and is looked at again", again);
+    case("F10", "following", "Reach", "and is checked again", again);
     let frozen = looked(Some(1000), true).with(|w| {
         w.step();
         w.channel().io = IoThread::No;
     });
-    case("F10", "frozen_early", "", "frozen it stays", frozen.clone());
+    case("F10", "frozen_early", "", "the IO thread stays stopped", frozen.clone());
     let renewed = frozen.clone().with(|w| {
         if let Node::Present(lease) = &mut w.view.snapshot.lease {
             (lease.version, lease.first_seen) = (VERSION + 1, w.now);
         }
     });
-    case("F5", "repointing", "Follow", "the lease is renewed after all: it follows again", renewed);
+    case("F5", "repointing", "Follow", "the lease is renewed after all: replication resumes", renewed);
     let seen_later = |sent: u64| {
         frozen.clone().with(move |w| {
             if let Node::Present(lease) = &mut w.view.snapshot.lease {
@@ -259,7 +265,7 @@ fn the_others(case: Add<'_>) {
         w.view.snapshot.complete = false;
     };
     case("F11", "following", "Reach", "the same as it loses ZooKeeper too", unrenewed(ms(5700)).with(blind));
-    case("F11", "following", "Reach", "one look that finds nobody is not enough", looked(Some(5000), true).with(blind));
+    case("F11", "following", "Reach", "one failed check is not enough", looked(Some(5000), true).with(blind));
     let twice = |growth: u64| {
         looked(Some(growth), true).with(blind).with(move |w| {
             w.step();
@@ -276,7 +282,7 @@ fn the_others(case: Add<'_>) {
             *since = NOW;
         }
     };
-    case("F10", "following", "Reach", "after a break one look is not enough", {
+    case("F10", "following", "Reach", "after a gap, one check is not enough", {
         looked(Some(5000), true).with(broken_off)
     });
     let looked_twice = looked(Some(5000), true).with(broken_off).with(|w| {
@@ -290,19 +296,19 @@ fn the_others(case: Add<'_>) {
         w.step();
         w.channel().io = IoThread::No;
     });
-    case("F11", "frozen_early", "", "frozen it stays", stopped.clone());
+    case("F11", "frozen_early", "", "the IO thread stays stopped", stopped.clone());
     let over = |w: &mut World| {
         w.now = NOW + ms(4000);
         w.view.server.failure = None;
     };
-    case("F11", "frozen_early", "Reach", "and looks on, also when the lease is over", stopped.clone().with(over));
+    case("F11", "frozen_early", "Reach", "and keeps checking after the lease expires", stopped.clone().with(over));
     let back = stopped.with(over).with(|w| {
         w.step();
         w.now = w.now + ms(100);
         w.view.server.success = success(MysqlKind::Reach, w.now);
     });
-    case("F11", "following", "Follow", "it answers again: follows, ZooKeeper or not", back);
-    case("F11", "frozen_early", "", "frozen in a session it waits for one", frozen.clone().with(blind));
+    case("F11", "following", "Follow", "the primary answers again: replicates, with or without ZooKeeper", back);
+    case("F11", "frozen_early", "", "stopped during a session: waits for a new session", frozen.clone().with(blind));
     case("S5", "no_zookeeper", "", "it does not begin then", unrenewed(ms(10_000)).with(blind));
     case("S5", "no_zookeeper", "", "nor before it is old", unrenewed(ms(5699)).with(blind));
     let not_yet = |w: &mut World| w.view.own.instance = "another".into();
@@ -311,7 +317,7 @@ fn the_others(case: Add<'_>) {
         let opened = w.local().epochs.opened.as_mut().unwrap();
         (opened.failover, opened.at) = (true, NOW);
     });
-    case("F7", "following", "", "nobody freezes before somebody may lead", cooling);
+    case("F7", "following", "", "no IO thread stops before a candidate may lead", cooling);
 
     // The old lease has expired, but the failsafe window has not.
     let waiting = promoted().with(|w| {
@@ -323,12 +329,18 @@ fn the_others(case: Add<'_>) {
         "P4",
         "waiting_old_lease",
         "FenceRemote",
-        "waits for P, and asks for the proof that ends the wait",
+        "waits for the failsafe window, and requests the proof that ends the wait",
         waiting.clone(),
     );
     let proven = |begun| waiting.clone().with(move |w| w.view.server.fenced_remote = Some((uuid("db3"), begun)));
     case("P7", "opening", "", "proven read-only, begun after its lease was over", proven(NOW));
-    case("P4", "waiting_old_lease", "FenceRemote", "begun before: it may have been opened again", proven(NOW - ms(2)));
+    case(
+        "P4",
+        "waiting_old_lease",
+        "FenceRemote",
+        "started earlier: writes may have been enabled again",
+        proven(NOW - ms(2)),
+    );
     let anothers = waiting.clone().with(|w| w.view.server.fenced_remote = Some((uuid("db2"), NOW)));
     case("P4", "waiting_old_lease", "FenceRemote", "another server than the last writer's", anothers);
 }
@@ -338,7 +350,7 @@ fn lease_of(ops: &[Op]) -> &Lease {
         Op::Set(Path::Lease, Record::Lease(lease), VERSION) => Some(lease),
         _ => None,
     });
-    found.expect("the lease, at the version that was seen")
+    found.expect("a lease write at the observed version")
 }
 
 fn topology_of(ops: &[Op]) -> &Topology {
@@ -346,7 +358,7 @@ fn topology_of(ops: &[Op]) -> &Topology {
         Op::Set(Path::Topology, Record::Topology(topology), VERSION) => Some(topology),
         _ => None,
     });
-    found.expect("topology, at the version that was seen")
+    found.expect("a topology operation at the observed version")
 }
 
 #[test]
@@ -354,8 +366,8 @@ fn reclaiming_master_checks_and_rewrites_the_topology() {
     let decision = back().with(|w| w.topology().primary = None).step();
     let ops = &write(&decision).ops;
     let topology = topology_of(ops);
-    assert_eq!((topology.epoch, topology.primary.as_deref()), (7, Some("db1")), "the epoch stays");
-    assert_eq!(topology.durability.sync, ["db2", "db3"], "S stays");
+    assert_eq!((topology.epoch, topology.primary.as_deref()), (7, Some("db1")), "the epoch must not change");
+    assert_eq!(topology.durability.sync, ["db2", "db3"], "the sync set must not change");
     assert!(lease_of(ops).opened && lease_of(ops).sequence == 4);
     assert!(ops.iter().any(|op| matches!(op, Op::Create(Path::Master, _))));
 }
@@ -373,19 +385,19 @@ fn waits(change: impl FnOnce(&mut World)) -> Duration {
 
 #[test]
 fn winner_waits_the_failsafe_window_after_its_quorum_stopped() {
-    assert_eq!(waits(|_| {}), P, "nothing is known of the time before the votes");
+    assert_eq!(waits(|_| {}), P, "without stop times, the full window applies");
     let since = |w: &mut World, db2, db3| (w.vote(1).frozen_ms, w.vote(2).frozen_ms) = (db2, db3);
-    assert_eq!(waits(|w| since(w, 6000, 3000)), ms(1000), "the last to stop counts");
+    assert_eq!(waits(|w| since(w, 6000, 3000)), ms(1000), "the latest stop counts");
     assert_eq!(waits(|w| since(w, 6000, 4000)), Duration::ZERO);
     assert_eq!(waits(|w| w.lease().released = true), Duration::ZERO, "released");
     assert_eq!(waits(|w| w.lease().proof_ms = 0), Duration::ZERO, "no failsafe");
     let last_writer = waits(|w| *w = w.clone().lock(3, "db1", 9));
-    assert_eq!(last_writer, Duration::ZERO, "the last writer votes: it is read-only");
+    assert_eq!(last_writer, Duration::ZERO, "the last writer has voted, so it is read-only");
     let outside = waits(|w| {
         w.topology().durability.sync = vec!["db2".into()];
         w.vote(1).frozen_ms = 6000;
     });
-    assert_eq!(outside, Duration::ZERO, "who is not in S has acknowledged nothing");
+    assert_eq!(outside, Duration::ZERO, "a server outside the sync set has acknowledged nothing");
 }
 
 #[test]
@@ -397,7 +409,7 @@ fn forced_promotion_without_quorum_waits_the_window_after_notice() {
         let told = SwitchoverRequest { after_loss: true, force: true, ..request(Progress::Requested) };
         w.view.snapshot.switchover = Node::Present(seen(told, 0, Duration::ZERO));
     });
-    assert_eq!(forced, P + ms(2 * 1200), "and as long as the others may take to see it");
+    assert_eq!(forced, P + ms(2 * 1200), "a forced promotion also waits for the others to notice");
 }
 
 #[test]
@@ -442,11 +454,15 @@ fn stop_time_counts_only_after_every_possible_io_thread_start() {
     use IoThread::{No, Yes};
     let stop = |at| Some((MysqlKind::StopIo, at));
     let at = |at| Some(NOW + ms(at));
-    assert_eq!(frozen_since(&[(0, Yes, None), (10, No, None)]), None, "stopped by nobody we know");
+    assert_eq!(frozen_since(&[(0, Yes, None), (10, No, None)]), None, "the IO thread was not stopped by the agent");
     assert_eq!(frozen_since(&[(0, Yes, None), (10, No, stop(5))]), at(5));
-    assert_eq!(frozen_since(&[(0, Yes, None), (10, No, stop(5)), (90, No, stop(80))]), at(5), "the first counts");
+    assert_eq!(frozen_since(&[(0, Yes, None), (10, No, stop(5)), (90, No, stop(80))]), at(5), "the first stop counts");
     assert_eq!(frozen_since(&[(0, Yes, None), (10, No, stop(5)), (20, Yes, stop(5)), (30, No, stop(5))]), None);
-    assert_eq!(frozen_since(&[(0, Yes, None), (10, Yes, stop(10)), (20, No, stop(30))]), at(30), "started after it");
+    assert_eq!(
+        frozen_since(&[(0, Yes, None), (10, Yes, stop(10)), (20, No, stop(30))]),
+        at(30),
+        "a restart of the IO thread resets the time"
+    );
 }
 
 #[test]

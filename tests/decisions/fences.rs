@@ -94,7 +94,7 @@ fn not_manually(case: Add<'_>) {
             w.view.server.fence_begun = Some(w.now);
         })
     });
-    case("P6", "opening", "Open", "closed for a switch whose agent died while the statement waited", {
+    case("P6", "opening", "Open", "read-only for a switchover whose agent died while the statement waited", {
         primary().with(|w| {
             led_away(w);
             w.facts().super_read_only = true;
@@ -113,7 +113,13 @@ fn not_manually(case: Add<'_>) {
         "a fence over the network, broken off after read-only, met an agent that was back",
         opened(1),
     );
-    case("P6", "read_only_by_hand", "Members", "long after it was opened: an operator's", opened(6));
+    case(
+        "P6",
+        "read_only_by_hand",
+        "Members",
+        "read-only long after writes were enabled: attributed to an operator",
+        opened(6),
+    );
     let degraded = |w: &mut World| {
         w.topology().durability.degraded = true;
         w.view.server.health = Health::Failed { since: NOW - Duration::from_secs(1), why: "no answer".into() };
@@ -122,7 +128,7 @@ fn not_manually(case: Add<'_>) {
         "P3",
         "mysql_silent",
         "",
-        "silent while degraded: nobody may take over, a kill would help nobody",
+        "unresponsive while degraded: no failover is possible, so no kill",
         primary().with(degraded),
     );
 }
@@ -185,7 +191,7 @@ fn left_over(case: Add<'_>) {
         w.topology().reason = Reason::ReadOnlyByHand;
         w.topology().members.get_mut("db1").unwrap().state = MemberState::Read;
     };
-    case("P6", "opening", "Open", "a switch is asked for, and a fence has closed the server meanwhile", {
+    case("P6", "opening", "Open", "a switchover is requested, but the server has been fenced", {
         asked().with(manual).with(|w| {
             w.facts().super_read_only = true;
             w.view.server.fenced = Some(Reason::LeaseLost);
@@ -213,10 +219,10 @@ fn too_far_behind(case: Add<'_>) {
     case("R13", "fetching", "Fetch", "async, behind, and another candidate has more", {
         behind(vacant().lock(1, "db2", 9).lock(2, "db3", 11).only_candidate())
     });
-    case("R12", "catching_up", "WaitApplied", "async, behind by what is not applied yet", {
+    case("R12", "catching_up", "WaitApplied", "async, behind by unapplied transactions", {
         behind(voted()).with(|w| w.facts().executed = gtids(7))
     });
-    case("R10", "too_far_behind", "", "async, behind, and nobody has more", behind(voted()));
+    case("R10", "too_far_behind", "", "async, behind, and no other server has more", behind(voted()));
     case(
         "R14",
         "mysql_down",
@@ -247,7 +253,7 @@ fn killed_server_releases_its_role_before_it_exits() {
     });
     assert!(releases(&killed, "P3"));
     killed.facts().persisted_read_only = false;
-    assert!(!releases(&killed, "P3"), "its next start takes writes");
+    assert!(!releases(&killed, "P3"), "the server would be writable after its next start");
 }
 
 /// An in-flight statement may enable writes after the fence, so the others must wait for the lease to expire.
@@ -275,8 +281,8 @@ fn lease_is_not_released_while_writes_are_being_enabled() {
         assert!(releases(&world, rule), "{rule}");
         let open = MysqlAction::Open { not_after: NOW + Duration::from_secs(8), acknowledgements: 1 };
         let running = world.start(open, NOW);
-        assert!(!releases(&world, rule), "{rule}: it may open the server yet");
+        assert!(!releases(&world, rule), "{rule}: the pending action may still enable writes");
         world.succeed(running, NOW);
-        assert!(releases(&world, rule), "{rule}: it has come back, and the server is closed");
+        assert!(releases(&world, rule), "{rule}: the action has finished and the server is read-only");
     }
 }

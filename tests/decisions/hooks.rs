@@ -43,15 +43,15 @@ pub(crate) fn scenarios(case: Add<'_>) {
     case("R17", "racing", "AskHook", "leads with everything: asks its hook", voted().with(with_hook));
     case("R17", "racing", "", "the hook has not answered", voted().with(said("epoch 8", None)));
     case("R14", "mysql_down", "Claim", "the hook agrees", voted().with(said("epoch 8", Some(Ok(())))));
-    case("R17", "racing", "AskHook", "it agreed to another epoch", voted().with(said("epoch 7", Some(Ok(())))));
+    case("R17", "racing", "AskHook", "the hook approved another epoch", voted().with(said("epoch 7", Some(Ok(())))));
     case("R17", "hook_failed", "Withdraw", "the hook refuses: another goes on", voted().with(said("epoch 8", no())));
-    case("R17", "hook_failed", "", "the hook refuses, and nobody else may lead", {
+    case("R17", "hook_failed", "", "the hook refuses, and no other candidate may lead", {
         voted().with(said("epoch 8", no())).with(|w| w.vote(2).priority = 0)
     });
-    case("R12", "catching_up", "WaitApplied AskHook", "asked while it applies what was received", {
+    case("R12", "catching_up", "WaitApplied AskHook", "the hook runs while the relay log is applied", {
         voted().with(with_hook).with(|w| w.facts().executed = support::world::gtids(5))
     });
-    case("R14", "mysql_down", "Claim", "the last writer takes its own role back: no hook is asked", {
+    case("R14", "mysql_down", "Claim", "the last writer reclaims its role: no hook runs", {
         voted().with(with_hook).with(|w| {
             w.topology().last_writer = Some("db2".into());
             w.lease().name = "db2".into();
@@ -61,7 +61,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "F7",
         "following",
         "FlushBinaryLog AskHook",
-        "a planned switch to this server: asks while the primary takes writes",
+        "a switchover to this server: the hook runs while the primary is writable",
         {
             replica().with(with_hook).with(|w| {
                 w.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, Duration::ZERO));
@@ -109,17 +109,17 @@ fn returning_candidate_runs_immediately_while_others_veto() {
     world = queue(world, 2, &["db3", "db2"]);
     assert_eq!(world.step().rule, "R9", "db3 leads");
     world = queue(world, 3, &["db2", "db3"]);
-    assert_eq!(names(&world.step()), Vec::<String>::new(), "db3 refuses as well: db2 waits until it is asked again");
+    assert_eq!(names(&world.step()), Vec::<String>::new(), "db3 also refuses, so db2 waits for its next hook run");
     world = queue(world, 3, &["db2", "db3", "db1"]);
     assert_eq!(names(&world.step()), ["Withdraw"]);
     world = queue(world, 6, &["db2", "db3", "db1"]);
-    assert_eq!(names(&world.step()), Vec::<String>::new(), "db1 refuses as well: nobody steps back again for it");
+    assert_eq!(names(&world.step()), Vec::<String>::new(), "db1 also refuses, so no candidate yields to it again");
 }
 
 #[test]
 fn switchover_hook_result_is_published() {
     let mut world = replica().with(said("op", no()));
-    assert_eq!(world.step().pre_promote_result, Some(PrePromoteRecord::default()), "nobody asks for a switch");
+    assert_eq!(world.step().pre_promote_result, Some(PrePromoteRecord::default()), "no switchover is requested");
     world.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, Duration::ZERO));
     let refused = PrePromoteRecord { operation: "op".into(), refused: Some("exit status: 1".into()) };
     assert_eq!(world.step().pre_promote_result, Some(refused));
@@ -132,7 +132,7 @@ fn told(story: &mut HookTracker, world: &mut World) -> Option<Call> {
     let decision = world.step();
     let ctx = Context { view: &world.view, now: world.now };
     let call = story.observe(&ctx, &decision);
-    assert_eq!(story.observe(&ctx, &decision), None, "told twice");
+    assert_eq!(story.observe(&ctx, &decision), None, "the hook was called twice");
     call
 }
 
@@ -174,13 +174,9 @@ fn post_demote_runs_when_mysqld_exits() {
     let mut world = primary();
     let mut story = HookTracker::new(Some(7));
     world.view.server.process = Process::Exited { at: NOW };
-    assert_eq!(told(&mut story, &mut world), None, "its lease still holds");
+    assert_eq!(told(&mut story, &mut world), None, "the lease is still valid");
     world.view.held = None;
-    assert_eq!(
-        told(&mut story, &mut world),
-        None,
-        "why it was given up stands in ZooKeeper, and has not been read yet"
-    );
+    assert_eq!(told(&mut story, &mut world), None, "the reason for stepping down has not been read from ZooKeeper yet");
     let mut alone = world.clone();
     world.topology().primary = None;
     world.topology().reason = Reason::MysqlDown;
@@ -247,10 +243,10 @@ fn failover_failed_runs_on_one_agent() {
     assert_eq!(after(&mut world, &mut story, T * 20), None);
     let (mut story, mut world) = (HookTracker::default(), lost("db3"));
     assert_eq!(after(&mut world, &mut story, Duration::ZERO), None);
-    assert_eq!(after(&mut world, &mut story, T * 20), None, "db2 is there, too");
+    assert_eq!(after(&mut world, &mut story, T * 20), None, "db2 is also a candidate");
     let (mut story, mut world) = (HookTracker::default(), lost("db2"));
     world.view.snapshot.agents.get_mut("db3").unwrap().record.reason = Reason::CatchingUp;
     assert_eq!(after(&mut world, &mut story, Duration::ZERO), None);
-    assert_eq!(after(&mut world, &mut story, T), None, "db3 gets on");
+    assert_eq!(after(&mut world, &mut story, T), None, "db3 is making progress");
     assert!(after(&mut world, &mut story, T * 20).is_some());
 }

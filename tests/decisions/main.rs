@@ -58,5 +58,5 @@ fn ids_are_unique_and_every_rule_has_a_scenario() {
     assert_eq!(ids.len(), Rule::ALL.len(), "an id is used twice");
 
     let decided: BTreeSet<&str> = scenarios::all().iter().map(|scenario| scenario.rule).collect();
-    assert_eq!(ids.difference(&decided).collect::<Vec<_>>(), Vec::<&&str>::new(), "rows without a scenario");
+    assert_eq!(ids.difference(&decided).collect::<Vec<_>>(), Vec::<&&str>::new(), "rules without a scenario");
 }

@@ -85,7 +85,7 @@ fn manual(case: Add<'_>) {
         "O6",
         "not_automatic",
         "",
-        "manual: nobody freezes, nobody votes",
+        "manual: no IO thread stops, no member votes",
         lost().with(manual).with(|w| {
             w.channel().io = mysql_ha_agent::model::facts::IoThread::Yes;
         }),
@@ -96,7 +96,7 @@ fn manual(case: Add<'_>) {
     case("R9", "another_leads", "", "manual: the vote given does not lead", {
         vacant().with(manual).lock(1, "db2", 9).lock(2, "db3", 9).with(|w| w.vote(1).priority = 0)
     });
-    case("R8", "racing", "Withdraw", "told since: votes anew, to lead", {
+    case("R8", "racing", "Withdraw", "promotion requested since: votes again, to lead", {
         voted().with(manual).with(|w| {
             w.vote(1).priority = 0;
             told(w, "db2", false);
@@ -106,14 +106,14 @@ fn manual(case: Add<'_>) {
         "R14",
         "promoted_by_hand",
         "Claim",
-        "told, with the votes",
+        "promotion requested, with a quorum",
         voted().with(manual).with(|w| told(w, "db2", false)),
     );
-    case("R10", "no_quorum", "", "told, without the votes", {
+    case("R10", "no_quorum", "", "promotion requested, without a quorum", {
         vacant().with(manual).with(|w| told(w, "db2", false)).lock(1, "db2", 9)
     });
     case("R8", "racing", "Withdraw", "another is named: gives its lead up", voted().with(|w| told(w, "db3", false)));
-    case("O6", "not_automatic", "", "told too long ago", {
+    case("O6", "not_automatic", "", "promotion requested too long ago", {
         lost().with(manual).with(|w| {
             told(w, "db2", false);
             if let Node::Present(request) = &mut w.view.snapshot.switchover {
@@ -121,7 +121,7 @@ fn manual(case: Add<'_>) {
             }
         })
     });
-    case("R7", "agent_lost", "Fence", "manual: the last writer takes its own role back, once it is read-only", {
+    case("R7", "agent_lost", "Fence", "manual: the last writer reclaims its role once it is read-only", {
         lost().with(manual).with(|w| {
             w.topology().last_writer = Some("db2".into());
             w.lease().name = "db2".into();
@@ -129,16 +129,16 @@ fn manual(case: Add<'_>) {
             w.view.server.fenced = None;
         })
     });
-    case("P2", "not_automatic", "Members", "manual, mysqld exited: the role stays, nobody is named", {
+    case("P2", "not_automatic", "Members", "manual, mysqld exited: keeps the role, and clears the primary", {
         primary().with(manual).with(mysqld_exited)
     });
     case("P3", "not_automatic", "", "manual, mysqld silent: neither fenced nor given up", {
         primary().with(manual).with(|w| w.view.server.health = Health::Failed { since: NOW, why: "silent".into() })
     });
-    case("P2", "mysql_down", "Release", "manual, mysqld exited, told to promote another", {
+    case("P2", "mysql_down", "Release", "manual, mysqld exited, promotion of another server requested", {
         primary().with(manual).with(mysqld_exited).with(|w| told(w, "db2", false))
     });
-    case("P11", "primary", "", "observe: says what a primary would do, does nothing", {
+    case("P11", "primary", "", "observe: reports what a primary would do, and does nothing", {
         primary().with(|w| w.view.own.mode = Mode::Observe)
     });
     case("F7", "following", "", "observe, nothing adopted: all is well for as long as it is", {
@@ -150,7 +150,7 @@ fn manual(case: Add<'_>) {
             w.view.snapshot.agents.extend(own.map(|own| ("db2".into(), own)));
         })
     });
-    case("R7", "racing", "", "observe, nothing adopted: would race when the primary is lost", {
+    case("R7", "racing", "", "observe, not adopted: would start an election if the primary failed", {
         unadopted("db2").with(|w| {
             w.view.own.mode = Mode::Observe;
             w.step();
@@ -164,7 +164,7 @@ fn cooldown(case: Add<'_>) {
     let secs = Duration::from_secs;
     case("O6", "not_automatic", "", "a failover was seen 10 s ago", lost().with(|w| failover_seen(w, secs(10))));
     case("R8", "racing", "Vote", "a failover was seen a cooldown ago", lost().with(|w| failover_seen(w, secs(60))));
-    case("R8", "racing", "Vote", "what was seen opened was no failover", {
+    case("R8", "racing", "Vote", "the observed promotion was not a failover", {
         lost().with(|w| {
             failover_seen(w, secs(10));
             w.local().epochs.opened.as_mut().unwrap().failover = false;
@@ -174,34 +174,34 @@ fn cooldown(case: Add<'_>) {
         "O6",
         "not_automatic",
         "",
-        "started while nobody takes writes: counts from now",
+        "started while no server is writable: counts from now",
         lost().with(|w| w.local().epochs.opened = None),
     );
-    case("R8", "racing", "Vote", "by hand it does not wait", {
+    case("R8", "racing", "Vote", "a manual promotion does not wait", {
         lost().with(|w| {
             failover_seen(w, secs(10));
             told(w, "db2", false);
         })
     });
-    case("R8", "racing", "Vote", "what an operator has fenced is taken over at once", {
+    case("R8", "racing", "Vote", "a manually fenced primary is replaced at once", {
         vacant().with(|w| {
             failover_seen(w, secs(10));
             w.topology().reason = Reason::FencedByHand;
         })
     });
-    case("R8", "racing", "Vote", "who could not be opened has given the role up at once", {
+    case("R8", "racing", "Vote", "a winner that could not enable writes stepped down at once", {
         vacant().with(|w| {
             failover_seen(w, secs(10));
             w.topology().reason = Reason::CannotOpen;
         })
     });
-    case("R8", "racing", "Vote", "who was about to open and was lost before it was named is taken over at once", {
+    case("R8", "racing", "Vote", "a winner lost before it was published is replaced at once", {
         vacant().with(|w| {
             w.local().epochs.opened.as_mut().unwrap().epoch = 6;
             w.lease().name = "db3".into();
         })
     });
-    case("O6", "not_automatic", "Withdraw", "a vote of before is taken back where nobody leads", {
+    case("O6", "not_automatic", "Withdraw", "an old vote is withdrawn if no candidate leads", {
         voted().with(|w| {
             failover_seen(w, secs(10));
             w.view.snapshot.locks.remove(&2);
@@ -227,7 +227,7 @@ fn pauses(case: Add<'_>) {
         })
     });
     case("R2", "agent_lost", "Members", "its time is over", paused_and_gone().with(|w| w.lease().ttl_ms = 60_000));
-    case("O1", "paused", "TakeOver", "paused, our session expired: master anew, same epoch", {
+    case("O1", "paused", "TakeOver", "paused, and the session expired: recreates master in the same epoch", {
         primary().with(in_pause).with(|w| {
             w.view.snapshot.master = Node::Absent;
             age_lease(w, T * 10);
@@ -251,16 +251,16 @@ fn pauses(case: Add<'_>) {
             w.view.snapshot.pause = Node::Present(seen(pause(Some(5_000)), 0, Duration::from_secs(5)));
         })
     });
-    case("O4", "primary", "Progress", "it is over, and the primary that had acknowledged it was lost meanwhile", {
+    case("O4", "primary", "Progress", "the pause is over, and the primary that acknowledged it has failed", {
         primary().with(|w| w.view.snapshot.pause = Node::Present(seen(pause(Some(5_000)), 0, Duration::from_secs(5))))
     });
-    case("O8", "paused", "FenceRemote", "by hand past a paused lease: the old server first", {
+    case("O8", "paused", "FenceRemote", "manual promotion during a paused lease: fences the old primary first", {
         voted().with(|w| {
             past_pause(w);
             told(w, "db2", false);
         })
     });
-    case("O8", "paused", "", "it was made read-only, and a statement to open it may be on its way", {
+    case("O8", "paused", "", "set read-only, but a statement that enables writes may be in flight", {
         voted().with(|w| {
             past_pause(w);
             told(w, "db2", false);
@@ -277,7 +277,7 @@ fn pauses(case: Add<'_>) {
             w.view.server.success = success(MysqlKind::FenceRemote, w.now);
         })
     });
-    case("O8", "paused", "", "it cannot be reached: not promoted", {
+    case("O8", "paused", "", "the old primary is unreachable: not promoted", {
         voted().with(|w| {
             past_pause(w);
             told(w, "db2", false);
@@ -297,7 +297,7 @@ fn fences(case: Add<'_>) {
         primary().with(|w| w.view.server.manually_fenced = true)
     });
     case("O3", "fenced_by_hand", "Release", "proven read-only: the lease is given up", fenced());
-    case("O3", "fenced_by_hand", "Release", "promoted and not opened: gives up without opening", {
+    case("O3", "fenced_by_hand", "Release", "promoted but still read-only: steps down without enabling writes", {
         promoted().with(|w| {
             w.view.server.manually_fenced = true;
             w.view.server.fenced = Some(Reason::FencedByHand);
@@ -307,14 +307,20 @@ fn fences(case: Add<'_>) {
         "O6",
         "fenced_by_hand",
         "",
-        "a fenced replica leads no race",
+        "a fenced replica leads no election",
         lost().with(|w| w.view.server.manually_fenced = true),
     );
     case("R8", "racing", "Vote", "a fenced replica votes for another", {
         vacant().with(|w| w.view.server.manually_fenced = true).lock(2, "db3", 9)
     });
-    case("F7", "following", "", "a fenced replica follows", replica().with(|w| w.view.server.manually_fenced = true));
-    case("O6", "paused", "", "fenced during a pause: nobody takes over before it ends", {
+    case(
+        "F7",
+        "following",
+        "",
+        "a fenced replica replicates",
+        replica().with(|w| w.view.server.manually_fenced = true),
+    );
+    case("O6", "paused", "", "fenced during a pause: no failover before the pause ends", {
         vacant().with(|w| {
             in_pause(w);
             w.lease().released = true;
@@ -340,7 +346,7 @@ fn manually_closed(case: Add<'_>) {
         w.lease().name = "db2".into();
         w.topology().last_writer = Some("db2".into());
     };
-    case("O6", "read_only_by_hand", "Withdraw", "closed by hand, the last writer does not take its role back", {
+    case("O6", "read_only_by_hand", "Withdraw", "manually set read-only: the last writer does not reclaim its role", {
         voted().with(last_writer).with(closed)
     });
     case("R8", "racing", "Vote", "the same, and another leads: its vote is given all the same", {
@@ -352,7 +358,7 @@ fn manually_closed(case: Add<'_>) {
             w.topology().reason = Reason::ReadOnlyByHand;
         })
     };
-    case("P6", "read_only_by_hand", "", "the request lapsed before the lease was given up: stays closed", lapsed());
+    case("P6", "read_only_by_hand", "", "the request expired before the lease was released: stays read-only", lapsed());
     case("P6", "read_only_by_hand", "", "the same, and the fence has not returned yet", {
         lapsed().with(|w| {
             w.view.server.fenced = None;
@@ -389,8 +395,8 @@ fn no_election_while_a_paused_lease_may_be_in_use() {
         })
     };
     assert_eq!(resumed(Lease::FOREVER_MS, Some("pause")).step().rule, "O2");
-    assert_eq!(resumed(60_000, Some("pause")).step().rule, "R2", "its own end has passed");
-    assert_eq!(resumed(10_000, None).step().rule, "R2", "renewed without it, and lost since");
+    assert_eq!(resumed(60_000, Some("pause")).step().rule, "R2", "the paused lease has expired");
+    assert_eq!(resumed(10_000, None).step().rule, "R2", "the lease was renewed without the pause and then lost");
 }
 
 #[test]
@@ -459,7 +465,7 @@ fn acknowledged_pause_survives_a_disconnect() {
     world.view.snapshot.session = Session::Lost { since: NOW };
     assert_eq!(world.step().pause, Some(term));
     let mut resumed = primary().with(in_pause).with(|w| w.view.snapshot.pause = Node::Absent);
-    assert_eq!(resumed.step().pause, None, "the next renewal ends it");
+    assert_eq!(resumed.step().pause, None, "the next renewal ends the pause");
 }
 
 #[test]
@@ -491,7 +497,7 @@ fn cooldown_reports_its_remaining_time_and_expires() {
     let mut world = lost().with(|w| failover_seen(w, Duration::from_secs(10)));
     assert!(world.step().outcome.detail.contains("in 50 s"), "{}", world.step().outcome.detail);
     world.now = NOW + Duration::from_secs(50);
-    assert_eq!(names(&world.step()), ["StopIo"], "and then it freezes");
+    assert_eq!(names(&world.step()), ["StopIo"], "the IO thread is stopped next");
 }
 
 #[test]
@@ -542,9 +548,9 @@ fn status_counts_the_cooldown_from_the_failover() {
         cooldown_active(&Context { view: &world.view, now: world.now }, &ages, Some(&newest))
     };
     assert!(!cools(7, "failover", "db2"));
-    assert!(cools(7, "restart", "db2"), "a failover of just now");
-    assert!(!cools(7, "restart", "db1"), "its own role taken back");
-    assert!(cools(6, "failover", "db2"), "the present epoch is not written down yet");
+    assert!(cools(7, "restart", "db2"), "a recent failover starts the cooldown");
+    assert!(!cools(7, "restart", "db1"), "reclaiming the role starts no cooldown");
+    assert!(cools(6, "failover", "db2"), "the current epoch has no history record yet");
 }
 
 #[test]
@@ -560,8 +566,8 @@ fn status_reports_a_primary_that_stopped_renewing() {
         said.starts_with("db1 (primary) has not renewed its lease for 9 s") && said.contains("expires in 1 s"),
         "{said}"
     );
-    assert_eq!(first(primary(), 10), None, "its last word is not old");
+    assert_eq!(first(primary(), 10), None, "the last renewal is recent");
     assert_eq!(first(primary().with(in_pause), 4), None);
     let cut_off = primary().with(|w| w.view.snapshot.session = Session::Lost { since: NOW });
-    assert_eq!(first(cut_off, 4), None, "nobody renews without ZooKeeper");
+    assert_eq!(first(cut_off, 4), None, "no renewal is possible without ZooKeeper");
 }

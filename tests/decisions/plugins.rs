@@ -31,10 +31,14 @@ fn fails(world: &mut World, touched: bool) {
 fn plugins_are_loaded_in_lossless_mode() {
     assert_eq!(loads(&without().step()), Some(true));
     let lacks_one = |w: &mut World| w.facts().semi_sync.replica = None;
-    assert_eq!(loads(&primary().with(lacks_one).step()), Some(false), "whoever takes writes needs nothing lifted");
+    assert_eq!(
+        loads(&primary().with(lacks_one).step()),
+        Some(false),
+        "a writable server needs no change to super_read_only"
+    );
     assert_eq!(loads(&without().with(|w| w.view.server.manually_fenced = true).step()), None);
     let mut world = without().with(|w| w.topology().durability.mode = DurabilityMode::Async);
-    assert_eq!(loads(&world.clone().step()), Some(true), "its file does");
+    assert_eq!(loads(&world.clone().step()), Some(true), "the local configuration requires the plugin");
     world.view.own.durability = DurabilityMode::Async;
     assert_eq!(loads(&world.step()), None);
 }
@@ -71,7 +75,7 @@ fn probe_during_a_plugin_load_does_not_fence() {
     world.facts().super_read_only = false;
     assert_eq!(world.step().rule, "F7");
     fails(&mut world, true);
-    assert_eq!(names(&world.step()), ["Fence"], "the action has come back, and super_read_only has not");
+    assert_eq!(names(&world.step()), ["Fence"], "the action has finished, but super_read_only is still off");
 }
 
 /// The replica would otherwise restart its IO thread endlessly.

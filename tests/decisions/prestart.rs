@@ -61,7 +61,7 @@ fn local_conditions_rule_out_a_rewind() {
     assert_eq!(
         check_local_state(&StoppedServer { copied: true, ..site(&noted) }),
         Ok(WROTE),
-        "nothing was dropped for it yet"
+        "no data has been dropped for the clone yet"
     );
     type Change = (&'static str, NoRewindKind, fn(&mut LastSeen), fn(&mut StoppedServer<'_>));
     let none = |_: &mut LastSeen| {};
@@ -385,7 +385,7 @@ fn waits_until_the_new_primary_responds() {
         for (noted, bound) in [(ExitCause::Fenced, fenced), (ExitCause::by(&leave), died)] {
             let after = |ago| remaining_delay(&leave, Down { ago, noted }, patience);
             assert_eq!(after(second), bound.map(|bound| bound - second), "{rule} {noted:?}");
-            assert_eq!(after(bound.unwrap_or(second)), None, "{rule} {noted:?}: long enough");
+            assert_eq!(after(bound.unwrap_or(second)), None, "{rule} {noted:?}: the wait must be over");
         }
     }
 }
@@ -405,10 +405,10 @@ fn server_about_to_be_replaced_is_not_started() {
 fn waiting_for_zookeeper_does_not_use_up_the_time_for_a_takeover() {
     let noted = |leave: &NoRewind| Down { ago: Duration::from_secs(55), noted: ExitCause::by(leave) };
     assert!(exit_time_applies(&refused("C1"), noted(&refused("C1"))));
-    assert!(!exit_time_applies(&refused("C8"), noted(&refused("C1"))), "the clock starts anew, once");
+    assert!(!exit_time_applies(&refused("C8"), noted(&refused("C1"))), "the timer must restart once");
     assert!(
         exit_time_applies(&refused("C1"), noted(&refused("C8"))),
-        "and not again when ZooKeeper is silent once more"
+        "the timer must not restart when ZooKeeper is unreachable again"
     );
     assert!(exit_time_applies(&refused("C8"), Down { noted: ExitCause::Fenced, ..noted(&refused("C1")) }));
 }

@@ -103,7 +103,7 @@ fn filters_are_recorded_once_every_member_has_them() {
     world.agent("db3").filters.clear();
     assert!(names(&world.step()).is_empty(), "one deviating replica changes nothing for the others");
     world.facts().global_filters.clear();
-    assert!(names(&world.step()).is_empty(), "nor does an unfiltered primary");
+    assert!(names(&world.step()).is_empty(), "an unfiltered primary changes nothing either");
 }
 
 #[test]

@@ -65,7 +65,7 @@ fn a_member_that_receives_nothing_is_a_problem() {
         let source = server.source.as_mut().unwrap();
         (source.io_running, source.error) = (false, error.map(str::to_owned));
     };
-    assert_eq!(problems(&|server| stopped(server, 500, None)), Vec::<String>::new(), "it is being started");
+    assert_eq!(problems(&|server| stopped(server, 500, None)), Vec::<String>::new(), "replication is starting");
     let with_backlog = problems(&|server| {
         stopped(server, 8_000, None);
         server.retrieved = gtids(1_000_000);
@@ -191,12 +191,12 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "counted on still",
         ready().with(|world| world.topology().durability.sync.push("db2".into())),
     );
-    case("C2", "rebuilding", "Clone Incident", "nobody counts on it", ready());
+    case("C2", "rebuilding", "Clone Incident", "not in the sync set", ready());
     case(
         "C2",
         "rebuilding",
         "",
-        "nobody to copy from",
+        "no donor",
         ready().with(|world| {
             world.agent("db3").healthy = false;
             world.agent("db1").writable = false;
@@ -240,7 +240,13 @@ pub(crate) fn scenarios(case: Add<'_>) {
             world.view.server.cloning.as_mut().unwrap().said.began = Some("before".into());
         }),
     );
-    case("C3", "repointing", "Follow", "to follow", asked(false).with(|world| world.channel().io = IoThread::No));
+    case(
+        "C3",
+        "repointing",
+        "Follow",
+        "requested without a clone",
+        asked(false).with(|world| world.channel().io = IoThread::No),
+    );
     case(
         "C3",
         "following",
@@ -252,7 +258,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "C3",
         "diverged",
         "Rejoined",
-        "not without a copy",
+        "requested, but needs a clone",
         asked(false).with(|world| {
             world.view.server.success = success(MysqlKind::Follow, NOW);
             apart(world, false);
@@ -269,7 +275,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "F16",
         "diverged",
         "",
-        "asked for, and not known yet what its own transactions are",
+        "requested, and the errant transactions are not analysed yet",
         asked(false).with(|world| {
             world.view.server.success = success(MysqlKind::Follow, NOW);
             world.view.server.errant = gtids(3);
@@ -294,7 +300,7 @@ fn donor_order_is_replica_then_primary_then_failed_donor() {
     let gone = ready().with(|world| drop(world.view.snapshot.agents.remove("db3"))).step();
     assert_eq!(from(&gone), Some(("db1".into(), 1, false)));
     let again = retry_due(cloning(CloneState::Failed)).step();
-    assert_eq!(from(&again), Some(("db1".into(), 2, true)), "db3 was it that failed");
+    assert_eq!(from(&again), Some(("db1".into(), 2, true)), "the failed donor db3 must not be reused");
     let alone = retry_due(cloning(CloneState::Failed).with(|world| world.agent("db1").writable = false)).step();
     assert_eq!(from(&alone), Some(("db3".into(), 2, true)));
     for (name, change) in [
@@ -325,14 +331,14 @@ fn named_donor_is_the_only_donor() {
 fn clone_does_not_start_while_it_is_unsafe() {
     for (name, change) in [
         ("no primary", (|world| world.view.snapshot.master = Node::Absent) as fn(&mut World)),
-        ("nobody takes writes", |world| world.topology().primary = None),
-        ("a planned switch", |world| {
+        ("no server is writable", |world| world.topology().primary = None),
+        ("a switchover", |world| {
             world.topology().handover =
                 Some(Handover { operation: "s".into(), to: "db3".into(), final_set: gtids(9), hold_ms: 1000 });
         }),
-        ("takes writes", |world| world.facts().super_read_only = false),
+        ("writable", |world| world.facts().super_read_only = false),
         ("does not answer", |world| world.view.server.health = Health::Failed { since: NOW, why: "x".into() }),
-        ("counted on, and nobody else acknowledges", |world| {
+        ("in the sync set, and no other replica acknowledges", |world| {
             world.topology().durability.sync = vec!["db2".into(), "db3".into()];
             world.agent("db3").acknowledging = false;
         }),
@@ -352,7 +358,7 @@ fn clone_target_stops_acknowledging_unless_it_is_needed() {
     assert!(replica().step().may_acknowledge);
     assert!(!asked.clone().step().may_acknowledge);
     let missed = asked.with(|world| world.agent("db3").acknowledging = false).step();
-    assert!(missed.may_acknowledge, "nobody else acknowledges: {}", missed.outcome.detail);
+    assert!(missed.may_acknowledge, "no other replica acknowledges: {}", missed.outcome.detail);
     assert!(!cloning(CloneState::InProgress).step().may_acknowledge);
 }
 
@@ -410,7 +416,7 @@ fn policy_clones_only_diverged_servers() {
         })
     };
     let mut by_policy = apart(Policy::Clone, false).with(|world| world.view.server.examined = Some(examined(true, 0)));
-    assert_eq!(by_policy.step().rule, "F4", "what is thrown away is kept and named first");
+    assert_eq!(by_policy.step().rule, "F4", "errant transactions must be saved and reported before the clone");
     assert_eq!(from(&by_policy.step()), Some(("db3".into(), 1, false)));
     assert_eq!(apart(Policy::Clone, true).step().outcome.reason, Reason::Diverged);
     assert_eq!(apart(Policy::Auto, false).step().outcome.reason, Reason::Diverged);
@@ -441,7 +447,7 @@ fn policy_never_discards_the_only_copy() {
         });
         change(&mut world);
         world.step();
-        world.local().diverged.as_mut().expect("F4 has seen it").reported = true;
+        world.local().diverged.as_mut().expect("F4 recorded the divergence").reported = true;
         let decision = world.step();
         (from(&decision).is_some(), decision.outcome.detail)
     };
@@ -455,12 +461,12 @@ fn policy_never_discards_the_only_copy() {
         let (begun, detail) = rebuilds(known.clone(), false, |_| {});
         assert_eq!(begun, expected, "{known:?}: {detail}");
         assert!(begun || detail.contains("rejoin.policy cannot rebuild"), "{detail}");
-        assert!(rebuilds(known, true, |_| {}).0, "whoever asks for it has been told");
+        assert!(rebuilds(known, true, |_| {}).0, "a manual request needs no further report");
     }
     let since =
         |world: &mut World| world.facts().executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap();
     let (begun, detail) = rebuilds(Some(examined(true, 0)), false, since);
-    assert!(!begun && detail.contains("not been checked"), "written since: {detail}");
+    assert!(!begun && detail.contains("not been checked"), "new errant transactions must be checked first: {detail}");
 }
 
 /// Every kind of clone failure is retried. An earlier clone's status is never mistaken for this one's.
@@ -474,12 +480,12 @@ fn failed_clone_is_retried_a_limited_number_of_times() {
     let next = Some(("db1".to_owned(), 2, true));
     assert_eq!(step(cloning(CloneState::Failed)), next);
     let killed = |world: &mut World| world.view.server.cloning.as_mut().unwrap().incarnation = "db2/2".into();
-    assert_eq!(step(cloning(CloneState::InProgress).with(killed)), next, "mysqld was killed in the midst");
+    assert_eq!(step(cloning(CloneState::InProgress).with(killed)), next, "mysqld was killed during the clone");
     let ended = |world: &mut World| world.view.server.cloning.as_mut().unwrap().said.running = false;
     assert_eq!(step(cloning(CloneState::InProgress).with(ended)), next);
     let of_before = |world: &mut World| world.view.server.cloning.as_mut().unwrap().said.began = Some("before".into());
     let before = step(cloning(CloneState::Completed).with(of_before));
-    assert_eq!(before, Some(("db1".to_owned(), 2, false)), "an earlier copy is none");
+    assert_eq!(before, Some(("db1".to_owned(), 2, false)), "the status of an earlier clone must be ignored");
     // CLONE drops tables first and GTIDs last. The remains must not be mistaken for a restored backup.
     let half = |world: &mut World| world.view.server.clone_record = Some(CloneRecord { dropped: true, ..copy(2) });
     assert_eq!(step(cloning(CloneState::Failed).with(half)), Some(("db1".to_owned(), 3, true)));
@@ -487,7 +493,7 @@ fn failed_clone_is_retried_a_limited_number_of_times() {
     assert_eq!(step(last.clone()), None);
     let anew = last
         .with(|world| world.view.server.rejoin = Some(RejoinRequest { operation: "later".into(), ..request(true) }));
-    assert_eq!(step(anew), Some(("db1".to_owned(), 1, true)), "asked for again by hand");
+    assert_eq!(step(anew), Some(("db1".to_owned(), 1, true)), "a new manual request resets the attempts");
     // Occasional retries continue after the limit, because the cause may be gone.
     let after = |copy: CloneRecord, seconds: u32| {
         let mut world = cloning(CloneState::Failed);
@@ -499,14 +505,14 @@ fn failed_clone_is_retried_a_limited_number_of_times() {
     assert_eq!(after(copy(ATTEMPTS), 599), None);
     assert_eq!(after(copy(ATTEMPTS), 600), Some(("db1".to_owned(), ATTEMPTS + 1, true)));
     assert_eq!(after(copy(ATTEMPTS + 1), 599), None);
-    assert_eq!(after(CloneRecord::unknown(), 600), None, "there may be good data behind a note that cannot be read");
+    assert_eq!(after(CloneRecord::unknown(), 600), None, "an unreadable clone record may hide valid data");
 }
 
 /// Returns the progress that the `rejoin` subcommand sees.
 fn progress(world: &mut World) -> RejoinProgress {
     let decision = world.step();
     let record = agent_record(&world.view.own, &world.view.server, Some(&decision), Wall::default(), world.now);
-    record.rejoin.expect("a copy was begun").progress
+    record.rejoin.expect("a clone was started").progress
 }
 
 /// Otherwise a new `rejoin` would be refused, and a waiting one would never finish.
@@ -516,10 +522,10 @@ fn abandoned_clone_is_no_longer_in_progress() {
     let killed = |world: &mut World| world.view.server.cloning.as_mut().unwrap().incarnation = "db2/2".into();
     for state in [CloneState::Failed, CloneState::InProgress] {
         let mut world = cloning(state).with(last).with(killed);
-        assert_eq!(progress(&mut world), RejoinProgress::Copying, "mysqld may just be ending, its copy complete");
+        assert_eq!(progress(&mut world), RejoinProgress::Copying, "mysqld may be exiting after a complete clone");
         assert_eq!(progress(&mut retry_due(world)), RejoinProgress::Failed, "{state:?}");
     }
-    assert_eq!(progress(&mut retry_due(cloning(CloneState::Failed))), RejoinProgress::Copying, "tried again");
+    assert_eq!(progress(&mut retry_due(cloning(CloneState::Failed))), RejoinProgress::Copying, "the clone is retried");
 }
 
 /// db2's clone failed after dropping the data, and an operator has restored a backup.
@@ -539,7 +545,7 @@ fn restored_backup_is_not_discarded_automatically() {
     let decision = left.step();
     assert_eq!((from(&decision), decision.outcome.reason), (None, Reason::WaitingForRejoin));
     assert!(decision.outcome.detail.contains("--data-complete"), "{}", decision.outcome.detail);
-    assert_eq!(progress(&mut left), RejoinProgress::Failed, "else the verb would be refused");
+    assert_eq!(progress(&mut left), RejoinProgress::Failed, "the subcommand would otherwise be refused");
     let asked = |request: RejoinRequest| left.clone().with(|world| world.view.server.rejoin = Some(request));
     let again = asked(RejoinRequest { operation: "later".into(), ..request(true) }).step();
     assert_eq!(from(&again), Some(("db1".into(), 1, false)));
@@ -548,10 +554,10 @@ fn restored_backup_is_not_discarded_automatically() {
         let mut actions = decision.outcome.actions.iter();
         actions.any(|action| matches!(action, Action::Rejoined(ended) if ended.operation == "op" && !ended.done))
     };
-    assert!(ends(&whole.step()), "the note goes, and the wish stays");
+    assert!(ends(&whole.step()), "the clone record is removed and the request remains");
     whole.facts().executed = GtidSet::new();
     let empty = whole.step();
-    assert!(!ends(&empty) && from(&empty).is_some(), "what the copy has left is not whole: {empty:?}");
+    assert!(!ends(&empty) && from(&empty).is_some(), "the cloned data is incomplete: {empty:?}");
 }
 
 /// The agent recorded that CLONE started, but the server's clone status was lost with its data.
@@ -565,7 +571,7 @@ fn clone_unknown_to_a_restarted_mysqld_is_not_awaited() {
         Some(CloneProgress { incarnation: incarnation.into(), said: CloneStatus::default(), grew: NOW })
     };
     world.view.server.cloning = silent("db2/1");
-    assert!(!world.step().outcome.detail.contains("failed (attempt"), "what was read is older");
+    assert!(!world.step().outcome.detail.contains("failed (attempt"), "the clone status predates this attempt");
     world.view.server.cloning = silent("db2/2");
     assert!(world.step().outcome.detail.contains("failed (attempt"));
 }
@@ -587,12 +593,12 @@ fn starting_clone_is_not_interrupted() {
     assert_eq!(
         stranger.clone().step().rule,
         "C1",
-        "a bare server that joins by a copy, and no stranger that takes writes"
+        "an empty server that joins by cloning must not be treated as a rogue writer"
     );
     // The action failed and left the data intact.
     let why = "access denied".to_owned();
     world.view.server.failure = failure(MysqlKind::Clone, why, world.now, true);
-    assert_eq!(world.step().rule, "S4", "not read-only after it has come back");
+    assert_eq!(world.step().rule, "S4", "the server is writable after the clone returned");
     world.facts().super_read_only = true;
     let mut earlier = seen(CloneState::None);
     earlier.said.began = Some("before".into());
@@ -611,9 +617,9 @@ fn running_clone_causes_no_fence() {
         });
         world.step().rule
     };
-    assert_eq!(rule(None), "C1", "the server has not been asked yet");
+    assert_eq!(rule(None), "C1", "the clone status has not been read yet");
     assert_eq!(rule(Some(seen(CloneState::InProgress))), "C1");
-    assert_eq!(rule(Some(seen(CloneState::Failed))), "S4", "it has ended, and nobody has set super_read_only again");
+    assert_eq!(rule(Some(seen(CloneState::Failed))), "S4", "the clone has ended and super_read_only is still off");
 }
 
 #[test]
@@ -650,7 +656,7 @@ fn manual_policy_holds_only_returning_servers() {
         world.step().rule
     };
     assert_eq!(moved(|_| {}), "F5");
-    assert_eq!(moved(|world| world.channel().io = IoThread::No), "F5", "its applier runs: it had voted");
+    assert_eq!(moved(|world| world.channel().io = IoThread::No), "F5", "the applier is running after a vote");
     let away = |world: &mut World| {
         world.channel().io = IoThread::No;
         world.channel().sql_running = false;
@@ -675,19 +681,31 @@ fn errant_heartbeats_are_reconciled_when_safe() {
         world.step().rule
     };
     assert_eq!(rule(&|_| {}), "F16");
-    assert_eq!(rule(&|world| world.view.own.rejoin = Policy::Manual), "F16", "it can be asked for then");
-    assert_eq!(rule(&|world| world.view.own.rejoin = Policy::Clone), "F16", "no data is thrown away for them");
+    assert_eq!(
+        rule(&|world| world.view.own.rejoin = Policy::Manual),
+        "F16",
+        "the manual policy also reconciles heartbeats"
+    );
+    assert_eq!(rule(&|world| world.view.own.rejoin = Policy::Clone), "F16", "heartbeats must not trigger a clone");
     assert_eq!(rule(&|world| apart(world, false)), "F4");
     assert_eq!(rule(&|world| world.view.server.examined = None), "F4");
-    assert_eq!(rule(&|world| world.view.server.errant = gtids(3)), "F4", "found of another set");
+    assert_eq!(rule(&|world| world.view.server.errant = gtids(3)), "F4", "the analysis is for another GTID set");
     let of = |world: &mut World, set: String| {
         let set: GtidSet = set.parse().unwrap();
         world.view.server.errant = set.clone();
         world.view.server.examined.as_mut().unwrap().extra = set;
     };
-    assert_eq!(rule(&|world| of(world, format!("{}:1-101", uuid("db2")))), "F4", "too many");
-    assert_eq!(rule(&|world| of(world, format!("{}:20", uuid("db1")))), "F4", "the primary has lost its own");
-    assert_ne!(rule(&|world| world.view.server.rejoin = Some(request(true))), "F16", "they are to be thrown away");
+    assert_eq!(rule(&|world| of(world, format!("{}:1-101", uuid("db2")))), "F4", "too many heartbeats");
+    assert_eq!(
+        rule(&|world| of(world, format!("{}:20", uuid("db1")))),
+        "F4",
+        "the primary has lost transactions with its own UUID"
+    );
+    assert_ne!(
+        rule(&|world| world.view.server.rejoin = Some(request(true))),
+        "F16",
+        "a forced rejoin discards the heartbeats"
+    );
 }
 
 /// The primary may die before it publishes these GTIDs. A replica that received them must not count as diverged.
@@ -697,7 +715,7 @@ fn errant_heartbeats_are_published_before_they_are_reconciled() {
     world.agent("db2").given = GtidSet::new();
     let waits = world.step();
     assert_eq!((waits.rule, names(&waits)), ("F16", Vec::new()));
-    assert!(!waits.outcome.urgent, "published at once");
+    assert!(!waits.outcome.urgent, "the wait must not be published urgently");
 }
 
 /// A failure is retried after a delay, and reported to a waiting `rejoin`.

@@ -30,7 +30,7 @@ fn applier_error(world: &mut World, code: u32) {
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
-    case("F12", "replication_broken", "", "stopped by hand a moment ago", ran().with(manual));
+    case("F12", "replication_broken", "", "stopped manually a moment ago", ran().with(manual));
     case(
         "F12",
         "replication_broken",
@@ -58,15 +58,15 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "F12",
         "replication_broken",
         "",
-        "somebody has pointed it elsewhere",
+        "the source was changed manually",
         ran().with(|w| w.channel().source = "db9:3306".into()),
     );
-    case("F12", "replication_broken", "", "somebody has reset it", ran().with(|w| w.facts().channel = None));
+    case("F12", "replication_broken", "", "replication was reset manually", ran().with(|w| w.facts().channel = None));
     case(
         "F12",
         "replication_broken",
         "",
-        "stopped by hand in a pause",
+        "stopped manually during a pause",
         ran().with(manual).with(|w| {
             w.lease().paused = Some("pause".into());
             w.lease().ttl_ms = Lease::FOREVER_MS;
@@ -96,7 +96,13 @@ pub(crate) fn scenarios(case: Add<'_>) {
         record.after_loss = true;
         w.view.snapshot.switchover = Node::Present(seen(record, 0, Duration::from_secs(1)));
     };
-    case("P6", "read_only_by_hand", "Fence", "read-only by hand, another is promoted", primary().with(promoted));
+    case(
+        "P6",
+        "read_only_by_hand",
+        "Fence",
+        "manually set read-only, and another server is promoted",
+        primary().with(promoted),
+    );
     case(
         "P6",
         "read_only_by_hand",
@@ -157,7 +163,7 @@ fn attempts_back_off_are_recorded_and_give_up() {
     world.step();
     let (tries, told) = an_hour(&mut world);
     assert_eq!(tries[..5], [2, 6, 14, 30, 62]);
-    assert!(tries[5] == 126 && tries[6] - tries[5] == 600, "now and then: {tries:?}");
+    assert!(tries[5] == 126 && tries[6] - tries[5] == 600, "retries must back off: {tries:?}");
     assert_eq!(told.len(), 1 + TRIES as usize, "{told:?}");
     assert!(
         told[0].contains("an error") && told[0].contains("attempt 1 of 5") && told[5].contains("repairs failed"),

@@ -65,35 +65,35 @@ fn patient(mut world: World, patience: Duration) -> World {
 pub(crate) fn scenarios(case: Add<'_>) {
     let fenced = || down(replica(), Terminator::Fence);
     case("F13", "unhealthy", "", "ended by a fence: the service manager has its turn", fenced());
-    case("F13", "unhealthy", "StartUnit Incident", "nobody has started it", patient(fenced(), INITIAL_DELAY));
+    case("F13", "unhealthy", "StartUnit Incident", "mysqld has not been restarted", patient(fenced(), INITIAL_DELAY));
     case(
         "R16",
         "unhealthy",
         "",
-        "ended by a fence, a race may be decided",
+        "killed by a fence, and an election can complete",
         patient(down(vacant(), Terminator::Fence), INITIAL_DELAY),
     );
     case(
         "R16",
         "unhealthy",
         "StartUnit Incident",
-        "ended by a fence, no race is decided",
+        "killed by a fence, and no election can complete",
         patient(down(vacant(), Terminator::Fence), DELAY_WITHOUT_PRIMARY),
     );
     let copied = || down(replica().with(cloning), Terminator::Clone).with(|w| says(w, Unit::Inactive));
-    case("C5", "rebuilding", "", "its copy is complete: the service manager has its turn", copied());
+    case("C5", "rebuilding", "", "clone complete: waits for the service manager", copied());
     case(
         "C5",
         "rebuilding",
         "StartUnit Incident",
-        "its copy is complete, nobody has started it",
+        "clone complete, and mysqld has not been restarted",
         patient(copied(), INITIAL_DELAY),
     );
     case(
         "C1",
         "rebuilding",
         "",
-        "mysqld has ended in a copy, not by its end",
+        "mysqld exited in the middle of a clone",
         patient(copied().with(|w| w.view.server.termination = None), INITIAL_DELAY),
     );
     // A restarted agent has never seen the process.
@@ -109,13 +109,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         patient(fenced().with(restarted), INITIAL_DELAY),
     );
     let by_itself = |w: &mut World| w.view.server.termination = None;
-    case(
-        "F2",
-        "unhealthy",
-        "",
-        "stopped by hand, or failed by itself",
-        patient(fenced().with(by_itself), INITIAL_DELAY),
-    );
+    case("F2", "unhealthy", "", "stopped manually, or crashed", patient(fenced().with(by_itself), INITIAL_DELAY));
     case(
         "F2",
         "unhealthy",
@@ -140,7 +134,11 @@ fn a_primary_that_keeps_its_role_is_started() {
             w.view.own.mode = Mode::Manual;
             w.view.server.termination = hand.map(|hand| Termination { hand, incarnation: "db1/1".into() });
         });
-        assert_eq!(support::world::names(&world.step()), ["Members"], "first that nobody takes writes");
+        assert_eq!(
+            support::world::names(&world.step()),
+            ["Members"],
+            "the agent must first check that no member is writable"
+        );
         world.topology().primary = None;
         let mut world = patient(world, INITIAL_DELAY);
         world.held().until = world.now + Duration::from_secs(3);
@@ -150,7 +148,7 @@ fn a_primary_that_keeps_its_role_is_started() {
     };
     let (started, detail) = manual(Some(Terminator::Fence));
     assert!(started && detail.contains("manual") && detail.contains("starting mysql.service"), "{detail}");
-    assert!(!manual(None).0, "stopped by hand, or failed by itself");
+    assert!(!manual(None).0, "mysqld was stopped manually or crashed");
 }
 
 #[test]
@@ -223,7 +221,7 @@ fn attempts_back_off_are_recorded_and_give_up() {
         incidents.extend(told(&decision));
     }
     assert_eq!(tries[..5], [5, 15, 35, 75, 155]);
-    assert!(tries[5] == 315 && tries[6] - tries[5] == 600, "now and then: {tries:?}");
+    assert!(tries[5] == 315 && tries[6] - tries[5] == 600, "retries must back off: {tries:?}");
     assert_eq!(incidents.len(), 1 + TRIES as usize, "{incidents:?}");
     assert!(incidents[0].contains("attempt 1 of 5") && incidents[1].contains("it failed"), "{incidents:?}");
     let detail = world.step().outcome.detail;
@@ -284,9 +282,9 @@ fn pending_start_is_awaited_and_rechecked() {
         );
     }
     world.view.server.start = Start::Answered { at: world.now + Duration::from_secs(1), answer: Ok(()) };
-    assert!(!starts(&world.step()), "what was seen is older");
+    assert!(!starts(&world.step()), "the observation predates the start");
     later(&mut world, Duration::from_secs(2));
-    assert!(starts(&world.step()), "it has failed again");
+    assert!(starts(&world.step()), "mysqld has failed again");
     // The unit state is stale.
     let mut world = patient(down(replica(), Terminator::Fence), INITIAL_DELAY);
     world.now = world.now + Duration::from_secs(11);

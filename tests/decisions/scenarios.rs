@@ -77,7 +77,7 @@ fn before_roles(case: Add<'_>) {
         "S2",
         "duplicate_uuid",
         "Refuse",
-        "a copy of a member's data",
+        "a copy of a member's data directory",
         replica().with(|w| {
             w.facts().server_uuid = uuid("db3");
         }),
@@ -86,7 +86,7 @@ fn before_roles(case: Add<'_>) {
         "S3",
         "not_member",
         "Refuse",
-        "a writable stranger",
+        "a writable unmanaged server",
         replica().with(|w| {
             w.topology().members.remove("db2");
             w.view.own.managed = false;
@@ -97,7 +97,7 @@ fn before_roles(case: Add<'_>) {
         "S4",
         "writable_without_lease",
         "Fence",
-        "a replica that takes writes",
+        "a writable replica",
         replica().with(|w| {
             w.facts().super_read_only = false;
         }),
@@ -106,7 +106,7 @@ fn before_roles(case: Add<'_>) {
         "F2",
         "unhealthy",
         "",
-        "it took writes in a former life; its next mysqld is only starting",
+        "writable in an earlier incarnation; the new mysqld is still starting",
         replica().with(|w| {
             w.facts().super_read_only = false;
             w.view.server.process = Process::Started;
@@ -180,14 +180,14 @@ fn before_roles(case: Add<'_>) {
     let stray = |w: &mut World| w.view.snapshot.master = Node::Present(seen(master("db2", 7), 2, Duration::ZERO));
     case("S7", "stray_master", "DropStrayMaster", "master is ours beside another's lease", replica().with(stray));
     let claimed = || replica().with(stray).with(|w| w.lease().name = "db2".into());
-    case("S7", "stray_master", "", "its claim has no answer: the next renewal tells what became of it", claimed());
-    case("S7", "stray_master", "DropStrayMaster", "a claim that landed late: no renewal has told", {
+    case("S7", "stray_master", "", "its claim is unanswered: the next renewal shows the outcome", claimed());
+    case("S7", "stray_master", "DropStrayMaster", "a claim that was applied late: no renewal has confirmed it", {
         claimed().with(|w| w.now = NOW + Duration::from_secs(4))
     });
     // The lease keeper has dropped the local lease, which was renewed a second ago.
     let unanswered = || primary().with(exited).with(|w| w.view.held = None);
-    case("S7", "stray_master", "", "its release has no answer: the next renewal tells what became of it", unanswered());
-    case("S7", "stray_master", "DropStrayMaster", "the same, and no renewal has told", {
+    case("S7", "stray_master", "", "its release is unanswered: the next renewal shows the outcome", unanswered());
+    case("S7", "stray_master", "DropStrayMaster", "the same, and no renewal has shown it", {
         unanswered().with(|w| w.now = NOW + Duration::from_secs(4))
     });
 }
@@ -207,7 +207,7 @@ fn adoption(case: Add<'_>) {
         "A2",
         "two_writable_servers",
         "",
-        "the same, and the other has not been told of ours yet",
+        "the same, and the other agent has not seen this one yet",
         unadopted("db1").with(|w| {
             w.agent("db2").writable = true;
             w.agent("db1").writable = false;
@@ -222,12 +222,12 @@ fn adoption(case: Add<'_>) {
             w.agent("db3").writable = true;
         }),
     );
-    case("A3", "adopted", "Adopt", "the writable server that the others follow", unadopted("db1"));
+    case("A3", "adopted", "Adopt", "the writable server that the others replicate from", unadopted("db1"));
     case(
         "A3",
         "nothing_follows",
         "",
-        "nothing follows it",
+        "a server without replicas",
         unadopted("db1").with(|w| {
             w.view.snapshot.agents.retain(|name, _| name == "db1");
         }),
@@ -275,10 +275,10 @@ fn holder(case: Add<'_>) {
         }),
     );
     case("P2", "mysql_down", "Release", "mysqld of the primary has exited", primary().with(exited));
-    case("P2", "mysql_silent", "Release", "it did not answer, and the fence has killed it", {
+    case("P2", "mysql_silent", "Release", "unresponsive, and killed by the fence", {
         primary().with(exited).with(|w| w.view.server.fence_begins_for(Reason::MysqlSilent, NOW))
     });
-    case("P2", "fenced_by_hand", "Release", "fenced by hand, and killed by that", {
+    case("P2", "fenced_by_hand", "Release", "killed by a manual fence", {
         primary().with(exited).with(|w| w.view.server.manually_fenced = true)
     });
     case(
@@ -316,7 +316,7 @@ fn holder(case: Add<'_>) {
         "P3",
         "mysql_silent",
         "",
-        "silent, and nobody could take over",
+        "unresponsive, and no replica could take over",
         primary().with(|w| {
             w.view.server.health = failed();
             w.agent("db2").healthy = false;
@@ -330,17 +330,23 @@ fn holder(case: Add<'_>) {
         "P4",
         "waiting_old_lease",
         "FenceRemote",
-        "claimed by a process that died: a full T",
+        "claimed by a process that died: waits the full lease TTL",
         promoted().with(|w| {
             w.leave_role();
         }),
     );
-    case("P4", "waiting_old_lease", "FenceRemote", "the old lease is over, and nobody says its server is read-only", {
-        promoted().with(|w| {
-            w.not_released();
-            w.held().opened = true;
-        })
-    });
+    case(
+        "P4",
+        "waiting_old_lease",
+        "FenceRemote",
+        "the old lease has expired, and its server is not confirmed read-only",
+        {
+            promoted().with(|w| {
+                w.not_released();
+                w.held().opened = true;
+            })
+        },
+    );
     case("P4", "waiting_old_lease", "FenceRemote", "the same, and a person has asked for the promotion", {
         promoted().with(|w| {
             w.not_released();
@@ -379,12 +385,12 @@ fn holder(case: Add<'_>) {
     case("P5", "opening", "Publish", "the operator cleared read-only", primary().with(manual));
     let half = |w: &mut World| w.facts().read_only = true;
     case("P6", "read_only_by_hand", "Members", "read_only alone refuses applications, too", primary().with(half));
-    case("P6", "read_only_by_hand", "", "the same, and told already", primary().with(manual).with(half));
+    case("P6", "read_only_by_hand", "", "the same, and already reported", primary().with(manual).with(half));
     case(
         "P6",
         "read_only_by_hand",
         "Members",
-        "read-only by hand",
+        "manually set read-only",
         primary().with(|w| w.facts().super_read_only = true),
     );
     let without_process = |seconds: u64| {
@@ -394,19 +400,25 @@ fn holder(case: Add<'_>) {
             w.view.server.lifted = Some(NOW - Duration::from_secs(60));
         })
     };
-    case("P6", "opening", "Open", "closed over the network in the moment in which ZooKeeper was back", {
+    case("P6", "opening", "Open", "fenced over the network just as ZooKeeper returned", {
         primary().with(|w| {
             w.facts().super_read_only = true;
             w.local().failsafe.resumed = Some(NOW - Duration::from_secs(1));
         })
     });
     case("P6", "opening", "Open", "mysqld was restarted, and its process is not known", without_process(2));
-    case("P6", "read_only_by_hand", "Members", "by hand, and its process is not known", without_process(3600));
+    case(
+        "P6",
+        "read_only_by_hand",
+        "Members",
+        "manually set read-only, and its process is unknown",
+        without_process(3600),
+    );
     case(
         "P6",
         "read_only_by_hand",
         "",
-        "read-only by hand, no longer named",
+        "manually set read-only, and no longer published",
         primary().with(manual).with(|w| {
             w.facts().super_read_only = true;
         }),
@@ -442,10 +454,10 @@ fn holder(case: Add<'_>) {
         world.view.server.failure = failure(kind, why, at, true);
         world
     };
-    case("P7", "opening", "Open", "it has failed for a moment", fails(4));
+    case("P7", "opening", "Open", "failed for a moment", fails(4));
     case("P7", "opening", "", "it has failed just now", fails(4).with(|w| w.now = w.now - Duration::from_millis(1)));
-    case("P7", "cannot_open", "Release", "it has failed for long, and another could lead", fails(5));
-    case("P7", "opening", "Open", "the same, and nobody else could", {
+    case("P7", "cannot_open", "Release", "failed for long, and another server could lead", fails(5));
+    case("P7", "opening", "Open", "the same, and no other server could lead", {
         fails(5).with(|w| ["db2", "db3"].into_iter().for_each(|name| w.agent(name).healthy = false))
     });
     case(
@@ -466,9 +478,9 @@ fn holder(case: Add<'_>) {
         w.facts().super_read_only = false;
         w
     });
-    case("P10", "primary", "Withdraw", "its lock of the race is left", primary().lock(1, "db1", 9));
+    case("P10", "primary", "Withdraw", "its election lock remains", primary().lock(1, "db1", 9));
     let unfenced = || primary().with(|w| w.local().unfenced = Some("db3".into()));
-    case("P11", "old_primary_unfenced", "FenceRemote", "nobody has seen the old primary read-only", {
+    case("P11", "old_primary_unfenced", "FenceRemote", "the old primary is not confirmed read-only", {
         unfenced().with(|w| {
             w.view.snapshot.agents.remove("db3");
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
@@ -482,7 +494,7 @@ fn holder(case: Add<'_>) {
                 failure(MysqlKind::FenceRemote, "no answer", NOW - Duration::from_millis(500), true);
         })
     });
-    case("P11", "primary", "", "the old primary's agent is back and says it is read-only", unfenced());
+    case("P11", "primary", "", "the old primary's agent is back and reports read-only", unfenced());
     case("P11", "primary", "", "steady", primary());
     case(
         "P11",
@@ -581,7 +593,7 @@ fn planned_switch(case: Add<'_>) {
             w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
         })
     });
-    case("W1", "switchover_refused", "Progress", "to a server that was written to by hand", {
+    case("W1", "switchover_refused", "Progress", "to a server with manual writes", {
         written().with(|w| w.agent("db2").errant = format!("{}:1", uuid("db2")).parse().unwrap())
     });
     // A returning server reports `Repointing`, and then `Following` while its IO thread connects.
@@ -622,7 +634,7 @@ fn planned_switch(case: Add<'_>) {
             w.local().switchover.switch.as_mut().unwrap().deadline = NOW;
         }),
     );
-    case("W1", "switchover", "", "what is known of the target is from before the request", asked());
+    case("W1", "switchover", "", "the target's record predates the request", asked());
     let read_since = |w: &mut World| {
         w.local().switchover.switch = Some(switch(None));
         w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
@@ -638,9 +650,9 @@ fn planned_switch(case: Add<'_>) {
             }
         })
     };
-    case("W4", "switchover", "Members", "nobody is in the way: clients are led away", looked(Ok(())));
-    case("W2", "switchover", "", "somebody is: clients stay", looked(Err("LOCK TABLES")));
-    case("W4", "switchover", "", "clients finish what is under way", {
+    case("W4", "switchover", "Members", "no blocking session: clients are drained", looked(Ok(())));
+    case("W2", "switchover", "", "a blocking session: clients stay", looked(Err("LOCK TABLES")));
+    case("W4", "switchover", "", "clients finish their transactions", {
         asked().with(read_since).with(led_away).with(|w| {
             let Node::Present(seen) = &mut w.view.snapshot.topology else { unreachable!() };
             seen.first_seen = NOW - Duration::from_millis(19);
@@ -655,9 +667,9 @@ fn planned_switch(case: Add<'_>) {
         })
     };
     case("W2", "switchover", "", "read-only did not come: writes go on for a while", failed(true));
-    case("W2", "switchover", "", "somebody is in the way: nothing is tried for a moment", failed(false));
+    case("W2", "switchover", "", "a blocking session: waits briefly before retrying", failed(false));
     case("W2", "switchover", "Members", "clients that were led away may come back", failed(true).with(led_away));
-    case("P11", "primary", "Members", "led away for a switch that was refused", {
+    case("P11", "primary", "Members", "drained for a switchover that was refused", {
         primary().with(|w| {
             w.topology().closing = true;
         })
@@ -676,7 +688,7 @@ fn planned_switch(case: Add<'_>) {
     });
     for (tries, reason, name) in [
         (1, "switchover_undone", "tried until its time was over: undone"),
-        (0, "switchover_refused", "somebody was in the way until its time was over: refused"),
+        (0, "switchover_refused", "blocked until the timeout: refused"),
     ] {
         case("W1", reason, "Progress", name, {
             asked().with(read_since).with(|w| {
@@ -695,7 +707,7 @@ fn planned_switch(case: Add<'_>) {
         w.view.server.health = Health::Blocked { by: "a read lock".into() };
         w.agent("db2").lag_ms = Some(60_000);
     };
-    case("W1", "switchover", "", "our own writes do not finish: waits, and says so", {
+    case("W1", "switchover", "", "local writes do not finish: waits and reports it", {
         asked().with(read_since).with(blocked)
     });
     case("W1", "switchover", "CommitMarker", "for want of an acknowledgement: it sees to that itself", {
@@ -788,13 +800,13 @@ fn election(case: Add<'_>) {
             w.lease().released = false;
         }),
     );
-    case("R3", "held_back", "", "a planned switch names another", handed_over("db3"));
+    case("R3", "held_back", "", "a switchover to another server", handed_over("db3"));
     let third = || {
         handed_over("db3").with(|w| {
             w.channel().io = IoThread::Yes;
         })
     };
-    case("R3", "held_back", "FollowTarget", "a planned switch names another, and we replicate still", third());
+    case("R3", "held_back", "FollowTarget", "a switchover to another server, and this one still replicates", third());
     case(
         "R3",
         "held_back",
@@ -813,13 +825,13 @@ fn election(case: Add<'_>) {
             w.facts().channel = None;
         })
     };
-    case("R3", "held_back", "", "our own switch: another server can acknowledge", {
+    case("R3", "held_back", "", "switchover from this server: another server can acknowledge", {
         giver().with(|w| {
             w.topology().members.get_mut("db1").unwrap().state = MemberState::Read;
         })
     });
-    case("R3", "held_back", "FollowTarget", "our own switch: the acknowledgement has to be ours", giver());
-    case("R4", "mysql_down", "Claim", "a planned switch names us, all is applied", handed_over("db2"));
+    case("R3", "held_back", "FollowTarget", "switchover from this server: only it can acknowledge", giver());
+    case("R4", "mysql_down", "Claim", "a switchover to this server, with everything applied", handed_over("db2"));
     case(
         "R4",
         "mysql_down",
@@ -827,7 +839,7 @@ fn election(case: Add<'_>) {
         "named, and the IO thread runs still",
         handed_over("db2").with(|w| w.channel().io = IoThread::Yes),
     );
-    case("R4", "diverged", "", "named, and written to by hand", {
+    case("R4", "diverged", "", "the target, with manual writes", {
         handed_over("db2")
             .with(|w| w.facts().executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap())
     });
@@ -844,7 +856,7 @@ fn election(case: Add<'_>) {
         "R5",
         "switchover_undone",
         "Claim",
-        "our own switch past its deadline",
+        "switchover from this server, past its deadline",
         handed_over("db3").with(|w| {
             w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(9))));
             w.local().switchover.switch.as_mut().unwrap().deadline = NOW;
@@ -856,7 +868,7 @@ fn election(case: Add<'_>) {
         w.topology().durability.floor = gtids(5);
         w.facts().executed = format!("{}:1-9,{}:1-2", uuid("db1"), uuid("db3")).parse().unwrap();
     };
-    case("R6", "diverged", "", "what nobody can have received from the last primary", vacant().with(foreign));
+    case("R6", "diverged", "", "transactions that cannot have come from the last primary", vacant().with(foreign));
     case("R8", "racing", "Vote", "the same, known to the last primary", {
         vacant().with(foreign).with(|w| w.lease().watermark = format!("{}:1-2", uuid("db3")).parse().unwrap())
     });
@@ -867,7 +879,7 @@ fn election(case: Add<'_>) {
         let executed = w.facts().executed.clone();
         ["db2", "db3"].into_iter().for_each(|name| w.agent(name).executed = executed.clone());
     };
-    case("R8", "racing", "Vote", "the same, and another that followed the last primary has it, too", {
+    case("R8", "racing", "Vote", "the same, and another replica of the last primary has them too", {
         vacant().with(foreign).with(given)
     });
     case("R6", "diverged", "", "the same, and that one has it from elsewhere", {
@@ -876,7 +888,7 @@ fn election(case: Add<'_>) {
             .with(given)
             .with(|w| w.agent("db3").source.as_mut().unwrap().server_uuid = Some(uuid("db4")))
     });
-    case("R6", "diverged", "", "transactions of its own", vacant().with(|w| w.view.server.errant = gtids(3)));
+    case("R6", "diverged", "", "errant transactions", vacant().with(|w| w.view.server.errant = gtids(3)));
     let told_apart = |errant: &str| {
         let errant = errant.parse().unwrap();
         vacant().with(|w| {
@@ -886,20 +898,20 @@ fn election(case: Add<'_>) {
         })
     };
     let (writer, other) = (uuid("db1"), uuid("db3"));
-    case("R8", "racing", "Vote", "told apart from a claim that never opened, by what the last writer numbered", {
+    case("R8", "racing", "Vote", "the last writer's GTIDs, after a claim that never enabled writes", {
         told_apart(&format!("{writer}:7-9"))
     });
     case("R6", "diverged", "", "the same, and something that the last writer did not number", {
         told_apart(&format!("{writer}:7-9,{other}:4"))
     });
-    case("R6", "diverged", "", "the same of the last writer, and the claim was opened", {
+    case("R6", "diverged", "", "the same, after a claim that enabled writes", {
         told_apart(&format!("{writer}:7-9")).with(|w| w.lease().opened = true)
     });
     case(
         "R7",
         "mysql_down",
         "Fence",
-        "master is gone and our server still takes writes under its lease: it must not vote",
+        "master is gone, but this server is still writable under its lease: it must not vote",
         vacant().with(|w| {
             w.facts().super_read_only = false;
             let until = NOW + Duration::from_secs(60);
@@ -932,7 +944,7 @@ fn election(case: Add<'_>) {
         "R9",
         "another_leads",
         "StartApplier",
-        "another leads, and will fetch what lies here unapplied",
+        "another candidate leads, and will fetch this server's unapplied transactions",
         vacant().lock(1, "db3", 9).lock(2, "db2", 9).with(|w| {
             w.facts().executed = gtids(7);
             w.channel().sql_running = false;
@@ -954,7 +966,7 @@ fn election(case: Add<'_>) {
         "R9",
         "another_leads",
         "StartApplier",
-        "the same, and it has failed by what may have passed",
+        "the same, and the applier failed with a possibly transient error",
         vacant().lock(1, "db3", 9).lock(2, "db2", 9).with(|w| {
             w.facts().executed = gtids(7);
             w.channel().sql_running = false;
@@ -966,26 +978,32 @@ fn election(case: Add<'_>) {
         "R9",
         "never_promoted",
         "",
-        "nobody may be promoted",
+        "no candidate may be promoted",
         vacant().lock(1, "db2", 9).with(|w| {
             w.view.snapshot.locks.get_mut(&1).unwrap().record.priority = 0;
             w.view.own.priority = 0;
         }),
     );
     case("R10", "no_quorum", "", "alone of two", vacant().lock(1, "db2", 9));
-    case("R14", "mysql_down", "Claim", "alone of two, the other of which had just opened and was not named yet", {
-        vacant().lock(1, "db2", 9).with(|w| {
-            let epoch = w.topology().epoch;
-            let lease = w.lease();
-            (lease.name, lease.epoch, lease.opened) = ("db3".into(), epoch, true);
-            w.view.snapshot.agents.remove("db3");
-        })
-    });
+    case(
+        "R14",
+        "mysql_down",
+        "Claim",
+        "one of two, and the other had just enabled writes but was not published yet",
+        {
+            vacant().lock(1, "db2", 9).with(|w| {
+                let epoch = w.topology().epoch;
+                let lease = w.lease();
+                (lease.name, lease.epoch, lease.opened) = ("db3".into(), epoch, true);
+                w.view.snapshot.agents.remove("db3");
+            })
+        },
+    );
     case(
         "R10",
         "behind_watermark",
         "",
-        "nobody has what was acknowledged",
+        "no candidate has all acknowledged transactions",
         voted().with(|w| {
             w.lease().watermark = gtids(10);
         }),
@@ -1030,7 +1048,7 @@ fn election(case: Add<'_>) {
         w.agent("db3").executed = gtids(1900);
     };
     case("R11", "catching_up", "Withdraw", "far behind another candidate", voted().with(far_behind));
-    case("R12", "catching_up", "WaitApplied", "the same, and it lacks what only we have", {
+    case("R12", "catching_up", "WaitApplied", "the same, and it lacks transactions that only this server has", {
         voted().with(|w| {
             *w = w.clone().lock(2, "db3", 1990);
             w.agent("db3").executed = gtids(1990);
@@ -1043,13 +1061,19 @@ fn election(case: Add<'_>) {
             w.election().requeued = Some((0, NOW));
         })
     });
-    case("R11", "catching_up", "Withdraw", "the same, long ago: whoever led instead has voted anew behind us", {
-        voted().with(far_behind).after_both_yielded().with(|w| {
-            w.step();
-            let (election, long_ago) = (w.election(), NOW - Duration::from_secs(10));
-            (election.requeued, election.led) = (Some((0, long_ago)), Some(long_ago));
-        })
-    });
+    case(
+        "R11",
+        "catching_up",
+        "Withdraw",
+        "the same, long ago: the other leader has voted again behind this server",
+        {
+            voted().with(far_behind).after_both_yielded().with(|w| {
+                w.step();
+                let (election, long_ago) = (w.election(), NOW - Duration::from_secs(10));
+                (election.requeued, election.led) = (Some((0, long_ago)), Some(long_ago));
+            })
+        },
+    );
     let passing = |w: &mut World| {
         w.facts().executed = gtids(7);
         w.channel().sql_running = false;
@@ -1060,7 +1084,7 @@ fn election(case: Add<'_>) {
         "R11",
         "catching_up",
         "StartApplier",
-        "its applier has stopped by what may have passed",
+        "its applier stopped with a possibly transient error",
         voted().with(passing),
     );
     case("R11", "applier_broken", "Withdraw", "the same, and it fails again after a while", {
@@ -1070,7 +1094,7 @@ fn election(case: Add<'_>) {
             w.view.server.success = success(MysqlKind::WaitApplied, NOW);
         })
     });
-    case("R11", "applier_broken", "Withdraw", "the same, and it was started again in vain", {
+    case("R11", "applier_broken", "Withdraw", "the same, and a restart did not help", {
         voted().with(passing).with(|w| {
             w.step();
             let why = "lock wait timeout".to_owned();
@@ -1088,14 +1112,14 @@ fn election(case: Add<'_>) {
         "R11",
         "fetching",
         "Withdraw",
-        "what another has more cannot be fetched: who has everything takes over",
+        "the missing transactions cannot be fetched: the complete candidate takes over",
         unfetched(vacant().lock(1, "db2", 9).lock(2, "db3", 11).after_both_yielded()),
     );
     case(
         "R13",
         "fetching",
         "Fetch",
-        "the same, and who has everything must not be promoted",
+        "the same, and the complete candidate must not be promoted",
         unfetched(vacant().lock(1, "db2", 9).lock(2, "db3", 11).with(|w| w.vote(2).priority = 0)),
     );
     case(
@@ -1119,7 +1143,7 @@ fn election(case: Add<'_>) {
         "R10",
         "racing",
         "",
-        "enough votes, and another that lives may have more (interleaving 11)",
+        "enough votes, but another live member may have more",
         vacant().lock(1, "db2", 9).with(|w| w.topology().durability.sync = vec!["db2".into()]),
     );
     case(
@@ -1134,7 +1158,7 @@ fn election(case: Add<'_>) {
         "R14",
         "mysql_down",
         "Claim",
-        "the last writer needs nobody",
+        "the last writer needs no quorum",
         vacant().lock(1, "db2", 9).with(|w| {
             w.lease().name = "db2".into();
             w.view.snapshot.agents.remove("db3");
@@ -1144,7 +1168,7 @@ fn election(case: Add<'_>) {
         "R10",
         "no_quorum",
         "",
-        "the writer before one that opened and died unnamed is not the last writer",
+        "a later holder enabled writes and died unpublished: not the last writer",
         vacant().lock(1, "db2", 9).with(|w| {
             w.topology().last_writer = Some("db2".into());
             w.view.snapshot.agents.remove("db3");
@@ -1153,7 +1177,7 @@ fn election(case: Add<'_>) {
 }
 
 fn followers(case: Add<'_>) {
-    case("F1", "repointing", "Withdraw", "the race is decided", replica().lock(1, "db2", 9));
+    case("F1", "repointing", "Withdraw", "the election is decided", replica().lock(1, "db2", 9));
     case("F2", "unhealthy", "", "own server silent", replica().with(|w| w.view.server.health = failed()));
     case(
         "F3",
@@ -1168,14 +1192,14 @@ fn followers(case: Add<'_>) {
         "F4",
         "diverged",
         "Follow",
-        "transactions of its own, to be compared again",
+        "errant transactions, to be compared again",
         replica().with(|w| {
             w.view.server.errant = gtids(2);
         }),
     );
     let manual =
         || replica().with(|w| w.facts().executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap());
-    case("F15", "following", "Compare", "written by hand between two probes", manual());
+    case("F15", "following", "Compare", "a manual write between two probes", manual());
     case("F15", "following", "Compare", "the same, and its applier is broken", {
         manual().with(|w| {
             w.channel().sql_running = false;
@@ -1191,7 +1215,7 @@ fn followers(case: Add<'_>) {
             w.view.server.success = success(MysqlKind::Compare, NOW);
         })
     });
-    case("F7", "following", "", "has received what the primary has in its commit still", {
+    case("F7", "following", "", "has received a transaction that the primary is still committing", {
         replica().with(|w| w.facts().executed = gtids(12))
     });
     case(
@@ -1241,11 +1265,11 @@ fn followers(case: Add<'_>) {
         "F6",
         "replication_broken",
         "Follow",
-        "the primary has purged what it lacks: looks again now and then",
+        "the primary purged the missing transactions: rechecks periodically",
         purged(),
     );
-    case("F6", "replication_broken", "", "it has just looked", purged().with(|w| drop(w.step())));
-    case("F6", "replication_broken", "Follow", "not let in: tries the file's password", refused());
+    case("F6", "replication_broken", "", "just rechecked", purged().with(|w| drop(w.step())));
+    case("F6", "replication_broken", "Follow", "access denied: tries the configured password", refused());
     case("F6", "replication_broken", "", "tried it a moment ago", refused().with(|w| drop(w.step())));
     let given = |named: bool| {
         replica().with(|w| {
@@ -1258,8 +1282,14 @@ fn followers(case: Add<'_>) {
             w.channel().source = "db3:3306".into();
         })
     };
-    case("F5", "repointing", "", "our own switch, the new primary does not take writes yet", given(false));
-    case("F1", "switchover", "EndClientConnections", "our own switch, the new primary is named", given(true));
+    case("F5", "repointing", "", "switchover from this server, and the new primary is not writable yet", given(false));
+    case(
+        "F1",
+        "switchover",
+        "EndClientConnections",
+        "switchover from this server, and the new primary is published",
+        given(true),
+    );
     case(
         "F5",
         "repointing",
@@ -1288,7 +1318,7 @@ fn followers(case: Add<'_>) {
             w.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, Duration::from_secs(1)));
         })
     };
-    case("F7", "following", "FlushBinaryLog", "a planned switch to us is asked for", named());
+    case("F7", "following", "FlushBinaryLog", "a switchover to this server is requested", named());
     case(
         "F7",
         "following",

@@ -13,7 +13,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 
 /// Returns a directory with an `agent.yaml` whose ZooKeeper and MySQL are unreachable.
 fn configured(more: &str) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let path = folder.path().display();
     let config = format!(
         "cluster: c\nname: db1\nzookeeper: {{hosts: ['127.0.0.1:1']}}\nstate_dir: {path}/state\nrun_dir: {path}/run\n\
@@ -46,7 +46,7 @@ impl Notifications {
         let since = Instant::now();
         let mut buffer = [0; 4096];
         while !self.so_far.iter().any(|told| told.contains(part)) {
-            assert!(since.elapsed() < LIMIT, "waited {LIMIT:?} in vain for {part}: {:?}", self.so_far);
+            assert!(since.elapsed() < LIMIT, "timed out after {LIMIT:?} waiting for {part}: {:?}", self.so_far);
             if let Ok(length) = self.socket.recv(&mut buffer) {
                 self.so_far.push(String::from_utf8_lossy(&buffer[..length]).into_owned());
             }
@@ -82,7 +82,7 @@ fn ready_fed_and_stopped(subcommand: &str, status: &str) {
     let pid = agent.0.id().to_string();
     assert!(Command::new("kill").args(["-TERM", &pid]).status().expect("kill runs").success());
     told.expect("STOPPING=1");
-    assert_eq!(agent.0.wait().expect("it ends").code(), Some(0));
+    assert_eq!(agent.0.wait().expect("the process exits").code(), Some(0));
 }
 
 /// Whatever stops the agent must not stop the guard, nor the other way round.
@@ -114,7 +114,7 @@ fn handover_unit_runs_on_stop_before_its_dependencies() {
     for needed in ["Type=oneshot", "RemainAfterExit=yes", "ExecStop=/usr/bin/mysql-ha-agent handover"] {
         assert!(settings.contains(&needed), "{path}: {needed}");
     }
-    let after = settings.iter().find_map(|line| line.strip_prefix("After=")).expect("an order");
+    let after = settings.iter().find_map(|line| line.strip_prefix("After=")).expect("an After= line");
     for needed in
         ["mysql-ha-agent.service", "mysql.service", "network-online.target", "zookeeper.service", "multi-user.target"]
     {
@@ -127,14 +127,14 @@ const START: &str = "ExecStartPre=+/bin/sh -c '/usr/bin/mysql-ha-agent prestart;
 /// Only exit code 7 prevents mysqld from starting. Other codes and a missing program do not.
 #[test]
 fn only_one_prestart_exit_code_keeps_mysqld_down() {
-    let line = START.split('\'').nth(1).expect("a command in quotes").replace("$$", "$");
+    let line = START.split('\'').nth(1).expect("a quoted command").replace("$$", "$");
     let starts = |program: &str| {
         let line = line.replace("/usr/bin/mysql-ha-agent prestart", program);
         Command::new("/bin/sh")
             .args(["-c", &line])
             .stderr(std::process::Stdio::null())
             .status()
-            .expect("it runs")
+            .expect("the process is running")
             .success()
     };
     for code in 0..=6 {
@@ -156,8 +156,10 @@ fn the_drop_ins_of_mysqlds_unit_run_prestop_and_prestart() {
         let settings: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
         assert_eq!(settings.iter().filter(|setting| setting.contains("/usr/bin/mysql-ha-agent")).count(), 1);
         assert!(settings.contains(&"[Service]") && settings.contains(&line), "{settings:?}");
-        let help =
-            Command::new(env!("CARGO_BIN_EXE_mysql-ha-agent")).args([subcommand, "--help"]).output().expect("it runs");
+        let help = Command::new(env!("CARGO_BIN_EXE_mysql-ha-agent"))
+            .args([subcommand, "--help"])
+            .output()
+            .expect("the process is running");
         assert!(help.status.success(), "{help:?}");
     }
 }
@@ -177,7 +179,7 @@ fn prestart_reports_a_missing_state_file_or_disabled_rewind() {
         let output = prestart(folder.path());
         let said = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.code() == Some(0) && said.contains(part), "{output:?}");
-        assert!(!folder.path().join("state").exists(), "it has left something behind");
+        assert!(!folder.path().join("state").exists(), "a state directory was created");
     }
 }
 
@@ -186,9 +188,9 @@ fn prestart_reports_a_missing_state_file_or_disabled_rewind() {
 fn prestart_times_out_on_a_hung_disk() {
     let folder = configured("failover: {durability: lossless}");
     let state = folder.path().join("state");
-    std::fs::create_dir(&state).expect("a folder");
+    std::fs::create_dir(&state).expect("a directory");
     let note = state.join("server.json");
-    mknodat(CWD, &note, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("a pipe can be made there");
+    mknodat(CWD, &note, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("the FIFO can be created");
     let output = prestart(folder.path());
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(6) && said.contains("disk I/O timed out"), "{output:?}");

@@ -21,7 +21,7 @@ tags: {rack: '7'}
 
 /// Writes `text` to `agent.yaml` in a temporary directory.
 fn folder(text: &str) -> (tempfile::TempDir, PathBuf) {
-    let folder = tempfile::tempdir().expect("a folder can be made");
+    let folder = tempfile::tempdir().expect("the directory can be created");
     let file = folder.path().join("agent.yaml");
     let own = format!("state_dir: {0}\nrun_dir: {0}\n", folder.path().display());
     let text = if text.is_empty() { String::new() } else { format!("{text}{own}") };
@@ -57,7 +57,7 @@ fn nagios_reports_an_invalid_file_in_one_line() {
         assert!(stdout.starts_with("UNKNOWN: ") && stdout.lines().count() == 1, "{stdout}");
         assert!(stderr.contains(part), "{stderr}");
         let (code, stdout, _) = subcommand(&file, &["check"]);
-        assert_eq!((code, stdout.as_str()), (Some(2), ""), "without a monitor as ever");
+        assert_eq!((code, stdout.as_str()), (Some(2), ""), "without --nagios, nothing goes to stdout");
     }
     let (_folder, file) = folder("");
     let (_, _, stderr) = subcommand(&file, &["status"]);
@@ -88,10 +88,10 @@ fn status_without_zookeeper_shows_the_lease_file() {
         sequence: 1,
         until: Some(clock::now() + std::time::Duration::from_secs(600)),
         pid: 1,
-        boot_id: clock::boot_id().expect("/proc is there"),
+        boot_id: clock::boot_id().expect("the boot id is readable"),
         instance: "agent".into(),
     };
-    std::fs::write(LeaseFile::path_in(folder.path(), "c", "db1"), state.encode()).expect("it can be written");
+    std::fs::write(LeaseFile::path_in(folder.path(), "c", "db1"), state.encode()).expect("the file is writable");
     let (code, _, stderr) = subcommand(&file, &["status"]);
     assert!(code == Some(3) && stderr.contains("allows writes for another 5"), "{stderr}");
     let (_, stdout, _) = subcommand(&file, &["check", "--verbose"]);
@@ -109,26 +109,29 @@ fn zookeeper_only_subcommands_need_two_keys() {
     std::thread::scope(|scope| {
         let asked = subcommands.map(|words| (words, scope.spawn(move || subcommand(file, words))));
         for (words, ended) in asked {
-            let (code, stdout, stderr) = ended.join().expect("the verb ends");
+            let (code, stdout, stderr) = ended.join().expect("the subcommand exits");
             assert_eq!((code, stdout.as_str()), (Some(3), ""), "{words:?}: {stderr}");
             assert!(stderr.contains("ZooKeeper cannot be reached"), "{words:?}: {stderr}");
             assert!(!stderr.contains("local lease"), "{words:?}: {stderr}");
         }
     });
     let (code, _, stderr) = subcommand(file, &["check"]);
-    assert!(code == Some(2) && stderr.contains("mysql.user: is missing"), "it examines a server: {stderr}");
+    assert!(
+        code == Some(2) && stderr.contains("mysql.user: is missing"),
+        "the subcommand must require server credentials: {stderr}"
+    );
 }
 
 #[test]
 fn check_warns_about_world_readable_passwords() {
     let (_folder, file) = folder(FILE);
     for (mode, verdict) in [(0o644, "warn"), (0o640, "pass")] {
-        set_permissions(&file, Permissions::from_mode(mode)).expect("it is ours");
+        set_permissions(&file, Permissions::from_mode(mode)).expect("the permissions can be set");
         let (_, stdout, stderr) = subcommand(&file, &["check", "--json"]);
         let report: serde_json::Value =
             serde_json::from_str(&stdout).unwrap_or_else(|error| panic!("{error}: {stdout}{stderr}"));
         let findings = report["findings"].as_array().expect("a list");
-        let secrets = findings.iter().find(|finding| finding["rule"] == "secrets").expect("the rule is there");
+        let secrets = findings.iter().find(|finding| finding["rule"] == "secrets").expect("the rule has a finding");
         assert_eq!(secrets["verdict"], verdict, "{mode:o}: {secrets}");
     }
 }
@@ -141,7 +144,7 @@ fn check_reports_local_problems() {
         .replace("op_timeout: 100ms", &format!("op_timeout: 100ms, {tls}"))
         .replace("mysql:\n", &format!("mysql:\n  {tls}\n  service_unit: no-such.service\n"));
     let (folder, file) = folder(&format!("{text}hooks: {{post_promote: /no/such}}\n"));
-    set_permissions(folder.path(), Permissions::from_mode(0o777)).expect("it is ours");
+    set_permissions(folder.path(), Permissions::from_mode(0o777)).expect("the permissions can be set");
     let (_, stdout, stderr) = subcommand(&file, &["check", "--json"]);
     let report: serde_json::Value = serde_json::from_str(&stdout).expect(&stderr);
     let findings = report["findings"].as_array().expect("a list");
@@ -157,7 +160,7 @@ fn check_reports_local_problems() {
 fn disk_failure_exits_with_a_restartable_code() {
     let (folder, file) = folder(FILE);
     // Simulate a failing disk: the lock file exists but cannot be opened.
-    let _lock = UnixListener::bind(folder.path().join("lock")).expect("a socket can be made");
+    let _lock = UnixListener::bind(folder.path().join("lock")).expect("the socket can be created");
     for (words, expected) in [(&["run"][..], 1), (&["config", "test"][..], 5)] {
         let (code, _, stderr) = subcommand(&file, words);
         assert!(code == Some(expected) && stderr.contains("cannot open"), "{words:?}: {code:?} {stderr}");
@@ -175,16 +178,16 @@ fn reports_a_read_only_state_dir() {
         Command::new("unshare").args(["--mount", "true"]).output().is_ok_and(|ended| ended.status.success());
     assert!(can_mount, "this test needs root, to create a mount namespace");
     let (folder, file) = folder(&FILE.replace("lossless", "lossless, mode: observe"));
-    let boot_id = clock::boot_id().expect("/proc is there");
+    let boot_id = clock::boot_id().expect("the boot id is readable");
     let lease = LeaseFile::open(&LeaseFile::path_in(folder.path(), "c", "db1"), &boot_id, "agent");
     let until = clock::now() + std::time::Duration::from_secs(600);
-    lease.and_then(|mut lease| lease.write(Some(until))).expect("it can be written");
+    lease.and_then(|mut lease| lease.write(Some(until))).expect("the file is writable");
     let script = "mount --bind \"$0\" \"$0\" && mount -o remount,bind,ro \"$0\" && exec \"$@\"";
     let by = ["unshare", "--mount", "sh", "-c", script, folder.path().to_str().expect("a plain path")];
     for (expected, part) in [(2, "Read-only file system"), (5, "state_dir is read-only")] {
         let (code, _, stderr) = subcommand_by(&by, &file, &["run"]);
         assert!(code == Some(expected) && stderr.contains(part), "{code:?} {stderr}");
-        std::fs::write(folder.path().join("lock"), "").expect("it can be written");
+        std::fs::write(folder.path().join("lock"), "").expect("the file is writable");
     }
 }
 
@@ -192,7 +195,7 @@ fn reports_a_read_only_state_dir() {
 #[test]
 fn agent_and_guard_refuse_directories_writable_by_others() {
     let (folder, file) = folder(FILE);
-    set_permissions(folder.path(), Permissions::from_mode(0o777)).expect("it is ours");
+    set_permissions(folder.path(), Permissions::from_mode(0o777)).expect("the permissions can be set");
     for words in [&["run"][..], &["guard"], &["config", "test"]] {
         let (code, _, stderr) = subcommand(&file, words);
         assert!(code == Some(5) && stderr.contains("chmod go-w"), "{words:?}: {code:?} {stderr}");

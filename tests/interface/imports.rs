@@ -233,7 +233,8 @@ pub(crate) fn cycles(edges: &Edges) -> Vec<String> {
     for ((from, to), names) in edges.iter().filter(|((from, to), _)| reaches(to, from)) {
         let group = reachable[from.as_str()].iter().copied().filter(|node| reaches(node, from)).collect();
         let names = Vec::from_iter(names.iter().map(String::as_str)).join(", ");
-        write!(groups.entry(group).or_default(), "\n  {from} -> {to}: {names}").expect("a string accepts any text");
+        write!(groups.entry(group).or_default(), "\n  {from} -> {to}: {names}")
+            .expect("writing to a string cannot fail");
     }
     groups.iter().map(|(group, edges)| format!("import cycle between {}:{edges}", group.join(", "))).collect()
 }

@@ -226,7 +226,7 @@ fn client_library_needs_no_agent_dependency() {
     let always = always.filter(|line| !line.starts_with('#')).filter_map(|line| Some(line.split_once(" = ")?.0));
     let mut found: Vec<&str> = feature.chain(always).collect();
     found.sort_unstable();
-    assert_eq!(found, CLIENT_CRATES, "what the agent alone needs is optional, and of the feature `agent`");
+    assert_eq!(found, CLIENT_CRATES, "agent-only dependencies must be optional and part of the `agent` feature");
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn forbidden_code_is_detected() {
         ("host", "#[allow(unsafe_code)]"),
         ("agent", "notifier.cycle_completed(now());"),
     ] {
-        assert!(!forbidden_code(layer, "made_up.rs", line).is_empty(), "not noticed in {layer}: {line}");
+        assert!(!forbidden_code(layer, "made_up.rs", line).is_empty(), "not detected in {layer}: {line}");
     }
     for (layer, line) in [
         ("core", "// tokio and std::fs are spoken of here"),
@@ -251,7 +251,7 @@ fn forbidden_code_is_detected() {
         assert_eq!(
             forbidden_code(layer, "made_up.rs", line),
             Vec::<String>::new(),
-            "wrongly noticed in {layer}: {line}"
+            "false positive in {layer}: {line}"
         );
     }
 }

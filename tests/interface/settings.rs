@@ -8,7 +8,10 @@ use support::doc_blocks::{block_in, blocks};
 fn documented_dependency_matches_the_library() {
     let own = include_str!("../../Cargo.toml");
     let printed = block_in("toml", &["mysql-ha-agent"]);
-    let version = printed.lines().find_map(|line| line.strip_prefix("mysql_async = ")).expect("it is printed");
+    let version = printed
+        .lines()
+        .find_map(|line| line.strip_prefix("mysql_async = "))
+        .expect("the documentation lists the dependency");
     assert!(own.contains(&format!("\nmysql_async = {{ version = {version},")), "the documentation has {version}");
 }
 
@@ -17,23 +20,23 @@ fn documented_dependency_matches_the_library() {
 fn documented_python_matches_the_example() {
     let printed = block_in("python", &["def take("]);
     let method: String = printed.lines().map(|line| format!("    {line}\n")).collect();
-    assert!(include_str!("../../examples/follow.py").contains(&method), "it is not there: {method}");
+    assert!(include_str!("../../examples/follow.py").contains(&method), "missing from the example: {method}");
 }
 
 /// Catches renamed keys and invalid values.
 #[test]
 fn documented_settings_are_valid() {
-    let folder = tempfile::tempdir().expect("a folder can be made");
+    let folder = tempfile::tempdir().expect("the directory can be created");
     let [password, file] = ["password", "router.yaml"].map(|name| folder.path().join(name));
-    std::fs::write(&password, "secret").expect("it can be written");
+    std::fs::write(&password, "secret").expect("the file is writable");
     let mut settings = blocks("yaml");
     // Skip the Prometheus configuration.
     settings.retain(|block| !block.starts_with("scrape_configs:"));
-    assert!(settings.len() > 1, "the router's file, and TLS to ZooKeeper: {settings:?}");
+    assert!(settings.len() > 1, "the router's configuration with ZooKeeper TLS: {settings:?}");
     for block in settings {
         let cluster = if block.starts_with("cluster:") { "" } else { "cluster: orders\n" };
         let block = block.replace("/etc/mysql-ha-agent/zookeeper.password", &password.display().to_string());
-        std::fs::write(&file, format!("{cluster}{block}")).expect("it can be written");
+        std::fs::write(&file, format!("{cluster}{block}")).expect("the file is writable");
         load_router(&file).unwrap_or_else(|faults| panic!("{faults}\n{block}"));
     }
 }

@@ -10,7 +10,7 @@ use support::{Cluster, Kind, run, wait_for};
 /// Kills all of the agent's connections to the server.
 pub(super) async fn kill_agents_connections(root: &mut Conn) {
     let theirs = "SELECT ID FROM performance_schema.processlist WHERE USER = 'agent'";
-    let all: Vec<u64> = root.query(theirs).await.expect("root may look");
+    let all: Vec<u64> = root.query(theirs).await.expect("root can list the sessions");
     for id in all {
         // The connection may already be gone.
         let _ = root.query_drop(format!("KILL {id}")).await;
@@ -19,7 +19,7 @@ pub(super) async fn kill_agents_connections(root: &mut Conn) {
 
 /// Returns the eligibility problems that the agent of `host` publishes.
 async fn against(cluster: &Cluster, host: &str) -> Result<String, String> {
-    let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("its agent is missing")?;
+    let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("the agent is not registered")?;
     Ok(agent["server"]["unfit"].to_string())
 }
 
@@ -75,7 +75,7 @@ fn agent_password_rotated() {
         db1.execute(&[right]).await;
         says(&scene.cluster, "db1", "primary").await;
         // A failed login check is reported until the next one runs.
-        wait_for("nothing is said against its account any more", LIMIT, async || {
+        wait_for("the login problem is no longer reported", LIMIT, async || {
             let against = against(&scene.cluster, "db1").await?;
             if against.contains("refuses new connections") { Err(against) } else { Ok(()) }
         })
@@ -83,7 +83,7 @@ fn agent_password_rotated() {
         // This time the connections survive. The agent checks its login every 30 s.
         db1.execute(&[another]).await;
         publishes_against(&scene.cluster, "db1", "refuses new connections").await;
-        wait_for("status tells of it", LIMIT, async || {
+        wait_for("status reports the login problem", LIMIT, async || {
             let status = scene.cluster.subcommand("db1", &["status", "--json"]).await;
             let told =
                 status.stdout.lines().any(|line| line.contains("db1") && line.contains("refuses new connections"));
@@ -111,8 +111,8 @@ fn replication_password_rotated() {
         let has_it = "SELECT COUNT(*) FROM performance_schema.replication_connection_status WHERE SERVICE_STATE = 'ON'";
         db3.execute(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"]).await;
         // The agent may first report the stopped IO thread.
-        wait_for("db3 says why it is not let in", LIMIT, async || {
-            let agent = scene.cluster.tree.get("agents/db3").await?.ok_or("its agent is missing")?;
+        wait_for("db3 reports its replication login error", LIMIT, async || {
+            let agent = scene.cluster.tree.get("agents/db3").await?.ok_or("the agent is not registered")?;
             let detail = agent["detail"].to_string();
             let told = detail.contains("Access denied") && detail.contains("mysql.replication");
             if told && agent["reason"] == "replication_broken" { Ok(()) } else { Err(agent.to_string()) }
@@ -123,7 +123,7 @@ fn replication_password_rotated() {
         db3.start(Kind::Agent);
         says(&scene.cluster, "db3", "following").await;
         // The agent reports `following` before the IO thread has logged in.
-        wait_for("it receives again", LIMIT, async || match db3.try_query::<(u32,)>(has_it).await?.first() {
+        wait_for("db3 replicates again", LIMIT, async || match db3.try_query::<(u32,)>(has_it).await?.first() {
             Some((1,)) => Ok(()),
             other => Err(format!("{other:?}")),
         })
@@ -148,11 +148,11 @@ fn primary_runs_out_of_connections() {
                 taken.push(conn);
             }
         };
-        wait_for("the agent is not let in", LIMIT, async || {
+        wait_for("the agent cannot log in", LIMIT, async || {
             fill(&mut taken).await;
             kill_agents_connections(&mut root).await;
             fill(&mut taken).await;
-            let agent = scene.cluster.tree.get("agents/db1").await?.ok_or("its agent is missing")?;
+            let agent = scene.cluster.tree.get("agents/db1").await?.ok_or("the agent is not registered")?;
             if agent["reason"] == "unhealthy" { Ok(()) } else { Err(agent.to_string()) }
         })
         .await;

@@ -14,7 +14,7 @@ async fn a_while_passes(scene: &TestBed, length: Duration) {
     let began = Instant::now();
     while began.elapsed() < length {
         renewed(&scene.cluster, 10).await;
-        let topology = scene.cluster.wait_for_topology("there is one", LIMIT, |_| true).await;
+        let topology = scene.cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
         assert_eq!(topology["durability"]["degraded"], false, "{topology}");
     }
 }

@@ -67,7 +67,7 @@ impl Clients {
 
     /// Waits until the last 40 reads went to exactly these hosts.
     async fn read_from(&self, hosts: &[&str]) {
-        wait_for(&format!("reads are answered by {hosts:?}"), LIMIT, async || {
+        wait_for(&format!("reads go to {hosts:?}"), LIMIT, async || {
             let newest = Self::newest(&self.read, 40);
             let by = |host: &&&str| newest.iter().filter(|answer| answer.server == number(host)).count();
             let counts: Vec<usize> = hosts.iter().map(|host| by(&host)).collect();
@@ -87,7 +87,7 @@ impl Clients {
 
     fn first_write(&self, since: Instant, new: &str) -> Instant {
         let times = self.writes_of(new).into_iter().filter(|at| *at > since);
-        times.min().expect("the new primary has taken a write")
+        times.min().expect("the new primary acknowledged a write")
     }
 
     /// Counts the reads in the three seconds before the first write on `new` after `since`.
@@ -101,8 +101,8 @@ impl Clients {
     /// a later write.
     fn gap(&self, since: Instant, old: &str, new: &str) -> Duration {
         let first = self.first_write(since, new);
-        let last = self.writes_of(old).into_iter().max().expect("the old primary has taken writes");
-        assert!(last < first, "{old} took a write {:?} after {new} had", last - first);
+        let last = self.writes_of(old).into_iter().max().expect("the old primary acknowledged a write");
+        assert!(last < first, "{old} acknowledged a write {:?} after {new} did", last - first);
         first - last
     }
 
@@ -198,7 +198,7 @@ fn haproxy_routes_writes_to_the_primary_and_reads_to_replicas() {
         let third = scene.failed_over_from(&second).await;
         clients.write_to(&third).await;
         // Without heartbeats the replicas' lag keeps growing.
-        assert!(clients.read_before(since, &third) > 0, "no replica could be read from while there was no primary");
+        assert!(clients.read_before(since, &third) > 0, "no replica was readable while there was no primary");
         let thawed = Instant::now();
         scene.cluster.thaw_host(&second);
         scene.forgive(&second, Span { from: thawed, to: Instant::now() + Duration::from_secs(1) });
@@ -212,7 +212,7 @@ fn haproxy_routes_writes_to_the_primary_and_reads_to_replicas() {
         scene.cluster.subcommand(&third, &["promote", &target]).await.expect_code(0);
         clients.write_to(&target).await;
         at_rest(&scene.cluster, &target).await;
-        eprintln!("planned switch: gap {:?}", clients.gap(since, &third, &target));
+        eprintln!("switchover: gap {:?}", clients.gap(since, &third, &target));
         clients.read_from(&others(&scene.cluster, &target)).await;
 
         // A replica with a blocked applier gets no reads until it has caught up.

@@ -8,7 +8,7 @@ use support::{Cluster, Kind, run, wait_for};
 use super::rewinds::{dies_with_commits_in_flight, nothing_beyond};
 
 async fn expect_finding(cluster: &Cluster, host: &str, verdict: &str, parts: &[&str]) {
-    wait_for(&format!("rewind is {verdict} and names {parts:?}"), LIMIT, async || {
+    wait_for(&format!("the rewind verdict is {verdict} and mentions {parts:?}"), LIMIT, async || {
         let report = cluster.subcommand(host, &["check", "--json"]).await.json();
         let mut findings = report["findings"].as_array().ok_or("no findings")?.iter();
         let finding = findings.find(|finding| finding["rule"] == "rewind").ok_or("no such rule")?;

@@ -53,7 +53,7 @@ fn a_named_channel_keeps_its_options_through_failover_switchover_and_clone() {
         cluster.start_mysqld("db1").await;
         scene.returns("db1", "db2").await;
         assert_eq!(options(cluster, "db3").await, of_db3);
-        assert_eq!(options(cluster, "db1").await, of_db3, "the first primary inherits from a replica");
+        assert_eq!(options(cluster, "db1").await, of_db3, "the old primary must inherit a replica's channel options");
 
         // db2 gets its own options back from the state file.
         cluster.host("db2").kill(Kind::Agent);

@@ -20,7 +20,7 @@ async fn running_events(cluster: &Cluster, host: &str) -> Result<Vec<String>, St
 fn mysqld_killed_and_back_as_a_replica() {
     run("mysqld_killed", async |stage| {
         let (mut options, own_file) = (lossless().standalone(), stage.folder().join("my.cnf"));
-        std::fs::write(&own_file, "").expect("it can be written");
+        std::fs::write(&own_file, "").expect("the file is writable");
         options.environment.push(("MYSQLD_OPTION_FILE".into(), own_file.display().to_string()));
         let scene = TestBed::start(&stage, options).await;
         // Create the event disabled. A new event runs at once, and when mysqld 9.7 records that run it can undo a
@@ -30,11 +30,11 @@ fn mysqld_killed_and_back_as_a_replica() {
         });
         scene.cluster.host("db1").execute(&[&nightly, &purge]).await;
         for replica in ["db2", "db3"] {
-            wait_for("it has arrived that one is disabled", LIMIT, async || {
+            wait_for("the record of the disabled event has replicated", LIMIT, async || {
                 let noted = "SELECT name FROM mysql_ha.heartbeat WHERE server_uuid LIKE 'event-%'";
                 match scene.cluster.host(replica).try_query::<(String,)>(noted).await?.len() {
                     1 => Ok(()),
-                    count => Err(format!("{count} notes")),
+                    count => Err(format!("{count} records")),
                 }
             })
             .await;
@@ -66,11 +66,14 @@ fn mysqld_killed_and_back_as_a_replica() {
             has_tags,
             "the tagged transaction: {history}"
         );
-        std::fs::write(&own_file, OF_A_PRIMARY).expect("it can be written");
+        std::fs::write(&own_file, OF_A_PRIMARY).expect("the file is writable");
         scene.cluster.start_mysqld("db1").await;
-        assert!(!scene.cluster.host("db1").is_writable().await.expect("db1 answers"), "a restart came up writable");
+        assert!(
+            !scene.cluster.host("db1").is_writable().await.expect("db1 answers"),
+            "mysqld was writable after a restart"
+        );
         at_rest(&scene.cluster, &primary).await;
-        wait_for("db1 waits for no acknowledgement of what it applies", LIMIT, async || {
+        wait_for("source-side semi-sync is off on db1", LIMIT, async || {
             let on = "SELECT @@global.rpl_semi_sync_source_enabled";
             match scene.cluster.host("db1").try_query::<(bool,)>(on).await?.first() {
                 Some((false,)) => Ok(()),
@@ -78,7 +81,7 @@ fn mysqld_killed_and_back_as_a_replica() {
             }
         })
         .await;
-        wait_for("the event runs on the new primary alone", LIMIT, async || {
+        wait_for("the event runs only on the new primary", LIMIT, async || {
             for host in ["db1", "db2", "db3"] {
                 let (runs, expected) =
                     (running_events(&scene.cluster, host).await?, &["nightly"][..usize::from(host == primary)]);
@@ -95,7 +98,7 @@ fn mysqld_killed_and_back_as_a_replica() {
 
 /// Asserts that the new primary's `info` log explains the failover in about ten lines.
 async fn tells_its_story(cluster: &Cluster, primary: &str, before: &str) {
-    let story = wait_for("the new primary's log says so", LIMIT, async || {
+    let story = wait_for("the new primary logs the failover", LIMIT, async || {
         let log = cluster.host(primary).log_tail(Kind::Agent, usize::MAX);
         let story: Vec<String> = log.lines().skip(before.lines().count()).map(str::to_owned).collect();
         match story.iter().position(|line| line.contains("became primary of epoch 2 in")) {
@@ -111,12 +114,12 @@ async fn tells_its_story(cluster: &Cluster, primary: &str, before: &str) {
     let parts = story.split(|line| line.contains("event=\"connected\""));
     let beside = |line: &&String| ["slowly", "event=\"scheduled_events\""].iter().any(|part| line.contains(part));
     let told = parts.map(|part| part.iter().filter(|line| !beside(line)).count()).max().unwrap_or(0);
-    assert!(told <= 12, "too long to be read in the night: {told} lines\n{}", story.join("\n"));
+    assert!(told <= 12, "the failover log is too long: {told} lines\n{}", story.join("\n"));
     let quickly_done = |line: &&String| {
         let done = line.contains("event=\"done\"") || line.contains("event=\"written\"");
         done && !line.contains("slowly")
     };
-    assert_eq!(story.iter().find(quickly_done), None, "the decision before it has told that");
+    assert_eq!(story.iter().find(quickly_done), None, "a quick action was logged although its decision already was");
     for part in ["decided", "racing", "opening"] {
         assert!(story.iter().any(|line| line.contains(part)), "{part} is missing: {}", story.join("\n"));
     }
@@ -130,10 +133,10 @@ fn primary_mysqld_frozen() {
         let scene = TestBed::start(&stage, lossless().standalone()).await;
         scene.cluster.host("db1").pause(Kind::Mysqld);
         scene.failed_over_from("db1").await;
-        wait_for("the frozen mysqld is ended", LIMIT, async || {
+        wait_for("the frozen mysqld is killed", LIMIT, async || {
             match scene.cluster.host("db1").is_running(Kind::Mysqld) {
                 false => Ok(()),
-                true => Err("it still exists".to_owned()),
+                true => Err("still running".to_owned()),
             }
         })
         .await;

@@ -67,19 +67,19 @@ fn primary_lost_while_degraded_is_awaited() {
         writes_go_on(&scene).await;
         let before = epoch(&scene.cluster).await;
         scene.cluster.host("db1").kill(Kind::Mysqld);
-        wait_for("status says whom it waits for", LIMIT, async || {
+        wait_for("status reports which member the election waits for", LIMIT, async || {
             let status = scene.cluster.subcommand("db2", &["status", "--json"]).await;
             let told = status.code == 1 && status.stdout.contains("only the last primary (db1)");
             if told { Ok(()) } else { Err(status.stdout) }
         })
         .await;
         two_leases_pass().await;
-        assert_eq!(epoch(&scene.cluster).await, before, "somebody took over");
+        assert_eq!(epoch(&scene.cluster).await, before, "a replica was promoted");
         scene.cluster.heal("db1");
         scene.cluster.start_mysqld("db1").await;
         // Any server may win, because the leader can fetch missing transactions from db1.
         let opened = |topology: &Value| topology["primary"].is_string();
-        let topology = scene.cluster.wait_for_topology("somebody takes writes", LIMIT, opened).await;
+        let topology = scene.cluster.wait_for_topology("a server is writable", LIMIT, opened).await;
         at_rest(&scene.cluster, topology["primary"].as_str().expect("a name")).await;
         scene.end().await;
     });
@@ -88,7 +88,7 @@ fn primary_lost_while_degraded_is_awaited() {
 /// Waits until db3 has the client write and the heartbeat that are still blocked, and thus invisible, on db1.
 async fn db3_has_all_that_waits(cluster: &Cluster) {
     const NEWEST: &str = "SELECT (SELECT MAX(id) FROM app.t), (SELECT MAX(sequence) FROM mysql_ha.heartbeat)";
-    wait_for("db3 has all that waits on db1", LIMIT, async || {
+    wait_for("db3 has received all waiting commits of db1", LIMIT, async || {
         let committed = cluster.host("db1").try_query::<(u64, u64)>(NEWEST).await?;
         let received = cluster.host("db3").try_query::<(u64, u64)>(NEWEST).await?;
         match (committed.first(), received.first()) {
@@ -123,10 +123,10 @@ fn blocks_without_degrading_until_a_replica_returns() {
         db3_has_all_that_waits(&scene.cluster).await;
         // Otherwise db1 might not notice that db3 stopped acknowledging.
         let gone = |topology: &Value| topology["members"]["db3"]["state"] == "NA";
-        scene.cluster.wait_for_topology("db1 has seen that the agent of db3 is gone", LIMIT, gone).await;
+        scene.cluster.wait_for_topology("db1 detects that the agent of db3 is gone", LIMIT, gone).await;
         db3.start(Kind::Agent);
         writes_go_on(&scene).await;
-        let topology = scene.cluster.wait_for_topology("there is one", LIMIT, |_| true).await;
+        let topology = scene.cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
         assert!(!degraded(&topology), "{topology}");
         scene.cluster.start_mysqld("db2").await;
         at_rest(&scene.cluster, "db1").await;
@@ -150,24 +150,24 @@ fn blocked_account_statement_is_not_a_server_failure() {
             scene.cluster.host(replica).kill(Kind::Mysqld);
         }
         let statement = tokio::spawn(async move { root.query_drop("CREATE USER late").await });
-        wait_for("the agent names what waits", LIMIT, async || {
+        wait_for("the agent reports the waiting statement", LIMIT, async || {
             let agent = scene.cluster.tree.get("agents/db1").await?.ok_or("db1 has no agent")?;
             let said = agent["detail"].as_str().unwrap_or_default();
             if said.contains("prevents all logins") { Ok(()) } else { Err(said.to_owned()) }
         })
         .await;
-        assert!(db1.connect(true).await.is_err(), "the server lets somebody in: this test shows nothing");
+        assert!(db1.connect(true).await.is_err(), "the server still accepts logins, so this test proves nothing");
         // 6 s, twice the failure detection time.
         renewed(&scene.cluster, 20).await;
         assert!(!statement.is_finished());
         db1.reload_with("degrade.allow_times", 5);
         scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
-        statement.await.expect("it does not panic").expect("the statement comes to its end");
+        statement.await.expect("the task does not panic").expect("the statement completes");
         writes_go_on(&scene).await;
         assert_eq!(
             (db1.pid(Kind::Mysqld), epoch(&scene.cluster).await),
             (mysqld, before),
-            "nothing was restarted or moved"
+            "no restart or role change is expected"
         );
         replicas_start(&scene.cluster).await;
         at_rest(&scene.cluster, "db1").await;
@@ -187,7 +187,7 @@ fn degrading_is_switched_on_by_a_reload_while_commits_wait() {
         commits_wait(&scene).await;
         let primary = scene.cluster.host("db1");
         let says = |text: &'static str| {
-            wait_for("the log says it", LIMIT, async move || {
+            wait_for("the agent logs the event", LIMIT, async move || {
                 let log = std::fs::read_to_string(primary.log(Kind::Agent)).map_err(|error| error.to_string())?;
                 if log.contains(text) { Ok(()) } else { Err(format!("not yet: {text}")) }
             })
@@ -196,7 +196,7 @@ fn degrading_is_switched_on_by_a_reload_while_commits_wait() {
         says("event=\"needs_restart\"").await;
         primary.reload_with("degrade.allow_times", "often");
         says("event=\"reload_failed\"").await;
-        assert!(!degraded(&scene.cluster.wait_for_topology("there is one", LIMIT, |_| true).await));
+        assert!(!degraded(&scene.cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await));
         primary.reload_with("degrade.allow_times", 5);
         scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
         writes_go_on(&scene).await;
@@ -221,7 +221,7 @@ fn a_replica_that_is_down_leaves_the_sync_set_and_the_other_alone_can_take_over(
         scene.cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         let primary = scene.cluster.wait_for_topology("db2 takes over", LIMIT, |it| it["primary"] == "db2").await;
-        assert_eq!(primary["durability"]["sync"], serde_json::json!([]), "nobody else may acknowledge: {primary}");
+        assert_eq!(primary["durability"]["sync"], serde_json::json!([]), "no other server may acknowledge: {primary}");
         for host in ["db1", "db3"] {
             scene.cluster.start_mysqld(host).await;
         }

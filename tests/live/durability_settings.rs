@@ -14,7 +14,7 @@ fn reload(cluster: &Cluster, hosts: &[&str], key: &str, value: impl Into<Value> 
 /// Waits until `status` reports that `host` is configured with `asked`.
 async fn status_names(cluster: &Cluster, host: &str, asked: &str) {
     let words = format!("{host} {asked}");
-    wait_for(&format!("status says '{words}'"), LIMIT, async || {
+    wait_for(&format!("status reports '{words}'"), LIMIT, async || {
         let status = cluster.subcommand("db1", &["status", "--json"]).await;
         let said = status.code == 1 && status.stdout.contains("failover.durability") && status.stdout.contains(&words);
         if said { Ok(()) } else { Err(format!("{}: {}", status.code, status.stdout)) }
@@ -48,9 +48,9 @@ fn sync_replicas_are_raised_and_lowered_while_clients_write() {
         let before = epoch(cluster).await;
         reload(cluster, &["db2", "db3"], "failover.sync_replicas", 2);
         status_names(cluster, "db3", "lossless with sync_replicas 2").await;
-        cluster.wait_for_topology("the primary's file decides", LIMIT, k(1)).await;
+        cluster.wait_for_topology("the primary's configuration applies", LIMIT, k(1)).await;
         reload(cluster, &["db1"], "failover.sync_replicas", 2);
-        let raised = cluster.wait_for_topology("two acknowledge", LIMIT, k(2)).await;
+        let raised = cluster.wait_for_topology("the ack count is 2", LIMIT, k(2)).await;
         assert!(raised["durability"]["floor"].as_str().is_some_and(|floor| !floor.is_empty()), "{raised}");
         waits_for(cluster, "db1", 2).await;
         scene.writer.wait_for_acknowledged(100).await;
@@ -60,7 +60,7 @@ fn sync_replicas_are_raised_and_lowered_while_clients_write() {
             cluster.host(host).kill(Kind::Mysqld);
         }
         drop(paused);
-        cluster.wait_for_topology("db2 alone takes over", LIMIT, |topology| topology["primary"] == "db2").await;
+        cluster.wait_for_topology("db2 takes over without db3", LIMIT, |topology| topology["primary"] == "db2").await;
         // The old primary goes last: its rewind needs db3 to be replicating again.
         for host in ["db3", "db1"] {
             cluster.comes_back(host, "db2", LIMIT).await;
@@ -68,7 +68,7 @@ fn sync_replicas_are_raised_and_lowered_while_clients_write() {
         at_rest(cluster, "db2").await;
         waits_for(cluster, "db2", 2).await;
         reload(cluster, &["db1", "db2", "db3"], "failover.sync_replicas", 1);
-        cluster.wait_for_topology("one acknowledges", LIMIT, k(1)).await;
+        cluster.wait_for_topology("the ack count is 1", LIMIT, k(1)).await;
         waits_for(cluster, "db2", 1).await;
         cluster.host("db3").kill(Kind::Mysqld);
         scene.writer.wait_for_acknowledged(100).await;
@@ -91,12 +91,13 @@ fn lossless_becomes_async_and_lossless_again_while_clients_write() {
         reload(cluster, &["db1"], "failover.durability", "async");
         status_names(cluster, "db1", "async").await;
         next_heartbeat(cluster.host("db1")).await;
-        cluster.wait_for_topology("one file alone does not give lossless up", LIMIT, mode("lossless")).await;
+        cluster.wait_for_topology("one agent's configuration does not disable lossless", LIMIT, mode("lossless")).await;
         waits_for(cluster, "db1", 1).await;
         let report = cluster.subcommand("db1", &["check", "--json"]).await.json();
         let mut findings = report["findings"].as_array().expect("a list").iter();
-        let finding = findings.find(|finding| finding["rule"] == "durability-in-force").expect("the rule is there");
-        let found = finding["found"].as_str().expect("a text");
+        let finding =
+            findings.find(|finding| finding["rule"] == "durability-in-force").expect("the rule has a finding");
+        let found = finding["found"].as_str().expect("the panic payload is a string");
         assert!(finding["verdict"] == "warn" && found.contains("in effect: lossless"), "{finding}");
         reload(cluster, &["db2", "db3"], "failover.durability", "async");
         let asynchronous = cluster.wait_for_topology("async is recorded", LIMIT, mode("async")).await;

@@ -6,7 +6,7 @@ use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
 
 /// Waits until `status` and `promote --dry-run` report each reason in `against`, and no candidate remains.
 async fn nobody_could_lead(cluster: &Cluster, against: &[(&str, &str)]) {
-    wait_for(&format!("all reasons are told: {against:?}"), LIMIT, async || {
+    wait_for(&format!("all reasons are reported: {against:?}"), LIMIT, async || {
         let status = cluster.subcommand("db3", &["--json", "status"]).await.json();
         let plan = cluster.subcommand("db3", &["promote", "--dry-run"]).await;
         let entries = plan.stdout.replace("\n  hint: ", " ");
@@ -37,7 +37,7 @@ pub(super) async fn both_warn(cluster: &Cluster, host: &str, why: &str) {
 /// `begins` is the start of an entry in the array `list` of `status --json`.
 async fn both_have(cluster: &Cluster, host: &str, list: &str, begins: &str, why: &str) {
     let candidate = format!("  {host} ");
-    wait_for(&format!("status and promote --dry-run say of {host}: {why}"), LIMIT, async || {
+    wait_for(&format!("status and promote --dry-run report for {host}: {why}"), LIMIT, async || {
         let status = cluster.subcommand("db3", &["status", "--json"]).await.stdout;
         let plan = cluster.subcommand("db3", &["promote", "--dry-run"]).await.stdout;
         let json: serde_json::Value = serde_json::from_str(&status).map_err(|error| format!("{error}: {status}"))?;
@@ -60,7 +60,7 @@ async fn data_is_said_to_be_complete(cluster: &Cluster, primary: &str) {
     assert!(too_early.stderr.contains("filters are still set"), "{too_early:?}");
     let none = "CHANGE REPLICATION FILTER REPLICATE_IGNORE_TABLE=()";
     db3.execute(&["STOP REPLICA SQL_THREAD", none, "START REPLICA SQL_THREAD"]).await;
-    wait_for("db3 is not trusted though its filter is gone", LIMIT, async || {
+    wait_for("db3 stays ineligible after its filter is removed", LIMIT, async || {
         let status = cluster.subcommand("db3", &["--json", "status"]).await.json();
         let against = &status["not_promoted"]["db3"];
         let told = against.as_str().is_some_and(|why| why.contains("earlier replication filter"));
@@ -74,10 +74,10 @@ async fn data_is_said_to_be_complete(cluster: &Cluster, primary: &str) {
     };
     cluster.wait_for_topology("db3 is in the sync set again", LIMIT, counted_on).await;
     let agent = async || cluster.tree.get("agents/db3").await?.ok_or_else(|| "db3 has no agent".to_owned());
-    let killed = agent().await.expect("it is there")["instance"].clone();
+    let killed = agent().await.expect("the entry exists")["instance"].clone();
     db3.kill(Kind::Agent);
     db3.start(Kind::Agent);
-    wait_for("the next agent of db3 knows of no filter", LIMIT, async || {
+    wait_for("the restarted agent of db3 reports no filter", LIMIT, async || {
         let agent = agent().await?;
         let server = &agent["server"];
         let trusted = agent["instance"] != killed && server.is_object() && server["left_out"].is_null();
@@ -122,15 +122,15 @@ fn ineligible_replicas_are_not_promoted() {
         says(cluster, "db2", "not_trusted").await;
         says(cluster, "db4", "not_trusted").await;
         cluster.host("db4").call_itself("9.8").await;
-        wait_for("its agent has seen that", LIMIT, async || {
-            let agent = cluster.tree.get("agents/db4").await?.ok_or("it has no agent")?;
+        wait_for("the agent reports the new version", LIMIT, async || {
+            let agent = cluster.tree.get("agents/db4").await?.ok_or("the agent is not registered")?;
             let seen = agent["server"]["version"].as_str().is_some_and(|version| version.starts_with("9.8."));
             if seen { Ok(()) } else { Err(agent.to_string()) }
         })
         .await;
         cluster.host("db4").execute(&["RESET REPLICA ALL FOR CHANNEL 'sales'"]).await;
         nobody_could_lead(cluster, &[delay, filters, ("db4", "--allow-newer")]).await;
-        assert_eq!(epoch(cluster).await, before, "somebody was promoted");
+        assert_eq!(epoch(cluster).await, before, "a replica was promoted");
         cluster.subcommand("db2", &["promote", "db4", "--allow-newer"]).await.expect_code(0);
         assert_eq!(scene.failed_over_from("db1").await, "db4");
 
@@ -149,11 +149,11 @@ fn ineligible_replicas_are_not_promoted() {
         start_with_another_uuid(cluster, "db1").await;
         says(cluster, "db1", "not_member").await;
         nobody_could_lead(cluster, &[delay, filters, ("db1", "server_uuid of db1 has changed")]).await;
-        assert_eq!(epoch(cluster).await, before, "somebody was promoted");
+        assert_eq!(epoch(cluster).await, before, "a replica was promoted");
         cluster.start_mysqld("db4").await;
-        cluster.wait_for_topology("the last writer has its role back", LIMIT, |it| it["primary"] == "db4").await;
+        cluster.wait_for_topology("the last writer is the primary again", LIMIT, |it| it["primary"] == "db4").await;
         // `rejoin` is refused until another replica acknowledges again.
-        wait_for("db1 may follow anew", LIMIT, async || {
+        wait_for("db1 may replicate again", LIMIT, async || {
             let done = cluster.subcommand("db1", &["rejoin"]).await;
             if done.code == 0 { Ok(()) } else { Err(format!("{done:?}")) }
         })
@@ -178,7 +178,7 @@ fn priority_zero_and_newer_versions_are_not_promoted() {
         let db3 = cluster.host("db3");
         db3.kill(Kind::Mysqld);
         let file = db3.folder.join("my.cnf");
-        std::fs::write(&file, "[mysqld]\nlog_replica_updates=OFF\n").expect("it can be written");
+        std::fs::write(&file, "[mysqld]\nlog_replica_updates=OFF\n").expect("the file is writable");
         db3.start_with(Kind::Mysqld, &[("MYSQLD_OPTION_FILE".into(), file.display().to_string())]);
         let against = [("db2", "failover.priority 0"), ("db3", "log_replica_updates")];
         nobody_could_lead(cluster, &against).await;
@@ -188,7 +188,7 @@ fn priority_zero_and_newer_versions_are_not_promoted() {
         drop(paused);
         says(cluster, "db2", "never_promoted").await;
         says(cluster, "db3", "not_trusted").await;
-        assert_eq!(epoch(cluster).await, before, "somebody was promoted");
+        assert_eq!(epoch(cluster).await, before, "a replica was promoted");
         cluster.start_mysqld("db1").await;
         at_rest(cluster, "db1").await;
         scene.end().await;

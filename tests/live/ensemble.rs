@@ -12,19 +12,21 @@ async fn diverges(cluster: &Cluster) -> String {
     let name = &member.name;
     member.kill(Kind::Zookeeper);
     member.start_zookeeper_alone();
-    wait_for("by itself it expires all sessions", LIMIT, async || match cluster.ephemerals(name, ALONE_PORT).await? {
-        none if none.is_empty() => Ok(()),
-        some => Err(format!("{some:?}")),
+    wait_for("the standalone member expires all sessions", LIMIT, async || {
+        match cluster.ephemerals(name, ALONE_PORT).await? {
+            none if none.is_empty() => Ok(()),
+            some => Err(format!("{some:?}")),
+        }
     })
     .await;
     member.kill(Kind::Zookeeper);
     renewed(cluster, 30).await;
     member.start(Kind::Zookeeper);
-    wait_for("it serves without the node master", LIMIT, async || {
+    wait_for("the member serves without the `master` node", LIMIT, async || {
         let is_master = |node: &String| node.ends_with("/master");
         let there = cluster.ephemerals(&leader.name, ZOOKEEPER_PORT).await?.iter().any(is_master);
         let here = cluster.ephemerals(name, ZOOKEEPER_PORT).await?.iter().any(is_master);
-        if there && !here { Ok(()) } else { Err(format!("the leader has it: {there}, {name} has it: {here}")) }
+        if there && !here { Ok(()) } else { Err(format!("present on the leader: {there}, on {name}: {here}")) }
     })
     .await;
     name.clone()
@@ -36,10 +38,10 @@ async fn reads_from(cluster: &Cluster, agent: &str, member: &str) {
         cluster.silence_member(agent, &other.name);
     }
     let log = cluster.host(agent).log(Kind::Agent);
-    wait_for(&format!("{agent} has read from {member} and does not believe it"), LIMIT, async || {
+    wait_for(&format!("{agent} rejects the data from {member}"), LIMIT, async || {
         let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
         let noticed = text.contains("disagrees with its leader");
-        if noticed { Ok(()) } else { Err(format!("it uses {:?}", cluster.members_used_by(agent).await)) }
+        if noticed { Ok(()) } else { Err(format!("connected to {:?}", cluster.members_used_by(agent).await)) }
     })
     .await;
     cluster.heal(agent);
@@ -66,14 +68,14 @@ fn inconsistent_zookeeper_member_changes_nothing() {
         let address = format!("{}:{ZOOKEEPER_PORT} reports primary none", scene.cluster.host(&member).address);
         let parts = [address.as_str(), "majority reports primary db1"];
         // `check` finds no majority if a healthy member responds late.
-        wait_for("check names the member", LIMIT, async || match rule().await {
+        wait_for("check reports the member", LIMIT, async || match rule().await {
             said if said["verdict"] == "fail" && parts.iter().all(|part| said.to_string().contains(part)) => Ok(()),
             said => Err(said.to_string()),
         })
         .await;
 
         scene.cluster.host(&member).empty_zookeeper();
-        wait_for("all members say the same", LIMIT, async || match rule().await {
+        wait_for("all members agree", LIMIT, async || match rule().await {
             said if said["verdict"] == "pass" => Ok(()),
             said => Err(said.to_string()),
         })
@@ -97,17 +99,20 @@ fn zookeeper_member_changes_its_address() {
         let (old, new) = (format!("{}:12888:13888", db3.address), format!("{}:12889:13889", db3.address));
         for host in &cluster.hosts {
             let file = host.folder.join("zoo.cfg");
-            let text = std::fs::read_to_string(&file).expect("it was written").replace(&old, &new);
+            let text = std::fs::read_to_string(&file).expect("the file exists").replace(&old, &new);
             let text = if host.name == "db3" { text.replace("/zookeeper\n", "/moved\n") } else { text };
-            std::fs::write(file, text).expect("it can be written");
+            std::fs::write(file, text).expect("the file is writable");
         }
-        std::fs::create_dir(db3.folder.join("moved")).expect("a folder can be made");
-        std::fs::write(db3.folder.join("moved/myid"), "3").expect("it can be written");
+        std::fs::create_dir(db3.folder.join("moved")).expect("the directory can be created");
+        std::fs::write(db3.folder.join("moved/myid"), "3").expect("the file is writable");
         db3.start(Kind::Zookeeper);
         cluster.wait_for_ensemble().await;
         let leader = cluster.zookeeper_leader().await;
-        let follower =
-            cluster.hosts.iter().find(|host| host.name != leader.name && host.name != "db3").expect("one of two");
+        let follower = cluster
+            .hosts
+            .iter()
+            .find(|host| host.name != leader.name && host.name != "db3")
+            .expect("one of the two hosts matches");
         for member in [follower, &leader] {
             member.stop(Kind::Zookeeper).await;
             member.start(Kind::Zookeeper);

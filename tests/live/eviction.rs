@@ -12,7 +12,7 @@ fn own_accounts() -> ClusterOptions {
 async fn each_by_its_own(scene: &TestBed) {
     let recorded =
         |topology: &Value| topology["durability"]["accounts"] == json!({"db2": ["repl_db2"], "db3": ["repl_db3"]});
-    scene.cluster.wait_for_topology("each replicates by its own account", LIMIT, recorded).await;
+    scene.cluster.wait_for_topology("each replica uses its own account", LIMIT, recorded).await;
     at_rest(&scene.cluster, "db1").await;
 }
 
@@ -30,7 +30,7 @@ fn dead_host_is_evicted_and_the_remaining_replica_can_take_over() {
         let cluster = &scene.cluster;
         each_by_its_own(&scene).await;
         cluster.kill_host("db3");
-        let topology = cluster.wait_for_topology("db3 is shut out", LIMIT, sync(json!(["db2"]))).await;
+        let topology = cluster.wait_for_topology("db3 is evicted", LIMIT, sync(json!(["db2"]))).await;
         assert_eq!(topology["durability"]["shut_out"], json!({"db3": ["db1"]}), "{topology}");
         let status = cluster.subcommand("db1", &["status", "--json"]).await;
         assert_eq!(status.code, 1, "{status:?}");
@@ -44,19 +44,25 @@ fn dead_host_is_evicted_and_the_remaining_replica_can_take_over() {
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         let topology = cluster.wait_for_topology("db2 takes over", LIMIT, |it| it["primary"] == "db2").await;
-        assert_eq!(topology["durability"]["sync"], json!(["db3"]), "locked at db1 alone: {topology}");
+        assert_eq!(
+            topology["durability"]["sync"],
+            json!(["db3"]),
+            "the account must be locked only on db1: {topology}"
+        );
         cluster.start_mysqld("db1").await;
-        cluster.wait_for_topology("db3 is shut out again", LIMIT, sync(json!(["db1"]))).await;
+        cluster.wait_for_topology("db3 is evicted again", LIMIT, sync(json!(["db1"]))).await;
         scene.writer.wait_for_acknowledged(50).await;
 
         cluster.start_host("db3", true).await;
         at_rest(cluster, "db2").await;
         let by_db1 = json!({"db3": ["db1"]});
         let readmit = |topology: &Value| topology["durability"]["shut_out"] == by_db1;
-        cluster.wait_for_topology("db2 has let it in", LIMIT, readmit).await;
+        cluster.wait_for_topology("db2 has readmitted db3", LIMIT, readmit).await;
         cluster.subcommand("db2", &["promote", "db1"]).await.expect_code(0);
         at_rest(cluster, "db1").await;
-        let topology = cluster.wait_for_topology("db1 too", LIMIT, |it| it["durability"]["shut_out"].is_null()).await;
+        let topology = cluster
+            .wait_for_topology("db1 has readmitted db3", LIMIT, |it| it["durability"]["shut_out"].is_null())
+            .await;
         assert_eq!(topology["primary"], "db1");
         scene.end().await;
     });
@@ -74,7 +80,7 @@ fn a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_is_reported() {
         cluster.kill_host("db3");
         let asked = |topology: &Value| topology["durability"]["retiring"] == json!(["db3"]);
         cluster.wait_for_topology("db3 is asked to leave", LIMIT, asked).await;
-        wait_for("status says that it stays", LIMIT, async || {
+        wait_for("status reports that the member stays in the sync set", LIMIT, async || {
             let status = cluster.subcommand("db1", &["status", "--json"]).await;
             let said = status.stdout.contains("'repl' is shared with db1, db2");
             if said { Ok(()) } else { Err(status.stdout) }
@@ -82,7 +88,7 @@ fn a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_is_reported() {
         .await;
         // 3 s is enough for an eviction, which takes an account lock and one heartbeat.
         renewed(cluster, 10).await;
-        let topology = cluster.wait_for_topology("there is one", LIMIT, |_| true).await;
+        let topology = cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
         assert_eq!(topology["durability"]["sync"], json!(["db2", "db3"]), "{topology}");
         assert!(topology["durability"]["shut_out"].is_null(), "{topology}");
         let check = cluster.subcommand("db1", &["check", "--json"]).await;

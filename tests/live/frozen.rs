@@ -56,7 +56,7 @@ fn agent_killed_and_kept_down() {
         let scene = TestBed::start(&stage, lossless().standalone()).await;
         scene.cluster.host("db1").kill(Kind::Agent);
         let primary = scene.failed_over_from("db1").await;
-        assert!(!scene.cluster.host("db1").is_writable().await.unwrap_or(false), "the old primary takes writes");
+        assert!(!scene.cluster.host("db1").is_writable().await.unwrap_or(false), "the old primary is writable");
         scene.cluster.host("db1").start(Kind::Agent);
         scene.returns("db1", &primary).await;
         scene.end().await;

@@ -37,7 +37,7 @@ pub(crate) async fn guarded(stage: &Sandbox, options: ClusterOptions) -> TestBed
 
 /// Waits until the agent of `host` publishes whether a guard runs beside it.
 pub(super) async fn sees_guard(cluster: &Cluster, host: &str, runs: bool) {
-    wait_for(&format!("the agent of {host} sees its guard: {runs}"), LIMIT, async || {
+    wait_for(&format!("the agent of {host} reports its guard as running: {runs}"), LIMIT, async || {
         let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("no agent")?;
         if agent["guard"] == Value::Bool(runs) { Ok(()) } else { Err(agent["guard"].to_string()) }
     })
@@ -48,8 +48,10 @@ pub(super) async fn sees_guard(cluster: &Cluster, host: &str, runs: bool) {
 pub(crate) fn lease_of(cluster: &Cluster, host: &Host) -> Moment {
     let path =
         host.log(Kind::Guard).with_file_name("run").join(format!("{}-{}.lease", cluster.options.name, host.name));
-    let state =
-        lease_file::read(&path).expect("the lease file can be read").expect("it is there").expect("it is whole");
+    let state = lease_file::read(&path)
+        .expect("the lease file can be read")
+        .expect("the entry exists")
+        .expect("the content is complete");
     state.until.expect("the primary holds a lease")
 }
 
@@ -62,7 +64,7 @@ pub(crate) async fn closes(host: &Host) -> (Moment, Moment) {
         match host.try_query::<(bool,)>("SELECT @@global.super_read_only").await {
             Ok(rows) if rows.first().is_some_and(|row| !row.0) => {
                 last_open = asked;
-                Err("it takes writes".to_owned())
+                Err("the server is writable".to_owned())
             }
             Ok(_) => Ok(now()),
             Err(_) if !host.is_running(Kind::Mysqld) => Ok(now()),
@@ -76,7 +78,7 @@ pub(crate) async fn closes(host: &Host) -> (Moment, Moment) {
 
 /// Waits until the guard logs its fence. `super_read_only` already reads ON while the statement is blocked.
 async fn guard_fenced(host: &Host) {
-    wait_for(&format!("the guard of {} says that it has fenced", host.name), LIMIT, async || {
+    wait_for(&format!("the guard of {} logs a fence", host.name), LIMIT, async || {
         let log = host.log_tail(Kind::Guard, 30);
         if log.contains("event=\"fenced\"") { Ok(()) } else { Err(log) }
     })
@@ -94,7 +96,7 @@ fn agent_killed_and_kept_down() {
         let until = lease_of(&scene.cluster, db1);
         let (last_open, closed) = closes(db1).await;
         assert!(closed >= until - BUDGET, "fenced {:?} too early", (until - BUDGET).since(closed));
-        assert!(last_open <= until, "open {:?} after its lease", last_open.since(until));
+        assert!(last_open <= until, "writable {:?} after the lease expired", last_open.since(until));
         guard_fenced(db1).await;
         let primary = scene.failed_over_from("db1").await;
         // The restarted agent must not mistake the guard's fence for a manual read-only.
@@ -117,7 +119,7 @@ fn agent_killed_on_a_host_that_is_cut_off() {
         scene.cluster.cut_host("db1");
         let until = until.max(lease_of(&scene.cluster, db1));
         let (last_open, _) = closes(db1).await;
-        assert!(last_open <= until, "open {:?} after its lease", last_open.since(until));
+        assert!(last_open <= until, "writable {:?} after the lease expired", last_open.since(until));
         guard_fenced(db1).await;
         scene.failed_over_from("db1").await;
         scene.end().await;
@@ -160,7 +162,7 @@ fn agent_frozen_and_back_before_another_takes_over() {
         scene.writer.wait_for_acknowledged(50).await;
         let topology = scene
             .cluster
-            .wait_for_topology("a server takes writes", LIMIT, |topology| topology["primary"].is_string())
+            .wait_for_topology("a server is writable", LIMIT, |topology| topology["primary"].is_string())
             .await;
         at_rest(&scene.cluster, topology["primary"].as_str().unwrap_or_default()).await;
         scene.end().await;
@@ -183,16 +185,16 @@ fn agent_and_guard_frozen_and_thawed() {
         scene.cluster.cut_host("db1");
         drop(paused);
         let primary = scene.failed_over_from("db1").await;
-        assert!(db1.is_writable().await.expect("db1 answers"), "there is nobody who could have fenced it");
+        assert!(db1.is_writable().await.expect("db1 answers"), "db1 was fenced although no process could fence it");
         let thawed = now();
         db1.resume(Kind::Guard);
         db1.resume(Kind::Agent);
         let (last_open, _) = closes(db1).await;
-        assert!(last_open <= thawed + Duration::from_secs(1), "open {:?} after thawing", last_open.since(thawed));
+        assert!(last_open <= thawed + Duration::from_secs(1), "writable {:?} after resuming", last_open.since(thawed));
         scene.cluster.heal("db1");
         scene
             .cluster
-            .wait_for_topology("the roles stay", LIMIT, |topology| topology["primary"] == primary.as_str())
+            .wait_for_topology("the roles are unchanged", LIMIT, |topology| topology["primary"] == primary.as_str())
             .await;
         // Skip the single-writer check in `end`: db1 stayed writable, though it acknowledged nothing.
         let written = scene.writer.stop().await;

@@ -49,7 +49,7 @@ fn replication_and_semi_sync_work() {
         let probed = probe.stop().await;
         assert!(!probed.writable_spans("db1").is_empty() && probed.writable_spans("db3").is_empty());
         // db2 restarted writable, because no option or agent set read-only. The order of the names depends on timing.
-        let (one, other, _) = probed.overlap().expect("two writable servers are seen");
+        let (one, other, _) = probed.overlap().expect("the probe detects two writable servers");
         assert_eq!(
             [&one, &other].iter().map(|name| name.as_str()).collect::<std::collections::BTreeSet<_>>(),
             ["db1", "db2"].into()
@@ -87,7 +87,7 @@ fn the_writer_follows_the_topology() {
         let publish = async |primary: &str| {
             let client = cluster.tree.client().await.expect("ZooKeeper answers");
             let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
-            client.mkdir("/mysql-ha/live", &options).await.expect("the folders can be made");
+            client.mkdir("/mysql-ha/live", &options).await.expect("the directories can be created");
             let topology = serde_json::json!({
                 "format": 1, "cluster": "live", "epoch": 1, "primary": primary, "since": "2026-11-30T10:00:00.123Z",
                 "reason": "adopted", "members": {}, "last_writer": primary,
@@ -98,7 +98,7 @@ fn the_writer_follows_the_topology() {
                 Err(Error::NodeExists) => {
                     client.set_data(path, text.as_bytes(), None).await.expect("the node can be written");
                 }
-                created => drop(created.expect("the node can be made")),
+                created => drop(created.expect("the node can be created")),
             }
         };
         // Before there is a topology the writer waits for one.
@@ -114,7 +114,7 @@ fn the_writer_follows_the_topology() {
             let hangs = |write: &support::Write| {
                 write.outcome == Outcome::Unknown && write.sent.elapsed() > Duration::from_millis(200)
             };
-            if writer.so_far().writes.values().any(hangs) { Ok(()) } else { Err("all are answered".into()) }
+            if writer.so_far().writes.values().any(hangs) { Ok(()) } else { Err("all writes have completed".into()) }
         })
         .await;
         for host in ["db2", "db3"] {
@@ -127,7 +127,7 @@ fn the_writer_follows_the_topology() {
         let behind = format!("SELECT GTID_SUBSET('{two}', '{three}')");
         let new = if cluster.host("db2").value::<bool>(&behind).await { "db3" } else { "db2" };
         let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{}', 30)", if new == "db2" { &two } else { &three });
-        assert_eq!(cluster.host(new).value::<u8>(&wait).await, 0, "{new} applies what it has received");
+        assert_eq!(cluster.host(new).value::<u8>(&wait).await, 0, "{new} did not apply its relay log");
         cluster
             .host(new)
             .execute(&[
@@ -146,9 +146,9 @@ fn the_writer_follows_the_topology() {
         assert!(cluster.tree.get("topology").await.expect("ZooKeeper answers").is_some_and(|t| t["primary"] == new));
         // The probe must detect the resumed server, which is still writable.
         cluster.host("db1").resume(Kind::Mysqld);
-        wait_for("the thawed server lets somebody in", LIMIT, async || cluster.host("db1").is_writable().await).await;
+        wait_for("the resumed server accepts a login", LIMIT, async || cluster.host("db1").is_writable().await).await;
         writer.wait_for_acknowledged(100).await;
-        assert!(probe.stop().await.overlap().is_some(), "two writable servers are seen");
+        assert!(probe.stop().await.overlap().is_some(), "the probe detects two writable servers");
         // Setting read-only would block behind the unacknowledged commit.
         cluster.host("db1").kill(Kind::Mysqld);
         assert_nothing_lost(&cluster, &writer.stop().await).await;
@@ -233,15 +233,18 @@ fn nothing_is_left_behind() {
             support::run("cleanup", async |stage| {
                 let cluster = Cluster::start(&stage, ClusterOptions { hosts: 2, ..ClusterOptions::default() }).await;
                 *told.lock().expect("not poisoned") = Some((stage.folder().into(), stage.sockets().into()));
-                assert!(!leftovers(stage.folder(), stage.sockets()).is_empty(), "the search finds what is there");
+                assert!(
+                    !leftovers(stage.folder(), stage.sockets()).is_empty(),
+                    "the search for leftovers found nothing"
+                );
                 let _writer = Writer::start(&cluster, fixed("db1"));
-                assert!(!fails, "on purpose: the test for what a failure leaves behind");
+                assert!(!fails, "deliberate failure to test the cleanup");
             });
         });
         assert_eq!(result.is_err(), fails);
         let (folder, sockets) = places.lock().expect("not poisoned").take().expect("the body ran");
         let expected: Vec<String> = if fails { vec![folder.display().to_string()] } else { vec![] };
-        assert_eq!(leftovers(&folder, &sockets), expected, "a failed test keeps its files and nothing else");
+        assert_eq!(leftovers(&folder, &sockets), expected, "a failed test must leave only its files");
         std::fs::remove_dir_all(&folder).unwrap_or_default();
     }
 }
@@ -260,17 +263,15 @@ fn a_server_is_rebuilt_from_another() {
         ])
         .await;
         cluster.host("db1").execute(&["INSERT INTO app.t (id) VALUES (77)"]).await;
-        cluster.rebuild("db2", "db1").await.expect("it can be cloned");
-        wait_for(
-            "mysqld ends",
-            LIMIT,
-            async || if db2.is_running(Kind::Mysqld) { Err("it runs".into()) } else { Ok(()) },
-        )
+        cluster.rebuild("db2", "db1").await.expect("the clone succeeds");
+        wait_for("mysqld exits", LIMIT, async || {
+            if db2.is_running(Kind::Mysqld) { Err("the process is running".into()) } else { Ok(()) }
+        })
         .await;
         cluster.start_mysqld("db2").await;
         assert_eq!(db2.value::<u64>("SELECT COUNT(*) FROM app.t WHERE id = 77").await, 1);
         let extra = "SELECT COUNT(*) FROM information_schema.tables WHERE TABLE_NAME = 'extra'";
-        assert_eq!(db2.value::<u64>(extra).await, 0, "what it had of its own is gone");
-        assert!(!db2.is_writable().await.expect("it answers"), "what was persisted is kept");
+        assert_eq!(db2.value::<u64>(extra).await, 0, "the clone must remove errant transactions");
+        assert!(!db2.is_writable().await.expect("the server responds"), "persisted settings must survive the clone");
     });
 }

@@ -34,12 +34,16 @@ fn holders(cluster: &Cluster) -> Vec<String> {
 /// so only the hook's gratuitous ARP can update the cache.
 async fn moves_to(cluster: &Cluster, host: &str) {
     let card = cluster.host(host).run(&["ip", "-oneline", "link", "show", "dev", "eth0"]);
-    let mac = card.split_whitespace().skip_while(|word| *word != "link/ether").nth(1).expect("a card has an address");
-    wait_for(&format!("{VIRTUAL} leads to {host}"), LIMIT, async || {
+    let mac = card
+        .split_whitespace()
+        .skip_while(|word| *word != "link/ether")
+        .nth(1)
+        .expect("the interface has a MAC address");
+    wait_for(&format!("{VIRTUAL} points to {host}"), LIMIT, async || {
         let (holders, known) = (holders(cluster), neighbour());
         match holders == [host] && known.contains(mac) {
             true => Ok(()),
-            false => Err(format!("{holders:?} have it; the client knows {known:?}, wanted {mac}")),
+            false => Err(format!("assigned to {holders:?}; the client has {known:?}, expected {mac}")),
         }
     })
     .await;
@@ -61,7 +65,7 @@ async fn reaches(cluster: &Cluster, host: &str) {
         mysql_async::prelude::Queryable::query_first(&mut connection, "SELECT @@server_uuid").await
     }
     .await;
-    assert_eq!(found.expect("the server answers"), Some(uuid), "{VIRTUAL} leads to another server than {host}'s");
+    assert_eq!(found.expect("the server answers"), Some(uuid), "{VIRTUAL} does not point to {host}");
 }
 
 #[test]
@@ -106,7 +110,7 @@ fn events(cluster: &Cluster, host: &str) -> Vec<String> {
 }
 
 async fn is_told(cluster: &Cluster, host: &str, line: &str) {
-    wait_for(&format!("a hook on {host} is told '{line}'"), LIMIT, async || {
+    wait_for(&format!("a hook on {host} receives '{line}'"), LIMIT, async || {
         let events = events(cluster, host);
         if events.iter().any(|event| event == line) { Ok(()) } else { Err(events.join("\n")) }
     })
@@ -173,7 +177,7 @@ fn pre_promote_vetoes_and_the_other_hooks_run() {
         let paused = scene.writer.pause_between_writes().await;
         cluster.host("db3").kill(Kind::Mysqld);
         drop(paused);
-        wait_for("status says who refuses", LIMIT, async || {
+        wait_for("status reports the hook's veto", LIMIT, async || {
             let status = cluster.subcommand("db2", &["status", "--json"]).await;
             let told = status.code == 1 && status.stdout.contains("hooks.pre_promote refused");
             if told { Ok(()) } else { Err(status.stdout) }
@@ -181,14 +185,14 @@ fn pre_promote_vetoes_and_the_other_hooks_run() {
         .await;
         cluster.start_mysqld("db3").await;
         at_rest(cluster, "db3").await;
-        assert!(cluster.tree.children("election").await.expect("ZooKeeper answers").is_empty(), "a lock is left");
+        assert!(cluster.tree.children("election").await.expect("ZooKeeper answers").is_empty(), "a lock remains");
 
         // A hook that cannot be run blocks nothing, and is recorded as an incident.
         std::fs::write(cluster.host("db1").folder.join("verdict"), "0").expect("a verdict can be written");
         cluster.host("db3").reload_with("hooks.post_demote", json!(["/no/such/hook"]));
         has_logged(cluster, "db3", &[RELOADED]).await;
         cluster.subcommand("db1", &["promote", "db1"]).await.expect_code(0);
-        wait_for("an incident tells of it", LIMIT, async || {
+        wait_for("an incident records the veto", LIMIT, async || {
             let incidents = cluster.tree.children("incidents").await?;
             let told = |it: &serde_json::Value| {
                 it["kind"] == "hook_failed" && it["detail"].as_str().is_some_and(|text| text.contains("No such file"))

@@ -26,7 +26,7 @@ fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
         }
         let elsewhere = cluster.subcommand("db2", &["bootstrap"]).await.expect_code(5);
         assert!(elsewhere.stderr.contains("db1 is writable"), "{elsewhere:?}");
-        assert_eq!(cluster.tree.get("topology").await, Ok(None), "a refused verb has touched something");
+        assert_eq!(cluster.tree.get("topology").await, Ok(None), "a refused subcommand changed something");
         let done = cluster.subcommand("db1", &["bootstrap"]).await.expect_code(0);
         assert!(done.stdout.contains("db1 is the primary"), "{done:?}");
         assert!(cluster.host("db1").is_writable().await.expect("db1 answers"));
@@ -51,13 +51,13 @@ fn lost_topology_is_recreated() {
         let before = epoch(cluster).await;
         cluster.tree.delete("topology").await;
         at_rest(cluster, "db1").await;
-        assert!(epoch(cluster).await > before, "an epoch comes twice");
+        assert!(epoch(cluster).await > before, "an epoch was reused");
         scene.writer.wait_for_acknowledged(50).await;
 
         next_heartbeat(db1).await;
         let paused = scene.writer.pause_between_writes().await;
         let (_, failed, unknown) = scene.writer.so_far().counts();
-        assert_eq!((failed, unknown), (0, 0), "clients noticed");
+        assert_eq!((failed, unknown), (0, 0), "clients were affected");
         for host in &cluster.hosts {
             host.kill(Kind::Agent);
             host.kill(Kind::Mysqld);
@@ -72,8 +72,8 @@ fn lost_topology_is_recreated() {
         }
         let had: String = db1.value("SELECT @@global.gtid_executed").await;
         db1.reset_binary_logs().await;
-        wait_for("its agent has seen that its data were replaced", LIMIT, async || {
-            let agent = cluster.tree.get("agents/db1").await?.ok_or("it has no agent")?;
+        wait_for("the agent detects that its data was replaced", LIMIT, async || {
+            let agent = cluster.tree.get("agents/db1").await?.ok_or("the agent is not registered")?;
             let incarnation = agent["server"]["incarnation"].as_str().unwrap_or_default();
             if incarnation.ends_with("+1") { Ok(()) } else { Err(agent.to_string()) }
         })
@@ -102,7 +102,9 @@ fn dead_hosts_are_removed_only_outside_the_sync_set() {
         let scene = TestBed::start(&stage, options.set("db2", "degrade.check_period", "500ms")).await;
         let cluster = &scene.cluster;
         let recorded = json!({"db2": ["repl_db2"], "db3": ["repl_db3"], "db4": ["repl_db4"]});
-        cluster.wait_for_topology("accounts are known", LIMIT, |it| it["durability"]["accounts"] == recorded).await;
+        cluster
+            .wait_for_topology("the accounts are recorded", LIMIT, |it| it["durability"]["accounts"] == recorded)
+            .await;
         at_rest(cluster, "db1").await;
         for (name, why) in [("db3", "leave' on that host"), ("db1", "db1 is running"), ("db9", "not a member")] {
             let refused = cluster.subcommand("db2", &["remove", name]).await.expect_code(5);
@@ -111,14 +113,16 @@ fn dead_hosts_are_removed_only_outside_the_sync_set() {
         for gone in ["db3", "db4"] {
             cluster.host(gone).kill_all();
         }
-        cluster.wait_for_topology("both are shut out", LIMIT, |it| it["durability"]["sync"] == json!(["db2"])).await;
+        cluster
+            .wait_for_topology("both members are evicted", LIMIT, |it| it["durability"]["sync"] == json!(["db2"]))
+            .await;
         let alone = cluster.subcommand("db2", &["remove", "db3"]).await.expect_code(5);
         assert!(alone.stderr.contains("is evicted") || alone.stderr.contains("remove both"), "{alone:?}");
         let refused = cluster.subcommand("db2", &["remove", "db3", "db4"]).await.expect_code(5);
         assert!(refused.stderr.contains("is evicted"), "{refused:?}");
         let before = epoch(cluster).await;
         cluster.host("db1").execute(&["DROP USER 'repl_db3', 'repl_db4'"]).await;
-        wait_for("db2 has executed it", LIMIT, async || {
+        wait_for("db2 removes both members", LIMIT, async || {
             let removed = cluster.subcommand("db2", &["remove", "db3", "db4"]).await;
             // If ZooKeeper's response was lost (exit code 6), the next attempt finds the removal done.
             let done = removed.code == 0 || removed.stderr.contains("db3 is not a member");
@@ -126,7 +130,7 @@ fn dead_hosts_are_removed_only_outside_the_sync_set() {
         })
         .await;
         let gone = |it: &serde_json::Value| it["members"]["db3"].is_null() && it["members"]["db4"].is_null();
-        cluster.wait_for_topology("both are gone", LIMIT, gone).await;
+        cluster.wait_for_topology("both members are removed", LIMIT, gone).await;
         scene.writer.wait_for_acknowledged(50).await;
         assert_eq!(epoch(cluster).await, before);
         // The election must not wait for the removed members.
@@ -148,7 +152,8 @@ fn handover_switches_over_only_on_the_primary() {
         assert!(nothing.stdout.contains("db2 is not the primary"), "{nothing:?}");
         assert_eq!(epoch(cluster).await, before);
         cluster.subcommand("db1", &["handover"]).await.expect_code(0);
-        let topology = cluster.wait_for_topology("another is the primary", LIMIT, |it| it["primary"].is_string()).await;
+        let topology =
+            cluster.wait_for_topology("another host is the primary", LIMIT, |it| it["primary"].is_string()).await;
         let primary = topology["primary"].as_str().unwrap_or_default().to_owned();
         assert_ne!(primary, "db1");
         at_rest(cluster, &primary).await;

@@ -89,7 +89,7 @@ impl Pollers {
         self.stop.send_replace(true);
         let mut all = Vec::new();
         for task in self.tasks {
-            all.extend(task.await.expect("an asker does not panic"));
+            all.extend(task.await.expect("the polling task does not panic"));
         }
         all.sort_by_key(|yes| yes.came);
         let mut order: Vec<Yes> = Vec::new();
@@ -125,7 +125,7 @@ fn http_follows_the_roles() {
         cluster.host("db2").kill(Kind::Mysqld);
         drop(paused);
         let primary = scene.failed_over_from("db2").await;
-        wait_for("the host of the dead server says so", LIMIT, async || {
+        wait_for("the agent of the dead server reports unhealthy", LIMIT, async || {
             match ask(cluster.host("db2"), "/health").await? {
                 said if said.code == 503 => Ok(()),
                 said => Err(format!("{said:?}")),
@@ -142,12 +142,12 @@ fn http_follows_the_roles() {
         })
         .await;
         let order = askers.assert_one_at_a_time().await;
-        assert_eq!(order, ["db1", "db2", &primary], "each said it in its time, and never again");
+        assert_eq!(order, ["db1", "db2", &primary], "each host must report itself as primary only during its term");
 
         // A reload disables the listener without other effects.
         cluster.host("db2").reload_with("http.listen", "off");
-        wait_for("nobody listens on db2", LIMIT, async || match open_connection(cluster.host("db2")).await {
-            Ok(_) => Err("it does".to_owned()),
+        wait_for("the port on db2 is closed", LIMIT, async || match open_connection(cluster.host("db2")).await {
+            Ok(_) => Err("still true".to_owned()),
             Err(_) => Ok(()),
         })
         .await;
@@ -166,7 +166,7 @@ async fn metrics(cluster: &Cluster, host: &str) -> String {
 /// replication account, or a commit may block briefly.
 async fn same_as_the_subcommands(cluster: &Cluster, host: &str) {
     let of_host = cluster.host(host);
-    wait_for("topology over HTTP is what stands in ZooKeeper", LIMIT, async || {
+    wait_for("the topology over HTTP matches ZooKeeper", LIMIT, async || {
         let over_http = ask(of_host, "/topology").await?.json();
         let there = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
         if over_http == there { Ok(()) } else { Err(format!("{over_http} and {there}")) }
@@ -182,7 +182,7 @@ async fn same_as_the_subcommands(cluster: &Cluster, host: &str) {
     })
     .await;
     let (status, of_subcommand) =
-        wait_for("status over HTTP is that of the verb, and finds nothing wrong", LIMIT, async || {
+        wait_for("status over HTTP matches the subcommand and reports no problem", LIMIT, async || {
             let over_http = ask(of_host, "/status").await?.json();
             let subcommand = cluster.subcommand(host, &["status", "--json"]).await;
             let of_subcommand = subcommand.json();
@@ -215,8 +215,11 @@ fn a_thawed_agent_offers_no_writes() {
         // The kernel queues the connections for the agent.
         let mut waiting = Vec::new();
         for _ in 0..20 {
-            let mut stream = open_connection(db1).await.expect("the kernel accepts");
-            stream.write_all(b"GET /primary HTTP/1.1\r\nHost: db1\r\n\r\n").await.expect("the kernel takes it");
+            let mut stream = open_connection(db1).await.expect("the kernel accepts the connection");
+            stream
+                .write_all(b"GET /primary HTTP/1.1\r\nHost: db1\r\n\r\n")
+                .await
+                .expect("the kernel buffers the request");
             waiting.push(stream);
         }
         let primary = scene.failed_over_from("db1").await;
@@ -224,13 +227,17 @@ fn a_thawed_agent_offers_no_writes() {
             let read = stream.try_read(&mut [0; 16]);
             assert!(
                 read.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock),
-                "answered while it stood still"
+                "the agent responded while paused"
             );
         }
         db1.resume(Kind::Agent);
         for stream in waiting {
-            let said = tokio::time::timeout(LIMIT, Response::read(stream)).await.expect("an answer comes");
-            assert_eq!(said.expect("it is whole").code, 503, "an old snapshot offered writes");
+            let said = tokio::time::timeout(LIMIT, Response::read(stream)).await.expect("a response arrives");
+            assert_eq!(
+                said.expect("the content is complete").code,
+                503,
+                "a stale snapshot reported the server as writable"
+            );
         }
         scene.returns("db1", &primary).await;
         codes_fit(&scene.cluster, &primary).await;
@@ -241,7 +248,7 @@ fn a_thawed_agent_offers_no_writes() {
 /// Waits until all agent threads have stopped. SIGSTOP only takes effect once the receiving thread is scheduled.
 async fn is_stalled(host: &Host) {
     let pid = host.pid(Kind::Agent).expect("the agent runs");
-    wait_for("every thread of the agent stands still", LIMIT, async || {
+    wait_for("every thread of the agent is paused", LIMIT, async || {
         let threads = std::fs::read_dir(format!("/proc/{pid}/task")).map_err(|error| error.to_string())?;
         for thread in threads.flatten() {
             let stat = std::fs::read_to_string(thread.path().join("stat")).map_err(|error| error.to_string())?;
@@ -267,9 +274,9 @@ fn a_flood_of_requests_delays_nothing() {
         let at_first = resident_kb(&db1);
         let mut idle = Vec::new();
         for _ in 0..1000 {
-            idle.push(open_connection(&db1).await.expect("the kernel accepts"));
+            idle.push(open_connection(&db1).await.expect("the kernel accepts the connection"));
         }
-        assert_eq!(ask(&db1, "/primary").await.expect("it answers beside a thousand").code, 200);
+        assert_eq!(ask(&db1, "/primary").await.expect("the agent responds with a thousand idle connections").code, 200);
         let (stop, stopped) = tokio::sync::watch::channel(false);
         let floods: Vec<_> = [
             b"GET /primary HT".to_vec(),
@@ -285,14 +292,14 @@ fn a_flood_of_requests_delays_nothing() {
         let most = resident_kb(&db1);
         stop.send_replace(true);
         for task in floods {
-            assert!(task.await.expect("a flood does not panic") > 100, "it was no flood");
+            assert!(task.await.expect("the flood task does not panic") > 100, "the flood sent too few requests");
         }
-        let (answered, unanswered) = asked_in_earnest.await.expect("it does not panic");
+        let (answered, unanswered) = asked_in_earnest.await.expect("the task does not panic");
         eprintln!(
             "answered {answered}, unanswered {unanswered}; resident {at_first} kB before, {most} kB in the flood"
         );
         assert!(answered > 20, "only {answered} were answered");
-        assert_eq!(unanswered, 0, "the flood was heard instead of who asked in earnest");
+        assert_eq!(unanswered, 0, "the flood starved regular clients");
         assert!(most < at_first + 30_000, "{most} kB resident, {at_first} before");
         drop(idle);
         nothing_happened(scene, before).await;
@@ -303,7 +310,7 @@ fn resident_kb(host: &Host) -> u64 {
     let pid = host.pid(Kind::Agent).expect("the agent runs");
     let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a process has a status");
     let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a process has a resident size");
-    line.trim().trim_end_matches(" kB").parse().expect("it is a number")
+    line.trim().trim_end_matches(" kB").parse().expect("the size is a number")
 }
 
 /// Sends `bytes` on new connections, keeping up to 200 open. Returns the total number opened.

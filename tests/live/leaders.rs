@@ -26,18 +26,18 @@ enum Loss {
 
 /// Each step, the `debug` log text that follows it, and the failure that leads to it.
 const STEPS: [(&str, &str, Loss); 9] = [
-    ("its IO thread is stopped", "event=\"done\" action=\"stop IO thread\"", Loss::Mysqld),
-    ("it has voted", "event=\"written\" purpose=\"vote\"", Loss::Mysqld),
-    ("it applies what it has received", "rule=\"R12\"", Loss::Unapplied),
-    ("it claims", "rule=\"R14\"", Loss::Mysqld),
-    ("it has claimed", "event=\"written\" purpose=\"claim primary role\"", Loss::Mysqld),
-    ("it closes the old server over the network", "rule=\"P4\"", Loss::AgentToo),
-    ("it closes an old server that takes writes", "rule=\"R15\"", Loss::Unwatched),
-    ("it has made its server writable", "event=\"done\" action=\"enable writes\"", Loss::Mysqld),
-    ("it is named", "event=\"written\" purpose=\"publish primary\"", Loss::Mysqld),
+    ("IO thread stopped", "event=\"done\" action=\"stop IO thread\"", Loss::Mysqld),
+    ("voted", "event=\"written\" purpose=\"vote\"", Loss::Mysqld),
+    ("applying the relay log", "rule=\"R12\"", Loss::Unapplied),
+    ("claiming", "rule=\"R14\"", Loss::Mysqld),
+    ("claimed", "event=\"written\" purpose=\"claim primary role\"", Loss::Mysqld),
+    ("fencing the old primary", "rule=\"P4\"", Loss::AgentToo),
+    ("fencing a writable old primary", "rule=\"R15\"", Loss::Unwatched),
+    ("writes enabled", "event=\"done\" action=\"enable writes\"", Loss::Mysqld),
+    ("published", "event=\"written\" purpose=\"publish primary\"", Loss::Mysqld),
 ];
 /// The step at which the killed agent stays down until another wins. At earlier steps the quorum needs its vote.
-const STAYS_DOWN: &str = "it is named";
+const STAYS_DOWN: &str = "published";
 /// Simulates systemd's restart delay.
 const RESTART: Duration = Duration::from_millis(500);
 
@@ -48,7 +48,7 @@ fn logged_since(log: &Path, from: u64) -> String {
         file.seek(SeekFrom::Start(from))?;
         file.read_to_end(&mut new)
     });
-    read.expect("an agent logs");
+    read.expect("the agent has a log");
     String::from_utf8_lossy(&new).into_owned()
 }
 
@@ -64,7 +64,7 @@ async fn kill_at(cluster: &Cluster, among: &[&str], what: &str) -> String {
                 return (*name).to_owned();
             }
         }
-        assert!(tokio::time::Instant::now() < deadline, "none of {among:?} says {what}");
+        assert!(tokio::time::Instant::now() < deadline, "none of {among:?} logged {what}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
@@ -83,7 +83,7 @@ async fn lose(scene: &TestBed, primary: &str, others: &[&str], how: Loss) {
         let taken = || scene.writer.so_far().acknowledged_by(&primary.name);
         let before = taken();
         scene.writer.wait_for_acknowledged(50).await;
-        assert!(taken() > before, "{} takes no writes: there is nothing to close", primary.name);
+        assert!(taken() > before, "{} acknowledged no writes, so there is nothing to fence", primary.name);
         return;
     }
     if how == Loss::AgentToo {
@@ -96,12 +96,12 @@ async fn lose(scene: &TestBed, primary: &str, others: &[&str], how: Loss) {
 /// it is in `others`, and otherwise after the promotion.
 async fn goes_on(scene: &TestBed, others: &[&str], before: u64, dead: &str, step: &str) -> String {
     let cluster = &scene.cluster;
-    eprintln!("{dead} dies where {step}");
+    eprintln!("killing {dead} at: {step}");
     if others.contains(&dead) {
         tokio::time::sleep(RESTART).await;
         cluster.host(dead).start(Kind::Agent);
     }
-    let what = format!("the next takes writes after {dead} died where {step}");
+    let what = format!("the next primary is writable after {dead} was killed at: {step}");
     let taken = |topology: &serde_json::Value| {
         let next = topology["primary"].as_str();
         next.is_some_and(|next| others.contains(&next)) && topology["epoch"].as_u64() > Some(before)
@@ -143,7 +143,7 @@ fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
         votes_first_with_less(&scene, &primary, others[0], others[1]).await;
         let yields = kill_at(cluster, &others[..1], "rule=\"R11\"");
         let (dead, ()) = tokio::join!(yields, async { cluster.host(others[1]).resume(Kind::Agent) });
-        let primary = goes_on(&scene, &others, before, &dead, "it yields to a voter with more").await;
+        let primary = goes_on(&scene, &others, before, &dead, "yielding to a voter with more transactions").await;
         let mut replicas = vec!["db1", "db2", "db3"];
         for host in &replicas {
             sees_guard(cluster, host, true).await;

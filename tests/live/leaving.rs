@@ -30,7 +30,7 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         assert!(undone.stderr.contains("rolled back"), "{}", undone.stderr);
         scene.writer.wait_for_acknowledged(20).await;
         cluster.host("db2").resume(Kind::Agent);
-        wait_for("db2 receives again", LIMIT, async || {
+        wait_for("db2 replicates again", LIMIT, async || {
             let sql = "SELECT SERVICE_STATE FROM performance_schema.replication_connection_status";
             match cluster.host("db2").try_query::<(String,)>(sql).await?.first() {
                 Some((state,)) if state == "ON" => Ok(()),
@@ -44,7 +44,7 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         db3.execute(&["STOP REPLICA IO_THREAD"]).await;
         cluster.subcommand("db3", &["leave"]).await.expect_code(0);
         cluster.wait_for_replica("db3", "db1").await;
-        let topology = cluster.wait_for_topology("there is one", LIMIT, |_| true).await;
+        let topology = cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
         assert!(topology["members"]["db3"].is_null(), "{topology}");
         assert_eq!(topology["durability"]["sync"], serde_json::json!(["db2"]), "{topology}");
         assert_eq!(db3.value::<u64>(PERSISTED).await, 0);
@@ -63,7 +63,7 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         // db2 has no semi-sync replica, so writes block until db1 returns.
-        cluster.wait_for_topology("db2 is named", LIMIT, |topology| topology["primary"] == "db2").await;
+        cluster.wait_for_topology("db2 is the primary", LIMIT, |topology| topology["primary"] == "db2").await;
         cluster.start_mysqld("db1").await;
         scene.end().await;
     });
@@ -83,7 +83,7 @@ fn the_last_server_leaves_nothing_behind() {
             assert_eq!(cluster.host(host).value::<u64>(PERSISTED).await, 0, "{host}");
         }
         for node in ["topology", "lease", "history", "control"] {
-            assert!(cluster.tree.get(node).await.is_ok_and(|found| found.is_none()), "{node} is left");
+            assert!(cluster.tree.get(node).await.is_ok_and(|found| found.is_none()), "{node} still exists");
         }
         assert!(cluster.host("db1").is_writable().await.expect("db1 answers"));
         let schemas: u64 = cluster
@@ -92,7 +92,7 @@ fn the_last_server_leaves_nothing_behind() {
             .await;
         assert_eq!(schemas, 0);
         let left =
-            std::fs::read_dir(cluster.host("db1").config().with_file_name("state")).expect("it is there").count();
+            std::fs::read_dir(cluster.host("db1").config().with_file_name("state")).expect("the entry exists").count();
         assert_eq!(left, 0, "state_dir is not empty");
     });
 }

@@ -38,17 +38,17 @@ fn promotion_reports_lost_transactions() {
         let primary = scene.failed_over_from("db1").await;
         let server = cluster.host(&primary);
         let epoch = epoch(cluster).await;
-        let history = wait_for("the role change is written down", LIMIT, async || {
+        let history = wait_for("the role change is recorded", LIMIT, async || {
             cluster.tree.get(&format!("history/{epoch}")).await?.ok_or_else(|| "not yet".to_owned())
         })
         .await;
-        let lost = history["lost"].as_str().expect("something is lost").to_owned();
+        let lost = history["lost"].as_str().expect("the history lists lost transactions").to_owned();
         let none_here = format!("SELECT GTID_SUBTRACT('{lost}', @@global.gtid_executed) = GTID_SUBTRACT('{lost}', '')");
         assert!(server.value::<bool>(&none_here).await, "{primary} has some of {lost}");
         let known = format!("SELECT GTID_SUBSET(GTID_SUBTRACT('{watermark}', @@global.gtid_executed), '{lost}')");
-        assert!(server.value::<bool>(&known).await, "of {watermark} more is missing than {lost}");
+        assert!(server.value::<bool>(&known).await, "more than {lost} is missing from {watermark}");
         // The incident is written separately, after the history.
-        wait_for("an incident names it", LIMIT, async || {
+        wait_for("an incident reports the lost transactions", LIMIT, async || {
             let incidents = cluster.tree.children("incidents").await?;
             let mut of_loss = incidents.values().filter(|incident| incident["kind"] == "transactions_lost");
             let named = of_loss.any(|incident| incident["detail"].to_string().contains(&lost));
@@ -56,14 +56,14 @@ fn promotion_reports_lost_transactions() {
         })
         .await;
         // `status` omits the history if ZooKeeper stalls for half a second.
-        wait_for("status names it", LIMIT, async || {
+        wait_for("status reports the lost transactions", LIMIT, async || {
             let status = cluster.subcommand("db2", &["--json", "status"]).await.json();
             if status["lost"] == lost.as_str() { Ok(()) } else { Err(status.to_string()) }
         })
         .await;
 
         cluster.start_mysqld("db1").await;
-        let agent = wait_for("db1 is named with its own transactions", LIMIT, async || {
+        let agent = wait_for("db1 reports its errant transactions", LIMIT, async || {
             let agent = cluster.tree.get("agents/db1").await?.ok_or("db1 has no agent")?;
             if agent["reason"] == "diverged" { Ok(agent) } else { Err(agent["detail"].to_string()) }
         })
@@ -71,7 +71,7 @@ fn promotion_reports_lost_transactions() {
         let errant = agent["server"]["errant"].as_str().expect("a set").to_owned();
         let all = format!("SELECT GTID_SUBSET('{lost}', '{errant}')");
         assert!(cluster.host("db1").value::<bool>(&all).await, "of {lost} only {errant} is on db1");
-        assert!(!cluster.host("db1").is_writable().await.expect("db1 answers"), "it takes writes");
+        assert!(!cluster.host("db1").is_writable().await.expect("db1 answers"), "the server is writable");
         scene.probe.stop().await.assert_one_writer();
     });
 }
@@ -97,7 +97,7 @@ fn replica_beyond_max_lag_is_not_promoted() {
         })
         .await;
         cluster.host("db1").kill(Kind::Mysqld);
-        wait_for("a candidate says too_far_behind", LIMIT, async || {
+        wait_for("a candidate reports too_far_behind", LIMIT, async || {
             let agents = cluster.tree.children("agents").await?;
             let says = agents.values().any(|agent| agent["reason"] == "too_far_behind");
             if says { Ok(()) } else { Err(format!("{agents:?}")) }
@@ -105,11 +105,11 @@ fn replica_beyond_max_lag_is_not_promoted() {
         .await;
         // Wait for the final verdict: after a late vote with more transactions, the leader first fetches those.
         status_says(cluster, "db2", &["no server is writable", "failover.max_lag"]).await;
-        assert_eq!(epoch(cluster).await, before, "one was promoted");
+        assert_eq!(epoch(cluster).await, before, "a replica was promoted");
         cluster.start_mysqld("db1").await;
         // The leader can fetch missing transactions from db1.
         let again = |topology: &Value| topology["primary"].is_string() && topology["epoch"].as_u64() > Some(before);
-        let topology = cluster.wait_for_topology("a server takes writes again", LIMIT, again).await;
+        let topology = cluster.wait_for_topology("a server is writable again", LIMIT, again).await;
         let primary = topology["primary"].as_str().expect("a name").to_owned();
         // Undo the manual STOP REPLICA.
         for host in ["db2", "db3"].into_iter().filter(|host| *host != primary) {
@@ -155,7 +155,11 @@ fn async_old_primary_is_fenced_in_time() {
         cluster.takes_back(&next, &last, LIMIT).await;
         at_rest(cluster, &last).await;
         let theirs = stubborn.stop().await;
-        assert_eq!(theirs.acknowledged_after(to), 0, "{next} acknowledged writes later than {THAWED:?} after its thaw");
+        assert_eq!(
+            theirs.acknowledged_after(to),
+            0,
+            "{next} acknowledged writes more than {THAWED:?} after it resumed"
+        );
         scene.probe.stop().await.without(&next, Span { from, to }).assert_one_writer();
     });
 }

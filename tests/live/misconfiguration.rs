@@ -8,7 +8,7 @@ use support::{Cluster, ClusterOptions, Kind, run, wait_for};
 /// Waits until the agent of `host` has ended, and returns its exit code and the end of its log.
 async fn ended(cluster: &Cluster, host: &str) -> (Option<i32>, String) {
     let host = cluster.host(host);
-    let status = wait_for(&format!("the agent of {} ends", host.name), LIMIT, async || {
+    let status = wait_for(&format!("the agent of {} exits", host.name), LIMIT, async || {
         host.exit_status(Kind::Agent).ok_or_else(|| host.log_tail(Kind::Agent, 5))
     })
     .await;
@@ -69,15 +69,15 @@ fn duplicate_of_the_primary_agent_is_refused() {
         let scene = TestBed::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
         let file = scene.cluster.host("db1").config();
-        let text = std::fs::read_to_string(&file).expect("the agent's file can be read");
+        let text = std::fs::read_to_string(&file).expect("the agent's configuration can be read");
         let other: Vec<String> = text
             .lines()
             .map(|line| if line.contains("_dir:") { format!("{line}-of-another") } else { line.to_owned() })
             .collect();
-        std::fs::write(&file, other.join("\n")).expect("the agent's file can be written");
+        std::fs::write(&file, other.join("\n")).expect("the agent's configuration can be written");
         let second = scene.cluster.subcommand("db1", &["run"]).await;
         assert_eq!(second.code, 5, "{}", second.stderr);
-        std::fs::write(&file, text).expect("the agent's file can be written");
+        std::fs::write(&file, text).expect("the agent's configuration can be written");
         assert_eq!(epoch(&scene.cluster).await, before, "a role changed");
         let (_, written) = scene.end().await;
         let (_, failed, unknown) = written.counts();
@@ -93,10 +93,10 @@ fn an_unreadable_topology_changes_nothing() {
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
-        let good = cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("it is there");
+        let good = cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("the entry exists");
         for (bad, word) in [("not JSON", "JSON"), (r#"{"format": 99, "cluster": "live"}"#, "format")] {
             cluster.tree.put("topology", bad).await;
-            wait_for("the agent says so", LIMIT, async || {
+            wait_for("status reports the problem", LIMIT, async || {
                 let status = cluster.subcommand("db2", &["status"]).await;
                 let said = status.stdout.contains(word) && status.code == 1;
                 if said { Ok(()) } else { Err(status.stdout) }
@@ -161,7 +161,7 @@ fn check_finds_each_setting_that_breaks_a_guarantee() {
             assert_ne!(finding["verdict"], "pass", "{option}: {finding}");
         }
         for finding in all.iter().filter(|finding| finding["verdict"] != "pass") {
-            assert!(finding["mend"].as_str().is_some_and(|hint| !hint.is_empty()), "no mend: {finding}");
+            assert!(finding["mend"].as_str().is_some_and(|hint| !hint.is_empty()), "no hint: {finding}");
         }
         let command_line = all.iter().find(|finding| finding["rule"] == "read-only-command-line").unwrap();
         assert!(command_line.to_string().contains("skip_replica_start"), "{command_line}");
@@ -239,7 +239,7 @@ fn false_clock(offset: &Path) -> Option<Vec<(String, String)>> {
 fn the_clock_is_set_back_an_hour() {
     run("clock_back", async |stage| {
         let offset = stage.folder().join("clock");
-        std::fs::write(&offset, "+0").expect("it can be written");
+        std::fs::write(&offset, "+0").expect("the file is writable");
         let false_clock = false_clock(&offset).expect("this test needs libfaketime: run tests/servers as root");
         let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
@@ -250,7 +250,7 @@ fn the_clock_is_set_back_an_hour() {
         }
         at_rest(cluster, "db1").await;
         let (before, hour_ago) = (epoch(cluster).await, jiff::Timestamp::now() - jiff::SignedDuration::from_mins(50));
-        std::fs::write(&offset, "-1h").expect("it can be written");
+        std::fs::write(&offset, "-1h").expect("the file is writable");
         let is_an_hour_old = |line: &str| {
             let at = line.split(' ').next().and_then(|at| at.parse::<jiff::Timestamp>().ok());
             at.is_some_and(|at| at < hour_ago)

@@ -113,7 +113,7 @@ fn apart(name: &str, ways: &[Direction]) {
             scene.cluster.cut_mysql("db1", replica, ways);
         }
         wait_for("commits wait", LIMIT, async || {
-            let agent = scene.cluster.tree.get("agents/db1").await?.ok_or("its agent is missing")?;
+            let agent = scene.cluster.tree.get("agents/db1").await?.ok_or("the agent is not registered")?;
             if agent["reason"] == "blocked" { Ok(()) } else { Err(agent.to_string()) }
         })
         .await;

@@ -10,7 +10,7 @@ use super::switchovers::{idle_client, sees_its_end};
 
 /// Waits until `status` on `host` exits with 1 and prints all of `parts`.
 pub(super) async fn status_says(cluster: &Cluster, host: &str, parts: &[&str]) {
-    wait_for(&format!("status on {host} says {parts:?}"), LIMIT, async || {
+    wait_for(&format!("status on {host} reports {parts:?}"), LIMIT, async || {
         let status = cluster.subcommand(host, &["status", "--json"]).await;
         match status.code == 1 && parts.iter().all(|part| status.stdout.contains(part)) {
             true => Ok(()),
@@ -21,13 +21,13 @@ pub(super) async fn status_says(cluster: &Cluster, host: &str, parts: &[&str]) {
 }
 
 async fn agent(cluster: &Cluster, host: &str) -> Result<Value, String> {
-    cluster.tree.get(&format!("agents/{host}")).await?.ok_or_else(|| format!("the agent of {host} is not there"))
+    cluster.tree.get(&format!("agents/{host}")).await?.ok_or_else(|| format!("the agent of {host} is not registered"))
 }
 
 /// Waits until the ZooKeeper session of the agent on `host` has expired.
 async fn session_ends(cluster: &Cluster, host: &str) {
     let node = format!("agents/{host}");
-    wait_for(&format!("the session of {host} is over"), LIMIT, async || match cluster.tree.get(&node).await? {
+    wait_for(&format!("the session of {host} has ended"), LIMIT, async || match cluster.tree.get(&node).await? {
         None => Ok(()),
         Some(agent) => Err(agent.to_string()),
     })
@@ -63,7 +63,7 @@ async fn keeps_its_role(cluster: &Cluster, host: &str, why: &str) {
 
 async fn no_locks(cluster: &Cluster) {
     let locks = cluster.tree.children("election").await.expect("ZooKeeper answers");
-    assert!(locks.is_empty(), "somebody has voted: {locks:?}");
+    assert!(locks.is_empty(), "a member voted: {locks:?}");
 }
 
 async fn io_runs(cluster: &Cluster, host: &str) -> bool {
@@ -91,23 +91,23 @@ fn manual_mode_promotes_only_on_request() {
         no_locks(cluster).await;
         cluster.start_mysqld("db1").await;
         at_rest(cluster, "db1").await;
-        assert_eq!(epoch(cluster).await, before, "a role changed by itself");
+        assert_eq!(epoch(cluster).await, before, "a role changed automatically");
 
         next_heartbeat(cluster.host("db1")).await;
         let paused = scene.writer.pause_between_writes().await;
         cluster.kill_host("db1");
         drop(paused);
         // Even after the lease expires, no replica votes or stops its IO thread.
-        wait_for("db2 waits to be told", LIMIT, async || match agent(cluster, "db2").await? {
+        wait_for("db2 waits for the operator", LIMIT, async || match agent(cluster, "db2").await? {
             agent if agent["reason"] == "not_automatic" => Ok(()),
             agent => Err(agent.to_string()),
         })
         .await;
         no_locks(cluster).await;
-        assert!(io_runs(cluster, "db2").await && io_runs(cluster, "db3").await, "a replica was frozen");
+        assert!(io_runs(cluster, "db2").await && io_runs(cluster, "db3").await, "a replica's IO thread was stopped");
         cluster.subcommand("db3", &["promote", "db3", "--dry-run"]).await.expect_code(0);
         cluster.subcommand("db3", &["promote", "db3"]).await.expect_code(0);
-        cluster.wait_for_topology("db3 is named", LIMIT, |topology| topology["primary"] == "db3").await;
+        cluster.wait_for_topology("db3 is the primary", LIMIT, |topology| topology["primary"] == "db3").await;
         assert_eq!(epoch(cluster).await, before + 1);
         assert_eq!(history(cluster, 2).await["cause"], "promoted_by_hand");
         scene.end().await;
@@ -119,7 +119,7 @@ fn manual_mode_promotes_only_on_request() {
 async fn both_watch(host: &Host) {
     let sql = "SELECT COUNT(*) FROM (SELECT thread_id FROM mysql.general_log WHERE argument = 'DO 1' \
                GROUP BY thread_id HAVING COUNT(*) > 2) AS kept_open";
-    wait_for(&format!("agent and guard watch over {}", host.name), LIMIT, async || {
+    wait_for(&format!("the agent and the guard monitor {}", host.name), LIMIT, async || {
         match host.try_query::<(u64,)>(sql).await?.first() {
             Some((lines,)) if *lines >= 4 => Ok(()),
             other => Err(format!("{other:?}")),
@@ -136,7 +136,7 @@ async fn only_asked(host: &Host) {
     let statements = host.query::<(String,)>(sql).await;
     assert!(statements.is_empty(), "{}: {statements:?}", host.name);
     let seen: u64 = host.value("SELECT COUNT(*) FROM mysql.general_log WHERE user_host LIKE 'agent%'").await;
-    assert!(seen > 0, "{}: the log does not show the agent at all", host.name);
+    assert!(seen > 0, "{}: the general log has no statement from the agent", host.name);
 }
 
 /// In `observe` mode, agents and guards change nothing in MySQL and write only `agents/*` in ZooKeeper. When the
@@ -156,7 +156,7 @@ fn observers_change_nothing() {
         cluster.start_agents();
         cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         let said = async |host: &str, part: &str| {
-            wait_for(&format!("{host} says {part}"), LIMIT, async || {
+            wait_for(&format!("{host} reports {part}"), LIMIT, async || {
                 let agent = agent(&cluster, host).await?;
                 let detail = agent["detail"].as_str().unwrap_or_default();
                 if detail.contains("observe mode") && detail.contains(part) { Ok(()) } else { Err(agent.to_string()) }
@@ -205,10 +205,10 @@ fn cooldown_delays_the_second_failover() {
         let paused = scene.writer.pause_between_writes().await;
         cluster.kill_host(&second);
         drop(paused);
-        cluster.wait_for_topology("nobody is named", LIMIT, |topology| topology["primary"].is_null()).await;
+        cluster.wait_for_topology("the topology has no primary", LIMIT, |topology| topology["primary"].is_null()).await;
         status_says(cluster, "db1", &["no server is writable", "failover.cooldown", "next failover in"]).await;
         no_locks(cluster).await;
-        assert!(io_runs(cluster, "db1").await, "a replica stays frozen");
+        assert!(io_runs(cluster, "db1").await, "a replica's IO thread is still stopped");
         let third = scene.failed_over_from(&second).await;
         assert_ne!(third, second);
         scene.end().await;
@@ -355,10 +355,10 @@ fn manual_fence_causes_a_failover() {
         // would only start it after 30 s.
         at_rest(cluster, &primary).await;
         // The fence survives an agent restart.
-        let killed = agent(cluster, "db1").await.expect("it is there")["instance"].clone();
+        let killed = agent(cluster, "db1").await.expect("the entry exists")["instance"].clone();
         cluster.host("db1").kill(Kind::Agent);
         cluster.host("db1").start(Kind::Agent);
-        wait_for("the next agent of db1 is there", LIMIT, async || match agent(cluster, "db1").await? {
+        wait_for("the restarted agent of db1 is registered", LIMIT, async || match agent(cluster, "db1").await? {
             next if next["instance"] != killed => Ok(()),
             same => Err(same.to_string()),
         })
@@ -430,7 +430,8 @@ fn disaster_recovery_requires_allow_data_loss() {
         assert_eq!((&plan["to"], &plan["forced"]), (&"db3".into(), &Value::Bool(true)), "{plan}");
         assert!(plan["second_writer"].is_string(), "{plan}");
         cluster.subcommand("db3", &["promote", "--allow-data-loss"]).await.expect_code(0);
-        let topology = cluster.wait_for_topology("db3 is named", LIMIT, |topology| topology["primary"] == "db3").await;
+        let topology =
+            cluster.wait_for_topology("db3 is the primary", LIMIT, |topology| topology["primary"] == "db3").await;
         assert_eq!(topology["forced"], topology["epoch"], "{topology}");
         assert_eq!(history(&cluster, 2).await["cause"], "forced");
         assert!(cluster.host("db3").is_writable().await.expect("db3 answers"));

@@ -131,8 +131,8 @@ fn isolated_primary_is_fenced_by_the_others() {
         scene.cluster.heal("db1");
         scene.cluster.comes_back("db1", &primary, LIMIT).await;
         let log = scene.cluster.host(&primary).log_tail(Kind::Agent, 400);
-        assert!(!log.contains("reason=frozen_early"), "a host that answers is not frozen for: {log}");
-        assert!(db1.is_running(Kind::Mysqld) && db1.pid(Kind::Mysqld) == mysqld, "its mysqld was killed");
+        assert!(!log.contains("reason=frozen_early"), "IO threads were stopped early for a reachable host: {log}");
+        assert!(db1.is_running(Kind::Mysqld) && db1.pid(Kind::Mysqld) == mysqld, "mysqld was killed");
         at_rest(&scene.cluster, &primary).await;
         scene.end().await;
     });
@@ -174,14 +174,14 @@ fn without_ensemble_and_replicas_it_is_read_only_within_the_session_timeout() {
         let (last_open, _) = closes(db1).await;
         let until = lease_of(&scene.cluster, db1);
         assert!(until <= gone + T, "allowed to write {:?} longer than the session timeout", until.since(gone + T));
-        assert!(last_open <= until, "open {:?} after that", last_open.since(until));
+        assert!(last_open <= until, "writable {:?} after the deadline", last_open.since(until));
         start_ensemble(&scene.cluster);
         scene.cluster.heal("db1");
         // Until writes resume, `topology` may predate the outage.
         scene.writer.wait_for_acknowledged(20).await;
         let topology = scene
             .cluster
-            .wait_for_topology("a server takes writes", LIMIT, |topology| topology["primary"].is_string())
+            .wait_for_topology("a server is writable", LIMIT, |topology| topology["primary"].is_string())
             .await;
         let primary = topology["primary"].as_str().unwrap_or_default().to_owned();
         for host in &scene.cluster.hosts {
@@ -230,7 +230,7 @@ fn without_the_failsafe_a_zookeeper_outage_fences_the_primary() {
         kill_ensemble(&scene.cluster);
         let gone = now();
         let (last_open, _) = closes(db1).await;
-        assert!(last_open <= gone + SHORT, "open {:?} after the session timeout", last_open.since(gone + SHORT));
+        assert!(last_open <= gone + SHORT, "writable {:?} after the session timeout", last_open.since(gone + SHORT));
         start_ensemble(&scene.cluster);
         scene.writer.wait_for_acknowledged(50).await;
         scene.end().await;

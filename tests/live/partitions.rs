@@ -63,13 +63,13 @@ async fn db1_dies_with_a_heartbeat(scene: &TestBed) -> String {
     next_heartbeat(db1).await;
     cluster.cut_host("db1");
     wait_for("the fence has killed mysqld", LIMIT, async || match db1.is_running(Kind::Mysqld) {
-        true => Err("it runs".to_owned()),
+        true => Err("the process is running".to_owned()),
         false => Ok(()),
     })
     .await;
     drop(paused);
     let another = |topology: &serde_json::Value| topology["primary"].is_string() && topology["primary"] != "db1";
-    let topology = cluster.wait_for_topology("another server takes writes", LIMIT, another).await;
+    let topology = cluster.wait_for_topology("another server is writable", LIMIT, another).await;
     let primary = topology["primary"].as_str().unwrap_or_default().to_owned();
     cluster.start_mysqld("db1").await;
     let there: String = cluster.host(&primary).value("SELECT @@global.gtid_executed").await;

@@ -75,9 +75,9 @@ fn hostile_members_and_records_stop_no_agent() {
 async fn add_hostile_members(cluster: &Cluster) -> Vec<Arc<Peer>> {
     // The source address of the route to db1 is one at which the hosts reach this test.
     let route = UdpSocket::bind("0.0.0.0:0").expect("a port is free");
-    route.connect((cluster.host("db1").address, MYSQL_PORT)).expect("there is a route");
-    let peers = Peer::start_all(route.local_addr().expect("it is bound").ip()).await;
-    let mut topology = cluster.wait_for_topology("there is a topology", LIMIT, |_| true).await;
+    route.connect((cluster.host("db1").address, MYSQL_PORT)).expect("the host is routable");
+    let peers = Peer::start_all(route.local_addr().expect("the socket is bound").ip()).await;
+    let mut topology = cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
     for peer in &peers {
         topology["members"][peer.name] = json!({"address": peer.address, "server_uuid": peer.name, "state": "READ"});
     }
@@ -93,7 +93,7 @@ async fn add_hostile_members(cluster: &Cluster) -> Vec<Arc<Peer>> {
 async fn create(cluster: &Cluster, path: &str, content: &str) {
     let client = cluster.tree.client().await.expect("ZooKeeper runs");
     let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
-    client.create(path, content.as_bytes(), &options).await.expect("the tree is open");
+    client.create(path, content.as_bytes(), &options).await.expect("the tree is writable");
 }
 
 async fn the_library_returns_errors(cluster: &Cluster, peers: &[Arc<Peer>]) {

@@ -76,7 +76,7 @@ fn old_no_ops_are_reconciled_but_data_changes_stay_errant() {
         }
         cluster.host("db2").execute(&["FLUSH STATUS"; 260]).await;
         cluster.start_agents();
-        cluster.wait_for_topology("the set is adopted", LIMIT, |topology| topology["primary"] == "db1").await;
+        cluster.wait_for_topology("the replica set is adopted", LIMIT, |topology| topology["primary"] == "db1").await;
         // Only db2 acknowledges, and it skips its own GTIDs. That must not stall a client.
         let writer = Writer::start(&cluster, WriterOptions { rate: Some(100), ..WriterOptions::default() });
         reconciled(&cluster, "db2", "db1").await;

@@ -53,7 +53,7 @@ async fn systemctl(host: &Host, words: &str) -> bool {
 /// `mysql-ha-agent` at the host's server and configuration, and forward `systemctl` to this test.
 async fn as_printed(host: &Arc<Host>, lines: &str) {
     let (programs, asked) = (host.folder.join("programs"), host.folder.join("systemctl"));
-    std::fs::create_dir_all(&programs).expect("it can be made");
+    std::fs::create_dir_all(&programs).expect("the file can be created");
     let client = repository().join("target/servers/bin/mysql");
     let wait = "while [ -e $asked ]; do sleep 0.05; done";
     for (name, does) in [
@@ -63,8 +63,9 @@ async fn as_printed(host: &Arc<Host>, lines: &str) {
         ("systemctl", format!("asked='{}'; echo \"$*\" > $asked.new; mv $asked.new $asked; {wait}", asked.display())),
     ] {
         let file = programs.join(name);
-        std::fs::write(&file, format!("#!/bin/sh\n{does}\n")).expect("it can be written");
-        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o755)).expect("it can be made a program");
+        std::fs::write(&file, format!("#!/bin/sh\n{does}\n")).expect("the file is writable");
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o755))
+            .expect("the file can be made executable");
     }
     let packaging = repository().join("packaging").display().to_string();
     let lines = lines.replace("/usr/share/mysql-ha-agent", &packaging).replace("/etc/mysql-ha-agent/", "printed-");
@@ -80,8 +81,8 @@ async fn as_printed(host: &Arc<Host>, lines: &str) {
         let Ok(words) = std::fs::read_to_string(&asked) else { continue };
         let known = systemctl(host, words.trim()).await;
         // Release the shell before asserting, or it and the test would wait for each other.
-        std::fs::remove_file(&asked).expect("it was there");
-        assert!(known, "nobody here does `systemctl {}`", words.trim());
+        std::fs::remove_file(&asked).expect("the file exists");
+        assert!(known, "the test does not implement `systemctl {}`", words.trim());
     }
 }
 
@@ -114,7 +115,7 @@ fn running_replica_set_is_adopted_and_operated_as_documented() {
         let mysqld = vec!["--plugin-load=clone=mysql_clone.so".to_owned()];
         let options = ClusterOptions { mysqld, ..with_printed_accounts(lossless().standalone().default_timing()) };
         let cluster = Cluster::start(&stage, options).await;
-        let [db1, db2, db3] = &cluster.hosts[..] else { panic!("there are three") };
+        let [db1, db2, db3] = &cluster.hosts[..] else { panic!("expected three hosts") };
         db1.execute(&["DROP USER agent", "DROP ROLE mysql_ha_agent"]).await;
         let writer = Writer::start(&cluster, WriterOptions::default());
         as_printed(db1, &block_with(&["> accounts.sql"])).await;
@@ -126,7 +127,7 @@ fn running_replica_set_is_adopted_and_operated_as_documented() {
             as_printed(replica, on_replicas).await;
         }
         let starts = block_with(&["mysql-ha-agent check", "systemctl enable --now", "mysql-ha-agent status"]);
-        let (starts, looks) = starts.rsplit_once('\n').expect("its last line looks at what has come of it");
+        let (starts, looks) = starts.rsplit_once('\n').expect("the last line checks the result");
         let client =
             Writer::start(&cluster, WriterOptions { follow: Follow::Fixed("db1".into()), ..WriterOptions::default() });
         client.wait_for_acknowledged(50).await;
@@ -135,7 +136,7 @@ fn running_replica_set_is_adopted_and_operated_as_documented() {
         }
         at_rest(&cluster, "db1").await;
         let (_, failed, unknown) = client.stop().await.counts();
-        assert_eq!((failed, unknown), (0, 0), "the adoption refused writes");
+        assert_eq!((failed, unknown), (0, 0), "writes failed during adoption");
         as_printed(db3, looks).await;
         a_calm_day(&cluster).await;
         let written = db3_alone_is_left(&cluster, writer).await;
@@ -164,13 +165,13 @@ async fn client_needs_only_two_keys(cluster: &Cluster) {
     let db3 = cluster.host("db3");
     let file = db3.folder.join("two-keys.yaml");
     let text = format!("cluster: {}\nzookeeper: {{hosts: {:?}}}\n", cluster.options.name, cluster.ensemble());
-    std::fs::write(&file, text).expect("it can be written");
+    std::fs::write(&file, text).expect("the file is writable");
     let subcommands: [&[&str]; 6] =
         [&["status"], &["history"], &["promote", "--dry-run"], &["pause"], &["resume"], &["promote", "db3"]];
     for words in subcommands {
         let mut subcommand = Command::new(binary());
         let ended = timeout(LIMIT, subcommand.args(words).arg("--config").arg(&file).kill_on_drop(true).output()).await;
-        let output = ended.expect("the verb ends").expect("the program starts");
+        let output = ended.expect("the subcommand exits").expect("the program starts");
         assert!(output.status.success(), "{words:?}: {output:?}");
     }
     at_rest(cluster, "db3").await;
@@ -188,7 +189,7 @@ async fn db3_alone_is_left(cluster: &Cluster, writer: Writer) -> Written {
         "SELECT GTID_SUBTRACT('{all}', CONCAT(@@global.gtid_executed, ',', RECEIVED_TRANSACTION_SET)) \
          FROM performance_schema.replication_connection_status"
     );
-    wait_for("db3 has received all that db2 has", LIMIT, async || {
+    wait_for("db3 has received all transactions of db2", LIMIT, async || {
         match db3.try_query::<(String,)>(&lacks).await?.first() {
             Some((none,)) if none.is_empty() => Ok(()),
             other => Err(format!("{other:?}")),
@@ -208,16 +209,14 @@ async fn db3_is_promoted_all_the_same(cluster: &Cluster) {
     db3.stop(Kind::Agent).await;
     db3.execute(&["STOP REPLICA SQL_THREAD"]).await;
     let status: Vec<mysql_async::Row> = db3.query("SHOW REPLICA STATUS").await;
-    let value = |name: &str| status[0].get::<String, _>(name).expect("the column is there");
+    let value = |name: &str| status[0].get::<String, _>(name).expect("the column exists");
     let (file, position) = (value("Relay_Log_File"), value("Relay_Log_Pos"));
     execute_printed(db3, "RELAY_LOG_FILE", &[("Relay_Log_File", &file), ("Relay_Log_Pos", &position)]).await;
     db3.start(Kind::Agent);
     says(cluster, "db3", "no_quorum").await;
-    wait_for("the agents of the others are known to be gone", LIMIT, async || {
-        match cluster.tree.children("agents").await? {
-            agents if agents.len() == 1 => Ok(()),
-            agents => Err(format!("{:?}", agents.keys())),
-        }
+    wait_for("the other agents are unregistered", LIMIT, async || match cluster.tree.children("agents").await? {
+        agents if agents.len() == 1 => Ok(()),
+        agents => Err(format!("{:?}", agents.keys())),
     })
     .await;
     as_printed(db3, &block_with(&["--allow-data-loss"])).await;
@@ -242,7 +241,7 @@ fn bare_servers_are_bootstrapped_and_hosts_change_as_documented() {
         assert!(early.stderr.contains("bootstrap"), "{early:?}");
 
         let block = block_with(&["mysql-ha-agent bootstrap"]);
-        let (joins, looks) = block.rsplit_once('\n').expect("its last line looks at what has come of the others");
+        let (joins, looks) = block.rsplit_once('\n').expect("the last line checks the result");
         let probe = ReadOnlyProbe::start(&cluster);
         let mut writer = None;
         for line in joins.lines() {
@@ -258,7 +257,7 @@ fn bare_servers_are_bootstrapped_and_hosts_change_as_documented() {
         at_rest(&cluster, "db2").await;
         db4_leaves_and_is_back(&cluster).await;
         db3_is_gone_for_good(&cluster).await;
-        let written = writer.expect("there are lines").stop().await;
+        let written = writer.expect("the writer was started").stop().await;
         probe.stop().await.assert_one_writer();
         assert_nothing_lost(&cluster, &written).await;
     });
@@ -283,7 +282,7 @@ async fn copied_as_printed(host: &Arc<Host>, line: &str) {
 
 async fn db4_is_added(cluster: &Cluster) {
     let block = block_with(&["# On db4:"]);
-    let (on_primary, on_db4) = block.split_once("# On db4:").expect("it was found by that");
+    let (on_primary, on_db4) = block.split_once("# On db4:").expect("the block contains the marker");
     as_printed(cluster.host("db1"), on_primary).await;
     copied_as_printed(cluster.host("db4"), on_db4).await;
     at_rest(cluster, "db1").await;
@@ -293,7 +292,7 @@ async fn db4_is_added(cluster: &Cluster) {
 async fn db4_leaves_and_is_back(cluster: &Cluster) {
     let db4 = cluster.host("db4");
     as_printed(db4, &block_with(&["mysql-ha-agent leave"])).await;
-    cluster.wait_for_topology("db4 is no member", LIMIT, |it| it["members"]["db4"].is_null()).await;
+    cluster.wait_for_topology("db4 is no longer a member", LIMIT, |it| it["members"]["db4"].is_null()).await;
     db4.start(Kind::Guard);
     db4.start(Kind::Agent);
     at_rest(cluster, "db2").await;
@@ -308,7 +307,7 @@ async fn db3_is_gone_for_good(cluster: &Cluster) {
         let counts = durability["sync"].as_array().is_none_or(|sync| sync.iter().any(|name| name == "db3"));
         !counts && !durability["shut_out"]["db3"].is_null()
     };
-    cluster.wait_for_topology("db3 is shut out", LIMIT, is_evicted).await;
+    cluster.wait_for_topology("db3 is evicted", LIMIT, is_evicted).await;
     let block = block_with(&["mysql-ha-agent remove db3"]);
     let (on_primary, on_another) = block.split_once('\n').expect("two lines");
     as_printed(cluster.host("db2"), on_primary).await;
@@ -316,5 +315,5 @@ async fn db3_is_gone_for_good(cluster: &Cluster) {
         has_accounts(cluster.host(host), "'repl_db3'", 0).await;
     }
     as_printed(cluster.host("db1"), on_another).await;
-    cluster.wait_for_topology("db3 is no member", LIMIT, |it| it["members"]["db3"].is_null()).await;
+    cluster.wait_for_topology("db3 is no longer a member", LIMIT, |it| it["members"]["db3"].is_null()).await;
 }

@@ -54,13 +54,13 @@ fn bare_path(host: &Host) -> (String, String) {
 
 /// Asserts that db1's errant transactions are saved as a raw binlog when they cannot be decoded.
 async fn keeps_a_copy(cluster: &Cluster) {
-    let told = wait_for("a copy is told of", LIMIT, async || {
+    let told = wait_for("a saved copy is reported", LIMIT, async || {
         let told = agent(cluster, "db1").await?["server"]["divergence"].clone();
         if told["copy"].is_string() { Ok(told) } else { Err(told.to_string()) }
     })
     .await;
     assert!(told["fault"].as_str().is_some_and(|fault| fault.contains("run mysqlbinlog")), "{told}");
-    let copy = told["copy"].as_str().expect("a folder");
+    let copy = told["copy"].as_str().expect("a directory");
     let holding = ["grep", "--text", "--recursive", "--files-with-matches", "CREATE DATABASE of_its_own", copy];
     let files = cluster.host("db1").run(&holding);
     assert!(files.lines().count() == 1 && files.contains("/binlog."), "{files}");
@@ -91,7 +91,7 @@ async fn is_as_the_primary(cluster: &Cluster, primary: &str) {
         .host("db1")
         .value("SELECT COUNT(*) FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = 'of_its_own'")
         .await;
-    assert_eq!(own, 0, "what it had of its own is there still");
+    assert_eq!(own, 0, "the errant transactions remain");
 }
 
 /// Invalid `rejoin` requests are refused. The old primary is then cloned from a replica and acknowledges again.
@@ -116,11 +116,11 @@ fn a_diverged_old_primary_is_rebuilt_manually() {
         assert!(strange.stderr.contains("db9 is not another member"), "{strange:?}");
 
         let extra = beyond(cluster, "db1", &primary).await;
-        let replica = ["db2", "db3"].into_iter().find(|name| *name != primary).expect("one of two");
+        let replica = ["db2", "db3"].into_iter().find(|name| *name != primary).expect("one of the two hosts matches");
         let kept = KeptRunning::start(cluster.host("db1"));
         let done = cluster.subcommand("db1", &["rejoin", "--clone"]).await.expect_code(0);
         eprintln!("{}{}", done.stderr, done.stdout);
-        assert!(done.stderr.contains(&format!("cloning from {replica}")), "not from the replica: {done:?}");
+        assert!(done.stderr.contains(&format!("cloning from {replica}")), "not cloned from the replica: {done:?}");
         drop(kept);
         is_as_the_primary(cluster, &primary).await;
         cluster.subcommand("db1", &["promote", "db1"]).await.expect_code(0);
@@ -129,10 +129,11 @@ fn a_diverged_old_primary_is_rebuilt_manually() {
         // An absent server may still hold the discarded GTIDs, and would skip new transactions that reused them.
         let db1 = cluster.host("db1");
         let again: String = db1.value(&format!("SELECT GTID_SUBTRACT('{extra}', @@global.gtid_executed)")).await;
-        assert_eq!(again, extra, "numbers of what was thrown away are given again");
+        assert_eq!(again, extra, "the GTIDs of discarded transactions were reused");
         let uuid: String = db1.value("SELECT @@global.server_uuid").await;
-        let marker = std::fs::read_to_string(db1.config().with_file_name("state/member.json")).expect("it is marked");
-        assert!(marker.contains(&uuid), "its guard would leave it alone: {marker}");
+        let marker =
+            std::fs::read_to_string(db1.config().with_file_name("state/member.json")).expect("the member file exists");
+        assert!(marker.contains(&uuid), "the guard would ignore this server: {marker}");
         scene.end().await;
     });
 }
@@ -147,7 +148,7 @@ fn a_diverged_old_primary_is_rebuilt_by_policy() {
         let primary = db1_is_apart(&scene).await;
         let kept = KeptRunning::start(cluster.host("db1"));
         is_as_the_primary(cluster, &primary).await;
-        assert_ne!(last_clone(cluster.host("db1")).await, "", "it was not copied");
+        assert_ne!(last_clone(cluster.host("db1")).await, "", "the server was not cloned");
         drop(kept);
         scene.end().await;
     });
@@ -167,7 +168,7 @@ fn broken_clone_is_retried() {
         let subcommand = cluster.subcommand("db3", &["rejoin", "--clone"]);
         let faults = async {
             let copies = async |from: &str| {
-                wait_for(&format!("db3 copies from {from}"), LIMIT, async || {
+                wait_for(&format!("db3 clones from {from}"), LIMIT, async || {
                     let agent = agent(cluster, "db3").await?;
                     let detail = agent["detail"].as_str().unwrap_or_default();
                     let copies = detail.contains(&format!("cloning from {from} ("));
@@ -176,23 +177,27 @@ fn broken_clone_is_retried() {
                 .await;
             };
             // The clone takes only two seconds, so pause the donor as soon as it starts.
-            let mut looks = db3.connect(false).await.expect("it lets us in");
+            let mut looks = db3.connect(false).await.expect("the server accepts a login");
             let begun = "SELECT COUNT(*) FROM performance_schema.clone_status WHERE STATE = 'In Progress'";
-            wait_for("the copy has begun", LIMIT, async || match looks.query_first::<u64, _>(begun).await {
+            wait_for("the clone has started", LIMIT, async || match looks.query_first::<u64, _>(begun).await {
                 Ok(Some(1)) => Ok(()),
                 other => Err(format!("{other:?}")),
             })
             .await;
             db2.pause(Kind::Mysqld);
             copies("db2").await;
-            let topology = cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("it is there");
-            assert_eq!(topology["durability"]["sync"], serde_json::json!(["db2"]), "counted on while its data goes");
+            let topology = cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("the entry exists");
+            assert_eq!(
+                topology["durability"]["sync"],
+                serde_json::json!(["db2"]),
+                "db3 is in the sync set while its data is replaced"
+            );
             // The clone continues without an agent. The next one learns of it from the state file.
             db3.kill(Kind::Agent);
             db3.start(Kind::Agent);
             copies("db2").await;
             let broke = async |attempt: u8| {
-                wait_for("it is said that the copy broke", LIMIT, async || {
+                wait_for("the agent reports the failed clone", LIMIT, async || {
                     let agent = agent(cluster, "db3").await?;
                     let detail = agent["detail"].as_str().unwrap_or_default();
                     let said = detail.contains(&format!("failed (attempt {attempt} of 5"));
@@ -202,7 +207,7 @@ fn broken_clone_is_retried() {
             };
             db2.kill(Kind::Mysqld);
             broke(1).await;
-            wait_for("it is tried again, from db1", LIMIT, async || {
+            wait_for("the clone is retried from db1", LIMIT, async || {
                 let source = "SELECT IFNULL(SOURCE, '') FROM performance_schema.clone_status";
                 let all: Vec<(String,)> = db3.try_query(source).await?;
                 let address = cluster.host("db1").address.to_string();
@@ -237,7 +242,7 @@ fn manual_waits_for_rejoin() {
         let done = cluster.subcommand("db3", &["rejoin"]).await.expect_code(0);
         assert!(done.stdout.contains("replicating from db1"), "{done:?}");
         at_rest(cluster, "db1").await;
-        assert_eq!(last_clone(db3).await, "", "it was copied");
+        assert_eq!(last_clone(db3).await, "", "the server was cloned");
         // After a switchover, the old primary needs no `rejoin`.
         cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;

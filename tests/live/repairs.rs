@@ -23,7 +23,7 @@ async fn repaired(cluster: &Cluster, host: &str, source: &str, part: &str) {
     let threads = "SELECT CONCAT((SELECT SERVICE_STATE FROM performance_schema.replication_connection_status WHERE CHANNEL_NAME=''), \
          (SELECT SERVICE_STATE FROM performance_schema.replication_applier_status WHERE CHANNEL_NAME=''), \
          (SELECT HOST FROM performance_schema.replication_connection_configuration WHERE CHANNEL_NAME=''))";
-    wait_for(&format!("{host} is mended: {part}"), MENDED, async || {
+    wait_for(&format!("{host} is repaired: {part}"), MENDED, async || {
         let found = cluster.host(host).try_query::<(String,)>(threads).await?;
         let told = repairs(cluster, host).await;
         let runs = found.first().is_some_and(|(found,)| *found == format!("ONON{source}"));
@@ -78,7 +78,7 @@ fn manually_read_only_primary_stays_so_and_another_can_be_promoted() {
         let cluster = &scene.cluster;
         cluster.host("db1").execute(&["SET GLOBAL super_read_only=ON"]).await;
         let named = |topology: &Value| topology["primary"].is_null() && topology["reason"] == "read_only_by_hand";
-        cluster.wait_for_topology("nobody is named", LIMIT, named).await;
+        cluster.wait_for_topology("the topology has no primary", LIMIT, named).await;
         // This text comes from the agent's record, which is written separately from `topology`.
         status_says(cluster, "db3", &["primary was manually set read-only"]).await;
         assert_eq!(cluster.host("db1").value::<u64>("SELECT @@global.super_read_only").await, 1);

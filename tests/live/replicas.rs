@@ -33,8 +33,8 @@ fn a_replica_that_stopped_long_ago_is_not_promoted() {
         says(cluster, "db3", "no_quorum").await;
         let status = cluster.subcommand("db3", &["status", "--json"]).await;
         assert!(status.code == 1 && status.stdout.contains("waiting for votes"), "{}", status.stdout);
-        assert!(!cluster.host("db3").is_writable().await.expect("db3 answers"), "it takes writes");
-        assert_eq!(epoch(cluster).await, before, "it was promoted");
+        assert!(!cluster.host("db3").is_writable().await.expect("db3 answers"), "the server is writable");
+        assert_eq!(epoch(cluster).await, before, "the replica was promoted");
         cluster.start_mysqld("db2").await;
         let primary = scene.failed_over_from("db1").await;
         assert_eq!(epoch(cluster).await, before + 1);
@@ -78,7 +78,7 @@ fn the_new_primary_is_killed_at_once() {
         let cluster = &scene.cluster;
         cluster.host("db1").kill(Kind::Mysqld);
         let topology = cluster
-            .wait_for_topology("another server takes writes", LIMIT, |topology| {
+            .wait_for_topology("another server is writable", LIMIT, |topology| {
                 topology["primary"].is_string() && topology["primary"] != "db1"
             })
             .await;
@@ -89,7 +89,7 @@ fn the_new_primary_is_killed_at_once() {
         }
         let epoch = topology["epoch"].as_u64();
         let topology = cluster
-            .wait_for_topology("a server takes writes again", LIMIT, |topology| {
+            .wait_for_topology("a server is writable again", LIMIT, |topology| {
                 topology["primary"].is_string() && topology["epoch"].as_u64() > epoch
             })
             .await;
@@ -132,7 +132,7 @@ async fn db2_lacks_a_row(stage: &Sandbox) -> TestBed {
     let cluster = Cluster::start(stage, db3_degrades_soon().set("db2", "failover.priority", 200)).await;
     let made = ["CREATE TABLE app.missing (id INT PRIMARY KEY, n INT)", "INSERT INTO app.missing VALUES (1, 1)"];
     cluster.host("db1").execute(&made).await;
-    wait_for("db2 has it", LIMIT, async || {
+    wait_for("db2 has the row", LIMIT, async || {
         let rows = cluster.host("db2").try_query::<(u64,)>("SELECT id FROM app.missing").await?;
         if rows.len() == 1 { Ok(()) } else { Err(format!("{} rows", rows.len())) }
     })
@@ -149,8 +149,8 @@ async fn without_replicating(cluster: &Cluster, host: &str, statement: &str) {
 
 /// Waits until the agent of `host` names the table of the missing row.
 async fn names_the_table(cluster: &Cluster, host: &str) {
-    wait_for(&format!("{host} names the table"), LIMIT, async || {
-        let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("it has no agent")?;
+    wait_for(&format!("{host} reports the table"), LIMIT, async || {
+        let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("the agent is not registered")?;
         let named = agent["detail"].as_str().is_some_and(|detail| detail.contains("app.missing"));
         if named { Ok(()) } else { Err(agent["detail"].to_string()) }
     })
@@ -184,10 +184,10 @@ fn a_replica_whose_applier_is_broken_is_not_promoted() {
 /// Waits until `replica` has executed all that `primary` has.
 async fn has_all_of(cluster: &Cluster, replica: &str, primary: &str) {
     let all: String = cluster.host(primary).value("SELECT @@global.gtid_executed").await;
-    wait_for(&format!("{replica} has all of {primary}"), LIMIT, async || {
+    wait_for(&format!("{replica} has all transactions of {primary}"), LIMIT, async || {
         let missing = format!("SELECT GTID_SUBTRACT('{all}', @@global.gtid_executed)");
         let missing = cluster.host(replica).try_query::<(String,)>(&missing).await?;
-        if missing.iter().all(|(set,)| set.is_empty()) { Ok(()) } else { Err(format!("it lacks {missing:?}")) }
+        if missing.iter().all(|(set,)| set.is_empty()) { Ok(()) } else { Err(format!("missing {missing:?}")) }
     })
     .await;
 }
@@ -218,7 +218,7 @@ fn waits_for_a_broken_applier_with_the_only_copy() {
         names_the_table(cluster, "db3").await;
         let status = cluster.subcommand("db3", &["status"]).await;
         assert!(status.code == 1 && status.stdout.contains("app.missing"), "{}", status.stdout);
-        assert_eq!(epoch(cluster).await, before, "somebody was promoted without it");
+        assert_eq!(epoch(cluster).await, before, "a replica was promoted without the transaction");
         // The agent would fence the server while `super_read_only` is off.
         cluster.host("db2").pause(Kind::Agent);
         without_replicating(cluster, "db2", "INSERT INTO app.missing VALUES (1, 1)").await;
@@ -275,9 +275,9 @@ fn stuck_failover_is_undone_and_the_next_candidate_continues() {
         says(cluster, "db2", "no_quorum").await;
         cluster.host("db3").resume(Kind::Agent);
         // Watch the epoch, because db3's vote is deleted as soon as it has been counted.
-        cluster.wait_for_topology("db2 has claimed with its vote", LIMIT, |topology| topology["epoch"] == 2).await;
+        cluster.wait_for_topology("db2 has claimed the lease", LIMIT, |topology| topology["epoch"] == 2).await;
         cluster.host("db3").pause(Kind::Agent);
-        cluster.wait_for_topology("db2 gives the role up", LIMIT, |topology| topology["reason"] == "cannot_open").await;
+        cluster.wait_for_topology("db2 steps down", LIMIT, |topology| topology["reason"] == "cannot_open").await;
         let status = cluster.subcommand("db3", &["status", "--json"]).await;
         assert!(status.code == 1 && status.stdout.contains("no server is writable (cannot_open)"), "{status:?}");
         // Grant first: db2 needs the privilege to enable semi-sync and acknowledge db3's first commit.
@@ -298,7 +298,7 @@ async fn purge_binary_logs(cluster: &Cluster, host: &str) {
         host.execute(&["PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY"]).await;
         match host.try_query::<mysql_async::Row>("SHOW BINARY LOGS").await?.len() {
             1 => Ok(()),
-            count => Err(format!("{count} are there")),
+            count => Err(format!("{count} remain")),
         }
     })
     .await;
@@ -323,7 +323,7 @@ fn interrupted_clone_does_not_mislead_the_election() {
         }
         db2.start(Kind::Agent);
         // The agent may first report a stopped applier while the threads are starting.
-        let agent = wait_for("db2 says that it has to be rebuilt", LIMIT, async || {
+        let agent = wait_for("db2 reports that it must be rebuilt", LIMIT, async || {
             let agent = cluster.tree.get("agents/db2").await?.ok_or("db2 has no agent")?;
             let told =
                 agent["reason"] == "replication_broken" && agent["detail"].to_string().contains("purged binlogs");
@@ -331,14 +331,14 @@ fn interrupted_clone_does_not_mislead_the_election() {
         })
         .await;
         let incarnation = agent["server"]["incarnation"].as_str().unwrap_or_default();
-        assert!(incarnation.ends_with("+1"), "its data was replaced, and it passes for the same life: {incarnation}");
+        assert!(incarnation.ends_with("+1"), "the data was replaced, but the incarnation is unchanged: {incarnation}");
         cluster
             .wait_for_topology("db2 has left the sync set", LIMIT, |t| t["durability"]["sync"] == json!(["db3"]))
             .await;
         // Make db2 vote first.
         cluster.host("db3").pause(Kind::Agent);
         cluster.host("db1").kill(Kind::Mysqld);
-        wait_for("db2 leads the race", LIMIT, async || {
+        wait_for("db2 leads the election", LIMIT, async || {
             let agent = cluster.tree.get("agents/db2").await?.ok_or("db2 has no agent")?;
             if agent["reason"] == "no_quorum" { Ok(()) } else { Err(agent.to_string()) }
         })
@@ -349,9 +349,9 @@ fn interrupted_clone_does_not_mislead_the_election() {
         // db1 is not rewound, because db2 may have received its commits in flight.
         cluster.takes_back("db1", "db3", LIMIT).await;
         assert!(db2.stop(Kind::Agent).await.success());
-        cluster.rebuild("db2", "db3").await.expect("it is copied");
-        wait_for("mysqld of db2 has ended after the copy", LIMIT, async || {
-            if db2.is_running(Kind::Mysqld) { Err("it runs".to_owned()) } else { Ok(()) }
+        cluster.rebuild("db2", "db3").await.expect("the clone succeeds");
+        wait_for("mysqld of db2 exits after the clone", LIMIT, async || {
+            if db2.is_running(Kind::Mysqld) { Err("the process is running".to_owned()) } else { Ok(()) }
         })
         .await;
         cluster.start_mysqld("db2").await;
@@ -381,7 +381,7 @@ fn replica_with_errant_transactions_leaves_the_sync_set() {
         cluster.host("db2").execute(&written).await;
         cluster.host("db2").resume(Kind::Agent);
         says(cluster, "db2", "diverged").await;
-        wait_for("what db2 holds is named, and that no copy is kept", LIMIT, async || {
+        wait_for("db2 reports its errant transactions, and that no copy was saved", LIMIT, async || {
             let agent = cluster.tree.get("agents/db2").await?.ok_or("db2 has no agent")?;
             let told = agent["detail"].as_str().is_some_and(|detail| {
                 ["1 errant transaction", "no copy was saved", "No space left"].iter().all(|part| detail.contains(part))
@@ -394,20 +394,20 @@ fn replica_with_errant_transactions_leaves_the_sync_set() {
             .await;
         let check = cluster.subcommand("db2", &["--json", "check"]).await.json();
         let all = check["findings"].as_array().expect("a list");
-        let told = all.iter().find(|finding| finding["rule"] == "own-transactions").expect("the rule is there");
+        let told = all.iter().find(|finding| finding["rule"] == "own-transactions").expect("the rule has a finding");
         assert_eq!(told["verdict"], "warn", "{told}");
         // A restarted agent must detect the errant transaction although replication is running.
         let agent = async || cluster.tree.get("agents/db2").await?.ok_or_else(|| "db2 has no agent".to_owned());
-        let killed = agent().await.expect("it is there")["instance"].clone();
+        let killed = agent().await.expect("the entry exists")["instance"].clone();
         cluster.host("db2").kill(Kind::Agent);
         cluster.host("db2").start(Kind::Agent);
-        wait_for("the next agent of db2 names them, too", LIMIT, async || {
+        wait_for("the restarted agent of db2 also reports them", LIMIT, async || {
             let agent = agent().await?;
             if agent["instance"] != killed && agent["reason"] == "diverged" { Ok(()) } else { Err(agent.to_string()) }
         })
         .await;
-        let topology = cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("it is there");
-        assert_eq!(topology["durability"]["sync"], json!(["db3"]), "its vote would be waited for");
+        let topology = cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("the entry exists");
+        assert_eq!(topology["durability"]["sync"], json!(["db3"]), "an election would wait for the vote of db2");
         cluster.host("db1").kill(Kind::Mysqld);
         assert_eq!(scene.failed_over_from("db1").await, "db3");
         scene.end().await;
@@ -426,11 +426,11 @@ fn errant_transactions_from_before_adoption_are_reported() {
         cluster.start_agents();
         says(&cluster, "db2", "diverged").await;
         cluster
-            .wait_for_topology("commits wait for db3 alone", LIMIT, |t| {
+            .wait_for_topology("commits wait only for db3", LIMIT, |t| {
                 t["durability"]["sync"] == json!(["db3"]) && t["durability"]["degraded"] == false
             })
             .await;
-        let agent = cluster.tree.get("agents/db2").await.expect("ZooKeeper answers").expect("it is there");
+        let agent = cluster.tree.get("agents/db2").await.expect("ZooKeeper answers").expect("the entry exists");
         let number = agent["server"]["errant"].as_str().expect("a set");
         both_tell(&cluster, "db2", number).await;
         execute_printed(cluster.host("db1"), "GTID_NEXT", &[("UUID:NUMBER", number)]).await;

@@ -20,7 +20,7 @@ fn agent_killed_and_back_in_time() {
         scene.cluster.host("db1").start(Kind::Agent);
         wait_for("the new process holds master", LIMIT, async || {
             let new = instance(&scene.cluster).await;
-            if !new.is_empty() && new != old { Ok(()) } else { Err(format!("master is of {new}")) }
+            if !new.is_empty() && new != old { Ok(()) } else { Err(format!("master belongs to {new}")) }
         })
         .await;
         at_rest(&scene.cluster, "db1").await;
@@ -47,7 +47,7 @@ fn agent_stopped_and_started_in_time() {
         wait_for("the oldest incidents are removed", LIMIT, async || {
             let there = scene.cluster.tree.children("incidents").await?.len();
             // Allow for incidents written after the pruning.
-            if there < MAX_INCIDENTS + 30 { Ok(()) } else { Err(format!("{there} are there")) }
+            if there < MAX_INCIDENTS + 30 { Ok(()) } else { Err(format!("{there} remain")) }
         })
         .await;
         assert_eq!(epoch(&scene.cluster).await, before, "a role changed");
@@ -60,7 +60,7 @@ fn agent_stopped_and_started_in_time() {
 async fn many_incidents(cluster: &Cluster) {
     let path = format!("{}/incidents/incident-", cluster.options.node());
     let options = CreateMode::PersistentSequential.with_acls(Acls::anyone_all());
-    wait_for("they are written", LIMIT, async || {
+    wait_for("the incidents are written", LIMIT, async || {
         let client = cluster.tree.client().await?;
         // Pipeline the requests.
         let calls: Vec<_> = (0..MAX_INCIDENTS + 30).map(|_| client.create(&path, b"{}", &options)).collect();
@@ -85,9 +85,9 @@ fn agents_restarted_one_by_one_while_a_replica_is_down() {
             let old = instance_of(&scene.cluster, &format!("agents/{host}")).await;
             scene.cluster.host(host).stop(Kind::Agent).await;
             scene.cluster.host(host).start(Kind::Agent);
-            wait_for("the new process has its name", LIMIT, async || {
+            wait_for("the new process is registered", LIMIT, async || {
                 let new = instance_of(&scene.cluster, &format!("agents/{host}")).await;
-                if !new.is_empty() && new != old { Ok(()) } else { Err(format!("it is {new}")) }
+                if !new.is_empty() && new != old { Ok(()) } else { Err(format!("the instance is {new}")) }
             })
             .await;
         }
@@ -183,8 +183,8 @@ fn agent_with_a_refused_login_fences_at_lease_expiry() {
         db1.start(Kind::Agent);
         renewed(&scene.cluster, 3).await;
         scene.cluster.cut_host("db1");
-        wait_for("db1 takes no writes", LIMIT, async || match db1.is_writable().await {
-            Ok(true) => Err("it does".to_owned()),
+        wait_for("db1 is read-only", LIMIT, async || match db1.is_writable().await {
+            Ok(true) => Err("still true".to_owned()),
             Ok(false) => Ok(()),
             Err(_) if !db1.is_running(Kind::Mysqld) => Ok(()),
             Err(failure) => Err(failure.to_string()),
@@ -221,10 +221,10 @@ fn a_primary_that_is_stopped_hands_over_first() {
         db1.configure("heartbeat.interval", "3s");
         let said = scene.cluster.subcommand("db1", &["prestop"]).await.expect_code(0).stdout;
         let topology =
-            scene.cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("there is a topology");
-        let primary = topology["primary"].as_str().expect("there is a primary").to_owned();
+            scene.cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("the topology exists");
+        let primary = topology["primary"].as_str().expect("the topology has a primary").to_owned();
         assert!(primary != "db1" && said.starts_with(&format!("{primary} is the primary now\n")), "{said}: {topology}");
-        assert!(db1.stop(Kind::Mysqld).await.success(), "it was killed");
+        assert!(db1.stop(Kind::Mysqld).await.success(), "mysqld was killed");
         scene.returns("db1", &primary).await;
         let history = scene.cluster.subcommand("db1", &["history", "--json"]).await.expect_code(0).stdout;
         assert!(history.contains("prestop by") && !history.contains("mysql_down"), "{history}");
@@ -245,18 +245,18 @@ fn busy_primary_shuts_down_cleanly() {
         // Simulate the second fencing step. The agent holds the lease but must not enable writes again, or the shutdown
         // could return OK for unacknowledged commits.
         db1.execute(&["SET GLOBAL offline_mode=ON"]).await;
-        wait_for("the agent leaves it closed", LIMIT, async || match db1.log_tail(Kind::Agent, usize::MAX) {
+        wait_for("the agent keeps the server read-only", LIMIT, async || match db1.log_tail(Kind::Agent, usize::MAX) {
             log if log.contains("mysqld is being stopped") => Ok(()),
             log => Err(log.lines().last().unwrap_or_default().to_owned()),
         })
         .await;
-        assert!(!db1.is_writable().await.expect("db1 answers"), "it was opened again");
+        assert!(!db1.is_writable().await.expect("db1 answers"), "writes were enabled again");
         // Ignore the exit status. mysqld closes its socket first, and an agent that cannot verify read-only may kill
         // it.
         db1.stop(Kind::Mysqld).await;
         let primary = scene.failed_over_from("db1").await;
         scene.returns("db1", &primary).await;
-        assert!(!db1.value::<bool>("SELECT @@global.offline_mode").await, "its clients are still kept out");
+        assert!(!db1.value::<bool>("SELECT @@global.offline_mode").await, "offline_mode is still on");
         scene.end().await;
     });
 }

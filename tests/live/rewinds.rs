@@ -30,7 +30,7 @@ fn last_seen(host: &Host) -> Result<serde_json::Value, String> {
 pub(super) async fn commits_wait(scene: &TestBed, primary: &str) {
     let cluster = &scene.cluster;
     let host = cluster.host(primary);
-    wait_for("its agent has noted that it writes in lossless", LIMIT, async || {
+    wait_for("the agent has recorded lossless writes", LIMIT, async || {
         let note = last_seen(host)?;
         let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
         let wrote = &note["wrote"];
@@ -42,7 +42,7 @@ pub(super) async fn commits_wait(scene: &TestBed, primary: &str) {
         cluster.cut_mysql(primary, &other.name, &Direction::BOTH);
     }
     for id in 0..3 {
-        let mut session = host.connect(false).await.expect("it lets us in");
+        let mut session = host.connect(false).await.expect("the server accepts a login");
         tokio::spawn(async move { session.query_drop(format!("INSERT INTO app.t (id) VALUES ({})", OWN + id)).await });
     }
     let waiting = "SELECT COUNT(*) FROM performance_schema.processlist WHERE STATE LIKE 'Waiting for semi-sync ACK%'";
@@ -63,7 +63,7 @@ pub(super) async fn beyond(cluster: &Cluster, host: &str, primary: &str) -> Stri
 /// Waits until `primary` has all GTIDs of `host`. A replica can apply a commit while the primary still awaits its
 /// acknowledgement.
 pub(super) async fn nothing_beyond(cluster: &Cluster, host: &str, primary: &str) {
-    wait_for(&format!("{host} has nothing beyond {primary}"), LIMIT, async || {
+    wait_for(&format!("{host} has no transactions that {primary} lacks"), LIMIT, async || {
         let more = beyond(cluster, host, primary).await;
         if more.is_empty() { Ok(()) } else { Err(more) }
     })
@@ -72,7 +72,7 @@ pub(super) async fn nothing_beyond(cluster: &Cluster, host: &str, primary: &str)
 
 /// Waits for the `rewound` incident of `host`. `prestart` waits only 0.3 s for that write, so it can appear later.
 async fn taken_back(cluster: &Cluster, host: &str) {
-    wait_for(&format!("it is told that commits of {host} were in flight and taken back"), LIMIT, async || {
+    wait_for(&format!("an incident reports the rewound commits of {host}"), LIMIT, async || {
         let incidents = cluster.tree.children("incidents").await?;
         let rewound = |incident: &serde_json::Value| incident["kind"] == "rewound" && incident["subject"] == *host;
         if incidents.values().any(rewound) { Ok(()) } else { Err(format!("{incidents:?}")) }
@@ -115,7 +115,7 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
         let rows = format!("SELECT COUNT(*) FROM app.t WHERE id >= {OWN}");
         assert_eq!(cluster.host("db1").value::<u64>(&rows).await, 0);
         // `prestart` leaves a replica unchanged. It relies on the state file, which the agent writes in the background.
-        wait_for("its agent has noted that it takes no writes", LIMIT, async || {
+        wait_for("the agent has recorded that the server is read-only", LIMIT, async || {
             let note = last_seen(cluster.host("db1"))?;
             if note["wrote"].is_null() { Ok(()) } else { Err(note.to_string()) }
         })
@@ -129,9 +129,9 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
         let next = dies_with_commits_in_flight(&scene, &primary).await;
         cluster.start_mysqld(&primary).await;
         assert_ne!(beyond(cluster, &primary, &next).await, "");
-        wait_for("it stays out and is named", LIMIT, async || {
+        wait_for("the old primary stays out and is reported", LIMIT, async || {
             let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
-            let agent = cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("it has no agent")?;
+            let agent = cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("the agent is not registered")?;
             match topology["members"][&primary]["state"] == "NA" && agent["reason"] == "diverged" {
                 true => Ok(()),
                 false => Err(format!("{topology}; {agent}")),
@@ -140,14 +140,14 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
         .await;
         let extra = beyond(cluster, &primary, &next).await;
         // Logging is asynchronous.
-        wait_for(&format!("status and the log of its agent name {extra}"), LIMIT, async || {
+        wait_for(&format!("status and the agent's log report {extra}"), LIMIT, async || {
             let status = cluster.subcommand(&next, &["status"]).await.stdout;
             let log = cluster.host(&primary).log_tail(Kind::Agent, usize::MAX);
             if status.contains(&extra) && log.contains(&extra) { Ok(()) } else { Err(format!("{status}\n{log}")) }
         })
         .await;
-        wait_for("what it holds is told to be unacknowledged, with a copy", LIMIT, async || {
-            let agent = cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("it has no agent")?;
+        wait_for("the errant transactions are reported as unacknowledged and saved", LIMIT, async || {
+            let agent = cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("the agent is not registered")?;
             let (errant, told) = (&agent["server"]["errant"], &agent["server"]["divergence"]);
             let incidents = cluster.tree.children("incidents").await?;
             let written = incidents.values().any(|incident| {
@@ -177,7 +177,7 @@ fn two_old_primaries_return_at_once() {
         // The sync set may so far contain only one of the two remaining replicas.
         let whole =
             |topology: &serde_json::Value| topology["durability"]["sync"].as_array().is_some_and(|s| s.len() == 2);
-        cluster.wait_for_topology("the others acknowledge", LIMIT, whole).await;
+        cluster.wait_for_topology("the other replicas acknowledge", LIMIT, whole).await;
         let third = dies_with_commits_in_flight(&scene, &second).await;
         tokio::join!(cluster.comes_back("db1", &third, LIMIT), cluster.comes_back(&second, &third, LIMIT));
         at_rest(cluster, &third).await;
@@ -234,7 +234,7 @@ fn interrupted_clean_shutdown_rewinds_nothing() {
         }
         // Halt the shutdown after the socket has closed.
         db1.pause(Kind::Mysqld);
-        wait_for("its agent has noted that it ends", LIMIT, async || {
+        wait_for("the agent has recorded the shutdown", LIMIT, async || {
             let note = last_seen(db1)?;
             if note["ending"] == true { Ok(()) } else { Err(note.to_string()) }
         })
@@ -271,9 +271,10 @@ fn repeatedly_killed_busy_primary_rejoins_automatically() {
                 Instant::now()
             };
             let (next, up) = tokio::join!(scene.failed_over_from(&primary), restarted);
-            wait_for(&format!("{primary} follows {next}"), LIMIT, async || {
+            wait_for(&format!("{primary} replicates from {next}"), LIMIT, async || {
                 let topology = scene.cluster.tree.get("topology").await?.ok_or("there is no topology")?;
-                let agent = scene.cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("it has no agent")?;
+                let agent =
+                    scene.cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("the agent is not registered")?;
                 let receives = agent["server"]["source"]["io_running"] == true && agent["reason"] == "following";
                 let named = topology["primary"] == *next && topology["members"][&primary]["state"] == "READ";
                 if named && receives { Ok(()) } else { Err(format!("{topology}; {agent}")) }
@@ -284,11 +285,7 @@ fn repeatedly_killed_busy_primary_rejoins_automatically() {
             primary = next;
         }
         back.sort();
-        eprintln!(
-            "a replica again after it was up: median {:?}, {:?} at the most",
-            back[back.len() / 2],
-            back[back.len() - 1]
-        );
+        eprintln!("time from start to replica: median {:?}, maximum {:?}", back[back.len() / 2], back[back.len() - 1]);
         let written = writer.stop().await;
         eprintln!("{:?} written (acknowledged, failed, unknown)", written.counts());
         scene.remember(written);

@@ -36,7 +36,7 @@ async fn checked(cluster: &Cluster, host: &str) -> Value {
 
 /// Returns the `check` report once it includes the `zookeeper-rights` rule.
 async fn checked_with_rights(cluster: &Cluster, host: &str) -> Value {
-    wait_for("check has asked for the rights in ZooKeeper", LIMIT, async || {
+    wait_for("check has verified the ZooKeeper permissions", LIMIT, async || {
         let report = checked(cluster, host).await;
         let asked = report.to_string().contains("\"zookeeper-rights\"");
         if asked { Ok(report) } else { Err(report.to_string()) }
@@ -54,12 +54,12 @@ fn verdict<'a>(report: &'a Value, rule: &str) -> &'a Value {
 async fn assert_all_is_encrypted(cluster: &Cluster) {
     for host in &cluster.hosts {
         let plain = "SELECT COUNT(*) FROM performance_schema.threads WHERE CONNECTION_TYPE = 'TCP/IP'";
-        assert_eq!(host.value::<u64>(plain).await, 0, "somebody is connected to {} without TLS", host.name);
+        assert_eq!(host.value::<u64>(plain).await, 0, "a client is connected to {} without TLS", host.name);
     }
     for host in ["db2", "db3"] {
         let checks = "SELECT COUNT(*) FROM performance_schema.replication_connection_configuration \
                       WHERE SSL_ALLOWED = 'YES' AND SSL_VERIFY_SERVER_CERTIFICATE = 'YES' AND SSL_CA_FILE LIKE '%/tls/ca.pem'";
-        assert_eq!(cluster.host(host).value::<u64>(checks).await, 1, "{host} does not check its source");
+        assert_eq!(cluster.host(host).value::<u64>(checks).await, 1, "{host} does not verify its source's certificate");
     }
 }
 
@@ -109,7 +109,7 @@ fn in_three_forms(stage: &Sandbox) -> ClusterOptions {
     let mut options = secure().standalone().set("*", "log.level", "trace");
     for (key, secret) in keys.iter().zip(SECRETS) {
         let file = support::certificates::write(stage.folder(), key, secret);
-        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).expect("its mode can be set");
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).expect("the file mode can be set");
         let variable = format!("TEST_{}", key.replace('.', "_"));
         options.environment.push((variable.clone(), secret.to_owned()));
         options = options
@@ -167,7 +167,7 @@ fn secrets_are_never_exposed() {
         let cluster = &scene.cluster;
         cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         there_and_back(&scene).await;
-        nothing_secret("the process list during a copy", &rebuilt(cluster, "db3").await);
+        nothing_secret("the process list during a clone", &rebuilt(cluster, "db3").await);
         assert_all_is_encrypted(cluster).await;
         let processes = command_lines();
         assert!(processes.lines().count() >= 6, "agents and guards: {processes}");
@@ -195,14 +195,14 @@ fn secrets_are_never_exposed() {
             }
             let statements = "SELECT SQL_TEXT FROM performance_schema.events_statements_history_long";
             let statements: Vec<(Option<String>,)> = host.query(statements).await;
-            assert!(statements.len() > 1, "performance_schema keeps no statements on {name}");
+            assert!(statements.len() > 1, "performance_schema has no statement history on {name}");
             statements.iter().flat_map(|(text,)| text).for_each(|text| nothing_secret("performance_schema", text));
             let sessions: Vec<(Option<String>,)> = host.query("SELECT INFO FROM performance_schema.processlist").await;
             sessions.iter().flat_map(|(text,)| text).for_each(|text| nothing_secret("the process list", text));
             let general = host.run(&["cat", &host.data_directory().join("general.log").display().to_string()]);
-            assert!(general.contains("CHANGE REPLICATION SOURCE"), "nothing was pointed anywhere on {name}");
-            assert!(name != "db3" || general.contains("CLONE INSTANCE FROM"), "nothing was copied to {name}");
-            nothing_secret("mysqld's log of statements", &general);
+            assert!(general.contains("CHANGE REPLICATION SOURCE"), "no source change was logged on {name}");
+            assert!(name != "db3" || general.contains("CLONE INSTANCE FROM"), "no clone was logged on {name}");
+            nothing_secret("mysqld's statement log", &general);
             for kind in [Kind::Agent, Kind::Guard, Kind::Mysqld] {
                 let log = host.log_tail(kind, usize::MAX);
                 assert!(!log.is_empty(), "{kind:?} on {name} has no log");
@@ -235,7 +235,7 @@ fn wrong_zookeeper_password_is_reported() {
             db3.start(Kind::Agent);
         };
         starts_with("wrong").await;
-        wait_for("the log names it", LIMIT, async || {
+        wait_for("the log reports the problem", LIMIT, async || {
             let log = db3.log_tail(Kind::Agent, usize::MAX).replace("\nhint: ", " ");
             let named = |line: &str| line.contains("event=\"nameless\"") && line.contains("zookeeper.auth");
             if log.lines().any(named) { Ok(()) } else { Err(log.lines().last().unwrap_or_default().to_owned()) }

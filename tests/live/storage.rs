@@ -35,7 +35,7 @@ fn primary_disk_hangs() {
         let scene = TestBed::of(cluster).await;
         let frozen = scene.cluster.freeze_state_disk("db1");
         let primary = scene.failed_over_from("db1").await;
-        assert!(scene.cluster.host("db1").is_running(Kind::Mysqld), "it was gone before its disk answered");
+        assert!(scene.cluster.host("db1").is_running(Kind::Mysqld), "mysqld exited while its disk hung");
         drop(frozen);
         scene.returns("db1", &primary).await;
         scene.end().await;

@@ -10,13 +10,13 @@ use super::eligibility::both_tell;
 
 /// Opens an idle application connection, like one in a pool.
 pub(super) async fn idle_client(host: &Host) -> Conn {
-    wait_for(&format!("{} lets a client in", host.name), LIMIT, async || host.connect(true).await).await
+    wait_for(&format!("{} accepts a login", host.name), LIMIT, async || host.connect(true).await).await
 }
 
 /// Waits until `client` is disconnected. Otherwise its application would keep writing to a read-only server.
 pub(super) async fn sees_its_end(mut client: Conn) {
-    wait_for("a client's session from before has ended", LIMIT, async || match client.ping().await {
-        Ok(()) => Err("it is open".to_owned()),
+    wait_for("the client's old session is closed", LIMIT, async || match client.ping().await {
+        Ok(()) => Err("still open".to_owned()),
         Err(_) => Ok(()),
     })
     .await;
@@ -93,7 +93,7 @@ fn switchover_there_and_back() {
         println!("{}\n{}\n{}", status.stdout, plan.stdout, scene.cluster.subcommand("db2", &["history"]).await.stdout);
         scene.cluster.subcommand("db2", &["status"]).await.expect_code(0);
         let (_, written) = scene.end().await;
-        assert_eq!(written.counts().2, 0, "a write's outcome is unknown after a planned switch");
+        assert_eq!(written.counts().2, 0, "a write's outcome is unknown after a switchover");
     });
 }
 
@@ -133,7 +133,7 @@ fn switchover_waits_for_a_lock_and_reports_its_holder() {
         let long = ["CREATE TABLE app.slow AS SELECT SLEEP(600) AS n", "INSERT INTO app.locked SELECT 1 + SLEEP(600)"];
         let (mut sessions, mut under_way) = (Vec::new(), Vec::new());
         for statement in long {
-            let mut conn = db1.connect(false).await.expect("it lets us in");
+            let mut conn = db1.connect(false).await.expect("the server accepts a login");
             sessions.push(conn.id());
             under_way.push(tokio::spawn(async move { conn.query_drop(statement).await }));
         }
@@ -145,9 +145,9 @@ fn switchover_waits_for_a_lock_and_reports_its_holder() {
             assert!(plan.stdout.contains(&format!("session {session} of root")), "{}", plan.stdout);
         }
         for (session, statement) in sessions.iter().zip(under_way) {
-            assert!(!statement.is_finished(), "the plan has ended session {session}");
+            assert!(!statement.is_finished(), "the dry run killed session {session}");
             db1.execute(&[&format!("KILL {session}")]).await;
-            let _ = statement.await.expect("it does not panic");
+            let _ = statement.await.expect("the task does not panic");
         }
         let lock = db1.hold("LOCK TABLES app.locked WRITE").await;
         let session = format!("session {} of root", lock.id());
@@ -160,7 +160,7 @@ fn switchover_waits_for_a_lock_and_reports_its_holder() {
         assert_eq!(epoch(cluster).await, before);
         let waits = async {
             wait_for("the primary waits for the lock", LIMIT, async || {
-                let agent = cluster.tree.get("agents/db1").await?.ok_or("the agent of db1 is not there")?;
+                let agent = cluster.tree.get("agents/db1").await?.ok_or("the agent of db1 is not registered")?;
                 let detail = agent["detail"].as_str().unwrap_or_default();
                 if detail.contains(&session) { Ok(()) } else { Err(agent.to_string()) }
             })
@@ -171,7 +171,7 @@ fn switchover_waits_for_a_lock_and_reports_its_holder() {
         promoted.expect_code(0);
         at_rest(cluster, "db2").await;
         let (_, written) = scene.end().await;
-        assert_eq!(written.counts().2, 0, "a write's outcome is unknown after a planned switch");
+        assert_eq!(written.counts().2, 0, "a write's outcome is unknown after a switchover");
     });
 }
 

@@ -25,8 +25,8 @@ async fn under_systemd(stage: &Sandbox, options: ClusterOptions, drop_ins: &[&st
     let systemd = Systemd::start(db1, &folder).await;
     // Write this first, so that systemd loads it with the drop-ins below.
     let own = folder.join(format!("{}.d", Systemd::UNIT));
-    std::fs::create_dir_all(&own).expect("a folder for drop-ins can be made");
-    std::fs::write(own.join("start-limit.conf"), START_LIMIT).expect("it can be written");
+    std::fs::create_dir_all(&own).expect("the drop-in directory can be created");
+    std::fs::write(own.join("start-limit.conf"), START_LIMIT).expect("the file is writable");
     for drop_in in drop_ins {
         systemd.install(db1, drop_in);
     }
@@ -90,7 +90,7 @@ fn only_a_mysqld_killed_by_a_fence_is_restarted() {
         // After an external kill the server stays down, although the unit's state is the same.
         systemd.ctl(&["kill", "--kill-whom=main", "-s", "KILL", Systemd::UNIT]);
         let since = Instant::now();
-        wait_for("it would have been started by now", LIMIT, async || match since.elapsed() {
+        wait_for("the restart delay has passed", LIMIT, async || match since.elapsed() {
             passed if passed > STARTED_BY_THEN => Ok(()),
             passed => Err(format!("{passed:?}")),
         })
@@ -121,13 +121,13 @@ fn fenced_primary_stays_down_until_the_cluster_state_is_known() {
         commits_wait(&scene, "db1").await;
         cluster.cut_host("db1");
         let next = scene.failed_over_from("db1").await;
-        wait_for("systemd has tried in vain more often than it starts a unit", LIMIT, async || {
+        wait_for("systemd has retried beyond its start limit", LIMIT, async || {
             let tried: u32 = systemd.property("NRestarts").parse().map_err(|error| format!("{error}"))?;
             assert_ne!(systemd.property("ActiveState"), "failed", "systemd has given up after {tried} tries");
             if tried > LIMIT_OF_STARTS { Ok(()) } else { Err(format!("{tried} tries")) }
         })
         .await;
-        assert!(cluster.host("db1").is_writable().await.is_err(), "it was started");
+        assert!(cluster.host("db1").is_writable().await.is_err(), "mysqld was started");
         cluster.heal("db1");
         wait_for("systemd has started mysqld", LIMIT, async || cluster.host("db1").is_writable().await).await;
         nothing_beyond(cluster, "db1", &next).await;

@@ -45,14 +45,14 @@ fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
 
         // Their dump threads stay behind, and two members cannot give three acknowledgements.
         unmanaged.iter().for_each(|host| host.pause(Kind::Mysqld));
-        ack_count_becomes(db1, 2, "both freeze").await;
+        ack_count_becomes(db1, 2, "both replicas pause").await;
         scene.writer.wait_for_acknowledged(50).await;
         unmanaged.iter().for_each(|host| host.resume(Kind::Mysqld));
-        ack_count_becomes(db1, 3, "both resume").await;
+        ack_count_becomes(db1, 3, "both replicas resume").await;
         db5.kill(Kind::Mysqld);
         renewed(cluster, 3).await;
         db4.execute(&["STOP REPLICA"]).await;
-        ack_count_becomes(db1, 2, "both leave").await;
+        ack_count_becomes(db1, 2, "both replicas disconnect").await;
         db1.kill(Kind::Agent);
         db1.start(Kind::Agent);
         renewed(cluster, 3).await;

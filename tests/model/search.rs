@@ -79,9 +79,9 @@ pub(crate) fn holds(scope: &Scope) {
         println!("BROKEN: {invariant}\n{way}");
     }
     let broken: Vec<_> = found.broken.iter().map(|(invariant, _)| *invariant).collect();
-    assert!(broken.is_empty(), "broken after {} states: {broken:?} (see the steps above)", found.states);
-    assert!(found.complete, "given up after {} states: more than this test may take", found.states);
-    assert!(found.unreached.is_empty(), "the search is too small to say anything: never {:?}", found.unreached);
+    assert!(broken.is_empty(), "invariant violated after {} states: {broken:?} (see the steps above)", found.states);
+    assert!(found.complete, "gave up after {} states: the limit for this test", found.states);
+    assert!(found.unreached.is_empty(), "the search is too small: never reached {:?}", found.unreached);
 }
 
 /// Asserts that disabling the rule violates the given guarantee.
@@ -92,7 +92,7 @@ pub(crate) fn needs(rule: Rule, invariant: &str, scope: Scope) {
     }
     assert!(
         found.broken.iter().any(|(broken, _)| *broken == invariant),
-        "without {rule:?} nothing was found in {} states: the model does not show what the rule is for",
+        "no violation without {rule:?} in {} states: the model does not show why the rule is needed",
         found.states
     );
 }

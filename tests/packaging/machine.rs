@@ -23,7 +23,7 @@ pub(crate) fn wait_for<T>(what: &str, mut found: impl FnMut() -> Result<T, Strin
     loop {
         match found() {
             Ok(value) => return value,
-            Err(last) => assert!(since.elapsed() < PATIENCE, "waited in vain until {what}: {last}"),
+            Err(last) => assert!(since.elapsed() < PATIENCE, "timed out waiting until {what}: {last}"),
         }
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -40,7 +40,7 @@ impl Machine {
     pub(crate) fn boot() -> Self {
         let servers = repository().join("target/servers");
         must(Command::new(repository().join("tests/servers")).arg("debian"));
-        let folder = tempfile::tempdir_in(repository().join("target")).expect("a folder");
+        let folder = tempfile::tempdir_in(repository().join("target")).expect("a directory");
         let root = folder.path().join("root");
         must(Command::new("cp").args(["-a", "--reflink=auto"]).arg(servers.join("debian")).arg(&root));
         let boot = Command::new("setpriv")
@@ -50,7 +50,7 @@ impl Machine {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .spawn()
-            .expect("it starts");
+            .expect("the boot script starts");
         let mut machine = Self { boot, init: 0, folder };
         machine.init = wait_for("systemd runs", || machine.systemd());
         // Accept `degraded`: some Debian units fail in a container and are not needed.

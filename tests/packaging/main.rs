@@ -148,7 +148,7 @@ fn installed(machine: &Machine, manager: &Manager) {
     for unit in UNITS.into_iter().filter(|unit| unit.contains('@')) {
         let programs = machine.shell(&format!("systemctl cat {unit} | grep '^Exec.*=/usr/bin/mysql-ha-agent '"));
         let own = |line: &str| line.ends_with(" --config /etc/mysql-ha-agent/%i.yaml");
-        assert!(programs.lines().all(own), "{unit} would look after the server of agent.yaml: {programs}");
+        assert!(programs.lines().all(own), "{unit} would manage the server of agent.yaml: {programs}");
     }
     // Check the effective values, because systemd ignores unknown settings.
     let kept = "systemctl show --property RestartPreventExitStatus --property WatchdogUSec mysql-ha-agent";
@@ -195,7 +195,7 @@ fn becomes_primary(machine: &Machine, zookeeper: u16, mysql: &Mysqld) {
 
 /// Waits until `status` shows a writable primary. Calls `meanwhile` between polls.
 fn accepts_writes(machine: &Machine, meanwhile: impl Fn()) {
-    wait_for("db1 takes writes", || match machine.try_shell("mysql-ha-agent status") {
+    wait_for("db1 is writable", || match machine.try_shell("mysql-ha-agent status") {
         (_, said) if said.contains("READ_WRITE") && said.contains("primary of epoch") => Ok(()),
         (_, said) => {
             meanwhile();
@@ -280,7 +280,7 @@ fn works_in_its_sandbox(machine: &Machine) {
 
     let before = agents_pid(machine);
     machine.shell("systemctl kill --kill-whom=main --signal STOP mysql mysql-ha-agent");
-    wait_for("the guard ends the frozen mysqld", || match mysqld().as_str() {
+    wait_for("the guard kills the frozen mysqld", || match mysqld().as_str() {
         "failed" => Ok(()),
         state => Err(format!("{state}\n{}", journal())),
     });
@@ -288,7 +288,7 @@ fn works_in_its_sandbox(machine: &Machine) {
         pid if pid == "0" || pid == before => Err(pid),
         _ => Ok(()),
     });
-    wait_for("mysqld runs again, and has the role", is_primary);
+    wait_for("mysqld is the primary again", is_primary);
     machine.shell(&format!("rm {drop_ins}/watchdog.conf && systemctl daemon-reload"));
 }
 
@@ -311,7 +311,7 @@ fn moves_an_address(machine: &Machine) {
     machine.shell("chmod +x /usr/local/bin/* && systemctl daemon-reload");
     assert!(
         !machine.try_shell("systemctl start mysql-ha-hook").0,
-        "the sandbox lets a hook change addresses by itself"
+        "the sandbox lets a hook change addresses by default"
     );
     machine.shell(
         "install -D -m 0644 /usr/share/mysql-ha-agent/hooks/virtual-ip.conf /etc/systemd/system/mysql-ha-hook.service.d/virtual-ip.conf \
@@ -356,8 +356,8 @@ fn routes(machine: &Machine, zookeeper: u16) {
     let client = repository().join("target/servers/bin/mysql");
     let account = "--user=app --password=app-secret --host=127.0.0.1 --port=6446";
     let ask = format!("{} {account} --execute='REPLACE INTO app.t (id) VALUES (0)'", client.display());
-    wait_for("it leads to the primary", || machine.attempt(&ask));
-    wait_for("it has kept the topology", || machine.attempt("test -s /var/lib/mysql-ha-route/topology.json"));
+    wait_for("the router forwards to the primary", || machine.attempt(&ask));
+    wait_for("the router has cached the topology", || machine.attempt("test -s /var/lib/mysql-ha-route/topology.json"));
     // Must not be inside the plain unit's directory, which is deleted when that unit stops.
     let sockets = machine.shell("systemctl show --property RuntimeDirectory --value mysql-ha-route@orders");
     assert_eq!(sockets, "mysql-ha-route-orders");
@@ -367,7 +367,7 @@ fn routes(machine: &Machine, zookeeper: u16) {
     std::fs::write(machine.path("/root/router.yaml"), file).unwrap();
     let line = block_in("sh", &["mysql-ha-agent route"]);
     machine.shell(&format!("systemd-run --unit=printed --working-directory=/root sh -c '{line}'"));
-    wait_for("the printed one leads there, too", || machine.attempt(&ask));
+    wait_for("the documented router command forwards to the primary", || machine.attempt(&ask));
     machine.shell("systemctl stop printed");
 }
 
@@ -381,7 +381,7 @@ fn speaks_to_the_journal(machine: &Machine) {
         ("EVENT=reloaded _SYSTEMD_UNIT=mysql-ha-agent.service", &["APPLIED"]),
         ("EVENT=reloaded _SYSTEMD_UNIT=mysql-ha-guard.service", &["MESSAGE"]),
     ] {
-        let record = wait_for("it is in the journal", || recorded(machine, fields));
+        let record = wait_for("the record is in the journal", || recorded(machine, fields));
         assert!(others.iter().all(|field| record[field].is_string()), "{fields}, and {others:?}: {record}");
     }
     let (before, epoch_before) = (pids(machine), epoch(machine));
@@ -398,7 +398,7 @@ fn speaks_to_the_journal(machine: &Machine) {
     machine.shell(&format!(
         "{AGENT}; for time in $(seq 5); do kill -HUP $agent; sleep 0.2; done; systemctl start {units}"
     ));
-    wait_for("the agent says how much was lost", || {
+    wait_for("the agent reports the dropped log lines", || {
         machine.shell(&format!("{AGENT}; kill -HUP $agent"));
         recorded(machine, "EVENT=log_dropped NAME=db1")
     });
@@ -412,7 +412,7 @@ fn removed(machine: &Machine, manager: &Manager) {
     machine.shell("systemctl is-active mysql-ha-agent mysql-ha-guard mysql-ha-handover");
     // A stopping agent leaves its lease in place. The guard fences mysqld when it expires.
     machine.shell("systemctl stop mysql-ha-agent");
-    let said = wait_for("the package can go", || machine.attempt(manager.remove));
+    let said = wait_for("the package can be removed", || machine.attempt(manager.remove));
     assert!(said.contains("is still a cluster member"), "{said}");
     assert!(!machine.try_shell(manager.is_installed).0);
     assert_eq!(machine.try_shell("systemctl list-units --all --plain --no-legend 'mysql-ha*'").1, "");
@@ -428,7 +428,7 @@ fn runs_ahead_of_mysqld(machine: &Machine, mysql: &Mysqld) {
     as_printed(machine, "mysql-ha-$what.conf");
     machine.shell("systemctl restart mysql");
     for words in ["mysqld can be stopped", "nothing was changed: "] {
-        wait_for(&format!("a verb has said: {words}"), || {
+        wait_for(&format!("the journal has the subcommand's output: {words}"), || {
             match machine.shell("journalctl --quiet --output cat --unit mysql") {
                 said if said.contains(words) => Ok(()),
                 said => Err(said),
@@ -436,7 +436,7 @@ fn runs_ahead_of_mysqld(machine: &Machine, mysql: &Mysqld) {
         });
     }
     // mysqld starts read-only. The agent enables writes only under a lease.
-    wait_for("mysqld takes writes again", || match mysql.ask(machine, "SELECT @@global.read_only")?.as_str() {
+    wait_for("mysqld is writable again", || match mysql.ask(machine, "SELECT @@global.read_only")?.as_str() {
         "0" => Ok(()),
         said => Err(said.to_owned()),
     });
@@ -446,9 +446,9 @@ fn runs_ahead_of_mysqld(machine: &Machine, mysql: &Mysqld) {
 /// Starts a second server and its agent, and waits until it can be promoted. `instance` is the units' name suffix.
 fn joins(machine: &Machine, mysql: &Mysqld, instance: &str, file: &str) {
     machine.shell(&format!("systemctl start {}", mysql.unit));
-    wait_for("it is read-only", || mysql.ask(machine, "SET PERSIST super_read_only=ON"));
+    wait_for("the second server is read-only", || mysql.ask(machine, "SET PERSIST super_read_only=ON"));
     machine.shell(&format!("systemctl enable --now mysql-ha-guard{instance} mysql-ha-agent{instance}"));
-    wait_for("it follows", || machine.attempt(&format!("mysql-ha-agent rejoin --config {file}")));
+    wait_for("the second server rejoins", || machine.attempt(&format!("mysql-ha-agent rejoin --config {file}")));
     replica_has_caught_up(machine);
 }
 
@@ -469,11 +469,11 @@ fn hands_over_to_a_second_server(machine: &Machine, zookeeper: u16) {
     machine.shell("systemctl stop mysql-ha-handover");
     assert_eq!(status(machine)["primary"], "db2");
     let fields = format!("EVENT=done PEER=127.0.0.1:{} _SYSTEMD_UNIT=mysql-ha-agent.service", two.port);
-    wait_for("which server it was about is in the journal", || recorded(machine, &fields));
+    wait_for("the journal identifies the server", || recorded(machine, &fields));
 
-    wait_for("the first has the role again", || machine.attempt("mysql-ha-agent promote db1"));
+    wait_for("db1 is the primary again", || machine.attempt("mysql-ha-agent promote db1"));
     machine.shell("systemctl disable --now mysql-ha-agent@two mysql-ha-guard@two");
-    wait_for("it has left", || machine.attempt(&format!("mysql-ha-agent leave --config {file}")));
+    wait_for("the second server has left", || machine.attempt(&format!("mysql-ha-agent leave --config {file}")));
     machine.shell("systemctl stop mysql@two && rm -r /etc/systemd/system/mysql@two.service /var/lib/mysql-two");
     machine.shell(&format!("rm {file} && systemctl daemon-reload"));
 }
@@ -491,7 +491,7 @@ async fn hands_over_when_its_host_is_shut_down(machine: &Machine, manager: &Mana
     configure(&host, file, "db3", zookeeper, &database, "");
     joins(&host, &database, "", file);
     host.shell("systemctl enable --now mysql-ha-handover");
-    wait_for("it has the role", || host.attempt("mysql-ha-agent promote db3"));
+    wait_for("db3 is the primary", || host.attempt("mysql-ha-agent promote db3"));
     replica_has_caught_up(&host);
 
     let epoch_before = epoch(machine).as_u64().unwrap();
@@ -504,5 +504,5 @@ async fn hands_over_when_its_host_is_shut_down(machine: &Machine, manager: &Mana
     assert_eq!(role, json!(["db1", "switchover", epoch_before + 1]), "{journal}");
     assert_eq!(mysql.ask(machine, "INSERT INTO app.t (id) VALUES (0)").unwrap(), "");
     let kept = mysql.ask(machine, &format!("SELECT COUNT(*) FROM app.t WHERE id BETWEEN 1 AND {written}")).unwrap();
-    assert!(written > 0 && kept == written.to_string(), "{kept} of {written} acknowledged writes are there");
+    assert!(written > 0 && kept == written.to_string(), "{kept} of {written} acknowledged writes are present");
 }

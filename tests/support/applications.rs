@@ -29,7 +29,7 @@ impl Applications {
         let primary = GroupDataSource::new(&ZkWatcher::start(options(cluster)), app(), ActiveDsSelector);
         let pool = ConnectionPool::new(primary, PoolOptions::default().ending_when_lost());
         let router = cluster.start_router(json!({}));
-        wait_for("the router leads to the primary", LIMIT, async || {
+        wait_for("the router forwards to the primary", LIMIT, async || {
             router.writes().await.map(drop).map_err(|error| error.to_string())
         })
         .await;
@@ -42,7 +42,7 @@ impl Applications {
     pub async fn go_on(&self) {
         for (progress, which) in self.progress.iter().zip(["library", "router"]) {
             let before = progress.so_far();
-            wait_for(&format!("the application with the {which} goes on"), LIMIT, async || {
+            wait_for(&format!("the application using the {which} makes progress"), LIMIT, async || {
                 match progress.so_far() - before {
                     20.. => Ok(()),
                     more => Err(format!("{more} more rows")),
@@ -56,7 +56,7 @@ impl Applications {
     pub async fn stop(self) -> [Arc<Progress>; 2] {
         self.progress.iter().for_each(|progress| progress.ends.store(true, Ordering::Relaxed));
         for application in self.tasks {
-            application.await.expect("no error has reached it");
+            application.await.expect("the application saw no error");
         }
         self.progress
     }
@@ -133,7 +133,7 @@ async fn with_the_library(pool: ConnectionPool, progress: Arc<Progress>) {
             let row = row.clone();
             async move { transaction.query_drop(row).await }
         });
-        written.await.expect("whoever waits sees no error");
+        written.await.expect("a waiting client sees no error");
         progress.wrote().await;
     }
 }
@@ -144,7 +144,10 @@ async fn with_the_router(router: Router, progress: Arc<Progress>) {
         let mut conn = match router.writes().await {
             Ok(conn) => conn,
             Err(error) => {
-                assert!(progress.is_closing(&error), "a new connection is held until it can be led on: {error}");
+                assert!(
+                    progress.is_closing(&error),
+                    "the router must hold a new connection until it can forward it: {error}"
+                );
                 continue;
             }
         };

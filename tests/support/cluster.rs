@@ -120,11 +120,11 @@ impl Cluster {
         let on = r#"{"Value": "ON", "Metadata": {"Host": "localhost", "User": "root", "Timestamp": 1797715594473782}}"#;
         let persisted =
             format!(r#"{{"Version": 2, "mysql_dynamic_variables": {{"read_only": {on}, "super_read_only": {on}}}}}"#);
-        std::fs::write(host.data_directory().join("mysqld-auto.cnf"), persisted).expect("it is written");
+        std::fs::write(host.data_directory().join("mysqld-auto.cnf"), persisted).expect("the file can be written");
         self.heal(name);
         self.start_member_of(host);
         self.start_mysqld(name).await;
-        assert!(!host.is_writable().await.expect("it answers"), "the new server of {name} starts writable");
+        assert!(!host.is_writable().await.expect("the server responds"), "the new server of {name} started writable");
     }
 
     /// Starts the host's member of ZooKeeper, if it has one.
@@ -139,7 +139,12 @@ impl Cluster {
         let host = self.host(host);
         host.start(Kind::Mysqld);
         wait_for(&format!("mysqld on {} answers", host.name), START, async || {
-            assert!(host.is_running(Kind::Mysqld), "mysqld on {} ended: {}", host.name, host.log_tail(Kind::Mysqld, 5));
+            assert!(
+                host.is_running(Kind::Mysqld),
+                "mysqld on {} exited: {}",
+                host.name,
+                host.log_tail(Kind::Mysqld, 5)
+            );
             host.try_query::<(u8,)>("SELECT 1").await
         })
         .await;
@@ -213,7 +218,7 @@ impl Cluster {
             }
         }
         let names: Vec<&str> = all.iter().map(|host| host.name.as_str()).collect();
-        assert_eq!(names.len(), 1, "exactly one server is to be writable, not {names:?}");
+        assert_eq!(names.len(), 1, "expected exactly one writable server, found {names:?}");
         all.remove(0)
     }
 
@@ -382,7 +387,7 @@ fn make_host(
     };
     for path in ["zookeeper", "state", "run"] {
         let path = folder.join(path);
-        std::fs::create_dir_all(&path).unwrap_or_else(|error| panic!("cannot make {}: {error}", path.display()));
+        std::fs::create_dir_all(&path).unwrap_or_else(|error| panic!("cannot create {}: {error}", path.display()));
     }
     if options.secure {
         options.write_certificates(authority, address, &folder);

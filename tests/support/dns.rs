@@ -46,7 +46,7 @@ impl Bind {
         let since = Instant::now();
         while bind.address("db") != "192.0.2.9" {
             let log = std::fs::read_to_string(bind.path("log")).unwrap();
-            assert!(bind.process.try_wait().unwrap().is_none(), "named has ended:\n{log}");
+            assert!(bind.process.try_wait().unwrap().is_none(), "named exited:\n{log}");
             assert!(since.elapsed() < Duration::from_secs(30), "named does not answer:\n{log}");
         }
         bind

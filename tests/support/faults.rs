@@ -65,7 +65,7 @@ impl Cluster {
     /// Mounts a separate disk on mysqld's data directory, which must still be empty.
     pub(super) fn mount_data_disk(&self, host: &str, megabytes: u32) {
         let place = self.host(host).data_directory();
-        std::fs::create_dir_all(&place).unwrap_or_else(|error| panic!("cannot make {}: {error}", place.display()));
+        std::fs::create_dir_all(&place).unwrap_or_else(|error| panic!("cannot create {}: {error}", place.display()));
         match self.options.ext4 {
             true => self.namespace(host).mount_file_system(&place, &place.with_extension("image"), megabytes),
             false => self.namespace(host).mount_small_disk(&place, megabytes),

@@ -79,7 +79,7 @@ impl Host {
     pub fn start_with(&self, kind: Kind, more: &[(String, String)]) {
         let slot = &mut self.processes()[kind as usize];
         let running = slot.as_mut().is_some_and(Process::is_running);
-        assert!(!running, "{kind:?} on {} is to be started, but runs already", self.name);
+        assert!(!running, "{kind:?} on {} is already running", self.name);
         *slot = Some(self.spawn(kind, &self.launches[kind as usize].1, more));
     }
 
@@ -98,12 +98,12 @@ impl Host {
 
     /// Restarts a killed ZooKeeper member in standalone mode with its existing data, on a port that no agent uses.
     pub fn start_zookeeper_alone(&self) {
-        let text = std::fs::read_to_string(self.folder.join("zoo.cfg")).expect("it was written");
+        let text = std::fs::read_to_string(self.folder.join("zoo.cfg")).expect("the file exists");
         let text: String =
             text.lines().filter(|line| !line.starts_with("server.")).map(|line| format!("{line}\n")).collect();
         let file = self.folder.join("alone.cfg");
         let port = |port: u16| format!("clientPort={port}\n");
-        std::fs::write(&file, text.replace(&port(ZOOKEEPER_PORT), &port(ALONE_PORT))).expect("it can be written");
+        std::fs::write(&file, text.replace(&port(ZOOKEEPER_PORT), &port(ALONE_PORT))).expect("the file is writable");
         let process = self.spawn(Kind::Zookeeper, &[file.display().to_string()], &[]);
         self.processes()[Kind::Zookeeper as usize] = Some(process);
     }
@@ -142,7 +142,7 @@ impl Host {
 
     /// Sends any other signal to a running process.
     pub fn signal(&self, kind: Kind, signal: Signal) {
-        assert!(self.is_running(kind), "{kind:?} on {} does not run", self.name);
+        assert!(self.is_running(kind), "{kind:?} on {} is not running", self.name);
         if let Some(process) = &mut self.processes()[kind as usize] {
             process.signal(signal);
         }
@@ -260,7 +260,7 @@ impl Host {
     /// Runs a single-value query as root. Panics if it fails or returns no row.
     pub async fn value<T: mysql_async::prelude::FromValue + Send + 'static>(&self, statement: &str) -> T {
         let rows: Vec<(T,)> = self.query(statement).await;
-        rows.into_iter().next().unwrap_or_else(|| panic!("{}: `{statement}` has no row", self.name)).0
+        rows.into_iter().next().unwrap_or_else(|| panic!("{}: `{statement}` returned no row", self.name)).0
     }
 
     /// Runs statements as root on one connection.

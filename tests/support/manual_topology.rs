@@ -48,7 +48,7 @@ impl ManualTopology {
             path = format!("{path}/{part}");
             match client.create(&path, b"{}", &CreateMode::Persistent.with_acls(Acls::anyone_all())).await {
                 Ok(_) | Err(Error::NodeExists) => {}
-                Err(error) => panic!("cannot make {path}: {error}"),
+                Err(error) => panic!("cannot create {path}: {error}"),
             }
         }
         let hand = Self { cluster, epoch: AtomicU64::new(0) };
@@ -81,7 +81,8 @@ impl ManualTopology {
 
     /// Sets `closing` in `topology`, which tells clients to drain before a switchover.
     pub async fn lead_away(&self) {
-        let mut topology = self.cluster.tree.get("topology").await.expect("it can be read").expect("it is there");
+        let mut topology =
+            self.cluster.tree.get("topology").await.expect("the read succeeds").expect("the entry exists");
         topology["closing"] = json!(true);
         self.cluster.tree.put("topology", &topology.to_string()).await;
     }

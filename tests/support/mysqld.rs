@@ -90,7 +90,7 @@ impl Server {
                 }
             }
         };
-        tokio::time::timeout(LONG, ended).await.expect("mysqld did not end")
+        tokio::time::timeout(LONG, ended).await.expect("mysqld exits in time")
     }
 
     /// Sends SIGTERM and returns the exit status, even if the server had already exited.
@@ -233,7 +233,7 @@ pub async fn until(connection: &mut Connection, condition: &str) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(LONG, waiting).await.unwrap_or_else(|_| panic!("never: {condition}"));
+    tokio::time::timeout(LONG, waiting).await.unwrap_or_else(|_| panic!("timed out waiting for: {condition}"));
 }
 
 impl Drop for Server {

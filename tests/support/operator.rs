@@ -27,7 +27,7 @@ impl Cluster {
     /// transactions. Use [`Cluster::comes_back`] unless errant transactions are legitimate in the test.
     pub async fn takes_back(&self, old: &str, primary: &str, limit: Duration) -> usize {
         let mut absolved = 0;
-        wait_for(&format!("{old} follows {primary}"), limit, async || {
+        wait_for(&format!("{old} replicates from {primary}"), limit, async || {
             if !self.host(old).is_running(Kind::Mysqld) {
                 self.start_mysqld(old).await;
             }
@@ -35,7 +35,7 @@ impl Cluster {
             if topology["primary"] == primary && topology["members"][old]["state"] == "READ" {
                 return Ok(());
             }
-            let agent = self.tree.get(&format!("agents/{old}")).await?.ok_or("its agent is missing")?;
+            let agent = self.tree.get(&format!("agents/{old}")).await?.ok_or("the agent is not registered")?;
             if topology["primary"] == primary && agent["reason"] == "diverged" {
                 absolved += self.absolve(old, primary).await;
             }

@@ -175,13 +175,13 @@ impl ClusterOptions {
     /// Writes the certificates of a host and its agent.
     pub(super) fn write_certificates(&self, authority: &Authority, address: Ipv4Addr, folder: &Path) {
         let folder = folder.join("tls");
-        std::fs::create_dir_all(&folder).expect("a folder for the certificates can be made");
+        std::fs::create_dir_all(&folder).expect("the certificate directory can be created");
         let own = authority.sign(&[&address.to_string()]);
         certificates::write(&folder, "ca.pem", &authority.pem);
         certificates::write(&folder, "server.pem", &own.together());
         own.write(&folder, "server");
         let (_, key) = authority.sign(&["agent"]).write(&folder, "agent");
-        std::fs::set_permissions(key, std::fs::Permissions::from_mode(0o600)).expect("its mode can be set");
+        std::fs::set_permissions(key, std::fs::Permissions::from_mode(0o600)).expect("the file mode can be set");
     }
 
     /// Returns mysqld's TLS options.
@@ -214,7 +214,7 @@ pub(super) fn change(file: &Path, key: &str, value: Value) {
     let mut tree: Value = serde_yaml::from_str(&text).expect("the configuration is YAML");
     put(&mut tree, key, value);
     let (new, text) = (file.with_extension("new"), serde_yaml::to_string(&tree).expect("JSON can be written as YAML"));
-    std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, file)).expect("it can be written");
+    std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, file)).expect("the file is writable");
 }
 
 /// Sets a dotted `key`, creating missing parents. A null value removes the key.

@@ -197,7 +197,7 @@ impl Probed {
     /// Panics if two servers were provably writable at once, or if there are no usable samples.
     pub fn assert_one_writer(&self) {
         let all = self.samples.values().flatten().filter(|sample| sample.sets.is_some()).count();
-        assert!(all > 0, "the probe had no answer from any server: it proves nothing");
+        assert!(all > 0, "no server answered the probe, so it proves nothing");
         if let Some((one, other, when)) = self.overlap() {
             let (from, to) = (when.from.duration_since(self.started), when.to.duration_since(self.started));
             panic!("{one} and {other} were both writable from {from:?} to {to:?} after the probe's start");

@@ -67,7 +67,7 @@ impl Process {
 
     /// Returns the exit status if the process has exited.
     pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().expect("waiting for an own child cannot fail")
+        self.child.try_wait().expect("a child process can be waited for")
     }
 
     /// Signals the process group. Does nothing if the process has exited, because its PID may have been reused.
@@ -92,7 +92,7 @@ impl Process {
             if let Some(status) = self.exit_status() {
                 return status;
             }
-            assert!(since.elapsed() < limit, "{what} (pid {}) did not end within {limit:?} of SIGTERM", self.pid());
+            assert!(since.elapsed() < limit, "{what} (pid {}) did not exit within {limit:?} of SIGTERM", self.pid());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -112,21 +112,25 @@ fn spawn_in_nursery(command: Command) -> Child {
                     let _ = reply.send(command.spawn());
                 }
             })
-            .expect("one more thread can be started");
+            .expect("a thread can be started");
         Mutex::new(sender)
     });
     let name = command.get_program().to_os_string();
     let (reply, answer) = mpsc::channel();
-    nursery.lock().unwrap_or_else(PoisonError::into_inner).send((command, reply)).expect("the nursery never ends");
+    nursery
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .send((command, reply))
+        .expect("the spawner thread is running");
     answer
         .recv()
-        .expect("the nursery answers every order")
+        .expect("the spawner thread replies")
         .unwrap_or_else(|error| panic!("cannot start {}: {error}", name.display()))
 }
 
 /// `VmRSS` of a process, in kB.
 pub fn resident_kb(pid: u32) -> u64 {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
+    let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the process is running");
     let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a process has a resident size");
     line.trim().trim_end_matches(" kB").parse().expect("a size is a number")
 }
@@ -151,7 +155,7 @@ pub(crate) fn command(words: &[&str]) -> String {
 
 /// Returns whether all threads have stopped. SIGSTOP is asynchronous: each thread first finishes its kernel work.
 pub(crate) fn is_stalled(pid: u32) -> bool {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("it has not ended");
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process is running");
     let mut states = threads.flatten().map(|thread| std::fs::read_to_string(thread.path().join("stat")));
     // "ID (NAME) STATE …"
     states.all(|stat| stat.is_ok_and(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T'))))

@@ -34,11 +34,11 @@ impl Cluster {
         for (key, value) in settings.as_object().into_iter().flatten() {
             route[key] = value.clone();
         }
-        let state = route["state_dir"].as_str().expect("it is a path").into();
+        let state = route["state_dir"].as_str().expect("state_dir is a string").into();
         let file = self.stage.folder().join(format!("router-{writes}.yaml"));
         let text =
             json!({"cluster": self.options.name, "zookeeper": {"hosts": self.ensemble()}, "route": route}).to_string();
-        std::fs::write(&file, text).expect("the router's file can be written");
+        std::fs::write(&file, text).expect("the router's configuration can be written");
         let words = ["route", "--config", &file.display().to_string()];
         let program = self.start_program(&format!("router-{writes}"), &binary(), &words);
         Router { program, port: writes, reads, http, state }

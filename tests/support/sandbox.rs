@@ -51,7 +51,7 @@ fn run_bound<T: Send>(name: &str, parent: &str, bond: OrphanPolicy, body: impl A
     // Use a new thread, so that the test runner's thread stays in its own namespace.
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name(name.into()).spawn_scoped(scope, perform);
-        thread.expect("one more thread can be started").join()
+        thread.expect("a thread can be started").join()
     })
     .unwrap_or_else(|panic| {
         // Repeat the message after the diagnostics, because often only the end of a log is read or kept.
@@ -73,7 +73,7 @@ impl Sandbox {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let sockets = std::env::temp_dir().join(format!("{SOCKETS}{number}-{}", std::process::id()));
         for path in [&folder, &sockets] {
-            std::fs::create_dir_all(path).unwrap_or_else(|error| panic!("cannot make {}: {error}", path.display()));
+            std::fs::create_dir_all(path).unwrap_or_else(|error| panic!("cannot create {}: {error}", path.display()));
         }
         Self(Arc::new(Inner { folder, sockets, network: Network::new(bond), bond, clusters: AtomicU8::new(0) }))
     }

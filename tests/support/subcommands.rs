@@ -23,7 +23,7 @@ pub struct CommandOutput {
 impl CommandOutput {
     /// Parses stdout as JSON. Panics with the full output if it is invalid.
     pub fn json(&self) -> Value {
-        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("no JSON ({error}) in {self:?}"))
+        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("invalid JSON ({error}) in {self:?}"))
     }
 
     /// Returns the findings for `rule` in the output of `check --json`.
@@ -50,7 +50,7 @@ pub fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os("MYSQL_HA_AGENT") {
         return path.into();
     }
-    let program = std::env::current_exe().expect("this program has a path");
+    let program = std::env::current_exe().expect("the test binary has a path");
     let profile = program.ancestors().nth(2).expect("this program is in PROFILE/deps or PROFILE/examples");
     profile.join("mysql-ha-agent")
 }
@@ -78,7 +78,7 @@ impl Cluster {
         command.args(&line[1..]).stdin(Stdio::null()).kill_on_drop(true);
         let output = tokio::time::timeout(Duration::from_secs(60), command.output()).await;
         let output = output
-            .unwrap_or_else(|_| panic!("`{}` did not end within a minute", line.join(" ")))
+            .unwrap_or_else(|_| panic!("`{}` did not exit within a minute", line.join(" ")))
             .unwrap_or_else(|error| panic!("cannot start `{}`: {error}", line.join(" ")));
         CommandOutput {
             code: output.status.code().unwrap_or(-1),

@@ -47,10 +47,10 @@ impl Systemd {
     /// Starts systemd on `host`, without starting mysqld. Writes a `systemctl` wrapper for it to `folder`.
     pub async fn start(host: &Host, folder: &Path) -> Self {
         // Use a separate cgroup. systemd kills unknown processes in its group, which could be another test's mysqld.
-        let stage = folder.parent().and_then(Path::file_name).expect("a stage has a folder").display();
-        let group = groups().expect("it was asked before").join(format!("mysql-ha-live-{stage}"));
+        let stage = folder.parent().and_then(Path::file_name).expect("the sandbox has a directory").display();
+        let group = groups().expect("cgroup v2 is available").join(format!("mysql-ha-live-{stage}"));
         for path in [folder, &group] {
-            std::fs::create_dir_all(path).unwrap_or_else(|error| panic!("cannot make {}: {error}", path.display()));
+            std::fs::create_dir_all(path).unwrap_or_else(|error| panic!("cannot create {}: {error}", path.display()));
         }
         write(folder, "boot", BOOT);
         write(folder, "idle.target", "[Unit]\nDefaultDependencies=no\n");
@@ -84,12 +84,13 @@ impl Systemd {
 
     /// Installs a packaged drop-in for mysqld's unit, adjusting only the binary and configuration paths.
     pub fn install(&self, host: &Host, drop_in: &str) {
-        let shipped = std::fs::read_to_string(repository().join("packaging").join(drop_in)).expect("it is shipped");
+        let shipped =
+            std::fs::read_to_string(repository().join("packaging").join(drop_in)).expect("the packaged drop-in exists");
         let (program, file) = (binary().display().to_string(), host.config().display().to_string());
         let text = shipped.replace("/usr/bin/mysql-ha-agent pre", &format!("{program} --config {file} pre"));
-        assert_ne!(text, shipped, "{drop_in} runs no verb");
+        assert_ne!(text, shipped, "{drop_in} runs no subcommand");
         let folder = self.folder.join(format!("{}.d", Self::UNIT));
-        std::fs::create_dir_all(&folder).expect("a folder for drop-ins can be made");
+        std::fs::create_dir_all(&folder).expect("the drop-in directory can be created");
         write(&folder, drop_in, &text);
         self.ctl(&["daemon-reload"]);
     }
@@ -130,5 +131,5 @@ fn groups() -> Option<PathBuf> {
 fn write(folder: &Path, name: &str, text: &str) {
     let path = folder.join(name);
     std::fs::write(&path, text).unwrap_or_else(|error| panic!("cannot write {}: {error}", path.display()));
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("its mode can be set");
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("the file mode can be set");
 }

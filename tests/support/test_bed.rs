@@ -64,7 +64,7 @@ impl TestBed {
     pub async fn failed_over_from(&self, old: &str) -> String {
         let topology = self
             .cluster
-            .wait_for_topology("another server takes writes", LIMIT, |topology| {
+            .wait_for_topology("another server is writable", LIMIT, |topology| {
                 topology["primary"].is_string() && topology["primary"] != old
             })
             .await;
@@ -117,14 +117,14 @@ pub async fn two_leases_pass() {
 /// Waits until `primary` is published, all replicas have seen a heartbeat, the sync set is complete, and read-only is
 /// persisted everywhere.
 pub async fn at_rest(cluster: &Cluster, primary: &str) {
-    wait_for(&format!("{primary} is the primary and all others follow"), LIMIT, async || {
+    wait_for(&format!("{primary} is the primary and all others replicate from it"), LIMIT, async || {
         let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
         if topology["primary"] != primary || topology["durability"]["degraded"] != false {
             return Err(topology.to_string());
         }
         let sync = in_sync_set(cluster, primary, &topology).await?;
         if topology["durability"]["mode"] == "lossless" && topology["durability"]["sync"] != serde_json::json!(sync) {
-            return Err(format!("{sync:?} are to acknowledge: {topology}"));
+            return Err(format!("expected {sync:?} to acknowledge: {topology}"));
         }
         for host in &cluster.hosts {
             let expected = if host.name == primary { "READ_WRITE" } else { "READ" };
@@ -191,7 +191,7 @@ async fn acknowledges(host: &Host) -> Result<(), String> {
                           WHERE VARIABLE_NAME = 'Rpl_semi_sync_replica_status'";
     match host.try_query::<(String,)>(STATUS).await?.first() {
         Some((status,)) if status == "ON" => Ok(()),
-        other => Err(format!("{} acknowledges nothing: {other:?}", host.name)),
+        other => Err(format!("{} is not acknowledging: {other:?}", host.name)),
     }
 }
 
@@ -209,7 +209,7 @@ async fn persisted(cluster: &Cluster) -> Result<(), String> {
 
 /// Returns the current epoch.
 pub async fn epoch(cluster: &Cluster) -> u64 {
-    let topology = cluster.wait_for_topology("there is one", LIMIT, |_| true).await;
+    let topology = cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
     topology["epoch"].as_u64().expect("the epoch is a number")
 }
 
@@ -222,7 +222,7 @@ async fn sequence(cluster: &Cluster) -> Result<u64, String> {
 /// Waits for `times` more lease renewals.
 pub async fn renewed(cluster: &Cluster, times: u64) {
     let start = wait_for("the lease can be read", LIMIT, async || sequence(cluster).await).await;
-    wait_for("the lease goes on being renewed", LIMIT, async || match sequence(cluster).await? {
+    wait_for("the lease keeps being renewed", LIMIT, async || match sequence(cluster).await? {
         now if now >= start + times => Ok(()),
         now => Err(format!("at {now}, from {start}")),
     })
@@ -231,14 +231,14 @@ pub async fn renewed(cluster: &Cluster, times: u64) {
 
 /// Returns the reason code and detail that a host's agent publishes.
 async fn said(cluster: &Cluster, host: &str) -> Result<(String, String), String> {
-    let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("its agent is missing")?;
+    let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("the agent is not registered")?;
     let word = |key: &str| agent[key].as_str().unwrap_or_default().to_owned();
     Ok((word("reason"), word("detail")))
 }
 
 /// Waits until the agent of `host` publishes this reason code.
 pub async fn says(cluster: &Cluster, host: &str, reason: &str) {
-    wait_for(&format!("{host} says {reason}"), LIMIT, async || match said(cluster, host).await? {
+    wait_for(&format!("{host} reports {reason}"), LIMIT, async || match said(cluster, host).await? {
         (now, _) if now == reason => Ok(()),
         other => Err(format!("{other:?}")),
     })

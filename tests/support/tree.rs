@@ -109,7 +109,7 @@ impl Tree {
     /// Watches `topology` until all receivers are dropped. Uses the agent's session code, because a plain
     /// `zookeeper_client` session can take seconds to reconnect after ZooKeeper loses its leader.
     pub fn follow_topology(&self) -> watch::Receiver<Option<Value>> {
-        let (root, cluster) = self.base.rsplit_once('/').expect("a cluster stands below a root");
+        let (root, cluster) = self.base.rsplit_once('/').expect("the cluster path has a parent");
         let options = session::Options {
             hosts: self.members.split(',').map(str::to_owned).collect(),
             session_timeout: Duration::from_secs(10),
@@ -128,9 +128,11 @@ impl Tree {
                     () = sender.closed() => return,
                     changed = view.changed() => if changed.is_err() { return },
                 }
-                let topology = view.borrow_and_update().topology.present().map(|versioned| {
-                    serde_json::to_value(&versioned.record).expect("what was read as JSON can be written")
-                });
+                let topology = view
+                    .borrow_and_update()
+                    .topology
+                    .present()
+                    .map(|versioned| serde_json::to_value(&versioned.record).expect("JSON can be serialized"));
                 sender.send_if_modified(|now| std::mem::replace(now, topology.clone()) != topology);
             }
         });
@@ -151,7 +153,7 @@ impl Tree {
         }
         let connected = tokio::time::timeout(CALL, connector.connect(&self.members)).await;
         let client = connected
-            .map_err(|_| format!("no ZooKeeper member of {} let us in within {CALL:?}", self.members))?
+            .map_err(|_| format!("no ZooKeeper member of {} accepted a session within {CALL:?}", self.members))?
             .map_err(|error| format!("cannot connect to ZooKeeper at {}: {error}", self.members))?;
         Ok(slot.insert(client).clone())
     }
@@ -163,7 +165,7 @@ fn parse(path: &str, data: &[u8]) -> Value {
         return Value::Null;
     }
     serde_json::from_slice(data)
-        .unwrap_or_else(|error| panic!("{path} holds no JSON ({error}): {}", String::from_utf8_lossy(data)))
+        .unwrap_or_else(|error| panic!("{path} contains invalid JSON ({error}): {}", String::from_utf8_lossy(data)))
 }
 
 enum CallError {

@@ -36,7 +36,7 @@ impl Cluster {
         if !self.host(old).is_running(Kind::Mysqld) {
             self.restart_mysqld(old).await;
         }
-        wait_for(&format!("{old} follows {primary} by itself"), limit, async || {
+        wait_for(&format!("{old} replicates from {primary} automatically"), limit, async || {
             // A fence may still kill mysqld.
             if !self.host(old).is_running(Kind::Mysqld) {
                 self.restart_mysqld(old).await;
@@ -45,7 +45,7 @@ impl Cluster {
             if topology["primary"] == primary && topology["members"][old]["state"] == "READ" {
                 return Ok(());
             }
-            let agent = self.tree.get(&format!("agents/{old}")).await?.ok_or("its agent is missing")?;
+            let agent = self.tree.get(&format!("agents/{old}")).await?.ok_or("the agent is not registered")?;
             Err(format!("{topology}; {agent}"))
         })
         .await;

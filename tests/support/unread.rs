@@ -12,10 +12,10 @@ pub struct Unread(#[allow(dead_code, reason = "only held open")] File);
 
 impl Unread {
     pub fn at(path: &Path) -> Self {
-        mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("a pipe can be made there");
+        mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("the FIFO can be created");
         let at_once = i32::try_from(OFlags::NONBLOCK.bits()).expect("a flag of open(2)");
         let mut pipe =
-            File::options().read(true).write(true).custom_flags(at_once).open(path).expect("it can be opened");
+            File::options().read(true).write(true).custom_flags(at_once).open(path).expect("the FIFO can be opened");
         for words in [&[b'.'; 4096][..], b"."] {
             while pipe.write(words).is_ok() {}
         }

@@ -24,7 +24,7 @@ impl Host {
     pub async fn call_itself(&self, series: &str) {
         let version: String = self.value("SELECT @@version").await;
         let rest = version.get(series.len()..).filter(|rest| rest.starts_with('.'));
-        let rest = rest.unwrap_or_else(|| panic!("{series} takes other bytes than the series of {version}"));
+        let rest = rest.unwrap_or_else(|| panic!("{series} differs in length from the series of {version}"));
         let said = format!("{series}{rest}");
         let pid = self.pid(Kind::Mysqld).expect("mysqld was started");
         replace_in_memory(pid, format!("{version}\0").as_bytes(), said.as_bytes());
@@ -35,20 +35,21 @@ impl Host {
 /// Overwrites the start of each occurrence of `text` in a process's writable memory.
 fn replace_in_memory(pid: u32, text: &[u8], by: &[u8]) {
     let memory = std::fs::File::options().read(true).write(true).open(format!("/proc/{pid}/mem"));
-    let memory = memory.expect("the memory of our own child can be opened");
-    let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).expect("its maps can be read");
+    let memory = memory.expect("the child's memory can be opened");
+    let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).expect("the child's memory maps can be read");
     for line in maps.lines() {
         let mut words = line.split_whitespace();
-        let (from, to) = words.next().and_then(|range| range.split_once('-')).expect("a range comes first");
-        let [from, to] = [from, to].map(|end| u64::from_str_radix(end, 16).expect("it is in hexadecimal"));
+        let (from, to) =
+            words.next().and_then(|range| range.split_once('-')).expect("the line starts with an address range");
+        let [from, to] = [from, to].map(|end| u64::from_str_radix(end, 16).expect("the address is hexadecimal"));
         if !words.next().is_some_and(|may| may.starts_with("rw")) || to - from > LARGEST {
             continue;
         }
-        let mut bytes = vec![0; usize::try_from(to - from).expect("it was looked at")];
+        let mut bytes = vec![0; usize::try_from(to - from).expect("the size fits in usize")];
         // Skip a region that has been unmapped since.
         let read = memory.read_at(&mut bytes, from).unwrap_or(0);
         for (at, _) in bytes[..read].windows(text.len()).enumerate().filter(|(_, window)| *window == text) {
-            memory.write_all_at(by, from + at as u64).expect("what could be read can be written");
+            memory.write_all_at(by, from + at as u64).expect("the memory can be written");
         }
     }
 }

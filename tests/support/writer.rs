@@ -139,7 +139,7 @@ impl Writer {
             Duration::from_secs(120),
             async || {
                 let more = count_now() - before;
-                if more >= count { Ok(()) } else { Err(format!("{more} of them")) }
+                if more >= count { Ok(()) } else { Err(format!("only {more}")) }
             },
         )
         .await;

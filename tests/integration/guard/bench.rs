@@ -90,7 +90,7 @@ impl Bench {
     pub(crate) async fn is_unsaid(&self) {
         let limit = clock::now() + LONG;
         while let Some(fence_report) = self.fence_report() {
-            assert!(clock::now() < limit, "waited {LONG:?} in vain for an end of {fence_report:?}");
+            assert!(clock::now() < limit, "timed out after {LONG:?} waiting for the end of {fence_report:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -111,7 +111,7 @@ impl Bench {
                 return (last_open, clock::now());
             }
             last_open = asked;
-            assert!(asked < limit, "waited {LONG:?} in vain for read-only");
+            assert!(asked < limit, "timed out after {LONG:?} waiting for read-only");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -178,7 +178,7 @@ impl Guard {
     pub(crate) async fn says(&self, part: &str) {
         let limit = clock::now() + LONG;
         while !self.log().contains(part) {
-            assert!(clock::now() < limit, "waited {LONG:?} in vain for '{part}' in:\n{}", self.log());
+            assert!(clock::now() < limit, "timed out after {LONG:?} waiting for '{part}' in:\n{}", self.log());
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -200,7 +200,7 @@ impl Guard {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status.code();
             }
-            assert!(clock::now() < limit, "waited {LONG:?} in vain for its end:\n{}", self.log());
+            assert!(clock::now() < limit, "timed out after {LONG:?} waiting for the guard to exit:\n{}", self.log());
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }

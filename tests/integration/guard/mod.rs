@@ -34,8 +34,8 @@ async fn fenced_at_the_end_of_the_lease_and_not_before() {
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
     let (last_open, closed) = bench.closes().await;
-    assert!(closed >= until - BUDGET, "closed {:?} before the budget began", (until - BUDGET).since(closed));
-    assert!(last_open <= until, "open {:?} after the lease's end", last_open.since(until));
+    assert!(closed >= until - BUDGET, "fenced {:?} before the fence budget began", (until - BUDGET).since(closed));
+    assert!(last_open <= until, "writable {:?} after the lease expired", last_open.since(until));
     guard.says("the guard fenced the server").await;
     let fence_report = bench.fence_report().unwrap();
     assert_eq!(fence_report.reason, Reason::LeaseLost);
@@ -61,7 +61,7 @@ async fn fence_is_reported_until_a_probe_sees_the_server_writable() {
     bench.is_unsaid().await;
     bench.server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
     guard.decides("G6").await;
-    assert_eq!(bench.fence_report(), None, "the operator's read-only is not the guard's");
+    assert_eq!(bench.fence_report(), None, "the guard must not report an operator's read-only as a fence");
 }
 
 /// 20: a stalled log reader and a stalled systemd do not delay the fence.
@@ -73,7 +73,7 @@ async fn fences_in_time_with_a_blocked_log() {
     bench.lease_file().write(Some(until)).unwrap();
     let (_guard, _silent) = bench.guard_unheard();
     let (last_open, _) = bench.closes().await;
-    assert!(last_open <= until, "open {:?} after the lease's end", last_open.since(until));
+    assert!(last_open <= until, "writable {:?} after the lease expired", last_open.since(until));
 }
 
 /// 3: a guard that was suspended past the lease expiry fences within a second of resuming.
@@ -93,7 +93,7 @@ async fn guard_paused_across_lease_expiry() {
     let thawed = now();
     guard.signal("CONT");
     let (last_open, _) = bench.closes().await;
-    assert!(last_open <= thawed + Duration::from_secs(1), "open {:?} after thawing", last_open.since(thawed));
+    assert!(last_open <= thawed + Duration::from_secs(1), "writable {:?} after resuming", last_open.since(thawed));
 }
 
 /// 5: the guard fences every time writes are enabled again (`docs/hazards.md#14-late-write-enable`).
@@ -362,8 +362,8 @@ async fn resident_memory() {
     let rest = guard.memory();
     println!("guard at rest: {rest:?} kB");
     assert!(!is_release() || rest.resident <= 5 * 1024, "more than 5 MB: {rest:?}");
-    assert!(rest.resident < rest.most, "nothing of its start was given back: {rest:?}");
-    assert!(rest.locked > rest.resident / 2, "it is not locked: {rest:?}");
+    assert!(rest.resident < rest.most, "no startup memory was released: {rest:?}");
+    assert!(rest.locked > rest.resident / 2, "memory is not locked: {rest:?}");
     lease.write(None).unwrap();
     bench.closes().await;
     guard.says("event=\"fenced\"").await;
@@ -374,7 +374,7 @@ async fn resident_memory() {
         if after.locked > 0 && after.resident <= rest.resident + rest.resident / 10 {
             break after;
         }
-        assert!(began.elapsed() < LONG, "still {after:?} kB, and {rest:?} before it");
+        assert!(began.elapsed() < LONG, "still {after:?} kB, was {rest:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
     println!("guard after a fence: {after:?} kB");

@@ -45,7 +45,7 @@ async fn tells_its_progress(conn: &mut LazyConnection) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(LONG, told).await.expect("it copies and tells no progress");
+    tokio::time::timeout(LONG, told).await.expect("the clone reports progress");
 }
 
 #[tokio::test]

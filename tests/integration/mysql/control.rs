@@ -142,7 +142,7 @@ async fn lifting_the_delay_applies_the_relay_log() {
     replica.root_runs(&["STOP REPLICA SQL_THREAD", delay, "START REPLICA SQL_THREAD"]).await;
     drop(held_back(&primary, &replica, 2).await);
     let set = executed(&primary).await;
-    assert!(!executed(&replica).await.contains(&set), "it was to be delayed");
+    assert!(!executed(&replica).await.contains(&set), "the transactions must be delayed");
     for _ in 0..2 {
         assert_eq!(act(&replica, MysqlAction::LiftDelay).await.unwrap(), ActionResult::Done);
     }
@@ -169,7 +169,7 @@ async fn source_change_keeps_the_relay_log() {
     new.root_runs(&["STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL super_read_only=OFF", "SET GLOBAL read_only=OFF"])
         .await;
     assert_eq!(follow(&replica, &new).await.unwrap(), ActionResult::Done);
-    assert!(!executed(&replica).await.contains(&acknowledged), "the applier was to be held back");
+    assert!(!executed(&replica).await.contains(&acknowledged), "the applier must be blocked");
     let retrieved: GtidSet = status(&replica, "Retrieved_Gtid_Set").await.parse().unwrap();
     assert!(retrieved.union(&executed(&replica).await).contains(&acknowledged), "received transactions were purged");
     drop(lock);
@@ -219,7 +219,7 @@ async fn new_server_replicates_unless_it_has_errant_transactions() {
     assert_eq!(status(&fresh, "Source_SSL_Allowed").await, "No");
     let relay_log = status(&fresh, "Relay_Log_File").await;
     assert_eq!(follow(&fresh, &primary).await.unwrap(), ActionResult::Done);
-    assert_eq!(status(&fresh, "Relay_Log_File").await, relay_log, "following again changes nothing");
+    assert_eq!(status(&fresh, "Relay_Log_File").await, relay_log, "repeating the source change must change nothing");
 
     let server_uuid = "11111111-1111-1111-1111-111111111111".to_owned();
     let another = MysqlAction::Follow { address: primary.address(), server_uuid, acknowledge: false };
@@ -367,14 +367,14 @@ async fn disabled_events_stay_disabled_after_a_promotion() {
     record_disabled(&mut conn, "mysql_ha", LONG).await.unwrap();
     let before = executed(&primary).await;
     record_disabled(&mut conn, "mysql_ha", LONG).await.unwrap();
-    assert_eq!(executed(&primary).await, before, "nothing has changed, and it was written");
+    assert_eq!(executed(&primary).await, before, "an unchanged list was written again");
     replica.catch_up(&primary).await;
     let with = |status: &str| {
         format!(
             "(SELECT GROUP_CONCAT(EVENT_NAME ORDER BY EVENT_NAME) FROM information_schema.EVENTS WHERE STATUS = '{status}')"
         )
     };
-    assert_eq!(replica.value(&with("ENABLED")).await, "", "replication disables all");
+    assert_eq!(replica.value(&with("ENABLED")).await, "", "replication must disable all events");
     let how =
         "(SELECT CONCAT_WS('|', DEFINER, SQL_MODE, TIME_ZONE) FROM information_schema.EVENTS WHERE EVENT_NAME='runs')";
     let made = replica.value(how).await;
@@ -505,7 +505,7 @@ async fn remote_fence_leaves_offline_mode_on() {
     let closed = async || (is_read_only(&primary).await, primary.value("@@global.offline_mode").await == "1");
     let error = fence("11111111-1111-1111-1111-111111111111", false).await.unwrap_err();
     assert!(matches!(&error, ControlError::WrongServer { .. }), "{error}");
-    assert_eq!(closed().await, (false, false), "another server was meant");
+    assert_eq!(closed().await, (false, false), "the action was meant for another server");
     // `offline_mode` lets a returning agent distinguish this from an operator's read-only (rule P6).
     assert_eq!(fence(&uuid, true).await.unwrap(), ActionResult::Done);
     assert_eq!(closed().await, (true, true));
@@ -570,7 +570,11 @@ async fn restarted_server_never_acknowledges() {
     let persisted = "(SELECT VARIABLE_VALUE FROM performance_schema.persisted_variables \
                      WHERE VARIABLE_NAME = 'rpl_semi_sync_replica_enabled')";
     assert_eq!(replica.value(persisted).await, "OFF");
-    assert_eq!(replica.value("@@global.rpl_semi_sync_replica_enabled").await, "1", "it goes on in this life");
+    assert_eq!(
+        replica.value("@@global.rpl_semi_sync_replica_enabled").await,
+        "1",
+        "semi-sync must stay enabled until mysqld restarts"
+    );
     act(&replica, MysqlAction::Acknowledge { on: false }).await.unwrap();
     replica.until(&format!("{status} = 'OFF'")).await;
 }
@@ -585,7 +589,7 @@ async fn stopped_replica_does_not_acknowledge_after_a_manual_start() {
     replica.root_runs(&["START REPLICA IO_THREAD"]).await;
     replica.until("(SELECT SERVICE_STATE FROM performance_schema.replication_connection_status) = 'ON'").await;
     let status = "(SELECT VARIABLE_VALUE FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Rpl_semi_sync_replica_status')";
-    assert_eq!(replica.value(status).await, "OFF", "interleaving 4");
+    assert_eq!(replica.value(status).await, "OFF", "the replica must not acknowledge after a manual start");
 }
 
 #[tokio::test]
@@ -595,7 +599,7 @@ async fn only_a_large_binlog_is_rotated_before_a_promotion() {
     let file = async || server.row("SHOW BINARY LOG STATUS").await;
     let before = file().await.text_or_empty("File");
     act(&server, MysqlAction::FlushBinaryLog).await.unwrap();
-    assert_eq!(file().await.text_or_empty("File"), before, "short: nothing is gained");
+    assert_eq!(file().await.text_or_empty("File"), before, "a small binlog must not be rotated");
     let long = "INSERT INTO app.long VALUES (REPEAT('x', 100 * 1024))";
     server.root_runs(&["CREATE TABLE app.long (x LONGTEXT)", long, "SET GLOBAL super_read_only=ON"]).await;
     let all = executed(&server).await;
@@ -603,7 +607,7 @@ async fn only_a_large_binlog_is_rotated_before_a_promotion() {
     let after = file().await;
     assert_ne!(after.text_or_empty("File"), before);
     assert!(after.number("Position").unwrap() < 1024, "{after:?}");
-    assert_eq!(executed(&server).await, all, "not logged itself, though the server is read-only");
+    assert_eq!(executed(&server).await, all, "the statement must not be binlogged");
 }
 
 #[tokio::test]
@@ -624,7 +628,7 @@ async fn disconnects_clients_except_replicas_spared_users_and_later_readers() {
     act(&primary, MysqlAction::EndClientConnections).await.unwrap();
     assert!(client.run("SELECT 1", LONG).await.is_err());
     let (answer, mut asks) = asked.await.unwrap();
-    answer.expect("it is answered");
+    answer.expect("the statement completes");
     primary.until("NOT EXISTS (SELECT 1 FROM performance_schema.processlist WHERE USER = 'app')").await;
     assert!(asks.run("SELECT 1", LONG).await.is_err());
     spared.run("INSERT INTO app.x VALUES (3)", LONG).await.unwrap();

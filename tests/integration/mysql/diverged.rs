@@ -47,9 +47,9 @@ impl Bed {
         no_acknowledgement(&server).await;
         let mut connection = Connection::open(&server.agent(), LONG).await.unwrap();
         let Reading::Facts(facts) = Reader::new("mysql_ha").read(&mut connection, "life", LONG).await.unwrap() else {
-            panic!("a server that is not for us")
+            panic!("unsupported server")
         };
-        let files = facts.files.clone().expect("its variables name its files");
+        let files = facts.files.clone().expect("the server reports its file paths");
         let newest = datadir::newest_binary_log(files.index.as_ref(), files.datadir.as_ref()).unwrap();
         let state_dir = tempfile::tempdir().unwrap();
         let seen = LastSeen {
@@ -90,7 +90,7 @@ impl Bed {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
             };
-            tokio::time::timeout(LONG, written).await.expect("it is never written");
+            tokio::time::timeout(LONG, written).await.expect("the transaction reaches the binlog in time");
         }
     }
 
@@ -162,7 +162,7 @@ async fn in_flight_commits_are_saved_and_classified_as_unacknowledged() {
     bed.server.restart().await;
     let found = bed.examined(&topology()).await;
     assert_eq!(found.extra.count(), 2, "{found:?}");
-    assert!(found.extra.to_string().contains(":moved:1"), "one has a tag: {}", found.extra);
+    assert!(found.extra.to_string().contains(":moved:1"), "expected a tagged GTID: {}", found.extra);
     assert_eq!(found.verdict.unacknowledged, found.extra, "{found:?}");
     assert!(
         found.text().starts_with("the transactions were never acknowledged to a client; a copy is saved in"),
@@ -176,7 +176,7 @@ async fn in_flight_commits_are_saved_and_classified_as_unacknowledged() {
         assert_eq!(text.matches(part).count(), count, "{part} in {text}");
     }
     assert_eq!(std::fs::metadata(&copy).unwrap().permissions().mode() & 0o777, 0o700);
-    assert_eq!(bed.examined(&topology()).await, found, "the same set is copied once");
+    assert_eq!(bed.examined(&topology()).await, found, "the same set must be saved only once");
     // A restart without writes keeps the verdict. A forced promotion makes it uncertain.
     std::fs::remove_dir_all(bed.state_dir.path().join("diverged")).unwrap();
     bed.server.kill();
@@ -258,7 +258,7 @@ async fn reports_transactions_that_cannot_be_saved() {
     std::fs::write(bed.state_dir.path().join("diverged"), "").unwrap();
     let found = bed.examined(&topology()).await;
     assert!(found.copy.is_none() && found.fault.unwrap().contains("free disk space"), "{:?}", found.verdict);
-    assert_eq!(found.verdict.unacknowledged, found.extra, "what can be said is said");
+    assert_eq!(found.verdict.unacknowledged, found.extra, "the available details must be reported");
     std::fs::remove_file(bed.state_dir.path().join("diverged")).unwrap();
     bed.server.root_runs(&["FLUSH BINARY LOGS", "FLUSH BINARY LOGS"]).await;
     let newest = bed.server.row("SHOW BINARY LOG STATUS").await.text_or_empty("File");
@@ -322,7 +322,7 @@ async fn encrypted_binlog_is_saved_and_classified() {
         assert_eq!(found.verdict.unacknowledged.is_empty(), orderly, "{found:?}");
         assert_eq!(found.verdict.why.contains("shut down cleanly"), orderly, "{found:?}");
         assert!(read(found.copy.unwrap().as_ref()).contains(row));
-        assert!(!bed.state_dir.path().join("decrypted").exists(), "what was read for it is gone");
+        assert!(!bed.state_dir.path().join("decrypted").exists(), "the decrypted files must be removed");
         server = bed.server;
     }
 }
@@ -418,7 +418,7 @@ async fn heartbeat_is_reconciled_on_a_primary_that_waits_for_this_server() {
     let (address, server_uuid) = (primary.address(), primary.uuid().await);
     let give =
         MysqlAction::GiveHeartbeats { address: address.clone(), server_uuid: server_uuid.clone(), set: set.clone() };
-    act(&bed.server, give.clone()).await.expect_err("it waits for its acknowledgement");
+    act(&bed.server, give.clone()).await.expect_err("the commit waits for an acknowledgement");
     assert_eq!(act(&bed.server, give).await.unwrap(), ActionResult::Done);
     assert!(!executed(&primary).await.contains(&set));
     let follow = MysqlAction::Follow { address, server_uuid, acknowledge: true };

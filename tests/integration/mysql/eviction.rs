@@ -43,20 +43,24 @@ async fn evicted_replica_stops_acknowledging_and_is_readmitted() {
         assert_eq!(primary.value(LOCKED).await, "1");
     }
     let found = |members: &[&str]| ActionResult::Locked { members: users(members) };
-    assert_eq!(act(&primary, MysqlAction::FindLocked).await.unwrap(), found(&["db3"]), "whoever comes later can tell");
+    assert_eq!(
+        act(&primary, MysqlAction::FindLocked).await.unwrap(),
+        found(&["db3"]),
+        "the lock must be marked for later agents"
+    );
     replica.until("(SELECT LAST_ERROR_NUMBER FROM performance_schema.replication_connection_status) <> 0").await;
     let commit = hanging(&primary, &primary.app(), "INSERT INTO app.x VALUES (1)", WAITS).await;
     assert_eq!(primary.value(CONNECTED).await, "0");
     // A waiting commit must not block these actions.
     evicted(&primary, &["repl"]).await.unwrap();
     readmit(&primary, "db2").await;
-    assert_eq!(primary.value(LOCKED).await, "1", "it was locked for another member");
+    assert_eq!(primary.value(LOCKED).await, "1", "another member's account must stay locked");
     readmit(&primary, "db3").await;
     assert_eq!(act(&primary, MysqlAction::FindLocked).await.unwrap(), found(&[]));
-    assert_eq!(executed(&primary).await, before, "nothing of it is in the binary log");
+    assert_eq!(executed(&primary).await, before, "the eviction must not be binlogged");
     replica.until(ACKNOWLEDGES).await;
     act(&primary, MysqlAction::CommitMarker).await.unwrap();
-    tokio::time::timeout(LONG, commit).await.expect("acknowledged again").unwrap().unwrap();
+    tokio::time::timeout(LONG, commit).await.expect("commits are acknowledged again").unwrap().unwrap();
 }
 
 /// Waits until a paused replica's socket has unread data from `server`. A waiting commit does not prove that the dump
@@ -74,7 +78,7 @@ async fn is_sent(server: &Server) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(LONG, sent).await.expect("nothing is ever sent");
+    tokio::time::timeout(LONG, sent).await.expect("the source sends data in time");
 }
 
 /// The replica is paused during its eviction, and resumes with events buffered in its socket.
@@ -110,12 +114,12 @@ async fn manually_locked_account_stays_locked() {
     let locked = "(SELECT GROUP_CONCAT(account_locked ORDER BY Host) FROM mysql.user WHERE User = 'repl')";
     assert_eq!(server.value(locked).await, "Y,N");
     evicted(&server, &["repl", "re'pl"]).await.unwrap();
-    assert_eq!(server.value(locked).await, "Y,Y", "for every host");
+    assert_eq!(server.value(locked).await, "Y,Y", "the account must be locked for every host");
     readmit(&server, "db3").await;
-    assert_eq!(server.value(locked).await, "Y,N", "the one that an operator had locked stays locked");
+    assert_eq!(server.value(locked).await, "Y,N", "an account that an operator locked must stay locked");
     let attribute =
         "(SELECT ATTRIBUTE FROM information_schema.USER_ATTRIBUTES WHERE USER = 'repl' AND HOST = '10.0.0.%')";
-    assert_eq!(server.value(attribute).await, "{\"team\": \"a\"}", "nothing of ours is left, all else is");
+    assert_eq!(server.value(attribute).await, "{\"team\": \"a\"}", "only the agent's attribute must be removed");
 }
 
 #[tokio::test]
@@ -134,7 +138,7 @@ async fn unverifiable_eviction_fails() {
     assert!(evicted(&server, &["repl"]).await.is_err());
     assert_eq!(server.value(LOCKED).await, "0");
     server.root_runs(&["GRANT CREATE USER ON *.* TO mysql_ha_agent", "SET GLOBAL super_read_only=ON"]).await;
-    assert!(evicted(&server, &["repl"]).await.is_err(), "a read-only server takes no account statement");
+    assert!(evicted(&server, &["repl"]).await.is_err(), "a read-only server must reject account statements");
 }
 
 #[tokio::test]
@@ -160,7 +164,7 @@ async fn eviction_waits_for_logins_in_progress() {
     server.until(nameless).await;
     let began = std::time::Instant::now();
     evicted(&server, &["repl"]).await.unwrap();
-    assert!(began.elapsed() >= Duration::from_millis(400), "it was given a moment");
+    assert!(began.elapsed() >= Duration::from_millis(400), "the action must wait before it gives up");
     assert_eq!(server.value(nameless).await, "0");
     let place = Location::tcp(&server.address()).unwrap();
     assert!(Connection::open(&Target::new(place, "repl", "repl-secret"), LONG).await.is_err(), "locked");

@@ -152,7 +152,7 @@ async fn spared_user_stays_connected_unless_it_blocks() {
         fence.mark().await;
         // On a busy server the statement may finish after `mark` returns.
         server.until("@@global.offline_mode").await;
-        spared.run("SELECT 1", LONG).await.expect_err("nothing tells this read-only from an operator's");
+        spared.run("SELECT 1", LONG).await.expect_err("this read-only state is indistinguishable from an operator's");
         server.reopen().await;
     }
     // With CONNECTION_ADMIN the sessions survive `offline_mode`.
@@ -238,9 +238,9 @@ async fn pending_read_only_does_not_count_as_fenced() {
         server.root_runs(&[&format!("SET GLOBAL read_only = {before}")]).await;
         let mut holder = session(&server.root(), &["LOCK TABLES app.locked WRITE"]).await;
         let other = hanging(&server, &server.root(), words, "Waiting for global read lock").await;
-        holder.run("REPLACE INTO app.locked VALUES (1)", LONG).await.expect("the holder of the lock writes on");
+        holder.run("REPLACE INTO app.locked VALUES (1)", LONG).await.expect("the lock holder can still write");
         let mut fence = fence_of(&server, true).await;
-        assert!(!fence.read_state(LONG).await.unwrap().0, "{words}: not in force, and taken for it");
+        assert!(!fence.read_state(LONG).await.unwrap().0, "{words}: a pending read-only was reported as effective");
         // Half the budget suffices, because the earlier steps only time out.
         let report = fence.escalate(BUDGET / 2, || true).await;
         assert_eq!(
@@ -248,7 +248,7 @@ async fn pending_read_only_does_not_count_as_fenced() {
             (&Fenced::ReadOnly, Some(FenceStep::KillSessions)),
             "{words}: {report:?}"
         );
-        holder.run("INSERT INTO app.locked VALUES (2)", LONG).await.expect_err("the holder of the lock was killed");
+        holder.run("INSERT INTO app.locked VALUES (2)", LONG).await.expect_err("the lock holder was killed");
         assert!(fence.read_state(LONG).await.unwrap().0, "{words}: {report:?}");
         // Wait for the statement, so that it cannot affect the next case.
         let _ = other.await.unwrap();

@@ -44,7 +44,7 @@ async fn fence_within_the_budget(server: &Server, what: &str) -> (Instant, Insta
     let (report, stood) = without_standstills(fence.escalate(BUDGET, || true)).await;
     let (took, budget) = (start.elapsed(), BUDGET + stood);
     println!(
-        "{what}: {:.0} ms, last rung {:?} {:?}",
+        "{what}: {:.0} ms, last step {:?} {:?}",
         took.as_secs_f64() * 1000.0,
         report.fence_step.map(|fence_step| fence_step.code()),
         report.problems
@@ -89,7 +89,7 @@ async fn an_alter_that_runs() {
     let alter = "ALTER TABLE app.big ADD COLUMN c CHAR(64) AS (SHA2(REPEAT(t, 1000), 256)) STORED, ALGORITHM=COPY";
     let altering = hanging(&server, &server.root(), alter, "copy to tmp table").await;
     fence_within_the_budget(&server, "ALTER TABLE").await;
-    assert!(altering.await.unwrap().is_err(), "the ALTER was done before the fence: it tested nothing");
+    assert!(altering.await.unwrap().is_err(), "the ALTER finished before the fence, so this test proves nothing");
 }
 
 #[tokio::test]

@@ -155,7 +155,7 @@ async fn semi_sync_times_out_by_default() {
     };
     server.root_runs(&["SET GLOBAL rpl_semi_sync_source_timeout=50, GLOBAL rpl_semi_sync_source_enabled=ON"]).await;
     let source = semi_sync().await.source.unwrap();
-    assert!(source.on && !source.strict, "such a setting must not count as one that protects: {source:?}");
+    assert!(source.on && !source.strict, "this setting must not count as strict: {source:?}");
     // The client gets an OK although no replica has the commit.
     commits(&server, 1).await;
     assert!(!semi_sync().await.source.unwrap().on);
@@ -215,9 +215,9 @@ async fn a_replica_enabled_late_acknowledges_with_the_next_commit() {
     replica.until("EXISTS (SELECT 1 FROM app.x)").await;
     act(&replica, MysqlAction::Acknowledge { on: true }).await.unwrap();
     replica.until(ACKNOWLEDGES).await;
-    assert!(!commit.is_finished(), "acknowledged after all: the marker would be needed no more");
+    assert!(!commit.is_finished(), "the commit was acknowledged, so the marker is no longer needed");
     act(&primary, MysqlAction::CommitMarker).await.unwrap();
-    tokio::time::timeout(LONG, commit).await.expect("acknowledged with the marker").unwrap().unwrap();
+    tokio::time::timeout(LONG, commit).await.expect("the marker releases the commit").unwrap().unwrap();
 }
 
 /// Returns the probe outcome while an account statement awaits its acknowledgement, and then fences the server. The
@@ -246,13 +246,16 @@ async fn seen_while_an_account_statement_waits(server: &Server) -> Outcome {
     let shown = outcome(&mut prober, LIMIT).await;
     // The probes must keep their connections through a pause, because they cannot log in again.
     server.signal("STOP");
-    assert!(matches!(outcome(&mut prober, LIMIT).await, Outcome::Failure { .. }), "it answers while it stands still");
+    assert!(
+        matches!(outcome(&mut prober, LIMIT).await, Outcome::Failure { .. }),
+        "the probe succeeded on a stalled server"
+    );
     server.signal("CONT");
     let again = outcome(&mut prober, LIMIT).await;
     assert_eq!(std::mem::discriminant(&again), std::mem::discriminant(&shown), "{again:?} after {shown:?}");
     let report = fence.escalate(Duration::from_secs(6), || true).await;
     assert_eq!((&report.fenced, report.fence_step), (&Fenced::Dead, Some(FenceStep::KillProcess)), "{report:?}");
-    assert!(account.await.unwrap().is_err() && login.await.unwrap().is_err(), "nobody was told that it is done");
+    assert!(account.await.unwrap().is_err() && login.await.unwrap().is_err(), "no client may see success");
     shown
 }
 
@@ -296,10 +299,10 @@ async fn gtid_executed_includes_unacknowledged_commits_after_a_crash() {
     no_acknowledgement(&server).await;
     let before = executed(&server).await;
     let _commit = hanging(&server, &server.app(), "INSERT INTO app.x VALUES (1)", WAITS).await;
-    assert_eq!(executed(&server).await, before, "not executed while it waits");
+    assert_eq!(executed(&server).await, before, "a waiting commit must not be in gtid_executed");
     server.kill();
     server.restart().await;
     let after = executed(&server).await;
-    assert_eq!(after.subtract(&before).count(), 1, "recovery commits what stands in the binary log");
-    assert!(before.contains(&watermark), "what is promised to be on the next primary holds none of it");
+    assert_eq!(after.subtract(&before).count(), 1, "crash recovery must commit what is in the binlog");
+    assert!(before.contains(&watermark), "the watermark must exclude unacknowledged commits");
 }

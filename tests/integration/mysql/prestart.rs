@@ -58,9 +58,9 @@ impl Bed {
     async fn note(&self, lossless: Option<bool>) {
         let mut connection = Connection::open(&self.server.agent(), LONG).await.unwrap();
         let Reading::Facts(facts) = Reader::new("mysql_ha").read(&mut connection, "life", LONG).await.unwrap() else {
-            panic!("a server that is not for us")
+            panic!("unsupported server")
         };
-        let files = facts.files.clone().expect("its variables name its files");
+        let files = facts.files.clone().expect("the server reports its file paths");
         let seen = LastSeen {
             cluster: "c".into(),
             server_uuid: facts.server_uuid.clone(),
@@ -107,7 +107,7 @@ impl Bed {
         };
         tokio::time::timeout(LONG, waiting)
             .await
-            .unwrap_or_else(|_| panic!("never {count} in the file: {:?}", self.scan()));
+            .unwrap_or_else(|_| panic!("timed out waiting for {count} transactions in the binlog: {:?}", self.scan()));
     }
 
     /// Reads the transactions that follow `before` in the newest binlog.
@@ -163,7 +163,7 @@ impl Bed {
     fn left(&mut self, row: &str, part: &str) {
         self.server.kill();
         let length = self.length();
-        let leave = self.prestart(false).expect_err("it was cut");
+        let leave = self.prestart(false).expect_err("the binlog is not truncated");
         assert!(leave.rule.id() == row && leave.why.contains(part), "{leave:?}");
         assert_eq!(self.length(), length);
     }
@@ -176,7 +176,7 @@ impl Bed {
         let doubt = Some(NoRewind::refused(RewindRule::UnknownReceiver, "why"));
         let successor = Successor { executed: executed.clone(), doubt, ..Successor::default() };
         let keep = SaveOptions { state_dir: self.state_dir.path(), at: "now", dry_run: false };
-        let leave = scene.rewind(&open, &successor, keep, &|| false).expect_err("it was cut");
+        let leave = scene.rewind(&open, &successor, keep, &|| false).expect_err("the binlog is not truncated");
         assert_eq!((leave.rule.id(), self.length()), (row, length), "{leave:?}");
     }
 
@@ -187,7 +187,7 @@ impl Bed {
         let would = self.prestart(true).unwrap();
         self.doubted("T3", &self.before.union(&would.cut.gtids));
         let length = self.length();
-        let late = self.decided(&self.scene().unwrap(), false, true).expect_err("it was cut");
+        let late = self.decided(&self.scene().unwrap(), false, true).expect_err("the binlog is not truncated");
         assert_eq!((late.rule.id(), self.length()), ("L14", length), "{late:?}");
         self.doubted("C9", &self.before);
         let done = self.prestart(false).unwrap();
@@ -218,7 +218,7 @@ async fn waits_for_an_exiting_mysqld() {
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(!looks.is_finished(), "{:?}", looks.await);
     bed.server.kill();
-    assert_eq!(looks.await.unwrap().expect("it is gone"), bed.newest());
+    assert_eq!(looks.await.unwrap().expect("the lookup completes"), bed.newest());
 }
 
 /// The victim is a valid copy of the binlog, such as a backup, so only the path checks protect it.
@@ -419,7 +419,7 @@ async fn xa_prepare_is_rewound_and_xa_commit_is_not() {
     bed.taken_back(2).await;
     assert_eq!(bed.rows().await, "1");
     let mut root = session(&bed.server.root(), &[]).await;
-    assert!(root.rows("XA RECOVER", LONG).await.unwrap().is_empty(), "the engine keeps one");
+    assert!(root.rows("XA RECOVER", LONG).await.unwrap().is_empty(), "a prepared XA transaction remains");
     // Commit a branch whose XA PREPARE was already acknowledged.
     for sql in branch("c", 13).iter().map(String::as_str).chain(["XA PREPARE 'c'"]) {
         root.run(sql, LONG).await.unwrap();
@@ -558,7 +558,7 @@ async fn no_rewind_after_a_clean_shutdown() {
     let mut bed = Bed::with(&[]).await;
     let waits = hanging(&bed.server, &bed.server.root(), THREE[0], "Waiting for semi-sync ACK").await;
     bed.server.terminate().await;
-    waits.await.unwrap().expect("it is answered");
+    waits.await.unwrap().expect("the statement completes");
     let leave = bed.prestart(false).unwrap_err();
     assert!(leave.rule.id() == "L6", "{leave:?}");
 }
@@ -576,7 +576,7 @@ async fn mysqld_waits_for_prestart() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(LONG, waits).await.unwrap_or_else(|_| panic!("it did not wait:\n{}", bed.server.log()));
+    tokio::time::timeout(LONG, waits).await.unwrap_or_else(|_| panic!("mysqld did not wait:\n{}", bed.server.log()));
     drop(scene);
     bed.server.kill();
 }
@@ -619,7 +619,7 @@ async fn died_while_it_recovered(ahead: bool) -> Bed {
         }
         log = bed.server.log();
     }
-    panic!("it was never killed early enough:\n{log}");
+    panic!("mysqld was never killed early enough:\n{log}");
 }
 
 /// InnoDB persists the GTIDs that it commits. A wrong truncation therefore shows up after the restart, and the agent

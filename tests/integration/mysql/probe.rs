@@ -98,7 +98,7 @@ async fn watermark_precedes_the_heartbeat_that_proves_it() {
     let mut prober = prober(&server);
     let before = server.value("@@global.gtid_executed").await;
     assert_eq!(prober.probe(None, "life", LONG).await.outcome, Outcome::Success);
-    assert_eq!(server.value("@@global.gtid_executed").await, before, "without a beat nothing is written");
+    assert_eq!(server.value("@@global.gtid_executed").await, before, "a probe without a heartbeat must not write");
     let first = tried(&mut prober, LONG).await;
     assert_eq!(first.outcome, Outcome::Success);
     assert_eq!(first.heartbeat.unwrap().executed, before.parse().unwrap());
@@ -128,7 +128,7 @@ async fn missing_acknowledgements_are_no_failure() {
         assert!(blocked_by(&shown.outcome, "acknowledges") && shown.heartbeat.is_none(), "{:?}", shown.outcome);
     }
     let waiting = "(SELECT COUNT(*) FROM performance_schema.processlist WHERE INFO LIKE 'REPLACE INTO%.heartbeat %')";
-    assert_eq!(server.value(waiting).await, "1", "one heartbeat at a time");
+    assert_eq!(server.value(waiting).await, "1", "only one heartbeat may wait");
     // Disabling semi-sync makes the heartbeat return unacknowledged. Fencing never does this
     // (`docs/hazards.md#10-released-commits`).
     server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"]).await;
@@ -147,11 +147,11 @@ async fn missing_acknowledgements_are_no_failure() {
     let _lock = session(&server.root(), &["LOCK TABLES mysql_ha.local READ"]).await;
     for _ in 0..2 {
         let shown = outcome(&mut prober, LIMIT).await;
-        assert!(matches!(shown, Outcome::Blocked { .. }), "beside a backup's lock: {shown:?}");
+        assert!(matches!(shown, Outcome::Blocked { .. }), "during a backup lock: {shown:?}");
     }
     assert!(!commit.is_finished());
     let count: u32 = sessions_of_the_agent(&server).await.parse().unwrap();
-    assert!(count <= 5, "{count} sessions: a probe that hangs must not open more and more");
+    assert!(count <= 5, "{count} sessions: a hanging probe must not keep opening connections");
 }
 
 /// Reading the server's facts also queries the heartbeat table, so it could block like the write.
@@ -302,8 +302,8 @@ async fn no_lag_is_hidden_by_a_heartbeat_from_the_future(primary: &Server, repli
     };
     let lags = age(&[(&source, -60), (&former, 3600)]).await;
     assert!(lags >= Duration::from_secs(60), "{lags:?}");
-    assert_eq!(age(&[(&source, 3600), (&former, -60)]).await, Duration::ZERO, "the source's own clock may run ahead");
-    assert_eq!(age(&[(&former, 3600)]).await, Duration::ZERO, "the new primary has not written yet: not unknown");
+    assert_eq!(age(&[(&source, 3600), (&former, -60)]).await, Duration::ZERO, "the source's clock may run ahead");
+    assert_eq!(age(&[(&former, 3600)]).await, Duration::ZERO, "the lag must be known before the new primary writes");
 }
 
 /// A reader that has cached the plugin names still sees changes, including an uninstalled plugin.
@@ -341,7 +341,7 @@ async fn semi_sync_state_is_not_cached() {
     assert!(refused.contains("plugin is not loaded"), "{refused}");
     // Loads the plugin on a connection other than the reader's.
     control.execute(&MysqlAction::LoadSemiSync { lift: false }).await.unwrap();
-    assert!(semi_sync().await.source.is_some_and(|source| !source.on), "it is not seen to be there again");
+    assert!(semi_sync().await.source.is_some_and(|source| !source.on), "the reinstalled plugin was not detected");
 }
 
 #[tokio::test]

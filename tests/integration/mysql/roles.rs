@@ -95,7 +95,7 @@ async fn read_only_server_logs_no_heartbeat() {
     let server = primary().await;
     let mut prober = prober(&server);
     let written: Option<Heartbeat> = tried(&mut prober, LONG).await.heartbeat;
-    assert!(written.is_some(), "it is written while the server takes writes");
+    assert!(written.is_some(), "the heartbeat must be written while the server is writable");
     let mut lock = Connection::open(&server.root(), LONG).await.unwrap();
     lock.run("FLUSH TABLES WITH READ LOCK", LONG).await.unwrap();
     assert!(tried(&mut prober, LIMIT).await.heartbeat.is_none());

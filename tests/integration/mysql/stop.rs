@@ -31,7 +31,7 @@ async fn prestop(server: &Server, password: &str) -> Output {
     let begun = Instant::now();
     let output = subcommand.arg("--config").arg(&file).arg("prestop").kill_on_drop(true).output().await.unwrap();
     assert!(begun.elapsed() < BOUND, "{:?}: {output:?}", begun.elapsed());
-    assert!(!folder.path().join("state").exists(), "it leaves no marker: {output:?}");
+    assert!(!folder.path().join("state").exists(), "prestop must not create state: {output:?}");
     output
 }
 
@@ -82,12 +82,16 @@ async fn without_waiting_commits_mysqld_ends_cleanly() {
     let _locks = session(&server.root(), &["LOCK TABLES app.x WRITE"]).await;
     let output = prestop(&server, "agent-secret").await;
     assert!(said(&output).starts_with("Some(0) mysqld can be stopped"), "{}", said(&output));
-    assert!(client.run("SELECT 1", LONG).await.is_err(), "a client is left, and could commit before the end");
+    assert!(client.run("SELECT 1", LONG).await.is_err(), "a remaining client could commit before the shutdown");
     assert_eq!(server.value("@@global.offline_mode").await, "1");
-    assert!(server.terminate().await.success(), "it did not end in an orderly way");
+    assert!(server.terminate().await.success(), "mysqld did not shut down cleanly");
     assert!(said(&prestop(&server, "agent-secret").await).starts_with("Some(0) mysqld is not running"));
     server.restart().await;
-    assert_eq!(server.value("CONCAT(@@global.offline_mode, @@global.super_read_only)").await, "00", "it was persisted");
+    assert_eq!(
+        server.value("CONCAT(@@global.offline_mode, @@global.super_read_only)").await,
+        "00",
+        "the fence was persisted"
+    );
 }
 
 /// A replica's clients stay connected until mysqld exits. See `docs/hazards.md#8-clean-shutdown`.

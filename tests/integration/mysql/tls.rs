@@ -73,8 +73,8 @@ async fn tls_logins_and_their_errors() {
     let server = secure(&known, &known.sign(&["127.0.0.1"])).await;
     let good = files(folder.path(), &known, None);
     let agent = || over_tcp(&server, "agent").with_tls(good.clone());
-    assert!(!cipher(&agent()).await.unwrap().is_empty(), "over TCP with TLS, whose first login sends the password");
-    assert!(cipher(&server.agent().with_tls(good.clone())).await.unwrap().is_empty(), "a socket stays plain");
+    assert!(!cipher(&agent()).await.unwrap().is_empty(), "the first login over TLS sends the password");
+    assert!(cipher(&server.agent().with_tls(good.clone())).await.unwrap().is_empty(), "a Unix socket must not use TLS");
 
     said(over_tcp(&server, "agent"), &["requires TLS", "mysql.tls.ca_file"]).await;
     let elsewhere = tempfile::tempdir().unwrap();

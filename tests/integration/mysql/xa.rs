@@ -35,7 +35,7 @@ async fn xa_transactions_finish_before_the_final_set_is_read() {
     server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
     let mut open = branch(&server, "b", 2).await;
     act(&server, MysqlAction::Close { limit: Duration::from_secs(4) }).await.unwrap();
-    open.run("XA PREPARE 'b'", LONG).await.expect_err("its session is ended");
+    open.run("XA PREPARE 'b'", LONG).await.expect_err("the session was killed");
 }
 
 #[tokio::test]

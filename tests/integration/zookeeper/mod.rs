@@ -86,7 +86,7 @@ async fn the_view_follows_what_others_write() {
 
     let first_seen = seen.lease.present().unwrap().first_seen;
     let again = b.look().await;
-    assert_eq!(again.lease.present().unwrap().first_seen, first_seen, "reading again is not seeing for the first time");
+    assert_eq!(again.lease.present().unwrap().first_seen, first_seen, "a second read must not change first_seen");
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
     let renewed = b.until(|view| view.lease.record().is_some_and(|lease| lease.opened)).await;
     assert!(renewed.lease.present().unwrap().first_seen > first_seen);
@@ -202,7 +202,7 @@ async fn renewal_publishes_the_observation_and_recreates_its_node() {
     record.detail = "second".into();
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), Wanted::default()).await);
     a.until(|view| view.agents.get("db1").is_some_and(|seen| seen.record.detail == "second")).await;
-    assert_eq!(a.look().await.lease.record().unwrap().sequence, 3, "a renewal that was sent again counts once");
+    assert_eq!(a.look().await.lease.record().unwrap().sequence, 3, "a resent renewal must count once");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -246,10 +246,10 @@ async fn unknown_outcome_is_read_back() {
     let (renewal, outcome) = tokio::join!(a.keeper.renew(&record, &watermark, OPENED), a.writer.commit(&progress));
     assert!(matches!(renewal, Renewal::Unknown { .. }), "{renewal:?}");
     assert!(matches!(outcome, Outcome::Unknown { .. }), "{outcome:?}");
-    assert_eq!(a.keeper.held().borrow().clone(), Some(before.clone()), "what was held goes on until its end");
+    assert_eq!(a.keeper.held().borrow().clone(), Some(before.clone()), "the lease must stay valid until it expires");
     a.until(|view| session(view).is_none()).await;
     assert!(a.viewer.refresh_all().await.is_err());
-    assert!(matches!(a.writer.commit(&adopt("db1")).await, Outcome::NotDone { .. }), "not queued for later");
+    assert!(matches!(a.writer.commit(&adopt("db1")).await, Outcome::NotDone { .. }), "the write must not be queued");
 
     server.thaw();
     a.until(|view| view.complete).await;
@@ -315,7 +315,7 @@ async fn cancelled_claim_is_renewed() {
 async fn cancelled_claim_counts_from_its_send_time() {
     let (_server, a, gave_up) = claimed_in_vain().await;
     let next = a.keeper.commit(&claim("db1", 2, &*a.look().await)).await;
-    assert!(matches!(next, Outcome::NotDone { .. }), "decided without the lease that it had: {next:?}");
+    assert!(matches!(next, Outcome::NotDone { .. }), "a write decided without the held lease must fail: {next:?}");
     let held = a.keeper.held().borrow().clone().unwrap();
     assert!(held.epoch == 1 && held.until <= gave_up + lease_length(Duration::from_secs(20)), "{held:?}");
 }
@@ -351,12 +351,12 @@ async fn paused_lease_is_shortened_from_the_send_time() {
     assert_eq!(lease.paused.as_deref(), Some("p"));
     assert!(lease.ttl_ms > 3_500_000 && lease.ttl_ms <= 3_600_000, "{}", lease.ttl_ms);
     let long = until(&a);
-    assert!(long > usual + hour * 9 / 10 && long < pause.until, "less than the pause by the drift of two clocks");
+    assert!(long > usual + hour * 9 / 10 && long < pause.until, "the deadline must be the pause minus clock drift");
 
     // The renewal that ends the pause gets no response.
     server.freeze();
     assert!(timeout(Duration::from_millis(50), a.keeper.renew(&record, &GtidSet::new(), OPENED)).await.is_err());
-    assert!(until(&a) < usual + hour / 2, "the others may have seen the shorter one");
+    assert!(until(&a) < usual + hour / 2, "other agents may have seen the shorter lease");
     server.thaw();
     a.until(|view| view.complete && view.lease.record().is_some_and(|lease| lease.paused.is_none())).await;
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), OPENED).await);
@@ -376,14 +376,14 @@ async fn session_and_view_survive_a_server_restart() {
 
     server.kill();
     let lost = b.until(|view| !view.complete && session(view).is_none()).await;
-    assert_eq!(lost.lease, before.lease, "the contents stay, as what was seen last");
+    assert_eq!(lost.lease, before.lease, "the last known contents must be retained");
     server.up();
     for agent in [&mut a, &mut b] {
         agent.until(|view| view.complete).await;
     }
     let after = b.now();
     assert_eq!(session(&after), session(&before));
-    assert_eq!(after.lease, before.lease, "the moment of first sight too");
+    assert_eq!(after.lease, before.lease, "first_seen must be retained");
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
     b.until(|view| view.lease.record().is_some_and(|lease| lease.opened)).await;
 }
@@ -468,7 +468,7 @@ async fn expired_session_is_replaced_and_master_must_be_recreated() {
     let after = session(&a.now()).unwrap();
 
     assert_eq!(a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await, Renewal::OtherSession);
-    assert!(matches!(a.own.publish(&a.record()).await, Outcome::NotDone { .. }), "the name is another session's");
+    assert!(matches!(a.own.publish(&a.record()).await, Outcome::NotDone { .. }), "another session owns the name");
     a.own.claim(&a.record(), false, &mut a.view).await.unwrap();
     let seen = a.look().await;
     assert_eq!(seen.agents["db1"].owner, after);
@@ -510,7 +510,7 @@ async fn name_is_taken_over_from_a_dead_agent_but_not_a_live_one() {
     let old = session(&first.now()).unwrap();
     drop(first);
     let successor = Agent::new(options.clone(), "db1").await;
-    assert_eq!(successor.now().agents["db1"].owner, old, "the session was left behind");
+    assert_eq!(successor.now().agents["db1"].owner, old, "the old session must still own the node");
     successor.own.claim(&record("db1", "second"), true, &mut successor.viewer.view()).await.unwrap();
     assert_eq!(successor.look().await.agents["db1"].record.instance, "second");
 
@@ -549,7 +549,7 @@ async fn history_and_incidents_are_bounded() {
     assert_eq!(a.writer.prune().await, Ok(0));
     let kept = a.writer.incidents(usize::MAX).await.unwrap();
     let numbers: Vec<usize> = kept.iter().map(|incident| incident.detail.parse().unwrap()).collect();
-    assert_eq!(numbers, (30..MAX_INCIDENTS + 30).collect::<Vec<_>>(), "the newest, oldest first");
+    assert_eq!(numbers, (30..MAX_INCIDENTS + 30).collect::<Vec<_>>(), "expected the newest incidents, oldest first");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -627,15 +627,23 @@ async fn failsafe_window_shrinks_from_the_send_time_once_writes_are_enabled() {
 
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), Wanted { opened: false, ..second }).await);
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), second).await);
-    assert_eq!(a.look().await.lease.record().unwrap().proof_ms, 5000, "it had not opened when that was sent");
+    assert_eq!(
+        a.look().await.lease.record().unwrap().proof_ms,
+        5000,
+        "writes were not enabled when the renewal was sent"
+    );
 
     server.freeze();
     assert!(timeout(Duration::from_millis(50), a.keeper.renew(&record, &GtidSet::new(), second)).await.is_err());
-    assert_eq!(proof(&a), Duration::from_secs(1), "the others may have seen the smaller one");
+    assert_eq!(proof(&a), Duration::from_secs(1), "other agents may have seen the smaller window");
     server.thaw();
     a.until(|view| view.complete && view.lease.record().is_some_and(|lease| lease.proof_ms == 1000)).await;
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), OPENED).await);
-    assert_eq!(a.look().await.lease.record().unwrap().proof_ms, 1000, "not known: it stays");
+    assert_eq!(
+        a.look().await.lease.record().unwrap().proof_ms,
+        1000,
+        "an unknown window must leave the value unchanged"
+    );
 }
 
 /// A takeover rewrites the lease with the new session's timeout and failsafe window, which may both be shorter.
@@ -652,7 +660,7 @@ async fn a_shorter_lease_in_a_takeover_applies_as_soon_as_it_is_sent() {
     assert!(timeout(Duration::from_millis(50), a.keeper.commit(&takeover)).await.is_err());
     let held = a.keeper.held().borrow().clone().unwrap();
     server.thaw();
-    assert!(held.until < clock() + Duration::from_secs(1), "the others may have seen the shorter TTL: {held:?}");
+    assert!(held.until < clock() + Duration::from_secs(1), "other agents may have seen the shorter TTL: {held:?}");
     assert_eq!(held.proof, Duration::from_millis(500));
     assert_eq!(a.keeper.until().load(Ordering::Acquire), held.until.0);
 }

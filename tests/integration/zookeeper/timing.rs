@@ -34,7 +34,7 @@ async fn says(folder: &Path, parts: &[&str]) {
             sleep(std::time::Duration::from_millis(20)).await;
         }
     };
-    assert!(timeout(PATIENCE, said).await.is_ok(), "waited in vain for {parts:?} in:\n{}", log());
+    assert!(timeout(PATIENCE, said).await.is_ok(), "timed out waiting for {parts:?} in:\n{}", log());
 }
 
 fn grants(server: &mut Server, milliseconds: u32) {
@@ -67,7 +67,7 @@ async fn short_session_timeout_stops_startup_and_is_logged_after_a_reconnect() {
     says(folder.path(), &["granted_ms=10000"]).await;
     grants(&mut server, 2000);
     says(folder.path(), &SUM).await;
-    assert_eq!(second.try_wait().unwrap(), None, "an agent that runs goes on");
+    assert_eq!(second.try_wait().unwrap(), None, "a running agent must keep running");
     second.kill().unwrap();
     second.wait().unwrap();
 }

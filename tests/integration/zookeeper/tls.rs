@@ -116,11 +116,11 @@ async fn said(options: Options, expected: &[&str]) {
     let session_handle = SessionHandle::open(options, clock);
     let mut changes = session_handle.changes();
     let fits = |state: &State| match state {
-        State::Up(_) => panic!("connected, and it was to fail: {expected:?}"),
+        State::Up(_) => panic!("connected, but expected the error {expected:?}"),
         State::Down { why, .. } => expected.iter().all(|part| why.contains(part)),
     };
     let found = timeout(PATIENCE, changes.wait_for(fits)).await.is_ok();
-    assert!(found, "expected {expected:?}, last said: {:?}", session_handle.why_down());
+    assert!(found, "expected {expected:?}, last state: {:?}", session_handle.why_down());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -132,7 +132,7 @@ async fn each_tls_error_has_a_hint() {
     let mut secure = Secure::start(&known, &known.sign(&["127.0.0.1"])).await;
     let good = files(folder.path(), &known, Some(&agents));
     let session_handle = SessionHandle::open(secure.options(Some(good.clone())), clock);
-    session_handle.connected(PATIENCE).await.expect("with the right files it connects");
+    session_handle.connected(PATIENCE).await.expect("valid certificates connect");
     drop(session_handle);
 
     said(secure.options(None), &["requires TLS", "zookeeper.tls.ca_file", "clientPort"]).await;

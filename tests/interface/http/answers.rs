@@ -24,19 +24,19 @@ fn situations() -> Vec<(&'static str, World, &'static str)> {
     vec![
         ("the primary", primary(), "11101111"),
         ("a replica", replica(), "00011111"),
-        ("promoted, not opened yet", promoted(), "00000111"),
-        ("nobody takes writes: a replica waits", vacant(), "00011111"),
-        ("the race: reads go on", voted(), "00011111"),
+        ("promoted, writes not enabled yet", promoted(), "00000111"),
+        ("a replica while no server is writable", vacant(), "00011111"),
+        ("a replica during an election", voted(), "00011111"),
         ("not adopted, writable", unadopted("db1"), "00000110"),
         ("not adopted, read-only", unadopted("db2"), "00000110"),
-        ("a primary that closes for a switch", closing(), "00000111"),
+        ("a primary that disables writes for a switchover", closing(), "00000111"),
         ("a primary whose write waits", primary().with(|w| w.view.server.health = blocked()), "11101111"),
-        ("a primary that was made read-only by hand", primary().with(|w| w.facts().super_read_only = true), "00000111"),
+        ("a primary that was manually set read-only", primary().with(|w| w.facts().super_read_only = true), "00000111"),
         ("a primary whose mysqld has exited", primary().with(exited), "00000011"),
         ("a primary whose mysqld has failed", primary().with(failed), "00000011"),
         ("a primary that does not let the agent in", primary().with(refused), "11101011"),
         ("a primary without a lease", primary().with(|w| w.view.held = None), "00000111"),
-        ("a primary whose lease has not opened", primary().with(|w| w.held().opened = false), "00000111"),
+        ("a primary whose lease does not allow writes yet", primary().with(|w| w.held().opened = false), "00000111"),
         ("a primary whose lease has run out", primary().with(|w| w.held().until = NOW), "00000111"),
         ("a primary of an earlier epoch", primary().with(|w| w.topology().epoch = 8), "00000111"),
         ("the primary, observed", primary().with(|w| w.view.own.mode = Mode::Observe), "00000111"),
@@ -46,12 +46,12 @@ fn situations() -> Vec<(&'static str, World, &'static str)> {
         ("a replica without ZooKeeper", replica().with(|w| w.view.snapshot.complete = false), "00011110"),
         ("a replica whose IO thread stands", replica().with(|w| w.channel().io = IoThread::No), "00011111"),
         ("a replica whose applier stands", replica().with(|w| w.channel().sql_running = false), "00000111"),
-        ("a replica with transactions of its own", replica().with(diverged), "00000111"),
+        ("a replica with errant transactions", replica().with(diverged), "00000111"),
         ("a replica that is offline", replica().with(|w| w.facts().offline_mode = true), "00000111"),
         ("a replica whose mysqld has failed", replica().with(failed), "00000011"),
-        ("a replica that takes writes", replica().with(|w| w.facts().super_read_only = false), "00000111"),
+        ("a writable replica", replica().with(|w| w.facts().super_read_only = false), "00000111"),
         ("a server that is no member", replica().with(|w| drop(w.topology().members.remove("db2"))), "00000111"),
-        ("a server fenced by hand", replica().with(|w| w.view.server.manually_fenced = true), "00011111"),
+        ("a manually fenced server", replica().with(|w| w.view.server.manually_fenced = true), "00011111"),
     ]
 }
 
@@ -181,8 +181,8 @@ fn fresh_probe_counts_before_the_next_cycle() {
         ("a fence has begun", (|agent| agent.server.fence_begins(NOW)) as fn(&mut Asked)),
         ("a fence has returned", |agent| agent.server.fence_returned(Reason::Fenced, NOW)),
         ("mysqld has exited", |agent| agent.server.process = Process::Exited { at: NOW }),
-        ("it is read-only", |agent| agent.server.facts.as_mut().unwrap().0.super_read_only = true),
-        ("it has failed", |agent| agent.server.health = Health::Failed { since: NOW, why: String::new() }),
+        ("the server is read-only", |agent| agent.server.facts.as_mut().unwrap().0.super_read_only = true),
+        ("the server has failed", |agent| agent.server.health = Health::Failed { since: NOW, why: String::new() }),
     ] {
         let mut agent = Asked::of(primary());
         assert_eq!(agent.code("/primary"), 200);
@@ -218,7 +218,7 @@ fn lag_and_tags_of_a_replica() {
     }
     agent.server.facts.as_mut().unwrap().0.heartbeat_age = None;
     assert_eq!(agent.code("/replica"), 200);
-    assert_eq!(agent.code("/replica?lag=24h"), 503, "a lag that is not known is not small");
+    assert_eq!(agent.code("/replica?lag=24h"), 503, "an unknown lag must not pass the limit");
     // A primary has no lag, but tag filters still apply.
     let primary = Asked::of(primary());
     assert_eq!(primary.code("/read-only?lag=0"), 200);

@@ -144,7 +144,7 @@ fn values_of_a_primary() {
     ] {
         assert_eq!(found.get(name), Some(&expected), "{name}");
     }
-    assert!(!found.contains_key("replication_lag_seconds"), "a primary does not lag");
+    assert!(!found.contains_key("replication_lag_seconds"), "a primary must not report lag");
 }
 
 /// Scripts match these lines as text.
@@ -219,12 +219,12 @@ fn failover_readiness_metric() {
     let gone = |world: &mut World, name: &str| drop(world.view.snapshot.agents.remove(name));
     for (what, world, expected) in [
         ("all is well", primary(), Readiness::Ready),
-        ("a replica says the same", replica(), Readiness::Ready),
+        ("healthy, seen from a replica", replica(), Readiness::Ready),
         ("not connected", primary().with(|w| w.view.snapshot.session = Session::default()), Readiness::NoZookeeper),
         ("not adopted", unadopted("db1"), Readiness::NotAdopted),
         ("no primary", vacant(), Readiness::NoPrimary),
         (
-            "paused, and the primary takes no writes",
+            "paused, and the primary is read-only",
             primary().with(|w| {
                 w.lease().paused = Some("op".into());
                 w.topology().primary = None;
@@ -233,11 +233,11 @@ fn failover_readiness_metric() {
         ),
         ("paused", primary().with(|w| w.lease().paused = Some("op".into())), Readiness::Paused),
         ("degraded", primary().with(|w| w.topology().durability.degraded = true), Readiness::Degraded),
-        ("nobody in S", primary().with(|w| w.topology().durability.sync.clear()), Readiness::Degraded),
-        ("one of S has diverged", primary().with(|w| w.agent("db3").errant = gtids(1)), Readiness::NoQuorum),
-        ("one of S is gone", primary().with(|w| gone(w, "db3")), Readiness::NoQuorum),
+        ("empty sync set", primary().with(|w| w.topology().durability.sync.clear()), Readiness::Degraded),
+        ("a sync set member has diverged", primary().with(|w| w.agent("db3").errant = gtids(1)), Readiness::NoQuorum),
+        ("a sync set member is gone", primary().with(|w| gone(w, "db3")), Readiness::NoQuorum),
         (
-            "one of S is gone, two acknowledge",
+            "a sync set member is gone, ack count 2",
             primary().with(|w| {
                 gone(w, "db3");
                 w.topology().durability.sync_replicas = 2;
@@ -245,7 +245,7 @@ fn failover_readiness_metric() {
             Readiness::Ready,
         ),
         (
-            "one of S lives anew",
+            "a sync set member has a new incarnation",
             primary().with(|w| w.agent("db3").incarnation = Some("anew".into())),
             Readiness::NoQuorum,
         ),
@@ -257,7 +257,7 @@ fn failover_readiness_metric() {
             }),
             Readiness::NoCandidate,
         ),
-        ("nobody is told to", primary().with(|w| mode(w, Mode::Manual)), Readiness::NotAutomatic),
+        ("all replicas are in manual mode", primary().with(|w| mode(w, Mode::Manual)), Readiness::NotAutomatic),
         (
             "async, one is gone",
             primary().with(|w| {

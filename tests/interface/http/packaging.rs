@@ -75,7 +75,7 @@ fn rules_and_dashboard_use_existing_metrics() {
         spoken.retain(|metric| !metric.starts_with("router_"));
         assert!(spoken.is_subset(&there), "{file}: {:?}", spoken.difference(&there).collect::<Vec<_>>());
         if file.ends_with("json") {
-            assert_eq!(spoken, there, "the dashboard shows all of them");
+            assert_eq!(spoken, there, "the dashboard must show every metric");
         }
     }
 }

@@ -42,7 +42,7 @@ async fn listens(address: &str) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, connected).await.expect("somebody listens");
+    tokio::time::timeout(PATIENCE, connected).await.expect("the server is listening");
 }
 
 fn limits(connections: usize, timeout: Duration) -> Limits {
@@ -63,7 +63,7 @@ async fn exchange(address: &str, bytes: &[u8]) -> (u16, String) {
 
 async fn read(stream: &mut TcpStream) -> (u16, String) {
     let mut all = Vec::new();
-    let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut all)).await.expect("an end comes");
+    let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut all)).await.expect("the response ends");
     let text = String::from_utf8_lossy(&all).into_owned();
     let code = text.strip_prefix("HTTP/1.").and_then(|rest| rest.get(2..5)).and_then(|code| code.parse().ok());
     (code.unwrap_or(0), text)
@@ -118,7 +118,7 @@ async fn malformed_and_huge_requests_get_the_right_status() {
         assert_eq!(code, expected, "{what}: {text}");
     }
     let (code, _) = exchange(&server.address, b"GET / HTTP/1.1\r\n\r\n").await;
-    assert_eq!(code, 200, "it still answers");
+    assert_eq!(code, 200, "the server must still respond");
 }
 
 #[tokio::test]
@@ -165,7 +165,7 @@ async fn fragmented_and_slow_requests() {
     let mut stream = TcpStream::connect(&server.address).await.unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
     let (code, text) = read(&mut stream).await;
-    assert_eq!(code, 408, "a head that does not end: {text}");
+    assert_eq!(code, 408, "an incomplete request head: {text}");
 
     let mut idle = TcpStream::connect(&server.address).await.unwrap();
     assert_eq!(read(&mut idle).await.0, 408, "a client that sends nothing");
@@ -175,7 +175,7 @@ async fn fragmented_and_slow_requests() {
     deaf.write_all(b"GET /large HTTP/1.1\r\n\r\n").await.unwrap();
     tokio::time::sleep(Duration::from_secs(2)).await;
     let (_, text) = read(&mut deaf).await;
-    assert!(text.len() < 4_000_000, "it was sent whole: {}", text.len());
+    assert!(text.len() < 4_000_000, "the whole response was sent: {}", text.len());
 }
 
 /// Slow clients that exceed the connection limit must not delay a normal request.
@@ -188,7 +188,7 @@ async fn oldest_connection_is_closed_at_the_limit() {
         stream.write_all(b"GET / HT").await.unwrap();
         slow.push(stream);
         let (code, _) = exchange(&server.address, b"GET / HTTP/1.1\r\n\r\n").await;
-        assert_eq!(code, 200, "beside {} slow ones", slow.len());
+        assert_eq!(code, 200, "with {} slow clients", slow.len());
     }
     // The oldest connection was dropped, and the newest still works.
     let mut rest = Vec::new();
@@ -237,5 +237,5 @@ async fn gone(address: &str) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, refused).await.expect("nobody listens any more");
+    tokio::time::timeout(PATIENCE, refused).await.expect("the listener is closed");
 }

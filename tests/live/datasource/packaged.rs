@@ -27,7 +27,7 @@ impl Example {
     pub(crate) async fn goes_on(&self, primary: &Host) {
         const ROWS: &str = "SELECT COUNT(IF(id % 2 = 0, 1, NULL)), COUNT(IF(id % 2 = 1, 1, NULL)) FROM app.visits";
         let before = primary.query::<(u64, u64)>(ROWS).await[0];
-        wait_for("the packaged example goes on in both ways", LIMIT, async || {
+        wait_for("the packaged example keeps writing on both paths", LIMIT, async || {
             let now = primary.try_query::<(u64, u64)>(ROWS).await?[0];
             if now.0 >= before.0 + 5 && now.1 >= before.1 + 5 {
                 return Ok(());
@@ -40,8 +40,8 @@ impl Example {
 
 /// Returns the path of the example binary. Cargo does not build it when a single test target is selected.
 fn built() -> PathBuf {
-    let test = std::env::current_exe().expect("this program has a path");
-    let folder = test.ancestors().nth(2).expect("tests lie in a folder below");
+    let test = std::env::current_exe().expect("the test binary has a path");
+    let folder = test.ancestors().nth(2).expect("the test binary is in a subdirectory of the profile");
     let example = folder.join("examples/application");
     assert!(example.exists(), "{} is missing: cargo build --example application", example.display());
     example

@@ -33,12 +33,12 @@ pub(crate) async fn a_pool_is_emptied_and_filled_with_and_without_a_group(hand: 
             ConnectionPool::new(alone.waiting_up_to(LIMIT), options)
         };
         open(hand, "filled", [3, 0]).await;
-        let mut used = pool.get_connection().await.expect("db1 is there");
+        let mut used = pool.get_connection().await.expect("db1 is available");
         assert_eq!(used.server(), Some("db1"));
         hand.publish(["NA", "READ_WRITE"]).await;
         open(hand, "db1 is lost", [1, after_switch]).await;
         assert!(!used.is_good());
-        let answer: Option<u8> = used.query_first("SELECT 1").await.expect("what is in use stays open");
+        let answer: Option<u8> = used.query_first("SELECT 1").await.expect("a connection in use stays open");
         assert_eq!(answer, Some(1));
         drop(used);
         open(hand, "returned", [0, after_switch]).await;
@@ -53,19 +53,19 @@ pub(crate) async fn a_pool_is_emptied_and_filled_with_and_without_a_group(hand: 
 /// timeout also apply to connections with another account.
 pub(crate) async fn what_is_in_use_ends_with_its_server_where_that_is_wanted(hand: &ManualTopology) {
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default().ending_when_lost());
-    let mut used = pool.get_connection().await.expect("db1 is there");
-    let mut own = pool.get_connection_as("app", "app-secret").await.expect("db1 is there");
+    let mut used = pool.get_connection().await.expect("db1 is available");
+    let mut own = pool.get_connection_as("app", "app-secret").await.expect("db1 is available");
     let mut sleeping = [used.query_drop("DO SLEEP(1000)"), own.query_drop("DO SLEEP(1000)")];
     assert!(sleeping.iter_mut().all(|statement| statement.now_or_never().is_none()));
     hand.publish(["NA", "READ"]).await;
     for statement in sleeping {
-        let ended = tokio::time::timeout(LIMIT, statement).await.expect("it sleeps on");
-        let error = ended.expect_err("db1 is lost").to_string();
+        let ended = tokio::time::timeout(LIMIT, statement).await.expect("the statement ends in time");
+        let error = ended.expect_err("db1 is down").to_string();
         assert!(error.contains("db1 became unavailable"), "{error}");
     }
     let impatient = pool.waiting_up_to(Duration::from_millis(50));
-    let said = impatient.get_connection_as("app", "app-secret").await.expect_err("nobody takes writes").to_string();
-    assert!(said.contains("waiting for a pooled connection"), "it was the group's limit: {said}");
+    let said = impatient.get_connection_as("app", "app-secret").await.expect_err("no server is writable").to_string();
+    assert!(said.contains("waiting for a pooled connection"), "expected a pool timeout: {said}");
     drop((used, own));
     hand.publish(["READ_WRITE", "READ"]).await;
 }
@@ -73,24 +73,24 @@ pub(crate) async fn what_is_in_use_ends_with_its_server_where_that_is_wanted(han
 /// A pooled connection keeps no transaction, variable or pending result of its previous user.
 pub(crate) async fn a_connection_comes_back_as_new(hand: &ManualTopology) {
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default().max(1));
-    let mut first = pool.get_connection().await.expect("db1 is there");
+    let mut first = pool.get_connection().await.expect("db1 is available");
     let busy = pool.waiting_up_to(Duration::from_millis(50)).get_connection().await;
-    let said = busy.expect_err("it is in use").to_string();
+    let said = busy.expect_err("the only connection is in use").to_string();
     assert!(said.contains("1 of 1 connections") && said.contains("db1 READ_WRITE"), "{said}");
     let id = first.id();
     first.query_drop("SET @left = 1").await.expect("db1 answers");
     first.query_drop("BEGIN").await.expect("db1 answers");
     first.query_drop("INSERT INTO t (id) VALUES (100)").await.expect("db1 answers");
     drop(first);
-    let mut second = pool.get_connection().await.expect("it was returned");
+    let mut second = pool.get_connection().await.expect("the connection was returned to the pool");
     let left: Option<(Option<u8>, u64)> =
         second.query_first("SELECT @left, (SELECT COUNT(*) FROM t WHERE id = 100)").await.expect("db1 answers");
     assert_eq!((second.id(), left), (id, Some((None, 0))));
 
     let cancelled = tokio::time::timeout(Duration::from_millis(50), second.query_drop("SELECT SLEEP(100)")).await;
-    assert!(cancelled.is_err(), "it sleeps");
+    assert!(cancelled.is_err(), "the statement must still be running");
     drop(second);
-    let mut third = pool.get_connection().await.expect("another one is opened");
+    let mut third = pool.get_connection().await.expect("the pool opens a new connection");
     let answer: Option<u8> = third.query_first("SELECT 7").await.expect("db1 answers");
     assert_eq!(answer, Some(7));
     assert_ne!(third.id(), id);

@@ -55,7 +55,7 @@ async fn who_waits_is_led_to_who_has_caught_up(cluster: &Cluster, near: &GroupDa
         locks.push(cluster.host(replica).hold("LOCK TABLES app.t READ").await);
     }
     wait_for("all replicas lag", LIMIT, async || match replicas.iter().find(|replica| near.still_gives(replica)) {
-        Some(replica) => Err(format!("{replica} does not")),
+        Some(replica) => Err(format!("{replica} is not lagging")),
         None => Ok(()),
     })
     .await;
@@ -72,7 +72,7 @@ async fn reads_go_to(router: &Router, near: &GroupDataSource, expected: &[&str])
     let servers = json!({"db1": "READ_WRITE", "db2": "READ", "db3": "READ", "db4": "READ"});
     let status = json!({"servers": servers, "ports": {"reads": {"leads_to": expected}}});
     shows(router, &format!("the router leads readers to {expected:?}"), &status).await;
-    wait_for(&format!("the library leads readers to {expected:?}"), LIMIT, async || {
+    wait_for(&format!("the library routes reads to {expected:?}"), LIMIT, async || {
         let servers = near.servers().into_iter().map(|server| server.name().to_owned());
         let now: Vec<String> = servers.filter(|server| near.still_gives(server)).collect();
         if now == expected { Ok(()) } else { Err(format!("{now:?}")) }
@@ -84,8 +84,8 @@ async fn reads_go_to(router: &Router, near: &GroupDataSource, expected: &[&str])
 async fn three_from(source: &GroupDataSource) -> Vec<String> {
     let mut servers = Vec::new();
     for _ in 0..3 {
-        let connection = source.get_connection().await.expect("there are replicas");
-        servers.push(connection.server().expect("it is of this cluster").to_owned());
+        let connection = source.get_connection().await.expect("a replica is available");
+        servers.push(connection.server().expect("the server is a cluster member").to_owned());
     }
     servers.sort();
     servers
@@ -111,8 +111,8 @@ async fn the_fewest_connections_are_next(router: &Router, port: u16) {
 /// Connects through the router and returns the server's name with the connection.
 async fn reader(port: u16) -> (String, Conn) {
     let router = app().ip_or_hostname("127.0.0.1").tcp_port(port).prefer_socket(false);
-    let mut conn = Conn::new(router).await.expect("there are replicas");
-    (name(&mut conn).await.expect("it answers"), conn)
+    let mut conn = Conn::new(router).await.expect("a replica is available");
+    (name(&mut conn).await.expect("the server responds"), conn)
 }
 
 /// Routing keys select a member by name, whatever its role, or a replica by number.
@@ -120,6 +120,6 @@ pub(crate) async fn each_key_leads_to_its_server(cluster: &Cluster) {
     let shop = RoutingDataSource::of_cluster(&ZkWatcher::start(options(cluster)), app(), PoolOptions::default());
     for (key, server) in [("master", "db1"), ("db1", "db1"), ("db4", "db4"), ("slave1", "db2"), ("slave2", "db3")] {
         let connection = shop.scope(key, shop.get_connection()).await.expect("the key is known");
-        assert_eq!(connection.expect("its server is there").server(), Some(server), "{key}");
+        assert_eq!(connection.expect("the key's server is available").server(), Some(server), "{key}");
     }
 }

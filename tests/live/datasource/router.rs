@@ -18,7 +18,7 @@ use super::states::{Requests, freeze, sessions};
 
 /// Waits until the router sends writes to `server`, and returns that connection.
 pub(crate) async fn leads_to(router: &Router, server: &str) -> Conn {
-    wait_for(&format!("the router leads to {server}"), LIMIT, async || {
+    wait_for(&format!("the router forwards to {server}"), LIMIT, async || {
         let mut conn = router.writes().await.map_err(|error| error.to_string())?;
         match name(&mut conn).await {
             Ok(now) if now == server => Ok(conn),
@@ -45,7 +45,7 @@ pub(crate) async fn shows(router: &Router, what: &str, expected: &Value) {
 /// Waits until `session` is in `state`.
 async fn is_under_way(host: &Host, session: u32, state: &str) {
     let find = format!("SELECT ID FROM performance_schema.processlist WHERE ID = {session} AND STATE = '{state}'");
-    wait_for(&format!("the statement is under way: {state}"), LIMIT, async || {
+    wait_for(&format!("the statement is running: {state}"), LIMIT, async || {
         match host.try_query::<(u64,)>(&find).await?.len() {
             0 => Err("not yet".to_owned()),
             _ => Ok(()),
@@ -60,26 +60,28 @@ pub(crate) async fn it_leads_to_the_right_server(hand: &ManualTopology) {
     let router = hand.cluster.start_router(json!({}));
     let mut writing = leads_to(&router, "db1").await;
     let text = "x".repeat(3_000_000);
-    let length: Option<u64> = writing.exec_first("SELECT LENGTH(?)", (&text,)).await.expect("it is passed on");
+    let length: Option<u64> =
+        writing.exec_first("SELECT LENGTH(?)", (&text,)).await.expect("the router forwards a large packet");
     assert_eq!(length, Some(3_000_000));
-    let back: Option<String> = writing.query_first("SELECT REPEAT('x', 3000000)").await.expect("it is passed on");
-    assert!(back.as_ref() == Some(&text), "another text came back");
+    let back: Option<String> =
+        writing.query_first("SELECT REPEAT('x', 3000000)").await.expect("the router forwards a large packet");
+    assert!(back.as_ref() == Some(&text), "the response was altered");
     // The router must survive a SIGHUP meant for an agent on the same host.
     let hung_up = Command::new("kill").args(["-HUP", &router.pid().to_string()]).status().expect("kill runs");
     assert!(hung_up.success());
-    writing.ping().await.expect("the router goes on");
+    writing.ping().await.expect("the router keeps running");
 
-    let mut reading = router.reads().await.expect("db2 is there");
+    let mut reading = router.reads().await.expect("db2 is available");
     assert_eq!(name(&mut reading).await.expect("db2 answers"), "db2");
     // The reader has the only slot and root has the reserved one, so new connections get an error instead of a
     // greeting.
     let mut root = hand.cluster.host("db2").hold("SET GLOBAL max_connections = 1").await;
-    let mut other = router.reads().await.expect("db1 is there");
+    let mut other = router.reads().await.expect("db1 is available");
     assert_eq!(name(&mut other).await.expect("db1 answers"), "db1");
     root.query_drop("SET GLOBAL max_connections = DEFAULT").await.expect("db2 answers");
     hand.publish(["READ_WRITE", "NA"]).await;
     assert!(ends(&mut reading).await);
-    let mut reading = router.reads().await.expect("db1 is there");
+    let mut reading = router.reads().await.expect("db1 is available");
     assert_eq!(name(&mut reading).await.expect("db1 answers"), "db1");
     hand.publish(["READ_WRITE", "READ"]).await;
 }
@@ -88,26 +90,26 @@ pub(crate) async fn it_leads_to_the_right_server(hand: &ManualTopology) {
 pub(crate) async fn readers_leave_a_server_that_has_become_the_primary(hand: &ManualTopology) {
     let router = hand.cluster.start_router(json!({}));
     drop(leads_to(&router, "db1").await);
-    let mut reading = router.reads().await.expect("db2 is there");
+    let mut reading = router.reads().await.expect("db2 is available");
     assert_eq!(name(&mut reading).await.expect("db2 answers"), "db2");
     let epoch = hand.publish(["NA", "READ_WRITE"]).await;
     let mut writing = leads_to(&router, "db2").await;
-    reading.ping().await.expect("there is no other");
-    let mut last_resort = router.reads().await.expect("db2 is there");
+    reading.ping().await.expect("the reader stays connected while no replica is available");
+    let mut last_resort = router.reads().await.expect("db2 is available");
     assert_eq!(name(&mut last_resort).await.expect("db2 answers"), "db2");
     // A new epoch would count as another promotion and close all connections to db2.
     hand.publish_under(epoch, ["READ", "READ_WRITE"]).await;
     assert!(ends(&mut reading).await && ends(&mut last_resort).await);
-    let mut reading = router.reads().await.expect("db1 is there");
+    let mut reading = router.reads().await.expect("db1 is available");
     assert_eq!(name(&mut reading).await.expect("db1 answers"), "db1");
-    writing.ping().await.expect("db2 takes writes as ever");
+    writing.ping().await.expect("db2 is still writable");
     hand.publish(["READ_WRITE", "READ"]).await;
 }
 
 /// Waits until an idle connection is closed. Panics if it stays open.
 async fn ends(conn: &mut Conn) -> bool {
-    wait_for("the connection is ended", LIMIT, async || match conn.ping().await {
-        Ok(()) => Err("it answers".to_owned()),
+    wait_for("the connection is closed", LIMIT, async || match conn.ping().await {
+        Ok(()) => Err("the server responds".to_owned()),
         Err(_) => Ok(true),
     })
     .await
@@ -128,7 +130,7 @@ pub(crate) async fn it_leads_on_who_is_greeted_and_still_there(hand: &ManualTopo
     drop(impatient);
     shows(&router, "one has given up", &json!({"ports": {"writes": {"held": 1}}})).await;
     hand.publish(["NA", "READ_WRITE"]).await;
-    let mut led = waiting.await.expect("db2 takes writes");
+    let mut led = waiting.await.expect("db2 is writable");
     assert_eq!(name(&mut led).await.expect("db2 answers"), "db2");
     db1.resume(Kind::Mysqld);
     hand.publish(["READ_WRITE", "READ"]).await;
@@ -150,19 +152,19 @@ pub(crate) async fn it_closes_what_is_lost_and_holds_who_comes(hand: &ManualTopo
     assert!(ends(&mut idle).await);
     let mut lost = leads_to(&router, "db2").await;
     drop(lock);
-    assert_eq!(answer.await.expect("it was under way"), Some((1, 1)));
-    assert!(busy.ping().await.is_err(), "db1 hears of another statement");
+    assert_eq!(answer.await.expect("the running statement completes"), Some((1, 1)));
+    assert!(busy.ping().await.is_err(), "db1 received a new statement");
 
     let mut sleeping = lost.query_drop("DO SLEEP(1000)").boxed();
     assert!((&mut sleeping).now_or_never().is_none());
     hand.publish(["READ", "NA"]).await;
-    sleeping.await.expect_err("db2 is lost");
+    sleeping.await.expect_err("db2 is down");
     // The router now knows that there is no primary.
     let mut held = router.writes().boxed();
     let moment = tokio::time::timeout(Duration::from_millis(200), &mut held).await;
-    assert!(moment.is_err(), "it was not held: {moment:?}");
+    assert!(moment.is_err(), "the router did not hold the connection: {moment:?}");
     hand.publish(["READ_WRITE", "READ"]).await;
-    let mut held = held.await.expect("db1 takes writes");
+    let mut held = held.await.expect("db1 is writable");
     assert_eq!(name(&mut held).await.expect("db1 answers"), "db1");
 }
 
@@ -178,7 +180,7 @@ pub(crate) async fn it_waits_for_answers_only_as_long_as_it_may(hand: &ManualTop
     assert!((&mut answer).now_or_never().is_none());
     is_under_way(db1, session, "Waiting for table metadata lock").await;
     hand.publish(["READ", "READ_WRITE"]).await;
-    let ended = tokio::time::timeout(LIMIT, answer).await.expect("the router waits on");
+    let ended = tokio::time::timeout(LIMIT, answer).await.expect("the router keeps waiting");
     ended.expect_err("the table is locked");
     drop(lock);
     hand.publish(["READ_WRITE", "READ"]).await;
@@ -191,10 +193,10 @@ pub(crate) async fn it_lets_tls_pass(hand: &ManualTopology) {
     // Skip verification, because mysqld's certificate is self-signed.
     let careless = SslOpts::default().with_danger_accept_invalid_certs(true);
     let options = app().ip_or_hostname("127.0.0.1").tcp_port(router.port).prefer_socket(false).ssl_opts(careless);
-    let mut conn = Conn::new(options).await.expect("db1 speaks TLS");
+    let mut conn = Conn::new(options).await.expect("db1 supports TLS");
     let status = conn.query_first::<(String, String), _>("SHOW SESSION STATUS LIKE 'Ssl_cipher'").await;
-    let (_, cipher) = status.expect("db1 answers").expect("there is such a status");
-    assert!(!cipher.is_empty(), "it is not encrypted");
+    let (_, cipher) = status.expect("db1 answers").expect("the status variable exists");
+    assert!(!cipher.is_empty(), "the connection is not encrypted");
 }
 
 /// The budget is 150 MB for 5,000 idle connections, or 3 MB for 100.
@@ -205,7 +207,7 @@ pub(crate) async fn it_holds_idle_connections_in_little_memory(hand: &ManualTopo
     let mut idle = vec![leads_to(&router, "db1").await];
     let before = resident_kb(router.pid());
     for _ in 0..100 {
-        idle.push(router.writes().await.expect("db1 takes writes"));
+        idle.push(router.writes().await.expect("db1 is writable"));
     }
     let now = resident_kb(router.pid());
     assert!(now <= before + MORE_KB, "{now} kB resident with {} connections, {before} kB with one", idle.len());
@@ -223,7 +225,7 @@ pub(crate) async fn it_says_why_nobody_can_be_led_on(hand: &ManualTopology) {
     assert!(code == 1040 && text.contains("route.max_connections is 1"), "{code} {text}");
     hand.publish(["NA", "READ"]).await;
     assert!(ends(&mut only).await);
-    let (code, text) = wait_for("its place is free", LIMIT, async || match said(router.writes().await) {
+    let (code, text) = wait_for("a connection slot is free", LIMIT, async || match said(router.writes().await) {
         (1040, text) => Err(text),
         other => Ok(other),
     })
@@ -236,8 +238,8 @@ pub(crate) async fn it_says_why_nobody_can_be_led_on(hand: &ManualTopology) {
 pub(crate) async fn it_tells_what_it_does(hand: &ManualTopology) {
     let router = hand.cluster.start_router(json!({"max_connections": 2}));
     let mut writing = leads_to(&router, "db1").await;
-    let reading = router.reads().await.expect("db2 is there");
-    router.reads().await.expect_err("both places are taken");
+    let reading = router.reads().await.expect("db2 is available");
+    router.reads().await.expect_err("both connection slots are in use");
     let open = json!({
         "cluster": "live", "topology_age_seconds": 0.0, "servers": {"db1": "READ_WRITE", "db2": "READ"}, "ports": {
             "writes": {"leads_to": ["db1"], "open": {"db1": 1}, "held": 0, "refused": {"max_connections": 0}},
@@ -252,7 +254,7 @@ pub(crate) async fn it_tells_what_it_does(hand: &ManualTopology) {
     let third = json!({"ports": {"writes": {"leads_to": [], "open": {"db1": 0}, "held": 1}}});
     shows(&router, "a third is held", &third).await;
 
-    let page = router.ask("/metrics").await.expect("it answers").body;
+    let page = router.ask("/metrics").await.expect("the server responds").body;
     for sample in [
         "router_leads_to{port=\"writes\",server=\"db1\"} 0",
         "router_connections{port=\"reads\",server=\"db2\"} 1",
@@ -266,30 +268,30 @@ pub(crate) async fn it_tells_what_it_does(hand: &ManualTopology) {
     alerts_ask_for_what_is_there(&page);
     drop(reading);
     hand.publish(["READ_WRITE", "READ"]).await;
-    held.await.expect("db1 takes writes");
+    held.await.expect("db1 is writable");
 }
 
 /// A real HAProxy behind the router parses the PROXY protocol header and logs the application's address.
 pub(crate) async fn it_tells_servers_who_connects(hand: &ManualTopology) {
     let db1 = hand.cluster.host("db1").address;
     let at = format!("127.0.0.1:{}", free());
-    let mut file = tempfile::NamedTempFile::new().expect("a file can be made");
+    let mut file = tempfile::NamedTempFile::new().expect("the file can be created");
     let text = format!(
         "global\n log stderr format raw local0\ndefaults\n mode tcp\n log global\n log-format \"from %ci:%cp\"\n timeout connect 5s\n \
          timeout client 1m\n timeout server 1m\nlisten receiver\n bind {at} accept-proxy\n server db1 {db1}:{MYSQL_PORT}\n"
     );
-    file.write_all(text.as_bytes()).expect("it can be written");
+    file.write_all(text.as_bytes()).expect("the file is writable");
     let haproxy = repository().join("target/servers/bin/haproxy");
     let receiver = hand.cluster.start_program("receiver", &haproxy, &["-db", "-f", &file.path().display().to_string()]);
-    let mut topology = hand.cluster.tree.get("topology").await.expect("it can be read").expect("it is there");
+    let mut topology = hand.cluster.tree.get("topology").await.expect("the read succeeds").expect("the entry exists");
     topology["members"]["db1"]["address"] = json!(at);
     hand.cluster.tree.put("topology", &topology.to_string()).await;
 
     let router = hand.cluster.start_router(json!({"proxy_protocol": true}));
     drop(leads_to(&router, "db1").await);
     let mut application = TcpStream::connect(("127.0.0.1", router.port)).await.expect("the router listens");
-    application.read_u8().await.expect("db1 greets");
-    let own = application.local_addr().expect("it has one");
+    application.read_u8().await.expect("db1 sends its handshake");
+    let own = application.local_addr().expect("the socket has a local address");
     drop(application);
     wait_for("HAProxy has logged the connection", LIMIT, async || match receiver.log() {
         log if log.contains(&format!("from {own}")) => Ok(()),
@@ -313,16 +315,17 @@ fn approved_by_promtool(page: &str) {
         .stdin(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("tests/servers has brought it");
-    promtool.stdin.take().expect("it is piped").write_all(page.as_bytes()).expect("it reads");
-    let output = promtool.wait_with_output().expect("it ends");
+        .expect("tests/servers installed promtool");
+    promtool.stdin.take().expect("stdin is piped").write_all(page.as_bytes()).expect("the read succeeds");
+    let output = promtool.wait_with_output().expect("the process exits");
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && said.trim().is_empty(), "{said}\n{page}");
 }
 
 /// An alert on a metric that the router does not export would never fire.
 fn alerts_ask_for_what_is_there(page: &str) {
-    let rules = std::fs::read_to_string(repository().join("packaging/prometheus-rules.yml")).expect("it can be read");
+    let rules =
+        std::fs::read_to_string(repository().join("packaging/prometheus-rules.yml")).expect("the read succeeds");
     for asked in rules.split("mysql_ha_router_").skip(1) {
         let name = asked.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next().unwrap_or_default();
         assert!(page.contains(&format!("\n# TYPE mysql_ha_router_{name} ")), "router_{name}: {page}");
@@ -339,16 +342,18 @@ async fn asked(hand: &ManualTopology, before: &BTreeMap<String, Requests>) -> Re
 /// Makes the new session read two topologies whose primary it must not use. One has an old epoch, as from a lagging
 /// ZooKeeper member. The other announces a switchover.
 async fn two_that_lead_nowhere_are_read(hand: &ManualTopology, before: &BTreeMap<String, Requests>) {
-    let topology = hand.cluster.tree.get("topology").await.expect("it can be read").expect("it is there");
+    let topology = hand.cluster.tree.get("topology").await.expect("the read succeeds").expect("the entry exists");
     for (key, value) in [("epoch", json!(1)), ("closing", json!(true))] {
-        let earlier = wait_for("the session is seen", LIMIT, async || asked(hand, before).await).await;
+        let earlier = wait_for("the client's session appears", LIMIT, async || asked(hand, before).await).await;
         let mut other = topology.clone();
         other[key] = value;
         other["members"]["db2"]["address"] = json!("nowhere:3306");
         hand.cluster.tree.put("topology", &other.to_string()).await;
-        wait_for(&format!("it is read, with another `{key}`"), LIMIT, async || match asked(hand, before).await? {
-            now if now != earlier => Ok(()),
-            same => Err(format!("{same:?}")),
+        wait_for(&format!("the client reads the topology with a changed `{key}`"), LIMIT, async || {
+            match asked(hand, before).await? {
+                now if now != earlier => Ok(()),
+                same => Err(format!("{same:?}")),
+            }
         })
         .await;
     }
@@ -356,7 +361,7 @@ async fn two_that_lead_nowhere_are_read(hand: &ManualTopology, before: &BTreeMap
 
 /// The Python example watches `topology`. It ignores an old epoch and a primary that is about to switch over.
 pub(crate) async fn another_language_follows(hand: &ManualTopology) {
-    let before = wait_for("the ensemble tells of its sessions", LIMIT, async || sessions(hand).await).await;
+    let before = wait_for("ZooKeeper lists its sessions", LIMIT, async || sessions(hand).await).await;
     let example = repository().join("examples/follow.py").display().to_string();
     let python = repository().join("target/servers/python/bin/python");
     let words = [example, ensemble(&hand.cluster), hand.cluster.options.node()];
@@ -367,7 +372,7 @@ pub(crate) async fn another_language_follows(hand: &ManualTopology) {
     {
         hand.publish(states).await;
         expected += &format!("writes go to {}:{MYSQL_PORT}\n", hand.cluster.host(name).address);
-        wait_for(&format!("it knows that {name} takes writes"), LIMIT, async || match application.log() {
+        wait_for(&format!("the client reports {name} as writable"), LIMIT, async || match application.log() {
             log if log == expected => Ok(()),
             log => Err(log),
         })

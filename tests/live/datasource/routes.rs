@@ -15,15 +15,15 @@ use support::wait_for;
 pub(crate) async fn a_write_after_a_scope_that_failed_reaches_the_primary(hand: &ManualTopology) {
     let shop = RoutingDataSource::of_cluster(&hand.watcher().await, app(), PoolOptions::default());
     let work = async {
-        let connection = shop.get_connection().await.expect("db2 is there");
+        let connection = shop.get_connection().await.expect("db2 is available");
         assert_eq!(connection.server(), Some("db1"), "on purpose");
     };
     // Panic in the same task that writes afterwards.
-    let failure = AssertUnwindSafe(shop.scope("slave1", work)).catch_unwind().await.expect_err("it panics");
-    let said = failure.downcast_ref::<String>().expect("a text");
-    assert!(said.contains("\"db2\""), "it was to stand in its scope: {said}");
-    let mut connection = shop.get_connection().await.expect("db1 is there");
-    connection.query_drop("INSERT INTO t (id) VALUES (200)").await.expect("this is the primary");
+    let failure = AssertUnwindSafe(shop.scope("slave1", work)).catch_unwind().await.expect_err("the work panics");
+    let said = failure.downcast_ref::<String>().expect("the panic payload is a string");
+    assert!(said.contains("\"db2\""), "the panic must happen inside the scope: {said}");
+    let mut connection = shop.get_connection().await.expect("db1 is available");
+    connection.query_drop("INSERT INTO t (id) VALUES (200)").await.expect("the primary accepts the write");
 }
 
 /// The library rejects obvious writes. The server rejects the rest, even when reads fall back to the primary.
@@ -34,18 +34,24 @@ pub(crate) async fn a_write_inside_a_reading_scope_is_refused(hand: &ManualTopol
         hand.publish(states).await;
         hand.followed(&watcher).await;
         let reads = async {
-            let mut connection = shop.get_connection().await.expect("there is one to read from");
+            let mut connection = shop.get_connection().await.expect("a server is available for reads");
             assert_eq!(connection.server(), Some(server));
-            let sum: Option<u64> = connection.exec_first("SELECT ? + 1", (1,)).await.expect("it reads");
+            let sum: Option<u64> = connection.exec_first("SELECT ? + 1", (1,)).await.expect("the read succeeds");
             assert_eq!(sum, Some(2));
-            let shown = connection.query_drop("INSERT INTO t (id) VALUES (201)").await.expect_err("it writes");
+            let shown = connection
+                .query_drop("INSERT INTO t (id) VALUES (201)")
+                .await
+                .expect_err("a read scope rejects writes");
             assert!(shown.to_string().contains("read-only scope `slave`: INSERT was not sent"), "{shown}");
-            let hidden = connection.exec_drop("INSERT INTO t (id) VALUES (?)", (202,)).await.expect_err("it writes");
+            let hidden = connection
+                .exec_drop("INSERT INTO t (id) VALUES (?)", (202,))
+                .await
+                .expect_err("a read scope rejects writes");
             assert!(hidden.to_string().contains("read-only scope `slave`: rejected by the server"), "{hidden}");
             let inside = run(&shop, Work::idempotent(), |mut transaction| async move {
                 transaction.exec_drop("INSERT INTO t (id) VALUES (?)", (203,)).await
             });
-            assert!(inside.await.is_err(), "a transaction of a reading scope reads");
+            assert!(inside.await.is_err(), "a transaction in a read scope must be read-only");
         };
         shop.scope("slave", reads).await.expect("the key is known");
     }
@@ -59,27 +65,27 @@ pub(crate) async fn a_write_inside_a_reading_scope_is_refused(hand: &ManualTopol
         assert!(matches!(deeper, Ok(Err(Error::Bound { .. }))), "{deeper:?}");
         transaction.query_drop("INSERT INTO t (id) VALUES (204)").await
     });
-    bound.await.expect("the transaction goes on");
+    bound.await.expect("the transaction continues");
 }
 
 /// A connection opened in a read scope may later be handed to a writer.
 pub(crate) async fn a_pool_around_it_keeps_nothing_of_a_scope(hand: &ManualTopology) {
     let shop = RoutingDataSource::of_cluster(&hand.watcher().await, app(), PoolOptions::default());
     let pool = ConnectionPool::new(shop.clone(), PoolOptions::default().max(1));
-    drop(shop.scope("slave1", pool.get_connection()).await.expect("the key is known").expect("there is a server"));
-    let mut connection = pool.get_connection().await.expect("db1 is there");
+    drop(shop.scope("slave1", pool.get_connection()).await.expect("the key is known").expect("a server is available"));
+    let mut connection = pool.get_connection().await.expect("db1 is available");
     assert_eq!(connection.server(), Some("db1"));
-    connection.query_drop("INSERT INTO t (id) VALUES (205)").await.expect("this is the primary");
+    connection.query_drop("INSERT INTO t (id) VALUES (205)").await.expect("the primary accepts the write");
 }
 
 /// A removed member's key fails immediately, even if it was used before.
 pub(crate) async fn a_member_that_was_removed_is_refused(hand: &ManualTopology) {
     let watcher = hand.watcher().await;
     let shop = RoutingDataSource::of_cluster(&watcher, app(), PoolOptions::default());
-    drop(shop.scope("db2", shop.get_connection()).await.expect("the key is known").expect("db2 is there"));
-    let last = serde_json::to_value(watcher.last_topology()).expect("it can be kept");
+    drop(shop.scope("db2", shop.get_connection()).await.expect("the key is known").expect("db2 is available"));
+    let last = serde_json::to_value(watcher.last_topology()).expect("the topology can be serialized");
     let mut topology = last["topology"].clone();
-    topology["members"].as_object_mut().expect("it has members").remove("db2");
+    topology["members"].as_object_mut().expect("the topology has members").remove("db2");
     hand.cluster.tree.put("topology", &topology.to_string()).await;
     wait_for("the key is refused", LIMIT, async || match shop.scope("db2", async {}).await {
         Err(Error::UnknownKey { .. }) => Ok(()),
@@ -105,10 +111,10 @@ pub(crate) async fn work_whose_session_is_killed_is_begun_again(hand: &ManualTop
         };
         run(&pool, Work::idempotent(), work).await
     });
-    let id = heard.recv().await.expect("it is begun");
+    let id = heard.recv().await.expect("the work starts");
     heard.close();
     let db1 = hand.cluster.host("db1");
-    wait_for("it sleeps", LIMIT, async || {
+    wait_for("the statement must still be running", LIMIT, async || {
         let sleeping =
             format!("SELECT ID FROM performance_schema.processlist WHERE ID = {id} AND INFO LIKE 'DO SLEEP%'");
         match db1.try_query::<(u64,)>(&sleeping).await?.len() {
@@ -118,7 +124,7 @@ pub(crate) async fn work_whose_session_is_killed_is_begun_again(hand: &ManualTop
     })
     .await;
     db1.execute(&[&format!("KILL {id}")]).await;
-    working.await.expect("it does not panic").expect("it is done the second time");
+    working.await.expect("the task does not panic").expect("the retry succeeds");
 }
 
 /// Running work, even if not retryable, can finish between the announcement of a switchover and read-only.
@@ -126,14 +132,14 @@ pub(crate) async fn work_under_way_is_finished_before_a_switch(hand: &ManualTopo
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default());
     let working = run(&pool, Work::once(), |mut transaction| async move {
         hand.lead_away().await;
-        wait_for("nothing new begins on db1", LIMIT, async || match transaction.is_good() {
+        wait_for("db1 accepts no new work", LIMIT, async || match transaction.is_good() {
             true => Err(format!("{transaction:?}")),
             false => Ok(()),
         })
         .await;
         transaction.query_drop("INSERT INTO t (id) VALUES (207)").await
     });
-    working.await.expect("db1 takes writes still");
+    working.await.expect("db1 is still writable");
     hand.publish(["READ_WRITE", "READ"]).await;
 }
 
@@ -144,8 +150,8 @@ pub(crate) async fn work_is_not_begun_again_after_its_limit(hand: &ManualTopolog
         hand.publish(["NA", "READ"]).await;
         transaction.query_drop("DO SLEEP(1000)").await
     });
-    let ended = tokio::time::timeout(LIMIT, working).await.expect("it waits for as long as the pool does");
-    let error = ended.expect_err("db1 is lost").to_string();
+    let ended = tokio::time::timeout(LIMIT, working).await.expect("the work ends at the pool's timeout");
+    let error = ended.expect_err("db1 is down").to_string();
     assert!(error.contains("db1 became unavailable"), "{error}");
     hand.publish(["READ_WRITE", "READ"]).await;
 }
@@ -154,7 +160,7 @@ pub(crate) async fn work_is_not_begun_again_after_its_limit(hand: &ManualTopolog
 /// runs once.
 pub(crate) async fn a_transaction_outlasts_a_switch_if_it_may_be_repeated(hand: &ManualTopology) {
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default());
-    let [db1, db2] = &hand.cluster.hosts[..] else { panic!("there are two") };
+    let [db1, db2] = &hand.cluster.hosts[..] else { panic!("expected two hosts") };
     db1.execute(&["SET GLOBAL super_read_only = ON"]).await;
     let insert = "INSERT INTO t (id) VALUES (300)";
     let mut attempts = 0;
@@ -178,10 +184,10 @@ pub(crate) async fn a_transaction_outlasts_a_switch_if_it_may_be_repeated(hand: 
         };
         run(&pool, Work::idempotent().within(Duration::from_secs(50)), work).await
     });
-    let mut servers = vec![begun.recv().await.expect("it is begun")];
+    let mut servers = vec![begun.recv().await.expect("the work starts")];
     db2.execute(&["STOP REPLICA", "SET GLOBAL super_read_only = OFF", "SET GLOBAL read_only = OFF"]).await;
     hand.publish(["READ", "READ_WRITE"]).await;
-    working.await.expect("it does not panic").expect("it is done on db2");
+    working.await.expect("the task does not panic").expect("the work completes on db2");
     while let Some(server) = begun.recv().await {
         servers.push(server);
     }

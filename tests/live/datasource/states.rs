@@ -22,11 +22,11 @@ pub(crate) async fn listeners_hear_with_and_without_a_group(hand: &ManualTopolog
     let watcher = hand.watcher().await;
     let group = GroupDataSource::new(&watcher, app(), ActiveDsSelector);
     let alone = ZkStateDataSource::new(&watcher, "db1", app());
-    let in_group = group.server("db1").expect("topology has it");
+    let in_group = group.server("db1").expect("the topology lists db1");
     let (release, blocked) = mpsc::channel::<()>();
     let blocked = Mutex::new(blocked);
     alone.add_listener(Arc::new(move |_| {
-        let _ = blocked.lock().expect("one at a time").recv();
+        let _ = blocked.lock().expect("the mutex is not poisoned").recv();
     }));
     alone.add_listener(Arc::new(|_| panic!("on purpose")));
     let (tell, heard) = mpsc::channel();
@@ -35,7 +35,7 @@ pub(crate) async fn listeners_hear_with_and_without_a_group(hand: &ManualTopolog
         let tell = Mutex::new(tell.clone());
         source.add_listener(Arc::new(move |change: DsChangeEvent| {
             let said = format!("{who}: {} {}>{} in {}", change.name, change.old, change.new, change.epoch);
-            tell.lock().expect("one at a time").send(said).expect("the test listens");
+            tell.lock().expect("the mutex is not poisoned").send(said).expect("the test listens");
         }));
     }
     let lost = hand.publish(["NA", "READ"]).await;
@@ -52,9 +52,12 @@ pub(crate) async fn listeners_hear_with_and_without_a_group(hand: &ManualTopolog
         expected.push(format!("{who}: db1 READ_WRITE>NA in {lost}"));
     }
     let mut all: Vec<String> =
-        expected.iter().map(|_| heard.recv_timeout(LIMIT).expect("each change is heard of")).collect();
+        expected.iter().map(|_| heard.recv_timeout(LIMIT).expect("every change is delivered")).collect();
     let at = |what: &str| all.iter().position(|said| said.starts_with(what));
-    assert!(at("group: db1 READ_WRITE>NA") < at("group: db2"), "the new primary before the loss of the old: {all:?}");
+    assert!(
+        at("group: db1 READ_WRITE>NA") < at("group: db2"),
+        "the new primary was reported before the loss of the old one: {all:?}"
+    );
     all.sort();
     expected.sort();
     assert_eq!(all, expected);
@@ -66,13 +69,13 @@ pub(crate) async fn listeners_hear_with_and_without_a_group(hand: &ManualTopolog
 pub(crate) async fn a_waiter_is_woken_by_the_change(hand: &ManualTopology) {
     let group = hand.primary().await;
     hand.publish(["NA", "READ"]).await;
-    wait_for("nobody takes writes", LIMIT, async || match group.server("db2").is_some_and(|db2| db2.is_writable()) {
-        true => Err("db2 does".to_owned()),
+    wait_for("no server is writable", LIMIT, async || match group.server("db2").is_some_and(|db2| db2.is_writable()) {
+        true => Err("db2 is still writable".to_owned()),
         false => Ok(()),
     })
     .await;
     let impatient = group.waiting_up_to(Duration::from_millis(50)).get_connection().await;
-    let said = impatient.expect_err("nobody takes writes").to_string();
+    let said = impatient.expect_err("no server is writable").to_string();
     for part in ["timed out after ", "a writable server in cluster live: epoch", "db1 NA, db2 READ"] {
         assert!(said.contains(part), "no '{part}': {said}");
     }
@@ -82,19 +85,19 @@ pub(crate) async fn a_waiter_is_woken_by_the_change(hand: &ManualTopology) {
     assert!((&mut waiting).now_or_never().is_none());
     let begun = Instant::now();
     hand.publish(["READ_WRITE", "READ"]).await;
-    let mut connection = waiting.await.expect("db1 takes writes");
-    assert!(begun.elapsed() < Duration::from_secs(20), "the change did not wake it: {:?}", begun.elapsed());
+    let mut connection = waiting.await.expect("db1 is writable");
+    assert!(begun.elapsed() < Duration::from_secs(20), "the change did not wake the waiter: {:?}", begun.elapsed());
     assert_eq!(connection.server(), Some("db1"));
-    connection.query_drop("INSERT INTO t (id) VALUES (1)").await.expect("db1 takes writes");
-    let refused = group.get_connection_as("nobody", "x").await.expect_err("there is no such account");
-    assert!(matches!(&refused, Error::Mysql { at, .. } if at == "db1"), "not to be tried again: {refused}");
+    connection.query_drop("INSERT INTO t (id) VALUES (1)").await.expect("db1 is writable");
+    let refused = group.get_connection_as("nobody", "x").await.expect_err("the account does not exist");
+    assert!(matches!(&refused, Error::Mysql { at, .. } if at == "db1"), "the error must not be retryable: {refused}");
 }
 
 /// Pauses mysqld and waits until the process has stopped.
 pub(crate) async fn freeze(host: &Host) {
     host.pause(Kind::Mysqld);
-    let status = format!("/proc/{}/stat", host.pid(Kind::Mysqld).expect("it runs"));
-    wait_for(&format!("{} stands still", host.name), LIMIT, async || match std::fs::read_to_string(&status) {
+    let status = format!("/proc/{}/stat", host.pid(Kind::Mysqld).expect("the process is running"));
+    wait_for(&format!("{} is paused", host.name), LIMIT, async || match std::fs::read_to_string(&status) {
         Ok(text) if text.contains(") T ") => Ok(()),
         other => Err(format!("{other:?}")),
     })
@@ -104,7 +107,7 @@ pub(crate) async fn freeze(host: &Host) {
 /// A connection attempt and a statement both hang on a paused db1. Both are cancelled when `topology` names db2.
 pub(crate) async fn a_connection_is_not_given_to_a_server_that_is_lost_meanwhile(hand: &ManualTopology) {
     let group = hand.primary().await;
-    let mut ending = group.get_connection().await.expect("db1 takes writes").ending_when_lost();
+    let mut ending = group.get_connection().await.expect("db1 is writable").ending_when_lost();
     let db1 = hand.cluster.host("db1");
     freeze(db1).await;
     let mut statement = ending.query_drop("DO 1");
@@ -113,7 +116,7 @@ pub(crate) async fn a_connection_is_not_given_to_a_server_that_is_lost_meanwhile
     hand.publish(["NA", "READ_WRITE"]).await;
     let error = statement.await.expect_err("db1 is frozen").to_string();
     assert!(error.contains("db1 became unavailable"), "{error}");
-    assert_eq!(connecting.await.expect("db2 is there").server(), Some("db2"));
+    assert_eq!(connecting.await.expect("db2 is available").server(), Some("db2"));
     db1.resume(Kind::Mysqld);
     hand.publish(["READ_WRITE", "READ"]).await;
 }
@@ -123,23 +126,27 @@ pub(crate) async fn a_connection_is_not_given_to_a_server_that_is_lost_meanwhile
 pub(crate) async fn a_replica_that_nobody_reaches_is_no_reason_to_wait(hand: &ManualTopology) {
     let watcher = ZkWatcher::start(options(&hand.cluster));
     let early = ZkStateDataSource::new(&watcher, "db2", app()).get_connection().await;
-    assert_eq!(early.expect("it is waited for topology").server(), Some("db2"));
+    assert_eq!(early.expect("the request waits for the topology").server(), Some("db2"));
     let readers = GroupDataSource::new(&watcher, app(), ReadingDsSelector::default().or_primary());
-    let refused = readers.get_connection_as("app", "wrong").await.expect_err("it has another password");
+    let refused = readers.get_connection_as("app", "wrong").await.expect_err("the password is wrong");
     assert!(matches!(&refused, Error::Mysql { at, .. } if at == "db2"), "{refused}");
     let connection = readers.get_connection().await;
-    assert_eq!(connection.expect("db2 is there").server(), Some("db2"), "another's password keeps readers away");
+    assert_eq!(
+        connection.expect("db2 is available").server(),
+        Some("db2"),
+        "one client's wrong password blocked other readers"
+    );
     who_gives_up_early_does_not_send_the_next_one_there(hand, &watcher).await;
     hand.cluster.host("db2").kill(Kind::Mysqld);
     for _ in 0..3 {
         let connection = readers.waiting_up_to(Duration::from_secs(5)).get_connection().await;
-        assert_eq!(connection.expect("db1 is there").server(), Some("db1"));
+        assert_eq!(connection.expect("db1 is available").server(), Some("db1"));
     }
-    assert!(readers.still_gives("db1"), "a pool would keep no connection, and each read log in anew");
+    assert!(readers.still_gives("db1"), "a pool would discard its connections and log in for every read");
     // The pool reports the cause long before the underlying data source times out.
     let replicas = GroupDataSource::new(&watcher, app(), ReadingDsSelector::default());
     let pool = ConnectionPool::new(replicas, PoolOptions::default().waiting_up_to(Duration::from_millis(200)));
-    wait_for("the pool says why there is no connection", LIMIT, async || match pool.get_connection().await {
+    wait_for("the pool reports why it has no connection", LIMIT, async || match pool.get_connection().await {
         Err(error) if error.to_string().contains(" db2: Input/output error") => Ok(()),
         other => Err(format!("{other:?}")),
     })
@@ -149,7 +156,7 @@ pub(crate) async fn a_replica_that_nobody_reaches_is_no_reason_to_wait(hand: &Ma
     // Otherwise the two updates may be coalesced.
     hand.followed(&watcher).await;
     hand.publish(["READ_WRITE", "READ"]).await;
-    wait_for("readers leave db1, since db2 is back", LIMIT, async || match readers.still_gives("db1") {
+    wait_for("readers leave db1 after db2 returns", LIMIT, async || match readers.still_gives("db1") {
         true => Err("a pool would keep connections to db1".to_owned()),
         false => Ok(()),
     })
@@ -163,7 +170,7 @@ async fn who_gives_up_early_does_not_send_the_next_one_there(hand: &ManualTopolo
     freeze(db2).await;
     let readers = GroupDataSource::new(watcher, app(), ReadingDsSelector::default().or_primary());
     let pool = ConnectionPool::new(readers, PoolOptions::default().waiting_up_to(Duration::from_secs(1)));
-    wait_for("a reader is led to db1", LIMIT, async || match pool.get_connection().await {
+    wait_for("a reader is routed to db1", LIMIT, async || match pool.get_connection().await {
         Ok(connection) if connection.server() == Some("db1") => Ok(()),
         other => Err(format!("{other:?}")),
     })
@@ -179,15 +186,15 @@ pub(crate) async fn an_old_topology_is_not_believed(hand: &ManualTopology) {
     let tell = Mutex::new(tell);
     db1.add_listener(Arc::new(move |change: DsChangeEvent| {
         if change.epoch == 1 {
-            tell.lock().expect("one at a time").send(Instant::now()).expect("the test listens");
+            tell.lock().expect("the mutex is not poisoned").send(Instant::now()).expect("the test listens");
         }
     }));
     let epoch = hand.publish(["READ_WRITE", "READ"]).await;
     hand.followed(&watcher).await;
     let begun = Instant::now();
     hand.publish_under(1, ["NA", "READ"]).await;
-    let at = heard.recv_timeout(LIMIT).expect("in the end it is the truth");
-    assert!(at - begun >= Duration::from_secs(3), "believed after {:?}", at - begun);
+    let at = heard.recv_timeout(LIMIT).expect("the older topology is eventually accepted");
+    assert!(at - begun >= Duration::from_secs(3), "accepted after {:?}", at - begun);
     assert!(hand.publish(["READ_WRITE", "READ"]).await > epoch);
 }
 
@@ -198,15 +205,15 @@ pub(crate) async fn a_topology_that_cannot_be_read_is_no_news(hand: &ManualTopol
     hand.publish(["NA", "READ"]).await;
     hand.followed(&watcher).await;
     hand.cluster.tree.put("topology", r#"{"format": 99}"#).await;
-    wait_for("its age is told", LIMIT, async || match watcher.age() {
+    wait_for("the watcher reports the topology's age", LIMIT, async || match watcher.age() {
         Duration::ZERO => Err(format!("{watcher:?}")),
         _ => Ok(()),
     })
     .await;
     let primary = GroupDataSource::new(&watcher, app(), ActiveDsSelector).waiting_up_to(Duration::ZERO);
-    let said = primary.get_connection().await.expect_err("nobody takes writes").to_string();
+    let said = primary.get_connection().await.expect_err("no server is writable").to_string();
     assert!(said.contains("db2 READ; ") && said.contains("format 99 is newer"), "{said}");
-    let last = watcher.last_topology().expect("it is in use");
+    let last = watcher.last_topology().expect("the only connection is in use");
     let late = ZkWatcher::start(options(&hand.cluster).beginning_with(last, Duration::ZERO));
     hand.followed(&late).await;
     hand.publish(["READ_WRITE", "READ"]).await;
@@ -256,14 +263,15 @@ async fn idle_session(hand: &ManualTopology, before: &BTreeMap<String, Requests>
 async fn nothing_is_asked(hand: &ManualTopology, before: &BTreeMap<String, Requests>) {
     loop {
         let first = wait_for("the session is idle", LIMIT, async || idle_session(hand, before).await).await;
-        let later = wait_for("five more packets have come", LIMIT, async || match idle_session(hand, before).await? {
-            now if now.connected != first.connected || now.received >= first.received + 5 => Ok(now),
-            now => Err(format!("{now:?} after {first:?}")),
-        })
-        .await;
+        let later =
+            wait_for("five more packets have arrived", LIMIT, async || match idle_session(hand, before).await? {
+                now if now.connected != first.connected || now.received >= first.received + 5 => Ok(now),
+                now => Err(format!("{now:?} after {first:?}")),
+            })
+            .await;
         // A one-second ZooKeeper stall causes a reconnect, which rereads everything.
         if later.connected == first.connected {
-            assert_eq!(later.number, first.number, "ZooKeeper is asked although nothing has changed");
+            assert_eq!(later.number, first.number, "ZooKeeper was queried although nothing changed");
             return;
         }
     }
@@ -273,11 +281,11 @@ async fn nothing_is_asked(hand: &ManualTopology, before: &BTreeMap<String, Reque
 /// Otherwise it does not poll ZooKeeper.
 pub(crate) async fn a_refused_write_is_a_reason_to_look_again(hand: &ManualTopology) {
     const WRITE: &str = "DELETE FROM t WHERE id = 0";
-    let before = wait_for("the ensemble tells of its sessions", LIMIT, async || sessions(hand).await).await;
+    let before = wait_for("ZooKeeper lists its sessions", LIMIT, async || sessions(hand).await).await;
     let watcher = hand.watcher().await;
     nothing_is_asked(hand, &before).await;
     let group = GroupDataSource::new(&watcher, app(), ActiveDsSelector);
-    let mut connection = group.get_connection().await.expect("db1 takes writes");
+    let mut connection = group.get_connection().await.expect("db1 is writable");
     let at_login = GroupDataSource::new(&watcher, app().init(vec![WRITE]), ActiveDsSelector);
     let at_login = at_login.waiting_up_to(Duration::ZERO);
     let db1 = hand.cluster.host("db1");
@@ -289,12 +297,12 @@ pub(crate) async fn a_refused_write_is_a_reason_to_look_again(hand: &ManualTopol
             false => at_login.get_connection().await.expect_err("db1 is read-only").to_string(),
         };
         assert!(refused.contains("1290"), "{refused}");
-        wait_for("ZooKeeper is asked again", LIMIT, async || match idle_session(hand, &before).await? {
+        wait_for("ZooKeeper is queried again", LIMIT, async || match idle_session(hand, &before).await? {
             now if now.number != asked.number => Ok(()),
             same => Err(format!("{same:?}")),
         })
         .await;
-        assert!(group.server("db1").is_some_and(|db1| db1.is_writable()), "the server was believed, not `topology`");
+        assert!(group.server("db1").is_some_and(|db1| db1.is_writable()), "the server's state overrode `topology`");
     }
     db1.execute(&["SET GLOBAL super_read_only = OFF", "SET GLOBAL read_only = OFF"]).await;
 }
@@ -302,11 +310,11 @@ pub(crate) async fn a_refused_write_is_a_reason_to_look_again(hand: &ManualTopol
 /// A primary that is about to switch over gets no readers, because they would soon be disconnected.
 async fn readers_stay_with_the_replica(watcher: &ZkWatcher, router: &Router) {
     let status = json!({"ports": {"writes": {"leads_to": []}, "reads": {"leads_to": ["db2"]}}});
-    shows(router, "the router leads nobody to db1", &status).await;
+    shows(router, "the router forwards no connections to db1", &status).await;
     let shop = RoutingDataSource::of_cluster(watcher, app(), PoolOptions::default());
     for key in ["slave", "slave1"] {
         let reading = shop.scope(key, shop.get_connection()).await.expect("the key is known");
-        assert_eq!(reading.expect("db2 is there").server(), Some("db2"), "{key}");
+        assert_eq!(reading.expect("db2 is available").server(), Some("db2"), "{key}");
     }
 }
 
@@ -318,34 +326,35 @@ pub(crate) async fn without_zookeeper_the_last_topology_stays(hand: &ManualTopol
     let router = hand.cluster.start_router(json!({}));
     drop(leads_to(&router, "db1").await);
     let kept = router.state.join("topology.json");
-    wait_for("the router has kept it", LIMIT, async || kept.exists().then_some(()).ok_or("not yet".into())).await;
+    wait_for("the router has cached the topology", LIMIT, async || kept.exists().then_some(()).ok_or("not yet".into()))
+        .await;
     assert_eq!(watcher.age(), Duration::ZERO);
     hand.lead_away().await;
-    wait_for("nobody takes writes", LIMIT, async || match group.server("db1").is_some_and(|db1| db1.is_writable()) {
-        true => Err("db1 does".to_owned()),
+    wait_for("no server is writable", LIMIT, async || match group.server("db1").is_some_and(|db1| db1.is_writable()) {
+        true => Err("db1 is still writable".to_owned()),
         false => Ok(()),
     })
     .await;
     readers_stay_with_the_replica(&watcher, &router).await;
-    let kept = serde_json::to_value(watcher.last_topology()).expect("it can be kept");
-    assert!(kept["topology"]["closing"].is_null(), "who starts with it would wait for a switch of before: {kept}");
+    let kept = serde_json::to_value(watcher.last_topology()).expect("the topology can be serialized");
+    assert!(kept["topology"]["closing"].is_null(), "the cached topology includes an old switchover: {kept}");
     hand.cluster.hosts.iter().for_each(|host| host.kill(Kind::Zookeeper));
-    wait_for("the loss is seen", LIMIT, async || match watcher.age() {
+    wait_for("the disconnect is detected", LIMIT, async || match watcher.age() {
         Duration::ZERO => Err(format!("{watcher:?}")),
         _ => Ok(()),
     })
     .await;
-    let mut connection = group.get_connection().await.expect("db1 takes writes as ever");
-    connection.query_drop("INSERT INTO t (id) VALUES (2)").await.expect("db1 takes writes as ever");
-    router.writes().await.expect("the router leads there as ever");
+    let mut connection = group.get_connection().await.expect("db1 is still writable");
+    connection.query_drop("INSERT INTO t (id) VALUES (2)").await.expect("db1 is still writable");
+    router.writes().await.expect("the router still forwards to db1");
     let same_folder = json!({"state_dir": router.state});
     drop(router);
     let router = hand.cluster.start_router(same_folder.clone());
     drop(leads_to(&router, "db1").await);
-    let status = router.ask("/status").await.expect("it answers").json();
+    let status = router.ask("/status").await.expect("the server responds").json();
     assert!(status["topology_age_seconds"].as_f64() > Some(0.0), "{status}");
     hand.cluster.hosts.iter().for_each(|host| host.start(Kind::Zookeeper));
-    wait_for("it is followed again", LIMIT, async || match watcher.age() {
+    wait_for("the watcher reconnects", LIMIT, async || match watcher.age() {
         Duration::ZERO => Ok(()),
         age => Err(format!("{age:?}")),
     })

@@ -63,7 +63,7 @@ impl Peer {
         let mut peers = Vec::new();
         for (name, script) in attacks() {
             let listener = TcpListener::bind((ip, 0)).await.expect("a port is free");
-            let address = listener.local_addr().expect("it is bound").to_string();
+            let address = listener.local_addr().expect("the socket is bound").to_string();
             let peer = Arc::new(Self { name, address, closed: Mutex::default() });
             peers.push(peer.clone());
             tokio::spawn(async move {
