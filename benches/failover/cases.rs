@@ -132,7 +132,7 @@ impl Bench {
         self.choose_primary(case).await;
         let writer = Writer::start(&self.cluster, WriterOptions::default());
         let applications = Applications::start(&self.cluster, Duration::from_millis(5)).await;
-        applications.go_on().await;
+        applications.wait_for_progress().await;
         let probe = ReadOnlyProbe::start(&self.cluster);
         writer.wait_for_acknowledged(100).await;
         let before = epoch(&self.cluster).await;
@@ -143,14 +143,14 @@ impl Bench {
         let next = self.next_primary(before).await;
         let acknowledged_by_next = 50;
         writer.wait_for_acknowledged(acknowledged_by_next).await;
-        applications.go_on().await;
+        applications.wait_for_progress().await;
         let written = writer.stop().await;
         let applications = applications.stop().await;
         let overlap = probe.stop().await.overlap().is_some();
 
         let around = clocks.0.checked_sub(Duration::from_millis(200)).unwrap_or(clocks.0);
         let longest = written.longest_gap_since(around);
-        let gap = change_of_hands(&written, &self.primary, &next).unwrap_or(longest);
+        let gap = handover_gap(&written, &self.primary, &next).unwrap_or(longest);
         let history = self.history(before + 1).await;
         let new_primary = self.cluster.host(&next);
         let lost = missing(new_primary, &written.acknowledged_ids()).await.map_or(usize::MAX, |ids| ids.len());
@@ -227,11 +227,11 @@ impl Bench {
         match case {
             Case::Mysqld => {
                 self.cluster.start_mysqld(old).await;
-                self.cluster.absolve(old, &self.primary).await;
+                self.cluster.inject_empty_transactions(old, &self.primary).await;
             }
             Case::Host | Case::Leader => {
                 self.cluster.start_host(old, false).await;
-                self.cluster.absolve(old, &self.primary).await;
+                self.cluster.inject_empty_transactions(old, &self.primary).await;
                 self.cluster.host(old).start(Kind::Agent);
                 self.cluster.host(old).start_if_ended(Kind::Guard);
             }
@@ -246,7 +246,7 @@ impl Bench {
             Case::Frozen => {}
         }
         if matches!(case, Case::Frozen | Case::Agent | Case::Unwatched | Case::Zookeeper | Case::Cable) {
-            self.cluster.takes_back(old, &self.primary, LIMIT).await;
+            self.cluster.rejoin_with_errant(old, &self.primary, LIMIT).await;
         }
         at_rest(&self.cluster, &self.primary).await;
     }
@@ -282,10 +282,12 @@ fn print_writes(written: &Written, gap: Gap, clocks: (Instant, SystemTime)) {
 }
 
 /// Returns the gap between the old primary's last acknowledgement and the new one's first. It is usually the longest.
-fn change_of_hands(written: &Written, old: &str, new: &str) -> Option<Gap> {
+fn handover_gap(written: &Written, old: &str, new: &str) -> Option<Gap> {
     let times = |host: &str| -> Vec<Instant> {
-        let its = written.writes.values().filter(|write| write.host == host);
-        its.filter_map(|write| if let Outcome::Acknowledged(at) = write.outcome { Some(at) } else { None }).collect()
+        let host_writes = written.writes.values().filter(|write| write.host == host);
+        host_writes
+            .filter_map(|write| if let Outcome::Acknowledged(at) = write.outcome { Some(at) } else { None })
+            .collect()
     };
     Some(Gap { from: times(old).into_iter().max()?, to: times(new).into_iter().min()? })
 }

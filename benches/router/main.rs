@@ -25,7 +25,7 @@ use ways::Way;
 /// Samples per route.
 const ROUNDS: usize = 8;
 /// Duration of one latency or throughput sample.
-const TURN: Duration = Duration::from_secs(1);
+const SAMPLE_TIME: Duration = Duration::from_secs(1);
 /// Concurrent connections for throughput. Latency uses one.
 const BUSY: usize = 8;
 const IDLE: usize = 5000;
@@ -46,13 +46,13 @@ fn main() {
     let _ = raise_open_files(2 * CONNECTIONS as u64);
     support::run("router", async |stage| {
         let mysqld = [format!("--max-connections={CONNECTIONS}"), "--open-files-limit=20000".into()];
-        let hand = ManualTopology::with(&stage, mysqld.to_vec()).await;
-        let ways = Way::all(&hand, stage.folder(), CONNECTIONS).await;
+        let manual = ManualTopology::with(&stage, mysqld.to_vec()).await;
+        let ways = Way::all(&manual, stage.folder(), CONNECTIONS).await;
         let mut all = ways.each_ref().map(|_| Found::default());
         for _ in 0..ROUNDS {
             for (way, found) in ways.iter().zip(&mut all) {
                 // Spawn a task, as applications do. Waking the main future would add a thread hop.
-                let alone = tokio::spawn(answers(way.connect().await, Instant::now() + TURN));
+                let alone = tokio::spawn(answers(way.connect().await, Instant::now() + SAMPLE_TIME));
                 found.times.extend(alone.await.expect("the task does not panic"));
                 found.rates.push(rate(way).await);
             }
@@ -60,7 +60,7 @@ fn main() {
         for (way, found) in ways.iter().zip(&mut all) {
             if let Some(pid) = way.pid() {
                 found.idle_mb = Some(idle_mb(way, pid).await);
-                all_gone(&hand).await;
+                all_gone(&manual).await;
             }
         }
         print(&ways, &mut all);
@@ -80,22 +80,25 @@ async fn answers(mut conn: Conn, end: Instant) -> Vec<f64> {
 
 async fn rate(way: &Way) -> f64 {
     let conns: Vec<Conn> = stream::iter(0..BUSY).then(|_| way.connect()).collect().await;
-    let end = Instant::now() + TURN;
+    let end = Instant::now() + SAMPLE_TIME;
     let clients: JoinSet<_> = conns.into_iter().map(|conn| answers(conn, end)).collect();
-    clients.join_all().await.iter().map(Vec::len).sum::<usize>() as f64 / TURN.as_secs_f64()
+    clients.join_all().await.iter().map(Vec::len).sum::<usize>() as f64 / SAMPLE_TIME.as_secs_f64()
 }
 
 async fn idle_mb(way: &Way, pid: u32) -> f64 {
-    let held: Vec<Conn> = stream::iter(0..IDLE).map(|_| way.connect()).buffer_unordered(50).collect().await;
-    assert_eq!(held.len(), IDLE);
+    let lease: Vec<Conn> = stream::iter(0..IDLE).map(|_| way.connect()).buffer_unordered(50).collect().await;
+    assert_eq!(lease.len(), IDLE);
     resident_kb(pid) as f64 / 1024.0
 }
 
 /// Waits until mysqld has closed the previous sample's connections.
-async fn all_gone(hand: &ManualTopology) {
+async fn all_gone(manual: &ManualTopology) {
     wait_for("idle connections are closed", LIMIT, async || {
-        let count =
-            hand.cluster.host("db1").try_query::<(u64,)>("SELECT COUNT(*) FROM performance_schema.processlist").await?;
+        let count = manual
+            .cluster
+            .host("db1")
+            .try_query::<(u64,)>("SELECT COUNT(*) FROM performance_schema.processlist")
+            .await?;
         if count[0].0 < 100 { Ok(()) } else { Err(format!("{count:?}")) }
     })
     .await;

@@ -24,21 +24,21 @@ enum Through {
 
 impl Way {
     /// Starts all routes and waits until they accept connections.
-    pub(crate) async fn all(hand: &ManualTopology, folder: &Path, connections: usize) -> [Self; 4] {
+    pub(crate) async fn all(manual: &ManualTopology, folder: &Path, connections: usize) -> [Self; 4] {
         let fetched = Command::new(repository().join("tests/servers")).args(["tools", "mysqlrouter"]).status();
         assert!(fetched.is_ok_and(|status| status.success()), "tests/servers failed");
-        let db1 = format!("{}:{MYSQL_PORT}", hand.cluster.host("db1").address);
-        let router = hand.cluster.start_router(json!({"max_connections": connections}));
+        let db1 = format!("{}:{MYSQL_PORT}", manual.cluster.host("db1").address);
+        let router = manual.cluster.start_router(json!({"max_connections": connections}));
         let all = [
             Self {
                 name: "none: straight to mysqld",
-                host: hand.cluster.host("db1").address.to_string(),
+                host: manual.cluster.host("db1").address.to_string(),
                 port: MYSQL_PORT,
                 through: Through::Nothing,
             },
             Self::local("`mysql-ha-agent route`", router.port, Through::Router(router)),
-            haproxy(hand, folder, &db1, connections),
-            mysqlrouter(hand, folder, &db1, connections),
+            haproxy(manual, folder, &db1, connections),
+            mysqlrouter(manual, folder, &db1, connections),
         ];
         for way in &all {
             wait_for(&format!("{} leads to mysqld", way.name), LIMIT, async || {
@@ -71,17 +71,17 @@ impl Way {
     }
 }
 
-fn haproxy(hand: &ManualTopology, folder: &Path, server: &str, connections: usize) -> Way {
+fn haproxy(manual: &ManualTopology, folder: &Path, server: &str, connections: usize) -> Way {
     let port = free();
     let text = format!(
         "global\n maxconn {connections}\ndefaults\n mode tcp\n timeout connect 5s\n timeout client 1h\n timeout server 1h\n\
          listen compared\n bind 127.0.0.1:{port}\n server db1 {server}\n"
     );
-    Way::local("HAProxy, TCP mode", port, start(hand, folder, "haproxy", &["-db", "-f"], &text))
+    Way::local("HAProxy, TCP mode", port, start(manual, folder, "haproxy", &["-db", "-f"], &text))
 }
 
 /// Starts MySQL Router. Like the other proxies, it passes TLS and authentication through.
-fn mysqlrouter(hand: &ManualTopology, folder: &Path, server: &str, connections: usize) -> Way {
+fn mysqlrouter(manual: &ManualTopology, folder: &Path, server: &str, connections: usize) -> Way {
     let port = free();
     let plugins = repository().join("target/servers/mysqlrouter/usr/lib/mysqlrouter/plugin");
     let (plugins, folder_name) = (plugins.display(), folder.display());
@@ -90,13 +90,13 @@ fn mysqlrouter(hand: &ManualTopology, folder: &Path, server: &str, connections: 
          max_total_connections={connections}\n[logger]\nlevel=WARNING\n[routing:compared]\nbind_address=127.0.0.1\nbind_port={port}\n\
          destinations={server}\nrouting_strategy=first-available\nprotocol=classic\nclient_ssl_mode=PASSTHROUGH\nserver_ssl_mode=AS_CLIENT\n"
     );
-    Way::local("MySQL Router", port, start(hand, folder, "mysqlrouter", &["-c"], &text))
+    Way::local("MySQL Router", port, start(manual, folder, "mysqlrouter", &["-c"], &text))
 }
 
 /// Writes `text` to a configuration file and starts the program with that file as its last argument.
-fn start(hand: &ManualTopology, folder: &Path, name: &str, words: &[&str], text: &str) -> Through {
+fn start(manual: &ManualTopology, folder: &Path, name: &str, args: &[&str], text: &str) -> Through {
     let file = folder.join(name).with_extension("conf").display().to_string();
     std::fs::write(&file, text).expect("the configuration can be written");
     let program = repository().join("target/servers/bin").join(name);
-    Through::Other(hand.cluster.start_program(name, &program, &[words, &[&file]].concat()))
+    Through::Other(manual.cluster.start_program(name, &program, &[args, &[&file]].concat()))
 }

@@ -99,7 +99,7 @@ impl FaultState {
         }
     }
 
-    fn forgive(&self, host: &Host, from: Instant, to: Instant, why: Why) {
+    fn exempt_from_writer_check(&self, host: &Host, from: Instant, to: Instant, why: Why) {
         open(&self.forgiven).push((host.name.clone(), Span { from, to }, why));
     }
 
@@ -286,7 +286,7 @@ impl Injection<'_> {
         kinds.iter().for_each(|kind| self.struck.thaw(self.host, *kind));
         if cut.is_some() {
             // Count the second from now. Restoring the network takes tenths of a second on a busy machine.
-            self.struck.forgive(self.host, thawed, Instant::now() + THAWED, Why::Thawed);
+            self.struck.exempt_from_writer_check(self.host, thawed, Instant::now() + THAWED, Why::Thawed);
         }
         self.was_gone(kinds, from);
     }

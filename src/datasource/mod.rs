@@ -44,7 +44,7 @@
 //! `tests/live/datasource/` or next to the code.
 //!
 //! - **A lagging ZooKeeper member returns an old `topology`.** It is reread, and accepted only after it has persisted
-//!   for 3 s (`an_old_topology_is_not_believed`).
+//!   for 3 s (`older_topology_is_not_trusted`).
 //! - **A selector sees a partial update, with two primaries or none.** The snapshot is replaced atomically before
 //!   listeners are notified (`new_topology_reports_changed_states`).
 //! - **A server is lost or stalls during a connect.** The connection records its snapshot, and any later loss
@@ -61,15 +61,15 @@
 //! - **A scope's key leaks after an error, panic or cancellation.** The key belongs to the future, not to a thread or
 //!   connection (`scope_never_leaks`).
 //! - **A switchover is about to reject new work.** The primary is drained. If ZooKeeper is lost just then, it counts as
-//!   writable again (`work_under_way_is_finished_before_a_switch`, `without_zookeeper_the_last_topology_stays`).
+//!   writable again (`running_work_finishes_before_a_switchover`, `without_zookeeper_the_last_topology_stays`).
 //! - **A replica is unreachable from this client.** It becomes *suspect* and is chosen last, even if the caller gave up
 //!   early. One new connection tries it every 10 s. Pools keep their other connections until that succeeds or
-//!   `topology` reports it back (`a_replica_that_nobody_reaches_is_no_reason_to_wait`,
+//!   `topology` reports it back (`unreachable_replica_does_not_delay_readers`,
 //!   `suspicion_lasts_until_a_single_retry_succeeds`).
 //! - **A server refuses a login.** It becomes suspect if it is full, but not for a wrong password
 //!   (`full_server_is_suspect_but_a_wrong_password_is_not`).
 //! - **A lagging replica catches up, which does not change `topology`.** Waiters poll every 500 ms if lag is tracked
-//!   (`readers_are_spread_over_who_does_not_lag`).
+//!   (`reads_are_spread_over_current_replicas`).
 //! - **A client is partitioned from a server.** TCP keepalive detects it
 //!   (`tcp_keepalive_defaults_to_30_s`).
 //! - **A transaction runs twice.** It is retried only if it had not started or is declared idempotent
@@ -77,7 +77,7 @@
 //! - **An application starts with a stale cached topology.** It waits up to 3 s for ZooKeeper first, and uses the cache
 //!   only until it can read `topology` (`without_zookeeper_the_last_topology_stays`).
 //! - **ZooKeeper is lost.** The last snapshot stays in use, and its age is exposed. A rejected write only triggers a
-//!   refresh (`without_zookeeper_the_last_topology_stays`, `a_refused_write_is_a_reason_to_look_again`).
+//!   refresh (`without_zookeeper_the_last_topology_stays`, `refused_write_refreshes_the_topology`).
 
 mod connection;
 mod error;

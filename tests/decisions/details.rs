@@ -213,10 +213,10 @@ fn unacknowledged_heartbeat_proves_nothing() {
 /// See `docs/hazards.md#18-stale-membership`.
 #[test]
 fn member_publishes_before_it_acknowledges() {
-    for (said, actions) in [(false, ""), (true, "Acknowledge")] {
+    for (output, actions) in [(false, ""), (true, "Acknowledge")] {
         let mut world = replica().with(|w| {
             w.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: false, active: false });
-            w.agent("db2").acknowledges = Some(said);
+            w.agent("db2").acknowledges = Some(output);
         });
         let decision = world.step();
         assert_eq!((decision.rule, names(&decision).join(" ")), ("F9", actions.to_owned()));

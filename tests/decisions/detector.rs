@@ -31,7 +31,7 @@ fn fencing_needs_a_quorum_of_live_agents_and_an_automatic_candidate() {
     assert!(!fences(failed_for(5).with(|w| w.agent("db3").healthy = false)));
     let stale = NOW - Duration::from_secs(5);
     assert!(!fences(failed_for(5).with(|w| w.view.snapshot.agents.get_mut("db3").unwrap().first_seen = stale)));
-    let manual = |w: &mut World| w.view.snapshot.agents.values_mut().for_each(|seen| seen.record.mode = Mode::Manual);
+    let manual = |w: &mut World| w.view.snapshot.agents.values_mut().for_each(|agent| agent.record.mode = Mode::Manual);
     assert!(!fences(failed_for(5).with(manual)));
 }
 

@@ -22,7 +22,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     sync_set(case);
     durability_settings(case);
     zones(case);
-    lives(case);
+    incarnations(case);
 }
 
 /// The ack count was set to `count` a second ago, and a probe has confirmed it.
@@ -379,7 +379,7 @@ fn acknowledged(w: &mut World, after: u64, executed: u64) {
 }
 
 /// db3's host has rebooted, which the primary noticed at `NOW`.
-fn anew() -> World {
+fn rebooted_member() -> World {
     primary().with(|w| {
         w.agent("db3").incarnation = Some("db3 anew".into());
         acknowledged(w, 0, 9);
@@ -388,14 +388,14 @@ fn anew() -> World {
 }
 
 /// The recorded incarnations of sync set members (`docs/hazards.md#7-relay-log-loss`).
-fn lives(case: Add<'_>) {
-    case("P11", "primary", "", "a member has a new incarnation: no later heartbeat is acknowledged", anew());
+fn incarnations(case: Add<'_>) {
+    case("P11", "primary", "", "a member has a new incarnation: no later heartbeat is acknowledged", rebooted_member());
     case("D12", "primary", "Members", "one is, and it has received all that was executed before", {
-        anew().with(|w| acknowledged(w, 1, 9))
+        rebooted_member().with(|w| acknowledged(w, 1, 9))
     });
-    case("P11", "primary", "", "one is, and it has not caught up", anew().with(|w| acknowledged(w, 1, 10)));
+    case("P11", "primary", "", "one is, and it has not caught up", rebooted_member().with(|w| acknowledged(w, 1, 10)));
     case("D12", "primary", "Members", "caught up, and the next heartbeat is already ahead of it", {
-        anew().with(|w| {
+        rebooted_member().with(|w| {
             acknowledged(w, 1, 9);
             w.agent("db3").retrieved = gtids(8);
             w.agent("db3").executed = gtids(8);
@@ -405,14 +405,14 @@ fn lives(case: Add<'_>) {
         })
     });
     case("P11", "primary", "", "caught up, and restarted again: counted from then", {
-        anew().with(|w| {
+        rebooted_member().with(|w| {
             acknowledged(w, 1, 9);
             w.now = NOW + Duration::from_millis(2);
             w.agent("db3").incarnation = Some("db3 once more".into());
         })
     });
     case("D2", "degraded", "AwaitAcknowledgements", "degraded: acknowledgements from others prove nothing", {
-        anew().with(|w| {
+        rebooted_member().with(|w| {
             acknowledged(w, 1, 9);
             w.topology().durability.degraded = true;
             w.primary_state().sync.degraded_over = Some(VERSION - 1);
@@ -709,7 +709,7 @@ fn reports_configured_durability_that_is_not_in_force() {
 /// See `docs/hazards.md#7-relay-log-loss`.
 #[test]
 fn new_incarnation_is_recorded_with_a_version_check() {
-    let decision = anew().with(|w| acknowledged(w, 1, 9)).step();
+    let decision = rebooted_member().with(|w| acknowledged(w, 1, 9)).step();
     assert_eq!(recorded(&decision).incarnations["db3"], "db3 anew");
     let checked = write(&decision).ops.iter().any(|op| matches!(op, Op::Check(Path::Agent(name), _) if name == "db3"));
     assert!(checked, "another restart would leave a stale incarnation recorded: {decision:?}");

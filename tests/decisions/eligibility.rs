@@ -92,10 +92,10 @@ const FILTERS: [Change; 2] = [
 #[test]
 fn ineligibility_is_reported_and_does_not_stop_replication() {
     let filters = FILTERS.map(|change| (IneligibleKind::Filters, change, "rejoin --clone"));
-    let room: (IneligibleKind, Change, &str) = (IneligibleKind::DiskNearlyFull, little_disk_space, "/data");
+    let disk_space: (IneligibleKind, Change, &str) = (IneligibleKind::DiskNearlyFull, little_disk_space, "/data");
     let login: (IneligibleKind, Change, &str) =
         (IneligibleKind::LoginRefused, |w| w.view.server.login_refused = Some("access denied".into()), "access denied");
-    for (fault, change, part) in HARD.into_iter().chain(filters).chain([room, login]) {
+    for (fault, change, part) in HARD.into_iter().chain(filters).chain([disk_space, login]) {
         let decision = replica().with(change).step();
         let found: Vec<(IneligibleKind, bool)> =
             decision.ineligible.iter().map(|one| (one.fault, one.why.contains(part))).collect();
@@ -232,26 +232,26 @@ fn removed_filter_counts_until_the_data_is_replaced() {
         w.view.server.take_reading(facts, at, None, at);
     };
     let gone: Change = |w| w.channel().filters.clear();
-    let seen = |w: &mut World| {
+    let add_filter = |w: &mut World| {
         read(w, 1, FILTERS[0]);
         read(w, 1, gone);
     };
-    let told = replica().with(seen).step().ineligible;
-    assert_eq!(told.iter().map(|ineligible| ineligible.fault).collect::<Vec<_>>(), [IneligibleKind::Filters]);
+    let reported = replica().with(add_filter).step().ineligible;
+    assert_eq!(reported.iter().map(|ineligible| ineligible.fault).collect::<Vec<_>>(), [IneligibleKind::Filters]);
     for part in ["Replicate_Do_DB: app", "earlier replication filter", "rejoin --clone", "--data-complete"] {
-        assert!(told[0].why.contains(part), "{}", told[0].why);
+        assert!(reported[0].why.contains(part), "{}", reported[0].why);
     }
-    let decision = voted().with(seen).step();
+    let decision = voted().with(add_filter).step();
     assert_eq!((decision.rule, names(&decision)), ("R6", vec!["Withdraw".to_owned()]), "{}", decision.outcome.detail);
     // The next agent process reads this from the state file. If `state_dir` is lost, it uses the old agent record.
-    let noted = replica().with(seen).view.server.filtered.unwrap();
-    assert_eq!(FilteredData::parse(&noted.text()), Some(noted.clone()));
+    let recorded = replica().with(add_filter).view.server.filtered.unwrap();
+    assert_eq!(FilteredData::parse(&recorded.text()), Some(recorded.clone()));
     let lost = replica().with(|w| {
         let record = &mut w.view.snapshot.agents.get_mut("db2").unwrap().record;
         record.instance = "before".into();
-        record.server.as_mut().unwrap().filtered = Some(noted.filters.clone());
+        record.server.as_mut().unwrap().filtered = Some(recorded.filters.clone());
     });
-    assert_eq!(filters::taken_over(&Context { view: &lost.view, now: lost.now }), Some(noted));
+    assert_eq!(filters::taken_over(&Context { view: &lost.view, now: lost.now }), Some(recorded));
     // A filter does not count if the applier was stopped, or if the data has been replaced.
     let stopped = replica().with(|w| {
         read(w, 1, |w| {
@@ -264,7 +264,7 @@ fn removed_filter_counts_until_the_data_is_replaced() {
         });
     });
     assert_eq!(stopped.clone().step().ineligible, vec![]);
-    let fresh = replica().with(seen).with(|w| read(w, 1, |w| w.facts().server_uuid = uuid("db9")));
+    let fresh = replica().with(add_filter).with(|w| read(w, 1, |w| w.facts().server_uuid = uuid("db9")));
     assert_eq!(fresh.view.server.filtered, None);
 }
 
@@ -337,10 +337,12 @@ fn replicas_sharing_an_address_lead_as_a_last_resort() {
         w.view.snapshot.agents.get_mut("db3").unwrap().record.address = address(name);
         w.agent("db3").ineligible = vec![Ineligibility { fault: IneligibleKind::SharedAddress, why: String::new() }];
     };
-    let told = replica().with(|w| shares(w, "db2")).step().ineligible;
+    let reported = replica().with(|w| shares(w, "db2")).step().ineligible;
     assert!(
-        told.len() == 1 && told[0].fault == IneligibleKind::SharedAddress && told[0].why.starts_with("db3 has"),
-        "{told:?}"
+        reported.len() == 1
+            && reported[0].fault == IneligibleKind::SharedAddress
+            && reported[0].why.starts_with("db3 has"),
+        "{reported:?}"
     );
     let priority = |world: World| vote(&votes(world).step()).unwrap().priority;
     assert_eq!(priority(vacant().with(|w| shares(w, "db2"))), 100);
@@ -359,22 +361,22 @@ fn stalled_threads_are_reported_after_a_delay() {
         assert_eq!(read(&mut world, second), vec![], "{second}");
     }
     // The stall counts from the second probe, one second after the first.
-    let told = read(&mut world, 31);
-    assert!(told[0].0 == IneligibleKind::NoProgress && told[0].1.contains("applier"), "{told:?}");
+    let reported = read(&mut world, 31);
+    assert!(reported[0].0 == IneligibleKind::NoProgress && reported[0].1.contains("applier"), "{reported:?}");
     world.facts().executed = gtids(6);
     assert_eq!(read(&mut world, 32), vec![], "the applier is making progress");
     // The IO thread receives nothing although the primary is ahead.
     let mut world = replica();
     world.facts().executed = gtids(9);
     world.lease().watermark = gtids(12);
-    let told = (0..40).fold(Vec::new(), |_, second| read(&mut world, second));
-    assert!(told[0].0 == IneligibleKind::NoProgress && told[0].1.contains("IO thread"), "{told:?}");
+    let reported = (0..40).fold(Vec::new(), |_, second| read(&mut world, second));
+    assert!(reported[0].0 == IneligibleKind::NoProgress && reported[0].1.contains("IO thread"), "{reported:?}");
     // `SOURCE_DELAY` is not a stall.
     let mut world = replica();
     world.facts().executed = gtids(5);
     world.channel().delay = Duration::from_secs(60);
-    let told = (0..40).fold(Vec::new(), |_, second| read(&mut world, second));
-    assert_eq!(told.iter().map(|told| told.0).collect::<Vec<_>>(), [IneligibleKind::SourceDelay]);
+    let reported = (0..40).fold(Vec::new(), |_, second| read(&mut world, second));
+    assert_eq!(reported.iter().map(|reported| reported.0).collect::<Vec<_>>(), [IneligibleKind::SourceDelay]);
 }
 
 #[test]
@@ -437,17 +439,17 @@ fn diverged_server_is_reported_once_with_details() {
     assert_eq!(incident(&world.step()), None, "the analysis is for another GTID set");
     world.view.server.examined = Some(examined(gtids(2)));
     let decision = world.step();
-    let told = incident(&decision).expect("an incident");
-    assert_eq!((told.kind, told.subject.as_str()), (Reason::Diverged, "db2"));
+    let reported = incident(&decision).expect("an incident");
+    assert_eq!((reported.kind, reported.subject.as_str()), (Reason::Diverged, "db2"));
     for part in ["2 errant transactions", "never acknowledged", "/state/diverged/1"] {
-        assert!(told.detail.contains(part) && decision.outcome.detail.contains(part), "{told:?}");
+        assert!(reported.detail.contains(part) && decision.outcome.detail.contains(part), "{reported:?}");
     }
     assert_eq!(incident(&world.step()), None, "once");
     world.view.server.errant = gtids(3);
     assert_eq!(incident(&world.step()), None);
     later(&mut world, 11);
     assert_eq!(
-        incident(&world.step()).map(|told| told.kind),
+        incident(&world.step()).map(|reported| reported.kind),
         Some(Reason::Diverged),
         "a hanging disk must not delay the incident"
     );
@@ -456,23 +458,23 @@ fn diverged_server_is_reported_once_with_details() {
 /// `status` lists only the candidates for automatic promotion.
 #[test]
 fn readiness_finds_automatic_candidates() {
-    let said = |change: fn(&mut World)| {
+    let detail_after = |change: fn(&mut World)| {
         let world = primary().with(change);
         forecast(&Context { view: &world.view, now: world.now }, false).text
     };
     let manual = |w: &mut World| w.view.snapshot.agents.get_mut("db3").unwrap().record.mode = Mode::Manual;
-    assert!(said(|_| ()).starts_with("db2 or db3 would be promoted automatically"), "{}", said(|_| ()));
-    assert!(said(manual).starts_with("db2 would be promoted automatically"), "{}", said(manual));
+    assert!(detail_after(|_| ()).starts_with("db2 or db3 would be promoted automatically"), "{}", detail_after(|_| ()));
+    assert!(detail_after(manual).starts_with("db2 would be promoted automatically"), "{}", detail_after(manual));
     let copied = |w: &mut World| {
         w.agent("db3").ineligible = vec![Ineligibility { fault: IneligibleKind::Address, why: String::new() }]
     };
-    assert!(said(copied).starts_with("db2 would be promoted automatically"), "{}", said(copied));
+    assert!(detail_after(copied).starts_with("db2 would be promoted automatically"), "{}", detail_after(copied));
     let late = |w: &mut World| {
         w.topology().durability.mode = DurabilityMode::Async;
         w.agent("db2").lag_ms = Some(30_001);
         w.agent("db3").lag_ms = Some(0);
     };
-    assert!(said(late).starts_with("db3 would be promoted automatically"), "{}", said(late));
+    assert!(detail_after(late).starts_with("db3 would be promoted automatically"), "{}", detail_after(late));
 }
 
 /// The caller's own configuration may be minimal and lack these limits.

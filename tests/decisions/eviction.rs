@@ -17,9 +17,9 @@ use support::world::{
 use super::scenarios::Add;
 
 pub(crate) fn scenarios(case: Add<'_>) {
-    learning(case);
+    account_discovery(case);
     eviction(case);
-    letting_in(case);
+    readmission(case);
     locks_taken_over(case);
     used_as_recorded(case);
 }
@@ -32,7 +32,7 @@ fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-fn learning(case: Add<'_>) {
+fn account_discovery(case: Add<'_>) {
     case("D9", "primary", "Members", "by which account a member replicates is not recorded", {
         primary().with(|w| drop(w.topology().durability.accounts.remove("db3")))
     });
@@ -198,7 +198,7 @@ fn back_outside(acknowledges: bool) -> World {
     })
 }
 
-fn letting_in(case: Add<'_>) {
+fn readmission(case: Add<'_>) {
     case("D11", "primary", "LetIn", "back, and in the sync set", back());
     case("D11", "primary", "LetIn", "back, and not acknowledging", back_outside(false));
     case("P11", "primary", "Members", "back, and may acknowledge: recorded first", back_outside(true));
@@ -331,11 +331,11 @@ fn next(decision: &Decision) -> (Topology, Vec<Op>) {
 /// See `docs/hazards.md#18-stale-membership`.
 #[test]
 fn account_is_recorded_with_a_version_check() {
-    let told = primary().with(|w| {
+    let reported = primary().with(|w| {
         w.topology().durability.accounts.remove("db3");
         w.agent("db3").source.as_mut().unwrap().user = Some("repl".into());
     });
-    let (topology, checks) = next(&told.clone().step());
+    let (topology, checks) = next(&reported.clone().step());
     let both: BTreeSet<String> = ["repl".to_owned(), account("db3")].into();
     assert_eq!(topology.durability.accounts["db3"], both, "expected the configured account and the channel's account");
     assert_eq!(checks, [Op::Check(Path::Agent("db3".into()), VERSION)]);
@@ -345,8 +345,12 @@ fn account_is_recorded_with_a_version_check() {
 #[test]
 fn evicted_member_leaves_the_sync_set_with_a_floor() {
     let (topology, beside) = next(&done(499).step());
-    let told = |op: &Op| matches!(op, Op::Create(Path::NewIncident, Record::Incident(told)) if told.subject == "db3");
-    assert!(beside.iter().all(told) && beside.len() == 1, "the incident must be written with the record: {beside:?}");
+    let reported =
+        |op: &Op| matches!(op, Op::Create(Path::NewIncident, Record::Incident(reported)) if reported.subject == "db3");
+    assert!(
+        beside.iter().all(reported) && beside.len() == 1,
+        "the incident must be written with the record: {beside:?}"
+    );
     let durability = topology.durability;
     assert_eq!((durability.sync, durability.retiring), (vec!["db2".to_owned()], vec![]));
     assert_eq!(durability.floor, gtids(9), "the floor must be the set executed before the heartbeat");

@@ -24,18 +24,18 @@ fn ms(ms: u64) -> Duration {
 }
 
 /// Enables the failsafe and records a 4 s window in the lease.
-fn with_p(mut world: World) -> World {
+fn with_failsafe(mut world: World) -> World {
     world.lease().proof_ms = 4000;
     world.view.own.failsafe = true;
-    if let Some(held) = &mut world.view.held {
-        held.proof = P;
+    if let Some(lease) = &mut world.view.held {
+        lease.proof = P;
     }
     world
 }
 
 /// db1's lease expired 30 s ago in a ZooKeeper outage. Its last acknowledged heartbeat was sent a second ago.
 pub(crate) fn outage() -> World {
-    with_p(primary()).with(|w| {
+    with_failsafe(primary()).with(|w| {
         w.held().until = NOW - T * 3;
         w.view.snapshot.session = Session::Lost { since: NOW - T * 4 };
         w.view.snapshot.complete = false;
@@ -58,7 +58,7 @@ fn beat(world: &mut World) -> &mut Heartbeat {
 
 /// db2's view: db1 has not renewed for `age`, but `master` still exists.
 fn unrenewed(age: Duration) -> World {
-    with_p(replica()).with(|w| first_seen(w, NOW - age))
+    with_failsafe(replica()).with(|w| first_seen(w, NOW - age))
 }
 
 fn first_seen(world: &mut World, at: Moment) {
@@ -69,7 +69,7 @@ fn first_seen(world: &mut World, at: Moment) {
 
 /// db1's session has expired without a lease release. db2's IO thread still runs.
 fn cut_off() -> World {
-    with_p(vacant()).with(|w| {
+    with_failsafe(vacant()).with(|w| {
         w.lease().released = false;
         w.channel().io = IoThread::Yes;
         first_seen(w, NOW - T);
@@ -118,8 +118,8 @@ fn entered_at(case: Add<'_>) {
     case("S4", "lease_lost", "Fence", "acknowledged by fewer than are recorded", fewer);
     case("S4", "lease_lost", "Fence", "a heartbeat of an earlier epoch", outage().with(|w| beat(w).epoch = 6));
     case("S4", "lease_lost", "Fence", "another epoch has begun", outage().with(|w| w.topology().epoch = 8));
-    let anothers = outage().with(|w| w.view.snapshot.master = Node::Present(seen(master("db2", 7), 2, T)));
-    case("S4", "lease_lost", "Fence", "another holds master", anothers);
+    let foreign = outage().with(|w| w.view.snapshot.master = Node::Present(seen(master("db2", 7), 2, T)));
+    case("S4", "lease_lost", "Fence", "another holds master", foreign);
     let inherited = outage().with(|w| w.held().inherited = true);
     assert!(!inherited.clone().step().want_opened, "an inherited lease must not let a later claim skip its wait");
     case("S4", "lease_lost", "Fence", "a restarted agent knows of no proof", inherited);
@@ -173,7 +173,7 @@ fn zookeeper_is_back(case: Add<'_>) {
         w.local().failsafe.entered_at = Some(NOW - T);
     });
     case("P11", "primary", "Incident Members", "renewed: the outage is written down", renewed);
-    let offline = with_p(primary()).with(|w| {
+    let offline = with_failsafe(primary()).with(|w| {
         w.facts().super_read_only = true;
         w.facts().offline_mode = true;
     });
@@ -224,7 +224,7 @@ fn the_others(case: Add<'_>) {
     case("F7", "following", "", "unrenewed, not for long enough", unrenewed(ms(5699)));
     case("F10", "following", "Reach", "lease TTL minus the failsafe window and one check", unrenewed(ms(5700)));
     case("F7", "following", "", "the same without a failsafe", unrenewed(ms(5700)).with(|w| w.lease().proof_ms = 0));
-    let looked = |growth: Option<u64>, silent: bool| {
+    let after_check = |growth: Option<u64>, silent: bool| {
         unrenewed(ms(6000)).with(move |w| {
             w.step();
             w.now = NOW + ms(500);
@@ -235,12 +235,18 @@ fn the_others(case: Add<'_>) {
             w.local().receiver.growth = growth.map(|age| grew(w.now - ms(age))).unwrap_or_default();
         })
     };
-    case("F10", "frozen_early", "StopIo", "its server does not answer", looked(Some(1000), true));
-    case("F10", "following", "", "a lost packet is no silence while something comes", looked(Some(999), true));
-    case("F7", "following", "", "the primary's server answers: the IO thread keeps running", looked(Some(5000), false));
-    let again = looked(Some(5000), false).with(|w| w.now = NOW + ms(1000));
+    case("F10", "frozen_early", "StopIo", "its server does not answer", after_check(Some(1000), true));
+    case("F10", "following", "", "a lost packet is no silence while something comes", after_check(Some(999), true));
+    case(
+        "F7",
+        "following",
+        "",
+        "the primary's server answers: the IO thread keeps running",
+        after_check(Some(5000), false),
+    );
+    let again = after_check(Some(5000), false).with(|w| w.now = NOW + ms(1000));
     case("F10", "following", "Reach", "and is checked again", again);
-    let frozen = looked(Some(1000), true).with(|w| {
+    let frozen = after_check(Some(1000), true).with(|w| {
         w.step();
         w.channel().io = IoThread::No;
     });
@@ -265,9 +271,9 @@ fn the_others(case: Add<'_>) {
         w.view.snapshot.complete = false;
     };
     case("F11", "following", "Reach", "the same as it loses ZooKeeper too", unrenewed(ms(5700)).with(blind));
-    case("F11", "following", "Reach", "one failed check is not enough", looked(Some(5000), true).with(blind));
+    case("F11", "following", "Reach", "one failed check is not enough", after_check(Some(5000), true).with(blind));
     let twice = |growth: u64| {
-        looked(Some(growth), true).with(blind).with(move |w| {
+        after_check(Some(growth), true).with(blind).with(move |w| {
             w.step();
             w.now = NOW + ms(900);
             w.view.server.failure = failed(MysqlKind::Reach, w.now);
@@ -283,15 +289,15 @@ fn the_others(case: Add<'_>) {
         }
     };
     case("F10", "following", "Reach", "after a gap, one check is not enough", {
-        looked(Some(5000), true).with(broken_off)
+        after_check(Some(5000), true).with(broken_off)
     });
-    let looked_twice = looked(Some(5000), true).with(broken_off).with(|w| {
+    let checked_twice = after_check(Some(5000), true).with(broken_off).with(|w| {
         w.step();
         w.now = NOW + ms(900);
         w.view.server.failure = failed(MysqlKind::Reach, w.now);
         w.local().receiver.growth = grew(w.now - ms(5000));
     });
-    case("F10", "frozen_early", "StopIo", "two are", looked_twice);
+    case("F10", "frozen_early", "StopIo", "two are", checked_twice);
     let stopped = twice(2000).with(|w| {
         w.step();
         w.channel().io = IoThread::No;
@@ -341,8 +347,8 @@ fn the_others(case: Add<'_>) {
         "started earlier: writes may have been enabled again",
         proven(NOW - ms(2)),
     );
-    let anothers = waiting.clone().with(|w| w.view.server.fenced_remote = Some((uuid("db2"), NOW)));
-    case("P4", "waiting_old_lease", "FenceRemote", "another server than the last writer's", anothers);
+    let foreign = waiting.clone().with(|w| w.view.server.fenced_remote = Some((uuid("db2"), NOW)));
+    case("P4", "waiting_old_lease", "FenceRemote", "another server than the last writer's", foreign);
 }
 
 fn lease_of(ops: &[Op]) -> &Lease {
@@ -374,7 +380,7 @@ fn reclaiming_master_checks_and_rewrites_the_topology() {
 
 /// Returns how long db2 waits after its claim.
 fn waits(change: impl FnOnce(&mut World)) -> Duration {
-    let mut world = with_p(voted()).with(|w| {
+    let mut world = with_failsafe(voted()).with(|w| {
         w.lease().released = false;
         first_seen(w, NOW - T);
     });
@@ -406,8 +412,8 @@ fn forced_promotion_without_quorum_waits_the_window_after_notice() {
         w.view.snapshot.locks.remove(&2);
         w.view.snapshot.agents.remove("db3");
         w.vote(1).frozen_ms = 6000;
-        let told = SwitchoverRequest { after_loss: true, force: true, ..request(Progress::Requested) };
-        w.view.snapshot.switchover = Node::Present(seen(told, 0, Duration::ZERO));
+        let forced_request = SwitchoverRequest { after_loss: true, force: true, ..request(Progress::Requested) };
+        w.view.snapshot.switchover = Node::Present(seen(forced_request, 0, Duration::ZERO));
     });
     assert_eq!(forced, P + ms(2 * 1200), "a forced promotion also waits for the others to notice");
 }
@@ -423,7 +429,7 @@ fn valid_lease_is_still_awaited() {
 
 #[test]
 fn claim_keeps_the_larger_window_until_writes_are_enabled() {
-    let mut world = with_p(voted()).with(|w| {
+    let mut world = with_failsafe(voted()).with(|w| {
         w.lease().released = false;
         w.view.own.failsafe = false;
         first_seen(w, NOW - T);

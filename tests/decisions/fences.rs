@@ -161,7 +161,7 @@ fn not_settled(case: Add<'_>) {
 
 /// The previous agent died while fencing. Blocked commits may keep `super_read_only` waiting forever.
 fn back_as_a_replica(case: Add<'_>) {
-    let took_writes = || {
+    let was_writable = || {
         replica().with(|w| {
             w.channel().io = IoThread::No;
             w.channel().source = "db3:3306".into();
@@ -173,13 +173,13 @@ fn back_as_a_replica(case: Add<'_>) {
         "repointing",
         "Fence",
         "another is primary, and no fence of ours is known to have returned",
-        took_writes(),
+        was_writable(),
     );
     case("F5", "repointing", "Follow", "the same, fenced", {
-        took_writes().with(|w| w.view.server.fenced = Some(Reason::LeaseLost))
+        was_writable().with(|w| w.view.server.fenced = Some(Reason::LeaseLost))
     });
     case("F5", "repointing", "Follow", "the same, mysqld was restarted", {
-        took_writes().with(|w| w.facts().incarnation = "db2/2".into())
+        was_writable().with(|w| w.facts().incarnation = "db2/2".into())
     });
 }
 

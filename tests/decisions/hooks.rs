@@ -21,7 +21,7 @@ fn with_hook(world: &mut World) {
 }
 
 /// Records that the hook ran for `occasion`, and its result if it has finished.
-fn said(occasion: &str, answer: Option<Answer>) -> impl FnOnce(&mut World) {
+fn hook_ran(occasion: &str, answer: Option<Answer>) -> impl FnOnce(&mut World) {
     let asked = HookRun { occasion: occasion.into(), at: NOW, answer: answer.map(|answer| (answer, NOW)) };
     |world| {
         with_hook(world);
@@ -29,24 +29,36 @@ fn said(occasion: &str, answer: Option<Answer>) -> impl FnOnce(&mut World) {
     }
 }
 
-fn no() -> Option<Answer> {
+fn veto() -> Option<Answer> {
     Some(Err("exit status: 1".into()))
 }
 
 /// Sets the hook result that the switchover target has published.
-fn target_says(operation: &str, refused: Option<&str>) -> impl FnOnce(&mut World) {
+fn target_reports(operation: &str, refused: Option<&str>) -> impl FnOnce(&mut World) {
     let record = PrePromoteRecord { operation: operation.into(), refused: refused.map(str::to_owned) };
     |world| world.view.snapshot.agents.get_mut("db2").unwrap().record.pre_promote = Some(record)
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
     case("R17", "racing", "AskHook", "leads with everything: asks its hook", voted().with(with_hook));
-    case("R17", "racing", "", "the hook has not answered", voted().with(said("epoch 8", None)));
-    case("R14", "mysql_down", "Claim", "the hook agrees", voted().with(said("epoch 8", Some(Ok(())))));
-    case("R17", "racing", "AskHook", "the hook approved another epoch", voted().with(said("epoch 7", Some(Ok(())))));
-    case("R17", "hook_failed", "Withdraw", "the hook refuses: another goes on", voted().with(said("epoch 8", no())));
+    case("R17", "racing", "", "the hook has not answered", voted().with(hook_ran("epoch 8", None)));
+    case("R14", "mysql_down", "Claim", "the hook agrees", voted().with(hook_ran("epoch 8", Some(Ok(())))));
+    case(
+        "R17",
+        "racing",
+        "AskHook",
+        "the hook approved another epoch",
+        voted().with(hook_ran("epoch 7", Some(Ok(())))),
+    );
+    case(
+        "R17",
+        "hook_failed",
+        "Withdraw",
+        "the hook refuses: another goes on",
+        voted().with(hook_ran("epoch 8", veto())),
+    );
     case("R17", "hook_failed", "", "the hook refuses, and no other candidate may lead", {
-        voted().with(said("epoch 8", no())).with(|w| w.vote(2).priority = 0)
+        voted().with(hook_ran("epoch 8", veto())).with(|w| w.vote(2).priority = 0)
     });
     case("R12", "catching_up", "WaitApplied AskHook", "the hook runs while the relay log is applied", {
         voted().with(with_hook).with(|w| w.facts().executed = support::world::gtids(5))
@@ -68,9 +80,9 @@ pub(crate) fn scenarios(case: Add<'_>) {
             })
         },
     );
-    case("W1", "switchover", "", "the target's hook has not answered", asked().with(target_says("", None)));
+    case("W1", "switchover", "", "the target's hook has not answered", asked().with(target_reports("", None)));
     case("W1", "switchover_refused", "Progress", "the target's hook refuses: nothing was touched", {
-        asked().with(target_says("op", Some("exit status: 1")))
+        asked().with(target_reports("op", Some("exit status: 1")))
     });
     let released = |w: &mut World| {
         w.view.snapshot.switchover = Node::Present(seen(request(Progress::Released), 0, Duration::ZERO));
@@ -79,20 +91,20 @@ pub(crate) fn scenarios(case: Add<'_>) {
         handed_over("db2").with(with_hook).with(released)
     });
     case("R4", "hook_failed", "", "handed over, and it refuses: the old primary takes the role back", {
-        handed_over("db2").with(said("op", no())).with(released)
+        handed_over("db2").with(hook_ran("op", veto())).with(released)
     });
     case("R4", "mysql_down", "Claim", "handed over, and it had agreed before", {
-        handed_over("db2").with(said("op", Some(Ok(())))).with(released)
+        handed_over("db2").with(hook_ran("op", Some(Ok(())))).with(released)
     });
     case("R17", "racing", "AskHook", "handed over, and its time is over: it races, and asks for that", {
-        let late = handed_over("db2").with(said("op", Some(Ok(())))).with(released);
+        let late = handed_over("db2").with(hook_ran("op", Some(Ok(())))).with(released);
         late.lock(1, "db2", 9).lock(2, "db3", 9).with(|w| w.topology().handover.as_mut().unwrap().hold_ms = 1_000)
     });
 }
 
 #[test]
 fn vetoed_hook_is_retried_after_a_delay() {
-    let mut world = voted().with(said("epoch 8", no())).with(|w| w.vote(2).priority = 0);
+    let mut world = voted().with(hook_ran("epoch 8", veto())).with(|w| w.vote(2).priority = 0);
     assert_eq!(names(&world.step()), Vec::<String>::new());
     world.now = NOW + HOOK_RETRY_INTERVAL;
     assert_eq!(names(&world.step()), ["AskHook"]);
@@ -104,7 +116,7 @@ fn returning_candidate_runs_immediately_while_others_veto() {
         world.view.snapshot.locks.clear();
         (first..).zip(order).fold(world, |world, (sequence, name)| world.lock(sequence, name, 9))
     };
-    let mut world = voted().with(said("epoch 8", no()));
+    let mut world = voted().with(hook_ran("epoch 8", veto()));
     assert_eq!(names(&world.step()), ["Withdraw"]);
     world = queue(world, 2, &["db3", "db2"]);
     assert_eq!(world.step().rule, "R9", "db3 leads");
@@ -118,7 +130,7 @@ fn returning_candidate_runs_immediately_while_others_veto() {
 
 #[test]
 fn switchover_hook_result_is_published() {
-    let mut world = replica().with(said("op", no()));
+    let mut world = replica().with(hook_ran("op", veto()));
     assert_eq!(world.step().pre_promote_result, Some(PrePromoteRecord::default()), "no switchover is requested");
     world.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, Duration::ZERO));
     let refused = PrePromoteRecord { operation: "op".into(), refused: Some("exit status: 1".into()) };
@@ -128,16 +140,16 @@ fn switchover_hook_result_is_published() {
 }
 
 /// Returns the hook call for one step, and asserts that it is not repeated.
-fn told(story: &mut HookTracker, world: &mut World) -> Option<Call> {
+fn hook_call(tracker: &mut HookTracker, world: &mut World) -> Option<Call> {
     let decision = world.step();
     let ctx = Context { view: &world.view, now: world.now };
-    let call = story.observe(&ctx, &decision);
-    assert_eq!(story.observe(&ctx, &decision), None, "the hook was called twice");
+    let call = tracker.observe(&ctx, &decision);
+    assert_eq!(tracker.observe(&ctx, &decision), None, "the hook was called twice");
     call
 }
 
 /// Event, epoch, reason, old and new primary.
-fn brief(call: Option<Call>) -> Option<(Event, u64, Reason, String, String)> {
+fn summary(call: Option<Call>) -> Option<(Event, u64, Reason, String, String)> {
     let name = |party: Option<mysql_ha_agent::core::hooks::events::HookMember>| {
         party.map(|party| party.name).unwrap_or_default()
     };
@@ -146,62 +158,66 @@ fn brief(call: Option<Call>) -> Option<(Event, u64, Reason, String, String)> {
 
 #[test]
 fn primary_runs_post_promote_and_post_demote() {
-    let mut story = HookTracker::default();
+    let mut tracker = HookTracker::default();
     let mut world = primary();
-    let began = brief(told(&mut story, &mut world));
+    let began = summary(hook_call(&mut tracker, &mut world));
     assert_eq!(began, Some((Event::PostPromote, 7, Reason::Primary, String::new(), "db1".into())));
     // An agent restart does not rerun the hook.
-    assert_eq!(told(&mut HookTracker::new(story.term()), &mut world), None);
+    assert_eq!(hook_call(&mut HookTracker::new(tracker.term()), &mut world), None);
     // A fence undid the hook's work. The hook reruns once the server is writable again in the same epoch.
     world.view.server.fenced_at = Some(NOW);
-    assert_eq!(told(&mut story, &mut world).map(|call| call.event), Some(Event::PostPromote));
+    assert_eq!(hook_call(&mut tracker, &mut world).map(|call| call.event), Some(Event::PostPromote));
     // Read-only under a valid lease is no demotion. It may be manual, or a switchover that can still roll back.
     world.facts().super_read_only = true;
-    assert_eq!(told(&mut story, &mut world), None);
+    assert_eq!(hook_call(&mut tracker, &mut world), None);
     // The lease is released to db2, which is not writable yet.
     world.view.held = None;
     world.view.snapshot.master = Node::Absent;
     world.topology().primary = None;
     world.topology().reason = Reason::Switchover;
     world.topology().handover = handed_over("db2").topology().handover.clone();
-    let ended = brief(told(&mut story, &mut world));
+    let ended = summary(hook_call(&mut tracker, &mut world));
     assert_eq!(ended, Some((Event::PostDemote, 7, Reason::Switchover, "db1".into(), "db2".into())));
-    assert_eq!(story.term(), None);
+    assert_eq!(tracker.term(), None);
 }
 
 #[test]
 fn post_demote_runs_when_mysqld_exits() {
     let mut world = primary();
-    let mut story = HookTracker::new(Some(7));
+    let mut tracker = HookTracker::new(Some(7));
     world.view.server.process = Process::Exited { at: NOW };
-    assert_eq!(told(&mut story, &mut world), None, "the lease is still valid");
+    assert_eq!(hook_call(&mut tracker, &mut world), None, "the lease is still valid");
     world.view.held = None;
-    assert_eq!(told(&mut story, &mut world), None, "the reason for stepping down has not been read from ZooKeeper yet");
+    assert_eq!(
+        hook_call(&mut tracker, &mut world),
+        None,
+        "the reason for stepping down has not been read from ZooKeeper yet"
+    );
     let mut alone = world.clone();
     world.topology().primary = None;
     world.topology().reason = Reason::MysqlDown;
-    let ended = brief(told(&mut story, &mut world));
+    let ended = summary(hook_call(&mut tracker, &mut world));
     assert_eq!(ended, Some((Event::PostDemote, 7, Reason::MysqlDown, "db1".into(), String::new())));
     // Without ZooKeeper, the agent only knows that it lost the lease.
     alone.view.snapshot.session = Session::Lost { since: NOW };
-    let ended = told(&mut HookTracker::new(Some(7)), &mut alone).map(|call| (call.event, call.reason));
+    let ended = hook_call(&mut HookTracker::new(Some(7)), &mut alone).map(|call| (call.event, call.reason));
     assert_eq!(ended, Some((Event::PostDemote, Reason::LeaseLost)));
     // An unprobed server may still be writable.
     world.view.server.process = Process::Unknown;
     world.view.server.facts = None;
-    assert_eq!(told(&mut HookTracker::new(Some(7)), &mut world), None);
+    assert_eq!(hook_call(&mut HookTracker::new(Some(7)), &mut world), None);
 }
 
 #[test]
 fn post_promote_gets_the_old_primary() {
-    let mut story = HookTracker::default();
+    let mut tracker = HookTracker::default();
     let mut world = primary();
     world.topology().primary = Some("db3".into());
     world.topology().epoch = 6;
-    assert_eq!(told(&mut story, &mut world), None, "db3 is the primary");
+    assert_eq!(hook_call(&mut tracker, &mut world), None, "db3 is the primary");
     world = primary();
     world.topology().reason = Reason::AgentLost;
-    let call = told(&mut story, &mut world).unwrap();
+    let call = hook_call(&mut tracker, &mut world).unwrap();
     assert_eq!(call.old.clone().map(|old| (old.name, old.address)), Some(("db3".into(), address("db3"))));
     let environment = call.environment("orders", "db1").map(|(name, value)| format!("{name}={value}"));
     assert_eq!(
@@ -232,21 +248,21 @@ fn failover_failed_runs_on_one_agent() {
             w.topology().members.get_mut("db1").unwrap().state = MemberState::Na;
         })
     };
-    let after = |world: &mut World, story: &mut HookTracker, length: Duration| {
+    let after = |world: &mut World, tracker: &mut HookTracker, length: Duration| {
         world.now = Moment(NOW.0) + length;
-        told(story, world).map(|call| (call.event, call.new))
+        hook_call(tracker, world).map(|call| (call.event, call.new))
     };
-    let (mut story, mut world) = (HookTracker::default(), lost("db2"));
-    assert_eq!(after(&mut world, &mut story, Duration::ZERO), None);
-    assert_eq!(after(&mut world, &mut story, T - Duration::from_millis(1)), None);
-    assert_eq!(after(&mut world, &mut story, T), Some((Event::FailoverFailed, None)));
-    assert_eq!(after(&mut world, &mut story, T * 20), None);
-    let (mut story, mut world) = (HookTracker::default(), lost("db3"));
-    assert_eq!(after(&mut world, &mut story, Duration::ZERO), None);
-    assert_eq!(after(&mut world, &mut story, T * 20), None, "db2 is also a candidate");
-    let (mut story, mut world) = (HookTracker::default(), lost("db2"));
+    let (mut tracker, mut world) = (HookTracker::default(), lost("db2"));
+    assert_eq!(after(&mut world, &mut tracker, Duration::ZERO), None);
+    assert_eq!(after(&mut world, &mut tracker, T - Duration::from_millis(1)), None);
+    assert_eq!(after(&mut world, &mut tracker, T), Some((Event::FailoverFailed, None)));
+    assert_eq!(after(&mut world, &mut tracker, T * 20), None);
+    let (mut tracker, mut world) = (HookTracker::default(), lost("db3"));
+    assert_eq!(after(&mut world, &mut tracker, Duration::ZERO), None);
+    assert_eq!(after(&mut world, &mut tracker, T * 20), None, "db2 is also a candidate");
+    let (mut tracker, mut world) = (HookTracker::default(), lost("db2"));
     world.view.snapshot.agents.get_mut("db3").unwrap().record.reason = Reason::CatchingUp;
-    assert_eq!(after(&mut world, &mut story, Duration::ZERO), None);
-    assert_eq!(after(&mut world, &mut story, T), None, "db3 is making progress");
-    assert!(after(&mut world, &mut story, T * 20).is_some());
+    assert_eq!(after(&mut world, &mut tracker, Duration::ZERO), None);
+    assert_eq!(after(&mut world, &mut tracker, T), None, "db3 is making progress");
+    assert!(after(&mut world, &mut tracker, T * 20).is_some());
 }

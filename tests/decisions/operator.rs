@@ -46,7 +46,7 @@ fn in_pause(world: &mut World) {
 }
 
 /// Requests the promotion of `to` after the primary was lost.
-fn told(world: &mut World, to: &str, force: bool) {
+fn request_promotion(world: &mut World, to: &str, force: bool) {
     let mut record = request(Progress::Requested);
     (record.to, record.after_loss, record.force) = (to.into(), true, force);
     world.view.snapshot.switchover = Node::Present(seen(record, 0, Duration::from_secs(1)));
@@ -99,7 +99,7 @@ fn manual(case: Add<'_>) {
     case("R8", "racing", "Withdraw", "promotion requested since: votes again, to lead", {
         voted().with(manual).with(|w| {
             w.vote(1).priority = 0;
-            told(w, "db2", false);
+            request_promotion(w, "db2", false);
         })
     });
     case(
@@ -107,15 +107,21 @@ fn manual(case: Add<'_>) {
         "promoted_by_hand",
         "Claim",
         "promotion requested, with a quorum",
-        voted().with(manual).with(|w| told(w, "db2", false)),
+        voted().with(manual).with(|w| request_promotion(w, "db2", false)),
     );
     case("R10", "no_quorum", "", "promotion requested, without a quorum", {
-        vacant().with(manual).with(|w| told(w, "db2", false)).lock(1, "db2", 9)
+        vacant().with(manual).with(|w| request_promotion(w, "db2", false)).lock(1, "db2", 9)
     });
-    case("R8", "racing", "Withdraw", "another is named: gives its lead up", voted().with(|w| told(w, "db3", false)));
+    case(
+        "R8",
+        "racing",
+        "Withdraw",
+        "another is named: gives its lead up",
+        voted().with(|w| request_promotion(w, "db3", false)),
+    );
     case("O6", "not_automatic", "", "promotion requested too long ago", {
         lost().with(manual).with(|w| {
-            told(w, "db2", false);
+            request_promotion(w, "db2", false);
             if let Node::Present(request) = &mut w.view.snapshot.switchover {
                 request.first_seen = NOW - Duration::from_secs(30);
             }
@@ -136,7 +142,7 @@ fn manual(case: Add<'_>) {
         primary().with(manual).with(|w| w.view.server.health = Health::Failed { since: NOW, why: "silent".into() })
     });
     case("P2", "mysql_down", "Release", "manual, mysqld exited, promotion of another server requested", {
-        primary().with(manual).with(mysqld_exited).with(|w| told(w, "db2", false))
+        primary().with(manual).with(mysqld_exited).with(|w| request_promotion(w, "db2", false))
     });
     case("P11", "primary", "", "observe: reports what a primary would do, and does nothing", {
         primary().with(|w| w.view.own.mode = Mode::Observe)
@@ -180,7 +186,7 @@ fn cooldown(case: Add<'_>) {
     case("R8", "racing", "Vote", "a manual promotion does not wait", {
         lost().with(|w| {
             failover_seen(w, secs(10));
-            told(w, "db2", false);
+            request_promotion(w, "db2", false);
         })
     });
     case("R8", "racing", "Vote", "a manually fenced primary is replaced at once", {
@@ -257,13 +263,13 @@ fn pauses(case: Add<'_>) {
     case("O8", "paused", "FenceRemote", "manual promotion during a paused lease: fences the old primary first", {
         voted().with(|w| {
             past_pause(w);
-            told(w, "db2", false);
+            request_promotion(w, "db2", false);
         })
     });
     case("O8", "paused", "", "set read-only, but a statement that enables writes may be in flight", {
         voted().with(|w| {
             past_pause(w);
-            told(w, "db2", false);
+            request_promotion(w, "db2", false);
             w.step();
             w.view.server.success = success(MysqlKind::FenceRemote, NOW);
         })
@@ -271,7 +277,7 @@ fn pauses(case: Add<'_>) {
     case("R14", "promoted_by_hand", "Claim", "proven read-only and proven again later", {
         voted().with(|w| {
             past_pause(w);
-            told(w, "db2", false);
+            request_promotion(w, "db2", false);
             w.step();
             w.now = NOW + OPEN_WITHIN;
             w.view.server.success = success(MysqlKind::FenceRemote, w.now);
@@ -280,7 +286,7 @@ fn pauses(case: Add<'_>) {
     case("O8", "paused", "", "the old primary is unreachable: not promoted", {
         voted().with(|w| {
             past_pause(w);
-            told(w, "db2", false);
+            request_promotion(w, "db2", false);
             w.view.server.remote_failure = failure(MysqlKind::FenceRemote, "no route", NOW, false);
         })
     });
@@ -370,13 +376,13 @@ fn manually_closed(case: Add<'_>) {
 fn forced(case: Add<'_>) {
     case("R14", "forced", "Claim", "--allow-data-loss needs no votes", {
         vacant().lock(1, "db2", 9).with(|w| {
-            told(w, "db2", true);
+            request_promotion(w, "db2", true);
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
         })
     });
     case("R14", "forced", "Claim", "--allow-data-loss past the watermark", {
         vacant().lock(1, "db2", 9).lock(2, "db3", 9).with(|w| {
-            told(w, "db2", true);
+            request_promotion(w, "db2", true);
             w.lease().watermark = gtids(20);
         })
     });
@@ -412,7 +418,7 @@ fn a_manual_vote_is_cast_with_priority_0_and_counts() {
 #[test]
 fn manual_claim_answers_the_request_and_a_forced_one_marks_the_epoch() {
     for force in [false, true] {
-        let mut world = voted().with(|w| told(w, "db2", force));
+        let mut world = voted().with(|w| request_promotion(w, "db2", force));
         let decision = world.step();
         let ops = &write(&decision).ops;
         let answered = ops.iter().any(|op| {
@@ -447,7 +453,7 @@ fn winner_enables_writes_after_a_manually_read_only_primary() {
 #[test]
 fn history_lists_the_loss_of_a_forced_promotion() {
     let mut world = vacant().lock(1, "db2", 9).with(|w| {
-        told(w, "db2", true);
+        request_promotion(w, "db2", true);
         w.lease().watermark = gtids(20);
         w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
     });
@@ -514,8 +520,8 @@ fn only_failovers_to_another_server_count() {
                 Some(OpenedEpoch { epoch: 6, primary: primary_before.into(), at: NOW - T, failover: false });
         });
         world.step();
-        let seen = world.local().epochs.opened.clone().unwrap();
-        assert_eq!((seen.epoch, seen.at, seen.failover), (7, NOW, counts), "{reason}");
+        let observed = world.local().epochs.opened.clone().unwrap();
+        assert_eq!((observed.epoch, observed.at, observed.failover), (7, NOW, counts), "{reason}");
     }
 }
 
@@ -561,10 +567,10 @@ fn status_reports_a_primary_that_stopped_renewing() {
             Ages { now: Wall::default(), between: |_, _| Some(Duration::from_secs(9)), fresh_within: lives_within };
         status("orders", &world.view.snapshot, &ages).warnings.into_iter().next()
     };
-    let said = first(primary(), 4).unwrap_or_default();
+    let detail = first(primary(), 4).unwrap_or_default();
     assert!(
-        said.starts_with("db1 (primary) has not renewed its lease for 9 s") && said.contains("expires in 1 s"),
-        "{said}"
+        detail.starts_with("db1 (primary) has not renewed its lease for 9 s") && detail.contains("expires in 1 s"),
+        "{detail}"
     );
     assert_eq!(first(primary(), 10), None, "the last renewal is recent");
     assert_eq!(first(primary().with(in_pause), 4), None);

@@ -24,7 +24,7 @@ const INCARNATION: FileId = FileId { inode: 7, born: 7 };
 const LOG: FileId = FileId { inode: 8, born: 6 };
 const WROTE: WriteConditions = WriteConditions { epoch: 6, lossless: true, waited: true };
 
-fn seen() -> LastSeen {
+fn default_last_seen() -> LastSeen {
     LastSeen {
         cluster: "orders".into(),
         server_uuid: uuid("db2"),
@@ -40,11 +40,11 @@ fn seen() -> LastSeen {
     }
 }
 
-fn site(seen: &LastSeen) -> StoppedServer<'_> {
+fn stopped_server(last_seen: &LastSeen) -> StoppedServer<'_> {
     StoppedServer {
-        seen,
+        seen: last_seen,
         cluster: "orders",
-        server_uuid: Some(&seen.server_uuid),
+        server_uuid: Some(&last_seen.server_uuid),
         incarnation: Some(INCARNATION),
         file: "binlog.000007",
         id: Some(LOG),
@@ -56,10 +56,10 @@ fn site(seen: &LastSeen) -> StoppedServer<'_> {
 
 #[test]
 fn local_conditions_rule_out_a_rewind() {
-    let noted = seen();
-    assert_eq!(check_local_state(&site(&noted)), Ok(WROTE));
+    let recorded = default_last_seen();
+    assert_eq!(check_local_state(&stopped_server(&recorded)), Ok(WROTE));
     assert_eq!(
-        check_local_state(&StoppedServer { copied: true, ..site(&noted) }),
+        check_local_state(&StoppedServer { copied: true, ..stopped_server(&recorded) }),
         Ok(WROTE),
         "no data has been dropped for the clone yet"
     );
@@ -67,28 +67,43 @@ fn local_conditions_rule_out_a_rewind() {
     let none = |_: &mut LastSeen| {};
     let same = |_: &mut StoppedServer<'_>| {};
     let cases: [Change; 14] = [
-        ("L4", NoRewindKind::Refused, |seen| seen.cluster = "others".into(), same),
-        ("L4", NoRewindKind::Refused, none, |site| site.server_uuid = Some("another")),
-        ("L4", NoRewindKind::Refused, none, |site| site.server_uuid = None),
-        ("L18", NoRewindKind::Nothing, none, |site| (site.server_uuid, site.copied) = (None, true)),
-        ("L6", NoRewindKind::Nothing, none, |site| site.in_use = false),
-        ("L17", NoRewindKind::Refused, |seen| seen.ending = true, same),
-        ("L7", NoRewindKind::Nothing, |seen| seen.wrote = None, same),
-        ("L9", NoRewindKind::Refused, none, |site| site.incarnation = None),
-        ("L9", NoRewindKind::Refused, none, |site| site.incarnation = Some(FileId { born: 8, ..INCARNATION })),
-        ("L10", NoRewindKind::Refused, |seen| seen.wrote = Some(WriteConditions { lossless: false, ..WROTE }), same),
-        ("L10", NoRewindKind::Refused, |seen| seen.wrote = Some(WriteConditions { waited: false, ..WROTE }), same),
-        ("L11", NoRewindKind::Refused, |seen| seen.synced = false, same),
-        ("L12", NoRewindKind::Refused, |seen| seen.unmanaged_replicas = vec!["stranger".into()], same),
+        ("L4", NoRewindKind::Refused, |last_seen| last_seen.cluster = "others".into(), same),
+        ("L4", NoRewindKind::Refused, none, |server| server.server_uuid = Some("another")),
+        ("L4", NoRewindKind::Refused, none, |server| server.server_uuid = None),
+        ("L18", NoRewindKind::Nothing, none, |server| (server.server_uuid, server.copied) = (None, true)),
+        ("L6", NoRewindKind::Nothing, none, |server| server.in_use = false),
+        ("L17", NoRewindKind::Refused, |last_seen| last_seen.ending = true, same),
+        ("L7", NoRewindKind::Nothing, |last_seen| last_seen.wrote = None, same),
+        ("L9", NoRewindKind::Refused, none, |server| server.incarnation = None),
+        ("L9", NoRewindKind::Refused, none, |server| server.incarnation = Some(FileId { born: 8, ..INCARNATION })),
+        (
+            "L10",
+            NoRewindKind::Refused,
+            |last_seen| last_seen.wrote = Some(WriteConditions { lossless: false, ..WROTE }),
+            same,
+        ),
+        (
+            "L10",
+            NoRewindKind::Refused,
+            |last_seen| last_seen.wrote = Some(WriteConditions { waited: false, ..WROTE }),
+            same,
+        ),
+        ("L11", NoRewindKind::Refused, |last_seen| last_seen.synced = false, same),
+        ("L12", NoRewindKind::Refused, |last_seen| last_seen.unmanaged_replicas = vec!["stranger".into()], same),
         // The first rule that refuses is reported.
-        ("L6", NoRewindKind::Nothing, |seen| seen.synced = false, |site| site.in_use = false),
+        (
+            "L6",
+            NoRewindKind::Nothing,
+            |last_seen| last_seen.synced = false,
+            |stopped_server| stopped_server.in_use = false,
+        ),
     ];
     for (rule, kind, change, move_on) in cases {
-        let mut seen = seen();
-        change(&mut seen);
-        let mut site = site(&seen);
-        move_on(&mut site);
-        let leave = check_local_state(&site).unwrap_err();
+        let mut last_seen = default_last_seen();
+        change(&mut last_seen);
+        let mut stopped_server = stopped_server(&last_seen);
+        move_on(&mut stopped_server);
+        let leave = check_local_state(&stopped_server).unwrap_err();
         assert_eq!((leave.rule.id(), leave.kind), (rule, kind), "{leave:?}");
     }
 }
@@ -96,10 +111,10 @@ fn local_conditions_rule_out_a_rewind() {
 /// `RESET BINARY LOGS AND GTIDS` restarts the numbering, so a recorded file name can be reused.
 #[test]
 fn only_the_binlog_of_the_last_start_counts_as_tried() {
-    let noted = seen();
+    let recorded = default_last_seen();
     let rule = |path: &str, then, now| {
         let on = StartedOn { path: path.into(), id: then };
-        check_local_state(&StoppedServer { id: now, started_on: Some(&on), ..site(&noted) })
+        check_local_state(&StoppedServer { id: now, started_on: Some(&on), ..stopped_server(&recorded) })
             .map_err(|leave| leave.rule.id())
     };
     let another = Some(FileId { born: 5, ..LOG });
@@ -116,18 +131,26 @@ fn taken_over() -> World {
     primary().with(|world| world.topology().kept_since = Some(3))
 }
 
-fn told_of(world: &World, name: &str, seen: &LastSeen, wrote: WriteConditions, may_move: bool) -> TakeoverProgress {
-    let ours = DownServer { name, seen, wrote, published_after: NOW };
+fn takeover_progress_of(
+    world: &World,
+    name: &str,
+    last_seen: &LastSeen,
+    wrote: WriteConditions,
+    may_move: bool,
+) -> TakeoverProgress {
+    let ours = DownServer { name, seen: last_seen, wrote, published_after: NOW };
     takeover_progress(&world.view.snapshot, ours, MayMove(may_move))
 }
 
-fn told(world: &World, may_move: bool) -> TakeoverProgress {
-    told_of(world, "db2", &seen(), WROTE, may_move)
+fn takeover_progress(world: &World, may_move: bool) -> TakeoverProgress {
+    takeover_progress_of(world, "db2", &default_last_seen(), WROTE, may_move)
 }
 
 #[test]
 fn rewinds_once_all_others_replicate_from_the_new_primary() {
-    let TakeoverProgress::Settled(found) = told(&taken_over(), true) else { panic!("{:?}", told(&taken_over(), true)) };
+    let TakeoverProgress::Settled(found) = takeover_progress(&taken_over(), true) else {
+        panic!("{:?}", takeover_progress(&taken_over(), true))
+    };
     assert_eq!((found.name.as_str(), found.server_uuid), ("db1", uuid("db1")));
 }
 
@@ -140,7 +163,7 @@ fn later_primary_need_not_be_replicating() {
             (other.source, other.healthy, other.read_in, other.led_in) = (None, false, None, Some(led));
         });
         matches!(
-            told_of(&world, "db2", &seen(), WriteConditions { epoch: 4, ..WROTE }, true),
+            takeover_progress_of(&world, "db2", &default_last_seen(), WriteConditions { epoch: 4, ..WROTE }, true),
             TakeoverProgress::Settled(_)
         )
     };
@@ -164,7 +187,11 @@ fn server_without_a_source_has_reported_all_its_gtids() {
                 }
             }
         });
-        assert!(matches!(told(&world, true), TakeoverProgress::Settled(_)), "{:?}", told(&world, true));
+        assert!(
+            matches!(takeover_progress(&world, true), TakeoverProgress::Settled(_)),
+            "{:?}",
+            takeover_progress(&world, true)
+        );
     }
 }
 
@@ -196,7 +223,7 @@ fn waits_only_while_roles_are_unsettled() {
     ];
     for (rule, change) in unsettled {
         let world = taken_over().with(change);
-        let found = told(&world, true);
+        let found = takeover_progress(&world, true);
         assert!(matches!(&found, TakeoverProgress::Unsettled(leave) if leave.rule.id() == rule), "{rule}: {found:?}");
     }
     let never: [(&str, Change); 7] = [
@@ -215,9 +242,9 @@ fn waits_only_while_roles_are_unsettled() {
     for (rule, change) in never {
         let world = taken_over().with(change);
         assert!(
-            matches!(told(&world, true), TakeoverProgress::Never(leave) if leave.rule.id() == rule),
+            matches!(takeover_progress(&world, true), TakeoverProgress::Never(leave) if leave.rule.id() == rule),
             "{rule}: {:?}",
-            told(&world, true)
+            takeover_progress(&world, true)
         );
     }
     // A non-member may use any source, because T8 checks its received set.
@@ -225,17 +252,18 @@ fn waits_only_while_roles_are_unsettled() {
         world.topology().members.remove("db3");
         world.agent("db3").source = None;
     });
-    assert!(matches!(told(&joins, true), TakeoverProgress::Settled(_)));
+    assert!(matches!(takeover_progress(&joins, true), TakeoverProgress::Settled(_)));
     // An earlier forced promotion cannot have lost db2's writes.
     assert!(matches!(
-        told(&taken_over().with(|world| world.topology().forced = Some(6)), true),
+        takeover_progress(&taken_over().with(|world| world.topology().forced = Some(6)), true),
         TakeoverProgress::Settled(_)
     ));
     // Do not wait in `manual` mode, or if mysqld is expected back before a failover.
     let own = taken_over().with(|world| world.topology().epoch = 6);
-    assert!(
-        matches!(told(&own, false), TakeoverProgress::Never(leave) if leave.rule.id() == "C3" && leave.kind == NoRewindKind::Nothing)
-    );
+    assert!(matches!(
+        takeover_progress(&own, false),
+        TakeoverProgress::Never(leave) if leave.rule.id() == "C3" && leave.kind == NoRewindKind::Nothing
+    ));
 }
 
 /// db3 may have received what db2 had in flight.
@@ -267,7 +295,7 @@ fn no_rewind_while_a_server_may_have_more() {
         },
     ];
     for (number, change) in doubtful.into_iter().enumerate() {
-        let found = told(&taken_over().with(change), true);
+        let found = takeover_progress(&taken_over().with(change), true);
         let right = matches!(&found, TakeoverProgress::Doubtful(primary, leave) if (primary.name.as_str(), leave.rule.id()) == ("db1", "C9"));
         assert!(right, "{number}: {found:?}");
     }
@@ -277,11 +305,11 @@ fn no_rewind_while_a_server_may_have_more() {
 /// backlog or db1's configuration. Without one, db1's vote may be needed.
 #[test]
 fn waits_for_a_leader_with_a_quorum() {
-    let seen = LastSeen { server_uuid: uuid("db1"), ..seen() };
-    let since = |epoch, world: World, may_move| match told_of(
+    let last_seen = LastSeen { server_uuid: uuid("db1"), ..default_last_seen() };
+    let since = |epoch, world: World, may_move| match takeover_progress_of(
         &world,
         "db1",
-        &seen,
+        &last_seen,
         WriteConditions { epoch, ..WROTE },
         may_move,
     ) {
@@ -289,17 +317,17 @@ fn waits_for_a_leader_with_a_quorum() {
         TakeoverProgress::Never(leave) => (leave.rule.id(), false),
         settled => panic!("{settled:?}"),
     };
-    let told = |world, may_move| since(7, world, may_move);
-    assert_eq!(told(voted(), true), ("C8", true));
-    assert_eq!(told(voted(), false), ("C8", true));
+    let progress_of = |world, may_move| since(7, world, may_move);
+    assert_eq!(progress_of(voted(), true), ("C8", true));
+    assert_eq!(progress_of(voted(), false), ("C8", true));
     let alone = || voted().with(|world| drop(world.view.snapshot.locks.remove(&2)));
-    assert_eq!(told(alone(), true), ("C3", true));
-    assert_eq!(told(alone(), false), ("C3", false));
+    assert_eq!(progress_of(alone(), true), ("C3", true));
+    assert_eq!(progress_of(alone(), false), ("C3", false));
     // db1's successor has failed too.
     let later = |world: World| since(6, world.with(|world| world.topology().kept_since = Some(3)), true);
     assert_eq!((later(voted()), later(alone())), (("C8", true), ("C5", true)));
     // db1's own stale vote does not count.
-    assert_eq!(told(vacant().lock(1, "db1", 9), true), ("C3", true));
+    assert_eq!(progress_of(vacant().lock(1, "db1", 9), true), ("C3", true));
 }
 
 fn gtid(name: &str, number: u64) -> GtidSet {
@@ -325,9 +353,14 @@ fn executed() -> GtidSet {
 
 #[test]
 fn truncates_at_the_first_missing_transaction() {
-    let cut =
-        cut(&tail([Ending::Xid, Ending::XaPrepare]), &seen(), &executed(), &ClusterSnapshot::default(), (8, 0, 30))
-            .unwrap();
+    let cut = cut(
+        &tail([Ending::Xid, Ending::XaPrepare]),
+        &default_last_seen(),
+        &executed(),
+        &ClusterSnapshot::default(),
+        (8, 0, 30),
+    )
+    .unwrap();
     let gtids: GtidSet = format!("{}:5-6", uuid("db2")).parse().unwrap();
     assert_eq!((cut.at, cut.whole, cut.count, cut.gtids), (500, 900, 2, gtids));
 }
@@ -354,7 +387,7 @@ fn binlog_contents_rule_out_a_rewind() {
         let mut tail = tail([Ending::Xid, Ending::Definition]);
         change(&mut tail);
         let world = taken_over().with(elsewhere);
-        let leave = cut(&tail, &seen(), &executed(), &world.view.snapshot, (8, 0, 29)).unwrap_err();
+        let leave = cut(&tail, &default_last_seen(), &executed(), &world.view.snapshot, (8, 0, 29)).unwrap_err();
         assert_eq!((leave.rule.id(), leave.kind == NoRewindKind::Nothing), (rule, rule == "T3"), "{leave:?}");
     }
 }
@@ -364,8 +397,8 @@ fn binlog_contents_rule_out_a_rewind() {
 #[test]
 fn waits_until_the_new_primary_responds() {
     let second = Duration::from_secs(1);
-    let patience = TakeoverTimeouts { catch_up: second * 60, begin: second * 15, cooldown: second * 50 };
-    let (catch_up, begin) = (Some(patience.catch_up), Some(patience.begin));
+    let timeout = TakeoverTimeouts { catch_up: second * 60, begin: second * 15, cooldown: second * 50 };
+    let (catch_up, begin) = (Some(timeout.catch_up), Some(timeout.begin));
     for (rule, fenced, died) in [
         ("C1", Some(HOLD), catch_up),
         ("C5", catch_up, None),
@@ -382,10 +415,10 @@ fn waits_until_the_new_primary_responds() {
         ("L2", None, None),
     ] {
         let leave = refused(rule);
-        for (noted, bound) in [(ExitCause::Fenced, fenced), (ExitCause::by(&leave), died)] {
-            let after = |ago| remaining_delay(&leave, Down { ago, noted }, patience);
-            assert_eq!(after(second), bound.map(|bound| bound - second), "{rule} {noted:?}");
-            assert_eq!(after(bound.unwrap_or(second)), None, "{rule} {noted:?}: the wait must be over");
+        for (recorded, bound) in [(ExitCause::Fenced, fenced), (ExitCause::by(&leave), died)] {
+            let after = |ago| remaining_delay(&leave, Down { ago, noted: recorded }, timeout);
+            assert_eq!(after(second), bound.map(|bound| bound - second), "{rule} {recorded:?}");
+            assert_eq!(after(bound.unwrap_or(second)), None, "{rule} {recorded:?}: the wait must be over");
         }
     }
 }
@@ -403,14 +436,14 @@ fn server_about_to_be_replaced_is_not_started() {
 /// ZooKeeper returns 55 s after a power failure. The successor must still get its full time to catch up.
 #[test]
 fn waiting_for_zookeeper_does_not_use_up_the_time_for_a_takeover() {
-    let noted = |leave: &NoRewind| Down { ago: Duration::from_secs(55), noted: ExitCause::by(leave) };
-    assert!(exit_time_applies(&refused("C1"), noted(&refused("C1"))));
-    assert!(!exit_time_applies(&refused("C8"), noted(&refused("C1"))), "the timer must restart once");
+    let recorded = |leave: &NoRewind| Down { ago: Duration::from_secs(55), noted: ExitCause::by(leave) };
+    assert!(exit_time_applies(&refused("C1"), recorded(&refused("C1"))));
+    assert!(!exit_time_applies(&refused("C8"), recorded(&refused("C1"))), "the timer must restart once");
     assert!(
-        exit_time_applies(&refused("C1"), noted(&refused("C8"))),
+        exit_time_applies(&refused("C1"), recorded(&refused("C8"))),
         "the timer must not restart when ZooKeeper is unreachable again"
     );
-    assert!(exit_time_applies(&refused("C8"), Down { noted: ExitCause::Fenced, ..noted(&refused("C1")) }));
+    assert!(exit_time_applies(&refused("C8"), Down { noted: ExitCause::Fenced, ..recorded(&refused("C1")) }));
 }
 
 #[test]

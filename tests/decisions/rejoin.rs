@@ -74,8 +74,8 @@ fn a_member_that_receives_nothing_is_a_problem() {
     for (lag, error, part) in
         [(500, Some("Account is locked"), "Account is locked"), (6_000, None, "IO thread is not running")]
     {
-        let told = problems(&|server| stopped(server, lag, error));
-        assert!(told.len() == 1 && told[0].starts_with("db2: ") && told[0].contains(part), "{told:?}");
+        let reported = problems(&|server| stopped(server, lag, error));
+        assert!(reported.len() == 1 && reported[0].starts_with("db2: ") && reported[0].contains(part), "{reported:?}");
     }
 }
 
@@ -117,7 +117,7 @@ fn copy(attempt: u32) -> CloneRecord {
     }
 }
 
-fn seen(state: CloneState) -> CloneProgress {
+fn progress_in(state: CloneState) -> CloneProgress {
     CloneProgress {
         incarnation: "db2/1".into(),
         said: CloneStatus {
@@ -139,7 +139,7 @@ fn seen(state: CloneState) -> CloneProgress {
 fn cloning(state: CloneState) -> World {
     ready().with(|world| {
         world.view.server.clone_record = Some(copy(1));
-        world.view.server.cloning = Some(seen(state));
+        world.view.server.cloning = Some(progress_in(state));
     })
 }
 
@@ -164,7 +164,7 @@ fn returned() -> World {
 }
 
 /// Gives db2 errant transactions with its own UUID.
-fn apart(world: &mut World, heartbeats: bool) {
+fn diverge(world: &mut World, heartbeats: bool) {
     let extra: GtidSet = format!("{}:5-7", uuid("db2")).parse().unwrap();
     let verdict = Verdict { unacknowledged: GtidSet::new(), why: String::new() };
     world.view.server.errant = extra.clone();
@@ -261,7 +261,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "requested, but needs a clone",
         asked(false).with(|world| {
             world.view.server.success = success(MysqlKind::Follow, NOW);
-            apart(world, false);
+            diverge(world, false);
         }),
     );
     case(
@@ -269,7 +269,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "repointing",
         "GiveHeartbeats Incident",
         "holds heartbeats of an agent alone",
-        returned().with(|world| apart(world, true)),
+        returned().with(|world| diverge(world, true)),
     );
     case(
         "F16",
@@ -384,7 +384,7 @@ fn recorded_member_outside_the_sync_set_may_be_cloned() {
 fn server_being_cloned_does_not_vote() {
     let begun = |mut world: World| {
         world.view.server.clone_record = Some(copy(1));
-        world.view.server.cloning = Some(seen(CloneState::InProgress));
+        world.view.server.cloning = Some(progress_in(CloneState::InProgress));
         world
     };
     assert_eq!(vacant().step().rule, "R8");
@@ -399,7 +399,7 @@ fn server_being_cloned_does_not_vote() {
 
 #[test]
 fn policy_clones_only_diverged_servers() {
-    let apart = |policy, paused: bool| {
+    let diverge = |policy, paused: bool| {
         ready().with(|world| {
             world.view.server.rejoin = None;
             world.view.own.rejoin = policy;
@@ -415,11 +415,12 @@ fn policy_clones_only_diverged_servers() {
             }
         })
     };
-    let mut by_policy = apart(Policy::Clone, false).with(|world| world.view.server.examined = Some(examined(true, 0)));
+    let mut by_policy =
+        diverge(Policy::Clone, false).with(|world| world.view.server.examined = Some(examined(true, 0)));
     assert_eq!(by_policy.step().rule, "F4", "errant transactions must be saved and reported before the clone");
     assert_eq!(from(&by_policy.step()), Some(("db3".into(), 1, false)));
-    assert_eq!(apart(Policy::Clone, true).step().outcome.reason, Reason::Diverged);
-    assert_eq!(apart(Policy::Auto, false).step().outcome.reason, Reason::Diverged);
+    assert_eq!(diverge(Policy::Clone, true).step().outcome.reason, Reason::Diverged);
+    assert_eq!(diverge(Policy::Auto, false).step().outcome.reason, Reason::Diverged);
     let purged = ready().with(|world| {
         world.view.server.rejoin = None;
         world.view.own.rejoin = Policy::Clone;
@@ -483,17 +484,18 @@ fn failed_clone_is_retried_a_limited_number_of_times() {
     assert_eq!(step(cloning(CloneState::InProgress).with(killed)), next, "mysqld was killed during the clone");
     let ended = |world: &mut World| world.view.server.cloning.as_mut().unwrap().said.running = false;
     assert_eq!(step(cloning(CloneState::InProgress).with(ended)), next);
-    let of_before = |world: &mut World| world.view.server.cloning.as_mut().unwrap().said.began = Some("before".into());
-    let before = step(cloning(CloneState::Completed).with(of_before));
+    let earlier_clone =
+        |world: &mut World| world.view.server.cloning.as_mut().unwrap().said.began = Some("before".into());
+    let before = step(cloning(CloneState::Completed).with(earlier_clone));
     assert_eq!(before, Some(("db1".to_owned(), 2, false)), "the status of an earlier clone must be ignored");
     // CLONE drops tables first and GTIDs last. The remains must not be mistaken for a restored backup.
     let half = |world: &mut World| world.view.server.clone_record = Some(CloneRecord { dropped: true, ..copy(2) });
     assert_eq!(step(cloning(CloneState::Failed).with(half)), Some(("db1".to_owned(), 3, true)));
     let last = cloning(CloneState::Failed).with(|world| world.view.server.clone_record = Some(copy(ATTEMPTS)));
     assert_eq!(step(last.clone()), None);
-    let anew = last
+    let requested_again = last
         .with(|world| world.view.server.rejoin = Some(RejoinRequest { operation: "later".into(), ..request(true) }));
-    assert_eq!(step(anew), Some(("db1".to_owned(), 1, true)), "a new manual request resets the attempts");
+    assert_eq!(step(requested_again), Some(("db1".to_owned(), 1, true)), "a new manual request resets the attempts");
     // Occasional retries continue after the limit, because the cause may be gone.
     let after = |copy: CloneRecord, seconds: u32| {
         let mut world = cloning(CloneState::Failed);
@@ -533,8 +535,8 @@ fn restored() -> World {
     cloning(CloneState::None).with(|world| {
         // The old UUID was dropped with the data.
         world.view.server.clone_record = Some(CloneRecord { server_uuid: Some(uuid("db9")), ..copy(1) });
-        let seen = world.view.server.cloning.as_mut().unwrap();
-        (seen.incarnation, seen.said) = ("db2/2".into(), CloneStatus::default());
+        let clone_progress = world.view.server.cloning.as_mut().unwrap();
+        (clone_progress.incarnation, clone_progress.said) = ("db2/2".into(), CloneStatus::default());
         world.facts().incarnation = "db2/2".into();
     })
 }
@@ -586,12 +588,12 @@ fn starting_clone_is_not_interrupted() {
     world.facts().super_read_only = false;
     let decision = world.step();
     assert!(decision.rule == "C1" && decision.outcome.actions.is_empty(), "{decision:?}");
-    let stranger = world.clone().with(|world| {
+    let joining = world.clone().with(|world| {
         world.view.own.managed = false;
         world.topology().members.remove("db2");
     });
     assert_eq!(
-        stranger.clone().step().rule,
+        joining.clone().step().rule,
         "C1",
         "an empty server that joins by cloning must not be treated as a rogue writer"
     );
@@ -600,7 +602,7 @@ fn starting_clone_is_not_interrupted() {
     world.view.server.failure = failure(MysqlKind::Clone, why, world.now, true);
     assert_eq!(world.step().rule, "S4", "the server is writable after the clone returned");
     world.facts().super_read_only = true;
-    let mut earlier = seen(CloneState::None);
+    let mut earlier = progress_in(CloneState::None);
     earlier.said.began = Some("before".into());
     world.view.server.cloning = Some(earlier);
     let decision = world.step();
@@ -618,8 +620,12 @@ fn running_clone_causes_no_fence() {
         world.step().rule
     };
     assert_eq!(rule(None), "C1", "the clone status has not been read yet");
-    assert_eq!(rule(Some(seen(CloneState::InProgress))), "C1");
-    assert_eq!(rule(Some(seen(CloneState::Failed))), "S4", "the clone has ended and super_read_only is still off");
+    assert_eq!(rule(Some(progress_in(CloneState::InProgress))), "C1");
+    assert_eq!(
+        rule(Some(progress_in(CloneState::Failed))),
+        "S4",
+        "the clone has ended and super_read_only is still off"
+    );
 }
 
 #[test]
@@ -676,7 +682,7 @@ fn manual_policy_holds_only_returning_servers() {
 #[test]
 fn errant_heartbeats_are_reconciled_when_safe() {
     let rule = |change: &dyn Fn(&mut World)| {
-        let mut world = returned().with(|world| apart(world, true));
+        let mut world = returned().with(|world| diverge(world, true));
         change(&mut world);
         world.step().rule
     };
@@ -687,7 +693,7 @@ fn errant_heartbeats_are_reconciled_when_safe() {
         "the manual policy also reconciles heartbeats"
     );
     assert_eq!(rule(&|world| world.view.own.rejoin = Policy::Clone), "F16", "heartbeats must not trigger a clone");
-    assert_eq!(rule(&|world| apart(world, false)), "F4");
+    assert_eq!(rule(&|world| diverge(world, false)), "F4");
     assert_eq!(rule(&|world| world.view.server.examined = None), "F4");
     assert_eq!(rule(&|world| world.view.server.errant = gtids(3)), "F4", "the analysis is for another GTID set");
     let of = |world: &mut World, set: String| {
@@ -711,7 +717,7 @@ fn errant_heartbeats_are_reconciled_when_safe() {
 /// The primary may die before it publishes these GTIDs. A replica that received them must not count as diverged.
 #[test]
 fn errant_heartbeats_are_published_before_they_are_reconciled() {
-    let mut world = returned().with(|world| apart(world, true));
+    let mut world = returned().with(|world| diverge(world, true));
     world.agent("db2").given = GtidSet::new();
     let waits = world.step();
     assert_eq!((waits.rule, names(&waits)), ("F16", Vec::new()));
@@ -721,7 +727,7 @@ fn errant_heartbeats_are_published_before_they_are_reconciled() {
 /// A failure is retried after a delay, and reported to a waiting `rejoin`.
 #[test]
 fn failed_heartbeat_reconciliation_is_retried() {
-    let mut world = returned().with(|world| apart(world, true));
+    let mut world = returned().with(|world| diverge(world, true));
     assert_eq!(names(&world.step()), ["GiveHeartbeats", "Incident"]);
     world.view.server.failure = failure(MysqlKind::GiveHeartbeats, "no answer", NOW, true);
     let rests = world.step();

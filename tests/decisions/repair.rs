@@ -122,7 +122,7 @@ fn later(world: &mut World, after: Duration) {
 }
 
 /// Returns the detail of the decision's incident, if any.
-pub(super) fn told(decision: &Decision) -> Option<String> {
+pub(super) fn incident_detail(decision: &Decision) -> Option<String> {
     decision.outcome.actions.iter().find_map(|action| match action {
         Action::Write(write) => write.ops.iter().find_map(|op| match op {
             Op::Create(Path::NewIncident, Record::Incident(incident)) => {
@@ -136,38 +136,40 @@ pub(super) fn told(decision: &Decision) -> Option<String> {
 }
 
 /// Returns whether the decision restarts replication, and its incident.
-fn does(decision: &Decision) -> (bool, Option<String>) {
+fn repair_and_incident(decision: &Decision) -> (bool, Option<String>) {
     let follows = decision
         .outcome
         .actions
         .iter()
         .any(|action| matches!(action, Action::Mysql(action) if action.kind() == MysqlKind::Follow));
-    (follows, told(decision))
+    (follows, incident_detail(decision))
 }
 
 /// Steps once per second for an hour. Returns the times of the repair attempts, and the incidents.
 fn an_hour(world: &mut World) -> (Vec<u64>, Vec<String>) {
-    let (mut tries, mut told) = (Vec::new(), Vec::new());
+    let (mut tries, mut reported) = (Vec::new(), Vec::new());
     for second in 1..=3600 {
         later(world, Duration::from_secs(1));
-        let (follows, incident) = does(&world.step());
+        let (follows, incident) = repair_and_incident(&world.step());
         tries.extend(follows.then_some(second));
-        told.extend(incident);
+        reported.extend(incident);
     }
-    (tries, told)
+    (tries, reported)
 }
 
 #[test]
 fn attempts_back_off_are_recorded_and_give_up() {
     let mut world = ran().with(|w| applier_error(w, 1205));
     world.step();
-    let (tries, told) = an_hour(&mut world);
+    let (tries, incident_detail) = an_hour(&mut world);
     assert_eq!(tries[..5], [2, 6, 14, 30, 62]);
     assert!(tries[5] == 126 && tries[6] - tries[5] == 600, "retries must back off: {tries:?}");
-    assert_eq!(told.len(), 1 + TRIES as usize, "{told:?}");
+    assert_eq!(incident_detail.len(), 1 + TRIES as usize, "{incident_detail:?}");
     assert!(
-        told[0].contains("an error") && told[0].contains("attempt 1 of 5") && told[5].contains("repairs failed"),
-        "{told:?}"
+        incident_detail[0].contains("an error")
+            && incident_detail[0].contains("attempt 1 of 5")
+            && incident_detail[5].contains("repairs failed"),
+        "{incident_detail:?}"
     );
     let detail = world.step().outcome.detail;
     assert!(detail.contains("repairs failed") && detail.contains("START REPLICA"), "{detail}");
@@ -179,7 +181,7 @@ fn attempts_back_off_are_recorded_and_give_up() {
     applier_error(&mut world, 1205);
     world.step();
     later(&mut world, Duration::from_secs(2));
-    assert!(does(&world.step()).1.unwrap().contains("attempt 1 of 5"));
+    assert!(repair_and_incident(&world.step()).1.unwrap().contains("attempt 1 of 5"));
 }
 
 #[test]

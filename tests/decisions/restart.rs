@@ -13,21 +13,21 @@ use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::unit::{Start, Termination, Terminator, Unit, UnitObservation};
 use support::world::{NOW, World, primary, replica, vacant};
 
-use super::repair::told;
+use super::repair::incident_detail;
 use super::scenarios::Add;
 
-fn down(world: World, hand: Terminator) -> World {
+fn down(world: World, terminator: Terminator) -> World {
     world.with(|w| {
         w.view.own.service_unit = Some("mysql.service".into());
         let server = &mut w.view.server;
         server.process = Process::Exited { at: NOW };
         server.health = Health::Failed { since: NOW, why: "mysqld has exited".into() };
-        server.termination = Some(Termination { hand, incarnation: "db2/1".into() });
-        says(w, Unit::Failed);
+        server.termination = Some(Termination { hand: terminator, incarnation: "db2/1".into() });
+        set_unit(w, Unit::Failed);
     })
 }
 
-fn says(world: &mut World, unit: Unit) {
+fn set_unit(world: &mut World, unit: Unit) {
     world.view.server.unit = Some(UnitObservation { unit, at: world.now });
 }
 
@@ -47,54 +47,60 @@ fn cloning(world: &mut World) {
 /// Advances time, with a lease renewal and an unchanged unit state.
 fn later(world: &mut World, after: Duration) {
     world.now = world.now + after;
-    if let Some(seen) = &mut world.view.server.unit {
-        seen.at = world.now;
+    if let Some(observed) = &mut world.view.server.unit {
+        observed.at = world.now;
     }
     if let Node::Present(lease) = &mut world.view.snapshot.lease {
         lease.first_seen = world.now;
     }
 }
 
-/// Gives the service manager `patience` to restart mysqld.
-fn patient(mut world: World, patience: Duration) -> World {
+/// Gives the service manager `timeout` to restart mysqld.
+fn with_restart_grace(mut world: World, timeout: Duration) -> World {
     world.step();
-    later(&mut world, patience);
+    later(&mut world, timeout);
     world
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
     let fenced = || down(replica(), Terminator::Fence);
     case("F13", "unhealthy", "", "ended by a fence: the service manager has its turn", fenced());
-    case("F13", "unhealthy", "StartUnit Incident", "mysqld has not been restarted", patient(fenced(), INITIAL_DELAY));
+    case(
+        "F13",
+        "unhealthy",
+        "StartUnit Incident",
+        "mysqld has not been restarted",
+        with_restart_grace(fenced(), INITIAL_DELAY),
+    );
     case(
         "R16",
         "unhealthy",
         "",
         "killed by a fence, and an election can complete",
-        patient(down(vacant(), Terminator::Fence), INITIAL_DELAY),
+        with_restart_grace(down(vacant(), Terminator::Fence), INITIAL_DELAY),
     );
     case(
         "R16",
         "unhealthy",
         "StartUnit Incident",
         "killed by a fence, and no election can complete",
-        patient(down(vacant(), Terminator::Fence), DELAY_WITHOUT_PRIMARY),
+        with_restart_grace(down(vacant(), Terminator::Fence), DELAY_WITHOUT_PRIMARY),
     );
-    let copied = || down(replica().with(cloning), Terminator::Clone).with(|w| says(w, Unit::Inactive));
+    let copied = || down(replica().with(cloning), Terminator::Clone).with(|w| set_unit(w, Unit::Inactive));
     case("C5", "rebuilding", "", "clone complete: waits for the service manager", copied());
     case(
         "C5",
         "rebuilding",
         "StartUnit Incident",
         "clone complete, and mysqld has not been restarted",
-        patient(copied(), INITIAL_DELAY),
+        with_restart_grace(copied(), INITIAL_DELAY),
     );
     case(
         "C1",
         "rebuilding",
         "",
         "mysqld exited in the middle of a clone",
-        patient(copied().with(|w| w.view.server.termination = None), INITIAL_DELAY),
+        with_restart_grace(copied().with(|w| w.view.server.termination = None), INITIAL_DELAY),
     );
     // A restarted agent has never seen the process.
     let restarted = |w: &mut World| {
@@ -106,33 +112,40 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "unhealthy",
         "StartUnit Incident",
         "the agent was restarted between the kill and the start",
-        patient(fenced().with(restarted), INITIAL_DELAY),
+        with_restart_grace(fenced().with(restarted), INITIAL_DELAY),
     );
-    let by_itself = |w: &mut World| w.view.server.termination = None;
-    case("F2", "unhealthy", "", "stopped manually, or crashed", patient(fenced().with(by_itself), INITIAL_DELAY));
+    let no_termination = |w: &mut World| w.view.server.termination = None;
+    case(
+        "F2",
+        "unhealthy",
+        "",
+        "stopped manually, or crashed",
+        with_restart_grace(fenced().with(no_termination), INITIAL_DELAY),
+    );
     case(
         "F2",
         "unhealthy",
         "",
         "no unit is named",
-        patient(fenced().with(|w| w.view.own.service_unit = None), INITIAL_DELAY),
+        with_restart_grace(fenced().with(|w| w.view.own.service_unit = None), INITIAL_DELAY),
     );
     case(
         "F2",
         "unhealthy",
         "",
         "another mysqld is there",
-        patient(fenced().with(|w| w.view.server.process = Process::Started), INITIAL_DELAY),
+        with_restart_grace(fenced().with(|w| w.view.server.process = Process::Started), INITIAL_DELAY),
     );
 }
 
 /// With `mode: manual` there is no failover, so only a restart restores the primary.
 #[test]
 fn a_primary_that_keeps_its_role_is_started() {
-    let manual = |hand: Option<Terminator>| {
+    let manual = |terminator: Option<Terminator>| {
         let mut world = down(primary(), Terminator::Fence).with(|w| {
             w.view.own.mode = Mode::Manual;
-            w.view.server.termination = hand.map(|hand| Termination { hand, incarnation: "db1/1".into() });
+            w.view.server.termination =
+                terminator.map(|terminator| Termination { hand: terminator, incarnation: "db1/1".into() });
         });
         assert_eq!(
             support::world::names(&world.step()),
@@ -140,7 +153,7 @@ fn a_primary_that_keeps_its_role_is_started() {
             "the agent must first check that no member is writable"
         );
         world.topology().primary = None;
-        let mut world = patient(world, INITIAL_DELAY);
+        let mut world = with_restart_grace(world, INITIAL_DELAY);
         world.held().until = world.now + Duration::from_secs(3);
         let decision = world.step();
         assert_eq!((decision.rule, decision.outcome.role), ("P2", Role::Primary));
@@ -163,16 +176,17 @@ fn clone_hint_says_whether_the_agent_may_start_mysqld() {
 /// If the agent will not start mysqld, `status` must say who should.
 #[test]
 fn each_role_reports_who_starts_mysqld() {
-    let said = |world: World, unit: Option<&str>, hand: Option<Terminator>| {
+    let detail_of = |world: World, unit: Option<&str>, terminator: Option<Terminator>| {
         let mut world = down(world, Terminator::Fence).with(|w| {
             w.view.own.service_unit = unit.map(str::to_owned);
-            w.view.server.termination = hand.map(|hand| Termination { hand, incarnation: "db2/1".into() });
+            w.view.server.termination =
+                terminator.map(|terminator| Termination { hand: terminator, incarnation: "db2/1".into() });
         });
         world.step().outcome.detail
     };
     let systemd = "run 'systemctl start mysql.service' unless systemd restarts it";
     let you = "start mysqld unless its service manager does";
-    for (unit, hand, text) in [
+    for (unit, terminator, text) in [
         (Some("mysql.service"), None, format!("mysqld is not running; hint: {systemd}")),
         (None, None, format!("mysqld is not running; hint: {you}")),
         (
@@ -181,13 +195,13 @@ fn each_role_reports_who_starts_mysqld() {
             format!("mysqld was stopped by a fence; hint: {you}; set mysql.service_unit to let the agent start it"),
         ),
     ] {
-        assert_eq!(said(replica(), unit, hand), text);
-        assert_eq!(said(vacant(), unit, hand), format!("not voting: {text}"));
-        let kept = said(primary().with(|w| w.view.own.mode = Mode::Manual), unit, hand);
+        assert_eq!(detail_of(replica(), unit, terminator), text);
+        assert_eq!(detail_of(vacant(), unit, terminator), format!("not voting: {text}"));
+        let detail = detail_of(primary().with(|w| w.view.own.mode = Mode::Manual), unit, terminator);
         let (problem, hint) = text.split_once("; hint: ").unwrap();
-        let (problems, hints) = kept.split_once("; hint: ").unwrap();
-        assert!(problems.starts_with(problem) && problems.contains("failover.mode is manual"), "{kept}");
-        assert!(hints.starts_with(hint), "{kept}");
+        let (problems, hints) = detail.split_once("; hint: ").unwrap();
+        assert!(problems.starts_with(problem) && problems.contains("failover.mode is manual"), "{detail}");
+        assert!(hints.starts_with(hint), "{detail}");
     }
 }
 
@@ -196,8 +210,8 @@ fn starts(decision: &Decision) -> bool {
 }
 
 /// Asserts that mysqld is not started for an hour, and returns the explanation.
-fn left(world: World) -> String {
-    let mut world = patient(world, INITIAL_DELAY);
+fn left_stopped(world: World) -> String {
+    let mut world = with_restart_grace(world, INITIAL_DELAY);
     for _ in 0..360 {
         assert!(!starts(&world.step()), "{}", world.step().outcome.detail);
         later(&mut world, Duration::from_secs(10));
@@ -218,7 +232,7 @@ fn attempts_back_off_are_recorded_and_give_up() {
             let answer = Err("systemctl start: it failed".to_owned());
             world.view.server.start = Start::Answered { at: world.now, answer };
         }
-        incidents.extend(told(&decision));
+        incidents.extend(incident_detail(&decision));
     }
     assert_eq!(tries[..5], [5, 15, 35, 75, 155]);
     assert!(tries[5] == 315 && tries[6] - tries[5] == 600, "retries must back off: {tries:?}");
@@ -239,37 +253,40 @@ fn attempts_back_off_are_recorded_and_give_up() {
 /// A unit that is in transition or was stopped manually is left alone (cases 1 and 2 in `core::recovery::restart`).
 #[test]
 fn a_unit_that_is_not_failed_is_left_alone() {
-    let with = |unit: Unit| left(down(replica(), Terminator::Fence).with(|w| says(w, unit)));
+    let with = |unit: Unit| left_stopped(down(replica(), Terminator::Fence).with(|w| set_unit(w, unit)));
     assert!(with(Unit::Busy("activating, auto-restart".into())).contains("waiting for systemd"));
     assert!(with(Unit::Busy("deactivating, job pending".into())).contains("waiting for systemd"));
     assert!(with(Unit::Inactive).contains("since been stopped"));
     assert!(with(Unit::Active).contains("active, but mysqld is not responding"));
     assert!(with(Unit::Unusable("masked".into())).contains("fix mysql.service_unit"));
     assert!(with(Unit::Unresponsive("no systemctl".into())).contains("start mysqld manually"));
-    assert!(left(down(replica(), Terminator::Fence).with(|w| w.view.server.unit = None)).contains("querying systemd"));
+    assert!(
+        left_stopped(down(replica(), Terminator::Fence).with(|w| w.view.server.unit = None))
+            .contains("querying systemd")
+    );
 }
 
 /// A server that must stay down (case 8 in `core::recovery::restart`).
 #[test]
 fn pause_and_manual_fence_keep_mysqld_down() {
     let fenced = || down(replica(), Terminator::Fence);
-    assert!(left(fenced().with(|w| w.view.server.manually_fenced = true)).contains("manually fenced"));
+    assert!(left_stopped(fenced().with(|w| w.view.server.manually_fenced = true)).contains("manually fenced"));
     let paused = fenced().with(|w| {
         w.lease().paused = Some("pause".into());
         w.lease().ttl_ms = Lease::FOREVER_MS;
     });
-    assert!(left(paused).contains("during the pause"));
-    left(fenced().with(|w| drop(w.topology().members.remove("db2"))));
-    left(fenced().with(|w| w.view.snapshot.complete = false));
+    assert!(left_stopped(paused).contains("during the pause"));
+    left_stopped(fenced().with(|w| drop(w.topology().members.remove("db2"))));
+    left_stopped(fenced().with(|w| w.view.snapshot.complete = false));
     // `observe` mode only reports the action.
-    left(fenced().with(|w| w.view.own.mode = Mode::Observe));
+    left_stopped(fenced().with(|w| w.view.own.mode = Mode::Observe));
 }
 
 /// Only one start runs at a time, and unit states read before it returned are ignored (cases 5 and 9 in
 /// `core::recovery::restart`).
 #[test]
 fn pending_start_is_awaited_and_rechecked() {
-    let mut world = patient(down(replica(), Terminator::Fence), INITIAL_DELAY);
+    let mut world = with_restart_grace(down(replica(), Terminator::Fence), INITIAL_DELAY);
     assert!(starts(&world.step()));
     world.view.server.start = Start::UnderWay;
     for _ in 0..60 {
@@ -286,7 +303,7 @@ fn pending_start_is_awaited_and_rechecked() {
     later(&mut world, Duration::from_secs(2));
     assert!(starts(&world.step()), "mysqld has failed again");
     // The unit state is stale.
-    let mut world = patient(down(replica(), Terminator::Fence), INITIAL_DELAY);
+    let mut world = with_restart_grace(down(replica(), Terminator::Fence), INITIAL_DELAY);
     world.now = world.now + Duration::from_secs(11);
     assert!(!starts(&world.step()));
 }

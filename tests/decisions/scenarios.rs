@@ -45,9 +45,9 @@ pub(crate) fn all() -> Vec<Scenario> {
     before_roles(&mut case);
     adoption(&mut case);
     holder(&mut case);
-    planned_switch(&mut case);
+    switchover(&mut case);
     election(&mut case);
-    followers(&mut case);
+    replicas(&mut case);
     super::durability::scenarios(&mut case);
     super::eviction::scenarios(&mut case);
     super::unmanaged::scenarios(&mut case);
@@ -557,7 +557,7 @@ fn holder(case: Add<'_>) {
     );
 }
 
-fn planned_switch(case: Add<'_>) {
+fn switchover(case: Add<'_>) {
     case(
         "W1",
         "switchover_refused",
@@ -640,18 +640,18 @@ fn planned_switch(case: Add<'_>) {
         w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
     };
     case("W4", "switchover", "LookBeforeClose", "the target has caught up", asked().with(read_since));
-    let looked = |came: Result<(), &str>| {
+    let after_check = |result: Result<(), &str>| {
         asked().with(read_since).with(|w| {
             w.local().switchover.switch.as_mut().unwrap().preparing = Some(NOW);
             let kind = MysqlKind::LookBeforeClose;
-            match came {
+            match result {
                 Ok(()) => w.view.server.success = success(MysqlKind::LookBeforeClose, NOW),
                 Err(why) => w.view.server.failure = failure(kind, why, NOW, false),
             }
         })
     };
-    case("W4", "switchover", "Members", "no blocking session: clients are drained", looked(Ok(())));
-    case("W2", "switchover", "", "a blocking session: clients stay", looked(Err("LOCK TABLES")));
+    case("W4", "switchover", "Members", "no blocking session: clients are drained", after_check(Ok(())));
+    case("W2", "switchover", "", "a blocking session: clients stay", after_check(Err("LOCK TABLES")));
     case("W4", "switchover", "", "clients finish their transactions", {
         asked().with(read_since).with(led_away).with(|w| {
             let Node::Present(seen) = &mut w.view.snapshot.topology else { unreachable!() };
@@ -889,7 +889,7 @@ fn election(case: Add<'_>) {
             .with(|w| w.agent("db3").source.as_mut().unwrap().server_uuid = Some(uuid("db4")))
     });
     case("R6", "diverged", "", "errant transactions", vacant().with(|w| w.view.server.errant = gtids(3)));
-    let told_apart = |errant: &str| {
+    let distinguished = |errant: &str| {
         let errant = errant.parse().unwrap();
         vacant().with(|w| {
             w.lease().opened = false;
@@ -899,13 +899,13 @@ fn election(case: Add<'_>) {
     };
     let (writer, other) = (uuid("db1"), uuid("db3"));
     case("R8", "racing", "Vote", "the last writer's GTIDs, after a claim that never enabled writes", {
-        told_apart(&format!("{writer}:7-9"))
+        distinguished(&format!("{writer}:7-9"))
     });
     case("R6", "diverged", "", "the same, and something that the last writer did not number", {
-        told_apart(&format!("{writer}:7-9,{other}:4"))
+        distinguished(&format!("{writer}:7-9,{other}:4"))
     });
     case("R6", "diverged", "", "the same, after a claim that enabled writes", {
-        told_apart(&format!("{writer}:7-9")).with(|w| w.lease().opened = true)
+        distinguished(&format!("{writer}:7-9")).with(|w| w.lease().opened = true)
     });
     case(
         "R7",
@@ -1176,7 +1176,7 @@ fn election(case: Add<'_>) {
     );
 }
 
-fn followers(case: Add<'_>) {
+fn replicas(case: Add<'_>) {
     case("F1", "repointing", "Withdraw", "the election is decided", replica().lock(1, "db2", 9));
     case("F2", "unhealthy", "", "own server silent", replica().with(|w| w.view.server.health = failed()));
     case(
@@ -1297,7 +1297,7 @@ fn followers(case: Add<'_>) {
         "the same, and the clients have been ended",
         given(true).with(|w| w.view.server.success = success(MysqlKind::EndClientConnections, NOW)),
     );
-    let unsaid = |age| {
+    let cleared = |age| {
         given(false).with(|w| {
             w.view.snapshot.agents.remove("db3");
             w.agent("db2").acknowledges = Some(false);
@@ -1310,9 +1310,9 @@ fn followers(case: Add<'_>) {
         "repointing",
         "",
         "alone with the new primary, and not recorded yet as one that acknowledges",
-        unsaid(Duration::from_millis(199)),
+        cleared(Duration::from_millis(199)),
     );
-    case("F5", "repointing", "Follow", "that takes too long", unsaid(Duration::from_millis(200)));
+    case("F5", "repointing", "Follow", "that takes too long", cleared(Duration::from_millis(200)));
     let named = || {
         replica().with(|w| {
             w.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, Duration::from_secs(1)));

@@ -6,10 +6,10 @@ use support::dns::Bind;
 use support::repository;
 
 /// Runs a hook with the tools of the tests on its PATH.
-fn hook(name: &str, words: &[&str], environment: &[(&str, &str)]) -> Output {
+fn hook(name: &str, args: &[&str], environment: &[(&str, &str)]) -> Output {
     let path = format!("{}:{}", repository().join("target/servers/bin").display(), std::env::var("PATH").unwrap());
     let mut command = Command::new(repository().join("packaging/hooks").join(name));
-    command.args(words).env("PATH", path).env_remove("MYSQL_HA_EVENT").envs(environment.iter().copied());
+    command.args(args).env("PATH", path).env_remove("MYSQL_HA_EVENT").envs(environment.iter().copied());
     command.stdin(Stdio::null()).output().unwrap()
 }
 
@@ -42,14 +42,14 @@ fn a_dns_name_follows_the_primary() {
 
 #[test]
 fn invalid_arguments_are_rejected() {
-    for (name, words) in [
+    for (name, args) in [
         ("virtual-ip", &["10.0.0.100/24"][..]),
         ("virtual-ip", &["10.0.0.100/24", "eth0"]),
         ("dns-name", &["db.example.org"]),
         ("dns-name", &["db.example.org", "ns1", "key"]),
     ] {
-        let output = hook(name, words, &[("MYSQL_HA_EVENT", "pre_promote")]);
-        assert_eq!(output.status.code(), Some(2), "{name} {words:?}: {output:?}");
+        let output = hook(name, args, &[("MYSQL_HA_EVENT", "pre_promote")]);
+        assert_eq!(output.status.code(), Some(2), "{name} {args:?}: {output:?}");
         assert!(!output.stderr.is_empty());
     }
 }

@@ -45,7 +45,7 @@ impl Notifications {
     fn expect(&mut self, part: &str) {
         let since = Instant::now();
         let mut buffer = [0; 4096];
-        while !self.so_far.iter().any(|told| told.contains(part)) {
+        while !self.so_far.iter().any(|notifications| notifications.contains(part)) {
             assert!(since.elapsed() < LIMIT, "timed out after {LIMIT:?} waiting for {part}: {:?}", self.so_far);
             if let Ok(length) = self.socket.recv(&mut buffer) {
                 self.so_far.push(String::from_utf8_lossy(&buffer[..length]).into_owned());
@@ -56,15 +56,15 @@ impl Notifications {
 
 #[test]
 fn agent_notifies_systemd_without_zookeeper_and_mysql() {
-    ready_fed_and_stopped("run", "STATUS=unknown: waiting for a ZooKeeper session");
+    assert_notifies_systemd("run", "STATUS=unknown: waiting for a ZooKeeper session");
 }
 
 #[test]
 fn guard_notifies_systemd_without_mysql() {
-    ready_fed_and_stopped("guard", "STATUS=");
+    assert_notifies_systemd("guard", "STATUS=");
 }
 
-fn ready_fed_and_stopped(subcommand: &str, status: &str) {
+fn assert_notifies_systemd(subcommand: &str, status: &str) {
     let folder = configured("failover: {durability: async}");
     let socket = UnixDatagram::bind(folder.path().join("notify")).expect("a socket");
     socket.set_read_timeout(Some(Duration::from_secs(1))).expect("a limit");
@@ -75,13 +75,13 @@ fn ready_fed_and_stopped(subcommand: &str, status: &str) {
         .spawn()
         .expect("the program starts");
     let mut agent = Agent(child);
-    let mut told = Notifications { socket, so_far: Vec::new() };
-    told.expect("READY=1");
-    told.expect("WATCHDOG=1");
-    told.expect(status);
+    let mut notifications = Notifications { socket, so_far: Vec::new() };
+    notifications.expect("READY=1");
+    notifications.expect("WATCHDOG=1");
+    notifications.expect(status);
     let pid = agent.0.id().to_string();
     assert!(Command::new("kill").args(["-TERM", &pid]).status().expect("kill runs").success());
-    told.expect("STOPPING=1");
+    notifications.expect("STOPPING=1");
     assert_eq!(agent.0.wait().expect("the process exits").code(), Some(0));
 }
 
@@ -177,8 +177,8 @@ fn prestart_reports_a_missing_state_file_or_disabled_rewind() {
     for (rewind, part) in [("true", "has not recorded this server"), ("false", "rejoin.rewind is false")] {
         let folder = configured(&format!("failover: {{durability: lossless}}\nrejoin: {{rewind: {rewind}}}"));
         let output = prestart(folder.path());
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.code() == Some(0) && said.contains(part), "{output:?}");
+        let message = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.code() == Some(0) && message.contains(part), "{output:?}");
         assert!(!folder.path().join("state").exists(), "a state directory was created");
     }
 }
@@ -189,9 +189,9 @@ fn prestart_times_out_on_a_hung_disk() {
     let folder = configured("failover: {durability: lossless}");
     let state = folder.path().join("state");
     std::fs::create_dir(&state).expect("a directory");
-    let note = state.join("server.json");
-    mknodat(CWD, &note, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("the FIFO can be created");
+    let record = state.join("server.json");
+    mknodat(CWD, &record, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("the FIFO can be created");
     let output = prestart(folder.path());
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(6) && said.contains("disk I/O timed out"), "{output:?}");
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(6) && message.contains("disk I/O timed out"), "{output:?}");
 }

@@ -30,14 +30,14 @@ fn folder(text: &str) -> (tempfile::TempDir, PathBuf) {
 }
 
 /// Runs a subcommand and returns its exit code, stdout and stderr. It times out after a minute with code 124.
-fn subcommand(file: &Path, words: &[&str]) -> (Option<i32>, String, String) {
-    subcommand_by(&[], file, words)
+fn subcommand(file: &Path, args: &[&str]) -> (Option<i32>, String, String) {
+    subcommand_by(&[], file, args)
 }
 
 /// Like `verb`, but runs under the wrapper command `by`.
-fn subcommand_by(by: &[&str], file: &Path, words: &[&str]) -> (Option<i32>, String, String) {
+fn subcommand_by(by: &[&str], file: &Path, args: &[&str]) -> (Option<i32>, String, String) {
     let mut command = Command::new("timeout");
-    command.arg("60").args(by).arg(env!("CARGO_BIN_EXE_mysql-ha-agent")).args(words).arg("--config").arg(file);
+    command.arg("60").args(by).arg(env!("CARGO_BIN_EXE_mysql-ha-agent")).args(args).arg("--config").arg(file);
     let Output { status, stdout, stderr } = command.output().expect("the program starts");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (status.code(), text(&stdout), text(&stderr))
@@ -107,12 +107,12 @@ fn zookeeper_only_subcommands_need_two_keys() {
     let subcommands: [&[&str]; 5] = [&["status"], &["history"], &["promote", "--dry-run"], &["pause"], &["resume"]];
     // Run in parallel, because each waits for the default ZooKeeper timeout.
     std::thread::scope(|scope| {
-        let asked = subcommands.map(|words| (words, scope.spawn(move || subcommand(file, words))));
-        for (words, ended) in asked {
+        let asked = subcommands.map(|args| (args, scope.spawn(move || subcommand(file, args))));
+        for (args, ended) in asked {
             let (code, stdout, stderr) = ended.join().expect("the subcommand exits");
-            assert_eq!((code, stdout.as_str()), (Some(3), ""), "{words:?}: {stderr}");
-            assert!(stderr.contains("ZooKeeper cannot be reached"), "{words:?}: {stderr}");
-            assert!(!stderr.contains("local lease"), "{words:?}: {stderr}");
+            assert_eq!((code, stdout.as_str()), (Some(3), ""), "{args:?}: {stderr}");
+            assert!(stderr.contains("ZooKeeper cannot be reached"), "{args:?}: {stderr}");
+            assert!(!stderr.contains("local lease"), "{args:?}: {stderr}");
         }
     });
     let (code, _, stderr) = subcommand(file, &["check"]);
@@ -161,9 +161,9 @@ fn disk_failure_exits_with_a_restartable_code() {
     let (folder, file) = folder(FILE);
     // Simulate a failing disk: the lock file exists but cannot be opened.
     let _lock = UnixListener::bind(folder.path().join("lock")).expect("the socket can be created");
-    for (words, expected) in [(&["run"][..], 1), (&["config", "test"][..], 5)] {
-        let (code, _, stderr) = subcommand(&file, words);
-        assert!(code == Some(expected) && stderr.contains("cannot open"), "{words:?}: {code:?} {stderr}");
+    for (args, expected) in [(&["run"][..], 1), (&["config", "test"][..], 5)] {
+        let (code, _, stderr) = subcommand(&file, args);
+        assert!(code == Some(expected) && stderr.contains("cannot open"), "{args:?}: {code:?} {stderr}");
     }
 }
 
@@ -196,8 +196,8 @@ fn reports_a_read_only_state_dir() {
 fn agent_and_guard_refuse_directories_writable_by_others() {
     let (folder, file) = folder(FILE);
     set_permissions(folder.path(), Permissions::from_mode(0o777)).expect("the permissions can be set");
-    for words in [&["run"][..], &["guard"], &["config", "test"]] {
-        let (code, _, stderr) = subcommand(&file, words);
-        assert!(code == Some(5) && stderr.contains("chmod go-w"), "{words:?}: {code:?} {stderr}");
+    for args in [&["run"][..], &["guard"], &["config", "test"]] {
+        let (code, _, stderr) = subcommand(&file, args);
+        assert!(code == Some(5) && stderr.contains("chmod go-w"), "{args:?}: {code:?} {stderr}");
     }
 }

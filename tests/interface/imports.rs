@@ -71,12 +71,12 @@ impl Crate {
                     let end = item.iter().position(|token| is(token, ";") || braces(token).is_some());
                     (&item[end.map_or(item.len(), |end| end + 1)..], false)
                 }
-                [word, TokenTree::Group(_), after @ ..] | [word, after @ ..] if is(word, "pub") => (after, true),
-                [word, name, body, after @ ..] if is(word, "mod") => {
+                [arg, TokenTree::Group(_), after @ ..] | [arg, after @ ..] if is(arg, "pub") => (after, true),
+                [arg, name, body, after @ ..] if is(arg, "mod") => {
                     self.scan_child(sources, at, name.to_string(), braces(body));
                     (after, false)
                 }
-                [word, after @ ..] if is(word, "use") && !after.first().is_some_and(|next| is(next, "<")) => {
+                [arg, after @ ..] if is(arg, "use") && !after.first().is_some_and(|next| is(next, "<")) => {
                     let end = after.iter().position(|token| is(token, ";")).expect("`use` ends with a semicolon");
                     self.module(at).add_use(Vec::new(), &after[..end], is_public);
                     (&after[end..], false)

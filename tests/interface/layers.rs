@@ -107,7 +107,7 @@ const CLIENT_CRATES: &[&str] = &[
 const UNSAFE_IN: &str = "host/memory.rs";
 
 /// The main loops, which ping systemd's watchdog themselves. A timer would keep pinging while a loop hangs.
-const FED_IN: &[&str] = &["agent/control_loop.rs", "guard/run.rs", "router/run.rs"];
+const WATCHDOG_LOOPS: &[&str] = &["agent/control_loop.rs", "guard/run.rs", "router/run.rs"];
 
 /// Returns the forbidden crates and constructs in one file of `layer`, with line numbers.
 fn forbidden_code(layer: &str, name: &str, source: &str) -> Vec<String> {
@@ -123,12 +123,12 @@ fn forbidden_code(layer: &str, name: &str, source: &str) -> Vec<String> {
         if name != UNSAFE_IN && (code.contains("unsafe_code") || code.contains("unsafe {")) {
             report(format!("only {UNSAFE_IN} may have unsafe code"));
         }
-        if code.contains(".cycle_completed(") && !FED_IN.contains(&name) {
-            report(format!("only {FED_IN:?} may feed the watchdog"));
+        if code.contains(".cycle_completed(") && !WATCHDOG_LOOPS.contains(&name) {
+            report(format!("only {WATCHDOG_LOOPS:?} may feed the watchdog"));
         }
         if PURE.contains(&layer) {
-            for word in NOT_IN_CORE.iter().filter(|word| code.contains(**word)) {
-                report(format!("{layer} may not use {word}"));
+            for token in NOT_IN_CORE.iter().filter(|token| code.contains(**token)) {
+                report(format!("{layer} may not use {token}"));
             }
             let import = code.trim_start().trim_start_matches("pub ").strip_prefix("use ");
             if let Some(root) = import.and_then(|path| path.split([':', ';', ' ']).next())
@@ -221,7 +221,7 @@ fn client_library_needs_no_agent_dependency() {
     let manifest = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml")).unwrap();
     let between = |from: &str, to: &str| manifest.split_once(from).unwrap().1.split_once(to).unwrap().0;
     let feature = between("\ndatasource = [", "]").split('"').skip(1).step_by(2);
-    let feature = feature.map(|word| word.trim_start_matches("dep:"));
+    let feature = feature.map(|token| token.trim_start_matches("dep:"));
     let always = between("\n[dependencies]\n", "\n[").lines().filter(|line| !line.contains("optional = true"));
     let always = always.filter(|line| !line.starts_with('#')).filter_map(|line| Some(line.split_once(" = ")?.0));
     let mut found: Vec<&str> = feature.chain(always).collect();

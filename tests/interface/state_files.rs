@@ -220,8 +220,8 @@ async fn a_failed_write_of_a_released_lease_is_retried() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("lease");
     let file = LeaseFile::open(&path, "boot", "agent").unwrap();
-    let ((leases, held), (forward, mut forwarded)) = (watch::channel(None::<LocalLease>), watch::channel(None));
-    tokio::spawn(mirror(held, watch::channel(None).1, Some(file), forward));
+    let ((leases, lease), (forward, mut forwarded)) = (watch::channel(None::<LocalLease>), watch::channel(None));
+    tokio::spawn(mirror(lease, watch::channel(None).1, Some(file), forward));
     block(&path);
     leases.send_replace(None);
     forwarded.changed().await.unwrap();

@@ -9,8 +9,8 @@ use support::{Cluster, Kind, run, wait_for};
 
 /// Kills all of the agent's connections to the server.
 pub(super) async fn kill_agents_connections(root: &mut Conn) {
-    let theirs = "SELECT ID FROM performance_schema.processlist WHERE USER = 'agent'";
-    let all: Vec<u64> = root.query(theirs).await.expect("root can list the sessions");
+    let agent_sessions = "SELECT ID FROM performance_schema.processlist WHERE USER = 'agent'";
+    let all: Vec<u64> = root.query(agent_sessions).await.expect("root can list the sessions");
     for id in all {
         // The connection may already be gone.
         let _ = root.query_drop(format!("KILL {id}")).await;
@@ -18,17 +18,17 @@ pub(super) async fn kill_agents_connections(root: &mut Conn) {
 }
 
 /// Returns the eligibility problems that the agent of `host` publishes.
-async fn against(cluster: &Cluster, host: &str) -> Result<String, String> {
+async fn eligibility_problems(cluster: &Cluster, host: &str) -> Result<String, String> {
     let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("the agent is not registered")?;
     Ok(agent["server"]["unfit"].to_string())
 }
 
 /// Waits until the agent of `host` publishes `why` as an eligibility problem. Polling a subcommand instead would occupy
 /// a core.
-pub(super) async fn publishes_against(cluster: &Cluster, host: &str, why: &str) {
+pub(super) async fn wait_for_problem(cluster: &Cluster, host: &str, why: &str) {
     wait_for(&format!("the agent of {host} publishes: {why}"), LIMIT, async || {
-        let against = against(cluster, host).await?;
-        if against.contains(why) { Ok(()) } else { Err(against) }
+        let eligibility_problems = eligibility_problems(cluster, host).await?;
+        if eligibility_problems.contains(why) { Ok(()) } else { Err(eligibility_problems) }
     })
     .await;
 }
@@ -76,18 +76,18 @@ fn agent_password_rotated() {
         says(&scene.cluster, "db1", "primary").await;
         // A failed login check is reported until the next one runs.
         wait_for("the login problem is no longer reported", LIMIT, async || {
-            let against = against(&scene.cluster, "db1").await?;
-            if against.contains("refuses new connections") { Err(against) } else { Ok(()) }
+            let eligibility_problems = eligibility_problems(&scene.cluster, "db1").await?;
+            if eligibility_problems.contains("refuses new connections") { Err(eligibility_problems) } else { Ok(()) }
         })
         .await;
         // This time the connections survive. The agent checks its login every 30 s.
         db1.execute(&[another]).await;
-        publishes_against(&scene.cluster, "db1", "refuses new connections").await;
+        wait_for_problem(&scene.cluster, "db1", "refuses new connections").await;
         wait_for("status reports the login problem", LIMIT, async || {
             let status = scene.cluster.subcommand("db1", &["status", "--json"]).await;
-            let told =
+            let reported =
                 status.stdout.lines().any(|line| line.contains("db1") && line.contains("refuses new connections"));
-            if told { Ok(()) } else { Err(status.stdout) }
+            if reported { Ok(()) } else { Err(status.stdout) }
         })
         .await;
         kill_agents_connections(&mut root).await;
@@ -114,8 +114,8 @@ fn replication_password_rotated() {
         wait_for("db3 reports its replication login error", LIMIT, async || {
             let agent = scene.cluster.tree.get("agents/db3").await?.ok_or("the agent is not registered")?;
             let detail = agent["detail"].to_string();
-            let told = detail.contains("Access denied") && detail.contains("mysql.replication");
-            if told && agent["reason"] == "replication_broken" { Ok(()) } else { Err(agent.to_string()) }
+            let reported = detail.contains("Access denied") && detail.contains("mysql.replication");
+            if reported && agent["reason"] == "replication_broken" { Ok(()) } else { Err(agent.to_string()) }
         })
         .await;
         db3.kill(Kind::Agent);

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use support::test_bed::{LIMIT, TestBed, epoch, lasting, lossless, nothing_happened, renewed, says};
 use support::{Cluster, WriterOptions, run};
 
-use super::accounts::publishes_against;
+use super::accounts::wait_for_problem;
 use super::eligibility::both_warn;
 
 /// Asserts for `length` that the lease is renewed and the cluster does not degrade.
-async fn a_while_passes(scene: &TestBed, length: Duration) {
+async fn wait_a_while(scene: &TestBed, length: Duration) {
     let began = Instant::now();
     while began.elapsed() < length {
         renewed(&scene.cluster, 10).await;
@@ -34,7 +34,7 @@ fn a_backup_holds_the_global_read_lock() {
         let lock = db1.hold("FLUSH TABLES WITH READ LOCK").await;
         says(&scene.cluster, "db1", "blocked").await;
         // Over twice the time to degrade (5 s here).
-        a_while_passes(&scene, lasting(Duration::from_secs(12))).await;
+        wait_a_while(&scene, lasting(Duration::from_secs(12))).await;
         drop(lock);
         says(&scene.cluster, "db1", "primary").await;
         nothing_happened(scene, before).await;
@@ -51,9 +51,9 @@ fn a_backup_holds_the_instance_lock() {
         let before = epoch(&scene.cluster).await;
         let lock = scene.cluster.host("db1").hold("LOCK INSTANCE FOR BACKUP").await;
         let reader = scene.cluster.host("db2").hold("LOCK TABLES app.t READ").await;
-        a_while_passes(&scene, lasting(Duration::from_secs(25))).await;
+        wait_a_while(&scene, lasting(Duration::from_secs(25))).await;
         scene.writer.wait_for_acknowledged(50).await;
-        publishes_against(&scene.cluster, "db2", "applier has made no progress").await;
+        wait_for_problem(&scene.cluster, "db2", "applier has made no progress").await;
         both_warn(&scene.cluster, "db2", "applier has made no progress").await;
         drop((lock, reader));
         nothing_happened(scene, before).await;

@@ -201,7 +201,7 @@ fn haproxy_routes_writes_to_the_primary_and_reads_to_replicas() {
         assert!(clients.read_before(since, &third) > 0, "no replica was readable while there was no primary");
         let thawed = Instant::now();
         scene.cluster.thaw_host(&second);
-        scene.forgive(&second, Span { from: thawed, to: Instant::now() + Duration::from_secs(1) });
+        scene.exempt_from_writer_check(&second, Span { from: thawed, to: Instant::now() + Duration::from_secs(1) });
         scene.returns(&second, &third).await;
         eprintln!("host frozen: gap {:?}", clients.gap(since, &second, &third));
         // Let both replicas catch up, because a switchover waits for its target.

@@ -31,8 +31,8 @@ fn mysqld_killed_and_back_as_a_replica() {
         scene.cluster.host("db1").execute(&[&nightly, &purge]).await;
         for replica in ["db2", "db3"] {
             wait_for("the record of the disabled event has replicated", LIMIT, async || {
-                let noted = "SELECT name FROM mysql_ha.heartbeat WHERE server_uuid LIKE 'event-%'";
-                match scene.cluster.host(replica).try_query::<(String,)>(noted).await?.len() {
+                let recorded_events = "SELECT name FROM mysql_ha.heartbeat WHERE server_uuid LIKE 'event-%'";
+                match scene.cluster.host(replica).try_query::<(String,)>(recorded_events).await?.len() {
                     1 => Ok(()),
                     count => Err(format!("{count} records")),
                 }
@@ -48,13 +48,13 @@ fn mysqld_killed_and_back_as_a_replica() {
         // Kill between client commits and heartbeats. A commit in flight could become errant and prevent the rejoin.
         next_heartbeat(scene.cluster.host("db1")).await;
         let paused = scene.writer.pause_between_writes().await;
-        let said = |host: &str| scene.cluster.host(host).log_tail(Kind::Agent, usize::MAX);
-        let before = [said("db2"), said("db3")];
+        let agent_log = |host: &str| scene.cluster.host(host).log_tail(Kind::Agent, usize::MAX);
+        let before = [agent_log("db2"), agent_log("db3")];
         scene.cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         let primary = scene.failed_over_from("db1").await;
         let before = if primary == "db2" { &before[0] } else { &before[1] };
-        tells_its_story(&scene.cluster, &primary, before).await;
+        assert_failover_is_logged(&scene.cluster, &primary, before).await;
         // History is written in the background, and retried after a second if ZooKeeper stalls.
         let history = wait_for("history is written", LIMIT, async || {
             scene.cluster.tree.get("history/2").await?.ok_or_else(|| "not yet".to_owned())
@@ -97,31 +97,35 @@ fn mysqld_killed_and_back_as_a_replica() {
 }
 
 /// Asserts that the new primary's `info` log explains the failover in about ten lines.
-async fn tells_its_story(cluster: &Cluster, primary: &str, before: &str) {
-    let story = wait_for("the new primary logs the failover", LIMIT, async || {
+async fn assert_failover_is_logged(cluster: &Cluster, primary: &str, before: &str) {
+    let new_lines = wait_for("the new primary logs the failover", LIMIT, async || {
         let log = cluster.host(primary).log_tail(Kind::Agent, usize::MAX);
-        let story: Vec<String> = log.lines().skip(before.lines().count()).map(str::to_owned).collect();
-        match story.iter().position(|line| line.contains("became primary of epoch 2 in")) {
-            Some(last) => Ok(story[..=last].to_vec()),
+        let new_lines: Vec<String> = log.lines().skip(before.lines().count()).map(str::to_owned).collect();
+        match new_lines.iter().position(|line| line.contains("became primary of epoch 2 in")) {
+            Some(last) => Ok(new_lines[..=last].to_vec()),
             None => Err(log),
         }
     })
     .await;
-    println!("{} lines:\n{}", story.len(), story.join("\n"));
+    println!("{} lines:\n{}", new_lines.len(), new_lines.join("\n"));
     // Rules R7, R8, R10, R14 and P7 to P9 log seven lines. Waits add up to five: R9, R12, R13, and a second reason for
     // R10 and R14. A ZooKeeper stall adds more, so count per connection. Scheduled events may also be logged if
     // publishing the primary is slow.
-    let parts = story.split(|line| line.contains("event=\"connected\""));
+    let parts = new_lines.split(|line| line.contains("event=\"connected\""));
     let beside = |line: &&String| ["slowly", "event=\"scheduled_events\""].iter().any(|part| line.contains(part));
-    let told = parts.map(|part| part.iter().filter(|line| !beside(line)).count()).max().unwrap_or(0);
-    assert!(told <= 12, "the failover log is too long: {told} lines\n{}", story.join("\n"));
+    let line_count = parts.map(|part| part.iter().filter(|line| !beside(line)).count()).max().unwrap_or(0);
+    assert!(line_count <= 12, "the failover log is too long: {line_count} lines\n{}", new_lines.join("\n"));
     let quickly_done = |line: &&String| {
         let done = line.contains("event=\"done\"") || line.contains("event=\"written\"");
         done && !line.contains("slowly")
     };
-    assert_eq!(story.iter().find(quickly_done), None, "a quick action was logged although its decision already was");
+    assert_eq!(
+        new_lines.iter().find(quickly_done),
+        None,
+        "a quick action was logged although its decision already was"
+    );
     for part in ["decided", "racing", "opening"] {
-        assert!(story.iter().any(|line| line.contains(part)), "{part} is missing: {}", story.join("\n"));
+        assert!(new_lines.iter().any(|line| line.contains(part)), "{part} is missing: {}", new_lines.join("\n"));
     }
 }
 

@@ -23,7 +23,7 @@ async fn commits_wait(scene: &TestBed) {
     .await;
 }
 
-async fn writes_go_on(scene: &TestBed) {
+async fn writes_continue(scene: &TestBed) {
     scene.writer.wait_for_acknowledged(50).await;
 }
 
@@ -42,7 +42,7 @@ fn degrades_while_nobody_acknowledges_and_is_restored() {
             scene.cluster.host(replica).kill(Kind::Mysqld);
         }
         scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
-        writes_go_on(&scene).await;
+        writes_continue(&scene).await;
         let status = scene.cluster.subcommand("db2", &["status"]).await;
         assert_eq!(status.code, 1, "{}", status.stdout);
         assert!(status.stdout.contains("degraded"), "{}", status.stdout);
@@ -64,13 +64,13 @@ fn primary_lost_while_degraded_is_awaited() {
             scene.cluster.cut_mysql("db1", replica, &Direction::BOTH);
         }
         scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
-        writes_go_on(&scene).await;
+        writes_continue(&scene).await;
         let before = epoch(&scene.cluster).await;
         scene.cluster.host("db1").kill(Kind::Mysqld);
         wait_for("status reports which member the election waits for", LIMIT, async || {
             let status = scene.cluster.subcommand("db2", &["status", "--json"]).await;
-            let told = status.code == 1 && status.stdout.contains("only the last primary (db1)");
-            if told { Ok(()) } else { Err(status.stdout) }
+            let reported = status.code == 1 && status.stdout.contains("only the last primary (db1)");
+            if reported { Ok(()) } else { Err(status.stdout) }
         })
         .await;
         two_leases_pass().await;
@@ -86,7 +86,7 @@ fn primary_lost_while_degraded_is_awaited() {
 }
 
 /// Waits until db3 has the client write and the heartbeat that are still blocked, and thus invisible, on db1.
-async fn db3_has_all_that_waits(cluster: &Cluster) {
+async fn db3_receives_waiting_commits(cluster: &Cluster) {
     const NEWEST: &str = "SELECT (SELECT MAX(id) FROM app.t), (SELECT MAX(sequence) FROM mysql_ha.heartbeat)";
     wait_for("db3 has received all waiting commits of db1", LIMIT, async || {
         let committed = cluster.host("db1").try_query::<(u64, u64)>(NEWEST).await?;
@@ -120,12 +120,12 @@ fn blocks_without_degrading_until_a_replica_returns() {
         scene.cluster.wait_for_replica("db3", "db1").await;
         scene.cluster.host("db2").kill(Kind::Mysqld);
         commits_wait(&scene).await;
-        db3_has_all_that_waits(&scene.cluster).await;
+        db3_receives_waiting_commits(&scene.cluster).await;
         // Otherwise db1 might not notice that db3 stopped acknowledging.
         let gone = |topology: &Value| topology["members"]["db3"]["state"] == "NA";
         scene.cluster.wait_for_topology("db1 detects that the agent of db3 is gone", LIMIT, gone).await;
         db3.start(Kind::Agent);
-        writes_go_on(&scene).await;
+        writes_continue(&scene).await;
         let topology = scene.cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
         assert!(!degraded(&topology), "{topology}");
         scene.cluster.start_mysqld("db2").await;
@@ -152,8 +152,8 @@ fn blocked_account_statement_is_not_a_server_failure() {
         let statement = tokio::spawn(async move { root.query_drop("CREATE USER late").await });
         wait_for("the agent reports the waiting statement", LIMIT, async || {
             let agent = scene.cluster.tree.get("agents/db1").await?.ok_or("db1 has no agent")?;
-            let said = agent["detail"].as_str().unwrap_or_default();
-            if said.contains("prevents all logins") { Ok(()) } else { Err(said.to_owned()) }
+            let detail = agent["detail"].as_str().unwrap_or_default();
+            if detail.contains("prevents all logins") { Ok(()) } else { Err(detail.to_owned()) }
         })
         .await;
         assert!(db1.connect(true).await.is_err(), "the server still accepts logins, so this test proves nothing");
@@ -163,7 +163,7 @@ fn blocked_account_statement_is_not_a_server_failure() {
         db1.reload_with("degrade.allow_times", 5);
         scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
         statement.await.expect("the task does not panic").expect("the statement completes");
-        writes_go_on(&scene).await;
+        writes_continue(&scene).await;
         assert_eq!(
             (db1.pid(Kind::Mysqld), epoch(&scene.cluster).await),
             (mysqld, before),
@@ -199,7 +199,7 @@ fn degrading_is_switched_on_by_a_reload_while_commits_wait() {
         assert!(!degraded(&scene.cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await));
         primary.reload_with("degrade.allow_times", 5);
         scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
-        writes_go_on(&scene).await;
+        writes_continue(&scene).await;
         replicas_start(&scene.cluster).await;
         at_rest(&scene.cluster, "db1").await;
         scene.end().await;
@@ -215,7 +215,7 @@ fn a_replica_that_is_down_leaves_the_sync_set_and_the_other_alone_can_take_over(
         scene.cluster.host("db3").kill(Kind::Mysqld);
         let alone = |topology: &Value| topology["durability"]["sync"] == serde_json::json!(["db2"]);
         scene.cluster.wait_for_topology("db3 has left the sync set", LIMIT, alone).await;
-        writes_go_on(&scene).await;
+        writes_continue(&scene).await;
         next_heartbeat(scene.cluster.host("db1")).await;
         let paused = scene.writer.pause_between_writes().await;
         scene.cluster.host("db1").kill(Kind::Mysqld);

@@ -12,12 +12,13 @@ fn reload(cluster: &Cluster, hosts: &[&str], key: &str, value: impl Into<Value> 
 }
 
 /// Waits until `status` reports that `host` is configured with `asked`.
-async fn status_names(cluster: &Cluster, host: &str, asked: &str) {
-    let words = format!("{host} {asked}");
-    wait_for(&format!("status reports '{words}'"), LIMIT, async || {
+async fn status_reports(cluster: &Cluster, host: &str, asked: &str) {
+    let expected = format!("{host} {asked}");
+    wait_for(&format!("status reports '{expected}'"), LIMIT, async || {
         let status = cluster.subcommand("db1", &["status", "--json"]).await;
-        let said = status.code == 1 && status.stdout.contains("failover.durability") && status.stdout.contains(&words);
-        if said { Ok(()) } else { Err(format!("{}: {}", status.code, status.stdout)) }
+        let reported =
+            status.code == 1 && status.stdout.contains("failover.durability") && status.stdout.contains(&expected);
+        if reported { Ok(()) } else { Err(format!("{}: {}", status.code, status.stdout)) }
     })
     .await;
 }
@@ -34,7 +35,7 @@ async fn waits_for(cluster: &Cluster, host: &str, count: u32) {
     .await;
 }
 
-fn k(count: u64) -> impl Fn(&Value) -> bool {
+fn has_ack_count(count: u64) -> impl Fn(&Value) -> bool {
     move |topology| topology["durability"]["sync_replicas"] == count && topology["durability"]["degraded"] == false
 }
 
@@ -47,10 +48,10 @@ fn sync_replicas_are_raised_and_lowered_while_clients_write() {
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
         reload(cluster, &["db2", "db3"], "failover.sync_replicas", 2);
-        status_names(cluster, "db3", "lossless with sync_replicas 2").await;
-        cluster.wait_for_topology("the primary's configuration applies", LIMIT, k(1)).await;
+        status_reports(cluster, "db3", "lossless with sync_replicas 2").await;
+        cluster.wait_for_topology("the primary's configuration applies", LIMIT, has_ack_count(1)).await;
         reload(cluster, &["db1"], "failover.sync_replicas", 2);
-        let raised = cluster.wait_for_topology("the ack count is 2", LIMIT, k(2)).await;
+        let raised = cluster.wait_for_topology("the ack count is 2", LIMIT, has_ack_count(2)).await;
         assert!(raised["durability"]["floor"].as_str().is_some_and(|floor| !floor.is_empty()), "{raised}");
         waits_for(cluster, "db1", 2).await;
         scene.writer.wait_for_acknowledged(100).await;
@@ -68,7 +69,7 @@ fn sync_replicas_are_raised_and_lowered_while_clients_write() {
         at_rest(cluster, "db2").await;
         waits_for(cluster, "db2", 2).await;
         reload(cluster, &["db1", "db2", "db3"], "failover.sync_replicas", 1);
-        cluster.wait_for_topology("the ack count is 1", LIMIT, k(1)).await;
+        cluster.wait_for_topology("the ack count is 1", LIMIT, has_ack_count(1)).await;
         waits_for(cluster, "db2", 1).await;
         cluster.host("db3").kill(Kind::Mysqld);
         scene.writer.wait_for_acknowledged(100).await;
@@ -89,7 +90,7 @@ fn lossless_becomes_async_and_lossless_again_while_clients_write() {
         let before = epoch(cluster).await;
         let mode = |mode: &'static str| move |topology: &Value| topology["durability"]["mode"] == mode;
         reload(cluster, &["db1"], "failover.durability", "async");
-        status_names(cluster, "db1", "async").await;
+        status_reports(cluster, "db1", "async").await;
         next_heartbeat(cluster.host("db1")).await;
         cluster.wait_for_topology("one agent's configuration does not disable lossless", LIMIT, mode("lossless")).await;
         waits_for(cluster, "db1", 1).await;

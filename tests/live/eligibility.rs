@@ -5,7 +5,7 @@ use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, says};
 use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
 
 /// Waits until `status` and `promote --dry-run` report each reason in `against`, and no candidate remains.
-async fn nobody_could_lead(cluster: &Cluster, against: &[(&str, &str)]) {
+async fn no_candidate_could_lead(cluster: &Cluster, against: &[(&str, &str)]) {
     wait_for(&format!("all reasons are reported: {against:?}"), LIMIT, async || {
         let status = cluster.subcommand("db3", &["--json", "status"]).await.json();
         let plan = cluster.subcommand("db3", &["promote", "--dry-run"]).await;
@@ -25,11 +25,11 @@ async fn nobody_could_lead(cluster: &Cluster, against: &[(&str, &str)]) {
 }
 
 /// Waits until `status` lists `why` as a problem of `host`, and `promote --dry-run` rejects `host` for it.
-pub(super) async fn both_tell(cluster: &Cluster, host: &str, why: &str) {
+pub(super) async fn both_report_problem(cluster: &Cluster, host: &str, why: &str) {
     both_have(cluster, host, "problems", &format!("{host}: "), why).await;
 }
 
-/// Like `both_tell`, for warnings. Those exclude a server only while another candidate exists.
+/// Like `both_report_problem`, for warnings. Those exclude a server only while another candidate exists.
 pub(super) async fn both_warn(cluster: &Cluster, host: &str, why: &str) {
     both_have(cluster, host, "warnings", &format!("{host} has an eligibility problem: "), why).await;
 }
@@ -52,7 +52,7 @@ async fn both_have(cluster: &Cluster, host: &str, list: &str, begins: &str, why:
 
 /// Tests `rejoin --data-complete` on db3, whose filter skipped nothing. It works only on a replica without filters, and
 /// survives an agent restart.
-async fn data_is_said_to_be_complete(cluster: &Cluster, primary: &str) {
+async fn data_is_reported_complete(cluster: &Cluster, primary: &str) {
     let (db3, say) = (cluster.host("db3"), ["rejoin", "--data-complete"]);
     let on_primary = cluster.subcommand(primary, &say).await.expect_code(5);
     assert!(on_primary.stderr.contains("this server is the primary"), "{on_primary:?}");
@@ -63,16 +63,16 @@ async fn data_is_said_to_be_complete(cluster: &Cluster, primary: &str) {
     wait_for("db3 stays ineligible after its filter is removed", LIMIT, async || {
         let status = cluster.subcommand("db3", &["--json", "status"]).await.json();
         let against = &status["not_promoted"]["db3"];
-        let told = against.as_str().is_some_and(|why| why.contains("earlier replication filter"));
-        if told { Ok(()) } else { Err(against.to_string()) }
+        let reported = against.as_str().is_some_and(|why| why.contains("earlier replication filter"));
+        if reported { Ok(()) } else { Err(against.to_string()) }
     })
     .await;
     let done = cluster.subcommand("db3", &say).await.expect_code(0);
     assert!(done.stdout.contains(&format!("replicating from {primary}")), "{done:?}");
-    let counted_on = |topology: &serde_json::Value| {
+    let in_sync_set = |topology: &serde_json::Value| {
         topology["durability"]["sync"].as_array().is_some_and(|sync| sync.contains(&json!("db3")))
     };
-    cluster.wait_for_topology("db3 is in the sync set again", LIMIT, counted_on).await;
+    cluster.wait_for_topology("db3 is in the sync set again", LIMIT, in_sync_set).await;
     let agent = async || cluster.tree.get("agents/db3").await?.ok_or_else(|| "db3 has no agent".to_owned());
     let killed = agent().await.expect("the entry exists")["instance"].clone();
     db3.kill(Kind::Agent);
@@ -108,7 +108,7 @@ fn ineligible_replicas_are_not_promoted() {
         let channel = "CHANGE REPLICATION SOURCE TO SOURCE_HOST='192.0.2.1' FOR CHANNEL 'sales'";
         cluster.host("db4").execute(&[channel]).await;
         let (delay, filters) = (("db2", "a delay of 3600 s"), ("db3", "app.left_out"));
-        nobody_could_lead(cluster, &[delay, filters, ("db4", "channels (sales)")]).await;
+        no_candidate_could_lead(cluster, &[delay, filters, ("db4", "channels (sales)")]).await;
         let refused = cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(5);
         assert!(refused.stdout.contains(delay.1) || refused.stderr.contains(delay.1), "{refused:?}");
         // Because of its filter, db3 could not supply everything that it acknowledges.
@@ -121,15 +121,15 @@ fn ineligible_replicas_are_not_promoted() {
         drop(paused);
         says(cluster, "db2", "not_trusted").await;
         says(cluster, "db4", "not_trusted").await;
-        cluster.host("db4").call_itself("9.8").await;
+        cluster.host("db4").fake_version("9.8").await;
         wait_for("the agent reports the new version", LIMIT, async || {
             let agent = cluster.tree.get("agents/db4").await?.ok_or("the agent is not registered")?;
-            let seen = agent["server"]["version"].as_str().is_some_and(|version| version.starts_with("9.8."));
-            if seen { Ok(()) } else { Err(agent.to_string()) }
+            let detected = agent["server"]["version"].as_str().is_some_and(|version| version.starts_with("9.8."));
+            if detected { Ok(()) } else { Err(agent.to_string()) }
         })
         .await;
         cluster.host("db4").execute(&["RESET REPLICA ALL FOR CHANNEL 'sales'"]).await;
-        nobody_could_lead(cluster, &[delay, filters, ("db4", "--allow-newer")]).await;
+        no_candidate_could_lead(cluster, &[delay, filters, ("db4", "--allow-newer")]).await;
         assert_eq!(epoch(cluster).await, before, "a replica was promoted");
         cluster.subcommand("db2", &["promote", "db4", "--allow-newer"]).await.expect_code(0);
         assert_eq!(scene.failed_over_from("db1").await, "db4");
@@ -148,7 +148,7 @@ fn ineligible_replicas_are_not_promoted() {
         drop(paused);
         start_with_another_uuid(cluster, "db1").await;
         says(cluster, "db1", "not_member").await;
-        nobody_could_lead(cluster, &[delay, filters, ("db1", "server_uuid of db1 has changed")]).await;
+        no_candidate_could_lead(cluster, &[delay, filters, ("db1", "server_uuid of db1 has changed")]).await;
         assert_eq!(epoch(cluster).await, before, "a replica was promoted");
         cluster.start_mysqld("db4").await;
         cluster.wait_for_topology("the last writer is the primary again", LIMIT, |it| it["primary"] == "db4").await;
@@ -159,7 +159,7 @@ fn ineligible_replicas_are_not_promoted() {
         })
         .await;
         cluster.comes_back("db1", "db4", LIMIT).await;
-        data_is_said_to_be_complete(cluster, "db4").await;
+        data_is_reported_complete(cluster, "db4").await;
 
         let none = "CHANGE REPLICATION SOURCE TO SOURCE_DELAY=0";
         cluster.host("db2").execute(&["STOP REPLICA SQL_THREAD", none, "START REPLICA SQL_THREAD"]).await;
@@ -181,7 +181,7 @@ fn priority_zero_and_newer_versions_are_not_promoted() {
         std::fs::write(&file, "[mysqld]\nlog_replica_updates=OFF\n").expect("the file is writable");
         db3.start_with(Kind::Mysqld, &[("MYSQLD_OPTION_FILE".into(), file.display().to_string())]);
         let against = [("db2", "failover.priority 0"), ("db3", "log_replica_updates")];
-        nobody_could_lead(cluster, &against).await;
+        no_candidate_could_lead(cluster, &against).await;
         let before = epoch(cluster).await;
         let paused = scene.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);

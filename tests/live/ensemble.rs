@@ -69,15 +69,17 @@ fn inconsistent_zookeeper_member_changes_nothing() {
         let parts = [address.as_str(), "majority reports primary db1"];
         // `check` finds no majority if a healthy member responds late.
         wait_for("check reports the member", LIMIT, async || match rule().await {
-            said if said["verdict"] == "fail" && parts.iter().all(|part| said.to_string().contains(part)) => Ok(()),
-            said => Err(said.to_string()),
+            report if report["verdict"] == "fail" && parts.iter().all(|part| report.to_string().contains(part)) => {
+                Ok(())
+            }
+            report => Err(report.to_string()),
         })
         .await;
 
         scene.cluster.host(&member).empty_zookeeper();
         wait_for("all members agree", LIMIT, async || match rule().await {
-            said if said["verdict"] == "pass" => Ok(()),
-            said => Err(said.to_string()),
+            report if report["verdict"] == "pass" => Ok(()),
+            report => Err(report.to_string()),
         })
         .await;
         at_rest(&scene.cluster, "db1").await;

@@ -9,7 +9,7 @@ fn own_accounts() -> ClusterOptions {
 }
 
 /// Waits until `topology` records a separate account for each replica and the cluster has settled.
-async fn each_by_its_own(scene: &TestBed) {
+async fn wait_for_separate_accounts(scene: &TestBed) {
     let recorded =
         |topology: &Value| topology["durability"]["accounts"] == json!({"db2": ["repl_db2"], "db3": ["repl_db3"]});
     scene.cluster.wait_for_topology("each replica uses its own account", LIMIT, recorded).await;
@@ -28,7 +28,7 @@ fn dead_host_is_evicted_and_the_remaining_replica_can_take_over() {
     run("shut_out", async |stage| {
         let scene = TestBed::start(&stage, own_accounts()).await;
         let cluster = &scene.cluster;
-        each_by_its_own(&scene).await;
+        wait_for_separate_accounts(&scene).await;
         cluster.kill_host("db3");
         let topology = cluster.wait_for_topology("db3 is evicted", LIMIT, sync(json!(["db2"]))).await;
         assert_eq!(topology["durability"]["shut_out"], json!({"db3": ["db1"]}), "{topology}");
@@ -82,8 +82,8 @@ fn a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_is_reported() {
         cluster.wait_for_topology("db3 is asked to leave", LIMIT, asked).await;
         wait_for("status reports that the member stays in the sync set", LIMIT, async || {
             let status = cluster.subcommand("db1", &["status", "--json"]).await;
-            let said = status.stdout.contains("'repl' is shared with db1, db2");
-            if said { Ok(()) } else { Err(status.stdout) }
+            let reported = status.stdout.contains("'repl' is shared with db1, db2");
+            if reported { Ok(()) } else { Err(status.stdout) }
         })
         .await;
         // 3 s is enough for an eviction, which takes an account lock and one heartbeat.

@@ -17,18 +17,19 @@ fn primary_host_frozen_and_thawed() {
         stage.require_namespaces();
         let mut scene = TestBed::start(&stage, lossless()).await;
         // This client ignores role changes, and its connections survive the suspension.
-        let stubborn = WriterOptions { workers: 4, follow: Follow::Fixed("db1".into()), ..WriterOptions::default() };
-        let stubborn = Writer::start(&scene.cluster, stubborn);
-        stubborn.wait_for_acknowledged(50).await;
+        let direct_writer =
+            WriterOptions { workers: 4, follow: Follow::Fixed("db1".into()), ..WriterOptions::default() };
+        let direct_writer = Writer::start(&scene.cluster, direct_writer);
+        direct_writer.wait_for_acknowledged(50).await;
         scene.cluster.freeze_host("db1");
         let primary = scene.failed_over_from("db1").await;
         let thawed = Instant::now();
         scene.cluster.thaw_host("db1");
         let fenced = Instant::now() + THAWED;
         scene.returns("db1", &primary).await;
-        let theirs = stubborn.stop().await;
-        scene.forgive("db1", Span { from: thawed, to: fenced });
-        scene.remember(theirs);
+        let direct_writes = direct_writer.stop().await;
+        scene.exempt_from_writer_check("db1", Span { from: thawed, to: fenced });
+        scene.remember(direct_writes);
         scene.end().await;
     });
 }

@@ -228,11 +228,11 @@ fn leftovers(folder: &std::path::Path, sockets: &std::path::Path) -> Vec<String>
 fn nothing_is_left_behind() {
     for fails in [false, true] {
         let places: Arc<Mutex<Option<(PathBuf, PathBuf)>>> = Arc::default();
-        let told = Arc::clone(&places);
+        let shared_places = Arc::clone(&places);
         let result = std::panic::catch_unwind(move || {
             support::run("cleanup", async |stage| {
                 let cluster = Cluster::start(&stage, ClusterOptions { hosts: 2, ..ClusterOptions::default() }).await;
-                *told.lock().expect("not poisoned") = Some((stage.folder().into(), stage.sockets().into()));
+                *shared_places.lock().expect("not poisoned") = Some((stage.folder().into(), stage.sockets().into()));
                 assert!(
                     !leftovers(stage.folder(), stage.sockets()).is_empty(),
                     "the search for leftovers found nothing"

@@ -24,7 +24,7 @@ fn with_virtual_ip() -> ClusterOptions {
 
 /// Returns the hosts that have the virtual IP.
 fn holders(cluster: &Cluster) -> Vec<String> {
-    let has = |words: String| words.contains(VIRTUAL);
+    let has = |args: String| args.contains(VIRTUAL);
     let hosts =
         cluster.hosts.iter().filter(|host| has(host.run(&["ip", "-oneline", "address", "show", "dev", "eth0"])));
     hosts.map(|host| host.name.clone()).collect()
@@ -36,7 +36,7 @@ async fn moves_to(cluster: &Cluster, host: &str) {
     let card = cluster.host(host).run(&["ip", "-oneline", "link", "show", "dev", "eth0"]);
     let mac = card
         .split_whitespace()
-        .skip_while(|word| *word != "link/ether")
+        .skip_while(|field| *field != "link/ether")
         .nth(1)
         .expect("the interface has a MAC address");
     wait_for(&format!("{VIRTUAL} points to {host}"), LIMIT, async || {
@@ -100,7 +100,7 @@ fn a_virtual_ip_moves_with_the_primary() {
 }
 
 /// A hook that logs each event to stdout and to `events`. `pre_promote` exits with the code in the file `verdict`.
-const TELLS: &str = r#"echo "hears of $MYSQL_HA_EVENT"
+const HOOK_SCRIPT: &str = r#"echo "hears of $MYSQL_HA_EVENT"
 echo "$MYSQL_HA_EVENT epoch=$MYSQL_HA_EPOCH reason=$MYSQL_HA_REASON old=$MYSQL_HA_OLD_PRIMARY new=$MYSQL_HA_NEW_PRIMARY" >> "$0/events"
 if [ "$MYSQL_HA_EVENT" = pre_promote ]; then exit "$(cat "$0/verdict")"; fi"#;
 
@@ -109,7 +109,7 @@ fn events(cluster: &Cluster, host: &str) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-async fn is_told(cluster: &Cluster, host: &str, line: &str) {
+async fn wait_for_hook_call(cluster: &Cluster, host: &str, line: &str) {
     wait_for(&format!("a hook on {host} receives '{line}'"), LIMIT, async || {
         let events = events(cluster, host);
         if events.iter().any(|event| event == line) { Ok(()) } else { Err(events.join("\n")) }
@@ -139,7 +139,7 @@ fn pre_promote_vetoes_and_the_other_hooks_run() {
         for host in ["db1", "db2", "db3"] {
             for event in events_of_all {
                 let folder = stage.folder().join(&options.name).join(host);
-                options = options.set(host, &format!("hooks.{event}"), json!(["sh", "-c", TELLS, folder]));
+                options = options.set(host, &format!("hooks.{event}"), json!(["sh", "-c", HOOK_SCRIPT, folder]));
             }
         }
         let cluster = Cluster::start(&stage, options).await;
@@ -148,7 +148,7 @@ fn pre_promote_vetoes_and_the_other_hooks_run() {
         }
         let scene = TestBed::of(cluster).await;
         let cluster = &scene.cluster;
-        is_told(cluster, "db1", "post_promote epoch=1 reason=adopted old= new=db1").await;
+        wait_for_hook_call(cluster, "db1", "post_promote epoch=1 reason=adopted old= new=db1").await;
         has_logged(cluster, "db1", &[r#"event="hook_output""#, "hears of post_promote"]).await;
 
         let refused = cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(5);
@@ -167,9 +167,9 @@ fn pre_promote_vetoes_and_the_other_hooks_run() {
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         assert_eq!(scene.failed_over_from("db1").await, "db3");
-        is_told(cluster, "db1", "post_demote epoch=1 reason=mysql_down old=db1 new=").await;
-        is_told(cluster, "db3", "pre_promote epoch=2 reason=mysql_down old=db1 new=db3").await;
-        is_told(cluster, "db3", "post_promote epoch=2 reason=mysql_down old=db1 new=db3").await;
+        wait_for_hook_call(cluster, "db1", "post_demote epoch=1 reason=mysql_down old=db1 new=").await;
+        wait_for_hook_call(cluster, "db3", "pre_promote epoch=2 reason=mysql_down old=db1 new=db3").await;
+        wait_for_hook_call(cluster, "db3", "post_promote epoch=2 reason=mysql_down old=db1 new=db3").await;
         scene.returns("db1", "db3").await;
 
         // If every candidate vetoes, `status` says so, and db3 regains its role when it returns.
@@ -179,8 +179,8 @@ fn pre_promote_vetoes_and_the_other_hooks_run() {
         drop(paused);
         wait_for("status reports the hook's veto", LIMIT, async || {
             let status = cluster.subcommand("db2", &["status", "--json"]).await;
-            let told = status.code == 1 && status.stdout.contains("hooks.pre_promote refused");
-            if told { Ok(()) } else { Err(status.stdout) }
+            let reported = status.code == 1 && status.stdout.contains("hooks.pre_promote refused");
+            if reported { Ok(()) } else { Err(status.stdout) }
         })
         .await;
         cluster.start_mysqld("db3").await;
@@ -194,10 +194,10 @@ fn pre_promote_vetoes_and_the_other_hooks_run() {
         cluster.subcommand("db1", &["promote", "db1"]).await.expect_code(0);
         wait_for("an incident records the veto", LIMIT, async || {
             let incidents = cluster.tree.children("incidents").await?;
-            let told = |it: &serde_json::Value| {
+            let reported = |it: &serde_json::Value| {
                 it["kind"] == "hook_failed" && it["detail"].as_str().is_some_and(|text| text.contains("No such file"))
             };
-            if incidents.values().any(told) { Ok(()) } else { Err(format!("{incidents:?}")) }
+            if incidents.values().any(reported) { Ok(()) } else { Err(format!("{incidents:?}")) }
         })
         .await;
         scene.end().await;

@@ -174,9 +174,9 @@ fn a_dead_host_is_replaced_under_its_name() {
         cluster.replace_host("db3").await;
         db3.start(Kind::Agent);
         says(cluster, "db3", "not_member").await;
-        let kept = KeptRunning::start(db3);
+        let supervisor = KeptRunning::start(db3);
         cluster.subcommand("db3", &["rejoin", "--clone"]).await.expect_code(0);
-        drop(kept);
+        drop(supervisor);
         at_rest(cluster, "db1").await;
         cluster.subcommand("db3", &["promote", "db3"]).await.expect_code(0);
         at_rest(cluster, "db3").await;

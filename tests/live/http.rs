@@ -14,7 +14,7 @@ use tokio::io::AsyncWriteExt;
 use self::schema::assert_is_status;
 
 /// Uses a session timeout long enough that a busy machine causes no failover.
-fn patient() -> ClusterOptions {
+fn long_session_options() -> ClusterOptions {
     lossless().standalone().set("*", "zookeeper.session_timeout", "10s").set("*", "zookeeper.op_timeout", "1200ms")
 }
 
@@ -42,8 +42,8 @@ async fn codes_fit(cluster: &Cluster, primary: &str) {
             ("/elsewhere", 404),
         ] {
             wait_for(&format!("{}{target} is {code}", host.name), LIMIT, async || match ask(host, target).await? {
-                said if said.code == code => Ok(()),
-                said => Err(format!("{said:?}")),
+                response if response.code == code => Ok(()),
+                response => Err(format!("{response:?}")),
             })
             .await;
         }
@@ -53,15 +53,15 @@ async fn codes_fit(cluster: &Cluster, primary: &str) {
 /// Continuously polls `/primary` on every host.
 struct Pollers {
     stop: tokio::sync::watch::Sender<bool>,
-    tasks: Vec<tokio::task::JoinHandle<Vec<Yes>>>,
+    tasks: Vec<tokio::task::JoinHandle<Vec<PrimaryResponse>>>,
 }
 
 /// A 200 from `/primary`, with its request and response times.
 #[derive(Debug, Clone)]
-struct Yes {
+struct PrimaryResponse {
     host: String,
     sent: Instant,
-    came: Instant,
+    received: Instant,
 }
 
 impl Pollers {
@@ -73,8 +73,8 @@ impl Pollers {
                 let mut all = Vec::new();
                 while !*stopped.borrow() {
                     let sent = Instant::now();
-                    if ask(&host, "/primary").await.is_ok_and(|said| said.code == 200) {
-                        all.push(Yes { host: host.name.clone(), sent, came: Instant::now() });
+                    if ask(&host, "/primary").await.is_ok_and(|response| response.code == 200) {
+                        all.push(PrimaryResponse { host: host.name.clone(), sent, received: Instant::now() });
                     }
                     tokio::time::sleep(Duration::from_millis(25)).await;
                 }
@@ -91,11 +91,11 @@ impl Pollers {
         for task in self.tasks {
             all.extend(task.await.expect("the polling task does not panic"));
         }
-        all.sort_by_key(|yes| yes.came);
-        let mut order: Vec<Yes> = Vec::new();
+        all.sort_by_key(|yes| yes.received);
+        let mut order: Vec<PrimaryResponse> = Vec::new();
         for yes in all {
             // Overlapping requests have no known order.
-            let ambiguous = order.last().is_some_and(|last| last.host != yes.host && yes.sent < last.came);
+            let ambiguous = order.last().is_some_and(|last| last.host != yes.host && yes.sent < last.received);
             match order.last_mut() {
                 _ if ambiguous => {}
                 Some(last) if last.host == yes.host => *last = yes,
@@ -111,9 +111,9 @@ impl Pollers {
 #[ignore = "needs servers"]
 fn http_follows_the_roles() {
     run("http_roles", async |stage| {
-        let scene = TestBed::start(&stage, patient()).await;
+        let scene = TestBed::start(&stage, long_session_options()).await;
         let cluster = &scene.cluster;
-        let askers = Pollers::start(cluster);
+        let pollers = Pollers::start(cluster);
         codes_fit(cluster, "db1").await;
         cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
@@ -127,8 +127,8 @@ fn http_follows_the_roles() {
         let primary = scene.failed_over_from("db2").await;
         wait_for("the agent of the dead server reports unhealthy", LIMIT, async || {
             match ask(cluster.host("db2"), "/health").await? {
-                said if said.code == 503 => Ok(()),
-                said => Err(format!("{said:?}")),
+                response if response.code == 503 => Ok(()),
+                response => Err(format!("{response:?}")),
             }
         })
         .await;
@@ -141,7 +141,7 @@ fn http_follows_the_roles() {
             if page.contains("\nmysql_ha_last_failover_timestamp_seconds ") { Ok(()) } else { Err(page) }
         })
         .await;
-        let order = askers.assert_one_at_a_time().await;
+        let order = pollers.assert_one_at_a_time().await;
         assert_eq!(order, ["db1", "db2", &primary], "each host must report itself as primary only during its term");
 
         // A reload disables the listener without other effects.
@@ -157,9 +157,9 @@ fn http_follows_the_roles() {
 }
 
 async fn metrics(cluster: &Cluster, host: &str) -> String {
-    let said = ask(cluster.host(host), "/metrics").await.expect("the agent answers");
-    assert_eq!(said.code, 200);
-    said.body
+    let response = ask(cluster.host(host), "/metrics").await.expect("the agent answers");
+    assert_eq!(response.code, 200);
+    response.body
 }
 
 /// Polls until HTTP and the subcommands agree. Between two queries the primary may still record the old primary's
@@ -232,9 +232,9 @@ fn a_thawed_agent_offers_no_writes() {
         }
         db1.resume(Kind::Agent);
         for stream in waiting {
-            let said = tokio::time::timeout(LIMIT, Response::read(stream)).await.expect("a response arrives");
+            let response = tokio::time::timeout(LIMIT, Response::read(stream)).await.expect("a response arrives");
             assert_eq!(
-                said.expect("the content is complete").code,
+                response.expect("the content is complete").code,
                 503,
                 "a stale snapshot reported the server as writable"
             );
@@ -268,10 +268,10 @@ async fn is_stalled(host: &Host) {
 #[ignore = "needs servers"]
 fn a_flood_of_requests_delays_nothing() {
     run("http_flood", async |stage| {
-        let scene = TestBed::start(&stage, patient()).await;
+        let scene = TestBed::start(&stage, long_session_options()).await;
         let before = epoch(&scene.cluster).await;
         let db1 = scene.cluster.host("db1").clone();
-        let at_first = resident_kb(&db1);
+        let initial = resident_kb(&db1);
         let mut idle = Vec::new();
         for _ in 0..1000 {
             idle.push(open_connection(&db1).await.expect("the kernel accepts the connection"));
@@ -287,20 +287,18 @@ fn a_flood_of_requests_delays_nothing() {
         .into_iter()
         .map(|bytes| tokio::spawn(flood(db1.clone(), bytes, stopped.clone())))
         .collect();
-        let asked_in_earnest = tokio::spawn(in_earnest(db1.clone(), stopped.clone()));
+        let regular_client = tokio::spawn(regular_requests(db1.clone(), stopped.clone()));
         renewed(&scene.cluster, 40).await;
         let most = resident_kb(&db1);
         stop.send_replace(true);
         for task in floods {
             assert!(task.await.expect("the flood task does not panic") > 100, "the flood sent too few requests");
         }
-        let (answered, unanswered) = asked_in_earnest.await.expect("the task does not panic");
-        eprintln!(
-            "answered {answered}, unanswered {unanswered}; resident {at_first} kB before, {most} kB in the flood"
-        );
+        let (answered, unanswered) = regular_client.await.expect("the task does not panic");
+        eprintln!("answered {answered}, unanswered {unanswered}; resident {initial} kB before, {most} kB in the flood");
         assert!(answered > 20, "only {answered} were answered");
         assert_eq!(unanswered, 0, "the flood starved regular clients");
-        assert!(most < at_first + 30_000, "{most} kB resident, {at_first} before");
+        assert!(most < initial + 30_000, "{most} kB resident, {initial} before");
         drop(idle);
         nothing_happened(scene, before).await;
     });
@@ -331,7 +329,7 @@ async fn flood(host: Arc<Host>, bytes: Vec<u8>, stopped: tokio::sync::watch::Rec
     count
 }
 
-async fn in_earnest(host: Arc<Host>, stopped: tokio::sync::watch::Receiver<bool>) -> (usize, usize) {
+async fn regular_requests(host: Arc<Host>, stopped: tokio::sync::watch::Receiver<bool>) -> (usize, usize) {
     let (mut answered, mut unanswered) = (0, 0);
     while !*stopped.borrow() {
         match ask(&host, "/primary").await {

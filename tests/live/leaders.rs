@@ -94,7 +94,7 @@ async fn lose(scene: &TestBed, primary: &str, others: &[&str], how: Loss) {
 
 /// Waits until one of `others` is the primary of a settled cluster, and returns its name. `dead` restarts promptly if
 /// it is in `others`, and otherwise after the promotion.
-async fn goes_on(scene: &TestBed, others: &[&str], before: u64, dead: &str, step: &str) -> String {
+async fn wait_for_next_primary(scene: &TestBed, others: &[&str], before: u64, dead: &str, step: &str) -> String {
     let cluster = &scene.cluster;
     eprintln!("killing {dead} at: {step}");
     if others.contains(&dead) {
@@ -137,13 +137,14 @@ fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
             if step == STAYS_DOWN {
                 others.retain(|name| *name != dead);
             }
-            primary = goes_on(&scene, &others, before, &dead, step).await;
+            primary = wait_for_next_primary(&scene, &others, before, &dead, step).await;
         }
         let (before, others) = (epoch(cluster).await, others(&primary));
         votes_first_with_less(&scene, &primary, others[0], others[1]).await;
         let yields = kill_at(cluster, &others[..1], "rule=\"R11\"");
         let (dead, ()) = tokio::join!(yields, async { cluster.host(others[1]).resume(Kind::Agent) });
-        let primary = goes_on(&scene, &others, before, &dead, "yielding to a voter with more transactions").await;
+        let primary =
+            wait_for_next_primary(&scene, &others, before, &dead, "yielding to a voter with more transactions").await;
         let mut replicas = vec!["db1", "db2", "db3"];
         for host in &replicas {
             sees_guard(cluster, host, true).await;

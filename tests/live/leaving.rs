@@ -50,8 +50,9 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         assert_eq!(db3.value::<u64>(PERSISTED).await, 0);
         assert!(!db3.value::<bool>(ACKNOWLEDGES).await);
         // Repeating `leave` disables semi-sync on a server that is no longer a member.
-        let anew = ["SET GLOBAL rpl_semi_sync_replica_enabled=ON", "STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"];
-        db3.execute(&anew).await;
+        let reenable_semi_sync =
+            ["SET GLOBAL rpl_semi_sync_replica_enabled=ON", "STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"];
+        db3.execute(&reenable_semi_sync).await;
         let again = cluster.subcommand("db3", &["leave"]).await.expect_code(0);
         assert!(again.stdout.contains("not a cluster member") && !db3.value::<bool>(ACKNOWLEDGES).await, "{again:?}");
         cluster.wait_for_replica("db3", "db1").await;

@@ -8,7 +8,7 @@ use support::{ClusterOptions, Follow, Kind, Span, Writer, WriterOptions, run, wa
 
 use super::frozen::THAWED;
 use super::guard::closes;
-use super::operator::status_says;
+use super::operator::status_reports;
 
 fn asynchronous() -> ClusterOptions {
     ClusterOptions { semi_sync: false, ..ClusterOptions::default() }.standalone()
@@ -104,7 +104,7 @@ fn replica_beyond_max_lag_is_not_promoted() {
         })
         .await;
         // Wait for the final verdict: after a late vote with more transactions, the leader first fetches those.
-        status_says(cluster, "db2", &["no server is writable", "failover.max_lag"]).await;
+        status_reports(cluster, "db2", &["no server is writable", "failover.max_lag"]).await;
         assert_eq!(epoch(cluster).await, before, "a replica was promoted");
         cluster.start_mysqld("db1").await;
         // The leader can fetch missing transactions from db1.
@@ -117,7 +117,7 @@ fn replica_beyond_max_lag_is_not_promoted() {
         }
         if primary != "db1" {
             // In `async` mode, db1's last writes may be errant.
-            cluster.takes_back("db1", &primary, LIMIT).await;
+            cluster.rejoin_with_errant("db1", &primary, LIMIT).await;
         }
         at_rest(cluster, &primary).await;
         scene.end().await;
@@ -140,7 +140,7 @@ fn async_old_primary_is_fenced_in_time() {
         let next = scene.failed_over_from("db1").await;
         cluster.heal("db1");
         // The old primary's last writes may be errant.
-        cluster.takes_back("db1", &next, LIMIT).await;
+        cluster.rejoin_with_errant("db1", &next, LIMIT).await;
         at_rest(cluster, &next).await;
 
         cluster.freeze_host(&next);
@@ -151,12 +151,12 @@ fn async_old_primary_is_fenced_in_time() {
         // This client ignores role changes. It starts only now, because older connections would spend seconds in TCP
         // retransmission backoff.
         let follow = Follow::Fixed(next.clone());
-        let stubborn = Writer::start(cluster, WriterOptions { follow, ..WriterOptions::default() });
-        cluster.takes_back(&next, &last, LIMIT).await;
+        let direct_writer = Writer::start(cluster, WriterOptions { follow, ..WriterOptions::default() });
+        cluster.rejoin_with_errant(&next, &last, LIMIT).await;
         at_rest(cluster, &last).await;
-        let theirs = stubborn.stop().await;
+        let direct_writes = direct_writer.stop().await;
         assert_eq!(
-            theirs.acknowledged_after(to),
+            direct_writes.acknowledged_after(to),
             0,
             "{next} acknowledged writes more than {THAWED:?} after it resumed"
         );

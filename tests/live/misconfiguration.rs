@@ -94,12 +94,12 @@ fn an_unreadable_topology_changes_nothing() {
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
         let good = cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("the entry exists");
-        for (bad, word) in [("not JSON", "JSON"), (r#"{"format": 99, "cluster": "live"}"#, "format")] {
+        for (bad, expected) in [("not JSON", "JSON"), (r#"{"format": 99, "cluster": "live"}"#, "format")] {
             cluster.tree.put("topology", bad).await;
             wait_for("status reports the problem", LIMIT, async || {
                 let status = cluster.subcommand("db2", &["status"]).await;
-                let said = status.stdout.contains(word) && status.code == 1;
-                if said { Ok(()) } else { Err(status.stdout) }
+                let reported = status.stdout.contains(expected) && status.code == 1;
+                if reported { Ok(()) } else { Err(status.stdout) }
             })
             .await;
             assert!(cluster.host("db1").is_writable().await.expect("db1 answers"), "a role changed");
@@ -165,12 +165,12 @@ fn check_finds_each_setting_that_breaks_a_guarantee() {
         }
         let command_line = all.iter().find(|finding| finding["rule"] == "read-only-command-line").unwrap();
         assert!(command_line.to_string().contains("skip_replica_start"), "{command_line}");
-        check_finds_what_no_option_brings_about(&cluster).await;
+        check_finds_runtime_problems(&cluster).await;
     });
 }
 
 /// Triggers findings about accounts, replication and `agent.yaml`. Leaves the server read-only.
-async fn check_finds_what_no_option_brings_about(cluster: &Cluster) {
+async fn check_finds_runtime_problems(cluster: &Cluster) {
     let db1 = cluster.host("db1");
     db1.configure("heartbeat.timeout", "2s");
     db1.execute(&[
@@ -220,7 +220,7 @@ fn invalid_configuration_stops_every_subcommand() {
 
 /// Returns the environment that makes libfaketime read its offset from the file `offset`. Returns `None` if the library
 /// is missing (`tests/servers` installs it as root).
-fn false_clock(offset: &Path) -> Option<Vec<(String, String)>> {
+fn fake_clock_environment(offset: &Path) -> Option<Vec<(String, String)>> {
     let libraries = std::fs::read_dir("/usr/lib").ok()?.flatten();
     let library =
         libraries.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1")).find(|path| path.exists())?;
@@ -240,13 +240,14 @@ fn the_clock_is_set_back_an_hour() {
     run("clock_back", async |stage| {
         let offset = stage.folder().join("clock");
         std::fs::write(&offset, "+0").expect("the file is writable");
-        let false_clock = false_clock(&offset).expect("this test needs libfaketime: run tests/servers as root");
+        let fake_clock =
+            fake_clock_environment(&offset).expect("this test needs libfaketime: run tests/servers as root");
         let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         for host in &cluster.hosts {
             host.stop(Kind::Agent).await;
-            host.start_with(Kind::Agent, &false_clock);
-            host.start_with(Kind::Guard, &false_clock);
+            host.start_with(Kind::Agent, &fake_clock);
+            host.start_with(Kind::Guard, &fake_clock);
         }
         at_rest(cluster, "db1").await;
         let (before, hour_ago) = (epoch(cluster).await, jiff::Timestamp::now() - jiff::SignedDuration::from_mins(50));

@@ -94,17 +94,17 @@ fn replicas_partitioned_and_the_leader_is_behind() {
 #[test]
 #[ignore = "needs root"]
 fn primary_partitioned_from_all_replicas() {
-    apart("all_replicas_apart", &Direction::BOTH);
+    partition("all_replicas_apart", &Direction::BOTH);
 }
 
 /// The one-way variant: the replicas receive events, but their acknowledgements are dropped.
 #[test]
 #[ignore = "needs root"]
 fn acknowledgements_lost() {
-    apart("acknowledgements_lost", &[Direction::In]);
+    partition("acknowledgements_lost", &[Direction::In]);
 }
 
-fn apart(name: &str, ways: &[Direction]) {
+fn partition(name: &str, ways: &[Direction]) {
     run(name, async move |stage| {
         stage.require_namespaces();
         let scene = TestBed::start(&stage, lossless().standalone()).await;

@@ -6,10 +6,10 @@ use support::{
     Cluster, ClusterOptions, Host, Kind, ReadOnlyProbe, Writer, WriterOptions, next_heartbeat, run, wait_for,
 };
 
-use super::switchovers::{idle_client, sees_its_end};
+use super::switchovers::{idle_client, wait_for_disconnect};
 
 /// Waits until `status` on `host` exits with 1 and prints all of `parts`.
-pub(super) async fn status_says(cluster: &Cluster, host: &str, parts: &[&str]) {
+pub(super) async fn status_reports(cluster: &Cluster, host: &str, parts: &[&str]) {
     wait_for(&format!("status on {host} reports {parts:?}"), LIMIT, async || {
         let status = cluster.subcommand(host, &["status", "--json"]).await;
         match status.code == 1 && parts.iter().all(|part| status.stdout.contains(part)) {
@@ -43,7 +43,7 @@ pub(super) async fn history(cluster: &Cluster, epoch: u64) -> Value {
 }
 
 /// Waits until `check` on a host gives this verdict on a rule.
-async fn check_says(cluster: &Cluster, host: &str, rule: &str, verdict: &str) {
+async fn check_reports(cluster: &Cluster, host: &str, rule: &str, verdict: &str) {
     wait_for(&format!("check on {host}: {rule} is {verdict}"), LIMIT, async || {
         let report = cluster.subcommand(host, &["check", "--json"]).await.json();
         let mut findings = report["findings"].as_array().ok_or("no findings")?.iter();
@@ -81,12 +81,12 @@ fn manual_mode_promotes_only_on_request() {
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
         // A deliberately chosen mode must not cause a permanent warning.
-        check_says(cluster, "db2", "failover-ready", "pass").await;
+        check_reports(cluster, "db2", "failover-ready", "pass").await;
         next_heartbeat(cluster.host("db1")).await;
         let paused = scene.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
-        status_says(cluster, "db2", &["no server is writable (mysql_down)", "failover.mode is manual"]).await;
+        status_reports(cluster, "db2", &["no server is writable (mysql_down)", "failover.mode is manual"]).await;
         keeps_its_role(cluster, "db1", "failover.mode").await;
         no_locks(cluster).await;
         cluster.start_mysqld("db1").await;
@@ -129,14 +129,15 @@ async fn both_watch(host: &Host) {
 }
 
 /// Asserts from the general log that the agent and the guard have changed nothing.
-async fn only_asked(host: &Host) {
+async fn assert_only_reads(host: &Host) {
     let sql = "SELECT CONVERT(argument USING utf8mb4) FROM mysql.general_log WHERE user_host LIKE 'agent%' \
                AND command_type IN ('Query', 'Execute') \
                AND CONVERT(argument USING utf8mb4) NOT REGEXP '^(SELECT|SHOW|SET SESSION|SET NAMES|DO) ?'";
     let statements = host.query::<(String,)>(sql).await;
     assert!(statements.is_empty(), "{}: {statements:?}", host.name);
-    let seen: u64 = host.value("SELECT COUNT(*) FROM mysql.general_log WHERE user_host LIKE 'agent%'").await;
-    assert!(seen > 0, "{}: the general log has no statement from the agent", host.name);
+    let agent_statements: u64 =
+        host.value("SELECT COUNT(*) FROM mysql.general_log WHERE user_host LIKE 'agent%'").await;
+    assert!(agent_statements > 0, "{}: the general log has no statement from the agent", host.name);
 }
 
 /// In `observe` mode, agents and guards change nothing in MySQL and write only `agents/*` in ZooKeeper. When the
@@ -155,7 +156,7 @@ fn observers_change_nothing() {
         }
         cluster.start_agents();
         cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
-        let said = async |host: &str, part: &str| {
+        let wait_for_report = async |host: &str, part: &str| {
             wait_for(&format!("{host} reports {part}"), LIMIT, async || {
                 let agent = agent(&cluster, host).await?;
                 let detail = agent["detail"].as_str().unwrap_or_default();
@@ -163,25 +164,25 @@ fn observers_change_nothing() {
             })
             .await;
         };
-        said("db1", "primary of epoch 1").await;
-        said("db2", "replicating from db1").await;
+        wait_for_report("db1", "primary of epoch 1").await;
+        wait_for_report("db2", "replicating from db1").await;
         for (host, executed) in cluster.hosts.iter().zip(&before) {
             let now: String = host.value("SELECT @@global.gtid_executed").await;
             assert_eq!(now, *executed, "{}: transactions were written", host.name);
             both_watch(host).await;
-            only_asked(host).await;
+            assert_only_reads(host).await;
         }
         for node in ["topology", "master", "lease"] {
             assert_eq!(cluster.tree.get(node).await.expect("ZooKeeper answers"), None, "{node} was written");
         }
         cluster.host("db1").kill(Kind::Mysqld);
-        said("db2", "would do: stop IO thread").await;
+        wait_for_report("db2", "would do: stop IO thread").await;
         assert!(io_runs(&cluster, "db2").await, "the observer stopped replication");
         no_locks(&cluster).await;
         for host in ["db2", "db3"] {
-            only_asked(cluster.host(host)).await;
+            assert_only_reads(cluster.host(host)).await;
         }
-        check_says(&cluster, "db2", "topology", "pass").await;
+        check_reports(&cluster, "db2", "topology", "pass").await;
     });
 }
 
@@ -206,7 +207,7 @@ fn cooldown_delays_the_second_failover() {
         cluster.kill_host(&second);
         drop(paused);
         cluster.wait_for_topology("the topology has no primary", LIMIT, |topology| topology["primary"].is_null()).await;
-        status_says(cluster, "db1", &["no server is writable", "failover.cooldown", "next failover in"]).await;
+        status_reports(cluster, "db1", &["no server is writable", "failover.cooldown", "next failover in"]).await;
         no_locks(cluster).await;
         assert!(io_runs(cluster, "db1").await, "a replica's IO thread is still stopped");
         let third = scene.failed_over_from(&second).await;
@@ -224,10 +225,10 @@ fn pause_suspends_failover_and_resume_restores_it() {
         let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
-        check_says(cluster, "db3", "failover-ready", "pass").await;
+        check_reports(cluster, "db3", "failover-ready", "pass").await;
         cluster.subcommand("db2", &["pause", "--reason", "disk swap"]).await.expect_code(0);
-        status_says(cluster, "db3", &["paused since", "disk swap"]).await;
-        check_says(cluster, "db3", "failover-ready", "warn").await;
+        status_reports(cluster, "db3", &["paused since", "disk swap"]).await;
+        check_reports(cluster, "db3", "failover-ready", "warn").await;
         for member in &cluster.members {
             member.kill(Kind::Zookeeper);
         }
@@ -251,7 +252,7 @@ fn pause_suspends_failover_and_resume_restores_it() {
         let between = scene.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(between);
-        status_says(cluster, "db2", &["paused since", "no server is writable (mysql_down)"]).await;
+        status_reports(cluster, "db2", &["paused since", "no server is writable (mysql_down)"]).await;
         cluster.start_mysqld("db1").await;
         at_rest(cluster, "db1").await;
         assert_eq!(epoch(cluster).await, before, "a role changed during the pause");
@@ -288,7 +289,7 @@ fn resume_after_a_partition_has_one_writer() {
         .await;
         let resumed = cluster.subcommand("db2", &["resume"]).await.expect_code(1);
         assert!(resumed.stderr.contains("failover is blocked"), "{}", resumed.stderr);
-        status_says(cluster, "db2", &["has not renewed its lease since"]).await;
+        status_reports(cluster, "db2", &["has not renewed its lease since"]).await;
         // db1 is still the only writer, although `resume` waited 4 s, longer than a normal lease.
         scene.writer.wait_for_acknowledged(100).await;
         assert_eq!(epoch(cluster).await, before);
@@ -319,7 +320,7 @@ fn a_pause_that_is_not_acknowledged_is_not_in_force() {
         cluster.host("db1").pause(Kind::Agent);
         let answer = cluster.subcommand("db3", &["pause"]).await.expect_code(1);
         assert!(answer.stderr.contains("earlier pause stays"), "{}", answer.stderr);
-        status_says(cluster, "db3", &["paused since", "disk swap"]).await;
+        status_reports(cluster, "db3", &["paused since", "disk swap"]).await;
         cluster.host("db1").resume(Kind::Agent);
         cluster.subcommand("db2", &["resume"]).await.expect_code(0);
         at_rest(cluster, "db1").await;
@@ -348,8 +349,8 @@ fn manual_fence_causes_a_failover() {
             cluster.start_mysqld("db1").await;
         }
         let primary = scene.failed_over_from("db1").await;
-        sees_its_end(client).await;
-        status_says(cluster, "db2", &["db1: manually fenced"]).await;
+        wait_for_disconnect(client).await;
+        status_reports(cluster, "db2", &["db1: manually fenced"]).await;
         cluster.subcommand("db2", &["promote", "db1"]).await.expect_code(5);
         // Killing the agent during the source change would leave an applier that looks manually stopped. The next agent
         // would only start it after 30 s.
@@ -393,7 +394,7 @@ fn fence_works_without_the_agent() {
             "{fenced:?}"
         );
         assert!(!cluster.host("db1").is_writable().await.expect("db1 answers"));
-        sees_its_end(client).await;
+        wait_for_disconnect(client).await;
         cluster.subcommand("db1", &["unfence"]).await.expect_code(0);
     });
 }
@@ -419,7 +420,7 @@ fn disaster_recovery_requires_allow_data_loss() {
             session_ends(&cluster, host).await;
         }
         let gone = ["waiting for votes: 1 of 2", "db1: the agent is not running", "db2: the agent is not running"];
-        status_says(&cluster, "db3", &gone).await;
+        status_reports(&cluster, "db3", &gone).await;
         let refused = cluster.subcommand("db3", &["promote", "db3"]).await.expect_code(5);
         assert!(refused.stderr.contains("1 of 2 votes"), "{}", refused.stderr);
         let plan = cluster

@@ -39,7 +39,7 @@ fn start_ensemble(cluster: &Cluster) {
 }
 
 /// Asserts that a ZooKeeper outage longer than the session timeout fails no write and changes no role.
-async fn is_none_of_mysql(scene: TestBed, lost: impl Fn(&Cluster), back: impl Fn(&Cluster)) {
+async fn assert_outage_is_harmless(scene: TestBed, lost: impl Fn(&Cluster), back: impl Fn(&Cluster)) {
     let before = epoch(&scene.cluster).await;
     lost(&scene.cluster);
     // Twice the lease TTL, and past the 10 s after which the agents slow their reconnects.
@@ -60,7 +60,7 @@ async fn is_none_of_mysql(scene: TestBed, lost: impl Fn(&Cluster), back: impl Fn
 fn the_whole_ensemble_killed_and_started_again() {
     run("ensemble_killed", async |stage| {
         let scene = guarded(&stage, options()).await;
-        is_none_of_mysql(scene, kill_ensemble, start_ensemble).await;
+        assert_outage_is_harmless(scene, kill_ensemble, start_ensemble).await;
     });
 }
 
@@ -72,7 +72,7 @@ fn the_whole_ensemble_frozen() {
         let scene = guarded(&stage, options()).await;
         let freeze = |cluster: &Cluster| cluster.members.iter().for_each(|member| member.pause(Kind::Zookeeper));
         let thaw = |cluster: &Cluster| cluster.members.iter().for_each(|member| member.resume(Kind::Zookeeper));
-        is_none_of_mysql(scene, freeze, thaw).await;
+        assert_outage_is_harmless(scene, freeze, thaw).await;
     });
 }
 
@@ -112,7 +112,7 @@ fn the_whole_ensemble_cut_off_from_all() {
         let scene = guarded(&stage, options().standalone()).await;
         let cut = |cluster: &Cluster| cluster.hosts.iter().for_each(|host| cluster.cut_zookeeper(&host.name));
         let heal = |cluster: &Cluster| cluster.hosts.iter().for_each(|host| cluster.heal(&host.name));
-        is_none_of_mysql(scene, cut, heal).await;
+        assert_outage_is_harmless(scene, cut, heal).await;
     });
 }
 

@@ -143,7 +143,7 @@ fn check_names_settings_that_spoil_a_failover() {
         assert_check(&cluster, "db1", &expected).await;
         db1.execute(&["ALTER USER repl PASSWORD EXPIRE"]).await;
         cluster.start_agents();
-        super::accounts::publishes_against(&cluster, "db1", "'repl' has expired").await;
+        super::accounts::wait_for_problem(&cluster, "db1", "'repl' has expired").await;
     });
 }
 

@@ -23,7 +23,7 @@ pub(super) fn printed_sql(part: &str) -> Vec<String> {
 
 /// Executes that SQL block on `host`, replacing each placeholder in `values`.
 pub(super) async fn execute_printed(host: &Host, part: &str, values: &[(&str, &str)]) {
-    let filled = |statement: String| values.iter().fold(statement, |text, (word, value)| text.replace(*word, value));
+    let filled = |statement: String| values.iter().fold(statement, |text, (arg, value)| text.replace(*arg, value));
     let statements: Vec<String> = printed_sql(part).into_iter().map(filled).collect();
     host.execute(&statements.iter().map(String::as_str).collect::<Vec<_>>()).await;
 }
@@ -34,8 +34,8 @@ fn block_with(parts: &[&str]) -> String {
 }
 
 /// Emulates `systemctl` on a test host. Returns false for an unsupported command.
-async fn systemctl(host: &Host, words: &str) -> bool {
-    match words {
+async fn systemctl(host: &Host, args: &str) -> bool {
+    match args {
         "enable --now mysql-ha-guard mysql-ha-agent" => {
             host.start(Kind::Guard);
             host.start(Kind::Agent);
@@ -75,14 +75,16 @@ async fn as_printed(host: &Arc<Host>, lines: &str) {
     let mut shell = tokio::task::spawn_blocking(move || shell.run(&["sh", "-c", &script]));
     loop {
         tokio::select! {
-            said = &mut shell => return eprintln!("{}:\n{lines}\n{}", host.name, said.expect("every line succeeds")),
+            output = &mut shell => {
+                return eprintln!("{}:\n{lines}\n{}", host.name, output.expect("every line succeeds"));
+            }
             () = tokio::time::sleep(Duration::from_millis(50)) => {}
         }
-        let Ok(words) = std::fs::read_to_string(&asked) else { continue };
-        let known = systemctl(host, words.trim()).await;
+        let Ok(args) = std::fs::read_to_string(&asked) else { continue };
+        let known = systemctl(host, args.trim()).await;
         // Release the shell before asserting, or it and the test would wait for each other.
         std::fs::remove_file(&asked).expect("the file exists");
-        assert!(known, "the test does not implement `systemctl {}`", words.trim());
+        assert!(known, "the test does not implement `systemctl {}`", args.trim());
     }
 }
 
@@ -127,7 +129,7 @@ fn running_replica_set_is_adopted_and_operated_as_documented() {
             as_printed(replica, on_replicas).await;
         }
         let starts = block_with(&["mysql-ha-agent check", "systemctl enable --now", "mysql-ha-agent status"]);
-        let (starts, looks) = starts.rsplit_once('\n').expect("the last line checks the result");
+        let (starts, check_command) = starts.rsplit_once('\n').expect("the last line checks the result");
         let client =
             Writer::start(&cluster, WriterOptions { follow: Follow::Fixed("db1".into()), ..WriterOptions::default() });
         client.wait_for_acknowledged(50).await;
@@ -137,22 +139,22 @@ fn running_replica_set_is_adopted_and_operated_as_documented() {
         at_rest(&cluster, "db1").await;
         let (_, failed, unknown) = client.stop().await.counts();
         assert_eq!((failed, unknown), (0, 0), "writes failed during adoption");
-        as_printed(db3, looks).await;
-        a_calm_day(&cluster).await;
-        let written = db3_alone_is_left(&cluster, writer).await;
-        db3_is_promoted_all_the_same(&cluster).await;
+        as_printed(db3, check_command).await;
+        run_routine_commands(&cluster).await;
+        let written = only_db3_survives(&cluster, writer).await;
+        db3_is_promoted_by_force(&cluster).await;
         assert_nothing_lost(&cluster, &written).await;
     });
 }
 
 /// Runs the routine commands. The primary moves from db1 to db3 and then to db2.
-async fn a_calm_day(cluster: &Cluster) {
+async fn run_routine_commands(cluster: &Cluster) {
     let db3 = cluster.host("db3");
     // Exit code 1 is a warning that the test server lacks some settings of `mysql-ha.cnf`.
-    let looks = block_with(&["check --nagios"]).replace("--nagios ", "--nagios || test $? = 1 ");
-    as_printed(db3, &looks).await;
-    let looks_twice = "timeout 60 mysql-ha-agent status --watch | grep --max-count=2 --count '^cluster '";
-    as_printed(db3, &format!("test $({looks_twice}) = 2")).await;
+    let check_command = block_with(&["check --nagios"]).replace("--nagios ", "--nagios || test $? = 1 ");
+    as_printed(db3, &check_command).await;
+    let check_twice = "timeout 60 mysql-ha-agent status --watch | grep --max-count=2 --count '^cluster '";
+    as_printed(db3, &format!("test $({check_twice}) = 2")).await;
     client_needs_only_two_keys(cluster).await;
     as_printed(db3, &block_with(&["promote --dry-run"])).await;
     at_rest(cluster, "db2").await;
@@ -168,17 +170,17 @@ async fn client_needs_only_two_keys(cluster: &Cluster) {
     std::fs::write(&file, text).expect("the file is writable");
     let subcommands: [&[&str]; 6] =
         [&["status"], &["history"], &["promote", "--dry-run"], &["pause"], &["resume"], &["promote", "db3"]];
-    for words in subcommands {
+    for args in subcommands {
         let mut subcommand = Command::new(binary());
-        let ended = timeout(LIMIT, subcommand.args(words).arg("--config").arg(&file).kill_on_drop(true).output()).await;
+        let ended = timeout(LIMIT, subcommand.args(args).arg("--config").arg(&file).kill_on_drop(true).output()).await;
         let output = ended.expect("the subcommand exits").expect("the program starts");
-        assert!(output.status.success(), "{words:?}: {output:?}");
+        assert!(output.status.success(), "{args:?}: {output:?}");
     }
     at_rest(cluster, "db3").await;
 }
 
 /// Kills db1 and db2 after db3 has received all writes, the last ones behind a one-hour delay.
-async fn db3_alone_is_left(cluster: &Cluster, writer: Writer) -> Written {
+async fn only_db3_survives(cluster: &Cluster, writer: Writer) -> Written {
     let db3 = cluster.host("db3");
     let delay = "CHANGE REPLICATION SOURCE TO SOURCE_DELAY=3600";
     db3.execute(&["STOP REPLICA SQL_THREAD", delay, "START REPLICA SQL_THREAD"]).await;
@@ -204,7 +206,7 @@ async fn db3_alone_is_left(cluster: &Cluster, writer: Writer) -> Written {
 }
 
 /// Removes db3's delay without losing its relay log, then promotes it without a quorum.
-async fn db3_is_promoted_all_the_same(cluster: &Cluster) {
+async fn db3_is_promoted_by_force(cluster: &Cluster) {
     let db3 = cluster.host("db3");
     db3.stop(Kind::Agent).await;
     db3.execute(&["STOP REPLICA SQL_THREAD"]).await;
@@ -241,7 +243,7 @@ fn bare_servers_are_bootstrapped_and_hosts_change_as_documented() {
         assert!(early.stderr.contains("bootstrap"), "{early:?}");
 
         let block = block_with(&["mysql-ha-agent bootstrap"]);
-        let (joins, looks) = block.rsplit_once('\n').expect("the last line checks the result");
+        let (joins, check_command) = block.rsplit_once('\n').expect("the last line checks the result");
         let probe = ReadOnlyProbe::start(&cluster);
         let mut writer = None;
         for line in joins.lines() {
@@ -252,11 +254,11 @@ fn bare_servers_are_bootstrapped_and_hosts_change_as_documented() {
             writer.get_or_insert_with(|| Writer::start(&cluster, WriterOptions::default()));
         }
         db4_is_added(&cluster).await;
-        as_printed(cluster.host("db3"), looks).await;
+        as_printed(cluster.host("db3"), check_command).await;
         as_printed(cluster.host("db3"), &block_with(&["--allow-newer"])).await;
         at_rest(&cluster, "db2").await;
         db4_leaves_and_is_back(&cluster).await;
-        db3_is_gone_for_good(&cluster).await;
+        db3_is_removed(&cluster).await;
         let written = writer.expect("the writer was started").stop().await;
         probe.stop().await.assert_one_writer();
         assert_nothing_lost(&cluster, &written).await;
@@ -275,9 +277,9 @@ async fn is_set_up(host: &Arc<Host>, hosts: &str) {
 
 /// Runs `line` with a supervisor that restarts mysqld after a clone.
 async fn copied_as_printed(host: &Arc<Host>, line: &str) {
-    let kept = KeptRunning::start(host);
+    let supervisor = KeptRunning::start(host);
     as_printed(host, line).await;
-    drop(kept);
+    drop(supervisor);
 }
 
 async fn db4_is_added(cluster: &Cluster) {
@@ -298,7 +300,7 @@ async fn db4_leaves_and_is_back(cluster: &Cluster) {
     at_rest(cluster, "db2").await;
 }
 
-async fn db3_is_gone_for_good(cluster: &Cluster) {
+async fn db3_is_removed(cluster: &Cluster) {
     let db3 = cluster.host("db3");
     db3.kill_all();
     as_printed(db3, &block_with(&["prestart --dry-run"])).await;

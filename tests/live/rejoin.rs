@@ -53,21 +53,21 @@ fn bare_path(host: &Host) -> (String, String) {
 }
 
 /// Asserts that db1's errant transactions are saved as a raw binlog when they cannot be decoded.
-async fn keeps_a_copy(cluster: &Cluster) {
-    let told = wait_for("a saved copy is reported", LIMIT, async || {
-        let told = agent(cluster, "db1").await?["server"]["divergence"].clone();
-        if told["copy"].is_string() { Ok(told) } else { Err(told.to_string()) }
+async fn saves_a_copy(cluster: &Cluster) {
+    let divergence = wait_for("a saved copy is reported", LIMIT, async || {
+        let divergence = agent(cluster, "db1").await?["server"]["divergence"].clone();
+        if divergence["copy"].is_string() { Ok(divergence) } else { Err(divergence.to_string()) }
     })
     .await;
-    assert!(told["fault"].as_str().is_some_and(|fault| fault.contains("run mysqlbinlog")), "{told}");
-    let copy = told["copy"].as_str().expect("a directory");
+    assert!(divergence["fault"].as_str().is_some_and(|fault| fault.contains("run mysqlbinlog")), "{divergence}");
+    let copy = divergence["copy"].as_str().expect("a directory");
     let holding = ["grep", "--text", "--recursive", "--files-with-matches", "CREATE DATABASE of_its_own", copy];
     let files = cluster.host("db1").run(&holding);
     assert!(files.lines().count() == 1 && files.contains("/binlog."), "{files}");
 }
 
 /// Fails over, restarts db1 with an errant transaction, and returns the new primary.
-async fn db1_is_apart(scene: &TestBed) -> String {
+async fn diverge_db1(scene: &TestBed) -> String {
     let cluster = &scene.cluster;
     let db1 = cluster.host("db1");
     next_heartbeat(db1).await;
@@ -84,7 +84,7 @@ async fn db1_is_apart(scene: &TestBed) -> String {
     primary
 }
 
-async fn is_as_the_primary(cluster: &Cluster, primary: &str) {
+async fn matches_the_primary(cluster: &Cluster, primary: &str) {
     at_rest(cluster, primary).await;
     nothing_beyond(cluster, "db1", primary).await;
     let own: u64 = cluster
@@ -103,12 +103,12 @@ fn a_diverged_old_primary_is_rebuilt_manually() {
         let cluster = &scene.cluster;
         let on_primary = cluster.subcommand("db1", &["rejoin", "--clone"]).await.expect_code(5);
         assert!(on_primary.stderr.contains("this server is the primary"), "{on_primary:?}");
-        let primary = db1_is_apart(&scene).await;
+        let primary = diverge_db1(&scene).await;
         says(cluster, "db1", "diverged").await;
-        keeps_a_copy(cluster).await;
+        saves_a_copy(cluster).await;
         // `--data-complete` does not excuse errant transactions.
-        for words in [&["rejoin"][..], &["rejoin", "--data-complete"]] {
-            let plain = cluster.subcommand("db1", words).await.expect_code(5);
+        for args in [&["rejoin"][..], &["rejoin", "--data-complete"]] {
+            let plain = cluster.subcommand("db1", args).await.expect_code(5);
             assert!(plain.stderr.contains("rejoin --clone"), "{plain:?}");
         }
         cluster.subcommand("db1", &["rejoin", "--clone", "--data-complete"]).await.expect_code(2);
@@ -117,12 +117,12 @@ fn a_diverged_old_primary_is_rebuilt_manually() {
 
         let extra = beyond(cluster, "db1", &primary).await;
         let replica = ["db2", "db3"].into_iter().find(|name| *name != primary).expect("one of the two hosts matches");
-        let kept = KeptRunning::start(cluster.host("db1"));
+        let supervisor = KeptRunning::start(cluster.host("db1"));
         let done = cluster.subcommand("db1", &["rejoin", "--clone"]).await.expect_code(0);
         eprintln!("{}{}", done.stderr, done.stdout);
         assert!(done.stderr.contains(&format!("cloning from {replica}")), "not cloned from the replica: {done:?}");
-        drop(kept);
-        is_as_the_primary(cluster, &primary).await;
+        drop(supervisor);
+        matches_the_primary(cluster, &primary).await;
         cluster.subcommand("db1", &["promote", "db1"]).await.expect_code(0);
         at_rest(cluster, "db1").await;
         scene.writer.wait_for_acknowledged(50).await;
@@ -145,11 +145,11 @@ fn a_diverged_old_primary_is_rebuilt_by_policy() {
     run("rejoin_policy", async |stage| {
         let scene = TestBed::start(&stage, lossless().standalone().set("*", "rejoin.policy", "clone")).await;
         let cluster = &scene.cluster;
-        let primary = db1_is_apart(&scene).await;
-        let kept = KeptRunning::start(cluster.host("db1"));
-        is_as_the_primary(cluster, &primary).await;
+        let primary = diverge_db1(&scene).await;
+        let supervisor = KeptRunning::start(cluster.host("db1"));
+        matches_the_primary(cluster, &primary).await;
         assert_ne!(last_clone(cluster.host("db1")).await, "", "the server was not cloned");
-        drop(kept);
+        drop(supervisor);
         scene.end().await;
     });
 }
@@ -164,7 +164,7 @@ fn broken_clone_is_retried() {
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
         let (db2, db3) = (cluster.host("db2"), cluster.host("db3"));
-        let kept = KeptRunning::start(db3);
+        let supervisor = KeptRunning::start(db3);
         let subcommand = cluster.subcommand("db3", &["rejoin", "--clone"]);
         let faults = async {
             let copies = async |from: &str| {
@@ -177,9 +177,9 @@ fn broken_clone_is_retried() {
                 .await;
             };
             // The clone takes only two seconds, so pause the donor as soon as it starts.
-            let mut looks = db3.connect(false).await.expect("the server accepts a login");
+            let mut session = db3.connect(false).await.expect("the server accepts a login");
             let begun = "SELECT COUNT(*) FROM performance_schema.clone_status WHERE STATE = 'In Progress'";
-            wait_for("the clone has started", LIMIT, async || match looks.query_first::<u64, _>(begun).await {
+            wait_for("the clone has started", LIMIT, async || match session.query_first::<u64, _>(begun).await {
                 Ok(Some(1)) => Ok(()),
                 other => Err(format!("{other:?}")),
             })
@@ -200,8 +200,8 @@ fn broken_clone_is_retried() {
                 wait_for("the agent reports the failed clone", LIMIT, async || {
                     let agent = agent(cluster, "db3").await?;
                     let detail = agent["detail"].as_str().unwrap_or_default();
-                    let said = detail.contains(&format!("failed (attempt {attempt} of 5"));
-                    if said { Ok(()) } else { Err(agent.to_string()) }
+                    let reported = detail.contains(&format!("failed (attempt {attempt} of 5"));
+                    if reported { Ok(()) } else { Err(agent.to_string()) }
                 })
                 .await;
             };
@@ -221,7 +221,7 @@ fn broken_clone_is_retried() {
         let (done, ()) = tokio::join!(subcommand, faults);
         let done = done.expect_code(0);
         eprintln!("{}{}", done.stderr, done.stdout);
-        drop(kept);
+        drop(supervisor);
         at_rest(cluster, "db1").await;
         assert_eq!(epoch(cluster).await, before, "a role changed");
         scene.end().await;

@@ -6,10 +6,10 @@ use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
 use support::{Cluster, run, wait_for};
 
-use super::operator::status_says;
+use super::operator::status_reports;
 
 /// Longer than the grace period for a cleanly stopped applier.
-const MENDED: Duration = Duration::from_secs(90);
+const REPAIR_LIMIT: Duration = Duration::from_secs(90);
 
 /// Returns the details of the repair incidents for `host`.
 async fn repairs(cluster: &Cluster, host: &str) -> Vec<String> {
@@ -23,13 +23,13 @@ async fn repaired(cluster: &Cluster, host: &str, source: &str, part: &str) {
     let threads = "SELECT CONCAT((SELECT SERVICE_STATE FROM performance_schema.replication_connection_status WHERE CHANNEL_NAME=''), \
          (SELECT SERVICE_STATE FROM performance_schema.replication_applier_status WHERE CHANNEL_NAME=''), \
          (SELECT HOST FROM performance_schema.replication_connection_configuration WHERE CHANNEL_NAME=''))";
-    wait_for(&format!("{host} is repaired: {part}"), MENDED, async || {
+    wait_for(&format!("{host} is repaired: {part}"), REPAIR_LIMIT, async || {
         let found = cluster.host(host).try_query::<(String,)>(threads).await?;
-        let told = repairs(cluster, host).await;
+        let incidents = repairs(cluster, host).await;
         let runs = found.first().is_some_and(|(found,)| *found == format!("ONON{source}"));
-        match runs && told.iter().any(|told| told.contains(part)) {
+        match runs && incidents.iter().any(|incidents| incidents.contains(part)) {
             true => Ok(()),
-            false => Err(format!("{found:?}; {told:?}")),
+            false => Err(format!("{found:?}; {incidents:?}")),
         }
     })
     .await;
@@ -80,7 +80,7 @@ fn manually_read_only_primary_stays_so_and_another_can_be_promoted() {
         let named = |topology: &Value| topology["primary"].is_null() && topology["reason"] == "read_only_by_hand";
         cluster.wait_for_topology("the topology has no primary", LIMIT, named).await;
         // This text comes from the agent's record, which is written separately from `topology`.
-        status_says(cluster, "db3", &["primary was manually set read-only"]).await;
+        status_reports(cluster, "db3", &["primary was manually set read-only"]).await;
         assert_eq!(cluster.host("db1").value::<u64>("SELECT @@global.super_read_only").await, 1);
         cluster.subcommand("db3", &["promote", "db2"]).await.expect_code(0);
         let promoted = |topology: &Value| topology["primary"] == "db2";

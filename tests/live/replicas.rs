@@ -5,7 +5,7 @@ use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, says}
 use support::{Cluster, ClusterOptions, Direction, Kind, Sandbox, next_heartbeat, run, wait_for};
 
 use super::accounts::kill_agents_connections;
-use super::eligibility::both_tell;
+use super::eligibility::both_report_problem;
 use super::readme::execute_printed;
 
 /// Makes db3 degrade after 5 s instead of 20 s, for tests that leave it as a primary without replicas.
@@ -97,7 +97,7 @@ fn the_new_primary_is_killed_at_once() {
         // Both restarted without a primary to compare with, so recovery committed their transactions in flight. Those
         // may be errant.
         for host in ["db1", "db2", "db3"].into_iter().filter(|host| *host != third) {
-            cluster.takes_back(host, &third, LIMIT).await;
+            cluster.rejoin_with_errant(host, &third, LIMIT).await;
         }
         at_rest(cluster, &third).await;
         scene.end().await;
@@ -148,7 +148,7 @@ async fn without_replicating(cluster: &Cluster, host: &str, statement: &str) {
 }
 
 /// Waits until the agent of `host` names the table of the missing row.
-async fn names_the_table(cluster: &Cluster, host: &str) {
+async fn reports_the_table(cluster: &Cluster, host: &str) {
     wait_for(&format!("{host} reports the table"), LIMIT, async || {
         let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("the agent is not registered")?;
         let named = agent["detail"].as_str().is_some_and(|detail| detail.contains("app.missing"));
@@ -166,8 +166,8 @@ fn a_replica_whose_applier_is_broken_is_not_promoted() {
         let cluster = &scene.cluster;
         cluster.host("db1").execute(&["UPDATE app.missing SET n = 2"]).await;
         says(cluster, "db2", "replication_broken").await;
-        names_the_table(cluster, "db2").await;
-        both_tell(cluster, "db2", "app.missing").await;
+        reports_the_table(cluster, "db2").await;
+        both_report_problem(cluster, "db2", "app.missing").await;
         let paused = scene.writer.pause_between_writes().await;
         // Pause the agent between heartbeats. One that only db2 received would block the election, as in the next test.
         next_heartbeat(cluster.host("db1")).await;
@@ -215,7 +215,7 @@ fn waits_for_a_broken_applier_with_the_only_copy() {
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
         db2_alone_receives(&scene, "UPDATE app.missing SET n = 2").await;
-        names_the_table(cluster, "db3").await;
+        reports_the_table(cluster, "db3").await;
         let status = cluster.subcommand("db3", &["status"]).await;
         assert!(status.code == 1 && status.stdout.contains("app.missing"), "{}", status.stdout);
         assert_eq!(epoch(cluster).await, before, "a replica was promoted without the transaction");
@@ -325,9 +325,9 @@ fn interrupted_clone_does_not_mislead_the_election() {
         // The agent may first report a stopped applier while the threads are starting.
         let agent = wait_for("db2 reports that it must be rebuilt", LIMIT, async || {
             let agent = cluster.tree.get("agents/db2").await?.ok_or("db2 has no agent")?;
-            let told =
+            let reported =
                 agent["reason"] == "replication_broken" && agent["detail"].to_string().contains("purged binlogs");
-            if told { Ok(agent) } else { Err(agent.to_string()) }
+            if reported { Ok(agent) } else { Err(agent.to_string()) }
         })
         .await;
         let incarnation = agent["server"]["incarnation"].as_str().unwrap_or_default();
@@ -347,7 +347,7 @@ fn interrupted_clone_does_not_mislead_the_election() {
         assert_eq!(scene.failed_over_from("db1").await, "db3");
         cluster.start_mysqld("db1").await;
         // db1 is not rewound, because db2 may have received its commits in flight.
-        cluster.takes_back("db1", "db3", LIMIT).await;
+        cluster.rejoin_with_errant("db1", "db3", LIMIT).await;
         assert!(db2.stop(Kind::Agent).await.success());
         cluster.rebuild("db2", "db3").await.expect("the clone succeeds");
         wait_for("mysqld of db2 exits after the clone", LIMIT, async || {
@@ -383,10 +383,10 @@ fn replica_with_errant_transactions_leaves_the_sync_set() {
         says(cluster, "db2", "diverged").await;
         wait_for("db2 reports its errant transactions, and that no copy was saved", LIMIT, async || {
             let agent = cluster.tree.get("agents/db2").await?.ok_or("db2 has no agent")?;
-            let told = agent["detail"].as_str().is_some_and(|detail| {
+            let reported = agent["detail"].as_str().is_some_and(|detail| {
                 ["1 errant transaction", "no copy was saved", "No space left"].iter().all(|part| detail.contains(part))
             });
-            if told { Ok(()) } else { Err(agent.to_string()) }
+            if reported { Ok(()) } else { Err(agent.to_string()) }
         })
         .await;
         cluster
@@ -394,8 +394,9 @@ fn replica_with_errant_transactions_leaves_the_sync_set() {
             .await;
         let check = cluster.subcommand("db2", &["--json", "check"]).await.json();
         let all = check["findings"].as_array().expect("a list");
-        let told = all.iter().find(|finding| finding["rule"] == "own-transactions").expect("the rule has a finding");
-        assert_eq!(told["verdict"], "warn", "{told}");
+        let reported =
+            all.iter().find(|finding| finding["rule"] == "own-transactions").expect("the rule has a finding");
+        assert_eq!(reported["verdict"], "warn", "{reported}");
         // A restarted agent must detect the errant transaction although replication is running.
         let agent = async || cluster.tree.get("agents/db2").await?.ok_or_else(|| "db2 has no agent".to_owned());
         let killed = agent().await.expect("the entry exists")["instance"].clone();
@@ -432,7 +433,7 @@ fn errant_transactions_from_before_adoption_are_reported() {
             .await;
         let agent = cluster.tree.get("agents/db2").await.expect("ZooKeeper answers").expect("the entry exists");
         let number = agent["server"]["errant"].as_str().expect("a set");
-        both_tell(&cluster, "db2", number).await;
+        both_report_problem(&cluster, "db2", number).await;
         execute_printed(cluster.host("db1"), "GTID_NEXT", &[("UUID:NUMBER", number)]).await;
         at_rest(&cluster, "db1").await;
         cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);

@@ -197,7 +197,7 @@ fn agent_with_a_refused_login_fences_at_lease_expiry() {
             scene.cluster.start_mysqld("db1").await;
         }
         // Resolve the commits that were in flight during the partition.
-        scene.cluster.absolve("db1", &primary).await;
+        scene.cluster.inject_empty_transactions("db1", &primary).await;
         db1.configure("mysql.password", "agent-secret");
         db1.start(Kind::Agent);
         scene.returns("db1", &primary).await;
@@ -219,11 +219,14 @@ fn a_primary_that_is_stopped_hands_over_first() {
         // `prestop` waits one second longer than the configured intervals. Raise them for it alone, so that a brief
         // stall does not abort the switchover.
         db1.configure("heartbeat.interval", "3s");
-        let said = scene.cluster.subcommand("db1", &["prestop"]).await.expect_code(0).stdout;
+        let output = scene.cluster.subcommand("db1", &["prestop"]).await.expect_code(0).stdout;
         let topology =
             scene.cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("the topology exists");
         let primary = topology["primary"].as_str().expect("the topology has a primary").to_owned();
-        assert!(primary != "db1" && said.starts_with(&format!("{primary} is the primary now\n")), "{said}: {topology}");
+        assert!(
+            primary != "db1" && output.starts_with(&format!("{primary} is the primary now\n")),
+            "{output}: {topology}"
+        );
         assert!(db1.stop(Kind::Mysqld).await.success(), "mysqld was killed");
         scene.returns("db1", &primary).await;
         let history = scene.cluster.subcommand("db1", &["history", "--json"]).await.expect_code(0).stdout;
@@ -240,8 +243,8 @@ fn busy_primary_shuts_down_cleanly() {
     run("orderly_stop", async |stage| {
         let scene = TestBed::start(&stage, lossless().standalone().set("*", "heartbeat.exit_grace", "1ms")).await;
         let db1 = scene.cluster.host("db1");
-        let said = scene.cluster.subcommand("db1", &["prestop"]).await.expect_code(0);
-        assert!(said.stdout.contains("mysqld can be stopped"), "{said:?}");
+        let output = scene.cluster.subcommand("db1", &["prestop"]).await.expect_code(0);
+        assert!(output.stdout.contains("mysqld can be stopped"), "{output:?}");
         // Simulate the second fencing step. The agent holds the lease but must not enable writes again, or the shutdown
         // could return OK for unacknowledged commits.
         db1.execute(&["SET GLOBAL offline_mode=ON"]).await;

@@ -21,9 +21,9 @@ pub(super) async fn dies_with_commits_in_flight(scene: &TestBed, primary: &str) 
 
 /// Reads the agent's `server.json` state file.
 fn last_seen(host: &Host) -> Result<serde_json::Value, String> {
-    let note =
+    let record =
         std::fs::read_to_string(host.state_directory().join("server.json")).map_err(|error| error.to_string())?;
-    serde_json::from_str(&note).map_err(|error| error.to_string())
+    serde_json::from_str(&record).map_err(|error| error.to_string())
 }
 
 /// Cuts `primary` off from its replicas and leaves commits waiting for acknowledgements.
@@ -31,11 +31,11 @@ pub(super) async fn commits_wait(scene: &TestBed, primary: &str) {
     let cluster = &scene.cluster;
     let host = cluster.host(primary);
     wait_for("the agent has recorded lossless writes", LIMIT, async || {
-        let note = last_seen(host)?;
+        let record = last_seen(host)?;
         let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
-        let wrote = &note["wrote"];
-        let noted = wrote["epoch"] == topology["epoch"] && wrote["lossless"] == true && wrote["waited"] == true;
-        if noted { Ok(()) } else { Err(note.to_string()) }
+        let wrote = &record["wrote"];
+        let recorded = wrote["epoch"] == topology["epoch"] && wrote["lossless"] == true && wrote["waited"] == true;
+        if recorded { Ok(()) } else { Err(record.to_string()) }
     })
     .await;
     for other in cluster.hosts.iter().filter(|other| other.name != primary) {
@@ -71,7 +71,7 @@ pub(super) async fn nothing_beyond(cluster: &Cluster, host: &str, primary: &str)
 }
 
 /// Waits for the `rewound` incident of `host`. `prestart` waits only 0.3 s for that write, so it can appear later.
-async fn taken_back(cluster: &Cluster, host: &str) {
+async fn rewound(cluster: &Cluster, host: &str) {
     wait_for(&format!("an incident reports the rewound commits of {host}"), LIMIT, async || {
         let incidents = cluster.tree.children("incidents").await?;
         let rewound = |incident: &serde_json::Value| incident["kind"] == "rewound" && incident["subject"] == *host;
@@ -105,10 +105,10 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
         let done = cluster.subcommand("db1", &["--json", "prestart"]).await.expect_code(0).json();
         eprintln!("prestart took {:?}: {done}", begun.elapsed());
         let mut warnings = done["warnings"].as_array().into_iter().flatten();
-        let not_yet_told = warnings.all(|warning| warning.to_string().contains("cannot record the rewind incident"));
-        assert!(done["cut"] == true && done["gtids"] == would["gtids"] && not_yet_told, "{done}");
+        let unreported = warnings.all(|warning| warning.to_string().contains("cannot record the rewind incident"));
+        assert!(done["cut"] == true && done["gtids"] == would["gtids"] && unreported, "{done}");
         assert!(std::path::Path::new(done["copy"].as_str().expect("a path")).exists(), "{done}");
-        taken_back(cluster, "db1").await;
+        rewound(cluster, "db1").await;
         cluster.start_mysqld("db1").await;
         nothing_beyond(cluster, "db1", &primary).await;
         at_rest(cluster, &primary).await;
@@ -116,8 +116,8 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
         assert_eq!(cluster.host("db1").value::<u64>(&rows).await, 0);
         // `prestart` leaves a replica unchanged. It relies on the state file, which the agent writes in the background.
         wait_for("the agent has recorded that the server is read-only", LIMIT, async || {
-            let note = last_seen(cluster.host("db1"))?;
-            if note["wrote"].is_null() { Ok(()) } else { Err(note.to_string()) }
+            let record = last_seen(cluster.host("db1"))?;
+            if record["wrote"].is_null() { Ok(()) } else { Err(record.to_string()) }
         })
         .await;
         cluster.host("db1").kill(Kind::Mysqld);
@@ -148,14 +148,15 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
         .await;
         wait_for("the errant transactions are reported as unacknowledged and saved", LIMIT, async || {
             let agent = cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("the agent is not registered")?;
-            let (errant, told) = (&agent["server"]["errant"], &agent["server"]["divergence"]);
+            let (errant, reported) = (&agent["server"]["errant"], &agent["server"]["divergence"]);
             let incidents = cluster.tree.children("incidents").await?;
             let written = incidents.values().any(|incident| {
                 let named = incident["detail"].as_str().is_some_and(|detail| detail.contains(&extra));
                 incident["kind"] == "diverged" && incident["subject"] == *primary && named
             });
-            let copy = told["copy"].as_str().is_some_and(|copy| std::path::Path::new(copy).join("about.json").exists());
-            match errant.is_string() && told["unacknowledged"] == *errant && copy && written {
+            let copy =
+                reported["copy"].as_str().is_some_and(|copy| std::path::Path::new(copy).join("about.json").exists());
+            match errant.is_string() && reported["unacknowledged"] == *errant && copy && written {
                 true => Ok(()),
                 false => Err(format!("{agent}; {incidents:?}")),
             }
@@ -182,7 +183,7 @@ fn two_old_primaries_return_at_once() {
         tokio::join!(cluster.comes_back("db1", &third, LIMIT), cluster.comes_back(&second, &third, LIMIT));
         at_rest(cluster, &third).await;
         for old in ["db1", &second] {
-            taken_back(cluster, old).await;
+            rewound(cluster, old).await;
         }
         scene.end().await;
     });
@@ -212,7 +213,7 @@ fn an_old_primary_that_lost_its_agent_too_waits_for_the_takeover() {
         };
         let (next, ()) = tokio::join!(taken_over, cluster.restart_mysqld("db1"));
         at_rest(cluster, &next).await;
-        taken_back(cluster, "db1").await;
+        rewound(cluster, "db1").await;
         scene.end().await;
     });
 }
@@ -235,8 +236,8 @@ fn interrupted_clean_shutdown_rewinds_nothing() {
         // Halt the shutdown after the socket has closed.
         db1.pause(Kind::Mysqld);
         wait_for("the agent has recorded the shutdown", LIMIT, async || {
-            let note = last_seen(db1)?;
-            if note["ending"] == true { Ok(()) } else { Err(note.to_string()) }
+            let record = last_seen(db1)?;
+            if record["ending"] == true { Ok(()) } else { Err(record.to_string()) }
         })
         .await;
         db1.kill(Kind::Mysqld);

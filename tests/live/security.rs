@@ -86,14 +86,14 @@ fn failover_and_switchover_over_tls() {
             }
         }
         // `check` reports a wrong CA.
-        let stranger = support::certificates::Authority::new("stranger");
-        let file = support::certificates::write(stage.folder(), "stranger.pem", &stranger.pem);
+        let unknown_ca = support::certificates::Authority::new("stranger");
+        let file = support::certificates::write(stage.folder(), "stranger.pem", &unknown_ca.pem);
         let db3 = scene.cluster.host("db3");
         db3.configure("zookeeper.tls.ca_file", file.display().to_string());
         let report = checked(&scene.cluster, "db3").await;
         let found = verdict(&report, "zookeeper");
-        let said = found["found"].as_str().unwrap_or_default();
-        assert!(said.contains("not signed by a trusted CA"), "{found}");
+        let output = found["found"].as_str().unwrap_or_default();
+        assert!(output.contains("not signed by a trusted CA"), "{found}");
         assert!(found.to_string().contains("zookeeper.tls.ca_file"), "{found}");
         db3.configure("zookeeper.tls.ca_file", db3.folder.join("tls/ca.pem").display().to_string());
         scene.end().await;
@@ -104,7 +104,7 @@ fn failover_and_switchover_over_tls() {
 const SECRETS: [&str; 3] = ["agent-secret", "repl-secret", "zookeeper-secret"];
 
 /// Supplies the passwords inline on db1, in files on db2 and in environment variables on db3.
-fn in_three_forms(stage: &Sandbox) -> ClusterOptions {
+fn three_password_sources(stage: &Sandbox) -> ClusterOptions {
     let keys = ["mysql.password", "mysql.replication.password", "zookeeper.auth.password"];
     let mut options = secure().standalone().set("*", "log.level", "trace");
     for (key, secret) in keys.iter().zip(SECRETS) {
@@ -142,10 +142,10 @@ async fn rebuilt(cluster: &Cluster, host: &str) -> String {
         let sql = "SELECT INFO FROM performance_schema.processlist WHERE INFO LIKE 'CLONE INSTANCE%'";
         server.try_query::<(String,)>(sql).await?.pop().map(|(info,)| info).ok_or_else(|| "not yet".to_owned())
     });
-    let kept = KeptRunning::start(server);
+    let supervisor = KeptRunning::start(server);
     let (done, shown) = tokio::join!(cluster.subcommand(host, &["rejoin", "--clone"]), shown);
     done.expect_code(0);
-    drop(kept);
+    drop(supervisor);
     at_rest(cluster, "db1").await;
     shown
 }
@@ -163,7 +163,7 @@ fn command_lines() -> String {
 #[ignore = "needs servers"]
 fn secrets_are_never_exposed() {
     run("secrets", async |stage| {
-        let scene = TestBed::start(&stage, in_three_forms(&stage)).await;
+        let scene = TestBed::start(&stage, three_password_sources(&stage)).await;
         let cluster = &scene.cluster;
         cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         there_and_back(&scene).await;
@@ -175,7 +175,7 @@ fn secrets_are_never_exposed() {
         nothing_secret("ZooKeeper", &cluster.tree.everything().await.expect("the tree can be read"));
         for host in &cluster.hosts {
             let name = &host.name;
-            for words in [
+            for args in [
                 &["config", "show"][..],
                 &["config", "show", "--json"],
                 &["status"],
@@ -185,13 +185,13 @@ fn secrets_are_never_exposed() {
                 &["history", "--json"],
                 &["promote", "--dry-run"],
             ] {
-                let said = cluster.subcommand(name, words).await;
-                assert!([0, 1].contains(&said.code), "{name} {words:?}: {said:?}");
-                nothing_secret(&format!("{words:?} on {name}"), &format!("{}\n{}", said.stdout, said.stderr));
+                let output = cluster.subcommand(name, args).await;
+                assert!([0, 1].contains(&output.code), "{name} {args:?}: {output:?}");
+                nothing_secret(&format!("{args:?} on {name}"), &format!("{}\n{}", output.stdout, output.stderr));
             }
             for path in ["/status", "/topology", "/history", "/metrics"] {
-                let said = wait_for("the agent answers", LIMIT, async || ask(host, path).await).await;
-                nothing_secret(&format!("{path} on {name}"), &said.body);
+                let output = wait_for("the agent answers", LIMIT, async || ask(host, path).await).await;
+                nothing_secret(&format!("{path} on {name}"), &output.body);
             }
             let statements = "SELECT SQL_TEXT FROM performance_schema.events_statements_history_long";
             let statements: Vec<(Option<String>,)> = host.query(statements).await;

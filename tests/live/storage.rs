@@ -3,7 +3,7 @@
 use support::test_bed::{TestBed, epoch, lossless, renewed};
 use support::{Cluster, ClusterOptions, Kind, Unread, run};
 
-use super::accounts::publishes_against;
+use super::accounts::wait_for_problem;
 use super::eligibility::both_warn;
 
 /// m1: the primary's data disk fills up. The server is fenced, by SIGKILL if necessary, and replaced. It rejoins once
@@ -73,7 +73,7 @@ fn a_nearly_full_disk_leaves_the_role_to_another() {
         let options = ClusterOptions { small_disks: Some(400), ..lossless().standalone() };
         let scene = TestBed::start(&stage, options.set("db2", "failover.priority", 200)).await;
         scene.cluster.nearly_fill_disk("db2", 50);
-        publishes_against(&scene.cluster, "db2", "is nearly full").await;
+        wait_for_problem(&scene.cluster, "db2", "is nearly full").await;
         both_warn(&scene.cluster, "db2", "is nearly full").await;
         scene.cluster.host("db1").kill(Kind::Mysqld);
         assert_eq!(scene.failed_over_from("db1").await, "db3");

@@ -6,7 +6,7 @@ use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, says};
 use support::{Cluster, ClusterOptions, Host, Kind, run, wait_for};
 
-use super::eligibility::both_tell;
+use super::eligibility::both_report_problem;
 
 /// Opens an idle application connection, like one in a pool.
 pub(super) async fn idle_client(host: &Host) -> Conn {
@@ -14,7 +14,7 @@ pub(super) async fn idle_client(host: &Host) -> Conn {
 }
 
 /// Waits until `client` is disconnected. Otherwise its application would keep writing to a read-only server.
-pub(super) async fn sees_its_end(mut client: Conn) {
+pub(super) async fn wait_for_disconnect(mut client: Conn) {
     wait_for("the client's old session is closed", LIMIT, async || match client.ping().await {
         Ok(()) => Err("still open".to_owned()),
         Err(_) => Ok(()),
@@ -47,16 +47,16 @@ fn switchover_there_and_back() {
         assert_eq!(epoch(&scene.cluster).await, before, "a dry run changed something");
         let db1 = scene.cluster.host("db1");
         let client = idle_client(db1).await;
-        let told = db1.log_tail(Kind::Agent, usize::MAX).lines().count();
+        let log_lines = db1.log_tail(Kind::Agent, usize::MAX).lines().count();
         scene.cluster.subcommand("db3", &["promote", "db2"]).await.expect_code(0);
         // `status` is healthy even while the old primary is still rejoining.
         scene.cluster.subcommand("db3", &["status"]).await.expect_code(0);
         at_rest(&scene.cluster, "db2").await;
         // The switchover already disabled writes, so a fence could only kill mysqld needlessly.
         let log = db1.log_tail(Kind::Agent, usize::MAX);
-        let fence = log.lines().skip(told).find(|line| line.contains("event=\"fencing\""));
+        let fence = log.lines().skip(log_lines).find(|line| line.contains("event=\"fencing\""));
         assert_eq!(fence, None, "{log}");
-        sees_its_end(client).await;
+        wait_for_disconnect(client).await;
         scene.cluster.subcommand("db1", &["promote", "db1"]).await.expect_code(0);
         at_rest(&scene.cluster, "db1").await;
         assert_eq!(epoch(&scene.cluster).await, before + 2);
@@ -111,7 +111,7 @@ fn switchover_to_a_lagging_target() {
         assert!([1, 5].contains(&refused.code), "exit code {}: {}", refused.code, refused.stderr);
         assert_eq!(epoch(&scene.cluster).await, before);
         assert!(scene.cluster.host("db1").is_writable().await.expect("db1 answers"));
-        both_tell(&scene.cluster, "db2", "the applier stopped (without an error)").await;
+        both_report_problem(&scene.cluster, "db2", "the applier stopped (without an error)").await;
         db2.execute(&["START REPLICA SQL_THREAD"]).await;
         at_rest(&scene.cluster, "db1").await;
         scene.end().await;
@@ -138,7 +138,7 @@ fn switchover_waits_for_a_lock_and_reports_its_holder() {
             under_way.push(tokio::spawn(async move { conn.query_drop(statement).await }));
         }
         for session in &sessions {
-            sits(cluster, *session).await;
+            wait_until_state_lasts(cluster, *session).await;
         }
         let plan = cluster.subcommand("db3", &["promote", "db2", "--dry-run"]).await.expect_code(0);
         for session in &sessions {
@@ -151,7 +151,7 @@ fn switchover_waits_for_a_lock_and_reports_its_holder() {
         }
         let lock = db1.hold("LOCK TABLES app.locked WRITE").await;
         let session = format!("session {} of root", lock.id());
-        sits(cluster, lock.id()).await;
+        wait_until_state_lasts(cluster, lock.id()).await;
         let plan = cluster.subcommand("db3", &["promote", "db2", "--dry-run"]).await.expect_code(0);
         assert!(plan.stdout.contains(&format!("block super_read_only on db1: {session}")), "{}", plan.stdout);
         let refused = cluster.subcommand("db1", &["promote", "db2", "--timeout", "4s"]).await.expect_code(5);
@@ -203,7 +203,7 @@ fn switchover_under_a_read_lock_reports_its_holder() {
 }
 
 /// Waits until the process list shows `session` in its current state for at least 2 s.
-async fn sits(cluster: &Cluster, session: u32) {
+async fn wait_until_state_lasts(cluster: &Cluster, session: u32) {
     let sql = format!("SELECT TIME >= 2 FROM performance_schema.processlist WHERE ID = {session}");
     wait_for("the session has been idle for a while", LIMIT, async || {
         match cluster.host("db1").try_query::<(bool,)>(&sql).await?.first() {

@@ -43,7 +43,7 @@ async fn repaired(cluster: &Cluster, host: &str) -> Vec<String> {
 
 /// `check` must report the missing `prestart` drop-in, and that a TCP connection does not identify the process that a
 /// fence may have to kill.
-async fn check_names_what_is_missing(cluster: &Cluster) {
+async fn check_reports_missing_settings(cluster: &Cluster) {
     let check = cluster.subcommand("db1", &["check", "--json"]).await;
     let expected = [("mysqld-process", "pass"), ("advertise", "pass"), ("prestop", "pass"), ("prestart", "warn")];
     for (rule, verdict) in expected {
@@ -66,7 +66,7 @@ fn only_a_mysqld_killed_by_a_fence_is_restarted() {
         let options = lossless().standalone().set("db1", "mysql.service_unit", Systemd::UNIT);
         let (scene, systemd) = under_systemd(&stage, options, &["mysql-ha-stop.conf"]).await;
         let cluster = &scene.cluster;
-        check_names_what_is_missing(cluster).await;
+        check_reports_missing_settings(cluster).await;
         let db1 = cluster.host("db1");
         // Stop between commits. One in flight could become errant and prevent the rejoin.
         next_heartbeat(db1).await;
@@ -82,10 +82,12 @@ fn only_a_mysqld_killed_by_a_fence_is_restarted() {
         })
         .await;
         at_rest(cluster, &primary).await;
-        let told = repaired(cluster, "db1").await;
+        let incidents = repaired(cluster, "db1").await;
         assert!(
-            told.iter().any(|told| told.contains("stopped by a fence") && told.contains(Systemd::UNIT)),
-            "{told:?}"
+            incidents
+                .iter()
+                .any(|incidents| incidents.contains("stopped by a fence") && incidents.contains(Systemd::UNIT)),
+            "{incidents:?}"
         );
         // After an external kill the server stays down, although the unit's state is the same.
         systemd.ctl(&["kill", "--kill-whom=main", "-s", "KILL", Systemd::UNIT]);

@@ -134,7 +134,7 @@ fn power() -> Scope {
 #[test]
 #[ignore = "slow"]
 fn vote_must_come_from_the_recorded_incarnation() {
-    needs(Rule::KnownLife, NOTHING_LOST, power());
+    needs(Rule::KnownIncarnation, NOTHING_LOST, power());
 }
 
 /// A member's vote counts again before it has received the transactions that it lost.

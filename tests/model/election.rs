@@ -14,7 +14,7 @@ pub(crate) fn vacancy(scope: &Scope, world: &World, server: Server) -> bool {
 }
 
 /// Rule R2: clears `topology.primary`.
-pub(crate) fn name_nobody(scope: &Scope, world: &World, server: Server) -> Option<World> {
+pub(crate) fn clear_primary(scope: &Scope, world: &World, server: Server) -> Option<World> {
     if !vacancy(scope, world, server) || world.tree.primary.is_none() {
         return None;
     }
@@ -121,7 +121,7 @@ fn quorum(scope: &Scope, world: &World, counted: Servers) -> bool {
     let size = tree.sync.count_ones() as u8;
     // `Case::counted_by`: if an epoch never enabled writes, its floor covers all acknowledged writes.
     let unopened = tree.lease.epoch == tree.epoch && !tree.lease.opened && tree.primary.is_none();
-    let all = unopened || !scope.keeps(Rule::KnownLife);
+    let all = unopened || !scope.keeps(Rule::KnownIncarnation);
     let lives = counting(scope, world).filter(|(_, lock)| lock.known || all);
     let in_incarnation = lives.fold(0, |set, (server, _)| set | bit(server));
     let have = (tree.sync & counted & in_incarnation).count_ones() as u8;
@@ -187,7 +187,7 @@ pub(crate) fn follow(scope: &Scope, world: &World, server: Server) -> Option<Wor
 
 /// Rule D12: counts a restarted member's vote again once it has caught up. An acknowledged heartbeat must first prove
 /// that enough members have all earlier transactions.
-pub(crate) fn count_anew(scope: &Scope, world: &World, member: Server) -> Option<World> {
+pub(crate) fn record_incarnation(scope: &Scope, world: &World, member: Server) -> Option<World> {
     let primary = world.tree.primary.filter(|primary| holds(world, *primary))?;
     let (host, replica) = (world.host(primary), world.host(member));
     let may = host.up && !host.frozen && host.mode == Mode::Writable && in_sync(world, member) && replica.up;

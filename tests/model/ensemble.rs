@@ -12,7 +12,7 @@ pub(crate) fn send(scope: &Scope, next: &mut World, server: Server, kind: Kind) 
         | (Delay::Only(Slow::Removals), Kind::Remove { .. })
         | (Delay::Only(Slow::Votes), Kind::Vote { .. })
         | (Delay::Only(Slow::Claims), Kind::Claim { .. })
-        | (Delay::Only(Slow::TakeBacks), Kind::TakeBack { .. }) => (false, false),
+        | (Delay::Only(Slow::TakeBacks), Kind::ReclaimMaster { .. }) => (false, false),
         (Delay::Answer, _) => (true, false),
         (Delay::None | Delay::Only(_), _) => (true, true),
     };
@@ -58,7 +58,7 @@ fn commit(scope: &Scope, world: &mut World, server: Server, request: &Request) -
         Kind::Renew { opened } => renew(scope, world, server, request, *opened),
         Kind::Vote { received, frozen_for } => vote(scope, world, server, request, *received, *frozen_for),
         Kind::Claim { epoch, opened, .. } => claim(scope, world, server, request, *epoch, *opened),
-        Kind::TakeBack { .. } => take_back(scope, world, server, request),
+        Kind::ReclaimMaster { .. } => reclaim_master(scope, world, server, request),
         Kind::Remove { member, floor } => remove(scope, world, request, *member, *floor),
     }
 }
@@ -117,7 +117,7 @@ fn claim(scope: &Scope, world: &mut World, server: Server, request: &Request, ep
 }
 
 /// Failsafe: recreates `master` in the same epoch if `topology` and `lease` are unchanged.
-fn take_back(scope: &Scope, world: &mut World, server: Server, request: &Request) -> bool {
+fn reclaim_master(scope: &Scope, world: &mut World, server: Server, request: &Request) -> bool {
     let fresh = request.topology && request.lease;
     if (!fresh || world.tree.master.is_some()) && scope.keeps(Rule::TakeBackVersion) {
         return false;
@@ -158,15 +158,15 @@ fn answer_now(scope: &Scope, next: &mut World, server: Server) {
     let left = time::lease_length(scope).saturating_sub(from);
     match (request.kind, request.landed == Some(true)) {
         (Kind::Renew { opened }, true) => {
-            if let Some(held) = &mut host.held {
-                held.left = left.max(held.left);
-                held.opened |= opened;
+            if let Some(lease) = &mut host.held {
+                lease.left = left.max(lease.left);
+                lease.opened |= opened;
             }
         }
         // `Renewal::Lost`. With the failsafe, the agent checks `topology` before it gives up the lease.
         (Kind::Renew { .. }, false) if !scope.failsafe => lose(host),
         (Kind::Claim { epoch, opened, .. }, true) => host.held = Some(LocalLease { epoch, opened, left }),
-        (Kind::TakeBack { epoch }, true) => host.held = Some(LocalLease { epoch, opened: true, left }),
+        (Kind::ReclaimMaster { epoch }, true) => host.held = Some(LocalLease { epoch, opened: true, left }),
         _ => {}
     }
 }

@@ -127,7 +127,7 @@ fn zookeeper_outage_does_not_stop_writes() {
     }
     world = then(&scope, &world, 0, What::Expire);
     assert_eq!(world.tree.master, None);
-    world = then(&scope, &world, 0, What::TakeBack);
+    world = then(&scope, &world, 0, What::ReclaimMaster);
     assert_eq!((world.tree.master, world.tree.epoch, world.host(0).mode), (Some(0), 1, Mode::Writable));
     assert!(holds_role(&world, 0));
 }

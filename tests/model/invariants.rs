@@ -43,7 +43,7 @@ pub(crate) fn all(scope: &Scope) -> Vec<Property<Scope>> {
     if scope.without.is_none() && scope.failsafe {
         all.push(Property::sometimes("writable on acknowledgements alone", |_, world: &World| {
             let alone =
-                |host: &Host| host.mode == Mode::Writable && host.held.as_ref().is_some_and(|held| held.left == 0);
+                |host: &Host| host.mode == Mode::Writable && host.held.as_ref().is_some_and(|lease| lease.left == 0);
             world.hosts.iter().any(alone)
         }));
     }
@@ -88,25 +88,25 @@ fn heals(scope: &Scope, world: &World) -> bool {
             return true;
         }
         path.push(print);
-        let Some((_, next)) = calmly(&calm, &at) else { return false };
+        let Some((_, next)) = fault_free_step(&calm, &at) else { return false };
         at = next;
     }
     false
 }
 
 /// The next step of a run without faults.
-pub(crate) fn calmly(calm: &Scope, world: &World) -> Option<(Step, World)> {
+pub(crate) fn fault_free_step(calm: &Scope, world: &World) -> Option<(Step, World)> {
     let steps = ALL.iter().filter(|what| !what.is_optional());
     let steps = steps.flat_map(|what| servers().map(move |server| Step::Of(server, *what)));
     steps.chain([Step::Tick]).find_map(|step| Some((step, calm.after(world, step)?)))
 }
 
 /// Returns the fault-free run from a state, up to `STEPS` steps.
-pub(crate) fn calm_run(scope: &Scope, world: &World) -> Vec<(World, Option<Step>)> {
+pub(crate) fn fault_free_run(scope: &Scope, world: &World) -> Vec<(World, Option<Step>)> {
     let calm = calm(scope);
     let mut way = Vec::new();
     let mut at = World { faults: 0, ..world.clone() };
-    while let Some((step, next)) = calmly(&calm, &at).filter(|_| way.len() < STEPS && !is_whole(&at)) {
+    while let Some((step, next)) = fault_free_step(&calm, &at).filter(|_| way.len() < STEPS && !is_whole(&at)) {
         way.push((at, Some(step)));
         at = next;
     }

@@ -71,15 +71,15 @@ pub(crate) fn early_freeze(scope: &Scope, world: &World, server: Server) -> Opti
 }
 
 /// After a ZooKeeper outage, the writable primary of the current epoch reclaims `master`.
-pub(crate) fn take_back(scope: &Scope, world: &World, server: Server) -> Option<World> {
+pub(crate) fn reclaim_master(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (host, tree) = (world.host(server), &world.tree);
-    let ours = host.held.as_ref().is_some_and(|held| held.epoch == tree.epoch) && tree.lease.name == server;
+    let ours = host.held.as_ref().is_some_and(|lease| lease.epoch == tree.epoch) && tree.lease.name == server;
     let writable = host.up && host.mode == Mode::Writable && time::may_write(host);
     if !scope.failsafe || !writable || !ours || tree.master.is_some() || host.request.is_some() {
         return None;
     }
     let mut next = world.clone();
-    send(scope, &mut next, server, Kind::TakeBack { epoch: tree.epoch });
+    send(scope, &mut next, server, Kind::ReclaimMaster { epoch: tree.epoch });
     Some(next)
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn fence_old(scope: &Scope, world: &World, server: Server) -> Option<
     let (host, tree) = (world.host(server), &world.tree);
     let old = last_writer(scope, tree);
     let answers = world.host(old).up && !world.host(old).frozen;
-    let waits = tree.master == Some(server) && host.wait > 0 && host.held.as_ref().is_some_and(|held| !held.opened);
+    let waits = tree.master == Some(server) && host.wait > 0 && host.held.as_ref().is_some_and(|lease| !lease.opened);
     let races = host.held.is_none() && vacancy(scope, world, server);
     if !scope.failsafe || old == server || !answers || !(waits || races) {
         return None;

@@ -8,8 +8,8 @@ use crate::world::{Kind, Mode, Server, Tree, World, bit, others};
 /// Returns whether the server holds `master` and the lease in the current epoch (`Context::term`).
 pub(crate) fn holds(world: &World, server: Server) -> bool {
     let tree = &world.tree;
-    let held = world.host(server).held.as_ref();
-    tree.master == Some(server) && tree.lease.name == server && held.is_some_and(|held| held.epoch == tree.epoch)
+    let lease = world.host(server).held.as_ref();
+    tree.master == Some(server) && tree.lease.name == server && lease.is_some_and(|lease| lease.epoch == tree.epoch)
 }
 
 /// Models `Case::last_writer`. A holder that recorded `opened` may have accepted writes before `topology` names it
@@ -22,9 +22,9 @@ pub(crate) fn last_writer(scope: &Scope, tree: &Tree) -> Server {
 /// Models `RenewalTask::run`. A waiting winner also renews, and sets `opened` once its wait is over (rule P7).
 pub(crate) fn renew(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
-    let held = host.held.as_ref()?;
-    let opened = held.opened || host.wait == 0;
-    let fresh = held.left >= time::lease_length(scope) && held.opened == opened;
+    let lease = host.held.as_ref()?;
+    let opened = lease.opened || host.wait == 0;
+    let fresh = lease.left >= time::lease_length(scope) && lease.opened == opened;
     if fresh || host.request.is_some() || (!holds(world, server) && scope.keeps(Rule::RenewOwnVersion)) {
         return None;
     }
@@ -37,7 +37,7 @@ pub(crate) fn renew(scope: &Scope, world: &World, server: Server) -> Option<Worl
 /// because any read of ZooKeeper may be stale.
 fn may_open(world: &World, server: Server) -> bool {
     let host = world.host(server);
-    let ours = host.held.as_ref().is_some_and(|held| held.opened && held.left > 0);
+    let ours = host.held.as_ref().is_some_and(|lease| lease.opened && lease.left > 0);
     host.up && host.mode == Mode::ReadOnly && host.wait == 0 && ours
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn open(scope: &Scope, world: &World, server: Server) -> Option<World
 pub(crate) fn publish(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     // Needs a valid lease. A failsafe primary would livelock with the members that clear `topology.primary`.
-    let leased = host.held.as_ref().is_some_and(|held| held.left > 0);
+    let leased = host.held.as_ref().is_some_and(|lease| lease.left > 0);
     if !leased || !host.up || host.mode != Mode::Writable || !holds(world, server) || world.tree.primary == Some(server)
     {
         return None;
@@ -161,11 +161,11 @@ pub(crate) fn undo(scope: &Scope, world: &World, server: Server) -> Option<World
 
 /// Rules S4 and R7: steps down after losing `master`. With the failsafe, a writable primary of the current epoch
 /// reclaims a missing `master` instead.
-pub(crate) fn give_way(scope: &Scope, world: &World, server: Server) -> Option<World> {
+pub(crate) fn step_down(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
-    let held = host.held.as_ref()?;
+    let lease = host.held.as_ref()?;
     let tree = &world.tree;
-    let back = scope.failsafe && host.mode == Mode::Writable && tree.master.is_none() && tree.epoch == held.epoch;
+    let back = scope.failsafe && host.mode == Mode::Writable && tree.master.is_none() && tree.epoch == lease.epoch;
     if holds(world, server) || back {
         return None;
     }

@@ -38,7 +38,7 @@ pub(crate) enum Rule {
     RelaySurvives,
     /// A vote does not count if its incarnation may have lost acknowledged transactions
     /// (`docs/hazards.md#7-relay-log-loss`).
-    KnownLife,
+    KnownIncarnation,
     /// A new incarnation is recorded only after a later heartbeat is acknowledged and the member has caught up
     /// (`docs/hazards.md#7-relay-log-loss`).
     CaughtUp,

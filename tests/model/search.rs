@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-use crate::invariants::{HEALS, calm_run};
+use crate::invariants::{HEALS, fault_free_run};
 use crate::rules::{Rule, Scope};
 use crate::step::Step;
 use crate::world::{Host, Mode, Server, World, bit};
@@ -54,7 +54,7 @@ pub(crate) fn search(scope: &Scope) -> Found {
                 let mut text = explain(way);
                 if let Some(last) = last.filter(|_| property.name == HEALS) {
                     text += "\nand from there, with nothing going wrong any more:\n";
-                    text += &explain(calm_run(scope, &last));
+                    text += &explain(fault_free_run(scope, &last));
                 }
                 broken.push((property.name, text));
             }
@@ -173,30 +173,30 @@ fn host(server: Server, host: &Host) -> String {
         Mode::Closing => "closing",
     };
     let mut text = format!("db{}: {mode}, executed {}", server + 1, writes(host.executed));
-    let mut note = |condition: bool, what: String| {
+    let mut add_if = |condition: bool, what: String| {
         if condition {
             text += &format!(", {what}");
         }
     };
-    note(host.relay != 0, format!("relay log {}", writes(host.relay)));
-    note(host.waiting != 0, format!("{} waiting", writes(host.waiting)));
-    note(host.io, format!("receives from {}{}", name(host.source), if host.semi { " and acknowledges" } else { "" }));
-    note(host.frozen, "STANDS STILL".to_owned());
-    if let Some(held) = &host.held {
-        note(
+    add_if(host.relay != 0, format!("relay log {}", writes(host.relay)));
+    add_if(host.waiting != 0, format!("{} waiting", writes(host.waiting)));
+    add_if(host.io, format!("receives from {}{}", name(host.source), if host.semi { " and acknowledges" } else { "" }));
+    add_if(host.frozen, "STANDS STILL".to_owned());
+    if let Some(lease) = &host.held {
+        add_if(
             true,
             format!(
                 "lease of epoch {} for {} ticks{}",
-                held.epoch,
-                held.left,
-                if held.opened { "" } else { ", not opened" }
+                lease.epoch,
+                lease.left,
+                if lease.opened { "" } else { ", not opened" }
             ),
         );
     }
-    note(host.wait > 0, format!("waits {} ticks", host.wait));
-    note(host.proof > 0, format!("acknowledgements prove {} ticks", host.proof));
+    add_if(host.wait > 0, format!("waits {} ticks", host.wait));
+    add_if(host.proof > 0, format!("acknowledgements prove {} ticks", host.proof));
     for request in host.request.iter().chain(&host.late) {
-        note(true, format!("{:?} on its way for {} ticks", request.kind, request.age));
+        add_if(true, format!("{:?} on its way for {} ticks", request.kind, request.age));
     }
     text
 }

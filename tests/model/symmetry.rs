@@ -26,7 +26,7 @@ fn rank(world: &World, server: Server) -> Rank {
     let is = |other: Option<Server>| u8::from(other == Some(server));
     let in_set = |set: Servers| u8::from(set & (1 << server) != 0);
     let flags = |all: [u8; 8]| all.iter().fold(0, |sum, flag| sum * 2 + flag);
-    let held = host.held.as_ref().map_or(0, |held| 1 + held.left * 2 + u8::from(held.opened));
+    let lease = host.held.as_ref().map_or(0, |lease| 1 + lease.left * 2 + u8::from(lease.opened));
     let lock = tree.locks[server as usize].as_ref().map_or(0, |lock| 1 + lock.received * 2 + u8::from(lock.current));
     let roles = [
         is(Some(world.last_opened)),
@@ -53,7 +53,7 @@ fn rank(world: &World, server: Server) -> Rank {
         flags(roles),
         flags(state),
         host.received() * 8 + host.waiting,
-        held,
+        lease,
         lock,
         numbered,
         (host.wait * 4 + host.wait_lease) * 4 + host.proof,

@@ -22,8 +22,8 @@ pub(crate) fn tick(scope: &Scope, world: &World) -> Option<World> {
 
 fn tick_host(scope: &Scope, host: &mut Host) {
     let thawing = host.thawing;
-    if let Some(held) = &mut host.held {
-        held.left = held.left.saturating_sub(1);
+    if let Some(lease) = &mut host.held {
+        lease.left = lease.left.saturating_sub(1);
     }
     host.wait = host.wait.saturating_sub(1);
     host.wait_lease = host.wait_lease.saturating_sub(1);
@@ -41,7 +41,7 @@ fn tick_host(scope: &Scope, host: &mut Host) {
 
 /// Returns whether the lease or the failsafe window is still valid.
 pub(crate) fn may_write(host: &Host) -> bool {
-    host.proof > 0 || host.held.as_ref().is_some_and(|held| held.left > 0)
+    host.proof > 0 || host.held.as_ref().is_some_and(|lease| lease.left > 0)
 }
 
 /// Returns the holder's lease length in ticks. On the slowest clock, a nominal T − drift lasts T.

@@ -190,7 +190,7 @@ pub(crate) enum Kind {
     /// Rules R4, R5, R14.
     Claim { counted: Servers, epoch: u8, opened: bool },
     /// Failsafe: the primary of the current epoch reclaims `master`.
-    TakeBack { epoch: u8 },
+    ReclaimMaster { epoch: u8 },
     /// A member leaves the sync set.
     Remove { member: Server, floor: Writes },
 }

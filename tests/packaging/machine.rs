@@ -12,9 +12,9 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// Runs a command and returns its stdout and stderr. Panics if it fails.
 pub(crate) fn must(command: &mut Command) -> String {
     let output = command.stdin(Stdio::null()).output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    let said = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
-    assert!(output.status.success(), "{command:?}: {}\n{said}", output.status);
-    said
+    let message = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+    assert!(output.status.success(), "{command:?}: {}\n{message}", output.status);
+    message
 }
 
 /// Polls `found` until it returns `Ok`.
@@ -55,8 +55,8 @@ impl Machine {
         machine.init = wait_for("systemd runs", || machine.systemd());
         // Accept `degraded`: some Debian units fail in a container and are not needed.
         wait_for("the machine is up", || match machine.try_shell("systemctl is-system-running --wait") {
-            (_, said) if said.contains("running") || said.contains("degraded") => Ok(()),
-            (_, said) => Err(said),
+            (_, message) if message.contains("running") || message.contains("degraded") => Ok(()),
+            (_, message) => Err(message),
         });
         machine
     }
@@ -89,23 +89,23 @@ impl Machine {
             .stdin(Stdio::null())
             .output()
             .expect("nsenter runs");
-        let said = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
-        (output.status.success(), said)
+        let message = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+        (output.status.success(), message)
     }
 
     /// Like `try_shell`, but returns a `Result` for [`wait_for`].
     pub(crate) fn attempt(&self, line: &str) -> Result<String, String> {
         match self.try_shell(line) {
-            (true, said) => Ok(said.trim_end().to_owned()),
-            (false, said) => Err(said),
+            (true, message) => Ok(message.trim_end().to_owned()),
+            (false, message) => Err(message),
         }
     }
 
     /// Like `try_shell`, but panics on failure.
     pub(crate) fn shell(&self, line: &str) -> String {
-        let (done, said) = self.try_shell(line);
-        assert!(done, "`{line}` failed:\n{said}\n{}", self.try_shell("journalctl --no-pager --lines=40").1);
-        said.trim_end().to_owned()
+        let (done, message) = self.try_shell(line);
+        assert!(done, "`{line}` failed:\n{message}\n{}", self.try_shell("journalctl --no-pager --lines=40").1);
+        message.trim_end().to_owned()
     }
 
     /// Shuts down cleanly, waits for systemd to exit, and returns the end of the journal.

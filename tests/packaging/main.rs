@@ -98,15 +98,15 @@ async fn installed_upgraded_under_writes_and_removed() {
         }
         becomes_primary(&machine, zookeeper.port, &mysql);
         upgraded(&machine, &manager, mysql.port).await;
-        left_alone_in_an_outage(&machine, &manager, &zookeeper);
+        upgrade_skips_restart_in_an_outage(&machine, &manager, &zookeeper);
         if manager.ending == DPKG.ending {
             works_in_its_sandbox(&machine);
-            speaks_to_the_journal(&machine);
+            logs_to_the_journal(&machine);
             moves_an_address(&machine);
             changes_a_dns_name(&machine);
             routes(&machine, zookeeper.port);
             hands_over_to_a_second_server(&machine, zookeeper.port);
-            runs_ahead_of_mysqld(&machine, &mysql);
+            prestop_and_prestart_run(&machine, &mysql);
         } else {
             hands_over_when_its_host_is_shut_down(&machine, &manager, zookeeper.port, &mysql).await;
         }
@@ -131,9 +131,9 @@ fn installed(machine: &Machine, manager: &Manager) {
     machine.shell(&manager.install(1));
     // Installation must not start or enable any unit.
     for unit in ["agent", "guard", "handover", "route"] {
-        let (_, said) =
+        let (_, output) =
             machine.try_shell(&format!("systemctl is-enabled mysql-ha-{unit}; systemctl is-active mysql-ha-{unit}"));
-        assert_eq!(said, "disabled\ninactive\n", "{unit}");
+        assert_eq!(output, "disabled\ninactive\n", "{unit}");
     }
     // The operator installs the drop-ins for mysqld's unit.
     assert!(!machine.shell("systemctl cat mysql").contains("mysql-ha-agent"));
@@ -151,14 +151,14 @@ fn installed(machine: &Machine, manager: &Manager) {
         assert!(programs.lines().all(own), "{unit} would manage the server of agent.yaml: {programs}");
     }
     // Check the effective values, because systemd ignores unknown settings.
-    let kept = "systemctl show --property RestartPreventExitStatus --property WatchdogUSec mysql-ha-agent";
-    let kept = machine.shell(kept);
-    assert!(kept.contains("RestartPreventExitStatus=2") && !kept.contains("WatchdogUSec=0"), "{kept}");
+    let retained = "systemctl show --property RestartPreventExitStatus --property WatchdogUSec mysql-ha-agent";
+    let retained = machine.shell(retained);
+    assert!(retained.contains("RestartPreventExitStatus=2") && !retained.contains("WatchdogUSec=0"), "{retained}");
     for unit in UNITS {
         // systemd rates an exposure score below 5 as OK.
-        let said = machine.shell(&format!("systemd-analyze security --no-pager {unit} | tail -n 1"));
-        println!("{said}");
-        assert!(said.contains(" OK ") || said.contains(" SAFE "), "{said}");
+        let output = machine.shell(&format!("systemd-analyze security --no-pager {unit} | tail -n 1"));
+        println!("{output}");
+        assert!(output.contains(" OK ") || output.contains(" SAFE "), "{output}");
     }
 }
 
@@ -196,10 +196,10 @@ fn becomes_primary(machine: &Machine, zookeeper: u16, mysql: &Mysqld) {
 /// Waits until `status` shows a writable primary. Calls `meanwhile` between polls.
 fn accepts_writes(machine: &Machine, meanwhile: impl Fn()) {
     wait_for("db1 is writable", || match machine.try_shell("mysql-ha-agent status") {
-        (_, said) if said.contains("READ_WRITE") && said.contains("primary of epoch") => Ok(()),
-        (_, said) => {
+        (_, output) if output.contains("READ_WRITE") && output.contains("primary of epoch") => Ok(()),
+        (_, output) => {
             meanwhile();
-            Err(said)
+            Err(output)
         }
     });
 }
@@ -247,14 +247,14 @@ fn agents_pid(machine: &Machine) -> String {
 }
 
 /// An upgrade must not restart the primary's agent in a ZooKeeper outage: it could not take over the lease.
-fn left_alone_in_an_outage(machine: &Machine, manager: &Manager, zookeeper: &zookeeper::Server) {
+fn upgrade_skips_restart_in_an_outage(machine: &Machine, manager: &Manager, zookeeper: &zookeeper::Server) {
     let before = agents_pid(machine);
     zookeeper.freeze();
-    let said = machine.shell(&format!("{} {}", manager.install(2), manager.again));
+    let output = machine.shell(&format!("{} {}", manager.install(2), manager.again));
     zookeeper.thaw();
     assert!(
-        said.contains("mysql-ha-agent.service was NOT restarted") && said.contains("ZooKeeper is unreachable"),
-        "{said}"
+        output.contains("mysql-ha-agent.service was NOT restarted") && output.contains("ZooKeeper is unreachable"),
+        "{output}"
     );
     assert_eq!(agents_pid(machine), before);
     accepts_writes(machine, || ());
@@ -341,8 +341,8 @@ fn changes_a_dns_name(machine: &Machine) {
 
 /// Returns the last journal record that matches the space-separated `FIELD=value` filters.
 fn recorded(machine: &Machine, fields: &str) -> Result<serde_json::Value, String> {
-    let (_, said) = machine.try_shell(&format!("journalctl --quiet --output json --lines 1 {fields}"));
-    serde_json::from_str(&said).map_err(|_| format!("no record with {fields}: {said}"))
+    let (_, output) = machine.try_shell(&format!("journalctl --quiet --output json --lines 1 {fields}"));
+    serde_json::from_str(&output).map_err(|_| format!("no record with {fields}: {output}"))
 }
 
 /// Sets `$agent` to the agent's PID. Each SIGHUP sent to it produces a log record.
@@ -372,7 +372,7 @@ fn routes(machine: &Machine, zookeeper: u16) {
 }
 
 /// Journal records have structured fields. A hung or stopped journald blocks nothing, and dropped records are counted.
-fn speaks_to_the_journal(machine: &Machine) {
+fn logs_to_the_journal(machine: &Machine) {
     machine.shell("systemctl reload mysql-ha-agent mysql-ha-guard");
     for (fields, others) in [
         ("EVENT=decided CLUSTER=orders NAME=db1 REASON=primary", &["RULE", "ROLE", "EPOCH", "PRIORITY", "MESSAGE"][..]),
@@ -406,14 +406,14 @@ fn speaks_to_the_journal(machine: &Machine) {
 }
 
 fn removed(machine: &Machine, manager: &Manager) {
-    let (gone, said) = machine.try_shell(manager.remove);
-    assert!(!gone && said.contains("orders-db1 is the primary"), "{said}");
+    let (gone, output) = machine.try_shell(manager.remove);
+    assert!(!gone && output.contains("orders-db1 is the primary"), "{output}");
     machine.shell(manager.is_installed);
     machine.shell("systemctl is-active mysql-ha-agent mysql-ha-guard mysql-ha-handover");
     // A stopping agent leaves its lease in place. The guard fences mysqld when it expires.
     machine.shell("systemctl stop mysql-ha-agent");
-    let said = wait_for("the package can be removed", || machine.attempt(manager.remove));
-    assert!(said.contains("is still a cluster member"), "{said}");
+    let output = wait_for("the package can be removed", || machine.attempt(manager.remove));
+    assert!(output.contains("is still a cluster member"), "{output}");
     assert!(!machine.try_shell(manager.is_installed).0);
     assert_eq!(machine.try_shell("systemctl list-units --all --plain --no-legend 'mysql-ha*'").1, "");
     assert_eq!(machine.try_shell("ls /etc/systemd/system/multi-user.target.wants | grep mysql-ha").1, "");
@@ -424,21 +424,21 @@ fn removed(machine: &Machine, manager: &Manager) {
 }
 
 /// `prestop` and `prestart` run when mysqld restarts. Their drop-ins use the binary, so remove them before the package.
-fn runs_ahead_of_mysqld(machine: &Machine, mysql: &Mysqld) {
+fn prestop_and_prestart_run(machine: &Machine, mysql: &Mysqld) {
     as_printed(machine, "mysql-ha-$what.conf");
     machine.shell("systemctl restart mysql");
-    for words in ["mysqld can be stopped", "nothing was changed: "] {
-        wait_for(&format!("the journal has the subcommand's output: {words}"), || {
+    for expected in ["mysqld can be stopped", "nothing was changed: "] {
+        wait_for(&format!("the journal has the subcommand's output: {expected}"), || {
             match machine.shell("journalctl --quiet --output cat --unit mysql") {
-                said if said.contains(words) => Ok(()),
-                said => Err(said),
+                output if output.contains(expected) => Ok(()),
+                output => Err(output),
             }
         });
     }
     // mysqld starts read-only. The agent enables writes only under a lease.
     wait_for("mysqld is writable again", || match mysql.ask(machine, "SELECT @@global.read_only")?.as_str() {
         "0" => Ok(()),
-        said => Err(said.to_owned()),
+        output => Err(output.to_owned()),
     });
     machine.shell("rm -r /etc/systemd/system/mysql.service.d && systemctl daemon-reload");
 }
@@ -454,8 +454,8 @@ fn joins(machine: &Machine, mysql: &Mysqld, instance: &str, file: &str) {
 
 fn replica_has_caught_up(machine: &Machine) {
     wait_for("the replica has caught up", || match machine.try_shell("mysql-ha-agent promote --dry-run") {
-        (_, said) if said.contains(" can be promoted: ") => Ok(()),
-        (_, said) => Err(said),
+        (_, output) if output.contains(" can be promoted: ") => Ok(()),
+        (_, output) => Err(output),
     });
 }
 
@@ -503,6 +503,6 @@ async fn hands_over_when_its_host_is_shut_down(machine: &Machine, manager: &Mana
     let role = json!([now["primary"], now["reason"], now["epoch"]]);
     assert_eq!(role, json!(["db1", "switchover", epoch_before + 1]), "{journal}");
     assert_eq!(mysql.ask(machine, "INSERT INTO app.t (id) VALUES (0)").unwrap(), "");
-    let kept = mysql.ask(machine, &format!("SELECT COUNT(*) FROM app.t WHERE id BETWEEN 1 AND {written}")).unwrap();
-    assert!(written > 0 && kept == written.to_string(), "{kept} of {written} acknowledged writes are present");
+    let retained = mysql.ask(machine, &format!("SELECT COUNT(*) FROM app.t WHERE id BETWEEN 1 AND {written}")).unwrap();
+    assert!(written > 0 && retained == written.to_string(), "{retained} of {written} acknowledged writes are present");
 }

@@ -60,10 +60,10 @@ impl Writer {
         let mut conn = Conn::new(options.user(Some("app")).pass(Some("app-secret"))).await.unwrap();
         conn.query_drop("DELETE FROM app.t").await.unwrap();
         let stop = Arc::new(AtomicBool::new(false));
-        let seen = stop.clone();
+        let stopped = stop.clone();
         let task = tokio::spawn(async move {
             let mut written = 0;
-            while !seen.load(Ordering::Relaxed) {
+            while !stopped.load(Ordering::Relaxed) {
                 if let Err(error) = conn.query_drop(format!("INSERT INTO app.t (id) VALUES ({})", written + 1)).await {
                     return (written, Some(error));
                 }

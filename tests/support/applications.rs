@@ -39,7 +39,7 @@ impl Applications {
     }
 
     /// Waits until both have written 20 more rows.
-    pub async fn go_on(&self) {
+    pub async fn wait_for_progress(&self) {
         for (progress, which) in self.progress.iter().zip(["library", "router"]) {
             let before = progress.so_far();
             wait_for(&format!("the application using the {which} makes progress"), LIMIT, async || {
@@ -110,9 +110,9 @@ impl Progress {
 
     /// Returns whether the connection was lost, or the server is disabling writes before `topology` shows it.
     fn is_closing(&self, error: &Error) -> bool {
-        let Error::Server(said) = error else { return error.is_fatal() };
+        let Error::Server(output) = error else { return error.is_fatal() };
         self.refused.fetch_add(1, Ordering::Relaxed);
-        [1053, 1290, 1317, 3032, 3169].contains(&said.code)
+        [1053, 1290, 1317, 3032, 3169].contains(&output.code)
     }
 
     fn next(&self) -> String {

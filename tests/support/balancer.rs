@@ -41,8 +41,8 @@ impl Balancer {
         let logged = format!("global\n    log stderr format raw local0\n\n{text}")
             .replace("    mode tcp\n", "    mode tcp\n    log global\n");
         std::fs::write(&file, logged).expect("the configuration can be written");
-        let words = ["-db", "-f", &file.display().to_string()];
-        Self { program: cluster.start_program("haproxy", &cluster.stage.servers("bin/haproxy"), &words), address }
+        let args = ["-db", "-f", &file.display().to_string()];
+        Self { program: cluster.start_program("haproxy", &cluster.stage.servers("bin/haproxy"), &args), address }
     }
 
     /// Connects to the primary through HAProxy. Fails if no backend is up.

@@ -14,8 +14,8 @@ pub async fn wait_for<T>(what: &str, limit: Duration, mut condition: impl AsyncF
     loop {
         match condition().await {
             Ok(value) => return value,
-            Err(seen) => {
-                assert!(since.elapsed() < limit, "timed out after {limit:?} waiting until: {what}. Last result: {seen}")
+            Err(last) => {
+                assert!(since.elapsed() < limit, "timed out after {limit:?} waiting until: {what}. Last result: {last}")
             }
         }
         tokio::time::sleep(Duration::from_millis(20)).await;

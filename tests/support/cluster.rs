@@ -235,15 +235,15 @@ impl Cluster {
     /// The host whose ZooKeeper member leads the ensemble.
     pub async fn zookeeper_leader(&self) -> Arc<Host> {
         wait_for("the ensemble has a leader", START, async || {
-            let mut seen = Vec::new();
+            let mut responses = Vec::new();
             for host in self.members.iter().filter(|host| host.is_running(Kind::Zookeeper)) {
                 let answer = self.four_letters(&host.name, "srvr").await.unwrap_or_else(|error| error);
                 if answer.contains("Mode: leader") {
                     return Ok(Arc::clone(host));
                 }
-                seen.push(answer);
+                responses.push(answer);
             }
-            Err(format!("{seen:?}"))
+            Err(format!("{responses:?}"))
         })
         .await
     }
@@ -262,8 +262,8 @@ impl Cluster {
     }
 
     /// The answer of a ZooKeeper member to a four-letter command.
-    pub async fn four_letters(&self, host: &str, word: &str) -> Result<String, String> {
-        self.four_letters_at(host, ZOOKEEPER_PORT, word).await
+    pub async fn four_letters(&self, host: &str, command: &str) -> Result<String, String> {
+        self.four_letters_at(host, ZOOKEEPER_PORT, command).await
     }
 
     /// The ephemeral nodes in the data of a ZooKeeper member.
@@ -276,18 +276,18 @@ impl Cluster {
         Ok(answer.lines().map(str::trim).filter(|line| line.starts_with('/')).map(Into::into).collect())
     }
 
-    async fn four_letters_at(&self, host: &str, port: u16, word: &str) -> Result<String, String> {
+    async fn four_letters_at(&self, host: &str, port: u16, command: &str) -> Result<String, String> {
         let address = (self.host(host).address, port);
         let exchange = async {
             let mut stream = tokio::net::TcpStream::connect(address).await?;
-            stream.write_all(word.as_bytes()).await?;
+            stream.write_all(command.as_bytes()).await?;
             let mut answer = String::new();
             stream.read_to_string(&mut answer).await?;
             Ok::<_, std::io::Error>(answer)
         };
         match tokio::time::timeout(Duration::from_secs(1), exchange).await {
             Ok(answer) => answer.map_err(|error| format!("ZooKeeper on {host}: {error}")),
-            Err(_) => Err(format!("ZooKeeper on {host}: no answer to {word} within 1 s")),
+            Err(_) => Err(format!("ZooKeeper on {host}: no answer to {command} within 1 s")),
         }
     }
 
@@ -353,7 +353,7 @@ impl Drop for Cluster {
         }
         if std::thread::panicking() {
             for host in &self.hosts {
-                eprintln!("\n---- {}\n{}", host.name, host.what_its_server_does());
+                eprintln!("\n---- {}\n{}", host.name, host.server_diagnostics());
                 let tail = host.log_tail(Kind::Agent, 25);
                 if !tail.is_empty() {
                     eprintln!("\n---- the end of {}\n{tail}", host.log(Kind::Agent).display());

@@ -204,10 +204,10 @@ impl Host {
     }
 
     /// Runs a command in the host's namespaces and returns its stdout. Panics if it fails.
-    pub fn run(&self, words: &[&str]) -> String {
+    pub fn run(&self, args: &[&str]) -> String {
         match &self.namespace {
-            Some(namespace) => namespace.run(words),
-            None => command(words),
+            Some(namespace) => namespace.run(args),
+            None => command(args),
         }
     }
 
@@ -276,7 +276,7 @@ impl Host {
 
     /// Returns the process list and replication status for a failure report. Uses the `mysql` client, because the
     /// caller cannot run async code.
-    pub fn what_its_server_does(&self) -> String {
+    pub fn server_diagnostics(&self) -> String {
         const ALL: &str = "SELECT PROCESSLIST_ID AS ID, PROCESSLIST_USER AS USER, PROCESSLIST_HOST AS HOST, PROCESSLIST_COMMAND AS COMMAND, \
                            PROCESSLIST_TIME AS TIME, PROCESSLIST_STATE AS STATE, LEFT(SQL_TEXT, 100) AS LAST_STATEMENT \
                            FROM performance_schema.threads LEFT JOIN performance_schema.events_statements_current USING (THREAD_ID) \

@@ -51,9 +51,9 @@ impl ManualTopology {
                 Err(error) => panic!("cannot create {path}: {error}"),
             }
         }
-        let hand = Self { cluster, epoch: AtomicU64::new(0) };
-        hand.publish(["READ_WRITE", "READ"]).await;
-        hand
+        let manual = Self { cluster, epoch: AtomicU64::new(0) };
+        manual.publish(["READ_WRITE", "READ"]).await;
+        manual
     }
 
     /// Publishes the states of db1 and db2 under the next epoch, and returns that epoch.
@@ -80,7 +80,7 @@ impl ManualTopology {
     }
 
     /// Sets `closing` in `topology`, which tells clients to drain before a switchover.
-    pub async fn lead_away(&self) {
+    pub async fn start_draining(&self) {
         let mut topology =
             self.cluster.tree.get("topology").await.expect("the read succeeds").expect("the entry exists");
         topology["closing"] = json!(true);

@@ -144,11 +144,11 @@ impl Namespace {
             (Direction::Out, End::Theirs) | (Direction::In, End::Ours) => "--dport",
             (Direction::In, End::Theirs) | (Direction::Out, End::Ours) => "--sport",
         };
-        let mut words = vec!["iptables", "-w", "-A", chain, "-p", "tcp", ports, &port, "-j", "DROP"];
+        let mut args = vec!["iptables", "-w", "-A", chain, "-p", "tcp", ports, &port, "-j", "DROP"];
         if let Some(peer) = &peer {
-            words.extend([side, peer.as_str()]);
+            args.extend([side, peer.as_str()]);
         }
-        within(self.pid(), &words);
+        within(self.pid(), &args);
     }
 
     /// Drops what the host sends to `port` (of `peer`, or of everyone) and what comes back from there.
@@ -184,8 +184,8 @@ impl Namespace {
     }
 
     /// Runs a command in the host's namespaces.
-    pub(crate) fn run(&self, words: &[&str]) -> String {
-        within(self.pid(), words)
+    pub(crate) fn run(&self, args: &[&str]) -> String {
+        within(self.pid(), args)
     }
 
     /// Removes all packet filters and brings the link up.
@@ -240,9 +240,9 @@ impl Drop for Namespace {
 }
 
 /// Runs a command inside the namespaces of a process.
-fn within(pid: u32, words: &[&str]) -> String {
+fn within(pid: u32, args: &[&str]) -> String {
     let entry = enter(pid);
-    command(&[&["nsenter", &entry[0], &entry[1]], words].concat())
+    command(&[&["nsenter", &entry[0], &entry[1]], args].concat())
 }
 
 /// Returns the `nsenter` arguments for a holder's namespaces.
@@ -252,8 +252,8 @@ pub(super) fn enter(pid: u32) -> [String; 2] {
 
 /// Starts a process in new network and mount namespaces, and waits until they exist.
 fn holder(bond: OrphanPolicy) -> Process {
-    let words = ["--net", "--mount", "sleep", "infinity"].map(String::from);
-    let holder = Process::start(bond, None, Path::new("unshare"), &words, &[], Path::new("/dev/null"));
+    let args = ["--net", "--mount", "sleep", "infinity"].map(String::from);
+    let holder = Process::start(bond, None, Path::new("unshare"), &args, &[], Path::new("/dev/null"));
     // Once `unshare` has executed `sleep`, both namespaces exist and mounts are private.
     let name = format!("/proc/{}/comm", holder.pid());
     let since = Instant::now();

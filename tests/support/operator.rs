@@ -10,7 +10,7 @@ use super::network::MYSQL_PORT;
 impl Cluster {
     /// Commits an empty transaction on `primary` for each errant GTID of `old`, so that it can rejoin. Returns the
     /// count.
-    pub async fn absolve(&self, old: &str, primary: &str) -> usize {
+    pub async fn inject_empty_transactions(&self, old: &str, primary: &str) -> usize {
         let primary = self.host(primary);
         let of_primary: String = primary.value("SELECT @@global.gtid_executed").await;
         let extra: String =
@@ -23,10 +23,10 @@ impl Cluster {
         all.len()
     }
 
-    /// Waits until `old` is a replica of `primary`, calling `absolve` if it has diverged. Returns the number of errant
-    /// transactions. Use [`Cluster::comes_back`] unless errant transactions are legitimate in the test.
-    pub async fn takes_back(&self, old: &str, primary: &str, limit: Duration) -> usize {
-        let mut absolved = 0;
+    /// Waits until `old` is a replica of `primary`, calling `inject_empty_transactions` if it has diverged. Returns
+    /// the number of errant transactions. Use [`Cluster::comes_back`] unless the test expects some.
+    pub async fn rejoin_with_errant(&self, old: &str, primary: &str, limit: Duration) -> usize {
+        let mut injected = 0;
         wait_for(&format!("{old} replicates from {primary}"), limit, async || {
             if !self.host(old).is_running(Kind::Mysqld) {
                 self.start_mysqld(old).await;
@@ -37,12 +37,12 @@ impl Cluster {
             }
             let agent = self.tree.get(&format!("agents/{old}")).await?.ok_or("the agent is not registered")?;
             if topology["primary"] == primary && agent["reason"] == "diverged" {
-                absolved += self.absolve(old, primary).await;
+                injected += self.inject_empty_transactions(old, primary).await;
             }
             Err(format!("{topology}; {agent}"))
         })
         .await;
-        absolved
+        injected
     }
 }
 
@@ -82,9 +82,9 @@ impl Cluster {
 fn single_gtids(set: &str) -> Vec<String> {
     let mut all = Vec::new();
     for part in set.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-        let mut words = part.split(':');
-        let uuid = words.next().unwrap_or_default();
-        for interval in words {
+        let mut args = part.split(':');
+        let uuid = args.next().unwrap_or_default();
+        for interval in args {
             let (first, last) = interval.split_once('-').unwrap_or((interval, interval));
             let (first, last): (u64, u64) = (first.parse().expect("a number"), last.parse().expect("a number"));
             all.extend((first..=last).map(|number| format!("{uuid}:{number}")));

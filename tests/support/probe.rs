@@ -88,8 +88,8 @@ impl ReadOnlyProbe {
         self.stop.send_replace(true);
         let mut samples = BTreeMap::new();
         while let Some(result) = self.tasks.join_next().await {
-            let (host, its) = result.expect("a probe does not panic");
-            samples.insert(host, its);
+            let (host, other_span) = result.expect("a probe does not panic");
+            samples.insert(host, other_span);
         }
         Probed { started: self.started, samples }
     }
@@ -168,7 +168,7 @@ impl Probed {
     /// Returns the spans in which both servers were writable.
     fn met(&self, one: &str, other: &str) -> Vec<Span> {
         let (spans, others) = (self.writable_spans(one), self.writable_spans(other));
-        spans.iter().flat_map(|span| others.iter().filter_map(|its| span.common(*its))).collect()
+        spans.iter().flat_map(|span| others.iter().filter_map(|other_span| span.common(*other_span))).collect()
     }
 
     /// Returns the total time for which two servers were provably writable at once. An overlap shown by a single sample

@@ -34,16 +34,16 @@ impl Process {
         log: &Path,
     ) -> Self {
         // Everything below ends in an `exec`, so that the child's pid is the program's own.
-        let mut words: Vec<String> = Vec::new();
+        let mut args: Vec<String> = Vec::new();
         if bond == OrphanPolicy::Bound {
-            words.extend(["setpriv", "--pdeathsig", "KILL"].map(String::from));
+            args.extend(["setpriv", "--pdeathsig", "KILL"].map(String::from));
         }
         if let Some(pid) = namespace {
-            words.push("nsenter".into());
-            words.extend(super::network::enter(pid));
+            args.push("nsenter".into());
+            args.extend(super::network::enter(pid));
         }
-        words.push(program.display().to_string());
-        words.extend_from_slice(arguments);
+        args.push(program.display().to_string());
+        args.extend_from_slice(arguments);
         let open = || {
             File::options()
                 .create(true)
@@ -51,10 +51,10 @@ impl Process {
                 .open(log)
                 .unwrap_or_else(|error| panic!("cannot open the log {}: {error}", log.display()))
         };
-        let mut command = Command::new(&words[0]);
+        let mut command = Command::new(&args[0]);
         command.envs(environment.iter().cloned());
-        command.args(&words[1..]).stdin(Stdio::null()).stdout(open()).stderr(open()).process_group(0);
-        Self { child: spawn_in_nursery(command) }
+        command.args(&args[1..]).stdin(Stdio::null()).stdout(open()).stderr(open()).process_group(0);
+        Self { child: spawn_from_spawner_thread(command) }
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -100,10 +100,10 @@ impl Process {
 
 /// Spawns every child from one permanent thread. The kernel sends the parent-death signal when the forking *thread*
 /// exits, and an async runtime's threads can exit early.
-fn spawn_in_nursery(command: Command) -> Child {
+fn spawn_from_spawner_thread(command: Command) -> Child {
     type Order = (Command, mpsc::Sender<std::io::Result<Child>>);
-    static NURSERY: OnceLock<Mutex<mpsc::Sender<Order>>> = OnceLock::new();
-    let nursery = NURSERY.get_or_init(|| {
+    static SPAWNER: OnceLock<Mutex<mpsc::Sender<Order>>> = OnceLock::new();
+    let spawner = SPAWNER.get_or_init(|| {
         let (sender, orders) = mpsc::channel::<Order>();
         std::thread::Builder::new()
             .name("nursery".into())
@@ -117,7 +117,7 @@ fn spawn_in_nursery(command: Command) -> Child {
     });
     let name = command.get_program().to_os_string();
     let (reply, answer) = mpsc::channel();
-    nursery
+    spawner
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .send((command, reply))
@@ -136,16 +136,16 @@ pub fn resident_kb(pid: u32) -> u64 {
 }
 
 /// Runs a command and returns its stdout. Panics if it fails.
-pub(crate) fn command(words: &[&str]) -> String {
-    let output = Command::new(words[0])
-        .args(&words[1..])
+pub(crate) fn command(args: &[&str]) -> String {
+    let output = Command::new(args[0])
+        .args(&args[1..])
         .stdin(Stdio::null())
         .output()
-        .unwrap_or_else(|error| panic!("cannot start {}: {error}", words[0]));
+        .unwrap_or_else(|error| panic!("cannot start {}: {error}", args[0]));
     assert!(
         output.status.success(),
         "`{}` failed ({}): {}{}",
-        words.join(" "),
+        args.join(" "),
         output.status,
         String::from_utf8_lossy(&output.stdout),
         String::from_utf8_lossy(&output.stderr)

@@ -12,11 +12,11 @@ pub struct Program {
 }
 
 impl Cluster {
-    /// Starts `program` with the arguments `words`. Its output goes to `<name>.log` in the test's directory.
-    pub fn start_program(&self, name: &str, program: &Path, words: &[&str]) -> Program {
+    /// Starts `program` with the arguments `args`. Its output goes to `<name>.log` in the test's directory.
+    pub fn start_program(&self, name: &str, program: &Path, args: &[&str]) -> Program {
         let log = self.stage.folder().join(format!("{name}.log"));
-        let words: Vec<String> = words.iter().map(ToString::to_string).collect();
-        let process = Process::start(self.stage.bond(), self.stage.network().hub(), program, &words, &[], &log);
+        let args: Vec<String> = args.iter().map(ToString::to_string).collect();
+        let process = Process::start(self.stage.bond(), self.stage.network().hub(), program, &args, &[], &log);
         Program { process, log }
     }
 }

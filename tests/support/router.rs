@@ -39,8 +39,8 @@ impl Cluster {
         let text =
             json!({"cluster": self.options.name, "zookeeper": {"hosts": self.ensemble()}, "route": route}).to_string();
         std::fs::write(&file, text).expect("the router's configuration can be written");
-        let words = ["route", "--config", &file.display().to_string()];
-        let program = self.start_program(&format!("router-{writes}"), &binary(), &words);
+        let args = ["route", "--config", &file.display().to_string()];
+        let program = self.start_program(&format!("router-{writes}"), &binary(), &args);
         Router { program, port: writes, reads, http, state }
     }
 }

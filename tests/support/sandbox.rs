@@ -149,8 +149,8 @@ fn sweep(live: &Path, name: &str) {
             let file = entry.file_name().to_string_lossy().into_owned();
             let Some((what, pid)) = file.rsplit_once('-').filter(|_| file.starts_with(prefix)) else { continue };
             let dead = pid.parse::<u32>().is_ok_and(|pid| !Path::new(&format!("/proc/{pid}")).exists());
-            let kept = what != name && entry.path().join(KEPT).exists();
-            if dead && !kept && !entry.path().join(LEFT_RUNNING).exists() {
+            let keep = what != name && entry.path().join(KEPT).exists();
+            if dead && !keep && !entry.path().join(LEFT_RUNNING).exists() {
                 std::fs::remove_dir_all(entry.path()).unwrap_or_default();
             }
         }

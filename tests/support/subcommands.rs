@@ -57,7 +57,7 @@ pub fn binary() -> PathBuf {
 
 impl Cluster {
     /// Returns the command line that runs a subcommand in a host's namespaces with its configuration.
-    pub fn subcommand_line(&self, host: &str, words: &[&str]) -> Vec<String> {
+    pub fn subcommand_line(&self, host: &str, args: &[&str]) -> Vec<String> {
         let host = self.host(host);
         let mut line: Vec<String> = Vec::new();
         if let Some(pid) = host.namespace.as_ref().map(Namespace::pid) {
@@ -65,14 +65,14 @@ impl Cluster {
             line.extend(super::network::enter(pid));
         }
         line.push(binary().display().to_string());
-        line.extend(words.iter().map(ToString::to_string));
+        line.extend(args.iter().map(ToString::to_string));
         line.extend([String::from("--config"), host.config().display().to_string()]);
         line
     }
 
     /// Runs a subcommand on a host with its configuration. Panics if it takes more than a minute.
-    pub async fn subcommand(&self, host: &str, words: &[&str]) -> CommandOutput {
-        let line = self.subcommand_line(host, words);
+    pub async fn subcommand(&self, host: &str, args: &[&str]) -> CommandOutput {
+        let line = self.subcommand_line(host, args);
         let mut command = tokio::process::Command::new(&line[0]);
         command.envs(self.host(host).environment.iter().cloned());
         command.args(&line[1..]).stdin(Stdio::null()).kill_on_drop(true);

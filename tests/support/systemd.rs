@@ -63,10 +63,10 @@ impl Systemd {
             log = log.display()
         );
         write(folder, Self::UNIT, &unit);
-        let words = [&folder.join("boot"), Path::new("outside"), &group, folder].map(|word| word.display().to_string());
+        let args = [&folder.join("boot"), Path::new("outside"), &group, folder].map(|arg| arg.display().to_string());
         let namespace = host.namespace.as_ref().map(super::network::Namespace::pid);
         let process =
-            Process::start(host.bond, namespace, Path::new("sh"), &words, &[], &host.folder.join("systemd.log"));
+            Process::start(host.bond, namespace, Path::new("sh"), &args, &[], &host.folder.join("systemd.log"));
         let systemd = Self { process, group, folder: folder.to_owned() };
         wait_for("systemd answers", Duration::from_secs(30), async || {
             let children = format!("/proc/{0}/task/{0}/children", systemd.process.pid());
@@ -96,9 +96,9 @@ impl Systemd {
     }
 
     /// Runs `systemctl` and returns its stdout. Panics if it fails.
-    pub fn ctl(&self, words: &[&str]) -> String {
+    pub fn ctl(&self, args: &[&str]) -> String {
         let program = self.folder.join("systemctl").display().to_string();
-        command(&[&[program.as_str()], words].concat())
+        command(&[&[program.as_str()], args].concat())
     }
 
     /// A property of mysqld's unit.
@@ -124,7 +124,7 @@ impl Drop for Systemd {
 fn groups() -> Option<PathBuf> {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     let mut mounts = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>());
-    mounts.find(|words| words.get(2) == Some(&"cgroup2")).map(|words| PathBuf::from(words[1]))
+    mounts.find(|args| args.get(2) == Some(&"cgroup2")).map(|args| PathBuf::from(args[1]))
 }
 
 /// Writes an executable file.

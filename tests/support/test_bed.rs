@@ -79,7 +79,7 @@ impl TestBed {
     }
 
     /// Exempts `host` from the single-writer check during `span`. A resumed host has one second to fence itself.
-    pub fn forgive(&mut self, host: &str, span: Span) {
+    pub fn exempt_from_writer_check(&mut self, host: &str, span: Span) {
         self.forgiven.push((host.to_owned(), span));
     }
 
@@ -230,15 +230,15 @@ pub async fn renewed(cluster: &Cluster, times: u64) {
 }
 
 /// Returns the reason code and detail that a host's agent publishes.
-async fn said(cluster: &Cluster, host: &str) -> Result<(String, String), String> {
+async fn published_state(cluster: &Cluster, host: &str) -> Result<(String, String), String> {
     let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("the agent is not registered")?;
-    let word = |key: &str| agent[key].as_str().unwrap_or_default().to_owned();
-    Ok((word("reason"), word("detail")))
+    let field = |key: &str| agent[key].as_str().unwrap_or_default().to_owned();
+    Ok((field("reason"), field("detail")))
 }
 
 /// Waits until the agent of `host` publishes this reason code.
 pub async fn says(cluster: &Cluster, host: &str, reason: &str) {
-    wait_for(&format!("{host} reports {reason}"), LIMIT, async || match said(cluster, host).await? {
+    wait_for(&format!("{host} reports {reason}"), LIMIT, async || match published_state(cluster, host).await? {
         (now, _) if now == reason => Ok(()),
         other => Err(format!("{other:?}")),
     })

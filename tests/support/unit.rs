@@ -24,9 +24,9 @@ impl Cluster {
 
     /// Runs `prestart`, then starts mysqld regardless of the result.
     pub async fn restart_mysqld(&self, host: &str) {
-        let said = self.may_start(host).await;
+        let output = self.may_start(host).await;
         // This output explains a later failure to rejoin.
-        eprintln!("prestart on {host}: {}", said.stdout.trim_end());
+        eprintln!("prestart on {host}: {}", output.stdout.trim_end());
         self.start_mysqld(host).await;
     }
 

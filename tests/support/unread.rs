@@ -16,8 +16,8 @@ impl Unread {
         let at_once = i32::try_from(OFlags::NONBLOCK.bits()).expect("a flag of open(2)");
         let mut pipe =
             File::options().read(true).write(true).custom_flags(at_once).open(path).expect("the FIFO can be opened");
-        for words in [&[b'.'; 4096][..], b"."] {
-            while pipe.write(words).is_ok() {}
+        for args in [&[b'.'; 4096][..], b"."] {
+            while pipe.write(args).is_ok() {}
         }
         Self(pipe)
     }

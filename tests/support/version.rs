@@ -21,14 +21,14 @@ impl Host {
     }
 
     /// Makes mysqld report the release `series` (such as `9.8`) until it exits.
-    pub async fn call_itself(&self, series: &str) {
+    pub async fn fake_version(&self, series: &str) {
         let version: String = self.value("SELECT @@version").await;
         let rest = version.get(series.len()..).filter(|rest| rest.starts_with('.'));
         let rest = rest.unwrap_or_else(|| panic!("{series} differs in length from the series of {version}"));
-        let said = format!("{series}{rest}");
+        let replacement = format!("{series}{rest}");
         let pid = self.pid(Kind::Mysqld).expect("mysqld was started");
-        replace_in_memory(pid, format!("{version}\0").as_bytes(), said.as_bytes());
-        assert_eq!(self.value::<String>("SELECT @@version").await, said);
+        replace_in_memory(pid, format!("{version}\0").as_bytes(), replacement.as_bytes());
+        assert_eq!(self.value::<String>("SELECT @@version").await, replacement);
     }
 }
 
@@ -38,11 +38,11 @@ fn replace_in_memory(pid: u32, text: &[u8], by: &[u8]) {
     let memory = memory.expect("the child's memory can be opened");
     let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).expect("the child's memory maps can be read");
     for line in maps.lines() {
-        let mut words = line.split_whitespace();
+        let mut args = line.split_whitespace();
         let (from, to) =
-            words.next().and_then(|range| range.split_once('-')).expect("the line starts with an address range");
+            args.next().and_then(|range| range.split_once('-')).expect("the line starts with an address range");
         let [from, to] = [from, to].map(|end| u64::from_str_radix(end, 16).expect("the address is hexadecimal"));
-        if !words.next().is_some_and(|may| may.starts_with("rw")) || to - from > LARGEST {
+        if !args.next().is_some_and(|may| may.starts_with("rw")) || to - from > LARGEST {
             continue;
         }
         let mut bytes = vec![0; usize::try_from(to - from).expect("the size fits in usize")];

@@ -246,8 +246,8 @@ impl Written {
 
     /// How many writes this host's server has acknowledged.
     pub fn acknowledged_by(&self, host: &str) -> usize {
-        let its = self.writes.values().filter(|write| write.host == host);
-        its.filter(|write| matches!(write.outcome, Outcome::Acknowledged(_))).count()
+        let host_writes = self.writes.values().filter(|write| write.host == host);
+        host_writes.filter(|write| matches!(write.outcome, Outcome::Acknowledged(_))).count()
     }
 
     /// How many were acknowledged later than `limit`.
@@ -290,11 +290,11 @@ impl Written {
 
     /// The first few of these writes, for a report.
     pub(super) fn describe(&self, ids: &BTreeSet<u64>) -> Vec<String> {
-        let words = ids.iter().filter_map(|id| {
+        let args = ids.iter().filter_map(|id| {
             let write = self.writes.get(id)?;
             let sent = write.sent.saturating_duration_since(self.started);
             Some(format!("id {id} sent to {} at {:.3} s", write.host, sent.as_secs_f64()))
         });
-        words.take(10).collect()
+        args.take(10).collect()
     }
 }

@@ -195,9 +195,10 @@ impl Agent {
     }
 
     /// Waits until the snapshot satisfies the predicate.
-    pub async fn until(&mut self, mut is_so: impl FnMut(&Arc<ClusterSnapshot>) -> bool) -> Arc<ClusterSnapshot> {
-        let seen = timeout(PATIENCE, self.view.wait_for(|view| is_so(view))).await.map(|view| view.unwrap().clone());
-        seen.unwrap_or_else(|_| panic!("{} still sees {:#?}", self.name, self.now()))
+    pub async fn until(&mut self, mut predicate: impl FnMut(&Arc<ClusterSnapshot>) -> bool) -> Arc<ClusterSnapshot> {
+        let snapshot =
+            timeout(PATIENCE, self.view.wait_for(|view| predicate(view))).await.map(|view| view.unwrap().clone());
+        snapshot.unwrap_or_else(|_| panic!("{} still sees {:#?}", self.name, self.now()))
     }
 
     pub fn now(&self) -> Arc<ClusterSnapshot> {
@@ -205,7 +206,7 @@ impl Agent {
     }
 
     /// Returns a fresh snapshot that includes all earlier writes.
-    pub async fn look(&self) -> Arc<ClusterSnapshot> {
+    pub async fn fresh_snapshot(&self) -> Arc<ClusterSnapshot> {
         self.viewer.refresh_all().await.unwrap();
         self.now()
     }
@@ -315,14 +316,14 @@ pub fn adopt(name: &str) -> Write {
     )
 }
 
-/// Builds a claim of `epoch` by `name`, conditional on the versions in `seen`.
-pub fn claim(name: &str, epoch: u64, seen: &ClusterSnapshot) -> Write {
+/// Builds a claim of `epoch` by `name`, conditional on the versions in `snapshot`.
+pub fn claim(name: &str, epoch: u64, snapshot: &ClusterSnapshot) -> Write {
     write(
         Purpose::Claim,
         vec![
-            Op::Set(Path::Topology, topology(epoch), seen.topology.present().unwrap().version),
+            Op::Set(Path::Topology, topology(epoch), snapshot.topology.present().unwrap().version),
             Op::Create(Path::Master, master(name, epoch)),
-            Op::Set(Path::Lease, Record::Lease(lease(name, epoch, 1)), seen.lease.present().unwrap().version),
+            Op::Set(Path::Lease, Record::Lease(lease(name, epoch, 1)), snapshot.lease.present().unwrap().version),
         ],
     )
 }

@@ -87,7 +87,7 @@ impl Bench {
     }
 
     /// Waits until the guard clears its fence report.
-    pub(crate) async fn is_unsaid(&self) {
+    pub(crate) async fn wait_for_cleared_report(&self) {
         let limit = clock::now() + LONG;
         while let Some(fence_report) = self.fence_report() {
             assert!(clock::now() < limit, "timed out after {LONG:?} waiting for the end of {fence_report:?}");
@@ -125,13 +125,13 @@ impl Bench {
     }
 
     /// Starts a guard whose log pipe and systemd socket are full. Both stay blocked while the returned handles live.
-    pub(crate) fn guard_unheard(&self) -> (Guard, (Unread, UnixDatagram)) {
+    pub(crate) fn guard_with_blocked_output(&self) -> (Guard, (Unread, UnixDatagram)) {
         let (log, systemd) = (self.folder.path().join("unread.log"), self.folder.path().join("systemd"));
         let unread = Unread::at(&log);
         let silent = UnixDatagram::bind(&systemd).unwrap();
-        let words = UnixDatagram::unbound().unwrap();
-        words.set_nonblocking(true).unwrap();
-        while words.send_to(b"WATCHDOG=1", &systemd).is_ok() {}
+        let args = UnixDatagram::unbound().unwrap();
+        args.set_nonblocking(true).unwrap();
+        while args.send_to(b"WATCHDOG=1", &systemd).is_ok() {}
         let file = std::fs::File::options().append(true).open(&log).unwrap();
         let nothing = self.folder.path().join("nothing.log");
         std::fs::write(&nothing, "").unwrap();
@@ -175,7 +175,7 @@ impl Guard {
     }
 
     /// Waits until the log has `part`.
-    pub(crate) async fn says(&self, part: &str) {
+    pub(crate) async fn wait_for_log(&self, part: &str) {
         let limit = clock::now() + LONG;
         while !self.log().contains(part) {
             assert!(clock::now() < limit, "timed out after {LONG:?} waiting for '{part}' in:\n{}", self.log());
@@ -184,8 +184,8 @@ impl Guard {
     }
 
     /// Waits until the guard logs a match of rule `row`.
-    pub(crate) async fn decides(&self, row: &str) {
-        self.says(&format!("rule=\"{row}\"")).await;
+    pub(crate) async fn wait_for_rule(&self, row: &str) {
+        self.wait_for_log(&format!("rule=\"{row}\"")).await;
     }
 
     pub(crate) fn signal(&self, name: &str) {

@@ -26,7 +26,7 @@ async fn fenced_at_the_end_of_the_lease_and_not_before() {
     let mut lease = bench.lease_file();
     lease.write(Some(now() + LEASE)).unwrap();
     let guard = bench.guard();
-    guard.decides("G2").await;
+    guard.wait_for_rule("G2").await;
     for _ in 0..3 {
         bench.server.root_runs(&["DO SLEEP(0.5)"]).await;
         lease.write(Some(now() + LEASE)).unwrap();
@@ -36,7 +36,7 @@ async fn fenced_at_the_end_of_the_lease_and_not_before() {
     let (last_open, closed) = bench.closes().await;
     assert!(closed >= until - BUDGET, "fenced {:?} before the fence budget began", (until - BUDGET).since(closed));
     assert!(last_open <= until, "writable {:?} after the lease expired", last_open.since(until));
-    guard.says("the guard fenced the server").await;
+    guard.wait_for_log("the guard fenced the server").await;
     let fence_report = bench.fence_report().unwrap();
     assert_eq!(fence_report.reason, Reason::LeaseLost);
     assert!(
@@ -53,14 +53,14 @@ async fn fence_is_reported_until_a_probe_sees_the_server_writable() {
     let mut lease = bench.lease_file();
     lease.write(None).unwrap();
     let guard = bench.guard();
-    guard.says("event=\"fenced\"").await;
+    guard.wait_for_log("event=\"fenced\"").await;
     assert!(bench.fence_report().is_some());
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
     bench.server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF, GLOBAL offline_mode=OFF"]).await;
-    bench.is_unsaid().await;
+    bench.wait_for_cleared_report().await;
     bench.server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
-    guard.decides("G6").await;
+    guard.wait_for_rule("G6").await;
     assert_eq!(bench.fence_report(), None, "the guard must not report an operator's read-only as a fence");
 }
 
@@ -71,7 +71,7 @@ async fn fences_in_time_with_a_blocked_log() {
     let bench = Bench::managed().await;
     let until = now() + LEASE;
     bench.lease_file().write(Some(until)).unwrap();
-    let (_guard, _silent) = bench.guard_unheard();
+    let (_guard, _silent) = bench.guard_with_blocked_output();
     let (last_open, _) = bench.closes().await;
     assert!(last_open <= until, "writable {:?} after the lease expired", last_open.since(until));
 }
@@ -84,7 +84,7 @@ async fn guard_paused_across_lease_expiry() {
     let mut lease = bench.lease_file();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
     let guard = bench.guard();
-    guard.decides("G2").await;
+    guard.wait_for_rule("G2").await;
     guard.signal("STOP");
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
@@ -105,11 +105,11 @@ async fn fences_again_when_writes_are_reenabled() {
     let guard = bench.guard();
     bench.closes().await;
     for _ in 0..3 {
-        guard.decides("G11").await;
+        guard.wait_for_rule("G11").await;
         guard.forget();
         bench.server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
         bench.closes().await;
-        guard.decides("G10").await;
+        guard.wait_for_rule("G10").await;
     }
 }
 
@@ -122,10 +122,10 @@ async fn new_lease_allows_writes_again() {
     lease.write(None).unwrap();
     let guard = bench.guard();
     bench.closes().await;
-    guard.decides("G11").await;
+    guard.wait_for_rule("G11").await;
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
     bench.server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF, GLOBAL offline_mode=OFF"]).await;
-    guard.decides("G2").await;
+    guard.wait_for_rule("G2").await;
     assert!(bench.is_writable().await);
 }
 
@@ -154,9 +154,9 @@ async fn lease_file_is_corrupted_and_deleted() {
     let until = now() + LEASE;
     bench.lease_file().write(Some(until)).unwrap();
     let guard = bench.guard();
-    guard.decides("G2").await;
+    guard.wait_for_rule("G2").await;
     std::fs::write(bench.lease_path(), "torn").unwrap();
-    guard.says("cannot read the lease file").await;
+    guard.wait_for_log("cannot read the lease file").await;
     std::fs::remove_file(bench.lease_path()).unwrap();
     let (last_open, closed) = bench.closes().await;
     assert!(closed >= until - BUDGET && last_open <= until);
@@ -171,7 +171,7 @@ async fn agent_has_a_different_name() {
     let mut lease = LeaseFile::open(&path, &boot_id(), "agent").unwrap();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
     let guard = bench.guard();
-    guard.decides("G2").await;
+    guard.wait_for_rule("G2").await;
     assert!(bench.is_writable().await);
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
@@ -188,10 +188,10 @@ async fn mysqld_restarts() {
     let guard = bench.guard();
     bench.closes().await;
     bench.server.kill();
-    guard.decides("G12").await;
+    guard.wait_for_rule("G12").await;
     bench.server.restart().await;
     bench.closes().await;
-    guard.decides("G10").await;
+    guard.wait_for_rule("G10").await;
 }
 
 /// 12: the guard kills a server that hangs at lease expiry, but leaves a hung server without a lease alone.
@@ -202,13 +202,13 @@ async fn a_hanging_server_is_killed_only_after_a_lease() {
     let mut lease = bench.lease_file();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
     let guard = bench.guard();
-    guard.decides("G2").await;
+    guard.wait_for_rule("G2").await;
     let mysqld = Mysqld::from_socket(&bench.server.socket()).unwrap();
     bench.server.signal("STOP");
     // Shorten the lease only now. A server that still responded at expiry would be made read-only instead.
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
-    guard.says(r#"server="down""#).await;
+    guard.wait_for_log(r#"server="down""#).await;
     assert!(now() >= until - BUDGET);
     mysqld.exited().await;
     // Reap the process. A new mysqld would treat the zombie as the owner of the socket lock.
@@ -216,15 +216,15 @@ async fn a_hanging_server_is_killed_only_after_a_lease() {
     // Both this guard and the next know that the old lease does not cover the new process.
     bench.server.restart().await;
     bench.server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
-    guard.decides("G11").await;
+    guard.wait_for_rule("G11").await;
     drop(guard);
     // The guard may have fenced the restarted server before the test made it read-only.
     bench.server.root_runs(&["SET GLOBAL offline_mode=OFF"]).await;
     bench.server.signal("STOP");
     let guard = bench.guard();
-    guard.decides("G8").await;
+    guard.wait_for_rule("G8").await;
     bench.server.signal("CONT");
-    guard.decides("G11").await;
+    guard.wait_for_rule("G11").await;
     assert_eq!(bench.server.value("@@global.offline_mode").await, "0");
 }
 
@@ -236,11 +236,11 @@ async fn the_password_is_rotated() {
     let mut lease = bench.lease_file();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
     let guard = bench.guard();
-    guard.decides("G2").await;
+    guard.wait_for_rule("G2").await;
     bench.server.root_runs(&["ALTER USER agent IDENTIFIED BY 'rotated'"]).await;
     bench.configure("rotated");
     guard.signal("HUP");
-    guard.says("event=\"reloaded\"").await;
+    guard.wait_for_log("event=\"reloaded\"").await;
     // Wait for both connections first. On a busy machine, one may have timed out.
     bench.server.until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent') = 2").await;
     bench.server.kill_sessions_of("agent").await;
@@ -249,7 +249,7 @@ async fn the_password_is_rotated() {
     lease.write(Some(until)).unwrap();
     let (last_open, _) = bench.closes().await;
     assert!(last_open <= until);
-    guard.says("step=\"super_read_only\"").await;
+    guard.wait_for_log("step=\"super_read_only\"").await;
 }
 
 /// 14: no marker; the marker of another server; `observe`.
@@ -269,7 +269,7 @@ async fn unmanaged_server_is_left_alone() {
         // A long-expired lease would be the strongest reason to fence.
         bench.lease_file().write(Some(Moment(1))).unwrap();
         let guard = bench.guard();
-        guard.decides(row).await;
+        guard.wait_for_rule(row).await;
         assert!(bench.is_writable().await && bench.fence_report().is_none(), "{row}");
         assert_eq!(bench.server.value("@@global.offline_mode").await, "0", "{row}");
     }
@@ -284,7 +284,7 @@ async fn a_replica_keeps_its_semi_sync() {
     bench.server.root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=ON", "SET GLOBAL super_read_only=ON"]).await;
     bench.lease_file().write(None).unwrap();
     let guard = bench.guard();
-    guard.decides("G11").await;
+    guard.wait_for_rule("G11").await;
     assert_eq!(bench.server.value("@@global.offline_mode").await, "0");
     bench.server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
     bench.closes().await;
@@ -302,13 +302,13 @@ async fn a_waiting_commit_never_returns_ok() {
     bench.server.root_runs(&never).await;
     bench.lease_file().write(Some(now() + LEASE)).unwrap();
     let guard = bench.guard();
-    guard.decides("G2").await;
+    guard.wait_for_rule("G2").await;
     let mut client = Connection::open(&bench.server.app(), LONG).await.unwrap();
     assert!(
         client.run("INSERT INTO app.x VALUES (1)", LONG).await.is_err(),
         "an unacknowledged commit returned success"
     );
-    guard.says("event=\"fenced\"").await;
+    guard.wait_for_log("event=\"fenced\"").await;
 }
 
 /// 17: only one guard runs at a time, and killing it frees its lock.
@@ -318,13 +318,13 @@ async fn a_second_guard_is_refused() {
     let bench = Bench::managed().await;
     bench.lease_file().write(Some(now() + Duration::from_secs(600))).unwrap();
     let first = bench.guard();
-    first.decides("G2").await;
+    first.wait_for_rule("G2").await;
     let mut second = bench.guard();
     assert_eq!(second.ends().await, Some(5));
-    second.says("another guard").await;
+    second.wait_for_log("another guard").await;
     drop(first);
     let third = bench.guard();
-    third.decides("G2").await;
+    third.wait_for_rule("G2").await;
     assert!(bench.is_writable().await);
 }
 
@@ -338,13 +338,13 @@ async fn logs_when_the_agent_starts_and_stops() {
     drop(lease);
     // Starting before the agent is normal.
     let guard = bench.guard();
-    guard.says("event=\"rehearsed\"").await;
+    guard.wait_for_log("event=\"rehearsed\"").await;
     let lease = bench.lease_file();
-    guard.says("event=\"agent_present\"").await;
+    guard.wait_for_log("event=\"agent_present\"").await;
     assert!(!guard.log().contains("agent_missing"), "{}", guard.log());
     guard.forget();
     drop(lease);
-    guard.says("event=\"agent_missing\"").await;
+    guard.wait_for_log("event=\"agent_missing\"").await;
     assert_eq!(boot_id().len(), 36);
 }
 
@@ -358,7 +358,7 @@ async fn resident_memory() {
     let mut lease = bench.lease_file();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
     let guard = bench.guard();
-    guard.says("event=\"rehearsed\"").await;
+    guard.wait_for_log("event=\"rehearsed\"").await;
     let rest = guard.memory();
     println!("guard at rest: {rest:?} kB");
     assert!(!is_release() || rest.resident <= 5 * 1024, "more than 5 MB: {rest:?}");
@@ -366,7 +366,7 @@ async fn resident_memory() {
     assert!(rest.locked > rest.resident / 2, "memory is not locked: {rest:?}");
     lease.write(None).unwrap();
     bench.closes().await;
-    guard.says("event=\"fenced\"").await;
+    guard.wait_for_log("event=\"fenced\"").await;
     let began = std::time::Instant::now();
     // The fence's memory is freed once the guard is idle again.
     let after = loop {

@@ -258,9 +258,9 @@ async fn fetches_missing_transactions_from_another_candidate() {
     assert_eq!(applied.unwrap(), ActionResult::Done);
     ahead.root_runs(&["SET GLOBAL offline_mode=OFF"]).await;
 
-    let nobody_has: GtidSet = "11111111-1111-1111-1111-111111111111:1".parse().unwrap();
-    let not_there = fetch(&behind, &ahead, &nobody_has, SHORT).await.unwrap();
-    assert_eq!(not_there, ActionResult::NotYet { missing: nobody_has });
+    let missing_everywhere: GtidSet = "11111111-1111-1111-1111-111111111111:1".parse().unwrap();
+    let not_there = fetch(&behind, &ahead, &missing_everywhere, SHORT).await.unwrap();
+    assert_eq!(not_there, ActionResult::NotYet { missing: missing_everywhere });
     assert_eq!(status(&behind, "Replica_IO_Running").await, "Yes", "an unfinished fetch continues");
 }
 
@@ -385,8 +385,8 @@ async fn disabled_events_stay_disabled_after_a_promotion() {
     replica.until(&format!("{} = 'made_off,put_off'", with("DISABLED"))).await;
     replica.until(&format!("{} = 'put_on,runs'", with("ENABLED"))).await;
     assert_eq!(replica.value(how).await, made);
-    let noted = "(SELECT GROUP_CONCAT(name ORDER BY name) FROM mysql_ha.heartbeat WHERE epoch = 1)";
-    assert_eq!(replica.value(noted).await, "`app`.`made_off`,`app`.`put_off`");
+    let recorded = "(SELECT GROUP_CONCAT(name ORDER BY name) FROM mysql_ha.heartbeat WHERE epoch = 1)";
+    assert_eq!(replica.value(recorded).await, "`app`.`made_off`,`app`.`put_off`");
 }
 
 #[tokio::test]

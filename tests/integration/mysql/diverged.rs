@@ -52,7 +52,7 @@ impl Bed {
         let files = facts.files.clone().expect("the server reports its file paths");
         let newest = datadir::newest_binary_log(files.index.as_ref(), files.datadir.as_ref()).unwrap();
         let state_dir = tempfile::tempdir().unwrap();
-        let seen = LastSeen {
+        let last_seen = LastSeen {
             cluster: "c".into(),
             server_uuid: facts.server_uuid.clone(),
             incarnation: datadir::file_id(files.temporary.as_ref()).unwrap(),
@@ -69,7 +69,7 @@ impl Bed {
             ending: false,
             former: None,
         };
-        store::last_seen(state_dir.path()).write(&seen).unwrap();
+        store::last_seen(state_dir.path()).write(&last_seen).unwrap();
         let server_uuid = facts.server_uuid.clone();
         let asked =
             ExamineRequest { extra: GtidSet::new(), server_uuid, files: Some(files), schema: "mysql_ha".into() };

@@ -69,12 +69,12 @@ async fn is_sent(server: &Server) {
     let port: u16 = server.address().rsplit_once(':').unwrap().1.parse().unwrap();
     let (other_end, nothing) = (format!(":{port:04X}"), ":00000000");
     // Columns: sl, local_address, rem_address, st, tx_queue:rx_queue.
-    let lies_there = |line: &str| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        words[2].ends_with(&other_end) && !words[4].ends_with(nothing)
+    let remains = |line: &str| {
+        let args: Vec<&str> = line.split_whitespace().collect();
+        args[2].ends_with(&other_end) && !args[4].ends_with(nothing)
     };
     let sent = async {
-        while !std::fs::read_to_string("/proc/net/tcp").unwrap().lines().any(lies_there) {
+        while !std::fs::read_to_string("/proc/net/tcp").unwrap().lines().any(remains) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };

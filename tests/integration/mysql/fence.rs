@@ -227,7 +227,7 @@ async fn a_busy_primary_with_a_healthy_replica_is_not_killed() {
 async fn pending_read_only_does_not_count_as_fenced() {
     let server = server().await;
     server.root_runs(&["CREATE TABLE app.locked (id INT PRIMARY KEY)"]).await;
-    for (before, words) in [
+    for (before, label) in [
         ("OFF", "SET GLOBAL super_read_only = ON"),
         ("OFF", "SET @@global.super_read_only=ON"),
         ("OFF", "/* ticket 4711 */ SET GLOBAL super_read_only=ON"),
@@ -237,19 +237,19 @@ async fn pending_read_only_does_not_count_as_fenced() {
     ] {
         server.root_runs(&[&format!("SET GLOBAL read_only = {before}")]).await;
         let mut holder = session(&server.root(), &["LOCK TABLES app.locked WRITE"]).await;
-        let other = hanging(&server, &server.root(), words, "Waiting for global read lock").await;
+        let other = hanging(&server, &server.root(), label, "Waiting for global read lock").await;
         holder.run("REPLACE INTO app.locked VALUES (1)", LONG).await.expect("the lock holder can still write");
         let mut fence = fence_of(&server, true).await;
-        assert!(!fence.read_state(LONG).await.unwrap().0, "{words}: a pending read-only was reported as effective");
+        assert!(!fence.read_state(LONG).await.unwrap().0, "{label}: a pending read-only was reported as effective");
         // Half the budget suffices, because the earlier steps only time out.
         let report = fence.escalate(BUDGET / 2, || true).await;
         assert_eq!(
             (&report.fenced, report.fence_step),
             (&Fenced::ReadOnly, Some(FenceStep::KillSessions)),
-            "{words}: {report:?}"
+            "{label}: {report:?}"
         );
         holder.run("INSERT INTO app.locked VALUES (2)", LONG).await.expect_err("the lock holder was killed");
-        assert!(fence.read_state(LONG).await.unwrap().0, "{words}: {report:?}");
+        assert!(fence.read_state(LONG).await.unwrap().0, "{label}: {report:?}");
         // Wait for the statement, so that it cannot affect the next case.
         let _ = other.await.unwrap();
         server.reopen().await;
@@ -331,8 +331,8 @@ async fn a_reload_changes_the_account_and_not_the_server() {
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_frozen_server_is_ended_by_the_command_or_killed_after_it() {
-    let told = "fencing.command";
-    for (script, fence_step, said) in [
+    let expected = "fencing.command";
+    for (script, fence_step, output) in [
         ("kill -KILL $0", FenceStep::Command, ""),
         ("exit 0", FenceStep::KillProcess, ""),
         ("exit 3", FenceStep::KillProcess, "exit status: 3"),
@@ -340,13 +340,13 @@ async fn a_frozen_server_is_ended_by_the_command_or_killed_after_it() {
     ] {
         let server = Server::start().await;
         let mysqld = Mysqld::from_socket(&server.socket()).unwrap();
-        let words = ["sh", "-c", script, &mysqld.pid().to_string()].map(str::to_owned);
-        let mut fence = fence_of(&server, true).await.with_command(Some(words.to_vec()));
+        let label = ["sh", "-c", script, &mysqld.pid().to_string()].map(str::to_owned);
+        let mut fence = fence_of(&server, true).await.with_command(Some(label.to_vec()));
         server.signal("STOP");
         let report = fence.escalate(BUDGET, || true).await;
         assert_eq!((&report.fenced, report.fence_step), (&Fenced::Dead, Some(fence_step)), "{script}: {report:?}");
-        let trouble = report.problems.iter().find(|text| text.contains(told)).cloned().unwrap_or_default();
-        assert!(trouble.contains(said) && trouble.is_empty() == said.is_empty(), "{script}: {report:?}");
+        let trouble = report.problems.iter().find(|text| text.contains(expected)).cloned().unwrap_or_default();
+        assert!(trouble.contains(output) && trouble.is_empty() == output.is_empty(), "{script}: {report:?}");
     }
 }
 
@@ -355,8 +355,8 @@ async fn a_frozen_server_is_ended_by_the_command_or_killed_after_it() {
 #[ignore = "needs servers"]
 async fn frozen_server_with_an_unknown_process_is_not_reported_as_fenced() {
     let server = Server::start().await;
-    let words = ["sh", "-c", "exit 0"].map(str::to_owned);
-    let with = fence_of(&server, false).await.with_command(Some(words.to_vec()));
+    let label = ["sh", "-c", "exit 0"].map(str::to_owned);
+    let with = fence_of(&server, false).await.with_command(Some(label.to_vec()));
     let without = fence_of(&server, false).await;
     server.signal("STOP");
     for (mut fence, command) in [(with, true), (without, false)] {

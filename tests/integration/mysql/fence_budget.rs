@@ -16,11 +16,11 @@ use super::fence::{fence_of, hanging, server, session};
 const BUDGET: Duration = Duration::from_secs(1);
 
 /// A shorter stall cannot make the fence late: 30% of the budget remains for the last step.
-const STANDSTILL: Duration = Duration::from_millis(200);
+const MAX_STALL: Duration = Duration::from_millis(200);
 
 /// Returns the result of `work` and how long the machine stalled meanwhile, which no budget can cover. A sleeping
 /// thread detects stalls by waking late.
-async fn without_standstills<T>(work: impl Future<Output = T>) -> (T, Duration) {
+async fn measure_stalls<T>(work: impl Future<Output = T>) -> (T, Duration) {
     let over = Arc::new(AtomicBool::new(false));
     let ends = over.clone();
     let sleeper = std::thread::spawn(move || {
@@ -28,7 +28,7 @@ async fn without_standstills<T>(work: impl Future<Output = T>) -> (T, Duration) 
         while !ends.load(Ordering::Relaxed) {
             let before = Instant::now();
             std::thread::sleep(Duration::from_millis(1));
-            stood += Some(before.elapsed()).filter(|slept| *slept > STANDSTILL).unwrap_or_default();
+            stood += Some(before.elapsed()).filter(|slept| *slept > MAX_STALL).unwrap_or_default();
         }
         stood
     });
@@ -41,7 +41,7 @@ async fn without_standstills<T>(work: impl Future<Output = T>) -> (T, Duration) 
 async fn fence_within_the_budget(server: &Server, what: &str) -> (Instant, Instant) {
     let mut fence = fence_of(server, true).await;
     let start = Instant::now();
-    let (report, stood) = without_standstills(fence.escalate(BUDGET, || true)).await;
+    let (report, stood) = measure_stalls(fence.escalate(BUDGET, || true)).await;
     let (took, budget) = (start.elapsed(), BUDGET + stood);
     println!(
         "{what}: {:.0} ms, last step {:?} {:?}",

@@ -117,8 +117,8 @@ async fn restart_risks_are_detected() {
 #[test]
 fn the_shipped_settings_keep_relay_logs() {
     let settings = include_str!("../../../packaging/mysql-ha.cnf");
-    let kept = settings.lines().any(|line| line.replace(' ', "") == "relay_log_recovery=OFF");
-    assert!(kept, "packaging/mysql-ha.cnf: a killed replica would lose what it has acknowledged");
+    let keeps_relay_logs = settings.lines().any(|line| line.replace(' ', "") == "relay_log_recovery=OFF");
+    assert!(keeps_relay_logs, "packaging/mysql-ha.cnf: a killed replica would lose what it has acknowledged");
 }
 
 /// Compares a clean shutdown with a fence while a commit is unacknowledged. The client is an administrator, because
@@ -180,8 +180,8 @@ async fn source_change_with_both_threads_stopped_purges_the_relay_log() {
         let retrieved: GtidSet = status(&replica, "Retrieved_Gtid_Set").await.parse().unwrap();
         retrieved.union(&executed(&replica).await)
     };
-    for (kept, retries) in [(true, 7), (false, 8)] {
-        let lock = if kept {
+    for (keeps_relay_logs, retries) in [(true, 7), (false, 8)] {
+        let lock = if keeps_relay_logs {
             Some(held_back(&primary, &replica, 2).await)
         } else {
             replica.root_runs(&["STOP REPLICA SQL_THREAD"]).await;
@@ -194,7 +194,7 @@ async fn source_change_with_both_threads_stopped_purges_the_relay_log() {
         }
         let change = format!("CHANGE REPLICATION SOURCE TO SOURCE_RETRY_COUNT={retries}");
         replica.root_runs(&["STOP REPLICA IO_THREAD", &change]).await;
-        assert_eq!(received().await.contains(&all), kept, "the applier runs: {kept}");
+        assert_eq!(received().await.contains(&all), keeps_relay_logs, "the applier runs: {keeps_relay_logs}");
         if lock.is_some() {
             drop(lock);
             replica.root_runs(&["START REPLICA IO_THREAD"]).await;
@@ -222,18 +222,18 @@ async fn a_replica_enabled_late_acknowledges_with_the_next_commit() {
 
 /// Returns the probe outcome while an account statement awaits its acknowledgement, and then fences the server. The
 /// statement holds the ACL cache lock, so no replica can log in to acknowledge it.
-async fn seen_while_an_account_statement_waits(server: &Server) -> Outcome {
+async fn probe_while_an_account_statement_waits(server: &Server) -> Outcome {
     let mut prober = prober(server);
     outcome(&mut prober, LONG).await;
     let mut fence = fence_of(server, true).await;
     no_acknowledgement(server).await;
     let root = server.root();
-    let mut looks = Connection::open(&root, LONG).await.unwrap();
+    let mut observer = Connection::open(&root, LONG).await.unwrap();
     let mut creates = Connection::open(&root, LONG).await.unwrap();
     let account = tokio::spawn(async move { creates.run("CREATE USER waits@localhost", LONG * 10).await });
     let mut count = async |state: &str| {
         let of = format!("SELECT COUNT(*) AS n FROM performance_schema.processlist WHERE STATE LIKE '{state}%'");
-        looks.row(&of, LONG).await.unwrap().number("n")
+        observer.row(&of, LONG).await.unwrap().number("n")
     };
     while count(WAITS).await != Some(1) {
         tokio::task::yield_now().await;
@@ -263,7 +263,7 @@ async fn seen_while_an_account_statement_waits(server: &Server) -> Outcome {
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn sessions_with_an_active_role_see_the_account_statement_that_waits() {
-    let shown = seen_while_an_account_statement_waits(&primary().await).await;
+    let shown = probe_while_an_account_statement_waits(&primary().await).await;
     assert!(matches!(&shown, Outcome::Blocked { by } if by.contains("prevents all logins")), "{shown:?}");
 }
 
@@ -284,7 +284,7 @@ async fn waiting_account_statement_blocks_logins_until_mysqld_is_killed() {
     ] {
         root.run(sql, LONG).await.unwrap();
     }
-    let shown = seen_while_an_account_statement_waits(&server).await;
+    let shown = probe_while_an_account_statement_waits(&server).await;
     assert!(matches!(shown, Outcome::Stalled { .. }), "{shown:?}");
 }
 

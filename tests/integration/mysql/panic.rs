@@ -33,24 +33,24 @@ fn configuration(server: &Server, folder: &Path) -> config::Config {
 }
 
 /// Returns an unstarted fencing task, a sender for fence requests and a receiver for hook events. `folder` holds its
-/// state files. `noted` is the fence reason that a previous process recorded.
+/// state files. `recorded` is the fence reason that a previous process recorded.
 async fn fencing_task(
     server: &Server,
     folder: &Path,
-    noted: Option<FenceState>,
+    recorded: Option<FenceState>,
     panic: PanicFlag,
 ) -> (Fencer, mpsc::Sender<Reason>, mpsc::Receiver<HookRequest>) {
     let config = configuration(server, folder);
     let shared = Shared {
         own: watch::channel(Arc::new(node_config(&config, "instance", true).unwrap())).1,
-        server: ServerCell::new(noted, HighWaterMark::default(), Some(ServerWriters::start(&config))),
+        server: ServerCell::new(recorded, HighWaterMark::default(), Some(ServerWriters::start(&config))),
         decision: watch::channel(None).1,
         watermark: watch::channel(GtidSet::new()).1,
         guard: GuardFile::new(folder.join("none"), "boot"),
         metrics: Arc::default(),
     };
     let (orders, ordered) = mpsc::channel(1);
-    let (hooks, told) = mpsc::channel(1);
+    let (hooks, reported) = mpsc::channel(1);
     let fencer = Fencer {
         shared,
         fence: fence_of(server, true).await,
@@ -62,7 +62,7 @@ async fn fencing_task(
         hooks,
         last_fence: None,
     };
-    (fencer, orders, told)
+    (fencer, orders, reported)
 }
 
 #[tokio::test]
@@ -86,16 +86,16 @@ async fn a_panic_in_another_thread_makes_the_server_read_only() {
 async fn manual_fence_runs_the_hook_once() {
     let server = Server::start().await;
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
-    for (noted, tells) in [(None, true), (Some(FenceState::Fenced(Reason::FencedByHand)), false)] {
+    for (recorded, tells) in [(None, true), (Some(FenceState::Fenced(Reason::FencedByHand)), false)] {
         let folder = tempfile::tempdir().unwrap();
-        let (fencer, orders, mut told) = fencing_task(&server, folder.path(), noted, PanicFlag::default()).await;
-        let mut seen = fencer.shared.server.changes();
+        let (fencer, orders, mut reported) = fencing_task(&server, folder.path(), recorded, PanicFlag::default()).await;
+        let mut observed = fencer.shared.server.changes();
         let running = tokio::spawn(fencer.run());
         orders.send(Reason::FencedByHand).await.unwrap();
         // No race: the task shares this thread, and notifies the hooks before it yields.
-        seen.wait_for(|server| server.fenced_at.is_some()).await.unwrap();
-        let order = told.try_recv().ok();
-        assert_eq!(matches!(order, Some(HookRequest::Fenced(Reason::FencedByHand))), tells, "{noted:?}: {order:?}");
+        observed.wait_for(|server| server.fenced_at.is_some()).await.unwrap();
+        let order = reported.try_recv().ok();
+        assert_eq!(matches!(order, Some(HookRequest::Fenced(Reason::FencedByHand))), tells, "{recorded:?}: {order:?}");
         running.abort();
     }
 }
@@ -107,10 +107,10 @@ async fn unpersisted_fence_is_recognized_from_the_server() {
     let server = Server::start().await;
     let folder = tempfile::tempdir().unwrap();
     let nowhere = folder.path().join("missing");
-    let (fencer, orders, mut told) = fencing_task(&server, &nowhere, None, PanicFlag::default()).await;
+    let (fencer, orders, mut reported) = fencing_task(&server, &nowhere, None, PanicFlag::default()).await;
     let running = tokio::spawn(fencer.run());
     orders.send(Reason::MysqlSilent).await.unwrap();
-    told.recv().await.unwrap();
+    reported.recv().await.unwrap();
     // On a busy server the statement may finish after the fence returns.
     server.until("@@global.offline_mode").await;
     running.abort();

@@ -51,17 +51,17 @@ impl Bed {
     async fn begin(&mut self) {
         self.before = executed(&self.server).await;
         no_acknowledgement(&self.server).await;
-        self.note(Some(true)).await;
+        self.write_last_seen(Some(true)).await;
     }
 
     /// Writes the agent's state file. `lossless` is the mode in `topology`, or `None` if the server was not primary.
-    async fn note(&self, lossless: Option<bool>) {
+    async fn write_last_seen(&self, lossless: Option<bool>) {
         let mut connection = Connection::open(&self.server.agent(), LONG).await.unwrap();
         let Reading::Facts(facts) = Reader::new("mysql_ha").read(&mut connection, "life", LONG).await.unwrap() else {
             panic!("unsupported server")
         };
         let files = facts.files.clone().expect("the server reports its file paths");
-        let seen = LastSeen {
+        let last_seen = LastSeen {
             cluster: "c".into(),
             server_uuid: facts.server_uuid.clone(),
             incarnation: datadir::file_id(files.temporary.as_ref()).expect("the temporary tablespace"),
@@ -78,7 +78,7 @@ impl Bed {
             ending: false,
             former: None,
         };
-        store::last_seen(self.state_dir.path()).write(&seen).unwrap();
+        store::last_seen(self.state_dir.path()).write(&last_seen).unwrap();
     }
 
     /// Runs each statement in its own session and leaves its commit waiting.
@@ -126,12 +126,12 @@ impl Bed {
         }
     }
 
-    fn scene(&self) -> Result<StoppedBinlog, NoRewind> {
+    fn stopped_binlog(&self) -> Result<StoppedBinlog, NoRewind> {
         find(self.state_dir.path())
     }
 
     fn newest(&self) -> PathBuf {
-        self.scene().unwrap().file
+        self.stopped_binlog().unwrap().file
     }
 
     fn length(&self) -> u64 {
@@ -139,10 +139,10 @@ impl Bed {
     }
 
     /// Attempts a rewind to `before`. `late` simulates an expired deadline.
-    fn decided(&self, scene: &StoppedBinlog, dry_run: bool, late: bool) -> Result<Done, NoRewind> {
-        let open = scene.examine(self.state_dir.path(), "c")?;
+    fn decided(&self, binlog: &StoppedBinlog, dry_run: bool, late: bool) -> Result<Done, NoRewind> {
+        let open = binlog.examine(self.state_dir.path(), "c")?;
         let keep = SaveOptions { state_dir: self.state_dir.path(), at: "now", dry_run };
-        scene.rewind(&open, &self.successor(), keep, &|| late)
+        binlog.rewind(&open, &self.successor(), keep, &|| late)
     }
 
     fn successor(&self) -> Successor {
@@ -151,16 +151,16 @@ impl Bed {
 
     /// Examines and rewinds the stopped server as `prestart` does.
     fn prestart(&self, dry_run: bool) -> Result<Done, NoRewind> {
-        let scene = self.scene()?;
-        let decided = self.decided(&scene, dry_run, false);
+        let binlog = self.stopped_binlog()?;
+        let decided = self.decided(&binlog, dry_run, false);
         if !dry_run {
-            scene.record_start(self.state_dir.path()).unwrap();
+            binlog.record_start(self.state_dir.path()).unwrap();
         }
         decided
     }
 
     /// Kills mysqld and asserts that rule `row` prevents a rewind, with `part` in its reason.
-    fn left(&mut self, row: &str, part: &str) {
+    fn assert_no_rewind(&mut self, row: &str, part: &str) {
         self.server.kill();
         let length = self.length();
         let leave = self.prestart(false).expect_err("the binlog is not truncated");
@@ -170,26 +170,26 @@ impl Bed {
 
     /// Asserts that rule `row` prevents a rewind when another server may have received the commits in flight. If there
     /// are none, that doubt must not delay the start.
-    fn doubted(&self, row: &str, executed: &GtidSet) {
-        let (scene, length) = (self.scene().unwrap(), self.length());
-        let open = scene.examine(self.state_dir.path(), "c").unwrap();
+    fn assert_no_rewind_if_received(&self, row: &str, executed: &GtidSet) {
+        let (binlog, length) = (self.stopped_binlog().unwrap(), self.length());
+        let open = binlog.examine(self.state_dir.path(), "c").unwrap();
         let doubt = Some(NoRewind::refused(RewindRule::UnknownReceiver, "why"));
         let successor = Successor { executed: executed.clone(), doubt, ..Successor::default() };
         let keep = SaveOptions { state_dir: self.state_dir.path(), at: "now", dry_run: false };
-        let leave = scene.rewind(&open, &successor, keep, &|| false).expect_err("the binlog is not truncated");
+        let leave = binlog.rewind(&open, &successor, keep, &|| false).expect_err("the binlog is not truncated");
         assert_eq!((leave.rule.id(), self.length()), (row, length), "{leave:?}");
     }
 
     /// Kills mysqld and asserts that `count` transactions are rewound, but only within the deadline. The server must
     /// restart with exactly `before`.
-    async fn taken_back(&mut self, count: usize) -> Done {
+    async fn rewound(&mut self, count: usize) -> Done {
         self.server.kill();
         let would = self.prestart(true).unwrap();
-        self.doubted("T3", &self.before.union(&would.cut.gtids));
+        self.assert_no_rewind_if_received("T3", &self.before.union(&would.cut.gtids));
         let length = self.length();
-        let late = self.decided(&self.scene().unwrap(), false, true).expect_err("the binlog is not truncated");
+        let late = self.decided(&self.stopped_binlog().unwrap(), false, true).expect_err("the binlog is not truncated");
         assert_eq!((late.rule.id(), self.length()), ("L14", length), "{late:?}");
-        self.doubted("C9", &self.before);
+        self.assert_no_rewind_if_received("C9", &self.before);
         let done = self.prestart(false).unwrap();
         assert_eq!((&would.cut, would.copy, done.cut.count), (&done.cut, None, count));
         assert!(done.cut.at < length);
@@ -213,12 +213,12 @@ async fn waits_for_an_exiting_mysqld() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
     let folder = bed.state_dir.path().to_owned();
-    let looks = tokio::task::spawn_blocking(move || find(&folder).map(|scene| scene.file.clone()));
+    let lookup = tokio::task::spawn_blocking(move || find(&folder).map(|binlog| binlog.file.clone()));
     // Long enough for `find` to return if it did not wait.
     tokio::time::sleep(Duration::from_millis(300)).await;
-    assert!(!looks.is_finished(), "{:?}", looks.await);
+    assert!(!lookup.is_finished(), "{:?}", lookup.await);
     bed.server.kill();
-    assert_eq!(looks.await.unwrap().expect("the lookup completes"), bed.newest());
+    assert_eq!(lookup.await.unwrap().expect("the lookup completes"), bed.newest());
 }
 
 /// The victim is a valid copy of the binlog, such as a backup, so only the path checks protect it.
@@ -236,7 +236,10 @@ async fn paths_that_the_mysql_user_controls_are_not_followed() {
     let refused = |path: &PathBuf, replace: &dyn Fn() -> std::io::Result<()>, reason: &str| {
         fs::rename(path, &original).unwrap();
         replace().unwrap();
-        let leave = bed.scene().and_then(|scene| bed.decided(&scene, false, false)).expect_err(reason);
+        let leave = bed
+            .stopped_binlog()
+            .and_then(|stopped_binlog| bed.decided(&stopped_binlog, false, false))
+            .expect_err(reason);
         assert!(leave.why.contains(reason), "{leave:?}");
         fs::rename(&original, path).unwrap();
     };
@@ -263,12 +266,12 @@ async fn paths_that_the_mysql_user_controls_are_not_followed() {
     let relocated = bed.server.folder().join("relocated");
     fs::rename(&data, &relocated).unwrap();
     symlink(&relocated, &data).unwrap();
-    let scene = bed.scene().unwrap();
-    let open = scene.examine(bed.state_dir.path(), "c").unwrap();
+    let stopped_binlog = bed.stopped_binlog().unwrap();
+    let open = stopped_binlog.examine(bed.state_dir.path(), "c").unwrap();
     fs::rename(&binlog, &original).unwrap();
     symlink(&victim, &binlog).unwrap();
     let keep = SaveOptions { state_dir: bed.state_dir.path(), at: "now", dry_run: false };
-    let done = scene.rewind(&open, &bed.successor(), keep, &|| false).unwrap();
+    let done = stopped_binlog.rewind(&open, &bed.successor(), keep, &|| false).unwrap();
     assert_eq!([victim, original].map(|path| fs::metadata(path).unwrap().len()), [length, done.cut.at]);
 }
 
@@ -290,7 +293,7 @@ async fn a_start_commits_what_was_in_flight() {
 async fn three_in_flight_inserts_are_rewound() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
-    let done = bed.taken_back(3).await;
+    let done = bed.rewound(3).await;
     assert_eq!(bed.rows().await, "1");
     assert_eq!(done.cut.gtids.count(), 3);
     // New transactions reuse the rewound GTIDs.
@@ -304,7 +307,7 @@ async fn three_in_flight_inserts_are_rewound() {
     assert!(output.status.success() && rows == [1, 1, 1, 3], "{output:?}");
     // After a second crash there is nothing to rewind.
     bed.begin().await;
-    bed.left("T3", "has every transaction");
+    bed.assert_no_rewind("T3", "has every transaction");
 }
 
 /// Concurrent sessions cause group commits, and the binlog ends inside a transaction.
@@ -360,7 +363,7 @@ async fn atomic_ddl_is_rewound() {
     for definitions in all {
         bed.begin().await;
         bed.in_flight(definitions).await;
-        bed.taken_back(definitions.len()).await;
+        bed.rewound(definitions.len()).await;
     }
     for table in ["x"].iter().chain(&tables) {
         assert_eq!(bed.server.value(&format!("(SELECT GROUP_CONCAT(id) FROM app.{table})")).await, "1", "{table}");
@@ -394,12 +397,12 @@ async fn other_ddl_and_engines_are_not_rewound() {
     bed.server.kill();
     let (length, transactions) = (bed.length(), bed.scan().unwrap().transactions);
     assert_eq!(transactions.len(), statements.len(), "{transactions:?}");
-    let scene = bed.scene().unwrap();
+    let binlog = bed.stopped_binlog().unwrap();
     for (statement, transaction) in statements.iter().zip(transactions) {
-        let leave = bed.decided(&scene, false, false).expect_err(statement);
-        let it_is_this = leave.why.starts_with(&format!("{} is ", transaction.gtid));
+        let leave = bed.decided(&binlog, false, false).expect_err(statement);
+        let matches_host = leave.why.starts_with(&format!("{} is ", transaction.gtid));
         let why = "might not roll it back";
-        assert!(leave.rule.id() == "T6" && it_is_this && leave.why.contains(why), "{statement}: {leave:?}");
+        assert!(leave.rule.id() == "T6" && matches_host && leave.why.contains(why), "{statement}: {leave:?}");
         bed.before = bed.before.union(&transaction.gtid);
     }
     assert_eq!(bed.length(), length);
@@ -416,7 +419,7 @@ async fn xa_prepare_is_rewound_and_xa_commit_is_not() {
     for (name, row, last) in [("a", 11, "XA PREPARE 'a'"), ("b", 12, "XA COMMIT 'b' ONE PHASE")] {
         bed.waits(&branch(name, row).each_ref().map(String::as_str), last).await;
     }
-    bed.taken_back(2).await;
+    bed.rewound(2).await;
     assert_eq!(bed.rows().await, "1");
     let mut root = session(&bed.server.root(), &[]).await;
     assert!(root.rows("XA RECOVER", LONG).await.unwrap().is_empty(), "a prepared XA transaction remains");
@@ -427,7 +430,7 @@ async fn xa_prepare_is_rewound_and_xa_commit_is_not() {
     drop(root);
     bed.begin().await;
     bed.in_flight(&["XA COMMIT 'c'"]).await;
-    bed.left("T6", "XA COMMIT");
+    bed.assert_no_rewind("T6", "XA COMMIT");
 }
 
 /// See `docs/hazards.md#11-unsafe-rewind`.
@@ -453,14 +456,14 @@ async fn compressed_transactions_are_rewound() {
     .await;
     let highest_level = ["SET binlog_transaction_compression_level_zstd=22"];
     bed.waits(&highest_level, "INSERT INTO app.big VALUES (2, REPEAT('x', 300000))").await;
-    let done = bed.taken_back(5).await;
+    let done = bed.rewound(5).await;
     assert!(done.cut.whole - done.cut.at < 3_000_000, "not compressed: {done:?}");
     assert_eq!(bed.rows().await, "1");
     assert_eq!(bed.server.value("(SELECT COUNT(*) FROM app.big)").await, "1");
 
     bed.begin().await;
     bed.in_flight(&["INSERT INTO app.myisam VALUES (REPEAT('x', 1000))"]).await;
-    bed.left("T6", "non-transactional table");
+    bed.assert_no_rewind("T6", "non-transactional table");
 }
 
 /// See `docs/hazards.md#11-unsafe-rewind`.
@@ -471,7 +474,7 @@ async fn encrypted_files_are_not_rewound() {
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
     let mut bed = Bed::of(server, &[]).await;
     bed.in_flight(&["INSERT INTO app.x VALUES (11)"]).await;
-    bed.left("T1", "binlog_encryption");
+    bed.assert_no_rewind("T1", "binlog_encryption");
 }
 
 /// See `docs/hazards.md#11-unsafe-rewind`.
@@ -480,12 +483,12 @@ async fn encrypted_files_are_not_rewound() {
 async fn tagged_gtids_are_not_rewound() {
     let mut bed = Bed::with(&[]).await;
     bed.waits(&["SET gtid_next='AUTOMATIC:tag'"], "INSERT INTO app.x VALUES (11)").await;
-    bed.left("T1", "tagged GTID");
+    bed.assert_no_rewind("T1", "tagged GTID");
     // Tagged GTIDs in earlier binlogs also prevent a rewind.
     bed.server.restart().await;
     bed.begin().await;
     bed.in_flight(&["INSERT INTO app.x VALUES (12)"]).await;
-    bed.left("T1", "Previous_gtids");
+    bed.assert_no_rewind("T1", "Previous_gtids");
 }
 
 /// See `docs/hazards.md#11-unsafe-rewind`.
@@ -494,7 +497,7 @@ async fn tagged_gtids_are_not_rewound() {
 async fn no_rewind_without_checksums() {
     let mut bed = Bed::with(&["SET GLOBAL binlog_checksum=NONE"]).await;
     bed.in_flight(&THREE).await;
-    bed.left("T1", "checksum");
+    bed.assert_no_rewind("T1", "checksum");
 }
 
 /// The commits in flight are in a fresh binlog. A rotation that waits for them leaves that file unchanged.
@@ -507,7 +510,7 @@ async fn crash_around_a_binlog_rotation() {
     let mut rotates = session(&bed.server.root(), &[]).await;
     tokio::spawn(async move { rotates.run("FLUSH LOCAL BINARY LOGS", LONG * 10).await });
     bed.server.until("EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'FLUSH LOCAL%')").await;
-    bed.taken_back(3).await;
+    bed.rewound(3).await;
     assert_eq!(bed.rows().await, "1");
 }
 
@@ -517,7 +520,7 @@ async fn crash_around_a_binlog_rotation() {
 async fn no_rewind_if_unsynced_degraded_or_async() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
-    let mut noted = Vec::new();
+    let mut recorded = Vec::new();
     for (set, lossless, row, part) in [
         ("SET GLOBAL sync_binlog=0", Some(true), "L11", "sync_binlog"),
         ("SET GLOBAL sync_binlog=1", Some(false), "L10", "degraded"),
@@ -525,12 +528,12 @@ async fn no_rewind_if_unsynced_degraded_or_async() {
         ("SET GLOBAL rpl_semi_sync_source_wait_point=AFTER_COMMIT", Some(true), "L10", "semi-sync"),
     ] {
         bed.server.root_runs(&[set]).await;
-        bed.note(lossless).await;
-        noted.push((std::mem::replace(&mut bed.state_dir, tempfile::tempdir().unwrap()), row, part));
+        bed.write_last_seen(lossless).await;
+        recorded.push((std::mem::replace(&mut bed.state_dir, tempfile::tempdir().unwrap()), row, part));
     }
-    for (state_dir, row, part) in noted {
+    for (state_dir, row, part) in recorded {
         bed.state_dir = state_dir;
-        bed.left(row, part);
+        bed.assert_no_rewind(row, part);
     }
 }
 
@@ -569,7 +572,7 @@ async fn no_rewind_after_a_clean_shutdown() {
 async fn mysqld_waits_for_prestart() {
     let mut bed = Bed::with(&[]).await;
     bed.server.kill();
-    let scene = bed.scene().unwrap();
+    let binlog = bed.stopped_binlog().unwrap();
     bed.server.begin_start();
     let waits = async {
         while !bed.server.log().contains("Unable to lock") {
@@ -577,7 +580,7 @@ async fn mysqld_waits_for_prestart() {
         }
     };
     tokio::time::timeout(LONG, waits).await.unwrap_or_else(|_| panic!("mysqld did not wait:\n{}", bed.server.log()));
-    drop(scene);
+    drop(binlog);
     bed.server.kill();
 }
 
@@ -603,7 +606,7 @@ async fn died_while_it_recovered(ahead: bool) -> Bed {
         bed.in_flight(&THREE).await;
         bed.server.kill();
         if ahead {
-            bed.scene().unwrap().record_start(bed.state_dir.path()).unwrap();
+            bed.stopped_binlog().unwrap().record_start(bed.state_dir.path()).unwrap();
         }
         let file = bed.newest();
         bed.server.begin_start();
@@ -614,7 +617,7 @@ async fn died_while_it_recovered(ahead: bool) -> Bed {
         };
         tokio::time::timeout(LONG, recovering).await.unwrap_or_else(|_| panic!("no recovery:\n{}", bed.server.log()));
         bed.server.kill();
-        if bed.scene().is_ok_and(|scene| scene.file == file) {
+        if bed.stopped_binlog().is_ok_and(|binlog| binlog.file == file) {
             return bed;
         }
         log = bed.server.log();
@@ -634,14 +637,14 @@ async fn a_committed_transaction_without_its_event_is_found_again() {
     bed.server.until("(SELECT COUNT(*) FROM app.x) = 4").await;
     // Without a redo log flush, recovery would roll the commits back.
     bed.server.root_runs(&["FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS"]).await;
-    bed.taken_back_all_the_same().await;
+    bed.rewound_anyway().await;
     let extra = executed(&bed.server).await.subtract(&bed.before);
     assert_eq!((extra.count(), bed.rows().await.as_str()), (3, "1,11,12,13"), "{extra}");
 }
 
 impl Bed {
     /// Kills, rewinds and restarts the server using the stale state file.
-    async fn taken_back_all_the_same(&mut self) {
+    async fn rewound_anyway(&mut self) {
         self.server.kill();
         assert_eq!(self.prestart(false).unwrap().cut.count, 3);
         self.server.restart().await;

@@ -320,21 +320,21 @@ async fn semi_sync_state_is_not_cached() {
         Reading::Facts(facts) => facts.semi_sync,
         Reading::Unsupported(why) => panic!("{why}"),
     };
-    let seen = semi_sync().await;
-    assert!(!seen.source.unwrap().on && !seen.replica.unwrap().enabled);
+    let observed = semi_sync().await;
+    assert!(!observed.source.unwrap().on && !observed.replica.unwrap().enabled);
     control.execute(&MysqlAction::AwaitAcknowledgements { count: 2 }).await.unwrap();
     let source = semi_sync().await.source.unwrap();
     assert!(source.on && source.strict && source.count == 2, "{source:?}");
     server.root_runs(&["SET GLOBAL rpl_semi_sync_source_timeout=10000, GLOBAL rpl_semi_sync_replica_enabled=ON"]).await;
-    let seen = semi_sync().await;
-    assert!(!seen.source.unwrap().strict);
-    let replica = seen.replica.unwrap();
+    let observed = semi_sync().await;
+    assert!(!observed.source.unwrap().strict);
+    let replica = observed.replica.unwrap();
     assert!(replica.enabled && !replica.active, "nothing is received: {replica:?}");
     control.execute(&MysqlAction::AwaitAcknowledgements { count: 0 }).await.unwrap();
     assert!(!semi_sync().await.source.unwrap().on);
     server.root_runs(&["UNINSTALL PLUGIN rpl_semi_sync_source"]).await;
-    let seen = semi_sync().await;
-    assert!(seen.source.is_none() && seen.replica.is_some(), "{seen:?}");
+    let observed = semi_sync().await;
+    assert!(observed.source.is_none() && observed.replica.is_some(), "{observed:?}");
     // Without the plugin, disabling succeeds and enabling fails.
     control.execute(&MysqlAction::AwaitAcknowledgements { count: 0 }).await.unwrap();
     let refused = control.execute(&MysqlAction::AwaitAcknowledgements { count: 1 }).await.unwrap_err().to_string();

@@ -11,7 +11,7 @@ use mysql_ha_agent::tls::files::Files;
 use support::certificates::{Authority, Signed, write};
 use support::mysqld::{LONG, Server};
 
-use super::clone::{OF_ITS_OWN, copy, is_as_it_was};
+use super::clone::{RECIPIENT_SETUP, assert_unchanged, copy};
 use super::control::{settings, status};
 
 /// Starts a server that presents `own`, trusts `authority` and requires TLS over TCP.
@@ -55,7 +55,7 @@ async fn cipher(target: &Target) -> Result<String, MysqlError> {
 }
 
 /// Asserts that connecting fails with a TLS error that contains all of `expected`.
-async fn said(target: Target, expected: &[&str]) {
+async fn assert_connect_fails(target: Target, expected: &[&str]) {
     match cipher(&target).await {
         Err(fault @ MysqlError::Tls { .. }) => {
             let text = fault.to_string();
@@ -76,12 +76,13 @@ async fn tls_logins_and_their_errors() {
     assert!(!cipher(&agent()).await.unwrap().is_empty(), "the first login over TLS sends the password");
     assert!(cipher(&server.agent().with_tls(good.clone())).await.unwrap().is_empty(), "a Unix socket must not use TLS");
 
-    said(over_tcp(&server, "agent"), &["requires TLS", "mysql.tls.ca_file"]).await;
+    assert_connect_fails(over_tcp(&server, "agent"), &["requires TLS", "mysql.tls.ca_file"]).await;
     let elsewhere = tempfile::tempdir().unwrap();
     let deceived = files(elsewhere.path(), &unknown, None);
-    said(over_tcp(&server, "agent").with_tls(deceived), &["127.0.0.1", "not signed by a trusted CA"]).await;
+    assert_connect_fails(over_tcp(&server, "agent").with_tls(deceived), &["127.0.0.1", "not signed by a trusted CA"])
+        .await;
     let missing = Files::new("mysql.tls", folder.path().join("none"), None);
-    said(over_tcp(&server, "agent").with_tls(missing), &["mysql.tls.ca_file", "cannot be read"]).await;
+    assert_connect_fails(over_tcp(&server, "agent").with_tls(missing), &["mysql.tls.ca_file", "cannot be read"]).await;
 
     // mysqld refuses to load an expired certificate, so let it expire after loading.
     let end = SystemTime::now() + Duration::from_secs(3);
@@ -90,12 +91,12 @@ async fn tls_logins_and_their_errors() {
         assert!(SystemTime::now() < end + LONG, "still accepted");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    said(agent(), &["has expired", "renew the certificate"]).await;
+    assert_connect_fails(agent(), &["has expired", "renew the certificate"]).await;
     change(&server, &known, &known.sign(&["db1.example.org"])).await;
-    said(agent(), &["does not match", "db1.example.org", "subject alternative name"]).await;
+    assert_connect_fails(agent(), &["does not match", "db1.example.org", "subject alternative name"]).await;
     // Rotate the CA on both sides without a restart.
     change(&server, &unknown, &unknown.sign(&["127.0.0.1"])).await;
-    said(agent(), &["not signed by a trusted CA"]).await;
+    assert_connect_fails(agent(), &["not signed by a trusted CA"]).await;
     files(folder.path(), &unknown, None);
     assert!(!cipher(&agent()).await.unwrap().is_empty());
 
@@ -107,7 +108,7 @@ async fn tls_logins_and_their_errors() {
     assert!(!cipher(&holder(own)).await.unwrap().is_empty());
     let unmanaged_replicas = tempfile::tempdir().unwrap();
     let own = files(unmanaged_replicas.path(), &unknown, Some(&known.sign(&["db1"])));
-    said(holder(own), &["rejected the client certificate", "mysql.tls.cert_file"]).await;
+    assert_connect_fails(holder(own), &["rejected the client certificate", "mysql.tls.cert_file"]).await;
 }
 
 /// The error distinguishes a server without TLS from an unreachable one.
@@ -117,7 +118,7 @@ async fn reports_a_server_without_tls() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start_with(|_| vec!["--tls-version=".into()]).await;
     let files = files(folder.path(), &Authority::new("a"), None);
-    said(over_tcp(&server, "agent").with_tls(files), &["TLS disabled", "ssl_cert"]).await;
+    assert_connect_fails(over_tcp(&server, "agent").with_tls(files), &["TLS disabled", "ssl_cert"]).await;
 }
 
 async fn follow(replica: &Server, primary: &Server, files: Option<Files>) -> Result<ActionResult, ControlError> {
@@ -175,13 +176,13 @@ async fn clone_uses_tls_and_verifies_the_donor() {
     let (one, two) = (known.sign(&["127.0.0.1"]), unknown.sign(&["127.0.0.1"]));
     let (donor, mut server) = tokio::join!(secure(&known, &one), secure(&unknown, &two));
     donor.root_runs(&["ALTER USER agent REQUIRE X509"]).await;
-    server.root_runs(&OF_ITS_OWN).await;
+    server.root_runs(&RECIPIENT_SETUP).await;
     let own = server.agent().with_tls(files(folder.path(), &known, Some(&known.sign(&["db1"]))));
     let refused = copy(own.clone(), &donor).await;
     assert!(matches!(refused, Ok(ActionResult::Cloning { dropped: false }) | Err(_)), "{refused:?}");
     let why = server.value("(SELECT ERROR_MESSAGE FROM performance_schema.clone_status)").await;
     assert!(why.contains("certificate verify failed") || why.contains("SSL"), "{refused:?}: {why}");
-    is_as_it_was(&server).await;
+    assert_unchanged(&server).await;
     change(&server, &known, &known.sign(&["127.0.0.1"])).await;
     assert_eq!(copy(own, &donor).await.unwrap(), ActionResult::Cloning { dropped: true });
     server.ended().await;

@@ -12,7 +12,7 @@ use super::control::{act, executed};
 use super::fence::session;
 
 async fn branch(server: &Server, name: &str, row: u8) -> Connection {
-    let [start, end] = ["START", "END"].map(|word| format!("XA {word} '{name}'"));
+    let [start, end] = ["START", "END"].map(|keyword| format!("XA {keyword} '{name}'"));
     session(&server.app(), &[&start, &format!("INSERT INTO app.x VALUES ({row})"), &end]).await
 }
 
@@ -22,12 +22,12 @@ async fn branch(server: &Server, name: &str, row: u8) -> Connection {
 async fn xa_transactions_finish_before_the_final_set_is_read() {
     let server = Server::start().await;
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
-    let mut in_hand = branch(&server, "a", 1).await;
-    in_hand.run("XA PREPARE 'a'", LONG).await.unwrap();
+    let mut active = branch(&server, "a", 1).await;
+    active.run("XA PREPARE 'a'", LONG).await.unwrap();
     let closing = async { act(&server, MysqlAction::Close { limit: LONG }).await };
     let ending = async {
         server.until("@@global.super_read_only").await;
-        in_hand.run("XA COMMIT 'a'", LONG).await.unwrap();
+        active.run("XA COMMIT 'a'", LONG).await.unwrap();
     };
     let closed = tokio::join!(closing, ending).0.unwrap();
     assert_eq!(closed, ActionResult::Closed { executed: executed(&server).await });

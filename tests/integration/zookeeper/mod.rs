@@ -80,12 +80,12 @@ async fn the_view_follows_what_others_write() {
     let mut b = Agent::ready(&server, "db2").await;
 
     assert_done(&a.keeper.commit(&adopt("db1")).await);
-    let seen = b.until(|view| view.topology.present().is_some() && view.lease.present().is_some()).await;
-    assert_eq!(seen.master.present().unwrap().owner, session(&a.now()).unwrap());
-    assert_eq!(seen.agents.keys().collect::<Vec<_>>(), ["db1", "db2"]);
+    let snapshot = b.until(|view| view.topology.present().is_some() && view.lease.present().is_some()).await;
+    assert_eq!(snapshot.master.present().unwrap().owner, session(&a.now()).unwrap());
+    assert_eq!(snapshot.agents.keys().collect::<Vec<_>>(), ["db1", "db2"]);
 
-    let first_seen = seen.lease.present().unwrap().first_seen;
-    let again = b.look().await;
+    let first_seen = snapshot.lease.present().unwrap().first_seen;
+    let again = b.fresh_snapshot().await;
     assert_eq!(again.lease.present().unwrap().first_seen, first_seen, "a second read must not change first_seen");
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
     let renewed = b.until(|view| view.lease.record().is_some_and(|lease| lease.opened)).await;
@@ -116,11 +116,11 @@ async fn the_view_contains_an_own_write_once_it_was_refreshed() {
     assert_eq!(version, outcome.version(&Path::Topology).unwrap());
     // Repeatedly delete and recreate the node in one transaction. A late deletion event must not override a newer read.
     for epoch in 2..30 {
-        let anew =
+        let recreated =
             write(Purpose::TakeOver, vec![Op::Delete(Path::Master, 0), Op::Create(Path::Master, master("db1", epoch))]);
-        let outcome = a.keeper.commit(&anew).await;
+        let outcome = a.keeper.commit(&recreated).await;
         assert_done(&outcome);
-        a.viewer.refresh(outcome.touched(&anew)).await.unwrap();
+        a.viewer.refresh(outcome.touched(&recreated)).await.unwrap();
         assert_eq!(a.now().master.record().map(|master| master.epoch), Some(epoch));
     }
 }
@@ -134,7 +134,7 @@ async fn of_two_claims_on_the_same_state_one_wins() {
     assert_done(&first.writer.commit(&write(Purpose::DropStrayMaster, vec![Op::Delete(Path::Master, 0)])).await);
     let a = Agent::ready(&server, "db1").await;
     let b = Agent::ready(&server, "db2").await;
-    let (one, two) = (claim("db1", 2, &*a.look().await), claim("db2", 2, &*b.look().await));
+    let (one, two) = (claim("db1", 2, &*a.fresh_snapshot().await), claim("db2", 2, &*b.fresh_snapshot().await));
     let (one, two) = tokio::join!(a.keeper.commit(&one), b.keeper.commit(&two));
     let won = [&one, &two].iter().filter(|outcome| matches!(outcome, Outcome::Done { .. })).count();
     assert_eq!(won, 1, "{one:?} {two:?}");
@@ -145,14 +145,14 @@ async fn of_two_claims_on_the_same_state_one_wins() {
 }
 
 /// Gives db1 the lease, deletes its `master` node as a session expiry would, and lets db2 claim.
-async fn dethroned(server: &Server) -> (Agent, Agent) {
+async fn deposed_primary(server: &Server) -> (Agent, Agent) {
     let a = Agent::ready(server, "db1").await;
     assert_done(&a.keeper.commit(&adopt("db1")).await);
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
-    assert!(a.keeper.held().borrow().as_ref().is_some_and(|held| held.opened && held.epoch == 1));
+    assert!(a.keeper.held().borrow().as_ref().is_some_and(|lease| lease.opened && lease.epoch == 1));
     let b = Agent::ready(server, "db2").await;
     assert_done(&b.writer.commit(&write(Purpose::DropStrayMaster, vec![Op::Delete(Path::Master, 0)])).await);
-    let outcome = b.keeper.commit(&claim("db2", 2, &*b.look().await)).await;
+    let outcome = b.keeper.commit(&claim("db2", 2, &*b.fresh_snapshot().await)).await;
     assert_done(&outcome);
     (a, b)
 }
@@ -162,12 +162,12 @@ async fn dethroned(server: &Server) -> (Agent, Agent) {
 #[ignore = "needs servers"]
 async fn deposed_primary_cannot_renew() {
     let server = Server::start().await;
-    let (a, b) = dethroned(&server).await;
+    let (a, b) = deposed_primary(&server).await;
     let renewal = a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await;
     assert!(matches!(renewal, Renewal::Lost { .. }), "{renewal:?}");
     assert_eq!(*a.keeper.held().borrow(), None);
     assert_eq!(a.keeper.until().load(Ordering::Acquire), 0);
-    assert_eq!(b.look().await.lease.record().unwrap().name, "db2");
+    assert_eq!(b.fresh_snapshot().await.lease.record().unwrap().name, "db2");
     assert_renewed(&b.keeper.renew(&b.record(), &GtidSet::new(), OPENED).await);
     assert_eq!(a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await, Renewal::NotHeld);
 }
@@ -178,13 +178,13 @@ async fn deposed_primary_cannot_renew() {
 #[ignore = "needs servers"]
 async fn checking_only_master_is_insufficient() {
     let server = Server::start().await;
-    let (a, b) = dethroned(&server).await;
+    let (a, b) = deposed_primary(&server).await;
     let weak = write(
         Purpose::TakeOver,
         vec![Op::Check(Path::Master, 0), Op::Set(Path::Lease, Record::Lease(lease("db1", 1, 3)), -1)],
     );
     assert_done(&a.writer.commit(&weak).await);
-    assert_eq!(b.look().await.lease.record().unwrap().name, "db1");
+    assert_eq!(b.fresh_snapshot().await.lease.record().unwrap().name, "db1");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -196,13 +196,13 @@ async fn renewal_publishes_the_observation_and_recreates_its_node() {
     let mut record = a.record();
     record.detail = "first".into();
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), Wanted::default()).await);
-    a.until(|view| view.agents.get("db1").is_some_and(|seen| seen.record.detail == "first")).await;
+    a.until(|view| view.agents.get("db1").is_some_and(|snapshot| snapshot.record.detail == "first")).await;
     let version = a.now().agents["db1"].version;
     assert_done(&a.writer.commit(&write(Purpose::Members, vec![Op::Delete(Path::Agent("db1".into()), version)])).await);
     record.detail = "second".into();
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), Wanted::default()).await);
-    a.until(|view| view.agents.get("db1").is_some_and(|seen| seen.record.detail == "second")).await;
-    assert_eq!(a.look().await.lease.record().unwrap().sequence, 3, "a resent renewal must count once");
+    a.until(|view| view.agents.get("db1").is_some_and(|snapshot| snapshot.record.detail == "second")).await;
+    assert_eq!(a.fresh_snapshot().await.lease.record().unwrap().sequence, 3, "a resent renewal must count once");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -211,13 +211,13 @@ async fn release_uses_the_latest_version_and_ends_the_lease() {
     let server = Server::start().await;
     let a = Agent::ready(&server, "db1").await;
     assert_done(&a.keeper.commit(&adopt("db1")).await);
-    let seen = a.look().await;
+    let snapshot = a.fresh_snapshot().await;
     for _ in 0..3 {
         assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
     }
     let mut released = lease("db1", 1, 2);
     (released.opened, released.released) = (true, true);
-    let version = seen.lease.present().unwrap().version;
+    let version = snapshot.lease.present().unwrap().version;
     let release = write(
         Purpose::Release,
         vec![Op::Set(Path::Lease, Record::Lease(released), version), Op::Delete(Path::Master, 0)],
@@ -225,10 +225,10 @@ async fn release_uses_the_latest_version_and_ends_the_lease() {
     assert_done(&a.keeper.commit(&release).await);
     assert_eq!(*a.keeper.held().borrow(), None);
     assert_eq!(a.keeper.until().load(Ordering::Acquire), 0);
-    let seen = a.look().await;
-    let lease = seen.lease.record().unwrap();
+    let snapshot = a.fresh_snapshot().await;
+    let lease = snapshot.lease.record().unwrap();
     assert!(lease.released && lease.sequence == 5, "{lease:?}");
-    assert_eq!(seen.master, Node::Absent);
+    assert_eq!(snapshot.master, Node::Absent);
 }
 
 /// See `docs/hazards.md#20-ambiguous-write`.
@@ -253,25 +253,25 @@ async fn unknown_outcome_is_read_back() {
 
     server.thaw();
     a.until(|view| view.complete).await;
-    let seen = a.look().await;
-    assert!(matches!(seen.switchover, Node::Present(_) | Node::Absent));
+    let snapshot = a.fresh_snapshot().await;
+    assert!(matches!(snapshot.switchover, Node::Present(_) | Node::Absent));
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
-    let held = a.keeper.held().borrow().clone().unwrap();
-    assert!(held.opened && held.until > before.until, "{held:?}");
-    assert_eq!(a.keeper.until().load(Ordering::Acquire), held.until.0);
+    let local_lease = a.keeper.held().borrow().clone().unwrap();
+    assert!(local_lease.opened && local_lease.until > before.until, "{local_lease:?}");
+    assert_eq!(a.keeper.until().load(Ordering::Acquire), local_lease.until.0);
     // If the first renewal was committed, its sequence number is not reused.
-    let now = a.look().await;
+    let now = a.fresh_snapshot().await;
     let lease = now.lease.present().unwrap();
     assert!(
         (lease.record.sequence, lease.version) == (2, 1) || (lease.record.sequence, lease.version) == (3, 2),
         "{lease:?}"
     );
     // The write with an unknown outcome cannot take effect after the sync and refresh.
-    assert_eq!(now.switchover, seen.switchover);
+    assert_eq!(now.switchover, snapshot.switchover);
 }
 
 /// Starts db1 with an `op_timeout` long enough to survive a server pause, so that a cancelled write still commits.
-async fn patient() -> (Server, Agent) {
+async fn long_timeout_agent() -> (Server, Agent) {
     let server = Server::start().await;
     let mut options = server.options();
     options.op_timeout = Duration::from_secs(10);
@@ -281,16 +281,16 @@ async fn patient() -> (Server, Agent) {
     (server, a)
 }
 
-/// Like `patient`, but db1 also holds the lease.
-async fn patient_holder() -> (Server, Agent) {
-    let (server, a) = patient().await;
+/// Like `long_timeout_agent`, but db1 also holds the lease.
+async fn long_timeout_holder() -> (Server, Agent) {
+    let (server, a) = long_timeout_agent().await;
     assert_done(&a.keeper.commit(&adopt("db1")).await);
     (server, a)
 }
 
 /// Commits a claim whose call db1 has cancelled. Also returns the time of the cancellation.
-async fn claimed_in_vain() -> (Server, Agent, Moment) {
-    let (server, mut a) = patient().await;
+async fn cancelled_claim() -> (Server, Agent, Moment) {
+    let (server, mut a) = long_timeout_agent().await;
     server.freeze();
     assert!(timeout(Duration::from_millis(50), a.keeper.commit(&adopt("db1"))).await.is_err());
     let gave_up = clock();
@@ -304,34 +304,34 @@ async fn claimed_in_vain() -> (Server, Agent, Moment) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn cancelled_claim_is_renewed() {
-    let (_server, a, _) = claimed_in_vain().await;
+    let (_server, a, _) = cancelled_claim().await;
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
-    assert_eq!(a.look().await.lease.record().unwrap().sequence, 2);
+    assert_eq!(a.fresh_snapshot().await.lease.record().unwrap().sequence, 2);
 }
 
 /// See `docs/hazards.md#20-ambiguous-write`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn cancelled_claim_counts_from_its_send_time() {
-    let (_server, a, gave_up) = claimed_in_vain().await;
-    let next = a.keeper.commit(&claim("db1", 2, &*a.look().await)).await;
+    let (_server, a, gave_up) = cancelled_claim().await;
+    let next = a.keeper.commit(&claim("db1", 2, &*a.fresh_snapshot().await)).await;
     assert!(matches!(next, Outcome::NotDone { .. }), "a write decided without the held lease must fail: {next:?}");
-    let held = a.keeper.held().borrow().clone().unwrap();
-    assert!(held.epoch == 1 && held.until <= gave_up + lease_length(Duration::from_secs(20)), "{held:?}");
+    let lease = a.keeper.held().borrow().clone().unwrap();
+    assert!(lease.epoch == 1 && lease.until <= gave_up + lease_length(Duration::from_secs(20)), "{lease:?}");
 }
 
 /// See `docs/hazards.md#20-ambiguous-write`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn cancelled_renewal_is_not_forgotten() {
-    let (server, mut a) = patient_holder().await;
+    let (server, mut a) = long_timeout_holder().await;
     server.freeze();
     let record = a.record();
     assert!(timeout(Duration::from_millis(50), a.keeper.renew(&record, &GtidSet::new(), OPENED)).await.is_err());
     server.thaw();
     a.until(|view| view.complete && view.lease.record().is_some_and(|lease| lease.sequence == 2)).await;
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), OPENED).await);
-    assert_eq!(a.look().await.lease.record().unwrap().sequence, 3);
+    assert_eq!(a.fresh_snapshot().await.lease.record().unwrap().sequence, 3);
 }
 
 /// The lease lasts as long as the pause. The holder stops relying on it as soon as it sends a shorter one
@@ -339,15 +339,15 @@ async fn cancelled_renewal_is_not_forgotten() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn paused_lease_is_shortened_from_the_send_time() {
-    let (server, mut a) = patient_holder().await;
+    let (server, mut a) = long_timeout_holder().await;
     let record = a.record();
     let hour = Duration::from_secs(3600);
-    let until = |agent: &Agent| agent.keeper.held().borrow().as_ref().map(|held| held.until).unwrap();
+    let until = |agent: &Agent| agent.keeper.held().borrow().as_ref().map(|local_lease| local_lease.until).unwrap();
     let usual = until(&a);
 
     let pause = PauseTerm { operation: "p".into(), until: clock() + hour };
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), Wanted { pause: Some(&pause), ..OPENED }).await);
-    let lease = a.look().await.lease.record().unwrap().clone();
+    let lease = a.fresh_snapshot().await.lease.record().unwrap().clone();
     assert_eq!(lease.paused.as_deref(), Some("p"));
     assert!(lease.ttl_ms > 3_500_000 && lease.ttl_ms <= 3_600_000, "{}", lease.ttl_ms);
     let long = until(&a);
@@ -360,7 +360,7 @@ async fn paused_lease_is_shortened_from_the_send_time() {
     server.thaw();
     a.until(|view| view.complete && view.lease.record().is_some_and(|lease| lease.paused.is_none())).await;
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), OPENED).await);
-    let lease = a.look().await.lease.record().unwrap().clone();
+    let lease = a.fresh_snapshot().await.lease.record().unwrap().clone();
     assert!(lease.paused.is_none() && lease.ttl_ms < 60_000, "{lease:?}");
     assert!(until(&a) < usual + hour / 2);
 }
@@ -437,8 +437,8 @@ async fn expired(server: &Server) -> (Agent, Gate) {
     let mut other = Agent::new(server.options(), "db2").await;
     other.until(|view| view.master.present().is_none()).await;
     gate.open();
-    let seen = a.until(|view| view.complete).await;
-    assert_ne!(session(&seen).unwrap(), before);
+    let snapshot = a.until(|view| view.complete).await;
+    assert_ne!(session(&snapshot).unwrap(), before);
     (a, gate)
 }
 
@@ -453,8 +453,8 @@ async fn lease_taken_during_a_lost_session_is_detected() {
     // The lease can still be reclaimed, and the agent's observation is still published.
     let record = AgentRecord { detail: "seen in the new session".into(), ..a.record() };
     assert_eq!(a.keeper.renew(&record, &GtidSet::new(), OPENED).await, Renewal::OtherSession);
-    assert_eq!(a.look().await.agents["db1"].record.detail, record.detail);
-    assert_done(&b.keeper.commit(&claim("db2", 2, &*b.look().await)).await);
+    assert_eq!(a.fresh_snapshot().await.agents["db1"].record.detail, record.detail);
+    assert_done(&b.keeper.commit(&claim("db2", 2, &*b.fresh_snapshot().await)).await);
     let renewal = a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await;
     assert!(matches!(renewal, Renewal::Lost { .. }), "{renewal:?}");
     assert_eq!(*a.keeper.held().borrow(), None);
@@ -470,15 +470,15 @@ async fn expired_session_is_replaced_and_master_must_be_recreated() {
     assert_eq!(a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await, Renewal::OtherSession);
     assert!(matches!(a.own.publish(&a.record()).await, Outcome::NotDone { .. }), "another session owns the name");
     a.own.claim(&a.record(), false, &mut a.view).await.unwrap();
-    let seen = a.look().await;
-    assert_eq!(seen.agents["db1"].owner, after);
+    let snapshot = a.fresh_snapshot().await;
+    assert_eq!(snapshot.agents["db1"].owner, after);
     let ops = vec![
         Op::Create(Path::Master, master("db1", 1)),
-        Op::Set(Path::Lease, Record::Lease(lease("db1", 1, 2)), seen.lease.present().unwrap().version),
+        Op::Set(Path::Lease, Record::Lease(lease("db1", 1, 2)), snapshot.lease.present().unwrap().version),
     ];
     assert_done(&a.keeper.commit(&write(Purpose::TakeOver, ops)).await);
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
-    assert_eq!(a.look().await.master.present().unwrap().owner, after);
+    assert_eq!(a.fresh_snapshot().await.master.present().unwrap().owner, after);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -512,18 +512,18 @@ async fn name_is_taken_over_from_a_dead_agent_but_not_a_live_one() {
     let successor = Agent::new(options.clone(), "db1").await;
     assert_eq!(successor.now().agents["db1"].owner, old, "the old session must still own the node");
     successor.own.claim(&record("db1", "second"), true, &mut successor.viewer.view()).await.unwrap();
-    assert_eq!(successor.look().await.agents["db1"].record.instance, "second");
+    assert_eq!(successor.fresh_snapshot().await.agents["db1"].record.instance, "second");
 
     // An agent on another host must wait.
     drop(successor);
     second.own.claim(&elsewhere, true, &mut second.viewer.view()).await.unwrap();
-    assert_eq!(second.look().await.agents["db1"].record.instance, "elsewhere");
+    assert_eq!(second.fresh_snapshot().await.agents["db1"].record.instance, "elsewhere");
 
     // Other proof of the owner's death also skips the wait. The owner is alive here, so waiting would never succeed.
     let third = Agent::new(options, "db1").await;
     let name = Registration::new(third.writer.clone(), "db1".into(), clock).after(Some("elsewhere".into()));
     name.claim(&record("db1", "third"), false, &mut third.viewer.view()).await.unwrap();
-    assert_eq!(third.look().await.agents["db1"].record.instance, "third");
+    assert_eq!(third.fresh_snapshot().await.agents["db1"].record.instance, "third");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -547,8 +547,8 @@ async fn history_and_incidents_are_bounded() {
     assert_done(&a.writer.commit(&many).await);
     assert_eq!(a.writer.prune().await, Ok(30));
     assert_eq!(a.writer.prune().await, Ok(0));
-    let kept = a.writer.incidents(usize::MAX).await.unwrap();
-    let numbers: Vec<usize> = kept.iter().map(|incident| incident.detail.parse().unwrap()).collect();
+    let retained = a.writer.incidents(usize::MAX).await.unwrap();
+    let numbers: Vec<usize> = retained.iter().map(|incident| incident.detail.parse().unwrap()).collect();
     assert_eq!(numbers, (30..MAX_INCIDENTS + 30).collect::<Vec<_>>(), "expected the newest incidents, oldest first");
 }
 
@@ -563,22 +563,22 @@ async fn with_authentication_others_can_only_read_topology() {
     a.own.claim(&a.record(), false, &mut a.view).await.unwrap();
     assert_done(&a.keeper.commit(&adopt("db1")).await);
     assert_done(&a.writer.commit(&write(Purpose::Progress, vec![Op::Create(Path::Switchover, request("x"))])).await);
-    assert!(a.look().await.switchover.present().is_some());
+    assert!(a.fresh_snapshot().await.switchover.present().is_some());
 
-    let stranger = Agent::new(server.options(), "db9").await;
-    let seen = stranger.look().await;
-    assert!(seen.topology.present().is_some());
-    assert!(matches!(seen.switchover, Node::Unreadable { .. }), "{:?}", seen.switchover);
-    let version = seen.topology.present().unwrap().version;
+    let outsider = Agent::new(server.options(), "db9").await;
+    let snapshot = outsider.fresh_snapshot().await;
+    assert!(snapshot.topology.present().is_some());
+    assert!(matches!(snapshot.switchover, Node::Unreadable { .. }), "{:?}", snapshot.switchover);
+    let version = snapshot.topology.present().unwrap().version;
     let outcome =
-        stranger.writer.commit(&write(Purpose::Members, vec![Op::Set(Path::Topology, topology(9), version)])).await;
+        outsider.writer.commit(&write(Purpose::Members, vec![Op::Set(Path::Topology, topology(9), version)])).await;
     assert_eq!(outcome, Outcome::Rejected { op: 0, path: Path::Topology, why: Refusal::NoAuth });
     // `prepare` only needs the directories to exist, even under a protected node. Creating the agent's node is refused.
-    assert_eq!(stranger.writer.prepare().await, Ok(()));
-    let refused = stranger.own.claim(&stranger.record(), false, &mut stranger.viewer.view()).await;
+    assert_eq!(outsider.writer.prepare().await, Ok(()));
+    let refused = outsider.own.claim(&outsider.record(), false, &mut outsider.viewer.view()).await;
     assert!(matches!(refused, Err(RegistrationError::Refused { why: Refusal::NoAuth, .. })), "{refused:?}");
     // Cluster names are readable too, for the hint about a misspelt name.
-    assert_eq!(stranger.writer.misnamed().await, None);
+    assert_eq!(outsider.writer.misnamed().await, None);
     let session_handle = SessionHandle::open(server.options(), clock);
     session_handle.connected(PATIENCE).await.unwrap();
     let misspelt = Writer::new(&session_handle, Tree::new("/mysql-ha", "order"));
@@ -612,7 +612,7 @@ async fn unreachable_zookeeper_gives_a_hint() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn failsafe_window_shrinks_from_the_send_time_once_writes_are_enabled() {
-    let (server, mut a) = patient().await;
+    let (server, mut a) = long_timeout_agent().await;
     let mut claim = adopt("db1");
     for op in &mut claim.ops {
         if let Op::Create(Path::Lease, Record::Lease(lease)) = op {
@@ -622,13 +622,13 @@ async fn failsafe_window_shrinks_from_the_send_time_once_writes_are_enabled() {
     }
     assert_done(&a.keeper.commit(&claim).await);
     let record = a.record();
-    let proof = |agent: &Agent| agent.keeper.held().borrow().as_ref().map(|held| held.proof).unwrap();
+    let proof = |agent: &Agent| agent.keeper.held().borrow().as_ref().map(|local_lease| local_lease.proof).unwrap();
     let second = Wanted { proof: Some(Duration::from_secs(1)), ..OPENED };
 
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), Wanted { opened: false, ..second }).await);
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), second).await);
     assert_eq!(
-        a.look().await.lease.record().unwrap().proof_ms,
+        a.fresh_snapshot().await.lease.record().unwrap().proof_ms,
         5000,
         "writes were not enabled when the renewal was sent"
     );
@@ -640,7 +640,7 @@ async fn failsafe_window_shrinks_from_the_send_time_once_writes_are_enabled() {
     a.until(|view| view.complete && view.lease.record().is_some_and(|lease| lease.proof_ms == 1000)).await;
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), OPENED).await);
     assert_eq!(
-        a.look().await.lease.record().unwrap().proof_ms,
+        a.fresh_snapshot().await.lease.record().unwrap().proof_ms,
         1000,
         "an unknown window must leave the value unchanged"
     );
@@ -650,7 +650,7 @@ async fn failsafe_window_shrinks_from_the_send_time_once_writes_are_enabled() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn a_shorter_lease_in_a_takeover_applies_as_soon_as_it_is_sent() {
-    let (server, a) = patient_holder().await;
+    let (server, a) = long_timeout_holder().await;
     let wanted = Wanted { proof: Some(Duration::from_secs(2)), ..OPENED };
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), wanted).await);
     let shorter = Lease { opened: true, ttl_ms: 1000, proof_ms: 500, ..lease("db1", 1, 3) };
@@ -658,9 +658,12 @@ async fn a_shorter_lease_in_a_takeover_applies_as_soon_as_it_is_sent() {
 
     server.freeze();
     assert!(timeout(Duration::from_millis(50), a.keeper.commit(&takeover)).await.is_err());
-    let held = a.keeper.held().borrow().clone().unwrap();
+    let local_lease = a.keeper.held().borrow().clone().unwrap();
     server.thaw();
-    assert!(held.until < clock() + Duration::from_secs(1), "other agents may have seen the shorter TTL: {held:?}");
-    assert_eq!(held.proof, Duration::from_millis(500));
-    assert_eq!(a.keeper.until().load(Ordering::Acquire), held.until.0);
+    assert!(
+        local_lease.until < clock() + Duration::from_secs(1),
+        "other agents may have seen the shorter TTL: {local_lease:?}"
+    );
+    assert_eq!(local_lease.proof, Duration::from_millis(500));
+    assert_eq!(a.keeper.until().load(Ordering::Acquire), local_lease.until.0);
 }

@@ -27,22 +27,23 @@ fn agent(folder: &Path, port: u16) -> Child {
 }
 
 /// Waits until the log has all of `parts`.
-async fn says(folder: &Path, parts: &[&str]) {
+async fn wait_for_log(folder: &Path, parts: &[&str]) {
     let log = || std::fs::read_to_string(folder.join("log")).unwrap();
-    let said = async {
+    let logged = async {
         while !parts.iter().all(|part| log().contains(part)) {
             sleep(std::time::Duration::from_millis(20)).await;
         }
     };
-    assert!(timeout(PATIENCE, said).await.is_ok(), "timed out waiting for {parts:?} in:\n{}", log());
+    assert!(timeout(PATIENCE, logged).await.is_ok(), "timed out waiting for {parts:?} in:\n{}", log());
 }
 
 fn grants(server: &mut Server, milliseconds: u32) {
     server.kill();
     let file = server.folder().join("zoo.cfg");
     let text = std::fs::read_to_string(&file).unwrap();
-    let kept: String = text.lines().filter(|line| !line.starts_with("maxS")).map(|line| format!("{line}\n")).collect();
-    std::fs::write(&file, format!("{kept}maxSessionTimeout={milliseconds}\n")).unwrap();
+    let other_lines: String =
+        text.lines().filter(|line| !line.starts_with("maxS")).map(|line| format!("{line}\n")).collect();
+    std::fs::write(&file, format!("{other_lines}maxSessionTimeout={milliseconds}\n")).unwrap();
     server.up();
 }
 
@@ -54,7 +55,7 @@ async fn short_session_timeout_stops_startup_and_is_logged_after_a_reconnect() {
     let folder = tempfile::tempdir().unwrap();
     grants(&mut server, 2000);
     let mut first = agent(folder.path(), server.port);
-    says(folder.path(), &SUM).await;
+    wait_for_log(folder.path(), &SUM).await;
     assert_eq!(first.wait().unwrap().code(), Some(2));
     let mut check = Command::new(env!("CARGO_BIN_EXE_mysql-ha-agent"));
     check.args(["check", "--json", "--config"]).arg(folder.path().join("agent.yaml"));
@@ -64,9 +65,9 @@ async fn short_session_timeout_stops_startup_and_is_logged_after_a_reconnect() {
 
     grants(&mut server, 60_000);
     let mut second = agent(folder.path(), server.port);
-    says(folder.path(), &["granted_ms=10000"]).await;
+    wait_for_log(folder.path(), &["granted_ms=10000"]).await;
     grants(&mut server, 2000);
-    says(folder.path(), &SUM).await;
+    wait_for_log(folder.path(), &SUM).await;
     assert_eq!(second.try_wait().unwrap(), None, "a running agent must keep running");
     second.kill().unwrap();
     second.wait().unwrap();

@@ -83,13 +83,13 @@ async fn a_lease_is_held_over_tls_with_authentication_and_a_renewed_certificate_
     assert_renewed(&agent.keeper.renew(&agent.record(), &GtidSet::new(), OPENED).await);
 
     // An unauthenticated client can read only the public nodes.
-    let stranger = Client::connector().connect(&secure.plain_port()[0]).await.unwrap();
-    stranger.get_data("/mysql-ha/orders/topology").await.unwrap();
+    let untrusted = Client::connector().connect(&secure.plain_port()[0]).await.unwrap();
+    untrusted.get_data("/mysql-ha/orders/topology").await.unwrap();
     for closed in ["lease", "master", "agents/db1"] {
-        let refused = stranger.get_data(&format!("/mysql-ha/orders/{closed}")).await;
+        let refused = untrusted.get_data(&format!("/mysql-ha/orders/{closed}")).await;
         assert!(matches!(refused, Err(Error::NoAuth)), "{closed}: {refused:?}");
     }
-    drop(stranger);
+    drop(untrusted);
 
     // Rotate the CA in the agent's files, then on the server.
     let before = super::session(&agent.now()).unwrap();
@@ -107,12 +107,12 @@ async fn a_lease_is_held_over_tls_with_authentication_and_a_renewed_certificate_
     };
     timeout(PATIENCE, again).await.expect("renewed over a new connection");
     // The renewal can complete before the view shows the new connection.
-    let seen = agent.until(|view| super::session(view).is_some()).await;
-    assert_eq!(super::session(&seen), Some(before), "the same session, resumed over TLS");
+    let snapshot = agent.until(|view| super::session(view).is_some()).await;
+    assert_eq!(super::session(&snapshot), Some(before), "the same session, resumed over TLS");
 }
 
 /// Asserts that connecting fails with a message that contains all of `expected`.
-async fn said(options: Options, expected: &[&str]) {
+async fn assert_connect_fails(options: Options, expected: &[&str]) {
     let session_handle = SessionHandle::open(options, clock);
     let mut changes = session_handle.changes();
     let fits = |state: &State| match state {
@@ -135,22 +135,30 @@ async fn each_tls_error_has_a_hint() {
     session_handle.connected(PATIENCE).await.expect("valid certificates connect");
     drop(session_handle);
 
-    said(secure.options(None), &["requires TLS", "zookeeper.tls.ca_file", "clientPort"]).await;
+    assert_connect_fails(secure.options(None), &["requires TLS", "zookeeper.tls.ca_file", "clientPort"]).await;
     let plain = Options { hosts: secure.plain_port(), ..secure.options(Some(good.clone())) };
-    said(plain, &["during the TLS handshake", "secureClientPort"]).await;
-    said(secure.options(Some(files(folder.path(), &known, None))), &["requires a client certificate", "cert_file"])
-        .await;
+    assert_connect_fails(plain, &["during the TLS handshake", "secureClientPort"]).await;
+    assert_connect_fails(
+        secure.options(Some(files(folder.path(), &known, None))),
+        &["requires a client certificate", "cert_file"],
+    )
+    .await;
 
     let elsewhere = tempfile::tempdir().unwrap();
-    let stranger = files(elsewhere.path(), &known, Some(&unknown.sign(&["db1"])));
-    said(secure.options(Some(stranger)), &["rejected the client certificate", "issuer"]).await;
+    let untrusted = files(elsewhere.path(), &known, Some(&unknown.sign(&["db1"])));
+    assert_connect_fails(secure.options(Some(untrusted)), &["rejected the client certificate", "issuer"]).await;
     let deceived = files(elsewhere.path(), &unknown, Some(&agents));
-    said(secure.options(Some(deceived)), &["127.0.0.1", "add its CA to zookeeper.tls.ca_file"]).await;
+    assert_connect_fails(secure.options(Some(deceived)), &["127.0.0.1", "add its CA to zookeeper.tls.ca_file"]).await;
     let missing = Files::new("zookeeper.tls", folder.path().join("none"), None);
-    said(secure.options(Some(missing)), &["zookeeper.tls.ca_file", "cannot be read", "file exists"]).await;
+    assert_connect_fails(secure.options(Some(missing)), &["zookeeper.tls.ca_file", "cannot be read", "file exists"])
+        .await;
 
     secure.restart_with(&known, &known.sign_expired(&["127.0.0.1"]));
-    said(secure.options(Some(good.clone())), &["has expired", "renew the certificate"]).await;
+    assert_connect_fails(secure.options(Some(good.clone())), &["has expired", "renew the certificate"]).await;
     secure.restart_with(&known, &known.sign(&["zk1.example.org"]));
-    said(secure.options(Some(good)), &["does not match", "zk1.example.org", "subject alternative name"]).await;
+    assert_connect_fails(
+        secure.options(Some(good)),
+        &["does not match", "zk1.example.org", "subject alternative name"],
+    )
+    .await;
 }

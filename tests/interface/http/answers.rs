@@ -10,7 +10,7 @@ use mysql_ha_agent::model::server::{Health, Process};
 use mysql_ha_agent::model::snapshot::Node;
 use support::world::{NOW, World, asked, beat_at, gtids, primary, promoted, replica, switch, unadopted, vacant, voted};
 
-use super::Asked;
+use super::AgentFixture;
 use super::schema::assert_is_status;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -106,7 +106,7 @@ fn paused() -> World {
 fn every_path_in_every_role() {
     let mut wrong = Vec::new();
     for (name, world, expected) in situations() {
-        let agent = Asked::of(world);
+        let agent = AgentFixture::of(world);
         let found: String = PATHS
             .iter()
             .map(|path| match agent.code(path) {
@@ -130,7 +130,7 @@ fn every_path_in_every_role() {
 #[test]
 fn primary_check_fails_unless_the_controller_allows_writes() {
     for (name, world, _) in situations() {
-        let agent = Asked::of(world);
+        let agent = AgentFixture::of(world);
         let decision = &agent.last_cycle.as_ref().unwrap().decision;
         let offers = agent.code("/primary") == 200;
         assert!(!offers || (decision.heartbeat_write && decision.outcome.role == Role::Primary), "{name}");
@@ -140,7 +140,7 @@ fn primary_check_fails_unless_the_controller_allows_writes() {
 /// A suspended process resumes with a stale snapshot.
 #[test]
 fn checks_fail_after_the_agent_was_paused() {
-    let mut agent = Asked::of(primary());
+    let mut agent = AgentFixture::of(primary());
     for (after, expected) in [
         (Duration::ZERO, 200),
         // The server was read at NOW: fresh for interval + 3 × timeout.
@@ -155,7 +155,7 @@ fn checks_fail_after_the_agent_was_paused() {
     for path in PATHS {
         assert_eq!(agent.code(path), 503, "{path}, a minute later");
     }
-    let mut replica = Asked::of(replica());
+    let mut replica = AgentFixture::of(replica());
     replica.now = NOW + SECOND * 60;
     for path in PATHS {
         assert_eq!(replica.code(path), 503, "{path} of a replica, a minute later");
@@ -165,7 +165,7 @@ fn checks_fail_after_the_agent_was_paused() {
 /// Server observations can stay fresh while renewals fail or the control loop hangs.
 #[test]
 fn primary_check_fails_before_the_fence_starts() {
-    let mut agent = Asked::of(primary());
+    let mut agent = AgentFixture::of(primary());
     // The lease ends at NOW + 9 s, the budget is 1 s.
     for (after, expected) in [(7999, 200), (8000, 503), (8001, 503), (9500, 503)] {
         agent.now = NOW + Duration::from_millis(after);
@@ -178,13 +178,13 @@ fn primary_check_fails_before_the_fence_starts() {
 #[test]
 fn fresh_probe_counts_before_the_next_cycle() {
     for (what, change) in [
-        ("a fence has begun", (|agent| agent.server.fence_begins(NOW)) as fn(&mut Asked)),
+        ("a fence has begun", (|agent| agent.server.fence_begins(NOW)) as fn(&mut AgentFixture)),
         ("a fence has returned", |agent| agent.server.fence_returned(Reason::Fenced, NOW)),
         ("mysqld has exited", |agent| agent.server.process = Process::Exited { at: NOW }),
         ("the server is read-only", |agent| agent.server.facts.as_mut().unwrap().0.super_read_only = true),
         ("the server has failed", |agent| agent.server.health = Health::Failed { since: NOW, why: String::new() }),
     ] {
-        let mut agent = Asked::of(primary());
+        let mut agent = AgentFixture::of(primary());
         assert_eq!(agent.code("/primary"), 200);
         change(&mut agent);
         assert_eq!(agent.code("/primary"), 503, "{what}");
@@ -193,7 +193,7 @@ fn fresh_probe_counts_before_the_next_cycle() {
 
 #[test]
 fn lag_and_tags_of_a_replica() {
-    let mut agent = Asked::of(replica().with(|world| {
+    let mut agent = AgentFixture::of(replica().with(|world| {
         world.view.own.tags = [("rack".to_owned(), "a b".to_owned()), ("use".to_owned(), "reports".to_owned())].into();
     }));
     // The newest heartbeat was half a second old when it was read, a second ago.
@@ -220,14 +220,14 @@ fn lag_and_tags_of_a_replica() {
     assert_eq!(agent.code("/replica"), 200);
     assert_eq!(agent.code("/replica?lag=24h"), 503, "an unknown lag must not pass the limit");
     // A primary has no lag, but tag filters still apply.
-    let primary = Asked::of(primary());
+    let primary = AgentFixture::of(primary());
     assert_eq!(primary.code("/read-only?lag=0"), 200);
     assert_eq!(primary.code("/read-only?tag_rack=a"), 503);
 }
 
 #[test]
 fn methods_and_paths() {
-    let agent = Asked::of(primary());
+    let agent = AgentFixture::of(primary());
     for method in ["POST", "PUT", "DELETE", "PATCH", "TRACE", "CONNECT", "BREW", "get"] {
         for path in ["/primary", "/no", "/metrics"] {
             let answer = agent.ask(method, path);
@@ -256,8 +256,8 @@ fn methods_and_paths() {
 
 #[test]
 fn cluster_json() {
-    let mut agent = Asked::of(replica());
-    let json = |agent: &Asked, path: &str| {
+    let mut agent = AgentFixture::of(replica());
+    let json = |agent: &AgentFixture, path: &str| {
         let answer = agent.ask("GET", path);
         assert_eq!(answer.headers()["content-type"], "application/json");
         (answer.status().as_u16(), serde_json::from_str::<serde_json::Value>(answer.body()).unwrap())
@@ -284,7 +284,7 @@ fn cluster_json() {
 
 #[test]
 fn checks_fail_before_the_first_cycle() {
-    let mut agent = Asked::of(primary());
+    let mut agent = AgentFixture::of(primary());
     agent.last_cycle = None;
     for path in PATHS.into_iter().chain(["/status", "/topology"]) {
         assert_eq!(agent.code(path), 503, "{path}");
@@ -296,13 +296,20 @@ fn checks_fail_before_the_first_cycle() {
 /// `/status` matches `packaging/status.schema.json`, and the validator rejects mismatches.
 #[test]
 fn status_matches_its_schema() {
-    let of = |agent: &Asked| serde_json::from_str::<serde_json::Value>(agent.ask("GET", "/status").body()).unwrap();
-    let mut lost = Asked::of(primary());
+    let of =
+        |agent: &AgentFixture| serde_json::from_str::<serde_json::Value>(agent.ask("GET", "/status").body()).unwrap();
+    let mut lost = AgentFixture::of(primary());
     lost.last_cycle.as_mut().unwrap().view.snapshot.complete = false;
-    let mut alone = Asked::of(primary());
+    let mut alone = AgentFixture::of(primary());
     alone.last_cycle.as_mut().unwrap().view.snapshot.agents.remove("db3");
-    let all =
-        [Asked::of(primary()), Asked::of(replica()), Asked::of(vacant()), Asked::of(unadopted("db1")), lost, alone];
+    let all = [
+        AgentFixture::of(primary()),
+        AgentFixture::of(replica()),
+        AgentFixture::of(vacant()),
+        AgentFixture::of(unadopted("db1")),
+        lost,
+        alone,
+    ];
     for agent in &all {
         assert_is_status(&of(agent));
     }

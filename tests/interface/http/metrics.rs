@@ -14,7 +14,7 @@ use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Wall;
 use support::world::{NOW, World, gtids, primary, replica, request, seen, unadopted, vacant};
 
-use super::{Asked, tool};
+use super::{AgentFixture, tool};
 
 /// The stable metric names (`docs/reference/metrics.md`).
 const NAMES: [&str; 21] = [
@@ -41,7 +41,7 @@ const NAMES: [&str; 21] = [
     "build_info",
 ];
 
-fn page(agent: &Asked) -> String {
+fn page(agent: &AgentFixture) -> String {
     let answer = agent.ask("GET", "/metrics");
     assert_eq!(answer.status(), 200);
     assert_eq!(answer.headers()["content-type"], "text/plain; version=0.0.4; charset=utf-8");
@@ -49,7 +49,7 @@ fn page(agent: &Asked) -> String {
 }
 
 /// Samples by name with labels, without the prefix.
-fn samples(agent: &Asked) -> BTreeMap<String, f64> {
+fn samples(agent: &AgentFixture) -> BTreeMap<String, f64> {
     let sample = |line: &str| {
         let (name, value) = line.rsplit_once(' ')?;
         Some((name.strip_prefix("mysql_ha_")?.to_owned(), value.parse().unwrap()))
@@ -81,7 +81,7 @@ fn failover(at: &str) -> HistoryRecord {
 /// Returns the pages of a primary and a replica, which together contain every metric.
 pub(crate) fn full() -> [String; 2] {
     [primary(), replica()].map(|world| {
-        let mut agent = Asked::of(world);
+        let mut agent = AgentFixture::of(world);
         agent.history = Some(vec![failover("2026-11-30T10:00:00.250Z")]);
         agent.metrics.renewals.observe(0.003);
         agent.metrics.probes.observe(0.002);
@@ -98,7 +98,7 @@ fn exposes_exactly_the_documented_metrics() {
 #[test]
 #[ignore = "needs servers"]
 fn promtool_finds_nothing_wrong() {
-    let mut empty = Asked::of(primary());
+    let mut empty = AgentFixture::of(primary());
     empty.last_cycle = None;
     for page in full().into_iter().chain([page(&empty)]) {
         let mut promtool = Command::new(tool("promtool"))
@@ -110,14 +110,14 @@ fn promtool_finds_nothing_wrong() {
             .unwrap();
         promtool.stdin.take().unwrap().write_all(page.as_bytes()).unwrap();
         let output = promtool.wait_with_output().unwrap();
-        let said = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
-        assert!(output.status.success() && said.trim().is_empty(), "{said}\n{page}");
+        let message = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+        assert!(output.status.success() && message.trim().is_empty(), "{message}\n{page}");
     }
 }
 
 #[test]
 fn values_of_a_primary() {
-    let mut agent = Asked::of(primary());
+    let mut agent = AgentFixture::of(primary());
     agent.now = NOW + Duration::from_secs(2);
     agent.history = Some(vec![failover("2026-11-30T10:00:00.250Z")]);
     agent.metrics.failovers.with_label_values(&[Reason::MysqlDown.code()]).inc();
@@ -150,7 +150,7 @@ fn values_of_a_primary() {
 /// Scripts match these lines as text.
 #[test]
 fn text_format_is_stable() {
-    let agent = Asked::of(primary());
+    let agent = AgentFixture::of(primary());
     agent.metrics.fences.with_label_values(&["offline_mode"]).inc();
     for seconds in [0.001, 0.002, 0.3, 9.0] {
         agent.metrics.probes.observe(seconds);
@@ -180,7 +180,7 @@ fn text_format_is_stable() {
 
 #[test]
 fn unknown_values_are_omitted() {
-    let mut agent = Asked::of(replica().with(|world| world.facts().heartbeat_age = None));
+    let mut agent = AgentFixture::of(replica().with(|world| world.facts().heartbeat_age = None));
     agent.guard = None;
     let found = samples(&agent);
     for name in [
@@ -196,14 +196,14 @@ fn unknown_values_are_omitted() {
     agent.server.errant = gtids(3);
     let found = samples(&agent);
     assert_eq!((found["replication_lag_seconds"], found["errant_transactions"]), (0.75, 3.0));
-    let nothing = samples(&Asked::of(unadopted("db1")));
+    let nothing = samples(&AgentFixture::of(unadopted("db1")));
     assert!(!nothing.contains_key("epoch") && !nothing.contains_key("degraded"));
 }
 
 /// An expired lease reports zero, not a negative value.
 #[test]
 fn lease_expiry_metric() {
-    let mut agent = Asked::of(primary());
+    let mut agent = AgentFixture::of(primary());
     agent.now = NOW + Duration::from_secs(60);
     assert_eq!(samples(&agent)["lease_remaining_seconds"], 0.0);
 }
@@ -281,12 +281,12 @@ fn failover_readiness_metric() {
             Readiness::NotAdopted,
         ),
     ] {
-        let found = samples(&Asked::of(world));
+        let found = samples(&AgentFixture::of(world));
         let name = format!("failover_ready{{reason=\"{}\"}}", expected.code());
         let value = if expected == Readiness::Ready { 1.0 } else { 0.0 };
         assert_eq!(found.get(&name), Some(&value), "{what}: {found:?}");
     }
-    let mut agent = Asked::of(primary());
+    let mut agent = AgentFixture::of(primary());
     agent.last_cycle.as_mut().unwrap().cooldown = Some(NOW + Duration::from_secs(1));
     assert_eq!(samples(&agent).get("failover_ready{reason=\"cooldown\"}"), Some(&0.0));
     agent.now = NOW + Duration::from_secs(1);
@@ -307,7 +307,7 @@ fn role_changes_count_once() {
             world.topology().reason = reason;
         }
     };
-    let (agent, mut changes) = (Asked::of(primary()), RoleChanges::default());
+    let (agent, mut changes) = (AgentFixture::of(primary()), RoleChanges::default());
     for world in [
         // Refused before this agent started.
         primary().with(asked(Progress::Refused)),

@@ -22,7 +22,7 @@ use mysql_ha_agent::model::time::{Moment, Wall};
 use support::world;
 
 /// The state behind an agent's HTTP responses: the last control loop snapshot and later observations.
-struct Asked {
+struct AgentFixture {
     last_cycle: Option<LoopSnapshot>,
     server: Server,
     history: Option<Vec<HistoryRecord>>,
@@ -31,7 +31,7 @@ struct Asked {
     now: Moment,
 }
 
-impl Asked {
+impl AgentFixture {
     /// Returns the state right after one control loop cycle.
     fn of(mut world: world::World) -> Self {
         let decision = world.step();

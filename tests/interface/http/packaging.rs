@@ -18,10 +18,10 @@ fn packaged(name: &str) -> String {
 }
 
 /// Asserts that `program` succeeds without warnings.
-fn approves(program: &str, words: &[&str]) {
-    let output = Command::new(tool(program)).args(words).output().unwrap();
-    let said = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
-    assert!(output.status.success() && !said.contains("WARNING"), "{program} {words:?}: {said}");
+fn approves(program: &str, args: &[&str]) {
+    let output = Command::new(tool(program)).args(args).output().unwrap();
+    let message = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+    assert!(output.status.success() && !message.contains("WARNING"), "{program} {args:?}: {message}");
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn every_alert_is_tested() {
 }
 
 /// Returns the metric names in `text`, without the `_bucket` suffix.
-fn spoken_of(text: &str) -> BTreeSet<String> {
+fn metric_names(text: &str) -> BTreeSet<String> {
     let end = |rest: &str| rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());
     let names = text.split("mysql_ha_").skip(1).map(|rest| rest[..end(rest)].to_owned());
     names.map(|name| name.trim_end_matches("_bucket").to_owned()).collect()
@@ -70,12 +70,12 @@ fn spoken_of(text: &str) -> BTreeSet<String> {
 fn rules_and_dashboard_use_existing_metrics() {
     let there: BTreeSet<String> = full().iter().flat_map(|page| families(page)).collect();
     for file in ["prometheus-rules.yml", "prometheus-rules.test.yml", "grafana-dashboard.json"] {
-        let mut spoken = spoken_of(&std::fs::read_to_string(packaged(file)).unwrap());
+        let mut referenced = metric_names(&std::fs::read_to_string(packaged(file)).unwrap());
         // tests/live/datasource/router.rs checks these against a running router.
-        spoken.retain(|metric| !metric.starts_with("router_"));
-        assert!(spoken.is_subset(&there), "{file}: {:?}", spoken.difference(&there).collect::<Vec<_>>());
+        referenced.retain(|metric| !metric.starts_with("router_"));
+        assert!(referenced.is_subset(&there), "{file}: {:?}", referenced.difference(&there).collect::<Vec<_>>());
         if file.ends_with("json") {
-            assert_eq!(spoken, there, "the dashboard must show every metric");
+            assert_eq!(referenced, there, "the dashboard must show every metric");
         }
     }
 }

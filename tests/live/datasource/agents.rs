@@ -11,29 +11,29 @@ use super::packaged::Example;
 use super::reads;
 
 /// Runs a mysqld crash, a switchover and a host failure in turn.
-pub(crate) async fn no_error_reaches_who_waits(stage: Sandbox) {
+pub(crate) async fn waiting_clients_see_no_error(stage: Sandbox) {
     stage.require_namespaces();
     let scene = TestBed::start(&stage, ClusterOptions { hosts: 4, ..lossless() }).await;
     let cluster: &Cluster = &scene.cluster;
-    reads::readers_are_spread_over_who_does_not_lag(cluster).await;
-    reads::each_key_leads_to_its_server(cluster).await;
+    reads::reads_are_spread_over_current_replicas(cluster).await;
+    reads::each_key_routes_to_its_server(cluster).await;
     let example = Example::start(cluster).await;
-    example.goes_on(cluster.host("db1")).await;
+    example.wait_for_writes(cluster.host("db1")).await;
     let applications = Applications::start(cluster, Duration::ZERO).await;
-    applications.go_on().await;
+    applications.wait_for_progress().await;
     cluster.host("db1").kill(Kind::Mysqld);
     // Failed servers stay down: they may hold writes that the applications have since retried.
     let second = scene.failed_over_from("db1").await;
-    applications.go_on().await;
-    example.goes_on(cluster.host(&second)).await;
+    applications.wait_for_progress().await;
+    example.wait_for_writes(cluster.host(&second)).await;
     cluster.subcommand(&second, &["promote"]).await.expect_code(0);
     let third = scene.failed_over_from(&second).await;
-    nothing_stays_behind(cluster, &second, &third).await;
-    applications.go_on().await;
-    example.goes_on(cluster.host(&third)).await;
+    no_writes_are_left_behind(cluster, &second, &third).await;
+    applications.wait_for_progress().await;
+    example.wait_for_writes(cluster.host(&third)).await;
     cluster.kill_host(&third);
     scene.failed_over_from(&third).await;
-    applications.go_on().await;
+    applications.wait_for_progress().await;
     drop(example);
     let written = applications.stop().await;
     let (cluster, _) = scene.end().await;
@@ -45,7 +45,7 @@ pub(crate) async fn no_error_reaches_who_waits(stage: Sandbox) {
 }
 
 /// Asserts that the new primary has every transaction of the old one after a switchover.
-async fn nothing_stays_behind(cluster: &Cluster, old: &str, new: &str) {
+async fn no_writes_are_left_behind(cluster: &Cluster, old: &str, new: &str) {
     let executed: String = cluster.host(old).value("SELECT @@global.gtid_executed").await;
     let extra = format!("SELECT GTID_SUBTRACT('{executed}', @@global.gtid_executed)");
     // The old primary already replicates, so it may have a transaction that the new one is still committing.

@@ -17,39 +17,39 @@ use support::run;
 #[ignore = "needs servers"]
 fn data_sources_follow_the_topology() {
     run("datasource", async |stage| {
-        let hand = ManualTopology::start(&stage).await;
-        states::listeners_hear_with_and_without_a_group(&hand).await;
-        states::a_waiter_is_woken_by_the_change(&hand).await;
-        states::a_connection_is_not_given_to_a_server_that_is_lost_meanwhile(&hand).await;
-        states::an_old_topology_is_not_believed(&hand).await;
-        states::a_topology_that_cannot_be_read_is_no_news(&hand).await;
-        states::a_refused_write_is_a_reason_to_look_again(&hand).await;
-        pools::a_pool_is_emptied_and_filled_with_and_without_a_group(&hand).await;
-        pools::a_connection_comes_back_as_new(&hand).await;
-        pools::what_is_in_use_ends_with_its_server_where_that_is_wanted(&hand).await;
-        routes::a_write_after_a_scope_that_failed_reaches_the_primary(&hand).await;
-        routes::a_write_inside_a_reading_scope_is_refused(&hand).await;
-        routes::a_pool_around_it_keeps_nothing_of_a_scope(&hand).await;
-        routes::a_member_that_was_removed_is_refused(&hand).await;
-        routes::work_whose_session_is_killed_is_begun_again(&hand).await;
-        routes::work_under_way_is_finished_before_a_switch(&hand).await;
-        routes::work_is_not_begun_again_after_its_limit(&hand).await;
-        router::it_leads_to_the_right_server(&hand).await;
-        router::readers_leave_a_server_that_has_become_the_primary(&hand).await;
-        router::it_leads_on_who_is_greeted_and_still_there(&hand).await;
-        router::it_closes_what_is_lost_and_holds_who_comes(&hand).await;
-        router::it_waits_for_answers_only_as_long_as_it_may(&hand).await;
-        router::it_lets_tls_pass(&hand).await;
-        router::it_holds_idle_connections_in_little_memory(&hand).await;
-        router::it_says_why_nobody_can_be_led_on(&hand).await;
-        router::it_tells_what_it_does(&hand).await;
-        router::it_tells_servers_who_connects(&hand).await;
-        router::another_language_follows(&hand).await;
-        states::without_zookeeper_the_last_topology_stays(&hand).await;
+        let manual = ManualTopology::start(&stage).await;
+        states::listeners_are_notified_with_and_without_a_group(&manual).await;
+        states::a_waiter_is_woken_by_the_change(&manual).await;
+        states::a_connection_is_not_given_to_a_server_that_is_lost_meanwhile(&manual).await;
+        states::older_topology_is_not_trusted(&manual).await;
+        states::unreadable_topology_is_ignored(&manual).await;
+        states::refused_write_refreshes_the_topology(&manual).await;
+        pools::a_pool_is_emptied_and_filled_with_and_without_a_group(&manual).await;
+        pools::returned_connection_is_reset(&manual).await;
+        pools::connections_in_use_close_with_their_server_if_configured(&manual).await;
+        routes::a_write_after_a_scope_that_failed_reaches_the_primary(&manual).await;
+        routes::a_write_inside_a_reading_scope_is_refused(&manual).await;
+        routes::a_pool_around_it_keeps_nothing_of_a_scope(&manual).await;
+        routes::a_member_that_was_removed_is_refused(&manual).await;
+        routes::work_is_retried_when_its_session_is_killed(&manual).await;
+        routes::running_work_finishes_before_a_switchover(&manual).await;
+        routes::work_is_not_retried_after_its_limit(&manual).await;
+        router::forwards_to_the_right_server(&manual).await;
+        router::readers_leave_a_server_that_has_become_the_primary(&manual).await;
+        router::forwards_held_clients_that_are_still_connected(&manual).await;
+        router::closes_lost_connections_and_holds_new_ones(&manual).await;
+        router::waits_for_responses_only_until_the_timeout(&manual).await;
+        router::passes_tls_through(&manual).await;
+        router::idle_connections_use_little_memory(&manual).await;
+        router::reports_why_it_cannot_forward(&manual).await;
+        router::exposes_status_and_metrics(&manual).await;
+        router::sends_the_client_address_to_servers(&manual).await;
+        router::python_example_follows_the_primary(&manual).await;
+        states::without_zookeeper_the_last_topology_stays(&manual).await;
         // Must follow the router tests: this restarts db2, and a socket login only works with cached credentials.
-        states::a_replica_that_nobody_reaches_is_no_reason_to_wait(&hand).await;
+        states::unreachable_replica_does_not_delay_readers(&manual).await;
         // Must be last, because it leaves db2 as the primary.
-        routes::a_transaction_outlasts_a_switch_if_it_may_be_repeated(&hand).await;
+        routes::retryable_transaction_survives_a_switchover(&manual).await;
     });
 }
 
@@ -57,5 +57,5 @@ fn data_sources_follow_the_topology() {
 #[test]
 #[ignore = "needs root"]
 fn applications_outlast_role_changes() {
-    run("applications", agents::no_error_reaches_who_waits);
+    run("applications", agents::waiting_clients_see_no_error);
 }

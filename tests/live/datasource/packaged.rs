@@ -19,12 +19,12 @@ impl Example {
         // The example hardcodes this address.
         let router = cluster.start_router(json!({"writes": "127.0.0.1:6446"}));
         let (example, hosts) = (built().display().to_string(), ensemble(cluster));
-        let words = ["APP_PASSWORD=app-secret", &example, &hosts, &cluster.options.name];
-        Self { program: cluster.start_program("application", Path::new("env"), &words), _router: router }
+        let args = ["APP_PASSWORD=app-secret", &example, &hosts, &cluster.options.name];
+        Self { program: cluster.start_program("application", Path::new("env"), &args), _router: router }
     }
 
     /// Waits for more writes through both the library (even ids) and the router (odd ids).
-    pub(crate) async fn goes_on(&self, primary: &Host) {
+    pub(crate) async fn wait_for_writes(&self, primary: &Host) {
         const ROWS: &str = "SELECT COUNT(IF(id % 2 = 0, 1, NULL)), COUNT(IF(id % 2 = 1, 1, NULL)) FROM app.visits";
         let before = primary.query::<(u64, u64)>(ROWS).await[0];
         wait_for("the packaged example keeps writing on both paths", LIMIT, async || {

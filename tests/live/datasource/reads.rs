@@ -26,7 +26,7 @@ impl DsSelector for Furthest {
 
 /// The router and the library balance reads over the replicas. They skip a lagging one even if `topology` lists it as
 /// readable.
-pub(crate) async fn readers_are_spread_over_who_does_not_lag(cluster: &Cluster) {
+pub(crate) async fn reads_are_spread_over_current_replicas(cluster: &Cluster) {
     let port = free();
     let router = cluster.start_router(json!({"max_lag": "5s", "reads": format!("127.0.0.1:{port}")}));
     let watcher = ZkWatcher::start(options(cluster).with_lag());
@@ -35,7 +35,7 @@ pub(crate) async fn readers_are_spread_over_who_does_not_lag(cluster: &Cluster) 
     let all = ["db2", "db3", "db4"];
     reads_go_to(&router, &near, &all).await;
     assert_eq!(three_from(&near).await, all);
-    the_fewest_connections_are_next(&router, port).await;
+    least_connections_is_preferred(&router, port).await;
 
     // Block db4's applier on the table that the scene's client writes to.
     let lock = cluster.host("db4").hold("LOCK TABLES app.t READ").await;
@@ -45,11 +45,11 @@ pub(crate) async fn readers_are_spread_over_who_does_not_lag(cluster: &Cluster) 
     assert_eq!(three_from(&furthest).await, ["db4"; 3]);
     drop(lock);
     reads_go_to(&router, &near, &all).await;
-    who_waits_is_led_to_who_has_caught_up(cluster, &near, &all).await;
+    waiting_reader_gets_a_replica_that_caught_up(cluster, &near, &all).await;
 }
 
 /// A waiting reader is woken when a replica catches up, although `topology` does not change.
-async fn who_waits_is_led_to_who_has_caught_up(cluster: &Cluster, near: &GroupDataSource, replicas: &[&str]) {
+async fn waiting_reader_gets_a_replica_that_caught_up(cluster: &Cluster, near: &GroupDataSource, replicas: &[&str]) {
     let mut locks = Vec::new();
     for replica in replicas {
         locks.push(cluster.host(replica).hold("LOCK TABLES app.t READ").await);
@@ -92,7 +92,7 @@ async fn three_from(source: &GroupDataSource) -> Vec<String> {
 }
 
 /// Six readers spread evenly. New readers then go to the replica whose readers disconnected.
-async fn the_fewest_connections_are_next(router: &Router, port: u16) {
+async fn least_connections_is_preferred(router: &Router, port: u16) {
     let mut readers = Vec::new();
     for _ in 0..6 {
         readers.push(reader(port).await);
@@ -116,7 +116,7 @@ async fn reader(port: u16) -> (String, Conn) {
 }
 
 /// Routing keys select a member by name, whatever its role, or a replica by number.
-pub(crate) async fn each_key_leads_to_its_server(cluster: &Cluster) {
+pub(crate) async fn each_key_routes_to_its_server(cluster: &Cluster) {
     let shop = RoutingDataSource::of_cluster(&ZkWatcher::start(options(cluster)), app(), PoolOptions::default());
     for (key, server) in [("master", "db1"), ("db1", "db1"), ("db4", "db4"), ("slave1", "db2"), ("slave2", "db3")] {
         let connection = shop.scope(key, shop.get_connection()).await.expect("the key is known");

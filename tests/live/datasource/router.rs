@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use super::states::{Requests, freeze, sessions};
 
 /// Waits until the router sends writes to `server`, and returns that connection.
-pub(crate) async fn leads_to(router: &Router, server: &str) -> Conn {
+pub(crate) async fn forwards_to(router: &Router, server: &str) -> Conn {
     wait_for(&format!("the router forwards to {server}"), LIMIT, async || {
         let mut conn = router.writes().await.map_err(|error| error.to_string())?;
         match name(&mut conn).await {
@@ -43,7 +43,7 @@ pub(crate) async fn shows(router: &Router, what: &str, expected: &Value) {
 }
 
 /// Waits until `session` is in `state`.
-async fn is_under_way(host: &Host, session: u32, state: &str) {
+async fn wait_for_state(host: &Host, session: u32, state: &str) {
     let find = format!("SELECT ID FROM performance_schema.processlist WHERE ID = {session} AND STATE = '{state}'");
     wait_for(&format!("the statement is running: {state}"), LIMIT, async || {
         match host.try_query::<(u64,)>(&find).await?.len() {
@@ -56,9 +56,9 @@ async fn is_under_way(host: &Host, session: u32, state: &str) {
 
 /// Large packets pass in both directions. Reads go to the replica, and fall back to the primary if the replica is full
 /// or lost.
-pub(crate) async fn it_leads_to_the_right_server(hand: &ManualTopology) {
-    let router = hand.cluster.start_router(json!({}));
-    let mut writing = leads_to(&router, "db1").await;
+pub(crate) async fn forwards_to_the_right_server(manual: &ManualTopology) {
+    let router = manual.cluster.start_router(json!({}));
+    let mut writing = forwards_to(&router, "db1").await;
     let text = "x".repeat(3_000_000);
     let length: Option<u64> =
         writing.exec_first("SELECT LENGTH(?)", (&text,)).await.expect("the router forwards a large packet");
@@ -75,35 +75,35 @@ pub(crate) async fn it_leads_to_the_right_server(hand: &ManualTopology) {
     assert_eq!(name(&mut reading).await.expect("db2 answers"), "db2");
     // The reader has the only slot and root has the reserved one, so new connections get an error instead of a
     // greeting.
-    let mut root = hand.cluster.host("db2").hold("SET GLOBAL max_connections = 1").await;
+    let mut root = manual.cluster.host("db2").hold("SET GLOBAL max_connections = 1").await;
     let mut other = router.reads().await.expect("db1 is available");
     assert_eq!(name(&mut other).await.expect("db1 answers"), "db1");
     root.query_drop("SET GLOBAL max_connections = DEFAULT").await.expect("db2 answers");
-    hand.publish(["READ_WRITE", "NA"]).await;
+    manual.publish(["READ_WRITE", "NA"]).await;
     assert!(ends(&mut reading).await);
     let mut reading = router.reads().await.expect("db1 is available");
     assert_eq!(name(&mut reading).await.expect("db1 answers"), "db1");
-    hand.publish(["READ_WRITE", "READ"]).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
 }
 
 /// Readers stay on a new primary only until a replica is available. Writers stay connected.
-pub(crate) async fn readers_leave_a_server_that_has_become_the_primary(hand: &ManualTopology) {
-    let router = hand.cluster.start_router(json!({}));
-    drop(leads_to(&router, "db1").await);
+pub(crate) async fn readers_leave_a_server_that_has_become_the_primary(manual: &ManualTopology) {
+    let router = manual.cluster.start_router(json!({}));
+    drop(forwards_to(&router, "db1").await);
     let mut reading = router.reads().await.expect("db2 is available");
     assert_eq!(name(&mut reading).await.expect("db2 answers"), "db2");
-    let epoch = hand.publish(["NA", "READ_WRITE"]).await;
-    let mut writing = leads_to(&router, "db2").await;
+    let epoch = manual.publish(["NA", "READ_WRITE"]).await;
+    let mut writing = forwards_to(&router, "db2").await;
     reading.ping().await.expect("the reader stays connected while no replica is available");
     let mut last_resort = router.reads().await.expect("db2 is available");
     assert_eq!(name(&mut last_resort).await.expect("db2 answers"), "db2");
     // A new epoch would count as another promotion and close all connections to db2.
-    hand.publish_under(epoch, ["READ", "READ_WRITE"]).await;
+    manual.publish_under(epoch, ["READ", "READ_WRITE"]).await;
     assert!(ends(&mut reading).await && ends(&mut last_resort).await);
     let mut reading = router.reads().await.expect("db1 is available");
     assert_eq!(name(&mut reading).await.expect("db1 answers"), "db1");
     writing.ping().await.expect("db2 is still writable");
-    hand.publish(["READ_WRITE", "READ"]).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
 }
 
 /// Waits until an idle connection is closed. Panics if it stays open.
@@ -117,11 +117,11 @@ async fn ends(conn: &mut Conn) -> bool {
 
 /// A paused db1 accepts connections but sends no greeting. A waiting client is routed to the next primary. One that has
 /// disconnected is not, because MySQL blocks a host after many aborted handshakes.
-pub(crate) async fn it_leads_on_who_is_greeted_and_still_there(hand: &ManualTopology) {
+pub(crate) async fn forwards_held_clients_that_are_still_connected(manual: &ManualTopology) {
     // Long enough that no client times out.
-    let router = hand.cluster.start_router(json!({"wait": "5m"}));
-    drop(leads_to(&router, "db1").await);
-    let db1 = hand.cluster.host("db1");
+    let router = manual.cluster.start_router(json!({"wait": "5m"}));
+    drop(forwards_to(&router, "db1").await);
+    let db1 = manual.cluster.host("db1");
     freeze(db1).await;
     let mut waiting = router.writes().boxed();
     assert!((&mut waiting).now_or_never().is_none());
@@ -129,67 +129,67 @@ pub(crate) async fn it_leads_on_who_is_greeted_and_still_there(hand: &ManualTopo
     shows(&router, "both are held", &json!({"ports": {"writes": {"held": 2}}})).await;
     drop(impatient);
     shows(&router, "one has given up", &json!({"ports": {"writes": {"held": 1}}})).await;
-    hand.publish(["NA", "READ_WRITE"]).await;
+    manual.publish(["NA", "READ_WRITE"]).await;
     let mut led = waiting.await.expect("db2 is writable");
     assert_eq!(name(&mut led).await.expect("db2 answers"), "db2");
     db1.resume(Kind::Mysqld);
-    hand.publish(["READ_WRITE", "READ"]).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
 }
 
 /// A switchover closes idle connections at once, and busy ones after their response. A failure closes all at once. New
 /// clients are held until there is a primary.
-pub(crate) async fn it_closes_what_is_lost_and_holds_who_comes(hand: &ManualTopology) {
-    let router = hand.cluster.start_router(json!({"drain": "1m"}));
-    let mut idle = leads_to(&router, "db1").await;
-    let mut busy = leads_to(&router, "db1").await;
-    let db1 = hand.cluster.host("db1");
+pub(crate) async fn closes_lost_connections_and_holds_new_ones(manual: &ManualTopology) {
+    let router = manual.cluster.start_router(json!({"drain": "1m"}));
+    let mut idle = forwards_to(&router, "db1").await;
+    let mut busy = forwards_to(&router, "db1").await;
+    let db1 = manual.cluster.host("db1");
     let lock = db1.hold("DO GET_LOCK('answer', 0)").await;
     let session = busy.id();
     let mut answer = busy.query_first::<(u8, u8), _>("SELECT GET_LOCK('answer', 60), @@server_id").boxed();
     assert!((&mut answer).now_or_never().is_none());
-    is_under_way(db1, session, "User lock").await;
-    hand.publish(["READ", "READ_WRITE"]).await;
+    wait_for_state(db1, session, "User lock").await;
+    manual.publish(["READ", "READ_WRITE"]).await;
     assert!(ends(&mut idle).await);
-    let mut lost = leads_to(&router, "db2").await;
+    let mut lost = forwards_to(&router, "db2").await;
     drop(lock);
     assert_eq!(answer.await.expect("the running statement completes"), Some((1, 1)));
     assert!(busy.ping().await.is_err(), "db1 received a new statement");
 
     let mut sleeping = lost.query_drop("DO SLEEP(1000)").boxed();
     assert!((&mut sleeping).now_or_never().is_none());
-    hand.publish(["READ", "NA"]).await;
+    manual.publish(["READ", "NA"]).await;
     sleeping.await.expect_err("db2 is down");
     // The router now knows that there is no primary.
-    let mut held = router.writes().boxed();
-    let moment = tokio::time::timeout(Duration::from_millis(200), &mut held).await;
+    let mut pending = router.writes().boxed();
+    let moment = tokio::time::timeout(Duration::from_millis(200), &mut pending).await;
     assert!(moment.is_err(), "the router did not hold the connection: {moment:?}");
-    hand.publish(["READ_WRITE", "READ"]).await;
-    let mut held = held.await.expect("db1 is writable");
-    assert_eq!(name(&mut held).await.expect("db1 answers"), "db1");
+    manual.publish(["READ_WRITE", "READ"]).await;
+    let mut pending = pending.await.expect("db1 is writable");
+    assert_eq!(name(&mut pending).await.expect("db1 answers"), "db1");
 }
 
 /// A connection is closed if its response takes longer than `route.drain`. The test uses a lock wait because, unlike
 /// SLEEP, it does not detect the disconnect.
-pub(crate) async fn it_waits_for_answers_only_as_long_as_it_may(hand: &ManualTopology) {
-    let router = hand.cluster.start_router(json!({"drain": "100ms"}));
-    let mut busy = leads_to(&router, "db1").await;
-    let db1 = hand.cluster.host("db1");
+pub(crate) async fn waits_for_responses_only_until_the_timeout(manual: &ManualTopology) {
+    let router = manual.cluster.start_router(json!({"drain": "100ms"}));
+    let mut busy = forwards_to(&router, "db1").await;
+    let db1 = manual.cluster.host("db1");
     let lock = db1.hold("LOCK TABLES app.t WRITE").await;
     let session = busy.id();
     let mut answer = busy.query_drop("SELECT COUNT(*) FROM t").boxed();
     assert!((&mut answer).now_or_never().is_none());
-    is_under_way(db1, session, "Waiting for table metadata lock").await;
-    hand.publish(["READ", "READ_WRITE"]).await;
+    wait_for_state(db1, session, "Waiting for table metadata lock").await;
+    manual.publish(["READ", "READ_WRITE"]).await;
     let ended = tokio::time::timeout(LIMIT, answer).await.expect("the router keeps waiting");
     ended.expect_err("the table is locked");
     drop(lock);
-    hand.publish(["READ_WRITE", "READ"]).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
 }
 
 /// TLS runs end to end between the application and the server.
-pub(crate) async fn it_lets_tls_pass(hand: &ManualTopology) {
-    let router = hand.cluster.start_router(json!({}));
-    drop(leads_to(&router, "db1").await);
+pub(crate) async fn passes_tls_through(manual: &ManualTopology) {
+    let router = manual.cluster.start_router(json!({}));
+    drop(forwards_to(&router, "db1").await);
     // Skip verification, because mysqld's certificate is self-signed.
     let careless = SslOpts::default().with_danger_accept_invalid_certs(true);
     let options = app().ip_or_hostname("127.0.0.1").tcp_port(router.port).prefer_socket(false).ssl_opts(careless);
@@ -200,11 +200,11 @@ pub(crate) async fn it_lets_tls_pass(hand: &ManualTopology) {
 }
 
 /// The budget is 150 MB for 5,000 idle connections, or 3 MB for 100.
-pub(crate) async fn it_holds_idle_connections_in_little_memory(hand: &ManualTopology) {
+pub(crate) async fn idle_connections_use_little_memory(manual: &ManualTopology) {
     const MORE_KB: u64 = 3_000;
-    let router = hand.cluster.start_router(json!({}));
+    let router = manual.cluster.start_router(json!({}));
     // The first connection triggers one-time allocations.
-    let mut idle = vec![leads_to(&router, "db1").await];
+    let mut idle = vec![forwards_to(&router, "db1").await];
     let before = resident_kb(router.pid());
     for _ in 0..100 {
         idle.push(router.writes().await.expect("db1 is writable"));
@@ -214,30 +214,30 @@ pub(crate) async fn it_holds_idle_connections_in_little_memory(hand: &ManualTopo
 }
 
 /// A refused client gets a MySQL error instead of the greeting.
-pub(crate) async fn it_says_why_nobody_can_be_led_on(hand: &ManualTopology) {
-    let router = hand.cluster.start_router(json!({"wait": "100ms", "max_connections": 1}));
-    let said = |refused: mysql_async::Result<Conn>| match refused {
+pub(crate) async fn reports_why_it_cannot_forward(manual: &ManualTopology) {
+    let router = manual.cluster.start_router(json!({"wait": "100ms", "max_connections": 1}));
+    let error_of = |refused: mysql_async::Result<Conn>| match refused {
         Err(Error::Server(error)) => (error.code, error.message),
         other => panic!("{other:?}"),
     };
-    let mut only = leads_to(&router, "db1").await;
-    let (code, text) = said(router.reads().await);
+    let mut only = forwards_to(&router, "db1").await;
+    let (code, text) = error_of(router.reads().await);
     assert!(code == 1040 && text.contains("route.max_connections is 1"), "{code} {text}");
-    hand.publish(["NA", "READ"]).await;
+    manual.publish(["NA", "READ"]).await;
     assert!(ends(&mut only).await);
-    let (code, text) = wait_for("a connection slot is free", LIMIT, async || match said(router.writes().await) {
+    let (code, text) = wait_for("a connection slot is free", LIMIT, async || match error_of(router.writes().await) {
         (1040, text) => Err(text),
         other => Ok(other),
     })
     .await;
     assert!(code == 2003 && text.contains("waiting for a writable server in cluster live"), "{code} {text}");
-    hand.publish(["READ_WRITE", "READ"]).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
 }
 
 /// `/status` and `/metrics` report routes, held clients and refusals.
-pub(crate) async fn it_tells_what_it_does(hand: &ManualTopology) {
-    let router = hand.cluster.start_router(json!({"max_connections": 2}));
-    let mut writing = leads_to(&router, "db1").await;
+pub(crate) async fn exposes_status_and_metrics(manual: &ManualTopology) {
+    let router = manual.cluster.start_router(json!({"max_connections": 2}));
+    let mut writing = forwards_to(&router, "db1").await;
     let reading = router.reads().await.expect("db2 is available");
     router.reads().await.expect_err("both connection slots are in use");
     let open = json!({
@@ -247,10 +247,10 @@ pub(crate) async fn it_tells_what_it_does(hand: &ManualTopology) {
         },
     });
     shows(&router, "two connections are open", &open).await;
-    hand.publish(["NA", "READ"]).await;
+    manual.publish(["NA", "READ"]).await;
     assert!(ends(&mut writing).await);
-    let mut held = router.writes().boxed();
-    assert!((&mut held).now_or_never().is_none());
+    let mut pending = router.writes().boxed();
+    assert!((&mut pending).now_or_never().is_none());
     let third = json!({"ports": {"writes": {"leads_to": [], "open": {"db1": 0}, "held": 1}}});
     shows(&router, "a third is held", &third).await;
 
@@ -265,15 +265,15 @@ pub(crate) async fn it_tells_what_it_does(hand: &ManualTopology) {
         assert!(page.contains(&format!("\nmysql_ha_{sample}\n")), "{sample}: {page}");
     }
     approved_by_promtool(&page);
-    alerts_ask_for_what_is_there(&page);
+    alerts_use_existing_metrics(&page);
     drop(reading);
-    hand.publish(["READ_WRITE", "READ"]).await;
-    held.await.expect("db1 is writable");
+    manual.publish(["READ_WRITE", "READ"]).await;
+    pending.await.expect("db1 is writable");
 }
 
 /// A real HAProxy behind the router parses the PROXY protocol header and logs the application's address.
-pub(crate) async fn it_tells_servers_who_connects(hand: &ManualTopology) {
-    let db1 = hand.cluster.host("db1").address;
+pub(crate) async fn sends_the_client_address_to_servers(manual: &ManualTopology) {
+    let db1 = manual.cluster.host("db1").address;
     let at = format!("127.0.0.1:{}", free());
     let mut file = tempfile::NamedTempFile::new().expect("the file can be created");
     let text = format!(
@@ -282,13 +282,14 @@ pub(crate) async fn it_tells_servers_who_connects(hand: &ManualTopology) {
     );
     file.write_all(text.as_bytes()).expect("the file is writable");
     let haproxy = repository().join("target/servers/bin/haproxy");
-    let receiver = hand.cluster.start_program("receiver", &haproxy, &["-db", "-f", &file.path().display().to_string()]);
-    let mut topology = hand.cluster.tree.get("topology").await.expect("the read succeeds").expect("the entry exists");
+    let receiver =
+        manual.cluster.start_program("receiver", &haproxy, &["-db", "-f", &file.path().display().to_string()]);
+    let mut topology = manual.cluster.tree.get("topology").await.expect("the read succeeds").expect("the entry exists");
     topology["members"]["db1"]["address"] = json!(at);
-    hand.cluster.tree.put("topology", &topology.to_string()).await;
+    manual.cluster.tree.put("topology", &topology.to_string()).await;
 
-    let router = hand.cluster.start_router(json!({"proxy_protocol": true}));
-    drop(leads_to(&router, "db1").await);
+    let router = manual.cluster.start_router(json!({"proxy_protocol": true}));
+    drop(forwards_to(&router, "db1").await);
     let mut application = TcpStream::connect(("127.0.0.1", router.port)).await.expect("the router listens");
     application.read_u8().await.expect("db1 sends its handshake");
     let own = application.local_addr().expect("the socket has a local address");
@@ -298,7 +299,7 @@ pub(crate) async fn it_tells_servers_who_connects(hand: &ManualTopology) {
         log => Err(log),
     })
     .await;
-    hand.publish(["READ_WRITE", "READ"]).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
 }
 
 /// Returns whether `whole` contains every field of `part`, recursively.
@@ -318,60 +319,63 @@ fn approved_by_promtool(page: &str) {
         .expect("tests/servers installed promtool");
     promtool.stdin.take().expect("stdin is piped").write_all(page.as_bytes()).expect("the read succeeds");
     let output = promtool.wait_with_output().expect("the process exits");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.trim().is_empty(), "{said}\n{page}");
+    let error_of = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && error_of.trim().is_empty(), "{error_of}\n{page}");
 }
 
 /// An alert on a metric that the router does not export would never fire.
-fn alerts_ask_for_what_is_there(page: &str) {
+fn alerts_use_existing_metrics(page: &str) {
     let rules =
         std::fs::read_to_string(repository().join("packaging/prometheus-rules.yml")).expect("the read succeeds");
-    for asked in rules.split("mysql_ha_router_").skip(1) {
-        let name = asked.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next().unwrap_or_default();
+    for last_requests in rules.split("mysql_ha_router_").skip(1) {
+        let name = last_requests.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next().unwrap_or_default();
         assert!(page.contains(&format!("\n# TYPE mysql_ha_router_{name} ")), "router_{name}: {page}");
     }
 }
 
 /// Returns the last request id of each ZooKeeper session that is not in `before`.
-async fn asked(hand: &ManualTopology, before: &BTreeMap<String, Requests>) -> Result<Vec<String>, String> {
-    let mut now = sessions(hand).await?;
+async fn last_requests(manual: &ManualTopology, before: &BTreeMap<String, Requests>) -> Result<Vec<String>, String> {
+    let mut now = sessions(manual).await?;
     now.retain(|id, _| !before.contains_key(id));
     Ok(now.into_values().map(|requests| requests.number).collect())
 }
 
 /// Makes the new session read two topologies whose primary it must not use. One has an old epoch, as from a lagging
 /// ZooKeeper member. The other announces a switchover.
-async fn two_that_lead_nowhere_are_read(hand: &ManualTopology, before: &BTreeMap<String, Requests>) {
-    let topology = hand.cluster.tree.get("topology").await.expect("the read succeeds").expect("the entry exists");
+async fn unusable_topologies_are_read(manual: &ManualTopology, before: &BTreeMap<String, Requests>) {
+    let topology = manual.cluster.tree.get("topology").await.expect("the read succeeds").expect("the entry exists");
     for (key, value) in [("epoch", json!(1)), ("closing", json!(true))] {
-        let earlier = wait_for("the client's session appears", LIMIT, async || asked(hand, before).await).await;
+        let earlier =
+            wait_for("the client's session appears", LIMIT, async || last_requests(manual, before).await).await;
         let mut other = topology.clone();
         other[key] = value;
         other["members"]["db2"]["address"] = json!("nowhere:3306");
-        hand.cluster.tree.put("topology", &other.to_string()).await;
-        wait_for(&format!("the client reads the topology with a changed `{key}`"), LIMIT, async || {
-            match asked(hand, before).await? {
+        manual.cluster.tree.put("topology", &other.to_string()).await;
+        wait_for(
+            &format!("the client reads the topology with a changed `{key}`"),
+            LIMIT,
+            async || match last_requests(manual, before).await? {
                 now if now != earlier => Ok(()),
                 same => Err(format!("{same:?}")),
-            }
-        })
+            },
+        )
         .await;
     }
 }
 
 /// The Python example watches `topology`. It ignores an old epoch and a primary that is about to switch over.
-pub(crate) async fn another_language_follows(hand: &ManualTopology) {
-    let before = wait_for("ZooKeeper lists its sessions", LIMIT, async || sessions(hand).await).await;
+pub(crate) async fn python_example_follows_the_primary(manual: &ManualTopology) {
+    let before = wait_for("ZooKeeper lists its sessions", LIMIT, async || sessions(manual).await).await;
     let example = repository().join("examples/follow.py").display().to_string();
     let python = repository().join("target/servers/python/bin/python");
-    let words = [example, ensemble(&hand.cluster), hand.cluster.options.node()];
-    let application = hand.cluster.start_program("follow", &python, &words.each_ref().map(String::as_str));
+    let args = [example, ensemble(&manual.cluster), manual.cluster.options.node()];
+    let application = manual.cluster.start_program("follow", &python, &args.each_ref().map(String::as_str));
     let mut expected = String::new();
     for (states, name) in
         [(["READ_WRITE", "READ"], "db1"), (["READ", "READ_WRITE"], "db2"), (["READ_WRITE", "READ"], "db1")]
     {
-        hand.publish(states).await;
-        expected += &format!("writes go to {}:{MYSQL_PORT}\n", hand.cluster.host(name).address);
+        manual.publish(states).await;
+        expected += &format!("writes go to {}:{MYSQL_PORT}\n", manual.cluster.host(name).address);
         wait_for(&format!("the client reports {name} as writable"), LIMIT, async || match application.log() {
             log if log == expected => Ok(()),
             log => Err(log),
@@ -379,7 +383,7 @@ pub(crate) async fn another_language_follows(hand: &ManualTopology) {
         .await;
         // Acting on either would print an extra line and fail the next round.
         if name == "db2" {
-            two_that_lead_nowhere_are_read(hand, &before).await;
+            unusable_topologies_are_read(manual, &before).await;
         }
     }
 }

@@ -12,27 +12,27 @@ use support::manual_topology::{LIMIT, ManualTopology, app};
 use support::wait_for;
 
 /// Guards against a classic bug: a job fails in a read scope, and its worker sends the next write to a replica.
-pub(crate) async fn a_write_after_a_scope_that_failed_reaches_the_primary(hand: &ManualTopology) {
-    let shop = RoutingDataSource::of_cluster(&hand.watcher().await, app(), PoolOptions::default());
+pub(crate) async fn a_write_after_a_scope_that_failed_reaches_the_primary(manual: &ManualTopology) {
+    let shop = RoutingDataSource::of_cluster(&manual.watcher().await, app(), PoolOptions::default());
     let work = async {
         let connection = shop.get_connection().await.expect("db2 is available");
         assert_eq!(connection.server(), Some("db1"), "on purpose");
     };
     // Panic in the same task that writes afterwards.
     let failure = AssertUnwindSafe(shop.scope("slave1", work)).catch_unwind().await.expect_err("the work panics");
-    let said = failure.downcast_ref::<String>().expect("the panic payload is a string");
-    assert!(said.contains("\"db2\""), "the panic must happen inside the scope: {said}");
+    let message = failure.downcast_ref::<String>().expect("the panic payload is a string");
+    assert!(message.contains("\"db2\""), "the panic must happen inside the scope: {message}");
     let mut connection = shop.get_connection().await.expect("db1 is available");
     connection.query_drop("INSERT INTO t (id) VALUES (200)").await.expect("the primary accepts the write");
 }
 
 /// The library rejects obvious writes. The server rejects the rest, even when reads fall back to the primary.
-pub(crate) async fn a_write_inside_a_reading_scope_is_refused(hand: &ManualTopology) {
-    let watcher = hand.watcher().await;
+pub(crate) async fn a_write_inside_a_reading_scope_is_refused(manual: &ManualTopology) {
+    let watcher = manual.watcher().await;
     let shop = RoutingDataSource::of_cluster(&watcher, app(), PoolOptions::default());
     for (states, server) in [(["READ_WRITE", "READ"], "db2"), (["READ_WRITE", "NA"], "db1")] {
-        hand.publish(states).await;
-        hand.followed(&watcher).await;
+        manual.publish(states).await;
+        manual.followed(&watcher).await;
         let reads = async {
             let mut connection = shop.get_connection().await.expect("a server is available for reads");
             assert_eq!(connection.server(), Some(server));
@@ -55,8 +55,8 @@ pub(crate) async fn a_write_inside_a_reading_scope_is_refused(hand: &ManualTopol
         };
         shop.scope("slave", reads).await.expect("the key is known");
     }
-    hand.publish(["READ_WRITE", "READ"]).await;
-    hand.followed(&watcher).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
+    manual.followed(&watcher).await;
     let inside = &shop;
     let bound = run(&shop, Work::once(), |mut transaction| async move {
         let refused = inside.scope("slave1", async {}).await;
@@ -69,8 +69,8 @@ pub(crate) async fn a_write_inside_a_reading_scope_is_refused(hand: &ManualTopol
 }
 
 /// A connection opened in a read scope may later be handed to a writer.
-pub(crate) async fn a_pool_around_it_keeps_nothing_of_a_scope(hand: &ManualTopology) {
-    let shop = RoutingDataSource::of_cluster(&hand.watcher().await, app(), PoolOptions::default());
+pub(crate) async fn a_pool_around_it_keeps_nothing_of_a_scope(manual: &ManualTopology) {
+    let shop = RoutingDataSource::of_cluster(&manual.watcher().await, app(), PoolOptions::default());
     let pool = ConnectionPool::new(shop.clone(), PoolOptions::default().max(1));
     drop(shop.scope("slave1", pool.get_connection()).await.expect("the key is known").expect("a server is available"));
     let mut connection = pool.get_connection().await.expect("db1 is available");
@@ -79,26 +79,26 @@ pub(crate) async fn a_pool_around_it_keeps_nothing_of_a_scope(hand: &ManualTopol
 }
 
 /// A removed member's key fails immediately, even if it was used before.
-pub(crate) async fn a_member_that_was_removed_is_refused(hand: &ManualTopology) {
-    let watcher = hand.watcher().await;
+pub(crate) async fn a_member_that_was_removed_is_refused(manual: &ManualTopology) {
+    let watcher = manual.watcher().await;
     let shop = RoutingDataSource::of_cluster(&watcher, app(), PoolOptions::default());
     drop(shop.scope("db2", shop.get_connection()).await.expect("the key is known").expect("db2 is available"));
     let last = serde_json::to_value(watcher.last_topology()).expect("the topology can be serialized");
     let mut topology = last["topology"].clone();
     topology["members"].as_object_mut().expect("the topology has members").remove("db2");
-    hand.cluster.tree.put("topology", &topology.to_string()).await;
+    manual.cluster.tree.put("topology", &topology.to_string()).await;
     wait_for("the key is refused", LIMIT, async || match shop.scope("db2", async {}).await {
         Err(Error::UnknownKey { .. }) => Ok(()),
         other => Err(format!("{other:?}")),
     })
     .await;
-    hand.publish(["READ_WRITE", "READ"]).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
 }
 
 /// A fence kills sessions before `topology` changes, and the error only says that the statement was interrupted.
-pub(crate) async fn work_whose_session_is_killed_is_begun_again(hand: &ManualTopology) {
-    let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default());
-    let (tell, mut heard) = tokio::sync::mpsc::unbounded_channel();
+pub(crate) async fn work_is_retried_when_its_session_is_killed(manual: &ManualTopology) {
+    let pool = ConnectionPool::new(manual.primary().await, PoolOptions::default());
+    let (tell, mut events) = tokio::sync::mpsc::unbounded_channel();
     let working = tokio::spawn(async move {
         let work = |mut transaction: Transaction| {
             let first = tell.send(transaction.id()).is_ok();
@@ -111,9 +111,9 @@ pub(crate) async fn work_whose_session_is_killed_is_begun_again(hand: &ManualTop
         };
         run(&pool, Work::idempotent(), work).await
     });
-    let id = heard.recv().await.expect("the work starts");
-    heard.close();
-    let db1 = hand.cluster.host("db1");
+    let id = events.recv().await.expect("the work starts");
+    events.close();
+    let db1 = manual.cluster.host("db1");
     wait_for("the statement must still be running", LIMIT, async || {
         let sleeping =
             format!("SELECT ID FROM performance_schema.processlist WHERE ID = {id} AND INFO LIKE 'DO SLEEP%'");
@@ -128,10 +128,10 @@ pub(crate) async fn work_whose_session_is_killed_is_begun_again(hand: &ManualTop
 }
 
 /// Running work, even if not retryable, can finish between the announcement of a switchover and read-only.
-pub(crate) async fn work_under_way_is_finished_before_a_switch(hand: &ManualTopology) {
-    let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default());
+pub(crate) async fn running_work_finishes_before_a_switchover(manual: &ManualTopology) {
+    let pool = ConnectionPool::new(manual.primary().await, PoolOptions::default());
     let working = run(&pool, Work::once(), |mut transaction| async move {
-        hand.lead_away().await;
+        manual.start_draining().await;
         wait_for("db1 accepts no new work", LIMIT, async || match transaction.is_good() {
             true => Err(format!("{transaction:?}")),
             false => Ok(()),
@@ -140,27 +140,27 @@ pub(crate) async fn work_under_way_is_finished_before_a_switch(hand: &ManualTopo
         transaction.query_drop("INSERT INTO t (id) VALUES (207)").await
     });
     working.await.expect("db1 is still writable");
-    hand.publish(["READ_WRITE", "READ"]).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
 }
 
 /// After db1 is lost, the work's own timeout limits the wait for a new primary, even if the pool's is longer.
-pub(crate) async fn work_is_not_begun_again_after_its_limit(hand: &ManualTopology) {
-    let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default().waiting_up_to(10 * LIMIT));
+pub(crate) async fn work_is_not_retried_after_its_limit(manual: &ManualTopology) {
+    let pool = ConnectionPool::new(manual.primary().await, PoolOptions::default().waiting_up_to(10 * LIMIT));
     let working = run(&pool, Work::idempotent().within(Duration::from_secs(5)), |mut transaction| async move {
-        hand.publish(["NA", "READ"]).await;
+        manual.publish(["NA", "READ"]).await;
         transaction.query_drop("DO SLEEP(1000)").await
     });
     let ended = tokio::time::timeout(LIMIT, working).await.expect("the work ends at the pool's timeout");
     let error = ended.expect_err("db1 is down").to_string();
     assert!(error.contains("db1 became unavailable"), "{error}");
-    hand.publish(["READ_WRITE", "READ"]).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
 }
 
 /// db1 rejects writes while `topology` still names it. Idempotent work is retried until it succeeds on db2. Other work
 /// runs once.
-pub(crate) async fn a_transaction_outlasts_a_switch_if_it_may_be_repeated(hand: &ManualTopology) {
-    let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default());
-    let [db1, db2] = &hand.cluster.hosts[..] else { panic!("expected two hosts") };
+pub(crate) async fn retryable_transaction_survives_a_switchover(manual: &ManualTopology) {
+    let pool = ConnectionPool::new(manual.primary().await, PoolOptions::default());
+    let [db1, db2] = &manual.cluster.hosts[..] else { panic!("expected two hosts") };
     db1.execute(&["SET GLOBAL super_read_only = ON"]).await;
     let insert = "INSERT INTO t (id) VALUES (300)";
     let mut attempts = 0;
@@ -176,9 +176,9 @@ pub(crate) async fn a_transaction_outlasts_a_switch_if_it_may_be_repeated(hand: 
     // Run in a spawned task, as an application would.
     let working = tokio::spawn(async move {
         let work = |mut transaction: Transaction| {
-            let told = tell.send(transaction.server().map(str::to_owned));
+            let sent = tell.send(transaction.server().map(str::to_owned));
             async move {
-                told.expect("the test listens");
+                sent.expect("the test listens");
                 transaction.query_drop(insert).await
             }
         };
@@ -186,7 +186,7 @@ pub(crate) async fn a_transaction_outlasts_a_switch_if_it_may_be_repeated(hand: 
     });
     let mut servers = vec![begun.recv().await.expect("the work starts")];
     db2.execute(&["STOP REPLICA", "SET GLOBAL super_read_only = OFF", "SET GLOBAL read_only = OFF"]).await;
-    hand.publish(["READ", "READ_WRITE"]).await;
+    manual.publish(["READ", "READ_WRITE"]).await;
     working.await.expect("the task does not panic").expect("the work completes on db2");
     while let Some(server) = begun.recv().await {
         servers.push(server);

@@ -14,12 +14,12 @@ use serde_json::json;
 use support::manual_topology::{LIMIT, ManualTopology, app, options};
 use support::{Host, Kind, Router, wait_for};
 
-use super::router::{leads_to, name, shows};
+use super::router::{forwards_to, name, shows};
 
 /// Listeners receive the state changes for "active lost" and "master switched", with or without a group. A listener
 /// that blocks or panics does not affect the others.
-pub(crate) async fn listeners_hear_with_and_without_a_group(hand: &ManualTopology) {
-    let watcher = hand.watcher().await;
+pub(crate) async fn listeners_are_notified_with_and_without_a_group(manual: &ManualTopology) {
+    let watcher = manual.watcher().await;
     let group = GroupDataSource::new(&watcher, app(), ActiveDsSelector);
     let alone = ZkStateDataSource::new(&watcher, "db1", app());
     let in_group = group.server("db1").expect("the topology lists db1");
@@ -29,19 +29,19 @@ pub(crate) async fn listeners_hear_with_and_without_a_group(hand: &ManualTopolog
         let _ = blocked.lock().expect("the mutex is not poisoned").recv();
     }));
     alone.add_listener(Arc::new(|_| panic!("on purpose")));
-    let (tell, heard) = mpsc::channel();
+    let (tell, events) = mpsc::channel();
     let sources: [(&str, &dyn DataSource); 3] = [("alone", &alone), ("in the group", &in_group), ("group", &group)];
     for (who, source) in sources {
         let tell = Mutex::new(tell.clone());
         source.add_listener(Arc::new(move |change: DsChangeEvent| {
-            let said = format!("{who}: {} {}>{} in {}", change.name, change.old, change.new, change.epoch);
-            tell.lock().expect("the mutex is not poisoned").send(said).expect("the test listens");
+            let message = format!("{who}: {} {}>{} in {}", change.name, change.old, change.new, change.epoch);
+            tell.lock().expect("the mutex is not poisoned").send(message).expect("the test listens");
         }));
     }
-    let lost = hand.publish(["NA", "READ"]).await;
+    let lost = manual.publish(["NA", "READ"]).await;
     // Otherwise the two updates may be coalesced.
-    hand.followed(&watcher).await;
-    let switched = hand.publish(["READ", "READ_WRITE"]).await;
+    manual.followed(&watcher).await;
+    let switched = manual.publish(["READ", "READ_WRITE"]).await;
     let mut expected = vec![
         format!("group: db1 NA>READ in {switched}"),
         format!("group: db1 READ_WRITE>NA in {lost}"),
@@ -52,8 +52,8 @@ pub(crate) async fn listeners_hear_with_and_without_a_group(hand: &ManualTopolog
         expected.push(format!("{who}: db1 READ_WRITE>NA in {lost}"));
     }
     let mut all: Vec<String> =
-        expected.iter().map(|_| heard.recv_timeout(LIMIT).expect("every change is delivered")).collect();
-    let at = |what: &str| all.iter().position(|said| said.starts_with(what));
+        expected.iter().map(|_| events.recv_timeout(LIMIT).expect("every change is delivered")).collect();
+    let at = |what: &str| all.iter().position(|message| message.starts_with(what));
     assert!(
         at("group: db1 READ_WRITE>NA") < at("group: db2"),
         "the new primary was reported before the loss of the old one: {all:?}"
@@ -66,25 +66,25 @@ pub(crate) async fn listeners_hear_with_and_without_a_group(hand: &ManualTopolog
 }
 
 /// A waiting caller gets the new primary as soon as it is published, without a polling delay.
-pub(crate) async fn a_waiter_is_woken_by_the_change(hand: &ManualTopology) {
-    let group = hand.primary().await;
-    hand.publish(["NA", "READ"]).await;
+pub(crate) async fn a_waiter_is_woken_by_the_change(manual: &ManualTopology) {
+    let group = manual.primary().await;
+    manual.publish(["NA", "READ"]).await;
     wait_for("no server is writable", LIMIT, async || match group.server("db2").is_some_and(|db2| db2.is_writable()) {
         true => Err("db2 is still writable".to_owned()),
         false => Ok(()),
     })
     .await;
     let impatient = group.waiting_up_to(Duration::from_millis(50)).get_connection().await;
-    let said = impatient.expect_err("no server is writable").to_string();
+    let message = impatient.expect_err("no server is writable").to_string();
     for part in ["timed out after ", "a writable server in cluster live: epoch", "db1 NA, db2 READ"] {
-        assert!(said.contains(part), "no '{part}': {said}");
+        assert!(message.contains(part), "no '{part}': {message}");
     }
 
     // Poll once to start the wait, which would last 30 s without a wakeup.
     let mut waiting = group.get_connection();
     assert!((&mut waiting).now_or_never().is_none());
     let begun = Instant::now();
-    hand.publish(["READ_WRITE", "READ"]).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
     let mut connection = waiting.await.expect("db1 is writable");
     assert!(begun.elapsed() < Duration::from_secs(20), "the change did not wake the waiter: {:?}", begun.elapsed());
     assert_eq!(connection.server(), Some("db1"));
@@ -105,26 +105,26 @@ pub(crate) async fn freeze(host: &Host) {
 }
 
 /// A connection attempt and a statement both hang on a paused db1. Both are cancelled when `topology` names db2.
-pub(crate) async fn a_connection_is_not_given_to_a_server_that_is_lost_meanwhile(hand: &ManualTopology) {
-    let group = hand.primary().await;
+pub(crate) async fn a_connection_is_not_given_to_a_server_that_is_lost_meanwhile(manual: &ManualTopology) {
+    let group = manual.primary().await;
     let mut ending = group.get_connection().await.expect("db1 is writable").ending_when_lost();
-    let db1 = hand.cluster.host("db1");
+    let db1 = manual.cluster.host("db1");
     freeze(db1).await;
     let mut statement = ending.query_drop("DO 1");
     let mut connecting = group.get_connection();
     assert!((&mut statement).now_or_never().is_none() && (&mut connecting).now_or_never().is_none(), "db1 is frozen");
-    hand.publish(["NA", "READ_WRITE"]).await;
+    manual.publish(["NA", "READ_WRITE"]).await;
     let error = statement.await.expect_err("db1 is frozen").to_string();
     assert!(error.contains("db1 became unavailable"), "{error}");
     assert_eq!(connecting.await.expect("db2 is available").server(), Some("db2"));
     db1.resume(Kind::Mysqld);
-    hand.publish(["READ_WRITE", "READ"]).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
 }
 
 /// Reads, including pooled ones, fall back to the primary while a replica marked `READ` is unreachable. A rejected
 /// password does not make it unreachable. A request right after startup waits for the first `topology`.
-pub(crate) async fn a_replica_that_nobody_reaches_is_no_reason_to_wait(hand: &ManualTopology) {
-    let watcher = ZkWatcher::start(options(&hand.cluster));
+pub(crate) async fn unreachable_replica_does_not_delay_readers(manual: &ManualTopology) {
+    let watcher = ZkWatcher::start(options(&manual.cluster));
     let early = ZkStateDataSource::new(&watcher, "db2", app()).get_connection().await;
     assert_eq!(early.expect("the request waits for the topology").server(), Some("db2"));
     let readers = GroupDataSource::new(&watcher, app(), ReadingDsSelector::default().or_primary());
@@ -136,8 +136,8 @@ pub(crate) async fn a_replica_that_nobody_reaches_is_no_reason_to_wait(hand: &Ma
         Some("db2"),
         "one client's wrong password blocked other readers"
     );
-    who_gives_up_early_does_not_send_the_next_one_there(hand, &watcher).await;
-    hand.cluster.host("db2").kill(Kind::Mysqld);
+    cancelled_connect_still_avoids_the_replica(manual, &watcher).await;
+    manual.cluster.host("db2").kill(Kind::Mysqld);
     for _ in 0..3 {
         let connection = readers.waiting_up_to(Duration::from_secs(5)).get_connection().await;
         assert_eq!(connection.expect("db1 is available").server(), Some("db1"));
@@ -151,11 +151,11 @@ pub(crate) async fn a_replica_that_nobody_reaches_is_no_reason_to_wait(hand: &Ma
         other => Err(format!("{other:?}")),
     })
     .await;
-    hand.cluster.start_mysqld("db2").await;
-    hand.publish(["READ_WRITE", "NA"]).await;
+    manual.cluster.start_mysqld("db2").await;
+    manual.publish(["READ_WRITE", "NA"]).await;
     // Otherwise the two updates may be coalesced.
-    hand.followed(&watcher).await;
-    hand.publish(["READ_WRITE", "READ"]).await;
+    manual.followed(&watcher).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
     wait_for("readers leave db1 after db2 returns", LIMIT, async || match readers.still_gives("db1") {
         true => Err("a pool would keep connections to db1".to_owned()),
         false => Ok(()),
@@ -165,8 +165,8 @@ pub(crate) async fn a_replica_that_nobody_reaches_is_no_reason_to_wait(hand: &Ma
 
 /// db2 accepts connections but never responds, like a host behind a firewall that drops packets. Each caller times out
 /// before its connection attempt does.
-async fn who_gives_up_early_does_not_send_the_next_one_there(hand: &ManualTopology, watcher: &ZkWatcher) {
-    let db2 = hand.cluster.host("db2");
+async fn cancelled_connect_still_avoids_the_replica(manual: &ManualTopology, watcher: &ZkWatcher) {
+    let db2 = manual.cluster.host("db2");
     freeze(db2).await;
     let readers = GroupDataSource::new(watcher, app(), ReadingDsSelector::default().or_primary());
     let pool = ConnectionPool::new(readers, PoolOptions::default().waiting_up_to(Duration::from_secs(1)));
@@ -179,45 +179,45 @@ async fn who_gives_up_early_does_not_send_the_next_one_there(hand: &ManualTopolo
 }
 
 /// An older epoch may come from a lagging ZooKeeper member, so it is accepted only if it persists.
-pub(crate) async fn an_old_topology_is_not_believed(hand: &ManualTopology) {
-    let watcher = hand.watcher().await;
+pub(crate) async fn older_topology_is_not_trusted(manual: &ManualTopology) {
+    let watcher = manual.watcher().await;
     let db1 = ZkStateDataSource::new(&watcher, "db1", app());
-    let (tell, heard) = mpsc::channel();
+    let (tell, events) = mpsc::channel();
     let tell = Mutex::new(tell);
     db1.add_listener(Arc::new(move |change: DsChangeEvent| {
         if change.epoch == 1 {
             tell.lock().expect("the mutex is not poisoned").send(Instant::now()).expect("the test listens");
         }
     }));
-    let epoch = hand.publish(["READ_WRITE", "READ"]).await;
-    hand.followed(&watcher).await;
+    let epoch = manual.publish(["READ_WRITE", "READ"]).await;
+    manual.followed(&watcher).await;
     let begun = Instant::now();
-    hand.publish_under(1, ["NA", "READ"]).await;
-    let at = heard.recv_timeout(LIMIT).expect("the older topology is eventually accepted");
+    manual.publish_under(1, ["NA", "READ"]).await;
+    let at = events.recv_timeout(LIMIT).expect("the older topology is eventually accepted");
     assert!(at - begun >= Duration::from_secs(3), "accepted after {:?}", at - begun);
-    assert!(hand.publish(["READ_WRITE", "READ"]).await > epoch);
+    assert!(manual.publish(["READ_WRITE", "READ"]).await > epoch);
 }
 
 /// With an unknown format, the last topology stays in use. Its age and the callers' errors show the problem. A new
 /// watcher can start from the saved copy.
-pub(crate) async fn a_topology_that_cannot_be_read_is_no_news(hand: &ManualTopology) {
-    let watcher = hand.watcher().await;
-    hand.publish(["NA", "READ"]).await;
-    hand.followed(&watcher).await;
-    hand.cluster.tree.put("topology", r#"{"format": 99}"#).await;
+pub(crate) async fn unreadable_topology_is_ignored(manual: &ManualTopology) {
+    let watcher = manual.watcher().await;
+    manual.publish(["NA", "READ"]).await;
+    manual.followed(&watcher).await;
+    manual.cluster.tree.put("topology", r#"{"format": 99}"#).await;
     wait_for("the watcher reports the topology's age", LIMIT, async || match watcher.age() {
         Duration::ZERO => Err(format!("{watcher:?}")),
         _ => Ok(()),
     })
     .await;
     let primary = GroupDataSource::new(&watcher, app(), ActiveDsSelector).waiting_up_to(Duration::ZERO);
-    let said = primary.get_connection().await.expect_err("no server is writable").to_string();
-    assert!(said.contains("db2 READ; ") && said.contains("format 99 is newer"), "{said}");
+    let message = primary.get_connection().await.expect_err("no server is writable").to_string();
+    assert!(message.contains("db2 READ; ") && message.contains("format 99 is newer"), "{message}");
     let last = watcher.last_topology().expect("the only connection is in use");
-    let late = ZkWatcher::start(options(&hand.cluster).beginning_with(last, Duration::ZERO));
-    hand.followed(&late).await;
-    hand.publish(["READ_WRITE", "READ"]).await;
-    hand.followed(&late).await;
+    let late = ZkWatcher::start(options(&manual.cluster).beginning_with(last, Duration::ZERO));
+    manual.followed(&late).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
+    manual.followed(&late).await;
 }
 
 /// A ZooKeeper session's statistics, from the `cons` command.
@@ -234,10 +234,10 @@ pub(crate) struct Requests {
 }
 
 /// The sessions of all members of the ensemble, by their ids.
-pub(crate) async fn sessions(hand: &ManualTopology) -> Result<BTreeMap<String, Requests>, String> {
+pub(crate) async fn sessions(manual: &ManualTopology) -> Result<BTreeMap<String, Requests>, String> {
     let mut all = BTreeMap::new();
-    for host in &hand.cluster.hosts {
-        let answer = hand.cluster.four_letters(&host.name, "cons").await?;
+    for host in &manual.cluster.hosts {
+        let answer = manual.cluster.four_letters(&host.name, "cons").await?;
         for line in answer.lines() {
             let field = |name: &str| line.split(',').find_map(|field| field.strip_prefix(name)).map(str::to_owned);
             if let (Some(id), Some(last), Some(number)) = (field("sid="), field("lop="), field("lcxid=")) {
@@ -250,8 +250,8 @@ pub(crate) async fn sessions(hand: &ManualTopology) -> Result<BTreeMap<String, R
 }
 
 /// Returns the only session that is not in `before`, provided that its last request was a ping.
-async fn idle_session(hand: &ManualTopology, before: &BTreeMap<String, Requests>) -> Result<Requests, String> {
-    let mut new = sessions(hand).await?;
+async fn idle_session(manual: &ManualTopology, before: &BTreeMap<String, Requests>) -> Result<Requests, String> {
+    let mut new = sessions(manual).await?;
     new.retain(|id, _| !before.contains_key(id));
     match new.pop_first() {
         Some((_, requests)) if new.is_empty() && requests.last == "PING" => Ok(requests),
@@ -260,11 +260,11 @@ async fn idle_session(hand: &ManualTopology, before: &BTreeMap<String, Requests>
 }
 
 /// Asserts that the new session does not poll: it sends only pings while nothing changes.
-async fn nothing_is_asked(hand: &ManualTopology, before: &BTreeMap<String, Requests>) {
+async fn assert_no_zookeeper_requests(manual: &ManualTopology, before: &BTreeMap<String, Requests>) {
     loop {
-        let first = wait_for("the session is idle", LIMIT, async || idle_session(hand, before).await).await;
+        let first = wait_for("the session is idle", LIMIT, async || idle_session(manual, before).await).await;
         let later =
-            wait_for("five more packets have arrived", LIMIT, async || match idle_session(hand, before).await? {
+            wait_for("five more packets have arrived", LIMIT, async || match idle_session(manual, before).await? {
                 now if now.connected != first.connected || now.received >= first.received + 5 => Ok(now),
                 now => Err(format!("{now:?} after {first:?}")),
             })
@@ -279,25 +279,25 @@ async fn nothing_is_asked(hand: &ManualTopology, before: &BTreeMap<String, Reque
 
 /// A read-only error in a statement or at login makes the library reread `topology`, which remains authoritative.
 /// Otherwise it does not poll ZooKeeper.
-pub(crate) async fn a_refused_write_is_a_reason_to_look_again(hand: &ManualTopology) {
+pub(crate) async fn refused_write_refreshes_the_topology(manual: &ManualTopology) {
     const WRITE: &str = "DELETE FROM t WHERE id = 0";
-    let before = wait_for("ZooKeeper lists its sessions", LIMIT, async || sessions(hand).await).await;
-    let watcher = hand.watcher().await;
-    nothing_is_asked(hand, &before).await;
+    let before = wait_for("ZooKeeper lists its sessions", LIMIT, async || sessions(manual).await).await;
+    let watcher = manual.watcher().await;
+    assert_no_zookeeper_requests(manual, &before).await;
     let group = GroupDataSource::new(&watcher, app(), ActiveDsSelector);
     let mut connection = group.get_connection().await.expect("db1 is writable");
     let at_login = GroupDataSource::new(&watcher, app().init(vec![WRITE]), ActiveDsSelector);
     let at_login = at_login.waiting_up_to(Duration::ZERO);
-    let db1 = hand.cluster.host("db1");
+    let db1 = manual.cluster.host("db1");
     db1.execute(&["SET GLOBAL super_read_only = ON"]).await;
     for in_a_statement in [true, false] {
-        let asked = wait_for("the session is idle", LIMIT, async || idle_session(hand, &before).await).await;
+        let asked = wait_for("the session is idle", LIMIT, async || idle_session(manual, &before).await).await;
         let refused = match in_a_statement {
             true => connection.query_drop(WRITE).await.expect_err("db1 is read-only").to_string(),
             false => at_login.get_connection().await.expect_err("db1 is read-only").to_string(),
         };
         assert!(refused.contains("1290"), "{refused}");
-        wait_for("ZooKeeper is queried again", LIMIT, async || match idle_session(hand, &before).await? {
+        wait_for("ZooKeeper is queried again", LIMIT, async || match idle_session(manual, &before).await? {
             now if now.number != asked.number => Ok(()),
             same => Err(format!("{same:?}")),
         })
@@ -320,25 +320,27 @@ async fn readers_stay_with_the_replica(watcher: &ZkWatcher, router: &Router) {
 
 /// ZooKeeper fails after a switchover is announced but before it happens. Clients use the last `topology` and can read
 /// its age. A restarted router uses its saved copy.
-pub(crate) async fn without_zookeeper_the_last_topology_stays(hand: &ManualTopology) {
-    let watcher = hand.watcher().await;
+pub(crate) async fn without_zookeeper_the_last_topology_stays(manual: &ManualTopology) {
+    let watcher = manual.watcher().await;
     let group = GroupDataSource::new(&watcher, app(), ActiveDsSelector);
-    let router = hand.cluster.start_router(json!({}));
-    drop(leads_to(&router, "db1").await);
-    let kept = router.state.join("topology.json");
-    wait_for("the router has cached the topology", LIMIT, async || kept.exists().then_some(()).ok_or("not yet".into()))
-        .await;
+    let router = manual.cluster.start_router(json!({}));
+    drop(forwards_to(&router, "db1").await);
+    let cached = router.state.join("topology.json");
+    wait_for("the router has cached the topology", LIMIT, async || {
+        cached.exists().then_some(()).ok_or("not yet".into())
+    })
+    .await;
     assert_eq!(watcher.age(), Duration::ZERO);
-    hand.lead_away().await;
+    manual.start_draining().await;
     wait_for("no server is writable", LIMIT, async || match group.server("db1").is_some_and(|db1| db1.is_writable()) {
         true => Err("db1 is still writable".to_owned()),
         false => Ok(()),
     })
     .await;
     readers_stay_with_the_replica(&watcher, &router).await;
-    let kept = serde_json::to_value(watcher.last_topology()).expect("the topology can be serialized");
-    assert!(kept["topology"]["closing"].is_null(), "the cached topology includes an old switchover: {kept}");
-    hand.cluster.hosts.iter().for_each(|host| host.kill(Kind::Zookeeper));
+    let cached = serde_json::to_value(watcher.last_topology()).expect("the topology can be serialized");
+    assert!(cached["topology"]["closing"].is_null(), "the cached topology includes an old switchover: {cached}");
+    manual.cluster.hosts.iter().for_each(|host| host.kill(Kind::Zookeeper));
     wait_for("the disconnect is detected", LIMIT, async || match watcher.age() {
         Duration::ZERO => Err(format!("{watcher:?}")),
         _ => Ok(()),
@@ -349,11 +351,11 @@ pub(crate) async fn without_zookeeper_the_last_topology_stays(hand: &ManualTopol
     router.writes().await.expect("the router still forwards to db1");
     let same_folder = json!({"state_dir": router.state});
     drop(router);
-    let router = hand.cluster.start_router(same_folder.clone());
-    drop(leads_to(&router, "db1").await);
+    let router = manual.cluster.start_router(same_folder.clone());
+    drop(forwards_to(&router, "db1").await);
     let status = router.ask("/status").await.expect("the server responds").json();
     assert!(status["topology_age_seconds"].as_f64() > Some(0.0), "{status}");
-    hand.cluster.hosts.iter().for_each(|host| host.start(Kind::Zookeeper));
+    manual.cluster.hosts.iter().for_each(|host| host.start(Kind::Zookeeper));
     wait_for("the watcher reconnects", LIMIT, async || match watcher.age() {
         Duration::ZERO => Ok(()),
         age => Err(format!("{age:?}")),
@@ -363,10 +365,10 @@ pub(crate) async fn without_zookeeper_the_last_topology_stays(hand: &ManualTopol
 
     // With ZooKeeper available, the router must not use its stale copy, even for the first client.
     drop(router);
-    hand.publish(["READ", "READ_WRITE"]).await;
-    let router = hand.cluster.start_router(same_folder);
+    manual.publish(["READ", "READ_WRITE"]).await;
+    let router = manual.cluster.start_router(same_folder);
     let first = async || router.writes().await.map_err(|error| error.to_string());
     let mut first = wait_for("the router listens", LIMIT, first).await;
     assert_eq!(name(&mut first).await.expect("db2 answers"), "db2");
-    hand.publish(["READ_WRITE", "READ"]).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
 }
