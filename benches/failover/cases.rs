@@ -115,12 +115,12 @@ pub(crate) struct Bench {
 
 impl Bench {
     /// Starts the cluster and waits until it is stable.
-    pub(crate) async fn start(stage: &Sandbox, hosts: u8, timeline: bool) -> Self {
+    pub(crate) async fn start(sandbox: &Sandbox, hosts: u8, timeline: bool) -> Self {
         let options = ClusterOptions { name: "bench".into(), hosts, ..lossless() };
         let options = if hosts < 3 { options.standalone() } else { options };
         // Step durations are logged at `debug`.
         let options = if timeline { options.set("*", "log.level", "debug") } else { options };
-        let cluster = Cluster::start(stage, options).await;
+        let cluster = Cluster::start(sandbox, options).await;
         cluster.start_agents();
         cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         at_rest(&cluster, "db1").await;

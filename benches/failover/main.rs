@@ -46,8 +46,8 @@ struct Options {
 
 fn main() {
     let options = Options::parse();
-    support::run("bench", async |stage| {
-        let mut bench = Bench::start(&stage, options.hosts, options.timeline).await;
+    support::run("bench", async |sandbox| {
+        let mut bench = Bench::start(&sandbox, options.hosts, options.timeline).await;
         eprintln!("the agent is {}", support::binary().display());
         if options.only.is_none() {
             let rest = rest::measure(&bench.cluster).await;

@@ -44,10 +44,10 @@ struct Found {
 
 fn main() {
     let _ = raise_open_files(2 * CONNECTIONS as u64);
-    support::run("router", async |stage| {
+    support::run("router", async |sandbox| {
         let mysqld = [format!("--max-connections={CONNECTIONS}"), "--open-files-limit=20000".into()];
-        let manual = ManualTopology::with(&stage, mysqld.to_vec()).await;
-        let ways = Way::all(&manual, stage.folder(), CONNECTIONS).await;
+        let manual = ManualTopology::with(&sandbox, mysqld.to_vec()).await;
+        let ways = Way::all(&manual, sandbox.folder(), CONNECTIONS).await;
         let mut all = ways.each_ref().map(|_| Found::default());
         for _ in 0..ROUNDS {
             for (way, found) in ways.iter().zip(&mut all) {

@@ -37,11 +37,11 @@ pub(super) async fn wait_for_problem(cluster: &Cluster, host: &str, why: &str) {
 #[test]
 #[ignore = "needs servers"]
 fn agent_connections_killed_repeatedly() {
-    run("connections_killed", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let before = epoch(&scene.cluster).await;
+    run("connections_killed", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let before = epoch(&bed.cluster).await;
         let mut roots = Vec::new();
-        for host in &scene.cluster.hosts {
+        for host in &bed.cluster.hosts {
             roots.push(host.hold("DO 1").await);
         }
         for _ in 0..25 {
@@ -51,8 +51,8 @@ fn agent_connections_killed_repeatedly() {
             // Kill several times per heartbeat interval.
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        renewed(&scene.cluster, 5).await;
-        nothing_happened(scene, before).await;
+        renewed(&bed.cluster, 5).await;
+        nothing_happened(bed, before).await;
     });
 }
 
@@ -60,41 +60,41 @@ fn agent_connections_killed_repeatedly() {
 #[test]
 #[ignore = "needs servers"]
 fn agent_password_rotated() {
-    run("password_rotated", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let before = epoch(&scene.cluster).await;
-        let db1 = scene.cluster.host("db1");
+    run("password_rotated", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let before = epoch(&bed.cluster).await;
+        let db1 = bed.cluster.host("db1");
         let (another, right) =
             ("ALTER USER agent IDENTIFIED BY 'another'", "ALTER USER agent IDENTIFIED BY 'agent-secret'");
         let mut root = db1.hold("DO 1").await;
         db1.execute(&[another]).await;
         kill_agents_connections(&mut root).await;
-        says(&scene.cluster, "db1", "unhealthy").await;
+        says(&bed.cluster, "db1", "unhealthy").await;
         // 6 s, twice the failure detection time.
-        renewed(&scene.cluster, 20).await;
+        renewed(&bed.cluster, 20).await;
         db1.execute(&[right]).await;
-        says(&scene.cluster, "db1", "primary").await;
+        says(&bed.cluster, "db1", "primary").await;
         // A failed login check is reported until the next one runs.
         wait_for("the login problem is no longer reported", LIMIT, async || {
-            let eligibility_problems = eligibility_problems(&scene.cluster, "db1").await?;
+            let eligibility_problems = eligibility_problems(&bed.cluster, "db1").await?;
             if eligibility_problems.contains("refuses new connections") { Err(eligibility_problems) } else { Ok(()) }
         })
         .await;
         // This time the connections survive. The agent checks its login every 30 s.
         db1.execute(&[another]).await;
-        wait_for_problem(&scene.cluster, "db1", "refuses new connections").await;
+        wait_for_problem(&bed.cluster, "db1", "refuses new connections").await;
         wait_for("status reports the login problem", LIMIT, async || {
-            let status = scene.cluster.subcommand("db1", &["status", "--json"]).await;
+            let status = bed.cluster.subcommand("db1", &["status", "--json"]).await;
             let reported =
                 status.stdout.lines().any(|line| line.contains("db1") && line.contains("refuses new connections"));
             if reported { Ok(()) } else { Err(status.stdout) }
         })
         .await;
         kill_agents_connections(&mut root).await;
-        says(&scene.cluster, "db1", "unhealthy").await;
+        says(&bed.cluster, "db1", "unhealthy").await;
         db1.execute(&[right]).await;
-        says(&scene.cluster, "db1", "primary").await;
-        nothing_happened(scene, before).await;
+        says(&bed.cluster, "db1", "primary").await;
+        nothing_happened(bed, before).await;
     });
 }
 
@@ -103,16 +103,16 @@ fn agent_password_rotated() {
 #[test]
 #[ignore = "needs servers"]
 fn replication_password_rotated() {
-    run("replication_password", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let before = epoch(&scene.cluster).await;
-        scene.cluster.host("db1").execute(&["ALTER USER repl IDENTIFIED BY 'another'"]).await;
-        let db3 = scene.cluster.host("db3");
+    run("replication_password", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let before = epoch(&bed.cluster).await;
+        bed.cluster.host("db1").execute(&["ALTER USER repl IDENTIFIED BY 'another'"]).await;
+        let db3 = bed.cluster.host("db3");
         let has_it = "SELECT COUNT(*) FROM performance_schema.replication_connection_status WHERE SERVICE_STATE = 'ON'";
         db3.execute(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"]).await;
         // The agent may first report the stopped IO thread.
         wait_for("db3 reports its replication login error", LIMIT, async || {
-            let agent = scene.cluster.tree.get("agents/db3").await?.ok_or("the agent is not registered")?;
+            let agent = bed.cluster.tree.get("agents/db3").await?.ok_or("the agent is not registered")?;
             let detail = agent["detail"].to_string();
             let reported = detail.contains("Access denied") && detail.contains("mysql.replication");
             if reported && agent["reason"] == "replication_broken" { Ok(()) } else { Err(agent.to_string()) }
@@ -121,14 +121,14 @@ fn replication_password_rotated() {
         db3.kill(Kind::Agent);
         db3.configure("mysql.replication.password", "another");
         db3.start(Kind::Agent);
-        says(&scene.cluster, "db3", "following").await;
+        says(&bed.cluster, "db3", "following").await;
         // The agent reports `following` before the IO thread has logged in.
         wait_for("db3 replicates again", LIMIT, async || match db3.try_query::<(u32,)>(has_it).await?.first() {
             Some((1,)) => Ok(()),
             other => Err(format!("{other:?}")),
         })
         .await;
-        nothing_happened(scene, before).await;
+        nothing_happened(bed, before).await;
     });
 }
 
@@ -136,10 +136,10 @@ fn replication_password_rotated() {
 #[test]
 #[ignore = "needs servers"]
 fn primary_runs_out_of_connections() {
-    run("connections_taken", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let before = epoch(&scene.cluster).await;
-        let db1 = scene.cluster.host("db1");
+    run("connections_taken", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let before = epoch(&bed.cluster).await;
+        let db1 = bed.cluster.host("db1");
         db1.execute(&["SET GLOBAL max_connections = 20"]).await;
         let mut taken: Vec<Conn> = Vec::new();
         let mut root = db1.hold("DO 1").await;
@@ -152,14 +152,14 @@ fn primary_runs_out_of_connections() {
             fill(&mut taken).await;
             kill_agents_connections(&mut root).await;
             fill(&mut taken).await;
-            let agent = scene.cluster.tree.get("agents/db1").await?.ok_or("the agent is not registered")?;
+            let agent = bed.cluster.tree.get("agents/db1").await?.ok_or("the agent is not registered")?;
             if agent["reason"] == "unhealthy" { Ok(()) } else { Err(agent.to_string()) }
         })
         .await;
         // 6 s, twice the failure detection time.
-        renewed(&scene.cluster, 20).await;
+        renewed(&bed.cluster, 20).await;
         drop(taken);
-        says(&scene.cluster, "db1", "primary").await;
-        nothing_happened(scene, before).await;
+        says(&bed.cluster, "db1", "primary").await;
+        nothing_happened(bed, before).await;
     });
 }

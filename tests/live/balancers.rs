@@ -177,55 +177,55 @@ fn as_shipped() -> ClusterOptions {
 #[test]
 #[ignore = "needs root"]
 fn haproxy_routes_writes_to_the_primary_and_reads_to_replicas() {
-    run("haproxy", async |stage| {
-        stage.require_namespaces();
-        let mut scene = TestBed::start(&stage, as_shipped()).await;
-        let balancer = Arc::new(Balancer::start(&scene.cluster).await);
+    run("haproxy", async |sandbox| {
+        sandbox.require_namespaces();
+        let mut bed = TestBed::start(&sandbox, as_shipped()).await;
+        let balancer = Arc::new(Balancer::start(&bed.cluster).await);
         let clients = Clients::start(&balancer);
         clients.write_to("db1").await;
         clients.read_from(&["db2", "db3"]).await;
 
         let since = Instant::now();
-        scene.cluster.host("db1").kill(Kind::Mysqld);
-        let second = scene.failed_over_from("db1").await;
+        bed.cluster.host("db1").kill(Kind::Mysqld);
+        let second = bed.failed_over_from("db1").await;
         clients.write_to(&second).await;
         eprintln!("mysqld killed: gap {:?}", clients.gap(since, "db1", &second));
-        scene.returns("db1", &second).await;
+        bed.returns("db1", &second).await;
 
         // Suspend the primary's host and resume it after the failover.
         let since = Instant::now();
-        scene.cluster.freeze_host(&second);
-        let third = scene.failed_over_from(&second).await;
+        bed.cluster.freeze_host(&second);
+        let third = bed.failed_over_from(&second).await;
         clients.write_to(&third).await;
         // Without heartbeats the replicas' lag keeps growing.
         assert!(clients.read_before(since, &third) > 0, "no replica was readable while there was no primary");
         let thawed = Instant::now();
-        scene.cluster.thaw_host(&second);
-        scene.exempt_from_writer_check(&second, Span { from: thawed, to: Instant::now() + Duration::from_secs(1) });
-        scene.returns(&second, &third).await;
+        bed.cluster.thaw_host(&second);
+        bed.exempt_from_writer_check(&second, Span { from: thawed, to: Instant::now() + Duration::from_secs(1) });
+        bed.returns(&second, &third).await;
         eprintln!("host frozen: gap {:?}", clients.gap(since, &second, &third));
         // Let both replicas catch up, because a switchover waits for its target.
-        clients.read_from(&others(&scene.cluster, &third)).await;
+        clients.read_from(&others(&bed.cluster, &third)).await;
 
-        let target = others(&scene.cluster, &third)[0].to_owned();
+        let target = others(&bed.cluster, &third)[0].to_owned();
         let since = Instant::now();
-        scene.cluster.subcommand(&third, &["promote", &target]).await.expect_code(0);
+        bed.cluster.subcommand(&third, &["promote", &target]).await.expect_code(0);
         clients.write_to(&target).await;
-        at_rest(&scene.cluster, &target).await;
+        at_rest(&bed.cluster, &target).await;
         eprintln!("switchover: gap {:?}", clients.gap(since, &third, &target));
-        clients.read_from(&others(&scene.cluster, &target)).await;
+        clients.read_from(&others(&bed.cluster, &target)).await;
 
         // A replica with a blocked applier gets no reads until it has caught up.
-        let replicas = others(&scene.cluster, &target);
+        let replicas = others(&bed.cluster, &target);
         let (lagging, other) = (replicas[0], replicas[1]);
-        let lock = scene.cluster.host(lagging).hold("LOCK TABLES app.t READ").await;
+        let lock = bed.cluster.host(lagging).hold("LOCK TABLES app.t READ").await;
         clients.read_from(&[other]).await;
         drop(lock);
         clients.read_from(&replicas).await;
 
         let acknowledged = clients.stop().await.into_iter().collect();
-        let lost = missing(scene.cluster.host(&target), &acknowledged).await.expect("the primary answers");
+        let lost = missing(bed.cluster.host(&target), &acknowledged).await.expect("the primary answers");
         assert!(lost.is_empty(), "{} of {} acknowledged writes are lost: {lost:?}", lost.len(), acknowledged.len());
-        scene.end().await;
+        bed.end().await;
     });
 }

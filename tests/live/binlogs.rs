@@ -21,12 +21,12 @@ async fn expect_finding(cluster: &Cluster, host: &str, verdict: &str, parts: &[&
 #[test]
 #[ignore = "needs root"]
 fn a_full_binlog_with_compressed_transactions_is_rewound() {
-    run("full_binlog", async |stage| {
-        stage.require_namespaces();
+    run("full_binlog", async |sandbox| {
+        sandbox.require_namespaces();
         let mut options = lossless().standalone().default_timing().set("*", "degrade.allow_times", 0);
         options.mysqld.push("--binlog-transaction-compression=ON".into());
-        let scene = TestBed::start(&stage, options).await;
-        let (cluster, db1) = (&scene.cluster, scene.cluster.host("db1"));
+        let bed = TestBed::start(&sandbox, options).await;
+        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
         expect_finding(cluster, "db1", "pass", &["can rewind"]).await;
 
         // BLACKHOLE fills the binlog without filling InnoDB. The total stays just below max_binlog_size.
@@ -35,7 +35,7 @@ fn a_full_binlog_with_compressed_transactions_is_rewound() {
             let insert = "INSERT INTO app.filler VALUES (REPEAT(REPEAT('x', 1024), 10240))";
             db1.execute(&["SET binlog_transaction_compression=OFF", insert]).await;
         }
-        let primary = dies_with_commits_in_flight(&scene, "db1").await;
+        let primary = dies_with_commits_in_flight(&bed, "db1").await;
         let started = Instant::now();
         let report = cluster.may_start("db1").await.expect_code(0).json();
         eprintln!("prestart took {:?}: {report}", started.elapsed());
@@ -43,7 +43,7 @@ fn a_full_binlog_with_compressed_transactions_is_rewound() {
         cluster.start_mysqld("db1").await;
         nothing_beyond(cluster, "db1", &primary).await;
         at_rest(cluster, &primary).await;
-        let (cluster, _) = scene.end().await;
+        let (cluster, _) = bed.end().await;
 
         let host = cluster.host(&primary);
         let settings = "SET GLOBAL binlog_checksum=NONE, GLOBAL sync_binlog=0, GLOBAL default_storage_engine=MyISAM";

@@ -11,10 +11,10 @@ use super::large_data::wait_until;
 #[test]
 #[ignore = "needs servers"]
 fn row_locks_and_a_pending_stop_replica_do_not_block_a_failover() {
-    run("blocked_appliers", async |stage| {
+    run("blocked_appliers", async |sandbox| {
         let options = lossless().standalone().default_timing().set("db3", "failover.priority", 0);
-        let scene = TestBed::start(&stage, options).await;
-        let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| scene.cluster.host(name));
+        let bed = TestBed::start(&sandbox, options).await;
+        let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| bed.cluster.host(name));
         db1.execute(&["CREATE TABLE app.u (id INT PRIMARY KEY, v INT)", "INSERT INTO app.u VALUES (1, 1)"]).await;
         for replica in [db2, db3] {
             wait_until(replica, "EXISTS (SELECT 1 FROM app.u)").await;
@@ -31,9 +31,9 @@ fn row_locks_and_a_pending_stop_replica_do_not_block_a_failover() {
         wait_until(db3, "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'STOP REPLICA%')").await;
 
         db1.kill(Kind::Mysqld);
-        assert_eq!(scene.failed_over_from("db1").await, "db2");
+        assert_eq!(bed.failed_over_from("db1").await, "db2");
         assert_eq!(db2.value::<u64>("SELECT v FROM app.u").await, 2);
         bystander.query_drop("COMMIT").await.expect("a reader without locks stays connected");
-        scene.end().await;
+        bed.end().await;
     });
 }

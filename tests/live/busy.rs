@@ -9,8 +9,8 @@ use support::test_bed::{LIMIT, TestBed, at_rest, lossless, says};
 use support::{Cluster, ClusterOptions, Host, Kind, Sandbox, ask, run, run_on_disk, wait_for};
 use tokio::time::sleep;
 
-async fn start(stage: &Sandbox, options: ClusterOptions) -> Cluster {
-    let cluster = Cluster::start(stage, options.standalone()).await;
+async fn start(sandbox: &Sandbox, options: ClusterOptions) -> Cluster {
+    let cluster = Cluster::start(sandbox, options.standalone()).await;
     cluster.start_agents();
     at_rest(&cluster, "db1").await;
     cluster.host("db1").execute(&["CREATE TABLE app.one (id INT PRIMARY KEY)", "INSERT INTO app.one VALUES (1)"]).await;
@@ -48,11 +48,11 @@ async fn pause_until_failed(cluster: &Cluster) {
 #[test]
 #[ignore = "needs servers"]
 fn a_large_commit_keeps_the_primary() {
-    run_on_disk("busy_large_commit", async |stage| {
+    run_on_disk("busy_large_commit", async |sandbox| {
         let rows = std::env::var("LARGE_ROWS").unwrap_or_else(|_| "100".into());
         let mut options = ClusterOptions { hosts: 2, ..lossless().default_timing() };
         options.mysqld.extend(["--innodb-redo-log-capacity=256M".into(), "--innodb-log-buffer-size=16M".into()]);
-        let cluster = start(&stage, options).await;
+        let cluster = start(&sandbox, options).await;
         let db1 = cluster.host("db1");
         let fill = format!(
             "INSERT INTO app.big WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows}) \
@@ -70,9 +70,9 @@ fn a_large_commit_keeps_the_primary() {
 #[test]
 #[ignore = "needs root"]
 fn saturation_and_pauses_without_a_quorum_keep_the_primary() {
-    run("busy_keeps_role", async |stage| {
-        stage.require_namespaces();
-        let cluster = start(&stage, lossless().default_timing().set("*", "degrade.allow_times", 2)).await;
+    run("busy_keeps_role", async |sandbox| {
+        sandbox.require_namespaces();
+        let cluster = start(&sandbox, lossless().default_timing().set("*", "degrade.allow_times", 2)).await;
         let db1 = cluster.host("db1");
         let memory = std::fs::read_to_string(format!("/proc/{}/smaps", db1.pid(Kind::Agent).unwrap())).unwrap();
         assert!(memory.contains(" lo "), "the agent's memory is not locked");
@@ -103,16 +103,18 @@ fn saturation_and_pauses_without_a_quorum_keep_the_primary() {
 #[test]
 #[ignore = "needs servers"]
 fn progress_outlasts_the_stall_timeout_and_a_stall_does_not() {
-    run("busy_then_stalled", async |stage| {
-        let scene =
-            TestBed::start(&stage, lossless().default_timing().standalone().set("*", "heartbeat.stall_timeout", "5s"))
-                .await;
-        let db1 = scene.cluster.host("db1");
+    run("busy_then_stalled", async |sandbox| {
+        let bed = TestBed::start(
+            &sandbox,
+            lossless().default_timing().standalone().set("*", "heartbeat.stall_timeout", "5s"),
+        )
+        .await;
+        let db1 = bed.cluster.host("db1");
         db1.execute(&["CREATE TABLE app.one (id INT PRIMARY KEY, v LONGTEXT)", "INSERT INTO app.one VALUES (1, '')"])
             .await;
 
         // One statement keeps the only InnoDB slot for 10 s while it writes redo log.
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         db1.execute(&[
             "INSERT INTO app.one WITH RECURSIVE n(i) AS (SELECT 2 UNION ALL SELECT i + 1 FROM n WHERE i < 20) \
              SELECT i, '' FROM n",
@@ -121,27 +123,27 @@ fn progress_outlasts_the_stall_timeout_and_a_stall_does_not() {
         ])
         .await;
         assert!(logged(db1, "slow") && !logged(db1, "failed"));
-        says(&scene.cluster, "db1", "primary").await;
+        says(&bed.cluster, "db1", "primary").await;
         drop(paused);
 
         let started = Instant::now();
         saturate_innodb(db1, 600).await;
-        scene.failed_over_from("db1").await;
+        bed.failed_over_from("db1").await;
         println!("the stalled primary was replaced after {:.1?}", started.elapsed());
         // The final checks read from every server that is still running.
         let _ = db1.try_query::<(u8,)>("SET GLOBAL innodb_thread_concurrency=0").await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
 #[test]
 #[ignore = "needs servers"]
 fn a_long_clean_shutdown_fails_over_without_a_kill() {
-    run("busy_shutdown", async |stage| {
+    run("busy_shutdown", async |sandbox| {
         let mut options = lossless().default_timing().standalone();
         options.mysqld.extend(["--mysqlx=ON".into(), "--mysqlx-socket=".into()]);
-        let scene = TestBed::start(&stage, options).await;
-        let db1 = scene.cluster.host("db1");
+        let bed = TestBed::start(&sandbox, options).await;
+        let db1 = bed.cluster.host("db1");
         db1.start(Kind::Guard);
         db1.execute(&["CREATE TABLE app.big (id INT PRIMARY KEY)"]).await;
         // The shutdown has to roll this back.
@@ -161,11 +163,11 @@ fn a_long_clean_shutdown_fails_over_without_a_kill() {
         .await;
         // Stretch the rest of the shutdown beyond the old lease.
         db1.pause(Kind::Mysqld);
-        scene.failed_over_from("db1").await;
+        bed.failed_over_from("db1").await;
         println!("failed over {:.1?} after SIGTERM", started.elapsed());
         sleep(Duration::from_secs(10)).await;
         db1.resume(Kind::Mysqld);
         assert!(db1.stop(Kind::Mysqld).await.success());
-        scene.end().await;
+        bed.end().await;
     });
 }

@@ -32,26 +32,26 @@ async fn options(cluster: &Cluster, host: &str) -> Vec<String> {
 #[test]
 #[ignore = "needs servers"]
 fn a_named_channel_keeps_its_options_through_failover_switchover_and_clone() {
-    run("channel_options", async |stage| {
-        let cluster = Cluster::start(&stage, lossless().standalone().set("db3", "failover.priority", 0)).await;
+    run("channel_options", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, lossless().standalone().set("db3", "failover.priority", 0)).await;
         create_named_channel(&cluster, "db2", 2).await;
         create_named_channel(&cluster, "db3", 5).await;
         let (of_db2, of_db3) = (options(&cluster, "db2").await, options(&cluster, "db3").await);
-        let scene = TestBed::of(cluster).await;
-        let cluster = &scene.cluster;
+        let bed = TestBed::of(cluster).await;
+        let cluster = &bed.cluster;
 
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         next_heartbeat(cluster.host("db1")).await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
-        assert_eq!(scene.failed_over_from("db1").await, "db2");
+        assert_eq!(bed.failed_over_from("db1").await, "db2");
         wait_for("db2 has deleted its channel", LIMIT, async || match options(cluster, "db2").await.pop() {
             None => Ok(()),
             Some(channel) => Err(channel),
         })
         .await;
         cluster.start_mysqld("db1").await;
-        scene.returns("db1", "db2").await;
+        bed.returns("db1", "db2").await;
         assert_eq!(options(cluster, "db3").await, of_db3);
         assert_eq!(options(cluster, "db1").await, of_db3, "the old primary must inherit a replica's channel options");
 
@@ -61,7 +61,7 @@ fn a_named_channel_keeps_its_options_through_failover_switchover_and_clone() {
         support::test_bed::renewed(cluster, 5).await;
         at_rest(cluster, "db2").await;
         cluster.subcommand("db1", &["promote", "db1"]).await.expect_code(0);
-        scene.returns("db2", "db1").await;
+        bed.returns("db2", "db1").await;
         assert_eq!(options(cluster, "db2").await, of_db2);
 
         let _service = KeptRunning::start(cluster.host("db2"));
@@ -69,16 +69,16 @@ fn a_named_channel_keeps_its_options_through_failover_switchover_and_clone() {
         at_rest(cluster, "db1").await;
         assert_eq!(options(cluster, "db2").await, of_db2);
         assert_eq!(options(cluster, "db3").await, of_db3);
-        scene.end().await;
+        bed.end().await;
     });
 }
 
 #[test]
 #[ignore = "needs servers"]
 fn a_replica_recovers_from_lost_relay_logs() {
-    run("lost_relay_logs", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone().set("db3", "rejoin.policy", "manual")).await;
-        let cluster = &scene.cluster;
+    run("lost_relay_logs", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("db3", "rejoin.policy", "manual")).await;
+        let cluster = &bed.cluster;
         // In the second round the channel already has the agent's settings, so no change of source hides the damage.
         for name in ["db2", "db3", "db2", "db3"] {
             let host = cluster.host(name);
@@ -94,15 +94,15 @@ fn a_replica_recovers_from_lost_relay_logs() {
             println!("{name} replicates again after {:?}", started.elapsed());
             at_rest(cluster, "db1").await;
         }
-        scene.end().await;
+        bed.end().await;
     });
 }
 
 #[test]
 #[ignore = "needs servers"]
 fn check_and_promote_report_side_effects() {
-    run("promotion_effects", async |stage| {
-        let cluster = &Cluster::start(&stage, lossless().standalone()).await;
+    run("promotion_effects", async |sandbox| {
+        let cluster = &Cluster::start(&sandbox, lossless().standalone()).await;
         let (db1, db2) = (cluster.host("db1"), cluster.host("db2"));
         create_named_channel(cluster, "db2", 2).await;
         let expected = options(cluster, "db2").await.remove(0);

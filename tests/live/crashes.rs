@@ -18,21 +18,21 @@ async fn running_events(cluster: &Cluster, host: &str) -> Result<Vec<String>, St
 #[test]
 #[ignore = "needs servers"]
 fn mysqld_killed_and_back_as_a_replica() {
-    run("mysqld_killed", async |stage| {
-        let (mut options, own_file) = (lossless().standalone(), stage.folder().join("my.cnf"));
+    run("mysqld_killed", async |sandbox| {
+        let (mut options, own_file) = (lossless().standalone(), sandbox.folder().join("my.cnf"));
         std::fs::write(&own_file, "").expect("the file is writable");
         options.environment.push(("MYSQLD_OPTION_FILE".into(), own_file.display().to_string()));
-        let scene = TestBed::start(&stage, options).await;
+        let bed = TestBed::start(&sandbox, options).await;
         // Create the event disabled. A new event runs at once, and when mysqld 9.7 records that run it can undo a
         // concurrent ALTER EVENT … DISABLE (190 of 4,000 times on a busy machine).
         let [nightly, purge] = [("nightly", "ENABLE"), ("purge", "DISABLE")].map(|(name, state)| {
             format!("CREATE EVENT app.{name} ON SCHEDULE EVERY 1 DAY {state} DO DELETE FROM app.t WHERE id = 0")
         });
-        scene.cluster.host("db1").execute(&[&nightly, &purge]).await;
+        bed.cluster.host("db1").execute(&[&nightly, &purge]).await;
         for replica in ["db2", "db3"] {
             wait_for("the record of the disabled event has replicated", LIMIT, async || {
                 let recorded_events = "SELECT name FROM mysql_ha.heartbeat WHERE server_uuid LIKE 'event-%'";
-                match scene.cluster.host(replica).try_query::<(String,)>(recorded_events).await?.len() {
+                match bed.cluster.host(replica).try_query::<(String,)>(recorded_events).await?.len() {
                     1 => Ok(()),
                     count => Err(format!("{count} records")),
                 }
@@ -41,23 +41,23 @@ fn mysqld_killed_and_back_as_a_replica() {
         }
         // Replication and the election must treat a tagged GTID like any other.
         let tagged = ["SET gtid_next='AUTOMATIC:nightly'", "INSERT INTO app.t (id) VALUES (1000000000)"];
-        let has_tags = !scene.cluster.host("db1").is_mysql_8_0().await;
+        let has_tags = !bed.cluster.host("db1").is_mysql_8_0().await;
         if has_tags {
-            scene.cluster.host("db1").execute(&tagged).await;
+            bed.cluster.host("db1").execute(&tagged).await;
         }
         // Kill between client commits and heartbeats. A commit in flight could become errant and prevent the rejoin.
-        next_heartbeat(scene.cluster.host("db1")).await;
-        let paused = scene.writer.pause_between_writes().await;
-        let agent_log = |host: &str| scene.cluster.host(host).log_tail(Kind::Agent, usize::MAX);
+        next_heartbeat(bed.cluster.host("db1")).await;
+        let paused = bed.writer.pause_between_writes().await;
+        let agent_log = |host: &str| bed.cluster.host(host).log_tail(Kind::Agent, usize::MAX);
         let before = [agent_log("db2"), agent_log("db3")];
-        scene.cluster.host("db1").kill(Kind::Mysqld);
+        bed.cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
-        let primary = scene.failed_over_from("db1").await;
+        let primary = bed.failed_over_from("db1").await;
         let before = if primary == "db2" { &before[0] } else { &before[1] };
-        assert_failover_is_logged(&scene.cluster, &primary, before).await;
+        assert_failover_is_logged(&bed.cluster, &primary, before).await;
         // History is written in the background, and retried after a second if ZooKeeper stalls.
         let history = wait_for("history is written", LIMIT, async || {
-            scene.cluster.tree.get("history/2").await?.ok_or_else(|| "not yet".to_owned())
+            bed.cluster.tree.get("history/2").await?.ok_or_else(|| "not yet".to_owned())
         })
         .await;
         assert_eq!((&history["cause"], &history["from"]), (&"mysql_down".into(), &"db1".into()), "{history}");
@@ -67,15 +67,15 @@ fn mysqld_killed_and_back_as_a_replica() {
             "the tagged transaction: {history}"
         );
         std::fs::write(&own_file, OF_A_PRIMARY).expect("the file is writable");
-        scene.cluster.start_mysqld("db1").await;
+        bed.cluster.start_mysqld("db1").await;
         assert!(
-            !scene.cluster.host("db1").is_writable().await.expect("db1 answers"),
+            !bed.cluster.host("db1").is_writable().await.expect("db1 answers"),
             "mysqld was writable after a restart"
         );
-        at_rest(&scene.cluster, &primary).await;
+        at_rest(&bed.cluster, &primary).await;
         wait_for("source-side semi-sync is off on db1", LIMIT, async || {
             let on = "SELECT @@global.rpl_semi_sync_source_enabled";
-            match scene.cluster.host("db1").try_query::<(bool,)>(on).await?.first() {
+            match bed.cluster.host("db1").try_query::<(bool,)>(on).await?.first() {
                 Some((false,)) => Ok(()),
                 other => Err(format!("{other:?}")),
             }
@@ -84,7 +84,7 @@ fn mysqld_killed_and_back_as_a_replica() {
         wait_for("the event runs only on the new primary", LIMIT, async || {
             for host in ["db1", "db2", "db3"] {
                 let (runs, expected) =
-                    (running_events(&scene.cluster, host).await?, &["nightly"][..usize::from(host == primary)]);
+                    (running_events(&bed.cluster, host).await?, &["nightly"][..usize::from(host == primary)]);
                 if runs != expected {
                     return Err(format!("on {host}: {runs:?}"));
                 }
@@ -92,7 +92,7 @@ fn mysqld_killed_and_back_as_a_replica() {
             Ok(())
         })
         .await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -133,18 +133,18 @@ async fn assert_failover_is_logged(cluster: &Cluster, primary: &str, before: &st
 #[test]
 #[ignore = "needs servers"]
 fn primary_mysqld_frozen() {
-    run("mysqld_frozen", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        scene.cluster.host("db1").pause(Kind::Mysqld);
-        scene.failed_over_from("db1").await;
+    run("mysqld_frozen", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        bed.cluster.host("db1").pause(Kind::Mysqld);
+        bed.failed_over_from("db1").await;
         wait_for("the frozen mysqld is killed", LIMIT, async || {
-            match scene.cluster.host("db1").is_running(Kind::Mysqld) {
+            match bed.cluster.host("db1").is_running(Kind::Mysqld) {
                 false => Ok(()),
                 true => Err("still running".to_owned()),
             }
         })
         .await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -152,26 +152,26 @@ fn primary_mysqld_frozen() {
 #[test]
 #[ignore = "needs servers"]
 fn primary_host_killed() {
-    run("host_killed", async |stage| {
-        let scene = TestBed::start(&stage, lossless()).await;
-        let before = epoch(&scene.cluster).await;
-        scene.cluster.kill_host("db1");
-        scene.failed_over_from("db1").await;
-        assert_eq!(epoch(&scene.cluster).await, before + 1);
-        scene.end().await;
+    run("host_killed", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless()).await;
+        let before = epoch(&bed.cluster).await;
+        bed.cluster.kill_host("db1");
+        bed.failed_over_from("db1").await;
+        assert_eq!(epoch(&bed.cluster).await, before + 1);
+        bed.end().await;
     });
 }
 
 /// Kills the primary and makes `behind` vote first without the latest acknowledged writes. `ahead` has them, and its
 /// agent is left paused.
-pub(super) async fn votes_first_with_less(scene: &TestBed, primary: &str, behind: &str, ahead: &str) {
-    let cluster = &scene.cluster;
-    let paused = scene.writer.pause_between_writes().await;
+pub(super) async fn votes_first_with_less(bed: &TestBed, primary: &str, behind: &str, ahead: &str) {
+    let cluster = &bed.cluster;
+    let paused = bed.writer.pause_between_writes().await;
     cluster.host(behind).pause(Kind::Agent);
     cluster.host(behind).execute(&["STOP REPLICA IO_THREAD"]).await;
     drop(paused);
-    scene.writer.wait_for_acknowledged(5).await;
-    let paused = scene.writer.pause_between_writes().await;
+    bed.writer.wait_for_acknowledged(5).await;
+    let paused = bed.writer.pause_between_writes().await;
     cluster.host(ahead).pause(Kind::Agent);
     cluster.host(primary).kill(Kind::Mysqld);
     drop(paused);
@@ -192,12 +192,12 @@ pub(super) async fn votes(cluster: &Cluster, host: &str) {
 #[test]
 #[ignore = "needs servers"]
 fn leader_with_fewer_transactions_fetches_the_rest() {
-    run("lower_lock_fetches", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone().set("db3", "failover.priority", 0)).await;
-        votes_first_with_less(&scene, "db1", "db2", "db3").await;
-        scene.cluster.host("db3").resume(Kind::Agent);
-        assert_eq!(scene.failed_over_from("db1").await, "db2");
-        scene.end().await;
+    run("lower_lock_fetches", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("db3", "failover.priority", 0)).await;
+        votes_first_with_less(&bed, "db1", "db2", "db3").await;
+        bed.cluster.host("db3").resume(Kind::Agent);
+        assert_eq!(bed.failed_over_from("db1").await, "db2");
+        bed.end().await;
     });
 }
 
@@ -205,20 +205,20 @@ fn leader_with_fewer_transactions_fetches_the_rest() {
 #[test]
 #[ignore = "needs servers"]
 fn leader_yields_after_the_catch_up_timeout() {
-    run("catch_up_timeout", async |stage| {
+    run("catch_up_timeout", async |sandbox| {
         let options =
             lossless().standalone().set("*", "failover.catch_up_timeout", "1s").set("db2", "failover.priority", 200);
-        let scene = TestBed::start(&stage, options).await;
-        let cluster = &scene.cluster;
+        let bed = TestBed::start(&sandbox, options).await;
+        let cluster = &bed.cluster;
         // With statement-based replication this is slow only on db2, where it takes six times the timeout.
         let slow = "INSERT INTO app.late SELECT IF(@@server_id = 2, SLEEP(6), 0)";
         let make = "CREATE TABLE app.late (n INT)";
         cluster.host("db1").execute(&[make, "SET SESSION binlog_format = STATEMENT", slow]).await;
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
-        assert_eq!(scene.failed_over_from("db1").await, "db3");
-        scene.returns("db1", "db3").await;
-        scene.end().await;
+        assert_eq!(bed.failed_over_from("db1").await, "db3");
+        bed.returns("db1", "db3").await;
+        bed.end().await;
     });
 }

@@ -15,16 +15,16 @@ fn degraded(topology: &Value) -> bool {
     topology["durability"]["degraded"] == true
 }
 
-async fn commits_wait(scene: &TestBed) {
+async fn commits_wait(bed: &TestBed) {
     wait_for("commits wait", LIMIT, async || {
-        let agent = scene.cluster.tree.get("agents/db1").await?.ok_or("db1 has no agent")?;
+        let agent = bed.cluster.tree.get("agents/db1").await?.ok_or("db1 has no agent")?;
         if agent["reason"] == "blocked" { Ok(()) } else { Err(agent["detail"].to_string()) }
     })
     .await;
 }
 
-async fn writes_continue(scene: &TestBed) {
-    scene.writer.wait_for_acknowledged(50).await;
+async fn writes_continue(bed: &TestBed) {
+    bed.writer.wait_for_acknowledged(50).await;
 }
 
 /// Starts both replicas in parallel.
@@ -36,19 +36,19 @@ async fn replicas_start(cluster: &Cluster) {
 #[test]
 #[ignore = "needs servers"]
 fn degrades_while_nobody_acknowledges_and_is_restored() {
-    run("degrade", async |stage| {
-        let scene = TestBed::start(&stage, quick()).await;
+    run("degrade", async |sandbox| {
+        let bed = TestBed::start(&sandbox, quick()).await;
         for replica in ["db2", "db3"] {
-            scene.cluster.host(replica).kill(Kind::Mysqld);
+            bed.cluster.host(replica).kill(Kind::Mysqld);
         }
-        scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
-        writes_continue(&scene).await;
-        let status = scene.cluster.subcommand("db2", &["status"]).await;
+        bed.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
+        writes_continue(&bed).await;
+        let status = bed.cluster.subcommand("db2", &["status"]).await;
         assert_eq!(status.code, 1, "{}", status.stdout);
         assert!(status.stdout.contains("degraded"), "{}", status.stdout);
-        replicas_start(&scene.cluster).await;
-        at_rest(&scene.cluster, "db1").await;
-        scene.end().await;
+        replicas_start(&bed.cluster).await;
+        at_rest(&bed.cluster, "db1").await;
+        bed.end().await;
     });
 }
 
@@ -57,31 +57,31 @@ fn degrades_while_nobody_acknowledges_and_is_restored() {
 #[test]
 #[ignore = "needs root"]
 fn primary_lost_while_degraded_is_awaited() {
-    run("degraded_lost", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, quick()).await;
+    run("degraded_lost", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, quick()).await;
         for replica in ["db2", "db3"] {
-            scene.cluster.cut_mysql("db1", replica, &Direction::BOTH);
+            bed.cluster.cut_mysql("db1", replica, &Direction::BOTH);
         }
-        scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
-        writes_continue(&scene).await;
-        let before = epoch(&scene.cluster).await;
-        scene.cluster.host("db1").kill(Kind::Mysqld);
+        bed.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
+        writes_continue(&bed).await;
+        let before = epoch(&bed.cluster).await;
+        bed.cluster.host("db1").kill(Kind::Mysqld);
         wait_for("status reports which member the election waits for", LIMIT, async || {
-            let status = scene.cluster.subcommand("db2", &["status", "--json"]).await;
+            let status = bed.cluster.subcommand("db2", &["status", "--json"]).await;
             let reported = status.code == 1 && status.stdout.contains("only the last primary (db1)");
             if reported { Ok(()) } else { Err(status.stdout) }
         })
         .await;
         two_leases_pass().await;
-        assert_eq!(epoch(&scene.cluster).await, before, "a replica was promoted");
-        scene.cluster.heal("db1");
-        scene.cluster.start_mysqld("db1").await;
+        assert_eq!(epoch(&bed.cluster).await, before, "a replica was promoted");
+        bed.cluster.heal("db1");
+        bed.cluster.start_mysqld("db1").await;
         // Any server may win, because the leader can fetch missing transactions from db1.
         let opened = |topology: &Value| topology["primary"].is_string();
-        let topology = scene.cluster.wait_for_topology("a server is writable", LIMIT, opened).await;
-        at_rest(&scene.cluster, topology["primary"].as_str().expect("a name")).await;
-        scene.end().await;
+        let topology = bed.cluster.wait_for_topology("a server is writable", LIMIT, opened).await;
+        at_rest(&bed.cluster, topology["primary"].as_str().expect("a name")).await;
+        bed.end().await;
     });
 }
 
@@ -104,12 +104,12 @@ async fn db3_receives_waiting_commits(cluster: &Cluster) {
 #[test]
 #[ignore = "needs servers"]
 fn blocks_without_degrading_until_a_replica_returns() {
-    run("block", async |stage| {
-        let cluster = Cluster::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
+    run("block", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, quick().set("*", "degrade.allow_times", 0)).await;
         // The client must not time out, because its next write would do the marker's job.
         let patient = WriterOptions { rate: Some(100), timeout: Duration::from_secs(600), ..WriterOptions::default() };
-        let scene = TestBed::with(cluster, patient).await;
-        let db3 = scene.cluster.host("db3");
+        let bed = TestBed::with(cluster, patient).await;
+        let db3 = bed.cluster.host("db3");
         db3.kill(Kind::Agent);
         db3.execute(&[
             "SET GLOBAL rpl_semi_sync_replica_enabled = OFF",
@@ -117,20 +117,20 @@ fn blocks_without_degrading_until_a_replica_returns() {
             "START REPLICA IO_THREAD",
         ])
         .await;
-        scene.cluster.wait_for_replica("db3", "db1").await;
-        scene.cluster.host("db2").kill(Kind::Mysqld);
-        commits_wait(&scene).await;
-        db3_receives_waiting_commits(&scene.cluster).await;
+        bed.cluster.wait_for_replica("db3", "db1").await;
+        bed.cluster.host("db2").kill(Kind::Mysqld);
+        commits_wait(&bed).await;
+        db3_receives_waiting_commits(&bed.cluster).await;
         // Otherwise db1 might not notice that db3 stopped acknowledging.
         let gone = |topology: &Value| topology["members"]["db3"]["state"] == "NA";
-        scene.cluster.wait_for_topology("db1 detects that the agent of db3 is gone", LIMIT, gone).await;
+        bed.cluster.wait_for_topology("db1 detects that the agent of db3 is gone", LIMIT, gone).await;
         db3.start(Kind::Agent);
-        writes_continue(&scene).await;
-        let topology = scene.cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
+        writes_continue(&bed).await;
+        let topology = bed.cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
         assert!(!degraded(&topology), "{topology}");
-        scene.cluster.start_mysqld("db2").await;
-        at_rest(&scene.cluster, "db1").await;
-        scene.end().await;
+        bed.cluster.start_mysqld("db2").await;
+        at_rest(&bed.cluster, "db1").await;
+        bed.end().await;
     });
 }
 
@@ -140,38 +140,38 @@ fn blocks_without_degrading_until_a_replica_returns() {
 #[test]
 #[ignore = "needs servers"]
 fn blocked_account_statement_is_not_a_server_failure() {
-    run("accounts_wait", async |stage| {
-        let scene = TestBed::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
-        let before = epoch(&scene.cluster).await;
-        let db1 = scene.cluster.host("db1");
+    run("accounts_wait", async |sandbox| {
+        let bed = TestBed::start(&sandbox, quick().set("*", "degrade.allow_times", 0)).await;
+        let before = epoch(&bed.cluster).await;
+        let db1 = bed.cluster.host("db1");
         let mysqld = db1.pid(Kind::Mysqld);
         let mut root = db1.hold("DO 1").await;
         for replica in ["db2", "db3"] {
-            scene.cluster.host(replica).kill(Kind::Mysqld);
+            bed.cluster.host(replica).kill(Kind::Mysqld);
         }
         let statement = tokio::spawn(async move { root.query_drop("CREATE USER late").await });
         wait_for("the agent reports the waiting statement", LIMIT, async || {
-            let agent = scene.cluster.tree.get("agents/db1").await?.ok_or("db1 has no agent")?;
+            let agent = bed.cluster.tree.get("agents/db1").await?.ok_or("db1 has no agent")?;
             let detail = agent["detail"].as_str().unwrap_or_default();
             if detail.contains("prevents all logins") { Ok(()) } else { Err(detail.to_owned()) }
         })
         .await;
         assert!(db1.connect(true).await.is_err(), "the server still accepts logins, so this test proves nothing");
         // 6 s, twice the failure detection time.
-        renewed(&scene.cluster, 20).await;
+        renewed(&bed.cluster, 20).await;
         assert!(!statement.is_finished());
         db1.reload_with("degrade.allow_times", 5);
-        scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
+        bed.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
         statement.await.expect("the task does not panic").expect("the statement completes");
-        writes_continue(&scene).await;
+        writes_continue(&bed).await;
         assert_eq!(
-            (db1.pid(Kind::Mysqld), epoch(&scene.cluster).await),
+            (db1.pid(Kind::Mysqld), epoch(&bed.cluster).await),
             (mysqld, before),
             "no restart or role change is expected"
         );
-        replicas_start(&scene.cluster).await;
-        at_rest(&scene.cluster, "db1").await;
-        scene.end().await;
+        replicas_start(&bed.cluster).await;
+        at_rest(&bed.cluster, "db1").await;
+        bed.end().await;
     });
 }
 
@@ -179,13 +179,13 @@ fn blocked_account_statement_is_not_a_server_failure() {
 #[test]
 #[ignore = "needs servers"]
 fn degrading_is_switched_on_by_a_reload_while_commits_wait() {
-    run("reload", async |stage| {
-        let scene = TestBed::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
+    run("reload", async |sandbox| {
+        let bed = TestBed::start(&sandbox, quick().set("*", "degrade.allow_times", 0)).await;
         for replica in ["db2", "db3"] {
-            scene.cluster.host(replica).kill(Kind::Mysqld);
+            bed.cluster.host(replica).kill(Kind::Mysqld);
         }
-        commits_wait(&scene).await;
-        let primary = scene.cluster.host("db1");
+        commits_wait(&bed).await;
+        let primary = bed.cluster.host("db1");
         let says = |text: &'static str| {
             wait_for("the agent logs the event", LIMIT, async move || {
                 let log = std::fs::read_to_string(primary.log(Kind::Agent)).map_err(|error| error.to_string())?;
@@ -196,13 +196,13 @@ fn degrading_is_switched_on_by_a_reload_while_commits_wait() {
         says("event=\"needs_restart\"").await;
         primary.reload_with("degrade.allow_times", "often");
         says("event=\"reload_failed\"").await;
-        assert!(!degraded(&scene.cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await));
+        assert!(!degraded(&bed.cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await));
         primary.reload_with("degrade.allow_times", 5);
-        scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
-        writes_continue(&scene).await;
-        replicas_start(&scene.cluster).await;
-        at_rest(&scene.cluster, "db1").await;
-        scene.end().await;
+        bed.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
+        writes_continue(&bed).await;
+        replicas_start(&bed.cluster).await;
+        at_rest(&bed.cluster, "db1").await;
+        bed.end().await;
     });
 }
 
@@ -210,22 +210,22 @@ fn degrading_is_switched_on_by_a_reload_while_commits_wait() {
 #[test]
 #[ignore = "needs servers"]
 fn a_replica_that_is_down_leaves_the_sync_set_and_the_other_alone_can_take_over() {
-    run("sync_set", async |stage| {
-        let scene = TestBed::start(&stage, quick()).await;
-        scene.cluster.host("db3").kill(Kind::Mysqld);
+    run("sync_set", async |sandbox| {
+        let bed = TestBed::start(&sandbox, quick()).await;
+        bed.cluster.host("db3").kill(Kind::Mysqld);
         let alone = |topology: &Value| topology["durability"]["sync"] == serde_json::json!(["db2"]);
-        scene.cluster.wait_for_topology("db3 has left the sync set", LIMIT, alone).await;
-        writes_continue(&scene).await;
-        next_heartbeat(scene.cluster.host("db1")).await;
-        let paused = scene.writer.pause_between_writes().await;
-        scene.cluster.host("db1").kill(Kind::Mysqld);
+        bed.cluster.wait_for_topology("db3 has left the sync set", LIMIT, alone).await;
+        writes_continue(&bed).await;
+        next_heartbeat(bed.cluster.host("db1")).await;
+        let paused = bed.writer.pause_between_writes().await;
+        bed.cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
-        let primary = scene.cluster.wait_for_topology("db2 takes over", LIMIT, |it| it["primary"] == "db2").await;
+        let primary = bed.cluster.wait_for_topology("db2 takes over", LIMIT, |it| it["primary"] == "db2").await;
         assert_eq!(primary["durability"]["sync"], serde_json::json!([]), "no other server may acknowledge: {primary}");
         for host in ["db1", "db3"] {
-            scene.cluster.start_mysqld(host).await;
+            bed.cluster.start_mysqld(host).await;
         }
-        at_rest(&scene.cluster, "db2").await;
-        scene.end().await;
+        at_rest(&bed.cluster, "db2").await;
+        bed.end().await;
     });
 }

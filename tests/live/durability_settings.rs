@@ -43,9 +43,9 @@ fn has_ack_count(count: u64) -> impl Fn(&Value) -> bool {
 #[test]
 #[ignore = "needs servers"]
 fn sync_replicas_are_raised_and_lowered_while_clients_write() {
-    run("terms_k", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("terms_k", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         reload(cluster, &["db2", "db3"], "failover.sync_replicas", 2);
         status_reports(cluster, "db3", "lossless with sync_replicas 2").await;
@@ -54,8 +54,8 @@ fn sync_replicas_are_raised_and_lowered_while_clients_write() {
         let raised = cluster.wait_for_topology("the ack count is 2", LIMIT, has_ack_count(2)).await;
         assert!(raised["durability"]["floor"].as_str().is_some_and(|floor| !floor.is_empty()), "{raised}");
         waits_for(cluster, "db1", 2).await;
-        scene.writer.wait_for_acknowledged(100).await;
-        let paused = scene.writer.pause_between_writes().await;
+        bed.writer.wait_for_acknowledged(100).await;
+        let paused = bed.writer.pause_between_writes().await;
         // The replica first, or it may win before it dies.
         for host in ["db3", "db1"] {
             cluster.host(host).kill(Kind::Mysqld);
@@ -72,11 +72,11 @@ fn sync_replicas_are_raised_and_lowered_while_clients_write() {
         cluster.wait_for_topology("the ack count is 1", LIMIT, has_ack_count(1)).await;
         waits_for(cluster, "db2", 1).await;
         cluster.host("db3").kill(Kind::Mysqld);
-        scene.writer.wait_for_acknowledged(100).await;
+        bed.writer.wait_for_acknowledged(100).await;
         cluster.start_mysqld("db3").await;
         at_rest(cluster, "db2").await;
         assert_eq!(epoch(cluster).await, before + 1);
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -84,9 +84,9 @@ fn sync_replicas_are_raised_and_lowered_while_clients_write() {
 #[test]
 #[ignore = "needs servers"]
 fn lossless_becomes_async_and_lossless_again_while_clients_write() {
-    run("terms_mode", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("terms_mode", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         let mode = |mode: &'static str| move |topology: &Value| topology["durability"]["mode"] == mode;
         reload(cluster, &["db1"], "failover.durability", "async");
@@ -107,7 +107,7 @@ fn lossless_becomes_async_and_lossless_again_while_clients_write() {
         for host in ["db2", "db3"] {
             cluster.host(host).kill(Kind::Mysqld);
         }
-        scene.writer.wait_for_acknowledged(100).await;
+        bed.writer.wait_for_acknowledged(100).await;
         tokio::join!(cluster.start_mysqld("db2"), cluster.start_mysqld("db3"));
         at_rest(cluster, "db1").await;
         reload(cluster, &["db1", "db2", "db3"], "failover.durability", "lossless");
@@ -115,11 +115,11 @@ fn lossless_becomes_async_and_lossless_again_while_clients_write() {
         at_rest(cluster, "db1").await;
         waits_for(cluster, "db1", 1).await;
         assert_eq!(epoch(cluster).await, before, "a role changed");
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
-        let primary = scene.failed_over_from("db1").await;
-        scene.returns("db1", &primary).await;
-        scene.end().await;
+        let primary = bed.failed_over_from("db1").await;
+        bed.returns("db1", &primary).await;
+        bed.end().await;
     });
 }

@@ -98,9 +98,9 @@ async fn start_with_another_uuid(cluster: &Cluster, host: &str) {
 #[test]
 #[ignore = "needs servers"]
 fn ineligible_replicas_are_not_promoted() {
-    run("unfit", async |stage| {
-        let scene = TestBed::start(&stage, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
-        let cluster = &scene.cluster;
+    run("unfit", async |sandbox| {
+        let bed = TestBed::start(&sandbox, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
+        let cluster = &bed.cluster;
         let change = "CHANGE REPLICATION SOURCE TO SOURCE_DELAY=3600";
         cluster.host("db2").execute(&["STOP REPLICA SQL_THREAD", change, "START REPLICA SQL_THREAD"]).await;
         let filter = "CHANGE REPLICATION FILTER REPLICATE_IGNORE_TABLE=(app.left_out)";
@@ -116,7 +116,7 @@ fn ineligible_replicas_are_not_promoted() {
         cluster.wait_for_topology("db3 has left the sync set", LIMIT, left).await;
 
         let before = epoch(cluster).await;
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         says(cluster, "db2", "not_trusted").await;
@@ -132,7 +132,7 @@ fn ineligible_replicas_are_not_promoted() {
         no_candidate_could_lead(cluster, &[delay, filters, ("db4", "--allow-newer")]).await;
         assert_eq!(epoch(cluster).await, before, "a replica was promoted");
         cluster.subcommand("db2", &["promote", "db4", "--allow-newer"]).await.expect_code(0);
-        assert_eq!(scene.failed_over_from("db1").await, "db4");
+        assert_eq!(bed.failed_over_from("db1").await, "db4");
 
         for host in ["db2", "db3", "db1"] {
             cluster.comes_back(host, "db4", LIMIT).await;
@@ -143,7 +143,7 @@ fn ineligible_replicas_are_not_promoted() {
         let before = epoch(cluster).await;
         cluster.host("db1").kill(Kind::Mysqld);
         next_heartbeat(cluster.host("db4")).await;
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.host("db4").kill(Kind::Mysqld);
         drop(paused);
         start_with_another_uuid(cluster, "db1").await;
@@ -163,7 +163,7 @@ fn ineligible_replicas_are_not_promoted() {
 
         let none = "CHANGE REPLICATION SOURCE TO SOURCE_DELAY=0";
         cluster.host("db2").execute(&["STOP REPLICA SQL_THREAD", none, "START REPLICA SQL_THREAD"]).await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -172,9 +172,9 @@ fn ineligible_replicas_are_not_promoted() {
 #[test]
 #[ignore = "needs servers"]
 fn priority_zero_and_newer_versions_are_not_promoted() {
-    run("unfit_settings", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone().set("db2", "failover.priority", 0)).await;
-        let cluster = &scene.cluster;
+    run("unfit_settings", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("db2", "failover.priority", 0)).await;
+        let cluster = &bed.cluster;
         let db3 = cluster.host("db3");
         db3.kill(Kind::Mysqld);
         let file = db3.folder.join("my.cnf");
@@ -183,7 +183,7 @@ fn priority_zero_and_newer_versions_are_not_promoted() {
         let against = [("db2", "failover.priority 0"), ("db3", "log_replica_updates")];
         no_candidate_could_lead(cluster, &against).await;
         let before = epoch(cluster).await;
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         says(cluster, "db2", "never_promoted").await;
@@ -191,6 +191,6 @@ fn priority_zero_and_newer_versions_are_not_promoted() {
         assert_eq!(epoch(cluster).await, before, "a replica was promoted");
         cluster.start_mysqld("db1").await;
         at_rest(cluster, "db1").await;
-        scene.end().await;
+        bed.end().await;
     });
 }

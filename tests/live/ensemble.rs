@@ -52,20 +52,20 @@ async fn reads_from(cluster: &Cluster, agent: &str, member: &str) {
 #[test]
 #[ignore = "needs root"]
 fn inconsistent_zookeeper_member_changes_nothing() {
-    run("other_data", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, lossless()).await;
-        let before = epoch(&scene.cluster).await;
-        let member = diverges(&scene.cluster).await;
+    run("other_data", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless()).await;
+        let before = epoch(&bed.cluster).await;
+        let member = diverges(&bed.cluster).await;
         for agent in ["db1", "db2"] {
-            reads_from(&scene.cluster, agent, &member).await;
-            renewed(&scene.cluster, 3).await;
+            reads_from(&bed.cluster, agent, &member).await;
+            renewed(&bed.cluster, 3).await;
         }
         let rule = async || {
-            let check = scene.cluster.subcommand("db3", &["check", "--json"]).await;
+            let check = bed.cluster.subcommand("db3", &["check", "--json"]).await;
             check.findings("zookeeper-agrees").pop().unwrap_or_default()
         };
-        let address = format!("{}:{ZOOKEEPER_PORT} reports primary none", scene.cluster.host(&member).address);
+        let address = format!("{}:{ZOOKEEPER_PORT} reports primary none", bed.cluster.host(&member).address);
         let parts = [address.as_str(), "majority reports primary db1"];
         // `check` finds no majority if a healthy member responds late.
         wait_for("check reports the member", LIMIT, async || match rule().await {
@@ -76,14 +76,14 @@ fn inconsistent_zookeeper_member_changes_nothing() {
         })
         .await;
 
-        scene.cluster.host(&member).empty_zookeeper();
+        bed.cluster.host(&member).empty_zookeeper();
         wait_for("all members agree", LIMIT, async || match rule().await {
             report if report["verdict"] == "pass" => Ok(()),
             report => Err(report.to_string()),
         })
         .await;
-        at_rest(&scene.cluster, "db1").await;
-        nothing_happened(scene, before).await;
+        at_rest(&bed.cluster, "db1").await;
+        nothing_happened(bed, before).await;
     });
 }
 
@@ -91,9 +91,9 @@ fn inconsistent_zookeeper_member_changes_nothing() {
 #[test]
 #[ignore = "needs servers"]
 fn zookeeper_member_changes_its_address() {
-    run("zookeeper_moves", async |stage| {
-        let scene = TestBed::start(&stage, lossless()).await;
-        let cluster = &scene.cluster;
+    run("zookeeper_moves", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless()).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         cluster.subcommand("db1", &["pause", "--for", "1h"]).await.expect_code(0);
         let db3 = cluster.host("db3");
@@ -122,6 +122,6 @@ fn zookeeper_member_changes_its_address() {
         }
         cluster.subcommand("db1", &["resume"]).await.expect_code(0);
         at_rest(cluster, "db1").await;
-        nothing_happened(scene, before).await;
+        nothing_happened(bed, before).await;
     });
 }

@@ -9,11 +9,11 @@ fn own_accounts() -> ClusterOptions {
 }
 
 /// Waits until `topology` records a separate account for each replica and the cluster has settled.
-async fn wait_for_separate_accounts(scene: &TestBed) {
+async fn wait_for_separate_accounts(bed: &TestBed) {
     let recorded =
         |topology: &Value| topology["durability"]["accounts"] == json!({"db2": ["repl_db2"], "db3": ["repl_db3"]});
-    scene.cluster.wait_for_topology("each replica uses its own account", LIMIT, recorded).await;
-    at_rest(&scene.cluster, "db1").await;
+    bed.cluster.wait_for_topology("each replica uses its own account", LIMIT, recorded).await;
+    at_rest(&bed.cluster, "db1").await;
 }
 
 fn sync(expected: Value) -> impl Fn(&Value) -> bool {
@@ -25,10 +25,10 @@ fn sync(expected: Value) -> impl Fn(&Value) -> bool {
 #[test]
 #[ignore = "needs servers"]
 fn dead_host_is_evicted_and_the_remaining_replica_can_take_over() {
-    run("shut_out", async |stage| {
-        let scene = TestBed::start(&stage, own_accounts()).await;
-        let cluster = &scene.cluster;
-        wait_for_separate_accounts(&scene).await;
+    run("shut_out", async |sandbox| {
+        let bed = TestBed::start(&sandbox, own_accounts()).await;
+        let cluster = &bed.cluster;
+        wait_for_separate_accounts(&bed).await;
         cluster.kill_host("db3");
         let topology = cluster.wait_for_topology("db3 is evicted", LIMIT, sync(json!(["db2"]))).await;
         assert_eq!(topology["durability"]["shut_out"], json!({"db3": ["db1"]}), "{topology}");
@@ -38,9 +38,9 @@ fn dead_host_is_evicted_and_the_remaining_replica_can_take_over() {
         let detail = agent["detail"].to_string();
         assert!(detail.contains("db3") && detail.contains("evicted from the sync set"), "{agent}");
         assert!(status.stdout.contains("db3: the agent is not running; evicted"), "{status:?}");
-        scene.writer.wait_for_acknowledged(50).await;
+        bed.writer.wait_for_acknowledged(50).await;
 
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         let topology = cluster.wait_for_topology("db2 takes over", LIMIT, |it| it["primary"] == "db2").await;
@@ -51,7 +51,7 @@ fn dead_host_is_evicted_and_the_remaining_replica_can_take_over() {
         );
         cluster.start_mysqld("db1").await;
         cluster.wait_for_topology("db3 is evicted again", LIMIT, sync(json!(["db1"]))).await;
-        scene.writer.wait_for_acknowledged(50).await;
+        bed.writer.wait_for_acknowledged(50).await;
 
         cluster.start_host("db3", true).await;
         at_rest(cluster, "db2").await;
@@ -64,7 +64,7 @@ fn dead_host_is_evicted_and_the_remaining_replica_can_take_over() {
             .wait_for_topology("db1 has readmitted db3", LIMIT, |it| it["durability"]["shut_out"].is_null())
             .await;
         assert_eq!(topology["primary"], "db1");
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -73,9 +73,9 @@ fn dead_host_is_evicted_and_the_remaining_replica_can_take_over() {
 #[test]
 #[ignore = "needs servers"]
 fn a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_is_reported() {
-    run("shut_out_shared", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("shut_out_shared", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         cluster.kill_host("db3");
         let asked = |topology: &Value| topology["durability"]["retiring"] == json!(["db3"]);
@@ -97,6 +97,6 @@ fn a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_is_reported() {
         cluster.start_host("db3", true).await;
         at_rest(cluster, "db1").await;
         assert_eq!(epoch(cluster).await, before);
-        scene.end().await;
+        bed.end().await;
     });
 }

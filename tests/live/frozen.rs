@@ -13,24 +13,24 @@ pub(super) const THAWED: Duration = Duration::from_secs(1);
 #[test]
 #[ignore = "needs root"]
 fn primary_host_frozen_and_thawed() {
-    run("host_frozen", async |stage| {
-        stage.require_namespaces();
-        let mut scene = TestBed::start(&stage, lossless()).await;
+    run("host_frozen", async |sandbox| {
+        sandbox.require_namespaces();
+        let mut bed = TestBed::start(&sandbox, lossless()).await;
         // This client ignores role changes, and its connections survive the suspension.
         let direct_writer =
             WriterOptions { workers: 4, follow: Follow::Fixed("db1".into()), ..WriterOptions::default() };
-        let direct_writer = Writer::start(&scene.cluster, direct_writer);
+        let direct_writer = Writer::start(&bed.cluster, direct_writer);
         direct_writer.wait_for_acknowledged(50).await;
-        scene.cluster.freeze_host("db1");
-        let primary = scene.failed_over_from("db1").await;
+        bed.cluster.freeze_host("db1");
+        let primary = bed.failed_over_from("db1").await;
         let thawed = Instant::now();
-        scene.cluster.thaw_host("db1");
+        bed.cluster.thaw_host("db1");
         let fenced = Instant::now() + THAWED;
-        scene.returns("db1", &primary).await;
+        bed.returns("db1", &primary).await;
         let direct_writes = direct_writer.stop().await;
-        scene.exempt_from_writer_check("db1", Span { from: thawed, to: fenced });
-        scene.remember(direct_writes);
-        scene.end().await;
+        bed.exempt_from_writer_check("db1", Span { from: thawed, to: fenced });
+        bed.remember(direct_writes);
+        bed.end().await;
     });
 }
 
@@ -38,13 +38,13 @@ fn primary_host_frozen_and_thawed() {
 #[test]
 #[ignore = "needs servers"]
 fn agent_frozen_and_thawed() {
-    run("agent_frozen_alone", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        scene.cluster.host("db1").pause(Kind::Agent);
-        let primary = scene.failed_over_from("db1").await;
-        scene.cluster.host("db1").resume(Kind::Agent);
-        scene.returns("db1", &primary).await;
-        scene.end().await;
+    run("agent_frozen_alone", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        bed.cluster.host("db1").pause(Kind::Agent);
+        let primary = bed.failed_over_from("db1").await;
+        bed.cluster.host("db1").resume(Kind::Agent);
+        bed.returns("db1", &primary).await;
+        bed.end().await;
     });
 }
 
@@ -53,13 +53,13 @@ fn agent_frozen_and_thawed() {
 #[test]
 #[ignore = "needs servers"]
 fn agent_killed_and_kept_down() {
-    run("agent_kept_down_alone", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        scene.cluster.host("db1").kill(Kind::Agent);
-        let primary = scene.failed_over_from("db1").await;
-        assert!(!scene.cluster.host("db1").is_writable().await.unwrap_or(false), "the old primary is writable");
-        scene.cluster.host("db1").start(Kind::Agent);
-        scene.returns("db1", &primary).await;
-        scene.end().await;
+    run("agent_kept_down_alone", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        bed.cluster.host("db1").kill(Kind::Agent);
+        let primary = bed.failed_over_from("db1").await;
+        assert!(!bed.cluster.host("db1").is_writable().await.unwrap_or(false), "the old primary is writable");
+        bed.cluster.host("db1").start(Kind::Agent);
+        bed.returns("db1", &primary).await;
+        bed.end().await;
     });
 }

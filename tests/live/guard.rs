@@ -24,15 +24,15 @@ fn guard_in_time() -> ClusterOptions {
 }
 
 /// Starts a cluster with agents and guards, and waits until each agent sees its guard.
-pub(crate) async fn guarded(stage: &Sandbox, options: ClusterOptions) -> TestBed {
-    let scene = TestBed::start(stage, options).await;
-    for host in &scene.cluster.hosts {
+pub(crate) async fn guarded(sandbox: &Sandbox, options: ClusterOptions) -> TestBed {
+    let bed = TestBed::start(sandbox, options).await;
+    for host in &bed.cluster.hosts {
         host.start(Kind::Guard);
     }
-    for host in &scene.cluster.hosts {
-        sees_guard(&scene.cluster, &host.name, true).await;
+    for host in &bed.cluster.hosts {
+        sees_guard(&bed.cluster, &host.name, true).await;
     }
-    scene
+    bed
 }
 
 /// Waits until the agent of `host` publishes whether a guard runs beside it.
@@ -89,20 +89,20 @@ async fn guard_fenced(host: &Host) {
 #[test]
 #[ignore = "needs servers"]
 fn agent_killed_and_kept_down() {
-    run("agent_kept_down", async |stage| {
-        let scene = guarded(&stage, guard_in_time()).await;
-        let db1 = scene.cluster.host("db1");
+    run("agent_kept_down", async |sandbox| {
+        let bed = guarded(&sandbox, guard_in_time()).await;
+        let db1 = bed.cluster.host("db1");
         db1.kill(Kind::Agent);
-        let until = lease_of(&scene.cluster, db1);
+        let until = lease_of(&bed.cluster, db1);
         let (last_open, closed) = closes(db1).await;
         assert!(closed >= until - BUDGET, "fenced {:?} too early", (until - BUDGET).since(closed));
         assert!(last_open <= until, "writable {:?} after the lease expired", last_open.since(until));
         guard_fenced(db1).await;
-        let primary = scene.failed_over_from("db1").await;
+        let primary = bed.failed_over_from("db1").await;
         // The restarted agent must not mistake the guard's fence for a manual read-only.
         db1.start(Kind::Agent);
-        at_rest(&scene.cluster, &primary).await;
-        scene.end().await;
+        at_rest(&bed.cluster, &primary).await;
+        bed.end().await;
     });
 }
 
@@ -110,19 +110,19 @@ fn agent_killed_and_kept_down() {
 #[test]
 #[ignore = "needs root"]
 fn agent_killed_on_a_host_that_is_cut_off() {
-    run("agent_cut_off", async |stage| {
-        stage.require_namespaces();
-        let scene = guarded(&stage, guard_in_time()).await;
-        let db1 = scene.cluster.host("db1");
-        let until = lease_of(&scene.cluster, db1);
+    run("agent_cut_off", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = guarded(&sandbox, guard_in_time()).await;
+        let db1 = bed.cluster.host("db1");
+        let until = lease_of(&bed.cluster, db1);
         db1.kill(Kind::Agent);
-        scene.cluster.cut_host("db1");
-        let until = until.max(lease_of(&scene.cluster, db1));
+        bed.cluster.cut_host("db1");
+        let until = until.max(lease_of(&bed.cluster, db1));
         let (last_open, _) = closes(db1).await;
         assert!(last_open <= until, "writable {:?} after the lease expired", last_open.since(until));
         guard_fenced(db1).await;
-        scene.failed_over_from("db1").await;
-        scene.end().await;
+        bed.failed_over_from("db1").await;
+        bed.end().await;
     });
 }
 
@@ -130,18 +130,18 @@ fn agent_killed_on_a_host_that_is_cut_off() {
 #[test]
 #[ignore = "needs servers"]
 fn agent_frozen() {
-    run("agent_frozen", async |stage| {
-        let scene = guarded(&stage, guard_in_time()).await;
-        let db1 = scene.cluster.host("db1");
+    run("agent_frozen", async |sandbox| {
+        let bed = guarded(&sandbox, guard_in_time()).await;
+        let db1 = bed.cluster.host("db1");
         db1.pause(Kind::Agent);
-        let until = lease_of(&scene.cluster, db1);
+        let until = lease_of(&bed.cluster, db1);
         let (last_open, closed) = closes(db1).await;
         assert!(closed >= until - BUDGET && last_open <= until, "{last_open:?} {closed:?} {until:?}");
         guard_fenced(db1).await;
-        let primary = scene.failed_over_from("db1").await;
+        let primary = bed.failed_over_from("db1").await;
         db1.resume(Kind::Agent);
-        at_rest(&scene.cluster, &primary).await;
-        scene.end().await;
+        at_rest(&bed.cluster, &primary).await;
+        bed.end().await;
     });
 }
 
@@ -150,22 +150,22 @@ fn agent_frozen() {
 #[test]
 #[ignore = "needs servers"]
 fn agent_frozen_and_back_before_another_takes_over() {
-    run("agent_back_late", async |stage| {
-        let scene = guarded(&stage, lossless().standalone()).await;
-        let db1 = scene.cluster.host("db1");
+    run("agent_back_late", async |sandbox| {
+        let bed = guarded(&sandbox, lossless().standalone()).await;
+        let db1 = bed.cluster.host("db1");
         // A commit left waiting after the replicas stop their IO threads would force a SIGKILL.
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         db1.pause(Kind::Agent);
         closes(db1).await;
         db1.resume(Kind::Agent);
         drop(paused);
-        scene.writer.wait_for_acknowledged(50).await;
-        let topology = scene
+        bed.writer.wait_for_acknowledged(50).await;
+        let topology = bed
             .cluster
             .wait_for_topology("a server is writable", LIMIT, |topology| topology["primary"].is_string())
             .await;
-        at_rest(&scene.cluster, topology["primary"].as_str().unwrap_or_default()).await;
-        scene.end().await;
+        at_rest(&bed.cluster, topology["primary"].as_str().unwrap_or_default()).await;
+        bed.end().await;
     });
 }
 
@@ -174,32 +174,31 @@ fn agent_frozen_and_back_before_another_takes_over() {
 #[test]
 #[ignore = "needs root"]
 fn agent_and_guard_frozen_and_thawed() {
-    run("both_frozen", async |stage| {
-        stage.require_namespaces();
-        let scene = guarded(&stage, lossless().standalone()).await;
-        let db1 = scene.cluster.host("db1");
+    run("both_frozen", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = guarded(&sandbox, lossless().standalone()).await;
+        let db1 = bed.cluster.host("db1");
         // A commit in flight during the partition would become errant.
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         db1.pause(Kind::Agent);
         db1.pause(Kind::Guard);
-        scene.cluster.cut_host("db1");
+        bed.cluster.cut_host("db1");
         drop(paused);
-        let primary = scene.failed_over_from("db1").await;
+        let primary = bed.failed_over_from("db1").await;
         assert!(db1.is_writable().await.expect("db1 answers"), "db1 was fenced although no process could fence it");
         let thawed = now();
         db1.resume(Kind::Guard);
         db1.resume(Kind::Agent);
         let (last_open, _) = closes(db1).await;
         assert!(last_open <= thawed + Duration::from_secs(1), "writable {:?} after resuming", last_open.since(thawed));
-        scene.cluster.heal("db1");
-        scene
-            .cluster
+        bed.cluster.heal("db1");
+        bed.cluster
             .wait_for_topology("the roles are unchanged", LIMIT, |topology| topology["primary"] == primary.as_str())
             .await;
         // Skip the single-writer check in `end`: db1 stayed writable, though it acknowledged nothing.
-        let written = scene.writer.stop().await;
-        scene.probe.stop().await;
-        assert_nothing_lost(&scene.cluster, &written).await;
+        let written = bed.writer.stop().await;
+        bed.probe.stop().await;
+        assert_nothing_lost(&bed.cluster, &written).await;
     });
 }
 
@@ -208,10 +207,10 @@ fn agent_and_guard_frozen_and_thawed() {
 #[test]
 #[ignore = "needs root"]
 fn paused_neither_agent_nor_guard_fences() {
-    run("pause_guarded", async |stage| {
-        stage.require_namespaces();
-        let scene = guarded(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("pause_guarded", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = guarded(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         cluster.subcommand("db2", &["pause"]).await.expect_code(0);
         // `pause` may see the extended lease before the primary does. Cut off then, the primary would use the old one.
@@ -225,7 +224,7 @@ fn paused_neither_agent_nor_guard_fences() {
         db1.start(Kind::Guard);
         db1.kill(Kind::Agent);
         two_leases_pass().await;
-        scene.writer.wait_for_acknowledged(50).await;
+        bed.writer.wait_for_acknowledged(50).await;
         for kind in [Kind::Agent, Kind::Guard] {
             let log = db1.log_tail(kind, 1000);
             assert!(log.contains("event=") && !log.contains("event=\"fenc"), "{log}");
@@ -237,7 +236,7 @@ fn paused_neither_agent_nor_guard_fences() {
         at_rest(cluster, "db1").await;
         assert_eq!(epoch(cluster).await, before, "a role changed during the pause");
         cluster.subcommand("db3", &["resume"]).await.expect_code(0);
-        let (_, written) = scene.end().await;
+        let (_, written) = bed.end().await;
         let (_, failed, unknown) = written.counts();
         assert_eq!((failed, unknown), (0, 0), "writes failed during the pause");
     });
@@ -247,9 +246,9 @@ fn paused_neither_agent_nor_guard_fences() {
 #[test]
 #[ignore = "needs servers"]
 fn guard_alone_killed() {
-    run("guard_killed", async |stage| {
-        let scene = guarded(&stage, lossless().standalone()).await;
-        let (cluster, db1) = (&scene.cluster, scene.cluster.host("db1"));
+    run("guard_killed", async |sandbox| {
+        let bed = guarded(&sandbox, lossless().standalone()).await;
+        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
         let before = epoch(cluster).await;
         steady_state_published(cluster, "db1", &["db2", "db3"]).await;
         let status = cluster.subcommand("db2", &["status"]).await.expect_code(0);
@@ -269,7 +268,7 @@ fn guard_alone_killed() {
         let second = cluster.subcommand("db1", &["guard"]).await.expect_code(5);
         assert!(second.stderr.contains("another guard"), "{}", second.stderr);
         assert_eq!(epoch(cluster).await, before, "a role changed");
-        let (_, written) = scene.end().await;
+        let (_, written) = bed.end().await;
         let (_, failed, unknown) = written.counts();
         assert_eq!((failed, unknown), (0, 0), "writes failed");
     });
@@ -280,17 +279,17 @@ fn guard_alone_killed() {
 #[test]
 #[ignore = "needs servers"]
 fn agent_never_started_after_a_crash() {
-    run("never_started", async |stage| {
-        let scene = guarded(&stage, lossless().standalone()).await;
-        let db1 = scene.cluster.host("db1");
+    run("never_started", async |sandbox| {
+        let bed = guarded(&sandbox, lossless().standalone()).await;
+        let db1 = bed.cluster.host("db1");
         for kind in [Kind::Agent, Kind::Guard] {
             db1.kill(kind);
         }
         db1.execute(&["RESET PERSIST super_read_only", "RESET PERSIST IF EXISTS read_only"]).await;
-        scene.cluster.kill_host("db1");
-        scene.failed_over_from("db1").await;
+        bed.cluster.kill_host("db1");
+        bed.failed_over_from("db1").await;
         // Keep the host partitioned, or a remote fence would preempt the guard.
-        scene.cluster.start_mysqld("db1").await;
+        bed.cluster.start_mysqld("db1").await;
         db1.start(Kind::Guard);
         closes(db1).await;
         // A fence in progress would also kill the next login.
@@ -299,9 +298,9 @@ fn agent_never_started_after_a_crash() {
         closes(db1).await;
         guard_fenced(db1).await;
         // Skip the single-writer check in `end`: db1 was made writable on purpose.
-        let written = scene.writer.stop().await;
-        scene.probe.stop().await;
-        assert_nothing_lost(&scene.cluster, &written).await;
+        let written = bed.writer.stop().await;
+        bed.probe.stop().await;
+        assert_nothing_lost(&bed.cluster, &written).await;
     });
 }
 
@@ -309,23 +308,23 @@ fn agent_never_started_after_a_crash() {
 #[test]
 #[ignore = "needs servers"]
 fn agent_restarted_in_time_under_the_guard() {
-    run("restarted_guarded", async |stage| {
-        let scene = guarded(&stage, lossless().standalone()).await;
-        let before = epoch(&scene.cluster).await;
-        let db1 = scene.cluster.host("db1");
+    run("restarted_guarded", async |sandbox| {
+        let bed = guarded(&sandbox, lossless().standalone()).await;
+        let before = epoch(&bed.cluster).await;
+        let db1 = bed.cluster.host("db1");
         for _ in 0..3 {
             db1.kill(Kind::Agent);
-            let until = lease_of(&scene.cluster, db1);
+            let until = lease_of(&bed.cluster, db1);
             db1.start(Kind::Agent);
             wait_for("the lease is renewed by the new process", LIMIT, async || {
-                let renewed = lease_of(&scene.cluster, db1);
+                let renewed = lease_of(&bed.cluster, db1);
                 if renewed > until { Ok(()) } else { Err(format!("{renewed:?}")) }
             })
             .await;
         }
-        at_rest(&scene.cluster, "db1").await;
-        assert_eq!(epoch(&scene.cluster).await, before, "a role changed");
-        let (_, written) = scene.end().await;
+        at_rest(&bed.cluster, "db1").await;
+        assert_eq!(epoch(&bed.cluster).await, before, "a role changed");
+        let (_, written) = bed.end().await;
         let (_, failed, unknown) = written.counts();
         assert_eq!((failed, unknown), (0, 0), "writes failed");
     });

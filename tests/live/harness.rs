@@ -17,9 +17,9 @@ fn fixed(host: &str) -> WriterOptions {
 #[test]
 #[ignore = "needs servers"]
 fn replication_and_semi_sync_work() {
-    support::run("replication", async |stage| {
+    support::run("replication", async |sandbox| {
         let started = Instant::now();
-        let cluster = Cluster::start(&stage, ClusterOptions::default()).await;
+        let cluster = Cluster::start(&sandbox, ClusterOptions::default()).await;
         println!("three hosts started in {:.1} s", started.elapsed().as_secs_f64());
         let probe = ReadOnlyProbe::start(&cluster);
         let writer = Writer::start(&cluster, fixed("db1"));
@@ -60,8 +60,8 @@ fn replication_and_semi_sync_work() {
 #[test]
 #[ignore = "needs servers"]
 fn a_paused_writer_has_nothing_in_flight() {
-    support::run("paused", async |stage| {
-        let cluster = Cluster::start(&stage, ClusterOptions { hosts: 2, ..ClusterOptions::default() }).await;
+    support::run("paused", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, ClusterOptions { hosts: 2, ..ClusterOptions::default() }).await;
         let writer = Writer::start(&cluster, WriterOptions { workers: 4, rate: None, ..fixed("db1") });
         writer.wait_for_acknowledged(200).await;
         let paused = writer.pause_between_writes().await;
@@ -82,8 +82,8 @@ fn a_paused_writer_has_nothing_in_flight() {
 #[ignore = "needs servers"]
 fn the_writer_follows_the_topology() {
     use zookeeper_client::{Acls, CreateMode, Error};
-    support::run("follows", async |stage| {
-        let cluster = Cluster::start(&stage, ClusterOptions::default()).await;
+    support::run("follows", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, ClusterOptions::default()).await;
         let publish = async |primary: &str| {
             let client = cluster.tree.client().await.expect("ZooKeeper answers");
             let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
@@ -158,9 +158,9 @@ fn the_writer_follows_the_topology() {
 #[test]
 #[ignore = "needs root"]
 fn partitions_cut_what_they_say() {
-    support::run("partitions", async |stage| {
-        stage.require_namespaces();
-        let cluster = Cluster::start(&stage, ClusterOptions::default()).await;
+    support::run("partitions", async |sandbox| {
+        sandbox.require_namespaces();
+        let cluster = Cluster::start(&sandbox, ClusterOptions::default()).await;
         cluster.host("db1").execute(&["CREATE TABLE app.cut (id INT PRIMARY KEY)"]).await;
         let io_state = "SELECT SERVICE_STATE FROM performance_schema.replication_connection_status";
 
@@ -230,11 +230,12 @@ fn nothing_is_left_behind() {
         let places: Arc<Mutex<Option<(PathBuf, PathBuf)>>> = Arc::default();
         let shared_places = Arc::clone(&places);
         let result = std::panic::catch_unwind(move || {
-            support::run("cleanup", async |stage| {
-                let cluster = Cluster::start(&stage, ClusterOptions { hosts: 2, ..ClusterOptions::default() }).await;
-                *shared_places.lock().expect("not poisoned") = Some((stage.folder().into(), stage.sockets().into()));
+            support::run("cleanup", async |sandbox| {
+                let cluster = Cluster::start(&sandbox, ClusterOptions { hosts: 2, ..ClusterOptions::default() }).await;
+                *shared_places.lock().expect("not poisoned") =
+                    Some((sandbox.folder().into(), sandbox.sockets().into()));
                 assert!(
-                    !leftovers(stage.folder(), stage.sockets()).is_empty(),
+                    !leftovers(sandbox.folder(), sandbox.sockets()).is_empty(),
                     "the search for leftovers found nothing"
                 );
                 let _writer = Writer::start(&cluster, fixed("db1"));
@@ -252,9 +253,9 @@ fn nothing_is_left_behind() {
 #[test]
 #[ignore = "needs servers"]
 fn a_server_is_rebuilt_from_another() {
-    support::run("rebuilt", async |stage| {
+    support::run("rebuilt", async |sandbox| {
         let options = ClusterOptions { hosts: 2, semi_sync: false, ..ClusterOptions::default() };
-        let cluster = Cluster::start(&stage, options).await;
+        let cluster = Cluster::start(&sandbox, options).await;
         let db2 = cluster.host("db2");
         db2.execute(&[
             "SET PERSIST super_read_only = OFF",

@@ -71,10 +71,10 @@ async fn reaches(cluster: &Cluster, host: &str) {
 #[test]
 #[ignore = "needs root"]
 fn a_virtual_ip_moves_with_the_primary() {
-    run("virtual_ip", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, with_virtual_ip()).await;
-        let cluster = &scene.cluster;
+    run("virtual_ip", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, with_virtual_ip()).await;
+        let cluster = &bed.cluster;
         for host in &cluster.hosts {
             host.start(Kind::Guard);
         }
@@ -92,10 +92,10 @@ fn a_virtual_ip_moves_with_the_primary() {
         // Without an agent, the guard fences and its hook removes the address.
         next_heartbeat(cluster.host("db2")).await;
         cluster.host("db2").kill(Kind::Agent);
-        let next = scene.failed_over_from("db2").await;
+        let next = bed.failed_over_from("db2").await;
         moves_to(cluster, &next).await;
         reaches(cluster, &next).await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -133,21 +133,21 @@ async fn has_logged(cluster: &Cluster, host: &str, parts: &[&str]) {
 #[test]
 #[ignore = "needs servers"]
 fn pre_promote_vetoes_and_the_other_hooks_run() {
-    run("hooks", async |stage| {
+    run("hooks", async |sandbox| {
         let events_of_all = ["pre_promote", "post_promote", "post_demote", "fenced", "failover_failed"];
         let mut options = lossless().standalone();
         for host in ["db1", "db2", "db3"] {
             for event in events_of_all {
-                let folder = stage.folder().join(&options.name).join(host);
+                let folder = sandbox.folder().join(&options.name).join(host);
                 options = options.set(host, &format!("hooks.{event}"), json!(["sh", "-c", HOOK_SCRIPT, folder]));
             }
         }
-        let cluster = Cluster::start(&stage, options).await;
+        let cluster = Cluster::start(&sandbox, options).await;
         for (host, verdict) in [("db1", "0"), ("db2", "1"), ("db3", "0")] {
             std::fs::write(cluster.host(host).folder.join("verdict"), verdict).expect("a verdict can be written");
         }
-        let scene = TestBed::of(cluster).await;
-        let cluster = &scene.cluster;
+        let bed = TestBed::of(cluster).await;
+        let cluster = &bed.cluster;
         wait_for_hook_call(cluster, "db1", "post_promote epoch=1 reason=adopted old= new=db1").await;
         has_logged(cluster, "db1", &[r#"event="hook_output""#, "hears of post_promote"]).await;
 
@@ -163,18 +163,18 @@ fn pre_promote_vetoes_and_the_other_hooks_run() {
         assert!(refused.stderr.contains("pre_promote on db2 refused the promotion: exit status: 3"), "{refused:?}");
 
         next_heartbeat(cluster.host("db1")).await;
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
-        assert_eq!(scene.failed_over_from("db1").await, "db3");
+        assert_eq!(bed.failed_over_from("db1").await, "db3");
         wait_for_hook_call(cluster, "db1", "post_demote epoch=1 reason=mysql_down old=db1 new=").await;
         wait_for_hook_call(cluster, "db3", "pre_promote epoch=2 reason=mysql_down old=db1 new=db3").await;
         wait_for_hook_call(cluster, "db3", "post_promote epoch=2 reason=mysql_down old=db1 new=db3").await;
-        scene.returns("db1", "db3").await;
+        bed.returns("db1", "db3").await;
 
         // If every candidate vetoes, `status` says so, and db3 regains its role when it returns.
         std::fs::write(cluster.host("db1").folder.join("verdict"), "1").expect("a verdict can be written");
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.host("db3").kill(Kind::Mysqld);
         drop(paused);
         wait_for("status reports the hook's veto", LIMIT, async || {
@@ -200,6 +200,6 @@ fn pre_promote_vetoes_and_the_other_hooks_run() {
             if incidents.values().any(reported) { Ok(()) } else { Err(format!("{incidents:?}")) }
         })
         .await;
-        scene.end().await;
+        bed.end().await;
     });
 }

@@ -11,8 +11,8 @@ use super::rejoin::KeptRunning;
 #[test]
 #[ignore = "needs servers"]
 fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
-    run("bootstrap", async |stage| {
-        let cluster = Cluster::start(&stage, lossless().standalone()).await;
+    run("bootstrap", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
         for host in ["db2", "db3"] {
             cluster.host(host).execute(&["STOP REPLICA", "RESET REPLICA ALL"]).await;
         }
@@ -44,19 +44,19 @@ fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
 #[test]
 #[ignore = "needs servers"]
 fn lost_topology_is_recreated() {
-    run("lost_topology", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("lost_topology", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         let db1 = cluster.host("db1");
         let before = epoch(cluster).await;
         cluster.tree.delete("topology").await;
         at_rest(cluster, "db1").await;
         assert!(epoch(cluster).await > before, "an epoch was reused");
-        scene.writer.wait_for_acknowledged(50).await;
+        bed.writer.wait_for_acknowledged(50).await;
 
         next_heartbeat(db1).await;
-        let paused = scene.writer.pause_between_writes().await;
-        let (_, failed, unknown) = scene.writer.so_far().counts();
+        let paused = bed.writer.pause_between_writes().await;
+        let (_, failed, unknown) = bed.writer.so_far().counts();
         assert_eq!((failed, unknown), (0, 0), "clients were affected");
         for host in &cluster.hosts {
             host.kill(Kind::Agent);
@@ -87,7 +87,7 @@ fn lost_topology_is_recreated() {
             cluster.subcommand(host, &["rejoin"]).await.expect_code(0);
         }
         at_rest(cluster, "db1").await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -96,11 +96,11 @@ fn lost_topology_is_recreated() {
 #[test]
 #[ignore = "needs servers"]
 fn dead_hosts_are_removed_only_outside_the_sync_set() {
-    run("remove", async |stage| {
+    run("remove", async |sandbox| {
         let options = ClusterOptions { hosts: 4, own_accounts: true, ..lossless().standalone() };
         // db2 ends up without replicas. Let it degrade after 5 s instead of 20 s.
-        let scene = TestBed::start(&stage, options.set("db2", "degrade.check_period", "500ms")).await;
-        let cluster = &scene.cluster;
+        let bed = TestBed::start(&sandbox, options.set("db2", "degrade.check_period", "500ms")).await;
+        let cluster = &bed.cluster;
         let recorded = json!({"db2": ["repl_db2"], "db3": ["repl_db3"], "db4": ["repl_db4"]});
         cluster
             .wait_for_topology("the accounts are recorded", LIMIT, |it| it["durability"]["accounts"] == recorded)
@@ -131,12 +131,12 @@ fn dead_hosts_are_removed_only_outside_the_sync_set() {
         .await;
         let gone = |it: &serde_json::Value| it["members"]["db3"].is_null() && it["members"]["db4"].is_null();
         cluster.wait_for_topology("both members are removed", LIMIT, gone).await;
-        scene.writer.wait_for_acknowledged(50).await;
+        bed.writer.wait_for_acknowledged(50).await;
         assert_eq!(epoch(cluster).await, before);
         // The election must not wait for the removed members.
         cluster.host("db1").kill(Kind::Mysqld);
-        assert_eq!(scene.failed_over_from("db1").await, "db2");
-        scene.end().await;
+        assert_eq!(bed.failed_over_from("db1").await, "db2");
+        bed.end().await;
     });
 }
 
@@ -144,9 +144,9 @@ fn dead_hosts_are_removed_only_outside_the_sync_set() {
 #[test]
 #[ignore = "needs servers"]
 fn handover_switches_over_only_on_the_primary() {
-    run("handover", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("handover", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         let nothing = cluster.subcommand("db2", &["handover"]).await.expect_code(0);
         assert!(nothing.stdout.contains("db2 is not the primary"), "{nothing:?}");
@@ -158,7 +158,7 @@ fn handover_switches_over_only_on_the_primary() {
         assert_ne!(primary, "db1");
         at_rest(cluster, &primary).await;
         assert_eq!(epoch(cluster).await, before + 1);
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -166,10 +166,10 @@ fn handover_switches_over_only_on_the_primary() {
 #[test]
 #[ignore = "needs root"]
 fn a_dead_host_is_replaced_under_its_name() {
-    run("replaced", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, ClusterOptions { own_accounts: true, ..lossless().standalone() }).await;
-        let cluster = &scene.cluster;
+    run("replaced", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, ClusterOptions { own_accounts: true, ..lossless().standalone() }).await;
+        let cluster = &bed.cluster;
         let db3 = cluster.host("db3");
         cluster.replace_host("db3").await;
         db3.start(Kind::Agent);
@@ -180,6 +180,6 @@ fn a_dead_host_is_replaced_under_its_name() {
         at_rest(cluster, "db1").await;
         cluster.subcommand("db3", &["promote", "db3"]).await.expect_code(0);
         at_rest(cluster, "db3").await;
-        scene.end().await;
+        bed.end().await;
     });
 }

@@ -110,9 +110,9 @@ impl Pollers {
 #[test]
 #[ignore = "needs servers"]
 fn http_follows_the_roles() {
-    run("http_roles", async |stage| {
-        let scene = TestBed::start(&stage, long_session_options()).await;
-        let cluster = &scene.cluster;
+    run("http_roles", async |sandbox| {
+        let bed = TestBed::start(&sandbox, long_session_options()).await;
+        let cluster = &bed.cluster;
         let pollers = Pollers::start(cluster);
         codes_fit(cluster, "db1").await;
         cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
@@ -121,10 +121,10 @@ fn http_follows_the_roles() {
         assert!(metrics(cluster, "db2").await.contains("mysql_ha_switchovers_total{result=\"done\"} 1\n"));
         same_as_the_subcommands(cluster, "db3").await;
 
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.host("db2").kill(Kind::Mysqld);
         drop(paused);
-        let primary = scene.failed_over_from("db2").await;
+        let primary = bed.failed_over_from("db2").await;
         wait_for("the agent of the dead server reports unhealthy", LIMIT, async || {
             match ask(cluster.host("db2"), "/health").await? {
                 response if response.code == 503 => Ok(()),
@@ -132,7 +132,7 @@ fn http_follows_the_roles() {
             }
         })
         .await;
-        scene.returns("db2", &primary).await;
+        bed.returns("db2", &primary).await;
         codes_fit(cluster, &primary).await;
         let page = metrics(cluster, &primary).await;
         assert!(page.contains("mysql_ha_failovers_total{reason=\"mysql_down\"} 1\n"), "{page}");
@@ -152,7 +152,7 @@ fn http_follows_the_roles() {
         })
         .await;
         at_rest(cluster, &primary).await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -206,10 +206,10 @@ async fn same_as_the_subcommands(cluster: &Cluster, host: &str) {
 #[test]
 #[ignore = "needs servers"]
 fn a_thawed_agent_offers_no_writes() {
-    run("http_thawed", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let db1 = scene.cluster.host("db1");
-        codes_fit(&scene.cluster, "db1").await;
+    run("http_thawed", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let db1 = bed.cluster.host("db1");
+        codes_fit(&bed.cluster, "db1").await;
         db1.pause(Kind::Agent);
         is_stalled(db1).await;
         // The kernel queues the connections for the agent.
@@ -222,7 +222,7 @@ fn a_thawed_agent_offers_no_writes() {
                 .expect("the kernel buffers the request");
             waiting.push(stream);
         }
-        let primary = scene.failed_over_from("db1").await;
+        let primary = bed.failed_over_from("db1").await;
         for stream in &waiting {
             let read = stream.try_read(&mut [0; 16]);
             assert!(
@@ -239,9 +239,9 @@ fn a_thawed_agent_offers_no_writes() {
                 "a stale snapshot reported the server as writable"
             );
         }
-        scene.returns("db1", &primary).await;
-        codes_fit(&scene.cluster, &primary).await;
-        scene.end().await;
+        bed.returns("db1", &primary).await;
+        codes_fit(&bed.cluster, &primary).await;
+        bed.end().await;
     });
 }
 
@@ -267,10 +267,10 @@ async fn is_stalled(host: &Host) {
 #[test]
 #[ignore = "needs servers"]
 fn a_flood_of_requests_delays_nothing() {
-    run("http_flood", async |stage| {
-        let scene = TestBed::start(&stage, long_session_options()).await;
-        let before = epoch(&scene.cluster).await;
-        let db1 = scene.cluster.host("db1").clone();
+    run("http_flood", async |sandbox| {
+        let bed = TestBed::start(&sandbox, long_session_options()).await;
+        let before = epoch(&bed.cluster).await;
+        let db1 = bed.cluster.host("db1").clone();
         let initial = resident_kb(&db1);
         let mut idle = Vec::new();
         for _ in 0..1000 {
@@ -288,7 +288,7 @@ fn a_flood_of_requests_delays_nothing() {
         .map(|bytes| tokio::spawn(flood(db1.clone(), bytes, stopped.clone())))
         .collect();
         let regular_client = tokio::spawn(regular_requests(db1.clone(), stopped.clone()));
-        renewed(&scene.cluster, 40).await;
+        renewed(&bed.cluster, 40).await;
         let most = resident_kb(&db1);
         stop.send_replace(true);
         for task in floods {
@@ -300,7 +300,7 @@ fn a_flood_of_requests_delays_nothing() {
         assert_eq!(unanswered, 0, "the flood starved regular clients");
         assert!(most < initial + 30_000, "{most} kB resident, {initial} before");
         drop(idle);
-        nothing_happened(scene, before).await;
+        nothing_happened(bed, before).await;
     });
 }
 

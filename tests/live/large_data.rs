@@ -39,10 +39,10 @@ async fn wait_for_promotion(cluster: &Cluster, old: &str) -> String {
 
 /// db2 leads the election but lacks a 30 MB transaction, which takes 6 s to transfer.
 fn leader_is_behind(name: &str, db3_priority: u32, expected: &'static str) {
-    run(name, async move |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, options().set("db3", "failover.priority", db3_priority)).await;
-        let cluster = &scene.cluster;
+    run(name, async move |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, options().set("db3", "failover.priority", db3_priority)).await;
+        let cluster = &bed.cluster;
         create_table(cluster).await;
         cluster.throttle("db2", Some(40));
         cluster.host("db1").execute(&["UPDATE app.big SET v = REPEAT('x', 30000)"]).await;
@@ -52,7 +52,7 @@ fn leader_is_behind(name: &str, db3_priority: u32, expected: &'static str) {
         cluster.host("db3").resume(Kind::Agent);
         assert_eq!(wait_for_promotion(cluster, "db1").await, expected);
         assert_eq!(cluster.host(expected).value::<u64>("SELECT SUM(LENGTH(v)) FROM app.big").await, 30_000_000);
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -71,10 +71,10 @@ fn necessary_fetch_runs_to_completion() {
 #[test]
 #[ignore = "needs root"]
 fn partial_transaction_leaves_no_row_locks() {
-    run("large_partial", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, options()).await;
-        let cluster = &scene.cluster;
+    run("large_partial", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, options()).await;
+        let cluster = &bed.cluster;
         create_table(cluster).await;
         let replicas = ["db2", "db3"];
         replicas.iter().for_each(|name| cluster.throttle(name, Some(20)));
@@ -96,14 +96,14 @@ fn partial_transaction_leaves_no_row_locks() {
             wait_until(cluster.host(name), "(SELECT SUM(LENGTH(v)) FROM app.big) = 3").await;
         }
         wait_until(primary, "NOT EXISTS (SELECT 1 FROM performance_schema.replication_applier_status)").await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
 #[test]
 #[ignore = "needs servers"]
 fn roles_change_with_50_000_gtid_intervals() {
-    run("large_gtid_set", async |stage| {
+    run("large_gtid_set", async |sandbox| {
         // Cargo's unoptimized agent needs several times longer to parse such a set. `MYSQL_HA_AGENT` names another.
         let options = match std::env::var_os("MYSQL_HA_AGENT") {
             Some(_) => options(),
@@ -114,19 +114,19 @@ fn roles_change_with_50_000_gtid_intervals() {
                 .set("*", "zookeeper.op_timeout", "5s")
                 .set("*", "zookeeper.session_timeout", "30s"),
         };
-        let cluster = Cluster::start(&stage, options).await;
+        let cluster = Cluster::start(&sandbox, options).await;
         // 1.1 MB of text, more than ZooKeeper accepts.
         let intervals: String = (100_000_000..100_050_000).map(|n| format!(":{n}0-{n}5")).collect();
         let purge = format!("SET GLOBAL gtid_purged = '+11111111-1111-1111-1111-111111111111{intervals}'");
         for host in cluster.hosts.iter().rev() {
             drop(host.hold(&purge).await);
         }
-        let scene = TestBed::of(cluster).await;
-        let cluster = &scene.cluster;
+        let bed = TestBed::of(cluster).await;
+        let cluster = &bed.cluster;
         cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
         cluster.host("db2").kill(Kind::Mysqld);
         wait_for_promotion(cluster, "db2").await;
-        scene.end().await;
+        bed.end().await;
     });
 }

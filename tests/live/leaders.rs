@@ -69,20 +69,20 @@ async fn kill_at(cluster: &Cluster, among: &[&str], what: &str) -> String {
     }
 }
 
-async fn lose(scene: &TestBed, primary: &str, others: &[&str], how: Loss) {
-    let primary = scene.cluster.host(primary);
+async fn lose(bed: &TestBed, primary: &str, others: &[&str], how: Loss) {
+    let primary = bed.cluster.host(primary);
     if how == Loss::Unapplied {
         for other in others {
-            scene.cluster.host(other).execute(&["STOP REPLICA SQL_THREAD"]).await;
+            bed.cluster.host(other).execute(&["STOP REPLICA SQL_THREAD"]).await;
         }
-        scene.writer.wait_for_acknowledged(50).await;
+        bed.writer.wait_for_acknowledged(50).await;
     }
     if how == Loss::Unwatched {
         primary.kill(Kind::Guard);
         primary.kill(Kind::Agent);
-        let taken = || scene.writer.so_far().acknowledged_by(&primary.name);
+        let taken = || bed.writer.so_far().acknowledged_by(&primary.name);
         let before = taken();
-        scene.writer.wait_for_acknowledged(50).await;
+        bed.writer.wait_for_acknowledged(50).await;
         assert!(taken() > before, "{} acknowledged no writes, so there is nothing to fence", primary.name);
         return;
     }
@@ -94,8 +94,8 @@ async fn lose(scene: &TestBed, primary: &str, others: &[&str], how: Loss) {
 
 /// Waits until one of `others` is the primary of a settled cluster, and returns its name. `dead` restarts promptly if
 /// it is in `others`, and otherwise after the promotion.
-async fn wait_for_next_primary(scene: &TestBed, others: &[&str], before: u64, dead: &str, step: &str) -> String {
-    let cluster = &scene.cluster;
+async fn wait_for_next_primary(bed: &TestBed, others: &[&str], before: u64, dead: &str, step: &str) -> String {
+    let cluster = &bed.cluster;
     eprintln!("killing {dead} at: {step}");
     if others.contains(&dead) {
         tokio::time::sleep(RESTART).await;
@@ -115,7 +115,7 @@ async fn wait_for_next_primary(scene: &TestBed, others: &[&str], before: u64, de
         }
         cluster.comes_back(back, &next, LIMIT).await;
     }
-    scene.writer.wait_for_acknowledged(20).await;
+    bed.writer.wait_for_acknowledged(20).await;
     at_rest(cluster, &next).await;
     next
 }
@@ -123,28 +123,28 @@ async fn wait_for_next_primary(scene: &TestBed, others: &[&str], before: u64, de
 #[test]
 #[ignore = "needs servers"]
 fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
-    run("leader_dies", async |stage| {
+    run("leader_dies", async |sandbox| {
         // `recover_after: 1` saves a second on each of the ten rejoins.
         let options = lossless().standalone().set("*", "log.level", "debug").set("*", "heartbeat.recover_after", 1);
-        let scene = guarded(&stage, options).await;
-        let cluster = &scene.cluster;
+        let bed = guarded(&sandbox, options).await;
+        let cluster = &bed.cluster;
         let others =
             |primary: &str| ["db1", "db2", "db3"].into_iter().filter(|name| *name != primary).collect::<Vec<_>>();
         let mut primary = "db1".to_owned();
         for (step, what, how) in STEPS {
             let (before, mut others) = (epoch(cluster).await, others(&primary));
-            let (dead, ()) = tokio::join!(kill_at(cluster, &others, what), lose(&scene, &primary, &others, how));
+            let (dead, ()) = tokio::join!(kill_at(cluster, &others, what), lose(&bed, &primary, &others, how));
             if step == STAYS_DOWN {
                 others.retain(|name| *name != dead);
             }
-            primary = wait_for_next_primary(&scene, &others, before, &dead, step).await;
+            primary = wait_for_next_primary(&bed, &others, before, &dead, step).await;
         }
         let (before, others) = (epoch(cluster).await, others(&primary));
-        votes_first_with_less(&scene, &primary, others[0], others[1]).await;
+        votes_first_with_less(&bed, &primary, others[0], others[1]).await;
         let yields = kill_at(cluster, &others[..1], "rule=\"R11\"");
         let (dead, ()) = tokio::join!(yields, async { cluster.host(others[1]).resume(Kind::Agent) });
         let primary =
-            wait_for_next_primary(&scene, &others, before, &dead, "yielding to a voter with more transactions").await;
+            wait_for_next_primary(&bed, &others, before, &dead, "yielding to a voter with more transactions").await;
         let mut replicas = vec!["db1", "db2", "db3"];
         for host in &replicas {
             sees_guard(cluster, host, true).await;
@@ -154,6 +154,6 @@ fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
         let status = cluster.subcommand("db2", &["status"]).await.expect_code(0).stdout;
         let clean = !status.lines().any(|line| line.starts_with(['!', '~']));
         assert!(clean && status.contains("failover ready"), "{status}");
-        scene.end().await;
+        bed.end().await;
     });
 }

@@ -10,11 +10,11 @@ const ACKNOWLEDGES: &str = "SELECT @@global.rpl_semi_sync_replica_enabled";
 #[test]
 #[ignore = "needs servers"]
 fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
-    run("leave_replica", async |stage| {
+    run("leave_replica", async |sandbox| {
         // The primary's agent is down while a subcommand runs. Two one-second stalls would expire a 3 s lease.
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
-        let scene = TestBed::start(&stage, options).await;
-        let cluster = &scene.cluster;
+        let bed = TestBed::start(&sandbox, options).await;
+        let cluster = &bed.cluster;
         cluster.subcommand("db3", &["leave"]).await.expect_code(5); // its agent runs
         cluster.host("db1").stop(Kind::Agent).await;
         cluster.subcommand("db1", &["leave"]).await.expect_code(5); // the primary
@@ -28,7 +28,7 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         cluster.host("db2").execute(&["STOP REPLICA IO_THREAD"]).await;
         let undone = cluster.subcommand("db3", &["leave"]).await.expect_code(1);
         assert!(undone.stderr.contains("rolled back"), "{}", undone.stderr);
-        scene.writer.wait_for_acknowledged(20).await;
+        bed.writer.wait_for_acknowledged(20).await;
         cluster.host("db2").resume(Kind::Agent);
         wait_for("db2 replicates again", LIMIT, async || {
             let sql = "SELECT SERVICE_STATE FROM performance_schema.replication_connection_status";
@@ -60,22 +60,22 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         cluster.subcommand("db2", &["status"]).await.expect_code(0);
 
         next_heartbeat(cluster.host("db1")).await;
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         // db2 has no semi-sync replica, so writes block until db1 returns.
         cluster.wait_for_topology("db2 is the primary", LIMIT, |topology| topology["primary"] == "db2").await;
         cluster.start_mysqld("db1").await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
 #[test]
 #[ignore = "needs servers"]
 fn the_last_server_leaves_nothing_behind() {
-    run("leave_last", async |stage| {
+    run("leave_last", async |sandbox| {
         let options = ClusterOptions { hosts: 2, semi_sync: false, ..ClusterOptions::default().standalone() };
-        let cluster = Cluster::start(&stage, options).await;
+        let cluster = Cluster::start(&sandbox, options).await;
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
         for host in ["db2", "db1"] {

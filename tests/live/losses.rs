@@ -15,12 +15,12 @@ fn asynchronous() -> ClusterOptions {
 }
 
 /// Stops replication on both replicas while clients keep writing.
-async fn fall_behind(scene: &TestBed) {
+async fn fall_behind(bed: &TestBed) {
     for host in ["db2", "db3"] {
-        scene.cluster.host(host).execute(&["STOP REPLICA"]).await;
+        bed.cluster.host(host).execute(&["STOP REPLICA"]).await;
     }
-    scene.writer.wait_for_acknowledged(100).await;
-    renewed(&scene.cluster, 3).await;
+    bed.writer.wait_for_acknowledged(100).await;
+    renewed(&bed.cluster, 3).await;
 }
 
 /// The best replica is promoted although it lacks the latest writes. The lost GTIDs appear in `history`, an incident
@@ -28,14 +28,14 @@ async fn fall_behind(scene: &TestBed) {
 #[test]
 #[ignore = "needs servers"]
 fn promotion_reports_lost_transactions() {
-    run("async_lost", async |stage| {
-        let scene = TestBed::start(&stage, asynchronous()).await;
-        let cluster = &scene.cluster;
-        fall_behind(&scene).await;
+    run("async_lost", async |sandbox| {
+        let bed = TestBed::start(&sandbox, asynchronous()).await;
+        let cluster = &bed.cluster;
+        fall_behind(&bed).await;
         let lease = cluster.tree.get("lease").await.expect("ZooKeeper answers").expect("there is a lease");
         let watermark = lease["watermark"].as_str().expect("a set").to_owned();
         cluster.host("db1").kill(Kind::Mysqld);
-        let primary = scene.failed_over_from("db1").await;
+        let primary = bed.failed_over_from("db1").await;
         let server = cluster.host(&primary);
         let epoch = epoch(cluster).await;
         let history = wait_for("the role change is recorded", LIMIT, async || {
@@ -72,7 +72,7 @@ fn promotion_reports_lost_transactions() {
         let all = format!("SELECT GTID_SUBSET('{lost}', '{errant}')");
         assert!(cluster.host("db1").value::<bool>(&all).await, "of {lost} only {errant} is on db1");
         assert!(!cluster.host("db1").is_writable().await.expect("db1 answers"), "the server is writable");
-        scene.probe.stop().await.assert_one_writer();
+        bed.probe.stop().await.assert_one_writer();
     });
 }
 
@@ -81,11 +81,11 @@ fn promotion_reports_lost_transactions() {
 #[test]
 #[ignore = "needs servers"]
 fn replica_beyond_max_lag_is_not_promoted() {
-    run("async_max_lag", async |stage| {
-        let scene = TestBed::start(&stage, asynchronous().set("*", "failover.max_lag", "1s")).await;
-        let cluster = &scene.cluster;
+    run("async_max_lag", async |sandbox| {
+        let bed = TestBed::start(&sandbox, asynchronous().set("*", "failover.max_lag", "1s")).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
-        fall_behind(&scene).await;
+        fall_behind(&bed).await;
         wait_for("both replicas lag by more than max_lag", LIMIT, async || {
             for host in ["agents/db2", "agents/db3"] {
                 let lag = cluster.tree.get(host).await?.ok_or("no agent")?["server"]["lag_ms"].clone();
@@ -120,7 +120,7 @@ fn replica_beyond_max_lag_is_not_promoted() {
             cluster.rejoin_with_errant("db1", &primary, LIMIT).await;
         }
         at_rest(cluster, &primary).await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -129,22 +129,22 @@ fn replica_beyond_max_lag_is_not_promoted() {
 #[test]
 #[ignore = "needs root"]
 fn async_old_primary_is_fenced_in_time() {
-    run("async_one_writer", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, asynchronous()).await;
-        let cluster = &scene.cluster;
+    run("async_one_writer", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, asynchronous()).await;
+        let cluster = &bed.cluster;
         let db1 = cluster.host("db1");
         cluster.cut_zookeeper("db1");
         // Its own agent fences it while the others wait for the lease. The probe verifies the timing.
         closes(db1).await;
-        let next = scene.failed_over_from("db1").await;
+        let next = bed.failed_over_from("db1").await;
         cluster.heal("db1");
         // The old primary's last writes may be errant.
         cluster.rejoin_with_errant("db1", &next, LIMIT).await;
         at_rest(cluster, &next).await;
 
         cluster.freeze_host(&next);
-        let last = scene.failed_over_from(&next).await;
+        let last = bed.failed_over_from(&next).await;
         let from = Instant::now();
         cluster.thaw_host(&next);
         let to = Instant::now() + THAWED;
@@ -160,6 +160,6 @@ fn async_old_primary_is_fenced_in_time() {
             0,
             "{next} acknowledged writes more than {THAWED:?} after it resumed"
         );
-        scene.probe.stop().await.without(&next, Span { from, to }).assert_one_writer();
+        bed.probe.stop().await.without(&next, Span { from, to }).assert_one_writer();
     });
 }

@@ -19,9 +19,9 @@ async fn ended(cluster: &Cluster, host: &str) -> (Option<i32>, String) {
 #[test]
 #[ignore = "needs servers"]
 fn two_writable_servers_are_refused() {
-    run("two_writable", async |stage| {
+    run("two_writable", async |sandbox| {
         let options = ClusterOptions { semi_sync: false, ..lossless().standalone() };
-        let cluster = Cluster::start(&stage, options).await;
+        let cluster = Cluster::start(&sandbox, options).await;
         cluster
             .host("db3")
             .execute(&[
@@ -46,9 +46,9 @@ fn two_writable_servers_are_refused() {
 #[test]
 #[ignore = "needs servers"]
 fn a_second_agent_of_the_same_name_is_refused() {
-    run("second_agent", async |stage| {
+    run("second_agent", async |sandbox| {
         let options = lossless().standalone().set("db3", "name", "db2");
-        let cluster = Cluster::start(&stage, options).await;
+        let cluster = Cluster::start(&sandbox, options).await;
         for host in ["db1", "db2"] {
             cluster.host(host).start(Kind::Agent);
         }
@@ -65,21 +65,21 @@ fn a_second_agent_of_the_same_name_is_refused() {
 #[test]
 #[ignore = "needs servers"]
 fn duplicate_of_the_primary_agent_is_refused() {
-    run("second_agent_beside", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let before = epoch(&scene.cluster).await;
-        let file = scene.cluster.host("db1").config();
+    run("second_agent_beside", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let before = epoch(&bed.cluster).await;
+        let file = bed.cluster.host("db1").config();
         let text = std::fs::read_to_string(&file).expect("the agent's configuration can be read");
         let other: Vec<String> = text
             .lines()
             .map(|line| if line.contains("_dir:") { format!("{line}-of-another") } else { line.to_owned() })
             .collect();
         std::fs::write(&file, other.join("\n")).expect("the agent's configuration can be written");
-        let second = scene.cluster.subcommand("db1", &["run"]).await;
+        let second = bed.cluster.subcommand("db1", &["run"]).await;
         assert_eq!(second.code, 5, "{}", second.stderr);
         std::fs::write(&file, text).expect("the agent's configuration can be written");
-        assert_eq!(epoch(&scene.cluster).await, before, "a role changed");
-        let (_, written) = scene.end().await;
+        assert_eq!(epoch(&bed.cluster).await, before, "a role changed");
+        let (_, written) = bed.end().await;
         let (_, failed, unknown) = written.counts();
         assert_eq!((failed, unknown), (0, 0), "writes failed");
     });
@@ -89,8 +89,8 @@ fn duplicate_of_the_primary_agent_is_refused() {
 #[test]
 #[ignore = "needs servers"]
 fn an_unreadable_topology_changes_nothing() {
-    run("unreadable_topology", async |stage| {
-        let cluster = Cluster::start(&stage, lossless().standalone()).await;
+    run("unreadable_topology", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
         let good = cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("the entry exists");
@@ -113,9 +113,9 @@ fn an_unreadable_topology_changes_nothing() {
 #[test]
 #[ignore = "needs servers"]
 fn a_wrong_password_is_reported_and_changes_nothing() {
-    run("wrong_password", async |stage| {
+    run("wrong_password", async |sandbox| {
         let options = lossless().standalone().set("db2", "mysql.password", "wrong");
-        let cluster = Cluster::start(&stage, options).await;
+        let cluster = Cluster::start(&sandbox, options).await;
         cluster.start_agents();
         cluster.wait_for_topology("db1 is adopted", LIMIT, |topology| topology["primary"] == "db1").await;
         let check = cluster.subcommand("db2", &["check"]).await;
@@ -134,7 +134,7 @@ fn a_wrong_password_is_reported_and_changes_nothing() {
 #[test]
 #[ignore = "needs servers"]
 fn check_finds_each_setting_that_breaks_a_guarantee() {
-    run("bad_settings", async |stage| {
+    run("bad_settings", async |sandbox| {
         let bad = [
             ("--relay-log-recovery=ON", "relay-log-recovery"),
             ("--sync-binlog=0", "durable-commits"),
@@ -151,7 +151,7 @@ fn check_finds_each_setting_that_breaks_a_guarantee() {
         ];
         let options = ClusterOptions { hosts: 1, replicate: false, semi_sync: false, ..lossless().standalone() };
         let cluster =
-            Cluster::start(&stage, ClusterOptions { mysqld: bad.map(|(option, _)| option.into()).into(), ..options })
+            Cluster::start(&sandbox, ClusterOptions { mysqld: bad.map(|(option, _)| option.into()).into(), ..options })
                 .await;
         let report = cluster.subcommand("db1", &["check", "--json"]).await.json();
         let all = report["findings"].as_array().unwrap();
@@ -206,10 +206,10 @@ async fn check_finds_runtime_problems(cluster: &Cluster) {
 #[test]
 #[ignore = "needs servers"]
 fn invalid_configuration_stops_every_subcommand() {
-    run("broken_configuration", async |stage| {
+    run("broken_configuration", async |sandbox| {
         let options = ClusterOptions { hosts: 1, replicate: false, semi_sync: false, ..lossless().standalone() };
         let options = options.set("db1", "heartbeat.interva", "1s").set("db1", "zookeeper.session_timeout", "1s");
-        let cluster = Cluster::start(&stage, options).await;
+        let cluster = Cluster::start(&sandbox, options).await;
         for subcommand in ["run", "status", "check"] {
             let end = cluster.subcommand("db1", &[subcommand]).await;
             assert_eq!(end.code, 2, "{}", end.stderr);
@@ -237,13 +237,13 @@ fn fake_clock_environment(offset: &Path) -> Option<Vec<(String, String)>> {
 #[test]
 #[ignore = "needs root"]
 fn the_clock_is_set_back_an_hour() {
-    run("clock_back", async |stage| {
-        let offset = stage.folder().join("clock");
+    run("clock_back", async |sandbox| {
+        let offset = sandbox.folder().join("clock");
         std::fs::write(&offset, "+0").expect("the file is writable");
         let fake_clock =
             fake_clock_environment(&offset).expect("this test needs libfaketime: run tests/servers as root");
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         for host in &cluster.hosts {
             host.stop(Kind::Agent).await;
             host.start_with(Kind::Agent, &fake_clock);
@@ -259,13 +259,13 @@ fn the_clock_is_set_back_an_hour() {
         two_leases_pass().await;
         assert_eq!(epoch(cluster).await, before, "a role has changed");
         at_rest(cluster, "db1").await;
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
-        let primary = scene.failed_over_from("db1").await;
+        let primary = bed.failed_over_from("db1").await;
         // Verify that the fake clock was in effect.
         let log = cluster.host(&primary).log_tail(Kind::Agent, 5);
         assert!(log.lines().any(is_an_hour_old), "{log}");
-        scene.end().await;
+        bed.end().await;
     });
 }

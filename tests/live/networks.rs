@@ -22,14 +22,14 @@ fn zookeeper_responses_lost() {
 }
 
 fn one_way(name: &str, way: Direction) {
-    run(name, async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        scene.cluster.cut_zookeeper_one_way("db1", way);
-        let primary = scene.failed_over_from("db1").await;
-        scene.cluster.heal("db1");
-        scene.returns("db1", &primary).await;
-        scene.end().await;
+    run(name, async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        bed.cluster.cut_zookeeper_one_way("db1", way);
+        let primary = bed.failed_over_from("db1").await;
+        bed.cluster.heal("db1");
+        bed.returns("db1", &primary).await;
+        bed.end().await;
     });
 }
 
@@ -37,20 +37,20 @@ fn one_way(name: &str, way: Direction) {
 #[test]
 #[ignore = "needs root"]
 fn zookeeper_intermittent() {
-    run("intermittent", async |stage| {
-        stage.require_namespaces();
+    run("intermittent", async |sandbox| {
+        sandbox.require_namespaces();
         // The lease must survive one-second outages.
         let options = lossless().set("*", "zookeeper.session_timeout", "6s");
-        let scene = TestBed::start(&stage, options).await;
-        let before = epoch(&scene.cluster).await;
+        let bed = TestBed::start(&sandbox, options).await;
+        let before = epoch(&bed.cluster).await;
         for _ in 0..4 {
-            scene.cluster.cut_zookeeper("db1");
+            bed.cluster.cut_zookeeper("db1");
             // The duration of the outage.
             tokio::time::sleep(Duration::from_secs(1)).await;
-            scene.cluster.heal("db1");
-            renewed(&scene.cluster, 1).await;
+            bed.cluster.heal("db1");
+            renewed(&bed.cluster, 1).await;
         }
-        nothing_happened(scene, before).await;
+        nothing_happened(bed, before).await;
     });
 }
 
@@ -58,16 +58,16 @@ fn zookeeper_intermittent() {
 #[test]
 #[ignore = "needs root"]
 fn primary_partitioned_from_one_replica() {
-    run("one_replica_apart", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let before = epoch(&scene.cluster).await;
-        scene.cluster.cut_mysql("db1", "db2", &Direction::BOTH);
-        renewed(&scene.cluster, 20).await;
-        scene.writer.wait_for_acknowledged(100).await;
-        scene.cluster.heal("db1");
-        scene.returns("db2", "db1").await;
-        nothing_happened(scene, before).await;
+    run("one_replica_apart", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let before = epoch(&bed.cluster).await;
+        bed.cluster.cut_mysql("db1", "db2", &Direction::BOTH);
+        renewed(&bed.cluster, 20).await;
+        bed.writer.wait_for_acknowledged(100).await;
+        bed.cluster.heal("db1");
+        bed.returns("db2", "db1").await;
+        nothing_happened(bed, before).await;
     });
 }
 
@@ -76,17 +76,17 @@ fn primary_partitioned_from_one_replica() {
 #[test]
 #[ignore = "needs root"]
 fn replicas_partitioned_and_the_leader_is_behind() {
-    run("replicas_apart", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("replicas_apart", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         cluster.cut_mysql("db2", "db3", &Direction::BOTH);
-        votes_first_with_less(&scene, "db1", "db2", "db3").await;
+        votes_first_with_less(&bed, "db1", "db2", "db3").await;
         cluster.host("db3").resume(Kind::Agent);
         cluster.wait_for_topology("db3 is the primary", LIMIT, |topology| topology["primary"] == "db3").await;
         // db3 needs acknowledgements from db2.
         cluster.heal("db2");
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -105,23 +105,23 @@ fn acknowledgements_lost() {
 }
 
 fn partition(name: &str, ways: &[Direction]) {
-    run(name, async move |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let before = epoch(&scene.cluster).await;
+    run(name, async move |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let before = epoch(&bed.cluster).await;
         for replica in ["db2", "db3"] {
-            scene.cluster.cut_mysql("db1", replica, ways);
+            bed.cluster.cut_mysql("db1", replica, ways);
         }
         wait_for("commits wait", LIMIT, async || {
-            let agent = scene.cluster.tree.get("agents/db1").await?.ok_or("the agent is not registered")?;
+            let agent = bed.cluster.tree.get("agents/db1").await?.ok_or("the agent is not registered")?;
             if agent["reason"] == "blocked" { Ok(()) } else { Err(agent.to_string()) }
         })
         .await;
-        renewed(&scene.cluster, 20).await;
-        scene.cluster.heal("db1");
+        renewed(&bed.cluster, 20).await;
+        bed.cluster.heal("db1");
         for replica in ["db2", "db3"] {
-            scene.returns(replica, "db1").await;
+            bed.returns(replica, "db1").await;
         }
-        nothing_happened(scene, before).await;
+        nothing_happened(bed, before).await;
     });
 }

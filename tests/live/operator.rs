@@ -76,14 +76,14 @@ async fn io_runs(cluster: &Cluster, host: &str) -> bool {
 #[test]
 #[ignore = "needs servers"]
 fn manual_mode_promotes_only_on_request() {
-    run("manual", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone().set("*", "failover.mode", "manual")).await;
-        let cluster = &scene.cluster;
+    run("manual", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("*", "failover.mode", "manual")).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         // A deliberately chosen mode must not cause a permanent warning.
         check_reports(cluster, "db2", "failover-ready", "pass").await;
         next_heartbeat(cluster.host("db1")).await;
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         status_reports(cluster, "db2", &["no server is writable (mysql_down)", "failover.mode is manual"]).await;
@@ -94,7 +94,7 @@ fn manual_mode_promotes_only_on_request() {
         assert_eq!(epoch(cluster).await, before, "a role changed automatically");
 
         next_heartbeat(cluster.host("db1")).await;
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.kill_host("db1");
         drop(paused);
         // Even after the lease expires, no replica votes or stops its IO thread.
@@ -110,7 +110,7 @@ fn manual_mode_promotes_only_on_request() {
         cluster.wait_for_topology("db3 is the primary", LIMIT, |topology| topology["primary"] == "db3").await;
         assert_eq!(epoch(cluster).await, before + 1);
         assert_eq!(history(cluster, 2).await["cause"], "promoted_by_hand");
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -145,10 +145,10 @@ async fn assert_only_reads(host: &Host) {
 #[test]
 #[ignore = "needs servers"]
 fn observers_change_nothing() {
-    run("observe", async |stage| {
+    run("observe", async |sandbox| {
         // Semi-sync is already set up correctly, so the agents have nothing to propose.
         let options = ClusterOptions { semi_sync: true, ..lossless().standalone() };
-        let cluster = Cluster::start(&stage, options.set("*", "failover.mode", "observe")).await;
+        let cluster = Cluster::start(&sandbox, options.set("*", "failover.mode", "observe")).await;
         let mut before = Vec::new();
         for host in &cluster.hosts {
             host.execute(&["SET GLOBAL log_output='TABLE'", "SET GLOBAL general_log=ON"]).await;
@@ -191,28 +191,28 @@ fn observers_change_nothing() {
 #[test]
 #[ignore = "needs servers"]
 fn cooldown_delays_the_second_failover() {
-    run("cooldown", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone().set("*", "failover.cooldown", "20s")).await;
-        let cluster = &scene.cluster;
+    run("cooldown", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("*", "failover.cooldown", "20s")).await;
+        let cluster = &bed.cluster;
         next_heartbeat(cluster.host("db1")).await;
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         // The first failover has no cooldown.
-        let second = scene.failed_over_from("db1").await;
+        let second = bed.failed_over_from("db1").await;
         cluster.start_mysqld("db1").await;
         at_rest(cluster, &second).await;
         next_heartbeat(cluster.host(&second)).await;
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.kill_host(&second);
         drop(paused);
         cluster.wait_for_topology("the topology has no primary", LIMIT, |topology| topology["primary"].is_null()).await;
         status_reports(cluster, "db1", &["no server is writable", "failover.cooldown", "next failover in"]).await;
         no_locks(cluster).await;
         assert!(io_runs(cluster, "db1").await, "a replica's IO thread is still stopped");
-        let third = scene.failed_over_from(&second).await;
+        let third = bed.failed_over_from(&second).await;
         assert_ne!(third, second);
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -221,9 +221,9 @@ fn cooldown_delays_the_second_failover() {
 #[test]
 #[ignore = "needs servers"]
 fn pause_suspends_failover_and_resume_restores_it() {
-    run("pause", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("pause", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         check_reports(cluster, "db3", "failover-ready", "pass").await;
         cluster.subcommand("db2", &["pause", "--reason", "disk swap"]).await.expect_code(0);
@@ -233,13 +233,13 @@ fn pause_suspends_failover_and_resume_restores_it() {
             member.kill(Kind::Zookeeper);
         }
         two_leases_pass().await;
-        scene.writer.wait_for_acknowledged(50).await;
+        bed.writer.wait_for_acknowledged(50).await;
         for member in &cluster.members {
             member.start(Kind::Zookeeper);
         }
         at_rest(cluster, "db1").await;
-        let between = scene.writer.pause_between_writes().await;
-        let (_, failed, unknown) = scene.writer.so_far().counts();
+        let between = bed.writer.pause_between_writes().await;
+        let (_, failed, unknown) = bed.writer.so_far().counts();
         drop(between);
         assert_eq!((failed, unknown), (0, 0), "writes failed during the pause");
 
@@ -249,7 +249,7 @@ fn pause_suspends_failover_and_resume_restores_it() {
         cluster.host("db1").start(Kind::Agent);
         at_rest(cluster, "db1").await;
         next_heartbeat(cluster.host("db1")).await;
-        let between = scene.writer.pause_between_writes().await;
+        let between = bed.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(between);
         status_reports(cluster, "db2", &["paused since", "no server is writable (mysql_down)"]).await;
@@ -260,11 +260,11 @@ fn pause_suspends_failover_and_resume_restores_it() {
         cluster.subcommand("db3", &["resume"]).await.expect_code(0);
         cluster.subcommand("db3", &["resume"]).await.expect_code(0);
         next_heartbeat(cluster.host("db1")).await;
-        let between = scene.writer.pause_between_writes().await;
+        let between = bed.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(between);
-        scene.failed_over_from("db1").await;
-        scene.end().await;
+        bed.failed_over_from("db1").await;
+        bed.end().await;
     });
 }
 
@@ -273,10 +273,10 @@ fn pause_suspends_failover_and_resume_restores_it() {
 #[test]
 #[ignore = "needs root"]
 fn resume_after_a_partition_has_one_writer() {
-    run("resume_partition", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("resume_partition", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         cluster.subcommand("db2", &["pause"]).await.expect_code(0);
         // `pause` may see the extended lease before the primary does. Cut off then, the primary would use the old one.
@@ -291,14 +291,14 @@ fn resume_after_a_partition_has_one_writer() {
         assert!(resumed.stderr.contains("failover is blocked"), "{}", resumed.stderr);
         status_reports(cluster, "db2", &["has not renewed its lease since"]).await;
         // db1 is still the only writer, although `resume` waited 4 s, longer than a normal lease.
-        scene.writer.wait_for_acknowledged(100).await;
+        bed.writer.wait_for_acknowledged(100).await;
         assert_eq!(epoch(cluster).await, before);
         // A manual promotion first proves that db1 is read-only.
         cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);
-        assert_eq!(scene.failed_over_from("db1").await, "db2");
+        assert_eq!(bed.failed_over_from("db1").await, "db2");
         cluster.heal("db1");
         at_rest(cluster, "db2").await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -306,9 +306,9 @@ fn resume_after_a_partition_has_one_writer() {
 #[test]
 #[ignore = "needs servers"]
 fn a_pause_that_is_not_acknowledged_is_not_in_force() {
-    run("pause_unheard", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone().set("*", "zookeeper.session_timeout", "20s")).await;
-        let cluster = &scene.cluster;
+    run("pause_unheard", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("*", "zookeeper.session_timeout", "20s")).await;
+        let cluster = &bed.cluster;
         cluster.host("db1").pause(Kind::Agent);
         let answer = cluster.subcommand("db2", &["pause"]).await.expect_code(1);
         assert!(answer.stderr.contains("NOT paused"), "{}", answer.stderr);
@@ -324,7 +324,7 @@ fn a_pause_that_is_not_acknowledged_is_not_in_force() {
         cluster.host("db1").resume(Kind::Agent);
         cluster.subcommand("db2", &["resume"]).await.expect_code(0);
         at_rest(cluster, "db1").await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -333,9 +333,9 @@ fn a_pause_that_is_not_acknowledged_is_not_in_force() {
 #[test]
 #[ignore = "needs servers"]
 fn manual_fence_causes_a_failover() {
-    run("fence", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("fence", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         let client = idle_client(cluster.host("db1")).await;
         let lock = cluster.host("db1").hold("LOCK TABLES app.t WRITE").await;
         let fenced = cluster.subcommand("db1", &["fence", "--json"]).await.expect_code(0).json();
@@ -348,7 +348,7 @@ fn manual_fence_causes_a_failover() {
         } else {
             cluster.start_mysqld("db1").await;
         }
-        let primary = scene.failed_over_from("db1").await;
+        let primary = bed.failed_over_from("db1").await;
         wait_for_disconnect(client).await;
         status_reports(cluster, "db2", &["db1: manually fenced"]).await;
         cluster.subcommand("db2", &["promote", "db1"]).await.expect_code(5);
@@ -374,7 +374,7 @@ fn manual_fence_causes_a_failover() {
             }
         })
         .await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -382,9 +382,9 @@ fn manual_fence_causes_a_failover() {
 #[test]
 #[ignore = "needs servers"]
 fn fence_works_without_the_agent() {
-    run("fence_alone", async |stage| {
+    run("fence_alone", async |sandbox| {
         let options = ClusterOptions { hosts: 1, replicate: false, semi_sync: false, ..lossless() };
-        let cluster = Cluster::start(&stage, options).await;
+        let cluster = Cluster::start(&sandbox, options).await;
         cluster.host("db1").kill(Kind::Zookeeper);
         assert!(cluster.host("db1").is_writable().await.expect("db1 answers"));
         let client = idle_client(cluster.host("db1")).await;
@@ -403,8 +403,8 @@ fn fence_works_without_the_agent() {
 #[test]
 #[ignore = "needs servers"]
 fn disaster_recovery_requires_allow_data_loss() {
-    run("data_loss", async |stage| {
-        let cluster = Cluster::start(&stage, lossless().standalone()).await;
+    run("data_loss", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
         let writer = Writer::start(&cluster, WriterOptions::default());
@@ -446,20 +446,20 @@ fn disaster_recovery_requires_allow_data_loss() {
 #[test]
 #[ignore = "needs root"]
 fn host_lost_during_a_pause_is_replaced_manually() {
-    run("lost_while_paused", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("lost_while_paused", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         cluster.subcommand("db2", &["pause", "--for", "1h"]).await.expect_code(0);
         next_heartbeat(cluster.host("db1")).await;
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.kill_host("db1");
         drop(paused);
         session_ends(cluster, "db1").await;
         let refused = cluster.subcommand("db2", &["promote", "db2", "--timeout", "8s"]).await.expect_code(1);
         assert!(refused.stderr.contains("--allow-data-loss"), "{refused:?}");
         cluster.subcommand("db2", &["promote", "db2", "--allow-data-loss"]).await.expect_code(0);
-        assert_eq!(scene.failed_over_from("db1").await, "db2");
-        scene.end().await;
+        assert_eq!(bed.failed_over_from("db1").await, "db2");
+        bed.end().await;
     });
 }

@@ -39,28 +39,28 @@ fn start_ensemble(cluster: &Cluster) {
 }
 
 /// Asserts that a ZooKeeper outage longer than the session timeout fails no write and changes no role.
-async fn assert_outage_is_harmless(scene: TestBed, lost: impl Fn(&Cluster), back: impl Fn(&Cluster)) {
-    let before = epoch(&scene.cluster).await;
-    lost(&scene.cluster);
+async fn assert_outage_is_harmless(bed: TestBed, lost: impl Fn(&Cluster), back: impl Fn(&Cluster)) {
+    let before = epoch(&bed.cluster).await;
+    lost(&bed.cluster);
     // Twice the lease TTL, and past the 10 s after which the agents slow their reconnects.
     tokio::time::sleep(lasting(T * 2)).await;
     // Writes still succeed without ZooKeeper.
-    scene.writer.wait_for_acknowledged(100).await;
-    let check = scene.cluster.subcommand("db1", &["check", "--json"]).await;
+    bed.writer.wait_for_acknowledged(100).await;
+    let check = bed.cluster.subcommand("db1", &["check", "--json"]).await;
     assert!(check.stdout.contains("lease allows writes"), "{}", check.stdout);
-    back(&scene.cluster);
-    renewed(&scene.cluster, 10).await;
-    at_rest(&scene.cluster, "db1").await;
-    nothing_happened(scene, before).await;
+    back(&bed.cluster);
+    renewed(&bed.cluster, 10).await;
+    at_rest(&bed.cluster, "db1").await;
+    nothing_happened(bed, before).await;
 }
 
 /// ZooKeeper restores the sessions from disk, whichever member becomes its leader.
 #[test]
 #[ignore = "needs servers"]
 fn the_whole_ensemble_killed_and_started_again() {
-    run("ensemble_killed", async |stage| {
-        let scene = guarded(&stage, options()).await;
-        assert_outage_is_harmless(scene, kill_ensemble, start_ensemble).await;
+    run("ensemble_killed", async |sandbox| {
+        let bed = guarded(&sandbox, options()).await;
+        assert_outage_is_harmless(bed, kill_ensemble, start_ensemble).await;
     });
 }
 
@@ -68,11 +68,11 @@ fn the_whole_ensemble_killed_and_started_again() {
 #[test]
 #[ignore = "needs servers"]
 fn the_whole_ensemble_frozen() {
-    run("ensemble_frozen", async |stage| {
-        let scene = guarded(&stage, options()).await;
+    run("ensemble_frozen", async |sandbox| {
+        let bed = guarded(&sandbox, options()).await;
         let freeze = |cluster: &Cluster| cluster.members.iter().for_each(|member| member.pause(Kind::Zookeeper));
         let thaw = |cluster: &Cluster| cluster.members.iter().for_each(|member| member.resume(Kind::Zookeeper));
-        assert_outage_is_harmless(scene, freeze, thaw).await;
+        assert_outage_is_harmless(bed, freeze, thaw).await;
     });
 }
 
@@ -81,25 +81,25 @@ fn the_whole_ensemble_frozen() {
 #[test]
 #[ignore = "needs root"]
 fn primary_briefly_unreachable_during_a_zookeeper_outage() {
-    run("outage_and_a_moment", async |stage| {
-        stage.require_namespaces();
-        let scene = guarded(&stage, options().standalone()).await;
-        let before = epoch(&scene.cluster).await;
-        kill_ensemble(&scene.cluster);
+    run("outage_and_a_moment", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = guarded(&sandbox, options().standalone()).await;
+        let before = epoch(&bed.cluster).await;
+        kill_ensemble(&bed.cluster);
         // Reach the interval from T − P to T after the last renewal.
         tokio::time::sleep(T * 4 / 10).await;
         for replica in ["db2", "db3"] {
-            scene.cluster.cut_mysql("db1", replica, &[Direction::In, Direction::Out]);
+            bed.cluster.cut_mysql("db1", replica, &[Direction::In, Direction::Out]);
         }
         // Long enough for two failed connection checks and two missed heartbeats.
         tokio::time::sleep(Duration::from_millis(1500)).await;
-        scene.cluster.heal("db1");
+        bed.cluster.heal("db1");
         // At 100 writes per second this outlasts the lease, after which no replica stops its IO thread.
-        scene.writer.wait_for_acknowledged(500).await;
-        start_ensemble(&scene.cluster);
-        renewed(&scene.cluster, 10).await;
-        at_rest(&scene.cluster, "db1").await;
-        nothing_happened(scene, before).await;
+        bed.writer.wait_for_acknowledged(500).await;
+        start_ensemble(&bed.cluster);
+        renewed(&bed.cluster, 10).await;
+        at_rest(&bed.cluster, "db1").await;
+        nothing_happened(bed, before).await;
     });
 }
 
@@ -107,12 +107,12 @@ fn primary_briefly_unreachable_during_a_zookeeper_outage() {
 #[test]
 #[ignore = "needs root"]
 fn the_whole_ensemble_cut_off_from_all() {
-    run("ensemble_cut_off", async |stage| {
-        stage.require_namespaces();
-        let scene = guarded(&stage, options().standalone()).await;
+    run("ensemble_cut_off", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = guarded(&sandbox, options().standalone()).await;
         let cut = |cluster: &Cluster| cluster.hosts.iter().for_each(|host| cluster.cut_zookeeper(&host.name));
         let heal = |cluster: &Cluster| cluster.hosts.iter().for_each(|host| cluster.heal(&host.name));
-        assert_outage_is_harmless(scene, cut, heal).await;
+        assert_outage_is_harmless(bed, cut, heal).await;
     });
 }
 
@@ -121,20 +121,20 @@ fn the_whole_ensemble_cut_off_from_all() {
 #[test]
 #[ignore = "needs root"]
 fn isolated_primary_is_fenced_by_the_others() {
-    run("closed_by_others", async |stage| {
-        stage.require_namespaces();
-        let scene = guarded(&stage, options().standalone()).await;
-        let db1 = scene.cluster.host("db1");
+    run("closed_by_others", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = guarded(&sandbox, options().standalone()).await;
+        let db1 = bed.cluster.host("db1");
         let mysqld = db1.pid(Kind::Mysqld);
-        scene.cluster.cut_zookeeper("db1");
-        let primary = scene.failed_over_from("db1").await;
-        scene.cluster.heal("db1");
-        scene.cluster.comes_back("db1", &primary, LIMIT).await;
-        let log = scene.cluster.host(&primary).log_tail(Kind::Agent, 400);
+        bed.cluster.cut_zookeeper("db1");
+        let primary = bed.failed_over_from("db1").await;
+        bed.cluster.heal("db1");
+        bed.cluster.comes_back("db1", &primary, LIMIT).await;
+        let log = bed.cluster.host(&primary).log_tail(Kind::Agent, 400);
         assert!(!log.contains("reason=frozen_early"), "IO threads were stopped early for a reachable host: {log}");
         assert!(db1.is_running(Kind::Mysqld) && db1.pid(Kind::Mysqld) == mysqld, "mysqld was killed");
-        at_rest(&scene.cluster, &primary).await;
-        scene.end().await;
+        at_rest(&bed.cluster, &primary).await;
+        bed.end().await;
     });
 }
 
@@ -143,53 +143,53 @@ fn isolated_primary_is_fenced_by_the_others() {
 #[test]
 #[ignore = "needs root"]
 fn replicas_stop_io_threads_early_for_a_dead_host() {
-    run("frozen_early", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, options()).await;
-        scene.cluster.kill_host("db1");
-        scene.failed_over_from("db1").await;
+    run("frozen_early", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, options()).await;
+        bed.cluster.kill_host("db1");
+        bed.failed_over_from("db1").await;
         for replica in ["db2", "db3"] {
-            let log = scene.cluster.host(replica).log_tail(Kind::Agent, 200);
+            let log = bed.cluster.host(replica).log_tail(Kind::Agent, 200);
             assert!(log.contains("reason=frozen_early"), "{log}");
         }
-        let history = history(&scene.cluster, 2).await;
+        let history = history(&bed.cluster, 2).await;
         println!("phases: {}", history["phases"]);
-        scene.end().await;
+        bed.end().await;
     });
 }
 
 #[test]
 #[ignore = "needs root"]
 fn without_ensemble_and_replicas_it_is_read_only_within_the_session_timeout() {
-    run("all_gone", async |stage| {
-        stage.require_namespaces();
-        let scene = guarded(&stage, in_time(options().standalone())).await;
-        let db1 = scene.cluster.host("db1");
-        kill_ensemble(&scene.cluster);
+    run("all_gone", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = guarded(&sandbox, in_time(options().standalone())).await;
+        let db1 = bed.cluster.host("db1");
+        kill_ensemble(&bed.cluster);
         // Past the lease TTL, only the failsafe keeps db1 writable. Then cut off its acknowledgements too.
         tokio::time::sleep(T * 5 / 4).await;
-        scene.writer.wait_for_acknowledged(100).await;
-        scene.cluster.cut_host("db1");
+        bed.writer.wait_for_acknowledged(100).await;
+        bed.cluster.cut_host("db1");
         let gone = now();
         let (last_open, _) = closes(db1).await;
-        let until = lease_of(&scene.cluster, db1);
+        let until = lease_of(&bed.cluster, db1);
         assert!(until <= gone + T, "allowed to write {:?} longer than the session timeout", until.since(gone + T));
         assert!(last_open <= until, "writable {:?} after the deadline", last_open.since(until));
-        start_ensemble(&scene.cluster);
-        scene.cluster.heal("db1");
+        start_ensemble(&bed.cluster);
+        bed.cluster.heal("db1");
         // Until writes resume, `topology` may predate the outage.
-        scene.writer.wait_for_acknowledged(20).await;
-        let topology = scene
+        bed.writer.wait_for_acknowledged(20).await;
+        let topology = bed
             .cluster
             .wait_for_topology("a server is writable", LIMIT, |topology| topology["primary"].is_string())
             .await;
         let primary = topology["primary"].as_str().unwrap_or_default().to_owned();
-        for host in &scene.cluster.hosts {
+        for host in &bed.cluster.hosts {
             if host.name != primary {
-                scene.cluster.comes_back(&host.name, &primary, LIMIT).await;
+                bed.cluster.comes_back(&host.name, &primary, LIMIT).await;
             }
         }
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -197,9 +197,9 @@ fn without_ensemble_and_replicas_it_is_read_only_within_the_session_timeout() {
 #[test]
 #[ignore = "needs servers"]
 fn manual_writes_without_zookeeper() {
-    run("by_hand", async |stage| {
-        let scene = TestBed::start(&stage, without_failsafe()).await;
-        let cluster = &scene.cluster;
+    run("by_hand", async |sandbox| {
+        let bed = TestBed::start(&sandbox, without_failsafe()).await;
+        let cluster = &bed.cluster;
         let db1 = cluster.host("db1");
         kill_ensemble(cluster);
         closes(db1).await;
@@ -208,7 +208,7 @@ fn manual_writes_without_zookeeper() {
         }
         let statements = printed_sql("rpl_semi_sync_source_enabled");
         db1.execute(&statements.iter().map(String::as_str).collect::<Vec<_>>()).await;
-        scene.writer.wait_for_acknowledged(100).await;
+        bed.writer.wait_for_acknowledged(100).await;
         start_ensemble(cluster);
         db1.start(Kind::Agent);
         says(cluster, "db1", "primary").await;
@@ -216,7 +216,7 @@ fn manual_writes_without_zookeeper() {
             cluster.host(other).start(Kind::Agent);
         }
         at_rest(cluster, "db1").await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -224,15 +224,15 @@ fn manual_writes_without_zookeeper() {
 #[test]
 #[ignore = "needs servers"]
 fn without_the_failsafe_a_zookeeper_outage_fences_the_primary() {
-    run("no_failsafe", async |stage| {
-        let scene = TestBed::start(&stage, without_failsafe()).await;
-        let db1 = scene.cluster.host("db1");
-        kill_ensemble(&scene.cluster);
+    run("no_failsafe", async |sandbox| {
+        let bed = TestBed::start(&sandbox, without_failsafe()).await;
+        let db1 = bed.cluster.host("db1");
+        kill_ensemble(&bed.cluster);
         let gone = now();
         let (last_open, _) = closes(db1).await;
         assert!(last_open <= gone + SHORT, "writable {:?} after the session timeout", last_open.since(gone + SHORT));
-        start_ensemble(&scene.cluster);
-        scene.writer.wait_for_acknowledged(50).await;
-        scene.end().await;
+        start_ensemble(&bed.cluster);
+        bed.writer.wait_for_acknowledged(50).await;
+        bed.end().await;
     });
 }

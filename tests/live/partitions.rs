@@ -7,14 +7,14 @@ use support::{Kind, next_heartbeat, run, wait_for};
 #[test]
 #[ignore = "needs root"]
 fn zookeeper_traffic_of_the_primary_dropped() {
-    run("zookeeper_dropped", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        scene.cluster.cut_zookeeper("db1");
-        let primary = scene.failed_over_from("db1").await;
-        scene.cluster.heal("db1");
-        scene.returns("db1", &primary).await;
-        scene.end().await;
+    run("zookeeper_dropped", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        bed.cluster.cut_zookeeper("db1");
+        let primary = bed.failed_over_from("db1").await;
+        bed.cluster.heal("db1");
+        bed.returns("db1", &primary).await;
+        bed.end().await;
     });
 }
 
@@ -23,12 +23,12 @@ fn zookeeper_traffic_of_the_primary_dropped() {
 #[test]
 #[ignore = "needs root"]
 fn primary_host_cut_off() {
-    run("host_cut_off", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, lossless()).await;
-        let primary = db1_dies_with_a_heartbeat(&scene).await;
-        at_rest(&scene.cluster, &primary).await;
-        scene.end().await;
+    run("host_cut_off", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless()).await;
+        let primary = db1_dies_with_a_heartbeat(&bed).await;
+        at_rest(&bed.cluster, &primary).await;
+        bed.end().await;
     });
 }
 
@@ -37,27 +37,27 @@ fn primary_host_cut_off() {
 #[test]
 #[ignore = "needs root"]
 fn isolated_host_is_the_only_replica() {
-    run("only_replica", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
-        scene.cluster.host("db3").kill(Kind::Mysqld);
+    run("only_replica", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
+        bed.cluster.host("db3").kill(Kind::Mysqld);
         let left = |topology: &serde_json::Value| topology["durability"]["sync"] == serde_json::json!(["db2"]);
-        scene.cluster.wait_for_topology("db3 has left the sync set", LIMIT, left).await;
-        let primary = db1_dies_with_a_heartbeat(&scene).await;
-        scene.cluster.comes_back("db1", &primary, LIMIT).await;
-        scene.writer.wait_for_acknowledged(50).await;
-        scene.returns("db3", &primary).await;
-        scene.end().await;
+        bed.cluster.wait_for_topology("db3 has left the sync set", LIMIT, left).await;
+        let primary = db1_dies_with_a_heartbeat(&bed).await;
+        bed.cluster.comes_back("db1", &primary, LIMIT).await;
+        bed.writer.wait_for_acknowledged(50).await;
+        bed.returns("db3", &primary).await;
+        bed.end().await;
     });
 }
 
 /// Isolates db1 until a failover, and restarts it without `prestart` so that it has an errant heartbeat. Returns the
 /// new primary.
-async fn db1_dies_with_a_heartbeat(scene: &TestBed) -> String {
-    let cluster = &scene.cluster;
+async fn db1_dies_with_a_heartbeat(bed: &TestBed) -> String {
+    let cluster = &bed.cluster;
     let db1 = cluster.host("db1");
     // A client commit in flight would become errant and prevent the rejoin.
-    let paused = scene.writer.pause_between_writes().await;
+    let paused = bed.writer.pause_between_writes().await;
     // Cut half a second before the next heartbeat. One that loses only its acknowledgement would not be errant, and
     // would block all later ones.
     next_heartbeat(db1).await;
@@ -83,16 +83,16 @@ async fn db1_dies_with_a_heartbeat(scene: &TestBed) -> String {
 #[test]
 #[ignore = "needs root"]
 fn silent_zookeeper_member() {
-    run("silent_member", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, lossless()).await;
-        let before = epoch(&scene.cluster).await;
-        for member in scene.cluster.members_used_by("db1").await {
-            scene.cluster.silence_member("db1", &member);
+    run("silent_member", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless()).await;
+        let before = epoch(&bed.cluster).await;
+        for member in bed.cluster.members_used_by("db1").await {
+            bed.cluster.silence_member("db1", &member);
         }
         // 6 s, twice the lease TTL.
-        renewed(&scene.cluster, 20).await;
-        nothing_happened(scene, before).await;
+        renewed(&bed.cluster, 20).await;
+        nothing_happened(bed, before).await;
     });
 }
 
@@ -100,18 +100,17 @@ fn silent_zookeeper_member() {
 #[test]
 #[ignore = "needs servers"]
 fn zookeeper_leader_killed() {
-    run("leader_killed", async |stage| {
+    run("leader_killed", async |sandbox| {
         // As in production, the session must outlast a ZooKeeper election.
         let options = lossless().set("*", "zookeeper.session_timeout", "8s").set("*", "zookeeper.op_timeout", "900ms");
-        let scene = TestBed::start(&stage, options).await;
-        let before = epoch(&scene.cluster).await;
-        scene.cluster.zookeeper_leader().await.kill(Kind::Zookeeper);
+        let bed = TestBed::start(&sandbox, options).await;
+        let before = epoch(&bed.cluster).await;
+        bed.cluster.zookeeper_leader().await.kill(Kind::Zookeeper);
         // Renewals show that a new leader was elected.
-        renewed(&scene.cluster, 3).await;
+        renewed(&bed.cluster, 3).await;
         // 9 s outlasts the previous lease. `check` spends part of that waiting for the dead member.
-        let (check, ()) =
-            tokio::join!(scene.cluster.subcommand("db1", &["check", "--json"]), renewed(&scene.cluster, 30));
+        let (check, ()) = tokio::join!(bed.cluster.subcommand("db1", &["check", "--json"]), renewed(&bed.cluster, 30));
         assert!(check.has_finding("zookeeper-members", "warn"), "{check:?}");
-        nothing_happened(scene, before).await;
+        nothing_happened(bed, before).await;
     });
 }

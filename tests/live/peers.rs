@@ -51,9 +51,9 @@ async fn a_hostile_server_costs_one_connection() {
 #[test]
 #[ignore = "needs servers"]
 fn hostile_members_and_records_stop_no_agent() {
-    run("hostile_peers", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone().default_timing()).await;
-        let cluster = &scene.cluster;
+    run("hostile_peers", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().default_timing()).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         let peers = add_hostile_members(cluster).await;
         wait_until("the agents have tried each peer", || peers.iter().all(|peer| peer.closed_connections() >= 3)).await;
@@ -65,7 +65,7 @@ fn hostile_members_and_records_stop_no_agent() {
         }
         the_library_returns_errors(cluster, &peers).await;
         assert_eq!(epoch(cluster).await, before);
-        let (cluster, written) = scene.end().await;
+        let (cluster, written) = bed.end().await;
         assert!(matches!(written.counts(), (_, 0, 0)), "writes failed");
         corrupt_records(&cluster).await;
         assert_agents_run(&cluster);
@@ -136,9 +136,9 @@ async fn corrupt_records(cluster: &Cluster) {
 #[test]
 #[ignore = "needs servers"]
 fn authentication_is_enabled_one_agent_at_a_time() {
-    run("rolling_authentication", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone().default_timing()).await;
-        let cluster = &scene.cluster;
+    run("rolling_authentication", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().default_timing()).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         let restart = async |name: &str, password: &str| {
             let host = cluster.host(name);
@@ -174,6 +174,6 @@ fn authentication_is_enabled_one_agent_at_a_time() {
         }
         assert!(cluster.tree.get("lease").await.is_err());
         cluster.subcommand("db3", &["promote", "--dry-run"]).await.expect_code(0);
-        nothing_happened(scene, before).await;
+        nothing_happened(bed, before).await;
     });
 }

@@ -34,9 +34,9 @@ async fn reconciled(cluster: &Cluster, replica: &str, primary: &str) {
 #[test]
 #[ignore = "needs servers"]
 fn errant_no_ops_are_reconciled_and_block_no_promotion() {
-    run("errant_no_ops", async |stage| {
-        let scene = TestBed::start(&stage, with_options(&["--binlog-transaction-compression=ON"])).await;
-        let cluster = &scene.cluster;
+    run("errant_no_ops", async |sandbox| {
+        let bed = TestBed::start(&sandbox, with_options(&["--binlog-transaction-compression=ON"])).await;
+        let cluster = &bed.cluster;
         let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| cluster.host(name));
         let started = Instant::now();
         db2.execute(&["FLUSH SLOW LOGS", "FLUSH BINARY LOGS", "USE app", "FLUSH PRIVILEGES", "FLUSH LOGS"]).await;
@@ -55,11 +55,11 @@ fn errant_no_ops_are_reconciled_and_block_no_promotion() {
             host.execute(&["FLUSH SLOW LOGS", "FLUSH BINARY LOGS"]).await;
         }
         db2.kill(Kind::Mysqld);
-        let primary = scene.failed_over_from("db2").await;
+        let primary = bed.failed_over_from("db2").await;
         for replica in ["db1", "db3"] {
             reconciled(cluster, replica, &primary).await;
         }
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -67,8 +67,8 @@ fn errant_no_ops_are_reconciled_and_block_no_promotion() {
 #[test]
 #[ignore = "needs servers"]
 fn old_no_ops_are_reconciled_but_data_changes_stay_errant() {
-    run("errant_mixed", async |stage| {
-        let cluster = Cluster::start(&stage, lossless().standalone()).await;
+    run("errant_mixed", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
         for (host, last) in [("db2", "FLUSH TABLES"), ("db3", "INSERT INTO app.t (id) VALUES (1000000000)")] {
             let host = cluster.host(host);
             host.execute(&["SET GLOBAL super_read_only=OFF", "ANALYZE TABLE app.t", "OPTIMIZE TABLE app.t"]).await;
@@ -96,10 +96,10 @@ fn old_no_ops_are_reconciled_but_data_changes_stay_errant() {
 #[test]
 #[ignore = "needs servers"]
 fn identical_filters_allow_switchover_and_failover() {
-    run("identical_filters", async |stage| {
+    run("identical_filters", async |sandbox| {
         let filters = ["--replicate-ignore-db=scratch", "--replicate-wild-ignore-table=app.tmp%"];
-        let scene = TestBed::start(&stage, with_options(&filters)).await;
-        let cluster = &scene.cluster;
+        let bed = TestBed::start(&sandbox, with_options(&filters)).await;
+        let cluster = &bed.cluster;
         cluster.host("db1").execute(&["CREATE DATABASE scratch"]).await;
         let expected =
             [("warn", "replication-filters", "replicate_ignore_db=scratch"), ("pass", "failover-ready", "filters")];
@@ -107,15 +107,15 @@ fn identical_filters_allow_switchover_and_failover() {
         cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
         cluster.kill_host("db2");
-        scene.failed_over_from("db2").await;
-        scene.end().await;
+        bed.failed_over_from("db2").await;
+        bed.end().await;
     });
 }
 
 #[test]
 #[ignore = "needs servers"]
 fn check_names_settings_that_spoil_a_failover() {
-    run("readiness_check", async |stage| {
+    run("readiness_check", async |sandbox| {
         let options = with_options(&[
             "--binlog-do-db=app",
             "--replicate-wild-do-table=app.%",
@@ -123,7 +123,7 @@ fn check_names_settings_that_spoil_a_failover() {
             "--binlog-format=STATEMENT",
             "--replica-skip-errors=1062",
         ]);
-        let cluster = Cluster::start(&stage, ClusterOptions { hosts: 1, replicate: false, ..options }).await;
+        let cluster = Cluster::start(&sandbox, ClusterOptions { hosts: 1, replicate: false, ..options }).await;
         let db1 = cluster.host("db1");
         db1.execute(&["CREATE TABLE app.cache (id INT PRIMARY KEY) ENGINE=MEMORY"]).await;
         let expected = [
@@ -151,10 +151,10 @@ fn check_names_settings_that_spoil_a_failover() {
 #[test]
 #[ignore = "needs servers"]
 fn failover_succeeds_after_the_agents_password_expired() {
-    run("expired_password", async |stage| {
+    run("expired_password", async |sandbox| {
         let options = with_options(&["--default-password-lifetime=90"]).set("*", "degrade.allow_times", 0);
-        let scene = TestBed::start(&stage, options).await;
-        let cluster = &scene.cluster;
+        let bed = TestBed::start(&sandbox, options).await;
+        let cluster = &bed.cluster;
         let age = "UPDATE mysql.user SET password_lifetime = NULL, password_last_changed = NOW() - INTERVAL 100 DAY \
                    WHERE user = 'agent'";
         cluster.host("db1").execute(&[age, "FLUSH PRIVILEGES"]).await;
@@ -163,9 +163,9 @@ fn failover_succeeds_after_the_agents_password_expired() {
         }
         assert_check(cluster, "db2", &[("fail", "mysql-connection", "PASSWORD EXPIRE NEVER")]).await;
         cluster.host("db1").kill(Kind::Mysqld);
-        let primary = scene.failed_over_from("db1").await;
+        let primary = bed.failed_over_from("db1").await;
         next_heartbeat(cluster.host(&primary)).await;
         says(cluster, &primary, "primary").await;
-        scene.end().await;
+        bed.end().await;
     });
 }

@@ -112,11 +112,11 @@ async fn has_accounts(host: &Host, users: &str, count: u8) {
 #[test]
 #[ignore = "needs servers"]
 fn running_replica_set_is_adopted_and_operated_as_documented() {
-    run("readme_running", async |stage| {
+    run("readme_running", async |sandbox| {
         // The semi-sync plugins must be loaded without restarting mysqld.
         let mysqld = vec!["--plugin-load=clone=mysql_clone.so".to_owned()];
         let options = ClusterOptions { mysqld, ..with_printed_accounts(lossless().standalone().default_timing()) };
-        let cluster = Cluster::start(&stage, options).await;
+        let cluster = Cluster::start(&sandbox, options).await;
         let [db1, db2, db3] = &cluster.hosts[..] else { panic!("expected three hosts") };
         db1.execute(&["DROP USER agent", "DROP ROLE mysql_ha_agent"]).await;
         let writer = Writer::start(&cluster, WriterOptions::default());
@@ -228,11 +228,11 @@ async fn db3_is_promoted_by_force(cluster: &Cluster) {
 #[test]
 #[ignore = "needs servers"]
 fn bare_servers_are_bootstrapped_and_hosts_change_as_documented() {
-    run("readme_bare", async |stage| {
+    run("readme_bare", async |sandbox| {
         let options = ClusterOptions { hosts: 4, replicate: false, ..lossless().standalone().default_timing() };
         // The cluster is degraded until the first clone has acknowledged for ten periods: 5 s instead of 20 s.
         let options = options.set("db1", "degrade.check_period", "500ms");
-        let cluster = Cluster::start(&stage, with_printed_accounts(options)).await;
+        let cluster = Cluster::start(&sandbox, with_printed_accounts(options)).await;
         for host in &cluster.hosts {
             is_set_up(host, if host.name == "db4" { "db1 db2 db3 db4" } else { "db1 db2 db3" }).await;
         }

@@ -67,14 +67,14 @@ async fn saves_a_copy(cluster: &Cluster) {
 }
 
 /// Fails over, restarts db1 with an errant transaction, and returns the new primary.
-async fn diverge_db1(scene: &TestBed) -> String {
-    let cluster = &scene.cluster;
+async fn diverge_db1(bed: &TestBed) -> String {
+    let cluster = &bed.cluster;
     let db1 = cluster.host("db1");
     next_heartbeat(db1).await;
-    let paused = scene.writer.pause_between_writes().await;
+    let paused = bed.writer.pause_between_writes().await;
     db1.kill(Kind::Mysqld);
     drop(paused);
-    let primary = scene.failed_over_from("db1").await;
+    let primary = bed.failed_over_from("db1").await;
     db1.kill(Kind::Agent);
     cluster.start_mysqld("db1").await;
     let extra = "CREATE DATABASE of_its_own";
@@ -98,12 +98,12 @@ async fn matches_the_primary(cluster: &Cluster, primary: &str) {
 #[test]
 #[ignore = "needs servers"]
 fn a_diverged_old_primary_is_rebuilt_manually() {
-    run("rejoin_by_hand", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("rejoin_by_hand", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         let on_primary = cluster.subcommand("db1", &["rejoin", "--clone"]).await.expect_code(5);
         assert!(on_primary.stderr.contains("this server is the primary"), "{on_primary:?}");
-        let primary = diverge_db1(&scene).await;
+        let primary = diverge_db1(&bed).await;
         says(cluster, "db1", "diverged").await;
         saves_a_copy(cluster).await;
         // `--data-complete` does not excuse errant transactions.
@@ -125,7 +125,7 @@ fn a_diverged_old_primary_is_rebuilt_manually() {
         matches_the_primary(cluster, &primary).await;
         cluster.subcommand("db1", &["promote", "db1"]).await.expect_code(0);
         at_rest(cluster, "db1").await;
-        scene.writer.wait_for_acknowledged(50).await;
+        bed.writer.wait_for_acknowledged(50).await;
         // An absent server may still hold the discarded GTIDs, and would skip new transactions that reused them.
         let db1 = cluster.host("db1");
         let again: String = db1.value(&format!("SELECT GTID_SUBTRACT('{extra}', @@global.gtid_executed)")).await;
@@ -134,7 +134,7 @@ fn a_diverged_old_primary_is_rebuilt_manually() {
         let marker =
             std::fs::read_to_string(db1.config().with_file_name("state/member.json")).expect("the member file exists");
         assert!(marker.contains(&uuid), "the guard would ignore this server: {marker}");
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -142,15 +142,15 @@ fn a_diverged_old_primary_is_rebuilt_manually() {
 #[test]
 #[ignore = "needs servers"]
 fn a_diverged_old_primary_is_rebuilt_by_policy() {
-    run("rejoin_policy", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone().set("*", "rejoin.policy", "clone")).await;
-        let cluster = &scene.cluster;
-        let primary = diverge_db1(&scene).await;
+    run("rejoin_policy", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("*", "rejoin.policy", "clone")).await;
+        let cluster = &bed.cluster;
+        let primary = diverge_db1(&bed).await;
         let supervisor = KeptRunning::start(cluster.host("db1"));
         matches_the_primary(cluster, &primary).await;
         assert_ne!(last_clone(cluster.host("db1")).await, "", "the server was not cloned");
         drop(supervisor);
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -159,9 +159,9 @@ fn a_diverged_old_primary_is_rebuilt_by_policy() {
 #[test]
 #[ignore = "needs servers"]
 fn broken_clone_is_retried() {
-    run("rejoin_breaks", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("rejoin_breaks", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         let (db2, db3) = (cluster.host("db2"), cluster.host("db3"));
         let supervisor = KeptRunning::start(db3);
@@ -224,7 +224,7 @@ fn broken_clone_is_retried() {
         drop(supervisor);
         at_rest(cluster, "db1").await;
         assert_eq!(epoch(cluster).await, before, "a role changed");
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -232,9 +232,9 @@ fn broken_clone_is_retried() {
 #[test]
 #[ignore = "needs servers"]
 fn manual_waits_for_rejoin() {
-    run("rejoin_manual", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone().set("*", "rejoin.policy", "manual")).await;
-        let cluster = &scene.cluster;
+    run("rejoin_manual", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("*", "rejoin.policy", "manual")).await;
+        let cluster = &bed.cluster;
         let db3 = cluster.host("db3");
         db3.kill(Kind::Mysqld);
         cluster.start_mysqld("db3").await;
@@ -246,6 +246,6 @@ fn manual_waits_for_rejoin() {
         // After a switchover, the old primary needs no `rejoin`.
         cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
-        scene.end().await;
+        bed.end().await;
     });
 }

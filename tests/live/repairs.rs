@@ -38,9 +38,9 @@ async fn repaired(cluster: &Cluster, host: &str, source: &str, part: &str) {
 #[test]
 #[ignore = "needs servers"]
 fn stopped_thread_and_wrong_source_are_repaired() {
-    run("repairs", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("repairs", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         let right: String = cluster
             .host("db2")
             .value("SELECT HOST FROM performance_schema.replication_connection_configuration WHERE CHANNEL_NAME=''")
@@ -66,16 +66,16 @@ fn stopped_thread_and_wrong_source_are_repaired() {
         };
         tokio::join!(applier, receiver);
         at_rest(cluster, "db1").await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
 #[test]
 #[ignore = "needs servers"]
 fn manually_read_only_primary_stays_so_and_another_can_be_promoted() {
-    run("read_only_by_hand", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("read_only_by_hand", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         cluster.host("db1").execute(&["SET GLOBAL super_read_only=ON"]).await;
         let named = |topology: &Value| topology["primary"].is_null() && topology["reason"] == "read_only_by_hand";
         cluster.wait_for_topology("the topology has no primary", LIMIT, named).await;
@@ -87,6 +87,6 @@ fn manually_read_only_primary_stays_so_and_another_can_be_promoted() {
         cluster.wait_for_topology("db2 is the primary", LIMIT, promoted).await;
         cluster.comes_back("db1", "db2", LIMIT).await;
         at_rest(cluster, "db2").await;
-        scene.end().await;
+        bed.end().await;
     });
 }

@@ -18,13 +18,13 @@ fn db3_degrades_soon() -> ClusterOptions {
 #[test]
 #[ignore = "needs servers"]
 fn a_replica_that_stopped_long_ago_is_not_promoted() {
-    run("stopped_long_ago", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("stopped_long_ago", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         cluster.host("db3").kill(Kind::Mysqld);
-        scene.writer.wait_for_acknowledged(200).await;
-        let paused = scene.writer.pause_between_writes().await;
+        bed.writer.wait_for_acknowledged(200).await;
+        let paused = bed.writer.pause_between_writes().await;
         for host in ["db2", "db1"] {
             cluster.host(host).kill(Kind::Mysqld);
         }
@@ -36,10 +36,10 @@ fn a_replica_that_stopped_long_ago_is_not_promoted() {
         assert!(!cluster.host("db3").is_writable().await.expect("db3 answers"), "the server is writable");
         assert_eq!(epoch(cluster).await, before, "the replica was promoted");
         cluster.start_mysqld("db2").await;
-        let primary = scene.failed_over_from("db1").await;
+        let primary = bed.failed_over_from("db1").await;
         assert_eq!(epoch(cluster).await, before + 1);
-        scene.returns("db1", &primary).await;
-        scene.end().await;
+        bed.returns("db1", &primary).await;
+        bed.end().await;
     });
 }
 
@@ -47,13 +47,13 @@ fn a_replica_that_stopped_long_ago_is_not_promoted() {
 #[test]
 #[ignore = "needs root"]
 fn higher_binlog_number_gives_no_advantage() {
-    run("file_numbers", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("file_numbers", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         cluster.host("db2").execute(&["FLUSH BINARY LOGS"; 40]).await;
         cluster.cut_mysql("db1", "db2", &Direction::BOTH);
-        scene.writer.wait_for_acknowledged(100).await;
+        bed.writer.wait_for_acknowledged(100).await;
         renewed(cluster, 3).await;
         let file = "SELECT LOCAL->>'$.binary_log_file' FROM performance_schema.log_status";
         let [of_db2, of_db3]: [String; 2] =
@@ -61,10 +61,10 @@ fn higher_binlog_number_gives_no_advantage() {
         assert!(of_db2 > of_db3, "{of_db2} and {of_db3}");
         cluster.host("db1").kill(Kind::Mysqld);
         // db3 usually wins. On a busy machine db2 may vote first, but no write may be lost either way.
-        let primary = scene.failed_over_from("db1").await;
+        let primary = bed.failed_over_from("db1").await;
         cluster.heal("db1");
-        scene.returns("db1", &primary).await;
-        scene.end().await;
+        bed.returns("db1", &primary).await;
+        bed.end().await;
     });
 }
 
@@ -73,9 +73,9 @@ fn higher_binlog_number_gives_no_advantage() {
 #[test]
 #[ignore = "needs servers"]
 fn the_new_primary_is_killed_at_once() {
-    run("new_primary_killed", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("new_primary_killed", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         cluster.host("db1").kill(Kind::Mysqld);
         let topology = cluster
             .wait_for_topology("another server is writable", LIMIT, |topology| {
@@ -100,7 +100,7 @@ fn the_new_primary_is_killed_at_once() {
             cluster.rejoin_with_errant(host, &third, LIMIT).await;
         }
         at_rest(cluster, &third).await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -108,28 +108,28 @@ fn the_new_primary_is_killed_at_once() {
 #[test]
 #[ignore = "needs servers"]
 fn a_replica_whose_applier_was_stopped() {
-    run("applier_stopped", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("applier_stopped", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         cluster.host("db2").execute(&["STOP REPLICA SQL_THREAD"]).await;
         // From here on, db2's relay log has the only replicated copy of acknowledged writes.
         cluster.host("db3").pause(Kind::Agent);
         cluster.host("db3").execute(&["STOP REPLICA IO_THREAD"]).await;
-        scene.writer.wait_for_acknowledged(100).await;
-        let paused = scene.writer.pause_between_writes().await;
+        bed.writer.wait_for_acknowledged(100).await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         cluster.host("db3").resume(Kind::Agent);
-        let primary = scene.failed_over_from("db1").await;
-        scene.returns("db1", &primary).await;
-        scene.end().await;
+        let primary = bed.failed_over_from("db1").await;
+        bed.returns("db1", &primary).await;
+        bed.end().await;
     });
 }
 
 /// Starts a cluster in which db2 lacks a row. Updating it stops db2's applier with error 1032, while the IO thread
 /// keeps acknowledging.
-async fn db2_lacks_a_row(stage: &Sandbox) -> TestBed {
-    let cluster = Cluster::start(stage, db3_degrades_soon().set("db2", "failover.priority", 200)).await;
+async fn db2_lacks_a_row(sandbox: &Sandbox) -> TestBed {
+    let cluster = Cluster::start(sandbox, db3_degrades_soon().set("db2", "failover.priority", 200)).await;
     let made = ["CREATE TABLE app.missing (id INT PRIMARY KEY, n INT)", "INSERT INTO app.missing VALUES (1, 1)"];
     cluster.host("db1").execute(&made).await;
     wait_for("db2 has the row", LIMIT, async || {
@@ -161,14 +161,14 @@ async fn reports_the_table(cluster: &Cluster, host: &str) {
 #[test]
 #[ignore = "needs servers"]
 fn a_replica_whose_applier_is_broken_is_not_promoted() {
-    run("applier_broken", async |stage| {
-        let scene = db2_lacks_a_row(&stage).await;
-        let cluster = &scene.cluster;
+    run("applier_broken", async |sandbox| {
+        let bed = db2_lacks_a_row(&sandbox).await;
+        let cluster = &bed.cluster;
         cluster.host("db1").execute(&["UPDATE app.missing SET n = 2"]).await;
         says(cluster, "db2", "replication_broken").await;
         reports_the_table(cluster, "db2").await;
         both_report_problem(cluster, "db2", "app.missing").await;
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         // Pause the agent between heartbeats. One that only db2 received would block the election, as in the next test.
         next_heartbeat(cluster.host("db1")).await;
         cluster.host("db1").pause(Kind::Agent);
@@ -176,8 +176,8 @@ fn a_replica_whose_applier_is_broken_is_not_promoted() {
         cluster.host("db1").kill(Kind::Mysqld);
         cluster.host("db1").resume(Kind::Agent);
         drop(paused);
-        assert_eq!(scene.failed_over_from("db1").await, "db3");
-        scene.end().await;
+        assert_eq!(bed.failed_over_from("db1").await, "db3");
+        bed.end().await;
     });
 }
 
@@ -193,13 +193,13 @@ async fn has_all_of(cluster: &Cluster, replica: &str, primary: &str) {
 }
 
 /// Kills db1 after only db2 has received `change` and the client's later writes.
-async fn db2_alone_receives(scene: &TestBed, change: &str) {
-    let cluster = &scene.cluster;
+async fn db2_alone_receives(bed: &TestBed, change: &str) {
+    let cluster = &bed.cluster;
     cluster.host("db3").pause(Kind::Agent);
     cluster.host("db3").execute(&["STOP REPLICA IO_THREAD"]).await;
     cluster.host("db1").execute(&[change]).await;
-    scene.writer.wait_for_acknowledged(100).await;
-    let paused = scene.writer.pause_between_writes().await;
+    bed.writer.wait_for_acknowledged(100).await;
+    let paused = bed.writer.pause_between_writes().await;
     cluster.host("db1").kill(Kind::Mysqld);
     drop(paused);
     cluster.host("db3").resume(Kind::Agent);
@@ -210,11 +210,11 @@ async fn db2_alone_receives(scene: &TestBed, change: &str) {
 #[test]
 #[ignore = "needs servers"]
 fn waits_for_a_broken_applier_with_the_only_copy() {
-    run("applier_alone", async |stage| {
-        let scene = db2_lacks_a_row(&stage).await;
-        let cluster = &scene.cluster;
+    run("applier_alone", async |sandbox| {
+        let bed = db2_lacks_a_row(&sandbox).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
-        db2_alone_receives(&scene, "UPDATE app.missing SET n = 2").await;
+        db2_alone_receives(&bed, "UPDATE app.missing SET n = 2").await;
         reports_the_table(cluster, "db3").await;
         let status = cluster.subcommand("db3", &["status"]).await;
         assert!(status.code == 1 && status.stdout.contains("app.missing"), "{}", status.stdout);
@@ -224,8 +224,8 @@ fn waits_for_a_broken_applier_with_the_only_copy() {
         without_replicating(cluster, "db2", "INSERT INTO app.missing VALUES (1, 1)").await;
         cluster.host("db2").resume(Kind::Agent);
         cluster.host("db2").execute(&["START REPLICA SQL_THREAD"]).await;
-        scene.failed_over_from("db1").await;
-        scene.end().await;
+        bed.failed_over_from("db1").await;
+        bed.end().await;
     });
 }
 
@@ -233,13 +233,13 @@ fn waits_for_a_broken_applier_with_the_only_copy() {
 #[test]
 #[ignore = "needs servers"]
 fn delayed_replica_with_the_only_copy_does_not_delay_the_failover() {
-    run("delayed_alone", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
+    run("delayed_alone", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let change = "CHANGE REPLICATION SOURCE TO SOURCE_DELAY=3600";
-        scene.cluster.host("db2").execute(&["STOP REPLICA SQL_THREAD", change, "START REPLICA SQL_THREAD"]).await;
-        db2_alone_receives(&scene, "CREATE TABLE app.late (id INT PRIMARY KEY)").await;
-        assert_eq!(scene.failed_over_from("db1").await, "db3");
-        scene.end().await;
+        bed.cluster.host("db2").execute(&["STOP REPLICA SQL_THREAD", change, "START REPLICA SQL_THREAD"]).await;
+        db2_alone_receives(&bed, "CREATE TABLE app.late (id INT PRIMARY KEY)").await;
+        assert_eq!(bed.failed_over_from("db1").await, "db3");
+        bed.end().await;
     });
 }
 
@@ -258,13 +258,13 @@ async fn change_privileges(cluster: &Cluster, host: &str, statement: &str) {
 #[test]
 #[ignore = "needs servers"]
 fn stuck_failover_is_undone_and_the_next_candidate_continues() {
-    run("cannot_open", async |stage| {
+    run("cannot_open", async |sandbox| {
         // db3's session must outlast the pause, because db2 only yields if another candidate exists.
         let options = lossless().standalone().set("db3", "zookeeper.session_timeout", "30s");
-        let scene = TestBed::start(&stage, options).await;
-        let cluster = &scene.cluster;
+        let bed = TestBed::start(&sandbox, options).await;
+        let cluster = &bed.cluster;
         next_heartbeat(cluster.host("db1")).await;
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         cluster.host("db3").pause(Kind::Agent);
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
@@ -283,9 +283,9 @@ fn stuck_failover_is_undone_and_the_next_candidate_continues() {
         // Grant first: db2 needs the privilege to enable semi-sync and acknowledge db3's first commit.
         change_privileges(cluster, "db2", "GRANT SYSTEM_VARIABLES_ADMIN ON *.* TO mysql_ha_agent").await;
         cluster.host("db3").resume(Kind::Agent);
-        assert_eq!(scene.failed_over_from("db1").await, "db3");
-        scene.returns("db1", "db3").await;
-        scene.end().await;
+        assert_eq!(bed.failed_over_from("db1").await, "db3");
+        bed.returns("db1", "db3").await;
+        bed.end().await;
     });
 }
 
@@ -310,9 +310,9 @@ async fn purge_binary_logs(cluster: &Cluster, host: &str) {
 #[test]
 #[ignore = "needs servers"]
 fn interrupted_clone_does_not_mislead_the_election() {
-    run("broken_copy", async |stage| {
-        let scene = TestBed::start(&stage, db3_degrades_soon()).await;
-        let cluster = &scene.cluster;
+    run("broken_copy", async |sandbox| {
+        let bed = TestBed::start(&sandbox, db3_degrades_soon()).await;
+        let cluster = &bed.cluster;
         let db2 = cluster.host("db2");
         let stopped = db2.stop(Kind::Agent).await;
         assert!(stopped.success(), "{stopped}");
@@ -344,7 +344,7 @@ fn interrupted_clone_does_not_mislead_the_election() {
         })
         .await;
         cluster.host("db3").resume(Kind::Agent);
-        assert_eq!(scene.failed_over_from("db1").await, "db3");
+        assert_eq!(bed.failed_over_from("db1").await, "db3");
         cluster.start_mysqld("db1").await;
         // db1 is not rewound, because db2 may have received its commits in flight.
         cluster.rejoin_with_errant("db1", "db3", LIMIT).await;
@@ -357,7 +357,7 @@ fn interrupted_clone_does_not_mislead_the_election() {
         cluster.start_mysqld("db2").await;
         db2.start(Kind::Agent);
         at_rest(cluster, "db3").await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -367,12 +367,12 @@ fn interrupted_clone_does_not_mislead_the_election() {
 #[test]
 #[ignore = "needs root"]
 fn replica_with_errant_transactions_leaves_the_sync_set() {
-    run("own_transactions", async |stage| {
-        stage.require_namespaces();
-        let cluster = Cluster::start(&stage, db3_degrades_soon()).await;
+    run("own_transactions", async |sandbox| {
+        sandbox.require_namespaces();
+        let cluster = Cluster::start(&sandbox, db3_degrades_soon()).await;
         cluster.mount_state_disk("db2");
-        let scene = TestBed::of(cluster).await;
-        let cluster = &scene.cluster;
+        let bed = TestBed::of(cluster).await;
+        let cluster = &bed.cluster;
         cluster.fill_state_disk("db2");
         // Simulate a script that restores read-only between two probes. A probe could otherwise fence before the write.
         let (open, close) = ("SET GLOBAL super_read_only=OFF", "SET GLOBAL super_read_only=ON");
@@ -410,8 +410,8 @@ fn replica_with_errant_transactions_leaves_the_sync_set() {
         let topology = cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("the entry exists");
         assert_eq!(topology["durability"]["sync"], json!(["db3"]), "an election would wait for the vote of db2");
         cluster.host("db1").kill(Kind::Mysqld);
-        assert_eq!(scene.failed_over_from("db1").await, "db3");
-        scene.end().await;
+        assert_eq!(bed.failed_over_from("db1").await, "db3");
+        bed.end().await;
     });
 }
 
@@ -420,8 +420,8 @@ fn replica_with_errant_transactions_leaves_the_sync_set() {
 #[test]
 #[ignore = "needs servers"]
 fn errant_transactions_from_before_adoption_are_reported() {
-    run("written_before", async |stage| {
-        let cluster = Cluster::start(&stage, lossless().standalone()).await;
+    run("written_before", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
         let (open, close) = ("SET GLOBAL super_read_only=OFF", "SET GLOBAL super_read_only=ON");
         cluster.host("db2").execute(&[open, "CREATE DATABASE written_by_hand", close]).await;
         cluster.start_agents();

@@ -11,21 +11,21 @@ use zookeeper_client::{Acls, CreateMode};
 #[test]
 #[ignore = "needs servers"]
 fn agent_killed_and_back_in_time() {
-    run("agent_restarted", async |stage| {
+    run("agent_restarted", async |sandbox| {
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
-        let scene = TestBed::start(&stage, options).await;
-        let before = epoch(&scene.cluster).await;
-        let old = instance(&scene.cluster).await;
-        scene.cluster.host("db1").kill(Kind::Agent);
-        scene.cluster.host("db1").start(Kind::Agent);
+        let bed = TestBed::start(&sandbox, options).await;
+        let before = epoch(&bed.cluster).await;
+        let old = instance(&bed.cluster).await;
+        bed.cluster.host("db1").kill(Kind::Agent);
+        bed.cluster.host("db1").start(Kind::Agent);
         wait_for("the new process holds master", LIMIT, async || {
-            let new = instance(&scene.cluster).await;
+            let new = instance(&bed.cluster).await;
             if !new.is_empty() && new != old { Ok(()) } else { Err(format!("master belongs to {new}")) }
         })
         .await;
-        at_rest(&scene.cluster, "db1").await;
-        assert_eq!(epoch(&scene.cluster).await, before, "a role changed");
-        let (_, written) = scene.end().await;
+        at_rest(&bed.cluster, "db1").await;
+        assert_eq!(epoch(&bed.cluster).await, before, "a role changed");
+        let (_, written) = bed.end().await;
         let (_, failed, unknown) = written.counts();
         assert_eq!((failed, unknown), (0, 0), "writes failed");
     });
@@ -35,23 +35,23 @@ fn agent_killed_and_back_in_time() {
 #[test]
 #[ignore = "needs servers"]
 fn agent_stopped_and_started_in_time() {
-    run("agent_stopped", async |stage| {
+    run("agent_stopped", async |sandbox| {
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
-        let scene = TestBed::start(&stage, options).await;
-        let before = epoch(&scene.cluster).await;
-        many_incidents(&scene.cluster).await;
-        let status = scene.cluster.host("db1").stop(Kind::Agent).await;
+        let bed = TestBed::start(&sandbox, options).await;
+        let before = epoch(&bed.cluster).await;
+        many_incidents(&bed.cluster).await;
+        let status = bed.cluster.host("db1").stop(Kind::Agent).await;
         assert_eq!(status.code(), Some(0));
-        scene.cluster.host("db1").start(Kind::Agent);
-        at_rest(&scene.cluster, "db1").await;
+        bed.cluster.host("db1").start(Kind::Agent);
+        at_rest(&bed.cluster, "db1").await;
         wait_for("the oldest incidents are removed", LIMIT, async || {
-            let there = scene.cluster.tree.children("incidents").await?.len();
+            let there = bed.cluster.tree.children("incidents").await?.len();
             // Allow for incidents written after the pruning.
             if there < MAX_INCIDENTS + 30 { Ok(()) } else { Err(format!("{there} remain")) }
         })
         .await;
-        assert_eq!(epoch(&scene.cluster).await, before, "a role changed");
-        let (_, written) = scene.end().await;
+        assert_eq!(epoch(&bed.cluster).await, before, "a role changed");
+        let (_, written) = bed.end().await;
         assert_eq!(written.counts().1, 0, "writes failed");
     });
 }
@@ -76,24 +76,24 @@ async fn many_incidents(cluster: &Cluster) {
 #[test]
 #[ignore = "needs servers"]
 fn agents_restarted_one_by_one_while_a_replica_is_down() {
-    run("agents_one_by_one", async |stage| {
+    run("agents_one_by_one", async |sandbox| {
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
-        let scene = TestBed::start(&stage, options).await;
-        let before = epoch(&scene.cluster).await;
-        scene.cluster.host("db3").kill(Kind::Mysqld);
+        let bed = TestBed::start(&sandbox, options).await;
+        let before = epoch(&bed.cluster).await;
+        bed.cluster.host("db3").kill(Kind::Mysqld);
         for host in ["db3", "db2", "db1"] {
-            let old = instance_of(&scene.cluster, &format!("agents/{host}")).await;
-            scene.cluster.host(host).stop(Kind::Agent).await;
-            scene.cluster.host(host).start(Kind::Agent);
+            let old = instance_of(&bed.cluster, &format!("agents/{host}")).await;
+            bed.cluster.host(host).stop(Kind::Agent).await;
+            bed.cluster.host(host).start(Kind::Agent);
             wait_for("the new process is registered", LIMIT, async || {
-                let new = instance_of(&scene.cluster, &format!("agents/{host}")).await;
+                let new = instance_of(&bed.cluster, &format!("agents/{host}")).await;
                 if !new.is_empty() && new != old { Ok(()) } else { Err(format!("the instance is {new}")) }
             })
             .await;
         }
-        renewed(&scene.cluster, 20).await;
-        scene.returns("db3", "db1").await;
-        nothing_happened(scene, before).await;
+        renewed(&bed.cluster, 20).await;
+        bed.returns("db3", "db1").await;
+        nothing_happened(bed, before).await;
     });
 }
 
@@ -146,10 +146,10 @@ async fn instance_of(cluster: &Cluster, node: &str) -> String {
 #[test]
 #[ignore = "needs servers"]
 fn primary_agent_restarts_with_another_configuration() {
-    run("another_file", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let before = epoch(&scene.cluster).await;
-        let db1 = scene.cluster.host("db1");
+    run("another_file", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let before = epoch(&bed.cluster).await;
+        let db1 = bed.cluster.host("db1");
         let moved = db1.folder.join("state-elsewhere").display().to_string();
         let changes: [&[(&str, &str)]; 3] = [
             &[("zookeeper.session_timeout", "8s"), ("zookeeper.renew_interval", "4s")],
@@ -162,10 +162,10 @@ fn primary_agent_restarts_with_another_configuration() {
             }
             db1.stop(Kind::Agent).await;
             db1.start(Kind::Agent);
-            renewed(&scene.cluster, 2).await;
+            renewed(&bed.cluster, 2).await;
         }
         two_leases_pass().await;
-        nothing_happened(scene, before).await;
+        nothing_happened(bed, before).await;
     });
 }
 
@@ -174,15 +174,15 @@ fn primary_agent_restarts_with_another_configuration() {
 #[test]
 #[ignore = "needs root"]
 fn agent_with_a_refused_login_fences_at_lease_expiry() {
-    run("not_let_in", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let db1 = scene.cluster.host("db1");
+    run("not_let_in", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let db1 = bed.cluster.host("db1");
         db1.configure("mysql.password", "wrong");
         db1.stop(Kind::Agent).await;
         db1.start(Kind::Agent);
-        renewed(&scene.cluster, 3).await;
-        scene.cluster.cut_host("db1");
+        renewed(&bed.cluster, 3).await;
+        bed.cluster.cut_host("db1");
         wait_for("db1 is read-only", LIMIT, async || match db1.is_writable().await {
             Ok(true) => Err("still true".to_owned()),
             Ok(false) => Ok(()),
@@ -190,18 +190,18 @@ fn agent_with_a_refused_login_fences_at_lease_expiry() {
             Err(failure) => Err(failure.to_string()),
         })
         .await;
-        let primary = scene.failed_over_from("db1").await;
+        let primary = bed.failed_over_from("db1").await;
         db1.stop(Kind::Agent).await;
-        scene.cluster.heal("db1");
+        bed.cluster.heal("db1");
         if !db1.is_running(Kind::Mysqld) {
-            scene.cluster.start_mysqld("db1").await;
+            bed.cluster.start_mysqld("db1").await;
         }
         // Resolve the commits that were in flight during the partition.
-        scene.cluster.inject_empty_transactions("db1", &primary).await;
+        bed.cluster.inject_empty_transactions("db1", &primary).await;
         db1.configure("mysql.password", "agent-secret");
         db1.start(Kind::Agent);
-        scene.returns("db1", &primary).await;
-        scene.end().await;
+        bed.returns("db1", &primary).await;
+        bed.end().await;
     });
 }
 
@@ -209,29 +209,28 @@ fn agent_with_a_refused_login_fences_at_lease_expiry() {
 #[test]
 #[ignore = "needs servers"]
 fn a_primary_that_is_stopped_hands_over_first() {
-    run("hands_over_first", async |stage| {
+    run("hands_over_first", async |sandbox| {
         // The target is judged by what it publishes one heartbeat after the request. Make that the longest wait (the
         // others take 1.3 s).
         let options = lossless().standalone().set("db1", "heartbeat.interval", "1500ms");
         // Let db1 recover after one of these slow probes instead of three.
-        let scene = TestBed::start(&stage, options.set("db1", "heartbeat.recover_after", 1)).await;
-        let db1 = scene.cluster.host("db1");
+        let bed = TestBed::start(&sandbox, options.set("db1", "heartbeat.recover_after", 1)).await;
+        let db1 = bed.cluster.host("db1");
         // `prestop` waits one second longer than the configured intervals. Raise them for it alone, so that a brief
         // stall does not abort the switchover.
         db1.configure("heartbeat.interval", "3s");
-        let output = scene.cluster.subcommand("db1", &["prestop"]).await.expect_code(0).stdout;
-        let topology =
-            scene.cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("the topology exists");
+        let output = bed.cluster.subcommand("db1", &["prestop"]).await.expect_code(0).stdout;
+        let topology = bed.cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("the topology exists");
         let primary = topology["primary"].as_str().expect("the topology has a primary").to_owned();
         assert!(
             primary != "db1" && output.starts_with(&format!("{primary} is the primary now\n")),
             "{output}: {topology}"
         );
         assert!(db1.stop(Kind::Mysqld).await.success(), "mysqld was killed");
-        scene.returns("db1", &primary).await;
-        let history = scene.cluster.subcommand("db1", &["history", "--json"]).await.expect_code(0).stdout;
+        bed.returns("db1", &primary).await;
+        let history = bed.cluster.subcommand("db1", &["history", "--json"]).await.expect_code(0).stdout;
         assert!(history.contains("prestop by") && !history.contains("mysql_down"), "{history}");
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -240,10 +239,10 @@ fn a_primary_that_is_stopped_hands_over_first() {
 #[test]
 #[ignore = "needs servers"]
 fn busy_primary_shuts_down_cleanly() {
-    run("orderly_stop", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone().set("*", "heartbeat.exit_grace", "1ms")).await;
-        let db1 = scene.cluster.host("db1");
-        let output = scene.cluster.subcommand("db1", &["prestop"]).await.expect_code(0);
+    run("orderly_stop", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("*", "heartbeat.exit_grace", "1ms")).await;
+        let db1 = bed.cluster.host("db1");
+        let output = bed.cluster.subcommand("db1", &["prestop"]).await.expect_code(0);
         assert!(output.stdout.contains("mysqld can be stopped"), "{output:?}");
         // Simulate the second fencing step. The agent holds the lease but must not enable writes again, or the shutdown
         // could return OK for unacknowledged commits.
@@ -257,9 +256,9 @@ fn busy_primary_shuts_down_cleanly() {
         // Ignore the exit status. mysqld closes its socket first, and an agent that cannot verify read-only may kill
         // it.
         db1.stop(Kind::Mysqld).await;
-        let primary = scene.failed_over_from("db1").await;
-        scene.returns("db1", &primary).await;
+        let primary = bed.failed_over_from("db1").await;
+        bed.returns("db1", &primary).await;
         assert!(!db1.value::<bool>("SELECT @@global.offline_mode").await, "offline_mode is still on");
-        scene.end().await;
+        bed.end().await;
     });
 }

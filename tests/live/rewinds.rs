@@ -11,11 +11,11 @@ use support::{Cluster, ClusterOptions, Direction, Host, Kind, Writer, WriterOpti
 const OWN: u64 = 1 << 60;
 
 /// Kills `primary` while commits await acknowledgements, and returns the new primary.
-pub(super) async fn dies_with_commits_in_flight(scene: &TestBed, primary: &str) -> String {
-    commits_wait(scene, primary).await;
-    scene.cluster.host(primary).kill(Kind::Mysqld);
-    let next = scene.failed_over_from(primary).await;
-    scene.cluster.heal(primary);
+pub(super) async fn dies_with_commits_in_flight(bed: &TestBed, primary: &str) -> String {
+    commits_wait(bed, primary).await;
+    bed.cluster.host(primary).kill(Kind::Mysqld);
+    let next = bed.failed_over_from(primary).await;
+    bed.cluster.heal(primary);
     next
 }
 
@@ -27,8 +27,8 @@ fn last_seen(host: &Host) -> Result<serde_json::Value, String> {
 }
 
 /// Cuts `primary` off from its replicas and leaves commits waiting for acknowledgements.
-pub(super) async fn commits_wait(scene: &TestBed, primary: &str) {
-    let cluster = &scene.cluster;
+pub(super) async fn commits_wait(bed: &TestBed, primary: &str) {
+    let cluster = &bed.cluster;
     let host = cluster.host(primary);
     wait_for("the agent has recorded lossless writes", LIMIT, async || {
         let record = last_seen(host)?;
@@ -86,14 +86,14 @@ async fn rewound(cluster: &Cluster, host: &str) {
 #[test]
 #[ignore = "needs root"]
 fn in_flight_commits_are_rewound_after_a_promotion() {
-    run("rewind", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
-        let cluster = &scene.cluster;
+    run("rewind", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
+        let cluster = &bed.cluster;
         let running = cluster.subcommand("db1", &["prestart"]).await.expect_code(5);
         assert!(running.stderr.contains("mysqld is running"), "{running:?}");
 
-        let primary = dies_with_commits_in_flight(&scene, "db1").await;
+        let primary = dies_with_commits_in_flight(&bed, "db1").await;
         // An unreachable new primary is reported as such, not as a general timeout.
         cluster.cut_mysql("db1", &primary, &Direction::BOTH);
         let silent = cluster.subcommand("db1", &["--json", "prestart", "--dry-run"]).await.expect_code(4).json();
@@ -126,7 +126,7 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
         cluster.start_mysqld("db1").await;
         at_rest(cluster, &primary).await;
 
-        let next = dies_with_commits_in_flight(&scene, &primary).await;
+        let next = dies_with_commits_in_flight(&bed, &primary).await;
         cluster.start_mysqld(&primary).await;
         assert_ne!(beyond(cluster, &primary, &next).await, "");
         wait_for("the old primary stays out and is reported", LIMIT, async || {
@@ -162,7 +162,7 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
             }
         })
         .await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -170,22 +170,22 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
 #[test]
 #[ignore = "needs root"]
 fn two_old_primaries_return_at_once() {
-    run("two_return", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
-        let cluster = &scene.cluster;
-        let second = dies_with_commits_in_flight(&scene, "db1").await;
+    run("two_return", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
+        let cluster = &bed.cluster;
+        let second = dies_with_commits_in_flight(&bed, "db1").await;
         // The sync set may so far contain only one of the two remaining replicas.
         let whole =
             |topology: &serde_json::Value| topology["durability"]["sync"].as_array().is_some_and(|s| s.len() == 2);
         cluster.wait_for_topology("the other replicas acknowledge", LIMIT, whole).await;
-        let third = dies_with_commits_in_flight(&scene, &second).await;
+        let third = dies_with_commits_in_flight(&bed, &second).await;
         tokio::join!(cluster.comes_back("db1", &third, LIMIT), cluster.comes_back(&second, &third, LIMIT));
         at_rest(cluster, &third).await;
         for old in ["db1", &second] {
             rewound(cluster, old).await;
         }
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -194,19 +194,19 @@ fn two_old_primaries_return_at_once() {
 #[test]
 #[ignore = "needs root"]
 fn an_old_primary_that_lost_its_agent_too_waits_for_the_takeover() {
-    run("both_die", async |stage| {
-        stage.require_namespaces();
+    run("both_die", async |sandbox| {
+        sandbox.require_namespaces();
         // Longer than one run of `prestart`.
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
-        let scene = TestBed::start(&stage, options).await;
-        let cluster = &scene.cluster;
-        commits_wait(&scene, "db1").await;
+        let bed = TestBed::start(&sandbox, options).await;
+        let cluster = &bed.cluster;
+        commits_wait(&bed, "db1").await;
         for kind in [Kind::Agent, Kind::Mysqld] {
             cluster.host("db1").kill(kind);
         }
         cluster.host("db1").start(Kind::Agent);
         let taken_over = async {
-            let next = scene.failed_over_from("db1").await;
+            let next = bed.failed_over_from("db1").await;
             // Heal only now, or the kernel would still deliver what the dead server had sent.
             cluster.heal("db1");
             next
@@ -214,7 +214,7 @@ fn an_old_primary_that_lost_its_agent_too_waits_for_the_takeover() {
         let (next, ()) = tokio::join!(taken_over, cluster.restart_mysqld("db1"));
         at_rest(cluster, &next).await;
         rewound(cluster, "db1").await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -223,12 +223,12 @@ fn an_old_primary_that_lost_its_agent_too_waits_for_the_takeover() {
 #[test]
 #[ignore = "needs root"]
 fn interrupted_clean_shutdown_rewinds_nothing() {
-    run("end_cut_short", async |stage| {
-        stage.require_namespaces();
-        let scene = TestBed::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
-        let cluster = &scene.cluster;
+    run("end_cut_short", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
+        let cluster = &bed.cluster;
         let db1 = cluster.host("db1");
-        commits_wait(&scene, "db1").await;
+        commits_wait(&bed, "db1").await;
         db1.signal(Kind::Mysqld, Signal::TERM);
         while std::os::unix::net::UnixStream::connect(db1.socket()).is_ok() {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -256,40 +256,40 @@ fn kills() -> usize {
 #[test]
 #[ignore = "needs servers"]
 fn repeatedly_killed_busy_primary_rejoins_automatically() {
-    run("kills", async |stage| {
-        let mut scene = TestBed::start(&stage, lossless().standalone()).await;
+    run("kills", async |sandbox| {
+        let mut bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let busy = WriterOptions { workers: 16, rate: Some(500), ..WriterOptions::default() };
-        let writer = Writer::start(&scene.cluster, busy);
+        let writer = Writer::start(&bed.cluster, busy);
         let (mut primary, mut back) = ("db1".to_owned(), Vec::new());
         for _ in 0..kills() {
             writer.wait_for_acknowledged(200).await;
-            scene.cluster.host(&primary).kill(Kind::Mysqld);
+            bed.cluster.host(&primary).kill(Kind::Mysqld);
             let restarted = async {
-                let done = scene.cluster.may_start(&primary).await.json();
+                let done = bed.cluster.may_start(&primary).await.json();
                 // Print now, because this explains a failure to rejoin.
                 eprintln!("prestart on {primary}: {done}");
-                scene.cluster.start_mysqld(&primary).await;
+                bed.cluster.start_mysqld(&primary).await;
                 Instant::now()
             };
-            let (next, up) = tokio::join!(scene.failed_over_from(&primary), restarted);
+            let (next, up) = tokio::join!(bed.failed_over_from(&primary), restarted);
             wait_for(&format!("{primary} replicates from {next}"), LIMIT, async || {
-                let topology = scene.cluster.tree.get("topology").await?.ok_or("there is no topology")?;
+                let topology = bed.cluster.tree.get("topology").await?.ok_or("there is no topology")?;
                 let agent =
-                    scene.cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("the agent is not registered")?;
+                    bed.cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("the agent is not registered")?;
                 let receives = agent["server"]["source"]["io_running"] == true && agent["reason"] == "following";
                 let named = topology["primary"] == *next && topology["members"][&primary]["state"] == "READ";
                 if named && receives { Ok(()) } else { Err(format!("{topology}; {agent}")) }
             })
             .await;
             back.push(up.elapsed());
-            nothing_beyond(&scene.cluster, &primary, &next).await;
+            nothing_beyond(&bed.cluster, &primary, &next).await;
             primary = next;
         }
         back.sort();
         eprintln!("time from start to replica: median {:?}, maximum {:?}", back[back.len() / 2], back[back.len() - 1]);
         let written = writer.stop().await;
         eprintln!("{:?} written (acknowledged, failed, unknown)", written.counts());
-        scene.remember(written);
-        scene.end().await;
+        bed.remember(written);
+        bed.end().await;
     });
 }

@@ -18,16 +18,16 @@ fn with_password(options: ClusterOptions) -> ClusterOptions {
 }
 
 /// Fails over from db1, restarts it and switches back.
-async fn there_and_back(scene: &TestBed) {
-    next_heartbeat(scene.cluster.host("db1")).await;
-    let paused = scene.writer.pause_between_writes().await;
-    scene.cluster.host("db1").kill(Kind::Mysqld);
+async fn there_and_back(bed: &TestBed) {
+    next_heartbeat(bed.cluster.host("db1")).await;
+    let paused = bed.writer.pause_between_writes().await;
+    bed.cluster.host("db1").kill(Kind::Mysqld);
     drop(paused);
-    let primary = scene.failed_over_from("db1").await;
-    scene.cluster.start_mysqld("db1").await;
-    at_rest(&scene.cluster, &primary).await;
-    scene.cluster.subcommand("db3", &["promote", "db1"]).await.expect_code(0);
-    at_rest(&scene.cluster, "db1").await;
+    let primary = bed.failed_over_from("db1").await;
+    bed.cluster.start_mysqld("db1").await;
+    at_rest(&bed.cluster, &primary).await;
+    bed.cluster.subcommand("db3", &["promote", "db1"]).await.expect_code(0);
+    at_rest(&bed.cluster, "db1").await;
 }
 
 async fn checked(cluster: &Cluster, host: &str) -> Value {
@@ -67,12 +67,12 @@ async fn assert_all_is_encrypted(cluster: &Cluster) {
 #[test]
 #[ignore = "needs servers"]
 fn failover_and_switchover_over_tls() {
-    run("over_tls", async |stage| {
-        let scene = TestBed::start(&stage, secure()).await;
-        there_and_back(&scene).await;
-        assert_all_is_encrypted(&scene.cluster).await;
-        for host in &scene.cluster.hosts {
-            let report = checked_with_rights(&scene.cluster, &host.name).await;
+    run("over_tls", async |sandbox| {
+        let bed = TestBed::start(&sandbox, secure()).await;
+        there_and_back(&bed).await;
+        assert_all_is_encrypted(&bed.cluster).await;
+        for host in &bed.cluster.hosts {
+            let report = checked_with_rights(&bed.cluster, &host.name).await;
             for rule in [
                 "zookeeper",
                 "zookeeper-rights",
@@ -87,16 +87,16 @@ fn failover_and_switchover_over_tls() {
         }
         // `check` reports a wrong CA.
         let unknown_ca = support::certificates::Authority::new("stranger");
-        let file = support::certificates::write(stage.folder(), "stranger.pem", &unknown_ca.pem);
-        let db3 = scene.cluster.host("db3");
+        let file = support::certificates::write(sandbox.folder(), "stranger.pem", &unknown_ca.pem);
+        let db3 = bed.cluster.host("db3");
         db3.configure("zookeeper.tls.ca_file", file.display().to_string());
-        let report = checked(&scene.cluster, "db3").await;
+        let report = checked(&bed.cluster, "db3").await;
         let found = verdict(&report, "zookeeper");
         let output = found["found"].as_str().unwrap_or_default();
         assert!(output.contains("not signed by a trusted CA"), "{found}");
         assert!(found.to_string().contains("zookeeper.tls.ca_file"), "{found}");
         db3.configure("zookeeper.tls.ca_file", db3.folder.join("tls/ca.pem").display().to_string());
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -104,11 +104,11 @@ fn failover_and_switchover_over_tls() {
 const SECRETS: [&str; 3] = ["agent-secret", "repl-secret", "zookeeper-secret"];
 
 /// Supplies the passwords inline on db1, in files on db2 and in environment variables on db3.
-fn three_password_sources(stage: &Sandbox) -> ClusterOptions {
+fn three_password_sources(sandbox: &Sandbox) -> ClusterOptions {
     let keys = ["mysql.password", "mysql.replication.password", "zookeeper.auth.password"];
     let mut options = secure().standalone().set("*", "log.level", "trace");
     for (key, secret) in keys.iter().zip(SECRETS) {
-        let file = support::certificates::write(stage.folder(), key, secret);
+        let file = support::certificates::write(sandbox.folder(), key, secret);
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).expect("the file mode can be set");
         let variable = format!("TEST_{}", key.replace('.', "_"));
         options.environment.push((variable.clone(), secret.to_owned()));
@@ -162,11 +162,11 @@ fn command_lines() -> String {
 #[test]
 #[ignore = "needs servers"]
 fn secrets_are_never_exposed() {
-    run("secrets", async |stage| {
-        let scene = TestBed::start(&stage, three_password_sources(&stage)).await;
-        let cluster = &scene.cluster;
+    run("secrets", async |sandbox| {
+        let bed = TestBed::start(&sandbox, three_password_sources(&sandbox)).await;
+        let cluster = &bed.cluster;
         cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
-        there_and_back(&scene).await;
+        there_and_back(&bed).await;
         nothing_secret("the process list during a clone", &rebuilt(cluster, "db3").await);
         assert_all_is_encrypted(cluster).await;
         let processes = command_lines();
@@ -217,7 +217,7 @@ fn secrets_are_never_exposed() {
             assert!(!log.is_empty(), "ZooKeeper has no log");
             nothing_secret("ZooKeeper's log", &log);
         }
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -226,9 +226,9 @@ fn secrets_are_never_exposed() {
 #[test]
 #[ignore = "needs servers"]
 fn wrong_zookeeper_password_is_reported() {
-    run("zookeeper_password", async |stage| {
-        let scene = TestBed::start(&stage, with_password(lossless().standalone())).await;
-        let db3 = scene.cluster.host("db3");
+    run("zookeeper_password", async |sandbox| {
+        let bed = TestBed::start(&sandbox, with_password(lossless().standalone())).await;
+        let db3 = bed.cluster.host("db3");
         let starts_with = async |password: &str| {
             db3.configure("zookeeper.auth.password", password);
             db3.stop(Kind::Agent).await;
@@ -241,11 +241,11 @@ fn wrong_zookeeper_password_is_reported() {
             if log.lines().any(named) { Ok(()) } else { Err(log.lines().last().unwrap_or_default().to_owned()) }
         })
         .await;
-        let report = checked_with_rights(&scene.cluster, "db3").await;
+        let report = checked_with_rights(&bed.cluster, "db3").await;
         let found = verdict(&report, "zookeeper-rights");
         assert_eq!(found["verdict"], "fail", "{found}");
         starts_with("zookeeper-secret").await;
-        at_rest(&scene.cluster, "db1").await;
-        scene.end().await;
+        at_rest(&bed.cluster, "db1").await;
+        bed.end().await;
     });
 }

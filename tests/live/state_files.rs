@@ -6,9 +6,9 @@ use support::{Kind, run, wait_for};
 #[test]
 #[ignore = "needs servers"]
 fn writes_are_enabled_only_once_a_restarted_agent_would_know() {
-    run("opened_state", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone().default_timing()).await;
-        let (cluster, db2) = (&scene.cluster, scene.cluster.host("db2"));
+    run("opened_state", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().default_timing()).await;
+        let (cluster, db2) = (&bed.cluster, bed.cluster.host("db2"));
         // A file cannot be renamed over a directory.
         let state = db2.state_directory().join("opened");
         std::fs::create_dir(&state).unwrap();
@@ -21,7 +21,7 @@ fn writes_are_enabled_only_once_a_restarted_agent_would_know() {
         db2.kill(Kind::Mysqld);
         cluster.start_mysqld("db2").await;
         db2.start(Kind::Agent);
-        scene.writer.wait_for_acknowledged(50).await;
+        bed.writer.wait_for_acknowledged(50).await;
         cluster.subcommand("db2", &["resume"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
         std::fs::remove_dir(&state).unwrap();
@@ -35,7 +35,7 @@ fn writes_are_enabled_only_once_a_restarted_agent_would_know() {
         cluster.subcommand("db2", &["promote", "db3", "--timeout", "10s"]).await;
         says(cluster, "db3", "following").await;
         assert!(db3.log_tail(Kind::Agent, usize::MAX).contains("cannot persist the `opened` state"));
-        let (_, written) = scene.end().await;
+        let (_, written) = bed.end().await;
         assert_eq!(written.acknowledged_by("db3"), 0);
     });
 }

@@ -11,15 +11,15 @@ use super::eligibility::both_warn;
 #[test]
 #[ignore = "needs root"]
 fn primary_disk_full() {
-    run("disk_full", async |stage| {
-        stage.require_namespaces();
+    run("disk_full", async |sandbox| {
+        sandbox.require_namespaces();
         let options = ClusterOptions { small_disks: Some(400), ..lossless().standalone() };
-        let scene = TestBed::start(&stage, options).await;
-        scene.cluster.fill_disk("db1");
-        let primary = scene.failed_over_from("db1").await;
-        scene.cluster.empty_disk("db1");
-        scene.returns("db1", &primary).await;
-        scene.end().await;
+        let bed = TestBed::start(&sandbox, options).await;
+        bed.cluster.fill_disk("db1");
+        let primary = bed.failed_over_from("db1").await;
+        bed.cluster.empty_disk("db1");
+        bed.returns("db1", &primary).await;
+        bed.end().await;
     });
 }
 
@@ -28,17 +28,17 @@ fn primary_disk_full() {
 #[test]
 #[ignore = "needs root"]
 fn primary_disk_hangs() {
-    run("disk_hangs", async |stage| {
-        stage.require_namespaces();
-        let cluster = Cluster::start(&stage, lossless().standalone()).await;
+    run("disk_hangs", async |sandbox| {
+        sandbox.require_namespaces();
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
         put_on_one_disk(&cluster, "db1").await;
-        let scene = TestBed::of(cluster).await;
-        let frozen = scene.cluster.freeze_state_disk("db1");
-        let primary = scene.failed_over_from("db1").await;
-        assert!(scene.cluster.host("db1").is_running(Kind::Mysqld), "mysqld exited while its disk hung");
+        let bed = TestBed::of(cluster).await;
+        let frozen = bed.cluster.freeze_state_disk("db1");
+        let primary = bed.failed_over_from("db1").await;
+        assert!(bed.cluster.host("db1").is_running(Kind::Mysqld), "mysqld exited while its disk hung");
         drop(frozen);
-        scene.returns("db1", &primary).await;
-        scene.end().await;
+        bed.returns("db1", &primary).await;
+        bed.end().await;
     });
 }
 
@@ -68,16 +68,16 @@ async fn put_on_one_disk(cluster: &Cluster, name: &str) {
 #[test]
 #[ignore = "needs root"]
 fn a_nearly_full_disk_leaves_the_role_to_another() {
-    run("disk_nearly_full", async |stage| {
-        stage.require_namespaces();
+    run("disk_nearly_full", async |sandbox| {
+        sandbox.require_namespaces();
         let options = ClusterOptions { small_disks: Some(400), ..lossless().standalone() };
-        let scene = TestBed::start(&stage, options.set("db2", "failover.priority", 200)).await;
-        scene.cluster.nearly_fill_disk("db2", 50);
-        wait_for_problem(&scene.cluster, "db2", "is nearly full").await;
-        both_warn(&scene.cluster, "db2", "is nearly full").await;
-        scene.cluster.host("db1").kill(Kind::Mysqld);
-        assert_eq!(scene.failed_over_from("db1").await, "db3");
-        scene.end().await;
+        let bed = TestBed::start(&sandbox, options.set("db2", "failover.priority", 200)).await;
+        bed.cluster.nearly_fill_disk("db2", 50);
+        wait_for_problem(&bed.cluster, "db2", "is nearly full").await;
+        both_warn(&bed.cluster, "db2", "is nearly full").await;
+        bed.cluster.host("db1").kill(Kind::Mysqld);
+        assert_eq!(bed.failed_over_from("db1").await, "db3");
+        bed.end().await;
     });
 }
 
@@ -86,27 +86,27 @@ fn a_nearly_full_disk_leaves_the_role_to_another() {
 #[test]
 #[ignore = "needs root"]
 fn state_dir_full() {
-    run("state_dir_full", async |stage| {
-        stage.require_namespaces();
-        let cluster = Cluster::start(&stage, lossless().standalone()).await;
+    run("state_dir_full", async |sandbox| {
+        sandbox.require_namespaces();
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
         cluster.hosts.iter().for_each(|host| cluster.mount_state_disk(&host.name));
-        let scene = TestBed::of(cluster).await;
-        let before = epoch(&scene.cluster).await;
-        scene.cluster.hosts.iter().for_each(|host| scene.cluster.fill_state_disk(&host.name));
-        let db1 = scene.cluster.host("db1");
+        let bed = TestBed::of(cluster).await;
+        let before = epoch(&bed.cluster).await;
+        bed.cluster.hosts.iter().for_each(|host| bed.cluster.fill_state_disk(&host.name));
+        let db1 = bed.cluster.host("db1");
         db1.stop(Kind::Agent).await;
         db1.start(Kind::Agent);
         // 4.5 s outlasts the inherited 3 s lease.
-        renewed(&scene.cluster, 15).await;
+        renewed(&bed.cluster, 15).await;
         db1.stop(Kind::Agent).await;
-        scene.cluster.protect_state_disk("db1");
+        bed.cluster.protect_state_disk("db1");
         db1.start(Kind::Agent);
         // If the agent failed to start, these renewals would come from a new primary.
-        renewed(&scene.cluster, 3).await;
-        assert_eq!(epoch(&scene.cluster).await, before, "a role changed");
+        renewed(&bed.cluster, 3).await;
+        assert_eq!(epoch(&bed.cluster).await, before, "a role changed");
         db1.kill(Kind::Mysqld);
-        scene.failed_over_from("db1").await;
-        scene.end().await;
+        bed.failed_over_from("db1").await;
+        bed.end().await;
     });
 }
 
@@ -115,20 +115,19 @@ fn state_dir_full() {
 #[test]
 #[ignore = "needs root"]
 fn state_dir_hangs() {
-    run("state_dir_hangs", async |stage| {
-        stage.require_namespaces();
-        let cluster = Cluster::start(&stage, lossless().standalone()).await;
+    run("state_dir_hangs", async |sandbox| {
+        sandbox.require_namespaces();
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
         cluster.hosts.iter().for_each(|host| cluster.mount_state_file_system(&host.name));
-        let scene = TestBed::of(cluster).await;
-        let frozen: Vec<_> =
-            scene.cluster.hosts.iter().map(|host| scene.cluster.freeze_state_disk(&host.name)).collect();
-        renewed(&scene.cluster, 20).await;
-        scene.cluster.cut_zookeeper("db1");
-        let primary = scene.failed_over_from("db1").await;
-        scene.cluster.heal("db1");
+        let bed = TestBed::of(cluster).await;
+        let frozen: Vec<_> = bed.cluster.hosts.iter().map(|host| bed.cluster.freeze_state_disk(&host.name)).collect();
+        renewed(&bed.cluster, 20).await;
+        bed.cluster.cut_zookeeper("db1");
+        let primary = bed.failed_over_from("db1").await;
+        bed.cluster.heal("db1");
         drop(frozen);
-        scene.returns("db1", &primary).await;
-        scene.end().await;
+        bed.returns("db1", &primary).await;
+        bed.end().await;
     });
 }
 
@@ -137,17 +136,17 @@ fn state_dir_hangs() {
 #[test]
 #[ignore = "needs root"]
 fn nobody_reads_the_log() {
-    run("log_unread", async |stage| {
-        stage.require_namespaces();
-        let cluster = Cluster::start(&stage, lossless().standalone()).await;
+    run("log_unread", async |sandbox| {
+        sandbox.require_namespaces();
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
         let _unread: Vec<Unread> = cluster.hosts.iter().map(|host| Unread::at(&host.log(Kind::Agent))).collect();
-        let scene = TestBed::of(cluster).await;
+        let bed = TestBed::of(cluster).await;
         // 4.5 s outlasts the 3 s lease.
-        renewed(&scene.cluster, 15).await;
-        scene.cluster.cut_zookeeper("db1");
-        let primary = scene.failed_over_from("db1").await;
-        scene.cluster.heal("db1");
-        scene.returns("db1", &primary).await;
-        scene.end().await;
+        renewed(&bed.cluster, 15).await;
+        bed.cluster.cut_zookeeper("db1");
+        let primary = bed.failed_over_from("db1").await;
+        bed.cluster.heal("db1");
+        bed.returns("db1", &primary).await;
+        bed.end().await;
     });
 }

@@ -26,13 +26,13 @@ pub(super) async fn wait_for_disconnect(mut client: Conn) {
 #[test]
 #[ignore = "needs servers"]
 fn switchovers_with_two_members() {
-    run("switch_of_two", async |stage| {
-        let scene = TestBed::start(&stage, ClusterOptions { hosts: 2, ..lossless().standalone() }).await;
+    run("switch_of_two", async |sandbox| {
+        let bed = TestBed::start(&sandbox, ClusterOptions { hosts: 2, ..lossless().standalone() }).await;
         for to in ["db2", "db1", "db2", "db1"] {
-            scene.cluster.subcommand(to, &["promote", to]).await.expect_code(0);
-            scene.writer.wait_for_acknowledged(50).await;
+            bed.cluster.subcommand(to, &["promote", to]).await.expect_code(0);
+            bed.writer.wait_for_acknowledged(50).await;
         }
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -40,27 +40,27 @@ fn switchovers_with_two_members() {
 #[test]
 #[ignore = "needs servers"]
 fn switchover_there_and_back() {
-    run("switch_to_and_fro", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let before = epoch(&scene.cluster).await;
-        scene.cluster.subcommand("db3", &["promote", "db2", "--dry-run"]).await.expect_code(0);
-        assert_eq!(epoch(&scene.cluster).await, before, "a dry run changed something");
-        let db1 = scene.cluster.host("db1");
+    run("switch_to_and_fro", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let before = epoch(&bed.cluster).await;
+        bed.cluster.subcommand("db3", &["promote", "db2", "--dry-run"]).await.expect_code(0);
+        assert_eq!(epoch(&bed.cluster).await, before, "a dry run changed something");
+        let db1 = bed.cluster.host("db1");
         let client = idle_client(db1).await;
         let log_lines = db1.log_tail(Kind::Agent, usize::MAX).lines().count();
-        scene.cluster.subcommand("db3", &["promote", "db2"]).await.expect_code(0);
+        bed.cluster.subcommand("db3", &["promote", "db2"]).await.expect_code(0);
         // `status` is healthy even while the old primary is still rejoining.
-        scene.cluster.subcommand("db3", &["status"]).await.expect_code(0);
-        at_rest(&scene.cluster, "db2").await;
+        bed.cluster.subcommand("db3", &["status"]).await.expect_code(0);
+        at_rest(&bed.cluster, "db2").await;
         // The switchover already disabled writes, so a fence could only kill mysqld needlessly.
         let log = db1.log_tail(Kind::Agent, usize::MAX);
         let fence = log.lines().skip(log_lines).find(|line| line.contains("event=\"fencing\""));
         assert_eq!(fence, None, "{log}");
         wait_for_disconnect(client).await;
-        scene.cluster.subcommand("db1", &["promote", "db1"]).await.expect_code(0);
-        at_rest(&scene.cluster, "db1").await;
-        assert_eq!(epoch(&scene.cluster).await, before + 2);
-        let history = scene.cluster.subcommand("db2", &["history", "--json"]).await.expect_code(0).json();
+        bed.cluster.subcommand("db1", &["promote", "db1"]).await.expect_code(0);
+        at_rest(&bed.cluster, "db1").await;
+        assert_eq!(epoch(&bed.cluster).await, before + 2);
+        let history = bed.cluster.subcommand("db2", &["history", "--json"]).await.expect_code(0).json();
         let causes: Vec<&str> =
             history.as_array().expect("a list").iter().filter_map(|record| record["cause"].as_str()).collect();
         assert_eq!(causes, ["switchover", "switchover"]);
@@ -76,7 +76,7 @@ fn switchover_there_and_back() {
             assert!(stopped >= total - published && stopped < 60_000.0, "{record}");
         }
         // The dry run reports the expected duration and failover readiness.
-        let plan = scene.cluster.subcommand("db3", &["promote", "--dry-run"]).await.expect_code(0);
+        let plan = bed.cluster.subcommand("db3", &["promote", "--dry-run"]).await.expect_code(0);
         for part in [
             "no session would block super_read_only on db1",
             "median of the last 2 switchovers",
@@ -84,15 +84,15 @@ fn switchover_there_and_back() {
         ] {
             assert!(plan.stdout.contains(part), "{part}: {}", plan.stdout);
         }
-        let status = scene.cluster.subcommand("db3", &["status"]).await.expect_code(0);
+        let status = bed.cluster.subcommand("db3", &["status"]).await.expect_code(0);
         assert!(
             status.stdout.contains("failover ready: db2 or db3 would be promoted automatically; no acknowledged"),
             "{}",
             status.stdout
         );
-        println!("{}\n{}\n{}", status.stdout, plan.stdout, scene.cluster.subcommand("db2", &["history"]).await.stdout);
-        scene.cluster.subcommand("db2", &["status"]).await.expect_code(0);
-        let (_, written) = scene.end().await;
+        println!("{}\n{}\n{}", status.stdout, plan.stdout, bed.cluster.subcommand("db2", &["history"]).await.stdout);
+        bed.cluster.subcommand("db2", &["status"]).await.expect_code(0);
+        let (_, written) = bed.end().await;
         assert_eq!(written.counts().2, 0, "a write's outcome is unknown after a switchover");
     });
 }
@@ -101,20 +101,20 @@ fn switchover_there_and_back() {
 #[test]
 #[ignore = "needs servers"]
 fn switchover_to_a_lagging_target() {
-    run("switch_target_behind", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let before = epoch(&scene.cluster).await;
+    run("switch_target_behind", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let before = epoch(&bed.cluster).await;
         // db2 still receives and acknowledges, but applies nothing.
-        let db2 = scene.cluster.host("db2");
+        let db2 = bed.cluster.host("db2");
         db2.execute(&["STOP REPLICA SQL_THREAD"]).await;
-        let refused = scene.cluster.subcommand("db1", &["promote", "db2", "--timeout", "4s"]).await;
+        let refused = bed.cluster.subcommand("db1", &["promote", "db2", "--timeout", "4s"]).await;
         assert!([1, 5].contains(&refused.code), "exit code {}: {}", refused.code, refused.stderr);
-        assert_eq!(epoch(&scene.cluster).await, before);
-        assert!(scene.cluster.host("db1").is_writable().await.expect("db1 answers"));
-        both_report_problem(&scene.cluster, "db2", "the applier stopped (without an error)").await;
+        assert_eq!(epoch(&bed.cluster).await, before);
+        assert!(bed.cluster.host("db1").is_writable().await.expect("db1 answers"));
+        both_report_problem(&bed.cluster, "db2", "the applier stopped (without an error)").await;
         db2.execute(&["START REPLICA SQL_THREAD"]).await;
-        at_rest(&scene.cluster, "db1").await;
-        scene.end().await;
+        at_rest(&bed.cluster, "db1").await;
+        bed.end().await;
     });
 }
 
@@ -123,9 +123,9 @@ fn switchover_to_a_lagging_target() {
 #[test]
 #[ignore = "needs servers"]
 fn switchover_waits_for_a_lock_and_reports_its_holder() {
-    run("switch_blocked", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("switch_blocked", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         let db1 = cluster.host("db1");
         db1.execute(&["CREATE TABLE app.locked (id INT PRIMARY KEY)"]).await;
@@ -170,7 +170,7 @@ fn switchover_waits_for_a_lock_and_reports_its_holder() {
         let (promoted, ()) = tokio::join!(cluster.subcommand("db1", &["promote", "db2", "--timeout", "50s"]), waits);
         promoted.expect_code(0);
         at_rest(cluster, "db2").await;
-        let (_, written) = scene.end().await;
+        let (_, written) = bed.end().await;
         assert_eq!(written.counts().2, 0, "a write's outcome is unknown after a switchover");
     });
 }
@@ -180,9 +180,9 @@ fn switchover_waits_for_a_lock_and_reports_its_holder() {
 #[test]
 #[ignore = "needs servers"]
 fn switchover_under_a_read_lock_reports_its_holder() {
-    run("switch_read_lock", async |stage| {
-        let scene = TestBed::start(&stage, lossless().standalone()).await;
-        let cluster = &scene.cluster;
+    run("switch_read_lock", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         let lock = cluster.host("db1").hold("FLUSH TABLES WITH READ LOCK").await;
         let session = format!("session {} of root", lock.id());
@@ -198,7 +198,7 @@ fn switchover_under_a_read_lock_reports_its_holder() {
         assert_eq!(epoch(cluster).await, before);
         drop(lock);
         at_rest(cluster, "db1").await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 

@@ -15,11 +15,11 @@ const LIMIT_OF_STARTS: u32 = 2;
 const START_LIMIT: &str = "[Unit]\nStartLimitIntervalSec=4\nStartLimitBurst=2\n";
 
 /// A cluster in which systemd runs the mysqld of db1, with these drop-ins.
-async fn under_systemd(stage: &Sandbox, options: ClusterOptions, drop_ins: &[&str]) -> (TestBed, Systemd) {
-    let (mut options, folder) = (options, stage.folder().join("systemd"));
+async fn under_systemd(sandbox: &Sandbox, options: ClusterOptions, drop_ins: &[&str]) -> (TestBed, Systemd) {
+    let (mut options, folder) = (options, sandbox.folder().join("systemd"));
     let path = std::env::var("PATH").unwrap_or_default();
     options.environment.push(("PATH".into(), format!("{}:{path}", folder.display())));
-    let cluster = Cluster::start(stage, options).await;
+    let cluster = Cluster::start(sandbox, options).await;
     let db1 = cluster.host("db1");
     db1.stop(Kind::Mysqld).await;
     let systemd = Systemd::start(db1, &folder).await;
@@ -61,20 +61,20 @@ async fn check_reports_missing_settings(cluster: &Cluster) {
 #[test]
 #[ignore = "needs root"]
 fn only_a_mysqld_killed_by_a_fence_is_restarted() {
-    run("service_unit", async |stage| {
+    run("service_unit", async |sandbox| {
         Systemd::require();
         let options = lossless().standalone().set("db1", "mysql.service_unit", Systemd::UNIT);
-        let (scene, systemd) = under_systemd(&stage, options, &["mysql-ha-stop.conf"]).await;
-        let cluster = &scene.cluster;
+        let (bed, systemd) = under_systemd(&sandbox, options, &["mysql-ha-stop.conf"]).await;
+        let cluster = &bed.cluster;
         check_reports_missing_settings(cluster).await;
         let db1 = cluster.host("db1");
         // Stop between commits. One in flight could become errant and prevent the rejoin.
         next_heartbeat(db1).await;
-        let paused = scene.writer.pause_between_writes().await;
+        let paused = bed.writer.pause_between_writes().await;
         // The fence kills the unresponsive mysqld.
         systemd.ctl(&["kill", "--kill-whom=main", "-s", "STOP", Systemd::UNIT]);
         drop(paused);
-        let primary = scene.failed_over_from("db1").await;
+        let primary = bed.failed_over_from("db1").await;
         wait_for("db1 is started by its unit", LIMIT, async || match systemd.property("ActiveState").as_str() {
             // It must come up read-only.
             "active" if !db1.is_writable().await? => Ok(()),
@@ -103,7 +103,7 @@ fn only_a_mysqld_killed_by_a_fence_is_restarted() {
         // After a clone, mysqld restarts itself or, without a supervisor, exits. The agent then starts the unit.
         cluster.subcommand("db1", &["rejoin", "--clone"]).await.expect_code(0);
         at_rest(cluster, &primary).await;
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -113,16 +113,16 @@ fn only_a_mysqld_killed_by_a_fence_is_restarted() {
 #[test]
 #[ignore = "needs root"]
 fn fenced_primary_stays_down_until_the_cluster_state_is_known() {
-    run("kept_down", async |stage| {
-        stage.require_namespaces();
+    run("kept_down", async |sandbox| {
+        sandbox.require_namespaces();
         Systemd::require();
         let options = lossless().standalone().set("*", "degrade.allow_times", 0);
         let drop_ins = ["mysql-ha-start.conf", "mysql-ha-stop.conf"];
-        let (scene, systemd) = under_systemd(&stage, options, &drop_ins).await;
-        let cluster = &scene.cluster;
-        commits_wait(&scene, "db1").await;
+        let (bed, systemd) = under_systemd(&sandbox, options, &drop_ins).await;
+        let cluster = &bed.cluster;
+        commits_wait(&bed, "db1").await;
         cluster.cut_host("db1");
-        let next = scene.failed_over_from("db1").await;
+        let next = bed.failed_over_from("db1").await;
         wait_for("systemd has retried beyond its start limit", LIMIT, async || {
             let tried: u32 = systemd.property("NRestarts").parse().map_err(|error| format!("{error}"))?;
             assert_ne!(systemd.property("ActiveState"), "failed", "systemd has given up after {tried} tries");
@@ -134,6 +134,6 @@ fn fenced_primary_stays_down_until_the_cluster_state_is_known() {
         wait_for("systemd has started mysqld", LIMIT, async || cluster.host("db1").is_writable().await).await;
         nothing_beyond(cluster, "db1", &next).await;
         at_rest(cluster, &next).await;
-        scene.end().await;
+        bed.end().await;
     });
 }

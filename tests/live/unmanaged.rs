@@ -20,16 +20,16 @@ async fn ack_count_becomes(primary: &Host, expected: u32, cause: &str) {
 #[test]
 #[ignore = "needs root"]
 fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
-    run("unmanaged", async |stage| {
-        stage.require_namespaces();
+    run("unmanaged", async |sandbox| {
+        sandbox.require_namespaces();
         let options = ClusterOptions { hosts: 5, ..lossless().standalone().default_timing() };
-        let mut cluster = Cluster::start(&stage, options.set("*", "degrade.allow_times", 0)).await;
+        let mut cluster = Cluster::start(&sandbox, options.set("*", "degrade.allow_times", 0)).await;
         let unmanaged = cluster.hosts.split_off(3);
         for host in &unmanaged {
             host.execute(&["STOP REPLICA", "SET GLOBAL rpl_semi_sync_replica_enabled = ON"]).await;
         }
-        let scene = TestBed::of(cluster).await;
-        let (cluster, db1, db4, db5) = (&scene.cluster, scene.cluster.host("db1"), &unmanaged[0], &unmanaged[1]);
+        let bed = TestBed::of(cluster).await;
+        let (cluster, db1, db4, db5) = (&bed.cluster, bed.cluster.host("db1"), &unmanaged[0], &unmanaged[1]);
         db4.execute(&["START REPLICA IO_THREAD"]).await;
         ack_count_becomes(db1, 2, "db4 connects").await;
         db5.execute(&["START REPLICA IO_THREAD"]).await;
@@ -46,7 +46,7 @@ fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
         // Their dump threads stay behind, and two members cannot give three acknowledgements.
         unmanaged.iter().for_each(|host| host.pause(Kind::Mysqld));
         ack_count_becomes(db1, 2, "both replicas pause").await;
-        scene.writer.wait_for_acknowledged(50).await;
+        bed.writer.wait_for_acknowledged(50).await;
         unmanaged.iter().for_each(|host| host.resume(Kind::Mysqld));
         ack_count_becomes(db1, 3, "both replicas resume").await;
         db5.kill(Kind::Mysqld);
@@ -56,7 +56,7 @@ fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
         db1.kill(Kind::Agent);
         db1.start(Kind::Agent);
         renewed(cluster, 3).await;
-        scene.writer.wait_for_acknowledged(50).await;
+        bed.writer.wait_for_acknowledged(50).await;
         assert_eq!(db1.value::<u32>(ACK_COUNT).await, 2, "the restarted agent must expect db4 back");
 
         // db4 reconnects as the only replica that the primary can reach.
@@ -66,9 +66,9 @@ fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
         db4.execute(&["START REPLICA IO_THREAD"]).await;
         tokio::time::sleep(Duration::from_secs(4)).await;
         cluster.kill_host("db1");
-        scene.failed_over_from("db1").await;
+        bed.failed_over_from("db1").await;
         db4.kill(Kind::Mysqld);
-        scene.end().await;
+        bed.end().await;
     });
 }
 
@@ -76,8 +76,8 @@ fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
 #[test]
 #[ignore = "needs servers"]
 fn a_member_that_leaves_the_sync_set_is_not_taken_for_unmanaged() {
-    run("retired", async |stage| {
-        let cluster = Cluster::start(&stage, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
+    run("retired", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
         for name in ["db3", "db4"] {

@@ -14,22 +14,22 @@ fn in_zones(hosts: u8, zones: &[(&str, &str)]) -> ClusterOptions {
 #[test]
 #[ignore = "needs servers"]
 fn zone_of_the_primary_fails() {
-    run("room", async |stage| {
+    run("room", async |sandbox| {
         let zones = [("db1", "a"), ("db2", "a"), ("db3", "b"), ("db4", "b"), ("db5", "c")];
-        let scene = TestBed::start(&stage, in_zones(5, &zones)).await;
-        let before = epoch(&scene.cluster).await;
+        let bed = TestBed::start(&sandbox, in_zones(5, &zones)).await;
+        let before = epoch(&bed.cluster).await;
         for host in ["db1", "db2"] {
-            scene.cluster.kill_host(host);
+            bed.cluster.kill_host(host);
         }
-        let primary = scene.failed_over_from("db1").await;
-        assert_eq!(epoch(&scene.cluster).await, before + 1);
+        let primary = bed.failed_over_from("db1").await;
+        assert_eq!(epoch(&bed.cluster).await, before + 1);
         // The old primary goes last: its rewind needs db2 to be replicating again.
         for host in ["db2", "db1"] {
-            scene.cluster.start_host(host, true).await;
-            scene.cluster.comes_back(host, &primary, LIMIT).await;
+            bed.cluster.start_host(host, true).await;
+            bed.cluster.comes_back(host, &primary, LIMIT).await;
         }
-        at_rest(&scene.cluster, &primary).await;
-        scene.end().await;
+        at_rest(&bed.cluster, &primary).await;
+        bed.end().await;
     });
 }
 
@@ -38,22 +38,22 @@ fn zone_of_the_primary_fails() {
 #[test]
 #[ignore = "needs servers"]
 fn primary_zone_acknowledges_while_no_other_zone_does() {
-    run("room_steps_in", async |stage| {
+    run("room_steps_in", async |sandbox| {
         let options = in_zones(3, &[("db1", "a"), ("db2", "a"), ("db3", "b")]);
-        let scene = TestBed::start(&stage, options.standalone()).await;
-        let before = epoch(&scene.cluster).await;
+        let bed = TestBed::start(&sandbox, options.standalone()).await;
+        let before = epoch(&bed.cluster).await;
         // db2 must join before the cluster degrades, now after 5 s. Setting this earlier could delay adoption.
-        scene.cluster.host("db1").reload_with("degrade.check_period", "500ms");
-        scene.cluster.host("db3").kill(Kind::Mysqld);
+        bed.cluster.host("db1").reload_with("degrade.check_period", "500ms");
+        bed.cluster.host("db3").kill(Kind::Mysqld);
         let joined =
             |topology: &Value| topology["durability"]["sync"].as_array().is_some_and(|s| s.contains(&json!("db2")));
-        let topology = scene.cluster.wait_for_topology("db2 joins the sync set", LIMIT, joined).await;
+        let topology = bed.cluster.wait_for_topology("db2 joins the sync set", LIMIT, joined).await;
         assert_eq!(topology["durability"]["degraded"], false, "{topology}");
-        scene.writer.wait_for_acknowledged(50).await;
-        scene.cluster.start_mysqld("db3").await;
-        at_rest(&scene.cluster, "db1").await;
-        scene.writer.wait_for_acknowledged(50).await;
-        assert_eq!(epoch(&scene.cluster).await, before);
-        scene.end().await;
+        bed.writer.wait_for_acknowledged(50).await;
+        bed.cluster.start_mysqld("db3").await;
+        at_rest(&bed.cluster, "db1").await;
+        bed.writer.wait_for_acknowledged(50).await;
+        assert_eq!(epoch(&bed.cluster).await, before);
+        bed.end().await;
     });
 }

@@ -22,7 +22,7 @@ pub struct Balancer {
 impl Balancer {
     /// Starts HAProxy in the test's own network namespace.
     pub async fn start(cluster: &Cluster) -> Self {
-        let network = cluster.stage.network();
+        let network = cluster.sandbox.network();
         // Tests with a balancer have only one cluster.
         let address = network.own_address(0);
         let packaged = repository().join("packaging/haproxy.cfg");
@@ -37,12 +37,12 @@ impl Balancer {
         for port in [WRITES, READS] {
             text = text.replace(&format!("bind :{port}"), &format!("bind {address}:{port}"));
         }
-        let file = cluster.stage.folder().join("haproxy.cfg");
+        let file = cluster.sandbox.folder().join("haproxy.cfg");
         let logged = format!("global\n    log stderr format raw local0\n\n{text}")
             .replace("    mode tcp\n", "    mode tcp\n    log global\n");
         std::fs::write(&file, logged).expect("the configuration can be written");
         let args = ["-db", "-f", &file.display().to_string()];
-        Self { program: cluster.start_program("haproxy", &cluster.stage.servers("bin/haproxy"), &args), address }
+        Self { program: cluster.start_program("haproxy", &cluster.sandbox.servers("bin/haproxy"), &args), address }
     }
 
     /// Connects to the primary through HAProxy. Fails if no backend is up.

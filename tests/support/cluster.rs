@@ -37,25 +37,25 @@ pub struct Cluster {
     pub members: Vec<Arc<Host>>,
     /// A reader of the tree in ZooKeeper.
     pub tree: Arc<Tree>,
-    pub(super) stage: Sandbox,
+    pub(super) sandbox: Sandbox,
 }
 
 impl Cluster {
     /// Starts ZooKeeper and MySQL, and sets up replication from db1 as configured. Does not start the agents.
-    pub async fn start(stage: &Sandbox, options: ClusterOptions) -> Self {
-        let number = stage.next_cluster();
-        stage.network().add_bridge(number);
+    pub async fn start(sandbox: &Sandbox, options: ClusterOptions) -> Self {
+        let number = sandbox.next_cluster();
+        sandbox.network().add_bridge(number);
         let own = 1..=options.hosts;
         let with_member = if options.standalone { options.hosts + 1..=options.hosts + 1 } else { own.clone() };
-        let ensemble: Vec<Ipv4Addr> = with_member.clone().map(|host| stage.network().address(number, host)).collect();
-        let folder = stage.folder().join(&options.name);
+        let ensemble: Vec<Ipv4Addr> = with_member.clone().map(|host| sandbox.network().address(number, host)).collect();
+        let folder = sandbox.folder().join(&options.name);
         let authority = Authority::new("live");
-        let make = |host| Arc::new(make_host(stage, &options, &authority, number, host, &ensemble, &folder));
+        let make = |host| Arc::new(make_host(sandbox, &options, &authority, number, host, &ensemble, &folder));
         let hosts: Vec<Arc<Host>> = own.map(make).collect();
         let members = if options.standalone { with_member.map(make).collect() } else { hosts.clone() };
         let addresses: Vec<String> = ensemble.iter().map(|member| format!("{member}:{ZOOKEEPER_PORT}")).collect();
         let tree = Arc::new(Tree::new(addresses.join(","), options.node(), options.zookeeper_auth()));
-        let cluster = Self { hosts, members, tree, stage: stage.clone(), options };
+        let cluster = Self { hosts, members, tree, sandbox: sandbox.clone(), options };
 
         let starting = STARTING.lock().await;
         for member in &cluster.members {
@@ -63,7 +63,7 @@ impl Cluster {
         }
         cluster
             .on_each(async |cluster, host| {
-                let from = cluster.stage.servers("data-template");
+                let from = cluster.sandbox.servers("data-template");
                 if let Some(megabytes) = cluster.options.small_disks {
                     cluster.mount_data_disk(&host.name, megabytes);
                 }
@@ -114,7 +114,7 @@ impl Cluster {
             let emptied = std::fs::remove_dir_all(&folder).and_then(|()| std::fs::create_dir(&folder));
             emptied.unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
         }
-        fill_data_directory(host, &self.stage.servers("data-template"));
+        fill_data_directory(host, &self.sandbox.servers("data-template"));
         // Start read-only, or the probe could see a second writer. This is the format of `SET PERSIST`. MySQL 9.7
         // ignores an entry whose timestamp is not a plausible number of microseconds.
         let on = r#"{"Value": "ON", "Metadata": {"Host": "localhost", "User": "root", "Timestamp": 1797715594473782}}"#;
@@ -338,7 +338,7 @@ const REPLICA_STATE: &str = "SELECT c.HOST, i.SERVICE_STATE, a.SERVICE_STATE, CO
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if self.stage.bond() == OrphanPolicy::Free && !std::thread::panicking() {
+        if self.sandbox.orphan_policy() == OrphanPolicy::Free && !std::thread::panicking() {
             let pids: Vec<String> = self
                 .hosts
                 .iter()
@@ -346,7 +346,7 @@ impl Drop for Cluster {
                 .flatten()
                 .map(|pid| pid.to_string())
                 .collect();
-            for place in [self.stage.folder(), self.stage.sockets()] {
+            for place in [self.sandbox.folder(), self.sandbox.sockets()] {
                 std::fs::write(place.join(LEFT_RUNNING), pids.join(" ")).unwrap_or_default();
             }
             return;
@@ -368,7 +368,7 @@ impl Drop for Cluster {
 
 /// Creates a host's directory, files and namespace, without starting its servers.
 fn make_host(
-    stage: &Sandbox,
+    sandbox: &Sandbox,
     options: &ClusterOptions,
     authority: &Authority,
     cluster: u8,
@@ -377,9 +377,9 @@ fn make_host(
     folder: &Path,
 ) -> Host {
     let name = if number > options.hosts { "zk".to_owned() } else { format!("db{number}") };
-    let address = stage.network().address(cluster, number);
+    let address = sandbox.network().address(cluster, number);
     let folder = folder.join(&name);
-    let socket = stage.sockets().join(format!("{cluster}-{name}.sock"));
+    let socket = sandbox.sockets().join(format!("{cluster}-{name}.sock"));
     let write = |file: &str, text: String| {
         let path = folder.join(file);
         std::fs::write(&path, text).unwrap_or_else(|error| panic!("cannot write {}: {error}", path.display()));
@@ -398,14 +398,14 @@ fn make_host(
     let subcommand = |subcommand: &str| (binary(), vec![subcommand.into(), "--config".into(), agent_yaml.clone()]);
     Host {
         launches: [
-            (stage.servers("bin/zookeeper"), vec![zoo_cfg]),
-            mysqld(stage, options, number, address, &folder, &socket),
+            (sandbox.servers("bin/zookeeper"), vec![zoo_cfg]),
+            mysqld(sandbox, options, number, address, &folder, &socket),
             subcommand("run"),
             subcommand("guard"),
         ],
         processes: Mutex::default(),
-        namespace: stage.network().add_host(stage.bond(), cluster, number),
-        bond: stage.bond(),
+        namespace: sandbox.network().add_host(sandbox.orphan_policy(), cluster, number),
+        orphan_policy: sandbox.orphan_policy(),
         environment: options.environment.clone(),
         secure: options.secure,
         name,
@@ -417,7 +417,7 @@ fn make_host(
 
 /// Returns mysqld's command line. Read-only is omitted, because it would override the setting that the agent persists.
 fn mysqld(
-    stage: &Sandbox,
+    sandbox: &Sandbox,
     options: &ClusterOptions,
     number: u8,
     address: Ipv4Addr,
@@ -451,7 +451,7 @@ fn mysqld(
     ]);
     arguments.extend(options.secure_mysqld(folder));
     arguments.extend(options.mysqld.iter().cloned());
-    (stage.servers("bin/mysqld"), arguments)
+    (sandbox.servers("bin/mysqld"), arguments)
 }
 
 /// Copies the data template and assigns a random `server_uuid`. Servers that start simultaneously on one network

@@ -53,7 +53,7 @@ pub struct Host {
     pub address: Ipv4Addr,
     pub folder: PathBuf,
     pub(super) socket: PathBuf,
-    pub(super) bond: OrphanPolicy,
+    pub(super) orphan_policy: OrphanPolicy,
     /// None with loopback addresses.
     pub(super) namespace: Option<Namespace>,
     /// Indexed by [`Kind`].
@@ -93,7 +93,14 @@ impl Host {
     fn spawn(&self, kind: Kind, arguments: &[String], more: &[(String, String)]) -> Process {
         let (program, _) = &self.launches[kind as usize];
         let namespace = self.namespace.as_ref().map(Namespace::pid);
-        Process::start(self.bond, namespace, program, arguments, &[&self.environment, more].concat(), &self.log(kind))
+        Process::start(
+            self.orphan_policy,
+            namespace,
+            program,
+            arguments,
+            &[&self.environment, more].concat(),
+            &self.log(kind),
+        )
     }
 
     /// Restarts a killed ZooKeeper member in standalone mode with its existing data, on a port that no agent uses.

@@ -34,14 +34,14 @@ pub fn ensemble(cluster: &Cluster) -> String {
 }
 
 impl ManualTopology {
-    pub async fn start(stage: &Sandbox) -> Self {
-        Self::with(stage, Vec::new()).await
+    pub async fn start(sandbox: &Sandbox) -> Self {
+        Self::with(sandbox, Vec::new()).await
     }
 
     /// Starts both servers with the extra options in `mysqld`.
-    pub async fn with(stage: &Sandbox, mysqld: Vec<String>) -> Self {
+    pub async fn with(sandbox: &Sandbox, mysqld: Vec<String>) -> Self {
         let options = ClusterOptions { hosts: 2, semi_sync: false, mysqld, ..ClusterOptions::default() };
-        let cluster = Cluster::start(stage, options).await;
+        let cluster = Cluster::start(sandbox, options).await;
         let client = cluster.tree.client().await.expect("ZooKeeper can be reached");
         let mut path = String::new();
         for part in cluster.options.node().split('/').skip(1).chain(["topology"]) {

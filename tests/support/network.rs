@@ -30,7 +30,7 @@ pub(crate) const ZOOKEEPER_SECURE_PORT: u16 = 12281;
 
 impl Network {
     /// Uses namespaces if possible, otherwise loopback addresses. `MYSQL_HA_NET=loopback` forces the latter.
-    pub(crate) fn new(bond: OrphanPolicy) -> Self {
+    pub(crate) fn new(orphan_policy: OrphanPolicy) -> Self {
         let asked = std::env::var("MYSQL_HA_NET").is_ok_and(|value| value == "loopback");
         let able = rustix::process::geteuid().is_root()
             && std::process::Command::new("unshare")
@@ -43,7 +43,7 @@ impl Network {
             let subnet = std::process::id().wrapping_mul(613).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
             return Self::Loopback((subnet >> 8) as u8 | 0x80, subnet as u8);
         }
-        let hub = holder(bond);
+        let hub = holder(orphan_policy);
         within(hub.pid(), &["ip", "link", "set", "lo", "up"]);
         Self::Namespaces(hub)
     }
@@ -91,9 +91,9 @@ impl Network {
     }
 
     /// Creates a host's namespace and connects it to the bridge.
-    pub(crate) fn add_host(&self, bond: OrphanPolicy, cluster: u8, number: u8) -> Option<Namespace> {
+    pub(crate) fn add_host(&self, orphan_policy: OrphanPolicy, cluster: u8, number: u8) -> Option<Namespace> {
         let Self::Namespaces(hub) = self else { return None };
-        let holder = holder(bond);
+        let holder = holder(orphan_policy);
         let cable = format!("c{cluster}h{number}");
         let pid = holder.pid();
         let script = format!(
@@ -103,14 +103,14 @@ impl Network {
         let address = self.address(cluster, number);
         let script = format!("ip link set lo up && ip addr add {address}/24 dev eth0 && ip link set eth0 up");
         within(pid, &["sh", "-c", &script]);
-        Some(Namespace { holder, bond, hub: hub.pid(), cable })
+        Some(Namespace { holder, orphan_policy, hub: hub.pid(), cable })
     }
 }
 
 /// A host's network and mount namespaces. Its mounts disappear with it.
 pub(crate) struct Namespace {
     holder: Process,
-    bond: OrphanPolicy,
+    orphan_policy: OrphanPolicy,
     hub: u32,
     cable: String,
 }
@@ -233,7 +233,7 @@ pub(crate) enum End {
 /// Kills the holder now. The parent-death signal would come slightly later, and the namespace would look leaked.
 impl Drop for Namespace {
     fn drop(&mut self) {
-        if self.bond == OrphanPolicy::Bound {
+        if self.orphan_policy == OrphanPolicy::Bound {
             self.holder.kill();
         }
     }
@@ -251,9 +251,9 @@ pub(super) fn enter(pid: u32) -> [String; 2] {
 }
 
 /// Starts a process in new network and mount namespaces, and waits until they exist.
-fn holder(bond: OrphanPolicy) -> Process {
+fn holder(orphan_policy: OrphanPolicy) -> Process {
     let args = ["--net", "--mount", "sleep", "infinity"].map(String::from);
-    let holder = Process::start(bond, None, Path::new("unshare"), &args, &[], Path::new("/dev/null"));
+    let holder = Process::start(orphan_policy, None, Path::new("unshare"), &args, &[], Path::new("/dev/null"));
     // Once `unshare` has executed `sleep`, both namespaces exist and mounts are private.
     let name = format!("/proc/{}/comm", holder.pid());
     let since = Instant::now();

@@ -26,7 +26,7 @@ pub(crate) struct Process {
 impl Process {
     /// Starts `program`, in the namespaces of the PID `namespace` if given. Appends stdout and stderr to `log`.
     pub(crate) fn start(
-        bond: OrphanPolicy,
+        orphan_policy: OrphanPolicy,
         namespace: Option<u32>,
         program: &Path,
         arguments: &[String],
@@ -35,7 +35,7 @@ impl Process {
     ) -> Self {
         // Everything below ends in an `exec`, so that the child's pid is the program's own.
         let mut args: Vec<String> = Vec::new();
-        if bond == OrphanPolicy::Bound {
+        if orphan_policy == OrphanPolicy::Bound {
             args.extend(["setpriv", "--pdeathsig", "KILL"].map(String::from));
         }
         if let Some(pid) = namespace {

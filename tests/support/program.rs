@@ -14,9 +14,10 @@ pub struct Program {
 impl Cluster {
     /// Starts `program` with the arguments `args`. Its output goes to `<name>.log` in the test's directory.
     pub fn start_program(&self, name: &str, program: &Path, args: &[&str]) -> Program {
-        let log = self.stage.folder().join(format!("{name}.log"));
+        let log = self.sandbox.folder().join(format!("{name}.log"));
         let args: Vec<String> = args.iter().map(ToString::to_string).collect();
-        let process = Process::start(self.stage.bond(), self.stage.network().hub(), program, &args, &[], &log);
+        let process =
+            Process::start(self.sandbox.orphan_policy(), self.sandbox.network().hub(), program, &args, &[], &log);
         Program { process, log }
     }
 }

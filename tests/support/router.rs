@@ -26,16 +26,16 @@ impl Cluster {
     /// Starts a router for this cluster. `settings` overrides keys in the `route` section.
     pub fn start_router(&self, settings: Value) -> Router {
         let (writes, http) = (free(), free());
-        let reads = self.stage.sockets().join(format!("router-{writes}.sock"));
+        let reads = self.sandbox.sockets().join(format!("router-{writes}.sock"));
         let mut route = json!({
             "writes": format!("127.0.0.1:{writes}"), "reads": reads, "http": format!("127.0.0.1:{http}"),
-            "state_dir": self.stage.folder().join(format!("router-{writes}")),
+            "state_dir": self.sandbox.folder().join(format!("router-{writes}")),
         });
         for (key, value) in settings.as_object().into_iter().flatten() {
             route[key] = value.clone();
         }
         let state = route["state_dir"].as_str().expect("state_dir is a string").into();
-        let file = self.stage.folder().join(format!("router-{writes}.yaml"));
+        let file = self.sandbox.folder().join(format!("router-{writes}.yaml"));
         let text =
             json!({"cluster": self.options.name, "zookeeper": {"hosts": self.ensemble()}, "route": route}).to_string();
         std::fs::write(&file, text).expect("the router's configuration can be written");

@@ -16,7 +16,7 @@ struct Inner {
     /// A separate directory, because a Unix socket path is limited to 107 bytes.
     sockets: PathBuf,
     network: Network,
-    bond: OrphanPolicy,
+    orphan_policy: OrphanPolicy,
     clusters: AtomicU8,
 }
 
@@ -36,17 +36,22 @@ pub fn run_kept<T: Send>(name: &str, body: impl AsyncFnOnce(Sandbox) -> T + Send
     run_bound(name, "target/live", OrphanPolicy::Free, body)
 }
 
-fn run_bound<T: Send>(name: &str, parent: &str, bond: OrphanPolicy, body: impl AsyncFnOnce(Sandbox) -> T + Send) -> T {
+fn run_bound<T: Send>(
+    name: &str,
+    parent: &str,
+    orphan_policy: OrphanPolicy,
+    body: impl AsyncFnOnce(Sandbox) -> T + Send,
+) -> T {
     let perform = move || {
-        let stage = Sandbox::new(name, parent, bond);
+        let sandbox = Sandbox::new(name, parent, orphan_policy);
         // Enter before spawning threads. They inherit the namespace, and create their sockets in it.
-        stage.network().enter();
+        sandbox.network().enter();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(4)
             .enable_all()
             .build()
             .expect("a runtime can be built");
-        runtime.block_on(body(stage))
+        runtime.block_on(body(sandbox))
     };
     // Use a new thread, so that the test runner's thread stays in its own namespace.
     std::thread::scope(|scope| {
@@ -63,7 +68,7 @@ fn run_bound<T: Send>(name: &str, parent: &str, bond: OrphanPolicy, body: impl A
 }
 
 impl Sandbox {
-    fn new(name: &str, parent: &str, bond: OrphanPolicy) -> Self {
+    fn new(name: &str, parent: &str, orphan_policy: OrphanPolicy) -> Self {
         command(&[&repository().join("tests/servers").display().to_string()]);
         let live = repository().join(parent);
         sweep(&live, name);
@@ -75,7 +80,13 @@ impl Sandbox {
         for path in [&folder, &sockets] {
             std::fs::create_dir_all(path).unwrap_or_else(|error| panic!("cannot create {}: {error}", path.display()));
         }
-        Self(Arc::new(Inner { folder, sockets, network: Network::new(bond), bond, clusters: AtomicU8::new(0) }))
+        Self(Arc::new(Inner {
+            folder,
+            sockets,
+            network: Network::new(orphan_policy),
+            orphan_policy,
+            clusters: AtomicU8::new(0),
+        }))
     }
 
     /// Returns the test's directory.
@@ -102,8 +113,8 @@ impl Sandbox {
         &self.0.network
     }
 
-    pub(super) fn bond(&self) -> OrphanPolicy {
-        self.0.bond
+    pub(super) fn orphan_policy(&self) -> OrphanPolicy {
+        self.0.orphan_policy
     }
 
     pub(super) fn next_cluster(&self) -> u8 {
@@ -121,7 +132,7 @@ impl Drop for Inner {
         if std::thread::panicking() {
             std::fs::write(self.folder.join(KEPT), "").unwrap_or_default();
             eprintln!("\nthe files of this test are kept in {}", self.folder.display());
-        } else if self.bond == OrphanPolicy::Free {
+        } else if self.orphan_policy == OrphanPolicy::Free {
             return;
         } else {
             std::fs::remove_dir_all(&self.folder).unwrap_or_default();

@@ -47,8 +47,8 @@ impl Systemd {
     /// Starts systemd on `host`, without starting mysqld. Writes a `systemctl` wrapper for it to `folder`.
     pub async fn start(host: &Host, folder: &Path) -> Self {
         // Use a separate cgroup. systemd kills unknown processes in its group, which could be another test's mysqld.
-        let stage = folder.parent().and_then(Path::file_name).expect("the sandbox has a directory").display();
-        let group = groups().expect("cgroup v2 is available").join(format!("mysql-ha-live-{stage}"));
+        let sandbox = folder.parent().and_then(Path::file_name).expect("the sandbox has a directory").display();
+        let group = groups().expect("cgroup v2 is available").join(format!("mysql-ha-live-{sandbox}"));
         for path in [folder, &group] {
             std::fs::create_dir_all(path).unwrap_or_else(|error| panic!("cannot create {}: {error}", path.display()));
         }
@@ -65,8 +65,14 @@ impl Systemd {
         write(folder, Self::UNIT, &unit);
         let args = [&folder.join("boot"), Path::new("outside"), &group, folder].map(|arg| arg.display().to_string());
         let namespace = host.namespace.as_ref().map(super::network::Namespace::pid);
-        let process =
-            Process::start(host.bond, namespace, Path::new("sh"), &args, &[], &host.folder.join("systemd.log"));
+        let process = Process::start(
+            host.orphan_policy,
+            namespace,
+            Path::new("sh"),
+            &args,
+            &[],
+            &host.folder.join("systemd.log"),
+        );
         let systemd = Self { process, group, folder: folder.to_owned() };
         wait_for("systemd answers", Duration::from_secs(30), async || {
             let children = format!("/proc/{0}/task/{0}/children", systemd.process.pid());

@@ -35,8 +35,8 @@ pub struct TestBed {
 
 impl TestBed {
     /// Starts everything and waits until the replica set is adopted and stable.
-    pub async fn start(stage: &Sandbox, options: ClusterOptions) -> Self {
-        Self::of(Cluster::start(stage, options).await).await
+    pub async fn start(sandbox: &Sandbox, options: ClusterOptions) -> Self {
+        Self::of(Cluster::start(sandbox, options).await).await
     }
 
     /// Like `start`, for a running cluster without agents.
@@ -246,9 +246,9 @@ pub async fn says(cluster: &Cluster, host: &str, reason: &str) {
 }
 
 /// Ends the test, and asserts that the epoch is still `before` and that no write failed.
-pub async fn nothing_happened(scene: TestBed, before: u64) {
-    assert_eq!(epoch(&scene.cluster).await, before, "a role changed");
-    let (_, written) = scene.end().await;
+pub async fn nothing_happened(bed: TestBed, before: u64) {
+    assert_eq!(epoch(&bed.cluster).await, before, "a role changed");
+    let (_, written) = bed.end().await;
     let (_, failed, unknown) = written.counts();
     assert_eq!((failed, unknown), (0, 0), "writes failed");
 }

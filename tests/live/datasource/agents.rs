@@ -11,10 +11,10 @@ use super::packaged::Example;
 use super::reads;
 
 /// Runs a mysqld crash, a switchover and a host failure in turn.
-pub(crate) async fn waiting_clients_see_no_error(stage: Sandbox) {
-    stage.require_namespaces();
-    let scene = TestBed::start(&stage, ClusterOptions { hosts: 4, ..lossless() }).await;
-    let cluster: &Cluster = &scene.cluster;
+pub(crate) async fn waiting_clients_see_no_error(sandbox: Sandbox) {
+    sandbox.require_namespaces();
+    let bed = TestBed::start(&sandbox, ClusterOptions { hosts: 4, ..lossless() }).await;
+    let cluster: &Cluster = &bed.cluster;
     reads::reads_are_spread_over_current_replicas(cluster).await;
     reads::each_key_routes_to_its_server(cluster).await;
     let example = Example::start(cluster).await;
@@ -23,20 +23,20 @@ pub(crate) async fn waiting_clients_see_no_error(stage: Sandbox) {
     applications.wait_for_progress().await;
     cluster.host("db1").kill(Kind::Mysqld);
     // Failed servers stay down: they may hold writes that the applications have since retried.
-    let second = scene.failed_over_from("db1").await;
+    let second = bed.failed_over_from("db1").await;
     applications.wait_for_progress().await;
     example.wait_for_writes(cluster.host(&second)).await;
     cluster.subcommand(&second, &["promote"]).await.expect_code(0);
-    let third = scene.failed_over_from(&second).await;
+    let third = bed.failed_over_from(&second).await;
     no_writes_are_left_behind(cluster, &second, &third).await;
     applications.wait_for_progress().await;
     example.wait_for_writes(cluster.host(&third)).await;
     cluster.kill_host(&third);
-    scene.failed_over_from(&third).await;
+    bed.failed_over_from(&third).await;
     applications.wait_for_progress().await;
     drop(example);
     let written = applications.stop().await;
-    let (cluster, _) = scene.end().await;
+    let (cluster, _) = bed.end().await;
     let host = cluster.writable_host().await;
     println!("closing servers answered the application through the router {} times", written[1].refused());
     for progress in written {

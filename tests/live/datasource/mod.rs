@@ -16,8 +16,8 @@ use support::run;
 #[test]
 #[ignore = "needs servers"]
 fn data_sources_follow_the_topology() {
-    run("datasource", async |stage| {
-        let manual = ManualTopology::start(&stage).await;
+    run("datasource", async |sandbox| {
+        let manual = ManualTopology::start(&sandbox).await;
         states::listeners_are_notified_with_and_without_a_group(&manual).await;
         states::a_waiter_is_woken_by_the_change(&manual).await;
         states::a_connection_is_not_given_to_a_server_that_is_lost_meanwhile(&manual).await;
