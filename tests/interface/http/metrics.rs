@@ -178,6 +178,33 @@ fn text_format_is_stable() {
     assert_eq!(page.matches("\nmysql_ha_probe_seconds_bucket{").count(), 13);
 }
 
+/// `histogram_quantile` silently returns wrong values if either property is violated.
+#[test]
+fn histogram_buckets_are_cumulative_and_end_with_the_count() {
+    let agent = AgentFixture::of(primary());
+    // The last value exceeds every finite bound.
+    let observed = [0.0, 0.001, 0.002, 0.002, 0.3, 3600.0];
+    for seconds in observed {
+        agent.metrics.probes.observe(seconds);
+        agent.metrics.renewals.observe(seconds);
+    }
+    let (page, found) = (page(&agent), samples(&agent));
+    for name in ["probe_seconds", "lease_renewal_seconds"] {
+        let prefix = format!("mysql_ha_{name}_bucket{{le=\"");
+        let buckets: Vec<(f64, usize)> = page
+            .lines()
+            .filter_map(|line| line.strip_prefix(&prefix)?.split_once("\"} "))
+            .map(|(bound, count)| (bound.parse().unwrap(), count.parse().unwrap()))
+            .collect();
+        assert!(buckets.is_sorted_by(|a, b| a.0 < b.0), "{name}: the bounds must increase: {buckets:?}");
+        for &(bound, count) in &buckets {
+            assert_eq!(count, observed.iter().filter(|seconds| **seconds <= bound).count(), "{name}, le={bound}");
+        }
+        assert_eq!(buckets.last(), Some(&(f64::INFINITY, observed.len())), "{name}");
+        assert_eq!(found[&format!("{name}_bucket{{le=\"+Inf\"}}")], found[&format!("{name}_count")], "{name}");
+    }
+}
+
 #[test]
 fn unknown_values_are_omitted() {
     let mut agent = AgentFixture::of(replica().with(|world| world.facts().heartbeat_age = None));
