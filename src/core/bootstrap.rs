@@ -14,7 +14,6 @@
 use std::collections::BTreeMap;
 
 use crate::model::facts::{IoThread, ServerFacts};
-use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{
     AgentRecord, Durability, DurabilityMode, DurabilitySettings, Member, MemberState, Mode, ServerRecord, Topology,
@@ -97,24 +96,13 @@ pub fn first(
     }
     let member =
         Member { address: candidate.address.clone(), server_uuid: facts.server_uuid.clone(), state: MemberState::Read };
-    Ok(Topology {
-        format: Topology::FORMAT,
-        cluster: candidate.cluster.clone(),
-        // Never reuse an epoch if the cluster ran before. The claim increments it again.
-        epoch: snapshot.lease.record().map_or(0, |lease| lease.epoch + 1),
-        primary: None,
-        since,
-        reason: Reason::Bootstrap,
-        members: BTreeMap::from([(candidate.name.clone(), member)]),
-        last_writer: Some(candidate.name.clone()),
-        durability: alone(candidate, &own.record, facts),
-        handover: None,
-        forced: None,
-        kept_since: None,
-        filters: Vec::new(),
-        closing: false,
-        lost: GtidSet::new(),
-    })
+    let members = BTreeMap::from([(candidate.name.clone(), member)]);
+    // Never reuse an epoch if the cluster ran before. The claim increments it again.
+    let epoch = snapshot.lease.record().map_or(0, |lease| lease.epoch + 1);
+    let durability = alone(candidate, &own.record, facts);
+    let topology =
+        Topology::initial(&candidate.cluster, epoch, &candidate.name, since, Reason::Bootstrap, members, durability);
+    Ok(Topology { primary: None, ..topology })
 }
 
 /// Returns why another member prevents the bootstrap, if it does.

@@ -157,25 +157,20 @@ fn adopted(
         let member = Member { address: agent.address.clone(), server_uuid: server.server_uuid.clone(), state };
         members.insert(agent.name.clone(), member);
     }
+    let durability = Durability {
+        sync: members.keys().filter(|name| **name != primary.name).cloned().collect(),
+        ..Durability::without_members(view.own.durability_settings())
+    };
     // As in a real adoption, a primary needs at least one replica.
-    members.values().any(|member| member.state == MemberState::Read).then(|| Topology {
-        format: Topology::FORMAT,
-        cluster: view.own.cluster.clone(),
-        epoch,
-        primary: Some(primary.name.clone()),
-        since: view.wall.clone(),
-        reason: Reason::Adopted,
-        durability: Durability {
-            sync: members.keys().filter(|name| **name != primary.name).cloned().collect(),
-            ..Durability::without_members(view.own.durability_settings())
-        },
-        members,
-        last_writer: Some(primary.name.clone()),
-        handover: None,
-        forced: None,
-        kept_since: None,
-        filters: Vec::new(),
-        closing: false,
-        lost: GtidSet::new(),
+    members.values().any(|member| member.state == MemberState::Read).then(|| {
+        Topology::initial(
+            &view.own.cluster,
+            epoch,
+            &primary.name,
+            view.wall.clone(),
+            Reason::Adopted,
+            members,
+            durability,
+        )
     })
 }

@@ -21,29 +21,15 @@ pub(super) fn adopted(ctx: &Context<'_>, reason: Reason) -> Option<Topology> {
         .filter_map(|agent| Some((agent.name.clone(), replica_member(agent, &facts.server_uuid)?)))
         .collect();
     members.insert(config.name.clone(), own_member(ctx, MemberState::ReadWrite)?);
-    let mut topology = Topology {
-        format: Topology::FORMAT,
-        cluster: config.cluster.clone(),
-        // If an earlier `topology` was deleted, continue from its lease. Epochs and `history` nodes must be unique.
-        epoch: ctx.lease_node().map_or(1, |lease| lease.record.epoch + 1),
-        primary: Some(config.name.clone()),
-        since: ctx.view.wall.clone(),
-        reason,
-        members,
-        last_writer: Some(config.name.clone()),
-        durability: Durability {
-            // Until semi-sync is enforced, acknowledged writes may exist only on this server.
-            degraded: config.durability == DurabilityMode::Lossless
-                && !facts.semi_sync.waits_for(config.sync_replicas.max(1)),
-            ..Durability::without_members(config.durability_settings())
-        },
-        handover: None,
-        forced: None,
-        kept_since: None,
-        filters: Vec::new(),
-        closing: false,
-        lost: GtidSet::new(),
+    // If an earlier `topology` was deleted, continue from its lease. Epochs and `history` nodes must be unique.
+    let epoch = ctx.lease_node().map_or(1, |lease| lease.record.epoch + 1);
+    let durability = Durability {
+        // Until semi-sync is enforced, acknowledged writes may exist only on this server.
+        degraded: config.durability == DurabilityMode::Lossless && !facts.semi_sync.waits_for(config.sync_replicas.max(1)),
+        ..Durability::without_members(config.durability_settings())
     };
+    let mut topology =
+        Topology::initial(&config.cluster, epoch, &config.name, ctx.view.wall.clone(), reason, members, durability);
     topology.filters = filters::to_record(&topology, ctx);
     // An operator may have enabled semi-sync on any replica.
     if config.durability == DurabilityMode::Lossless {

@@ -326,6 +326,36 @@ impl Topology {
     /// The layout this program writes and the newest it understands.
     pub const FORMAT: u32 = 1;
 
+    /// Returns a cluster's first record. `writer` is its primary and last writer.
+    #[must_use]
+    pub fn initial(
+        cluster: &str,
+        epoch: u64,
+        writer: &str,
+        since: Wall,
+        reason: Reason,
+        members: BTreeMap<String, Member>,
+        durability: Durability,
+    ) -> Self {
+        Self {
+            format: Self::FORMAT,
+            cluster: cluster.to_owned(),
+            epoch,
+            primary: Some(writer.to_owned()),
+            since,
+            reason,
+            members,
+            last_writer: Some(writer.to_owned()),
+            durability,
+            handover: None,
+            forced: None,
+            kept_since: None,
+            closing: false,
+            lost: GtidSet::new(),
+            filters: Vec::new(),
+        }
+    }
+
     /// Returns true if every epoch after `epoch` provably began with all acknowledged writes, and none was forced.
     #[must_use]
     pub fn has_kept_all_since(&self, epoch: u64) -> bool {
