@@ -72,7 +72,7 @@ impl Downtime {
 ///
 /// # Errors
 /// No account is configured, or the query fails.
-pub(super) async fn held_up_by(config: &Config, address: &str) -> Result<Vec<String>, String> {
+pub(super) async fn blocking_sessions(config: &Config, address: &str) -> Result<Vec<String>, String> {
     const LIMIT: Duration = Duration::from_secs(3);
     if !config.names_server() {
         return Err("mysql.user is not configured on this host".to_owned());
@@ -210,7 +210,7 @@ mod tests {
         let file = folder.path().join("agent.yaml");
         std::fs::write(&file, "cluster: orders\nzookeeper: {hosts: ['zk1:2181']}\n").unwrap();
         let config = crate::config::load_client(&file).unwrap();
-        let asked = held_up_by(&config, "127.0.0.1:1").await;
-        assert_eq!(asked, Err("mysql.user is not configured on this host".to_owned()));
+        let result = blocking_sessions(&config, "127.0.0.1:1").await;
+        assert_eq!(result, Err("mysql.user is not configured on this host".to_owned()));
     }
 }

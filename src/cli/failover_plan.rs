@@ -1,5 +1,4 @@
-//! Plans `promote` when no primary can switch over. The result is an election that only the target may lead. It needs a
-//! quorum unless `--allow-data-loss` is given.
+//! Describes the candidates and risks of `promote` when no primary can switch over.
 
 use std::time::Duration;
 
@@ -8,17 +7,11 @@ use super::side_effects::Warning;
 use crate::core::context::Context;
 use crate::core::eligibility::candidates::why_not_promotable;
 use crate::core::quorum::Lock;
-use crate::core::readiness::{Ages, ExpectedVotes, best_candidate};
-use crate::core::{policy, topology};
+use crate::core::readiness::{Ages, ExpectedVotes};
+use crate::core::topology;
 use crate::model::records::{DurabilityMode, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Wall;
-
-/// Returns whether there is a primary whose agent can perform a switchover.
-pub(super) fn can_switch_over(ctx: &Context<'_>, topology: &Topology) -> bool {
-    let primary = topology.primary.as_ref().and_then(|name| ctx.agent(name));
-    primary.and_then(|agent| agent.server.as_ref()).is_some_and(|server| server.healthy)
-}
 
 /// Returns the maximum time until an unresponsive agent's lease expires, or `None` while that agent responds.
 ///
@@ -38,32 +31,13 @@ pub(super) fn silent_lease(snapshot: &ClusterSnapshot, ages: &Ages) -> Option<Du
     Some(if over { Duration::ZERO } else { Duration::from_millis(lease.ttl_ms).saturating_sub(silent) })
 }
 
-/// Completes the plan.
-pub(super) fn plan(mut plan: Plan, ctx: &Context<'_>, topology: &Topology, wanted: Option<&str>) -> Plan {
+/// Adds the candidates, the expected loss and any warnings to the plan.
+pub(super) fn describe(mut plan: Plan, ctx: &Context<'_>, topology: &Topology) -> Plan {
     let ineligible = |name: &str| why_not_promotable(&ctx.view.snapshot, topology, name, plan.allow_newer);
     let old = ctx.last_writer().map(str::to_owned);
-    plan.after_loss = true;
     plan.from = Some(old.clone().unwrap_or_else(|| "nobody".to_owned()));
     plan.candidates = topology.members.keys().map(|name| candidate(ctx, name, ineligible(name))).collect();
     let votes = ExpectedVotes::without(ctx, None);
-    let missing = votes.obstacle(ctx, topology);
-    plan.refused = match (wanted.and_then(ineligible), &missing, plan.forced) {
-        (Some(why), ..) => Some(why),
-        (None, Some(why), false) => Some(format!(
-            "promotion could lose acknowledged writes: {why}; \
-             hint: bring the missing members back, or see 'mysql-ha-agent promote --allow-data-loss --dry-run'"
-        )),
-        // Under a paused lease, only force can replace a dead host: its server cannot be proven read-only.
-        (None, None, true) if policy::paused_lease(ctx) => None,
-        (None, None, true) => Some("promotion is possible without data loss; hint: omit --allow-data-loss".to_owned()),
-        (None, ..) => None,
-    };
-    if plan.refused.is_none() {
-        plan.to = wanted.or_else(|| best_candidate(ctx, topology, plan.allow_newer)).map(str::to_owned);
-        if plan.to.is_none() {
-            plan.refused = Some("no available server can be promoted".to_owned());
-        }
-    }
     if plan.forced || topology.durability.mode == DurabilityMode::Async {
         plan.would_be_lost = would_be_lost(ctx, topology, &votes.locks());
     }

@@ -51,7 +51,7 @@ mod tests {
         );
         let config = crate::config::parse(&text, "agent.yaml", &|_| None).unwrap();
         let own = crate::agent::run::node_config(&config, "test", false).unwrap();
-        reason_to_stay(&config, snapshot, &plan(&own, snapshot, None, false, false))
+        reason_to_stay(&config, snapshot, &plan(&own, snapshot, Default::default()))
     }
 
     fn is_refused(reason: Option<(Exit, String)>, part: &str) -> bool {

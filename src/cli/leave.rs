@@ -20,14 +20,11 @@ use tokio::time::timeout;
 
 use super::session::{self, Tree};
 use crate::config::Config;
-use crate::core::recovery::preconditions::count_other_acknowledgers;
-use crate::core::topology;
+use crate::core::admin::membership::{self, commits_would_block};
 use crate::host::exit::{Exit, refused};
 use crate::local::target::own_target;
-use crate::model::action::{Op, Path, Purpose, Write};
-use crate::model::gtid::GtidSet;
-use crate::model::records::{DurabilityMode, Member, Topology};
-use crate::model::snapshot::{ClusterSnapshot, Versioned};
+use crate::model::records::Member;
+use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::accounts;
 use crate::mysql::connect::LazyConnection;
 use crate::mysql::leave;
@@ -126,9 +123,9 @@ async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnecti
         return Ok("the last member has left; the cluster was deleted from ZooKeeper".to_owned());
     }
     // Give a replica that has just returned time to report that it acknowledges.
-    tree.wait(LIMIT, |snapshot| missed(&config.name, snapshot).is_none().then_some(())).await;
+    tree.wait(LIMIT, |snapshot| commits_would_block(&config.name, snapshot).is_none().then_some(())).await;
     let snapshot = tree.now();
-    let primary = may_leave(&config.name, &snapshot).map_err(refused)?;
+    let primary = membership::may_leave(&config.name, &snapshot).map_err(refused)?;
     let before = leave::stop_acknowledging(conn).await.map_err(mysql)?;
     let removed = remove(config, tree, primary).await;
     // Always resume replication, but restore semi-sync only if the server is known to remain in the sync set. The
@@ -144,42 +141,6 @@ async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnecti
     }
     removed?;
     Ok(format!("{} has left the cluster; replication continues without semi-sync", config.name))
-}
-
-/// Checks that this member can leave, and returns the primary.
-fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&'a Member, String> {
-    let topology = snapshot.topology.record().ok_or("cannot read the topology")?;
-    let name = topology.primary.as_ref().ok_or("the cluster has no primary; hint: mysql-ha-agent status")?;
-    if name == me || topology.last_writer.as_deref() == Some(me) {
-        return Err(
-            "this server is the primary; hint: start the agent and run 'mysql-ha-agent promote' first".to_owned()
-        );
-    }
-    if topology.handover.is_some() || snapshot.master.record().is_none_or(|master| master.name != *name) {
-        return Err("a role change is in progress; hint: try again when it has finished".to_owned());
-    }
-    if let Some(why) = missed(me, snapshot) {
-        return Err(why);
-    }
-    topology.members.get(name).ok_or_else(|| "the primary is missing from the member list".to_owned())
-}
-
-/// Returns why commits would block without this member. Only members that currently acknowledge count, or writes would
-/// stall until the rollback.
-fn missed(me: &str, snapshot: &ClusterSnapshot) -> Option<String> {
-    let topology = snapshot.topology.record()?;
-    let durability = &topology.durability;
-    let others = count_other_acknowledgers(snapshot, topology, me);
-    let waits = durability.mode == DurabilityMode::Lossless && !durability.degraded;
-    (waits && !durability.is_enough(others)).then(|| {
-        format!(
-            "commits would block: {others} semi-sync replicas would remain, {} required \
-             (failover.sync_replicas); \
-             hint: restore or add a replica; to dissolve the cluster, set failover.durability: async on every \
-             host and reload",
-            durability.ack_count()
-        )
-    })
 }
 
 /// Waits until others have everything that only this server acknowledged, then removes it from `topology`.
@@ -206,7 +167,7 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
         if !same || topology.record.primary.is_none() {
             return Err((Exit::No, "leave rolled back: the primary changed; hint: try again\n".to_owned()));
         }
-        let write = Write { purpose: Purpose::Members, ops: removal(config, topology, &snapshot, &floor) };
+        let write = membership::leave(topology, &snapshot, &config.name, &floor);
         // Judge by reading back: the reply can be lost, or another write can intervene. A late record from the stopped
         // agent can also make the primary add this host again.
         let _ = tree.writer.commit(&write).await;
@@ -244,21 +205,11 @@ fn is_gone(snapshot: &ClusterSnapshot, name: &str) -> bool {
     !member && !snapshot.agents.contains_key(name)
 }
 
-fn removal(config: &Config, topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, floor: &GtidSet) -> Vec<Op> {
-    let next = topology::after_leave(topology.record.clone(), &config.name, floor);
-    let mut ops = vec![Op::set_topology(next, topology.version)];
-    // Delete the stopped agent's node, or the primary would add this host again.
-    ops.extend(
-        snapshot.agents.get(&config.name).map(|agent| Op::Delete(Path::Agent(config.name.clone()), agent.version)),
-    );
-    ops.extend(snapshot.master.present().map(|master| Op::Check(Path::Master, master.version)));
-    ops
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cli::made_up::switched;
+    use crate::model::records::DurabilityMode;
     use crate::model::snapshot::Node;
 
     #[test]
@@ -277,12 +228,12 @@ mod tests {
         let Node::Present(topology) = &mut snapshot.topology else { panic!() };
         let durability = &mut topology.record.durability;
         (durability.mode, durability.sync) = (DurabilityMode::Lossless, vec!["db1".into(), "db3".into()]);
-        assert!(missed("db1", &snapshot).is_some(), "db3 is recorded, and its agent is gone");
+        assert!(commits_would_block("db1", &snapshot).is_some(), "db3 is recorded, and its agent is gone");
         let mut db3 = snapshot.agents["db1"].clone();
         snapshot.agents.insert("db3".into(), db3.clone());
-        assert!(missed("db1", &snapshot).is_some(), "its agent says that it does not acknowledge");
+        assert!(commits_would_block("db1", &snapshot).is_some(), "its agent says that it does not acknowledge");
         db3.record.server.as_mut().unwrap().acknowledging = true;
         snapshot.agents.insert("db3".into(), db3);
-        assert_eq!(missed("db1", &snapshot), None);
+        assert_eq!(commits_would_block("db1", &snapshot), None);
     }
 }

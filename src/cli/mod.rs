@@ -39,6 +39,7 @@ use tracing_subscriber::filter::LevelFilter;
 
 use crate::config::sections::Log;
 use crate::config::{self, Config};
+use crate::core::admin::promote::Options;
 use crate::host::exit::{Exit, ExitMessage};
 use crate::host::hint;
 
@@ -283,7 +284,8 @@ async fn promote_command(
     if handover {
         promote::wait_for_running_switchover(&mut tree, args.timeout).await;
     }
-    let mut plan = promote::plan(&own, &tree.now(), args.name.as_deref(), args.allow_data_loss, args.allow_newer);
+    let options = Options { target: args.name.as_deref(), force: args.allow_data_loss, allow_newer: args.allow_newer };
+    let mut plan = promote::plan(&own, &tree.now(), options);
     let skip = handover.then(|| handover::reason_to_stay(config, &tree.now(), &plan)).flatten();
     if let Some((exit, why)) = skip {
         return Ok(print_result(json, (exit, format!("{why}\n"))));

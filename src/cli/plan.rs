@@ -6,7 +6,7 @@ use super::dry_run::DryRunReport;
 use super::side_effects::Warning;
 
 /// What `promote` would do; the JSON form of `promote --dry-run --json`.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Plan {
     /// The old primary.
     pub from: Option<String>,
@@ -60,13 +60,15 @@ impl Plan {
                 format!("forcing a failover from {from} to {to}, which loses {}\n", self.would_be_lost)
             }
             (None, Some(from), Some(to)) => {
-                let subcommand = if self.after_loss { "fail over" } else { "switch over" };
-                format!("would {subcommand} from {from} to {to}; would lose {}\n", self.would_be_lost)
+                let action = if self.after_loss { "fail over" } else { "switch over" };
+                format!("would {action} from {from} to {to}; would lose {}\n", self.would_be_lost)
             }
             _ => String::new(),
         };
-        if let (Some(by), Some(from)) = (&self.held_up, &self.from) {
-            text.push_str(&format!("a switchover would wait up to --timeout for a blocked write on {from}: {by}\n"));
+        if let (Some(blocker), Some(from)) = (&self.held_up, &self.from) {
+            text.push_str(&format!(
+                "a switchover would wait up to --timeout for a blocked write on {from}: {blocker}\n"
+            ));
         }
         if let Some(why) = &self.second_writer {
             text.push_str(&format!("SPLIT-BRAIN RISK: {why}\n"));

@@ -33,7 +33,6 @@ use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{Incident, Mode};
 use crate::model::rule::RewindRule;
-use crate::model::snapshot::Node;
 use crate::mysql::executed;
 use crate::store::ExitRecord;
 use crate::zookeeper::writer::Outcome;
@@ -321,17 +320,10 @@ async fn awaited(config: &Config, tree: &Tree, leave: NoRewind) -> NoRewind {
         .ok()
         .filter(|_| leave.rule == RewindRule::NoSuccessor);
     let Some(own) = own else { return leave };
-    let mut view = session::view(&own, &tree.now());
-    // Agents clear the primary before they vote. The forecast needs the state before that.
-    if let Node::Present(topology) = &mut view.snapshot.topology
-        && topology.record.primary.is_none()
-    {
-        (topology.record.primary, topology.record.reason) = (Some(config.name.clone()), Reason::Primary);
-    }
+    let view = session::view(&own, &tree.now());
     let ctx = Context { view: &view, now: clock::now() };
     let newest = timeout(FINAL_CHECK_TIME, tree.writer.history(1)).await.ok().and_then(Result::ok).unwrap_or_default();
-    let cooling = readiness::cooldown_active(&ctx, &session::ages(config), newest.last());
-    successor::expect_failover(leave, &readiness::forecast(&ctx, cooling))
+    successor::expect_failover(leave, &readiness::forecast_after_crash(&ctx, &session::ages(config), newest.last()))
 }
 
 /// Reads the new primary's executed set from its server.

@@ -8,103 +8,56 @@ use super::handover;
 use super::plan::{Candidate, Plan};
 use super::session::{self, Tree};
 use crate::config::Config;
+use crate::core::admin::promote::{Options, can_switch_over, failover_target, switchover_target};
 use crate::core::context::Context;
 use crate::core::hooks::pre_promote::held_until;
-use crate::core::switchover::{max_target_lag, obstacle};
+use crate::core::switchover::{Obstacle, obstacle};
 use crate::core::{readiness, topology};
 use crate::host::clock;
 use crate::host::exit::Exit;
 use crate::model::action::{Op, Path, Record};
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
-use crate::model::records::{Progress, SwitchoverRequest, Topology};
+use crate::model::records::{Progress, SwitchoverRequest};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
 use crate::zookeeper::writer::Outcome;
 
 /// Evaluates the candidates and plans the promotion.
 #[must_use]
-pub fn plan(
-    own: &NodeConfig,
-    snapshot: &ClusterSnapshot,
-    wanted: Option<&str>,
-    force: bool,
-    allow_newer: bool,
-) -> Plan {
+pub fn plan(own: &NodeConfig, snapshot: &ClusterSnapshot, options: Options<'_>) -> Plan {
     let view = session::view(own, snapshot);
     let ctx = Context { view: &view, now: clock::now() };
-    let mut plan = Plan {
-        from: None,
-        to: None,
-        refused: None,
-        held_up: None,
-        candidates: Vec::new(),
-        would_be_lost: "nothing".to_owned(),
-        after_loss: false,
-        forced: force,
-        allow_newer,
-        dry_run_report: None,
-        second_writer: None,
-        warnings: Vec::new(),
-    };
+    let Options { force, allow_newer, .. } = options;
+    let mut plan = Plan { would_be_lost: "nothing".to_owned(), forced: force, allow_newer, ..Plan::default() };
     let Some(topology) = snapshot.topology.record() else {
-        plan.refused = Some(
-            "the topology is unreadable, or the cluster has not been adopted yet; \
-                 hint: mysql-ha-agent status"
-                .to_owned(),
-        );
-        return plan;
+        let why = "the topology is unreadable, or the cluster has not been adopted yet; hint: mysql-ha-agent status";
+        return Plan { refused: Some(why.to_owned()), ..plan };
     };
-    if !failover_plan::can_switch_over(&ctx, topology) {
-        return failover_plan::plan(plan, &ctx, topology, wanted);
+    plan.after_loss = !can_switch_over(&ctx, topology);
+    let choose_target = if plan.after_loss { failover_target } else { switchover_target };
+    match choose_target(&ctx, topology, options) {
+        Ok(target) => plan.to = Some(target),
+        Err(why) => plan.refused = Some(why),
+    }
+    if plan.after_loss {
+        return failover_plan::describe(plan, &ctx, topology);
     }
     plan.from = topology.primary.clone();
     plan.held_up = plan.from.as_ref().and_then(|name| ctx.agent(name)?.server.as_ref()?.blocked.clone());
-    plan.candidates = candidates(&ctx, topology, allow_newer);
-    plan.refused = if force {
-        Some("a switchover is possible without data loss; hint: omit --allow-data-loss".to_owned())
-    } else {
-        let against = wanted.and_then(|name| obstacle(&ctx, topology, name, allow_newer));
-        against.filter(|against| !against.transient).map(|against| against.why)
-    };
-    if plan.refused.is_none() {
-        plan.to = wanted.map(str::to_owned).or_else(|| best(&ctx, &plan.candidates));
-        if plan.to.is_none() {
-            plan.refused = Some("no replica can be promoted".to_owned());
-        }
-    }
+    let replicas = topology.members.keys().filter(|name| topology.primary.as_ref() != Some(name));
+    plan.candidates = replicas.map(|name| candidate(&ctx, name, obstacle(&ctx, topology, name, allow_newer))).collect();
     plan
 }
 
-fn candidates(ctx: &Context<'_>, topology: &Topology, allow_newer: bool) -> Vec<Candidate> {
-    let others = topology.members.keys().filter(|name| topology.primary.as_ref() != Some(name));
-    others
-        .map(|name| {
-            let against = obstacle(ctx, topology, name, allow_newer);
-            let lag = ctx.agent(name).and_then(|agent| agent.server.as_ref()?.lag_ms);
-            let follows = match lag {
-                Some(ms) => format!("replicating, last heartbeat {ms} ms ago"),
-                None => "replicating, lag unknown".to_owned(),
-            };
-            let (fit, soon) = (against.is_none(), against.as_ref().is_some_and(|against| against.transient));
-            Candidate { name: name.clone(), fit, soon, why: against.map_or(follows, |against| against.why) }
-        })
-        .collect()
-}
-
-/// Returns the best candidate. Eligible ones come before those eligible soon, then lag, priority and name decide.
-///
-/// Caught-up candidates count as having no lag. Their heartbeat ages and received sets only reflect when they last
-/// published.
-fn best(ctx: &Context<'_>, candidates: &[Candidate]) -> Option<String> {
-    let key = |candidate: &&Candidate| {
-        let (name, agent) = (&candidate.name, ctx.agent(&candidate.name));
-        let lag = agent.and_then(|agent| agent.server.as_ref()?.lag_ms).map_or(Duration::MAX, Duration::from_millis);
-        let behind = if lag <= max_target_lag(ctx) { Duration::ZERO } else { lag };
-        (candidate.soon, behind, std::cmp::Reverse(agent.map_or(0, |agent| agent.priority)), name.clone())
+fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<Obstacle>) -> Candidate {
+    let (fit, soon) = (obstacle.is_none(), obstacle.as_ref().is_some_and(|obstacle| obstacle.transient));
+    let why = match (obstacle, ctx.agent(name).and_then(|agent| agent.server.as_ref()?.lag_ms)) {
+        (Some(obstacle), _) => obstacle.why,
+        (None, Some(ms)) => format!("replicating, last heartbeat {ms} ms ago"),
+        (None, None) => "replicating, lag unknown".to_owned(),
     };
-    let able = candidates.iter().filter(|candidate| candidate.fit || candidate.soon);
-    able.min_by_key(key).map(|candidate| candidate.name.clone())
+    Candidate { name: name.to_owned(), fit, soon, why }
 }
 
 /// Builds the dry-run report.
@@ -117,13 +70,11 @@ pub async fn dry_run_report(config: &Config, own: &NodeConfig, tree: &Tree, plan
     let cooling = readiness::cooldown_active(&ctx, &ages, history.last());
     let primary = plan.from.as_ref().filter(|_| !plan.after_loss);
     let member = primary.and_then(|name| snapshot.topology.record()?.members.get(name));
-    let asked = match member {
-        Some(member) => Some(dry_run::held_up_by(config, &member.address).await),
-        None => None,
-    };
-    let (held_up_by, not_asked) = match asked {
-        Some(Ok(sessions)) => (Some(sessions), None),
-        Some(Err(why)) => (None, Some(why)),
+    let (held_up_by, not_asked) = match member {
+        Some(member) => match dry_run::blocking_sessions(config, &member.address).await {
+            Ok(sessions) => (Some(sessions), None),
+            Err(why) => (None, Some(why)),
+        },
         None => (None, None),
     };
     let lease_left = failover_plan::silent_lease(&snapshot, &ages);
@@ -230,7 +181,7 @@ pub async fn hand_over(config: &Config, tree: &mut Tree, limit: Duration, by: St
     let limit = limit.saturating_sub(clock::now().since(started));
     let own = crate::agent::run::node_config(config, "promote", false).map_err(|error| error.to_string())?;
     let snapshot = tree.now();
-    let plan = plan(&own, &snapshot, None, false, false);
+    let plan = plan(&own, &snapshot, Options::default());
     if let Some((_, why)) = handover::reason_to_stay(config, &snapshot, &plan) {
         return Err(why);
     }
@@ -473,16 +424,11 @@ mod tests {
         let mut plan = Plan {
             from: Some("db1".into()),
             to: Some("db3".into()),
-            refused: None,
-            held_up: None,
             candidates: vec![Candidate { name: "db3".into(), fit: true, soon: false, why: String::new() }],
             would_be_lost: "nothing".into(),
             after_loss: true,
             forced: true,
-            allow_newer: false,
-            dry_run_report: None,
-            second_writer: None,
-            warnings: Vec::new(),
+            ..Plan::default()
         };
         assert!(plan.text().starts_with("forcing a failover") && plan.text().contains("can be promoted"));
         plan.refused = Some("too few votes".into());

@@ -15,12 +15,10 @@ use std::time::Duration;
 
 use super::session;
 use crate::config::Config;
-use crate::core::durability::eviction::dedicated_accounts;
-use crate::core::topology;
+use crate::core::admin::membership;
 use crate::host::exit::{Exit, refused};
 use crate::local::target::own_target;
-use crate::model::action::{Op, Path, Purpose, Write};
-use crate::model::records::{DurabilityMode, Topology};
+use crate::model::records::Topology;
 use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::mysql::accounts;
 use crate::zookeeper::writer::Outcome;
@@ -40,18 +38,15 @@ pub async fn remove(config: &Config, names: &[String]) -> (Exit, String) {
             return refused("the topology is missing or unreadable; hint: mysql-ha-agent status");
         };
         for name in names {
-            match check_removable(topology, &snapshot, name) {
-                Ok(None) => {}
-                Ok(Some(users)) => {
-                    if let Err(why) = check_locked_everywhere(config, topology, &snapshot, (name, names), users).await {
-                        return refused(why);
-                    }
-                }
-                Err(why) => return refused(why),
+            let checked = match membership::check_removable(&topology.record, &snapshot, name) {
+                Ok(Some(users)) => check_locked_everywhere(config, topology, &snapshot, (name, names), users).await,
+                result => result.map(drop),
+            };
+            if let Err(why) = checked {
+                return refused(why);
             }
         }
-        let write = Write { purpose: Purpose::Members, ops: removal(topology, &snapshot, names) };
-        match tree.writer.commit(&write).await {
+        match tree.writer.commit(&membership::remove(topology, &snapshot, names)).await {
             Outcome::Done { .. } => return (Exit::Done, format!("removed from the cluster: {}\n", names.join(", "))),
             Outcome::Unknown { why } => {
                 return (
@@ -67,51 +62,6 @@ pub async fn remove(config: &Config, names: &[String]) -> (Exit, String) {
         }
     }
     (Exit::No, "nothing was changed: the topology kept changing; hint: try again\n".to_owned())
-}
-
-/// Checks that the member can be removed. For an evicted member, returns the users that must be dropped first.
-fn check_removable<'a>(
-    topology: &'a Versioned<Topology>,
-    snapshot: &ClusterSnapshot,
-    name: &str,
-) -> Result<Option<&'a BTreeSet<String>>, String> {
-    let record = &topology.record;
-    if !record.members.contains_key(name) {
-        let all: Vec<&str> = record.members.keys().map(String::as_str).collect();
-        return Err(format!("{name} is not a member (members: {})", all.join(", ")));
-    }
-    if snapshot.agents.contains_key(name) {
-        return Err(format!(
-            "the agent on {name} is running; hint: stop the agent and run 'mysql-ha-agent leave' on that host"
-        ));
-    }
-    let roles_rest = record.primary.is_some() && record.handover.is_none() && snapshot.master.present().is_some();
-    if !roles_rest {
-        return Err("the cluster has no primary, and the election may need this member's vote; \
-             hint: mysql-ha-agent status"
-            .to_owned());
-    }
-    if record.primary.as_deref() == Some(name) || record.last_writer.as_deref() == Some(name) {
-        return Err(format!("{name} is the primary"));
-    }
-    let durability = &record.durability;
-    let counts = durability.sync.iter().any(|member| member == name);
-    if durability.mode == DurabilityMode::Async || (!counts && !durability.evicted.contains_key(name)) {
-        return Ok(None);
-    }
-    Err(match dedicated_accounts(record, &snapshot.agents, name) {
-        Ok(users) if !counts => return Ok(Some(users)),
-        Ok(_) => format!(
-            "{name} is still in the sync set; \
-             hint: eviction needs enough other replicas that acknowledge writes, so add one if none is left; \
-             then try again once the ZooKeeper session of {name} has expired"
-        ),
-        Err(why) => format!(
-            "{name} is in the sync set and cannot be evicted: {why}; \
-             hint: bring {name} back and run 'mysql-ha-agent leave' there, or use a separate \
-             mysql.replication.user on each host"
-        ),
-    })
 }
 
 /// Verifies that no remaining member accepts the evicted member's accounts, since any could become the primary.
@@ -148,11 +98,4 @@ async fn check_locked_everywhere(
         }
     }
     Ok(())
-}
-
-fn removal(topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, names: &[String]) -> Vec<Op> {
-    let next = names.iter().fold(topology.record.clone(), |next, name| topology::after_remove(next, name));
-    let mut ops = vec![Op::set_topology(next, topology.version)];
-    ops.extend(snapshot.master.present().map(|master| Op::Check(Path::Master, master.version)));
-    ops
 }

@@ -3,6 +3,7 @@
 //! This module must not use clocks, I/O, async, logging, randomness, or any crate other than `serde` (derives) and
 //! `thiserror`. Time is passed in. The `layers` test enforces this, and that no modules import each other.
 
+pub mod admin;
 pub mod adoption;
 pub mod backoff;
 pub mod bootstrap;

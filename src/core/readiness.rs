@@ -12,10 +12,11 @@ use super::eligibility::{candidates, filters, no_ops, problems};
 use super::quorum::{self, Lock, Ranking};
 use super::{policy, topology};
 use crate::model::gtid::GtidSet;
+use crate::model::reason::Reason;
 use crate::model::records::{
     AgentRecord, DurabilityMode, HistoryRecord, IneligibleKind, Limits, Mode, Report, Topology, Vote,
 };
-use crate::model::snapshot::{ClusterSnapshot, Versioned};
+use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use crate::model::time::{Moment, Wall};
 
 /// The expected result of a failover. The codes are metric labels and must stay stable.
@@ -234,6 +235,20 @@ pub fn forecast(ctx: &Context<'_>, cooling: bool) -> Forecast {
         text: describe(ctx, readiness, lost),
         would_be_lost: lost,
     }
+}
+
+/// Returns the [`forecast`] for the local primary after it has crashed. `prestart` waits for an expected failover.
+#[must_use]
+pub fn forecast_after_crash(ctx: &Context<'_>, ages: &Ages, newest: Option<&HistoryRecord>) -> Forecast {
+    let mut view = ctx.view.clone();
+    // Agents clear the primary before they vote. The forecast needs the state before that.
+    if let Node::Present(topology) = &mut view.snapshot.topology
+        && topology.record.primary.is_none()
+    {
+        (topology.record.primary, topology.record.reason) = (Some(ctx.me().to_owned()), Reason::Primary);
+    }
+    let ctx = &Context { view: &view, now: ctx.now };
+    forecast(ctx, cooldown_active(ctx, ages, newest))
 }
 
 fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>) -> String {

@@ -201,7 +201,7 @@ fn not_replicating(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<O
 }
 
 /// Returns the maximum lag of a caught-up target. Writing and observing a heartbeat each take up to one interval.
-pub fn max_target_lag(ctx: &Context<'_>) -> Duration {
+pub(super) fn max_target_lag(ctx: &Context<'_>) -> Duration {
     ctx.view.own.heartbeat_interval * 2 + Duration::from_secs(1)
 }
 

@@ -25,7 +25,8 @@ pub(super) fn adopted(ctx: &Context<'_>, reason: Reason) -> Option<Topology> {
     let epoch = ctx.lease_node().map_or(1, |lease| lease.record.epoch + 1);
     let durability = Durability {
         // Until semi-sync is enforced, acknowledged writes may exist only on this server.
-        degraded: config.durability == DurabilityMode::Lossless && !facts.semi_sync.waits_for(config.sync_replicas.max(1)),
+        degraded: config.durability == DurabilityMode::Lossless
+            && !facts.semi_sync.waits_for(config.sync_replicas.max(1)),
         ..Durability::without_members(config.durability_settings())
     };
     let mut topology =
@@ -54,31 +55,6 @@ pub(super) fn without_primary(topology: &Topology, ctx: &Context<'_>, reason: Re
     next.handover = None;
     next.closing = false;
     next
-}
-
-/// Returns the topology after `remove` has dropped a member that is permanently down.
-#[must_use]
-pub fn after_remove(mut topology: Topology, name: &str) -> Topology {
-    topology.members.remove(name);
-    // Its account must never be unlocked, even if the cluster returns to `lossless`.
-    topology.durability.evicted.remove(name);
-    topology.durability.forget(name);
-    topology
-}
-
-/// Returns the topology after a member has left. The others must have acknowledged everything in `floor`.
-#[must_use]
-pub fn after_leave(mut topology: Topology, name: &str, floor: &GtidSet) -> Topology {
-    topology.members.remove(name);
-    let durability = &mut topology.durability;
-    durability.forget(name);
-    // Account locks on that server no longer concern the cluster.
-    durability.evicted.retain(|_, locked_on| {
-        locked_on.remove(name);
-        !locked_on.is_empty()
-    });
-    durability.floor = durability.floor.union(floor);
-    topology
 }
 
 /// Returns the topology after the primary has disabled writes for a switchover.
