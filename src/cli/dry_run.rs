@@ -46,14 +46,14 @@ impl Downtime {
     /// Summarizes the switchovers (`planned`) or failovers in `history`, if there are any.
     #[must_use]
     pub fn of(history: &[HistoryRecord], planned: bool) -> Option<Self> {
-        let same = |record: &&HistoryRecord| match planned {
+        let same_kind = |record: &&HistoryRecord| match planned {
             true => record.cause == Reason::Switchover,
             false => record.cause.is_failover(),
         };
-        let mut took: Vec<f64> = history.iter().filter(same).map(|record| record.phases.total()).collect();
-        took.sort_by(f64::total_cmp);
-        let (median_ms, longest_ms) = (*took.get(took.len().saturating_sub(1) / 2)?, *took.last()?);
-        Some(Self { changes: took.len(), median_ms, longest_ms, planned })
+        let mut durations: Vec<f64> = history.iter().filter(same_kind).map(|record| record.phases.total()).collect();
+        durations.sort_by(f64::total_cmp);
+        let (median_ms, longest_ms) = (*durations.get(durations.len().saturating_sub(1) / 2)?, *durations.last()?);
+        Some(Self { changes: durations.len(), median_ms, longest_ms, planned })
     }
 
     fn describe(&self) -> String {
@@ -77,9 +77,9 @@ pub(super) async fn blocking_sessions(config: &Config, address: &str) -> Result<
     if !config.names_server() {
         return Err("mysql.user is not configured on this host".to_owned());
     }
-    let target = own_target(config).at(address).map_err(|bad| bad.to_string())?;
+    let target = own_target(config).at(address).map_err(|error| error.to_string())?;
     let sessions =
-        blockers::long_blockers(&mut LazyConnection::new(target), LIMIT).await.map_err(|fault| fault.to_string())?;
+        blockers::long_blockers(&mut LazyConnection::new(target), LIMIT).await.map_err(|error| error.to_string())?;
     Ok(sessions.iter().map(blockers::Session::describe_with_duration).collect())
 }
 
@@ -173,11 +173,11 @@ mod tests {
             expected_gap: None,
             failover,
         };
-        let said = dry_run_report.text(Some("db1"));
+        let text = dry_run_report.text(Some("db1"));
         let expected = "would block super_read_only on db1: session 7\n\
                         expected downtime: unknown (no comparable role change in the history)\n\
                         failover if db1 fails now: ready: db2 would\n";
-        assert_eq!(said, expected);
+        assert_eq!(text, expected);
         dry_run_report.held_up_by = Some(Vec::new());
         assert!(dry_run_report.text(Some("db1")).starts_with("no session would block super_read_only on db1\n"));
         dry_run_report.held_up_by = None;
@@ -193,8 +193,8 @@ mod tests {
         let expected_gap = Downtime::of(&[took(Reason::AgentLost, 148.0)], false);
         let gap = |lease_left_ms| {
             let failover = failover.clone();
-            let said = DryRunReport { held_up_by: None, not_asked: None, lease_left_ms, expected_gap, failover };
-            said.text(Some("db1")).lines().next().unwrap().to_owned()
+            let report = DryRunReport { held_up_by: None, not_asked: None, lease_left_ms, expected_gap, failover };
+            report.text(Some("db1")).lines().next().unwrap().to_owned()
         };
         let then = "148 ms (based on the last failover)";
         assert_eq!(

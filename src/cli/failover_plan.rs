@@ -20,29 +20,29 @@ use crate::model::time::Wall;
 pub(super) fn silent_lease(snapshot: &ClusterSnapshot, ages: &Ages) -> Option<Duration> {
     let (topology, lease) = (snapshot.topology.record()?, snapshot.lease.record()?);
     let ago = |at: &Wall| (ages.between)(at, &ages.now);
-    let silent = match snapshot.agents.get(&lease.name) {
+    let silence = match snapshot.agents.get(&lease.name) {
         Some(agent) => ago(&agent.record.at).filter(|age| *age > ages.fresh_within)?,
         None if topology.primary.is_some() => Duration::ZERO,
         // The first agent to detect the loss recorded the time.
         None => ago(&topology.since).unwrap_or_default(),
     };
     // A manual promotion does not wait for a paused lease either. It proves the old primary read-only instead.
-    let over = lease.released || lease.paused.is_some();
-    Some(if over { Duration::ZERO } else { Duration::from_millis(lease.ttl_ms).saturating_sub(silent) })
+    let ended = lease.released || lease.paused.is_some();
+    Some(if ended { Duration::ZERO } else { Duration::from_millis(lease.ttl_ms).saturating_sub(silence) })
 }
 
 /// Adds the candidates, the expected loss and any warnings to the plan.
 pub(super) fn describe(mut plan: Plan, ctx: &Context<'_>, topology: &Topology) -> Plan {
     let ineligible = |name: &str| why_not_promotable(&ctx.view.snapshot, topology, name, plan.allow_newer);
-    let old = ctx.last_writer().map(str::to_owned);
-    plan.from = Some(old.clone().unwrap_or_else(|| "nobody".to_owned()));
+    let old_primary = ctx.last_writer().map(str::to_owned);
+    plan.from = Some(old_primary.clone().unwrap_or_else(|| "nobody".to_owned()));
     plan.candidates = topology.members.keys().map(|name| candidate(ctx, name, ineligible(name))).collect();
     let votes = ExpectedVotes::without(ctx, None);
     if plan.forced || topology.durability.mode == DurabilityMode::Async {
         plan.would_be_lost = would_be_lost(ctx, topology, &votes.locks());
     }
     if plan.forced {
-        plan.second_writer = second_writer(ctx, old.as_deref());
+        plan.second_writer = second_writer(ctx, old_primary.as_deref());
         let voters: Vec<&str> = votes.locks().into_iter().map(|(_, lock)| lock.record.name.as_str()).collect();
         plan.warnings.extend(no_replica_left(topology.durability.mode, &voters, plan.to.as_deref()));
     }
@@ -58,17 +58,17 @@ fn no_replica_left(mode: DurabilityMode, voters: &[&str], target: Option<&str>) 
     })
 }
 
-fn candidate(ctx: &Context<'_>, name: &str, against: Option<String>) -> Candidate {
-    let behind = ctx.agent(name).and_then(|agent| agent.server.as_ref()?.ineligible.first());
-    let behind = behind
+fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<String>) -> Candidate {
+    let caveat = ctx.agent(name).and_then(|agent| agent.server.as_ref()?.ineligible.first());
+    let caveat = caveat
         .map(|ineligible| format!("; promoted automatically only as a last resort: {}", ineligible.why))
         .unwrap_or_default();
     let received = ctx
         .agent(name)
         .and_then(|agent| agent.server.as_ref())
-        .map(|server| format!("has received {}{behind}", server.received()));
-    let why = against.clone().or(received).unwrap_or_default();
-    Candidate { name: name.to_owned(), fit: against.is_none(), soon: false, why }
+        .map(|server| format!("has received {}{caveat}", server.received()));
+    let why = obstacle.clone().or(received).unwrap_or_default();
+    Candidate { name: name.to_owned(), fit: obstacle.is_none(), soon: false, why }
 }
 
 fn would_be_lost(ctx: &Context<'_>, topology: &Topology, votes: &[Lock<'_>]) -> String {
@@ -78,17 +78,17 @@ fn would_be_lost(ctx: &Context<'_>, topology: &Topology, votes: &[Lock<'_>]) -> 
 }
 
 /// Returns a split-brain warning unless the lease was released or the old primary is reported read-only.
-fn second_writer(ctx: &Context<'_>, old: Option<&str>) -> Option<String> {
+fn second_writer(ctx: &Context<'_>, old_primary: Option<&str>) -> Option<String> {
     let released = ctx.lease_node().is_some_and(|lease| lease.record.released);
-    let read_only = old.and_then(|name| ctx.agent(name)).and_then(|agent| agent.server.as_ref());
+    let read_only = old_primary.and_then(|name| ctx.agent(name)).and_then(|agent| agent.server.as_ref());
     if released || read_only.is_some_and(|server| !server.writable) {
         return None;
     }
-    let old = old.unwrap_or("the old primary");
+    let old_primary = old_primary.unwrap_or("the old primary");
     Some(format!(
-        "{old} is not confirmed read-only; promotion waits for its lease to expire and fences it remotely if \
+        "{old_primary} is not confirmed read-only; promotion waits for its lease to expire and fences it remotely if \
          reachable; \
-         hint: make sure that mysqld on {old} is stopped"
+         hint: make sure that mysqld on {old_primary} is stopped"
     ))
 }
 

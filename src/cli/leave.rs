@@ -31,23 +31,23 @@ use crate::mysql::leave;
 use crate::store::{self, StateDir, StoreError, cluster_mismatch};
 
 /// Timeout for one query or wait.
-const LIMIT: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-type End = (Exit, String);
+type Failure = (Exit, String);
 
-fn mysql(error: impl std::fmt::Display) -> End {
+fn mysql_error(error: impl std::fmt::Display) -> Failure {
     (Exit::MysqlUnreachable, format!("{error}\n"))
 }
 
 /// Leaves the cluster. Returns the exit code and a message.
 pub async fn leave(config: &Config) -> (Exit, String) {
-    match left(config).await {
+    match try_leave(config).await {
         Ok(text) => (Exit::Done, text),
-        Err(end) => end,
+        Err(failure) => failure,
     }
 }
 
-async fn left(config: &Config) -> Result<String, End> {
+async fn try_leave(config: &Config) -> Result<String, Failure> {
     // In the wrong cluster's tree the server would look like a non-member and lose its read-only settings.
     if let Some(why) = cluster_mismatch(&config.state_dir, &config.cluster) {
         return Err(refused(why));
@@ -63,7 +63,7 @@ async fn left(config: &Config) -> Result<String, End> {
     })?;
     let mut tree = session::open(config).await?;
     let mut conn = LazyConnection::new(own_target(config));
-    let uuid = leave::server_uuid(&mut conn).await.map_err(mysql)?;
+    let uuid = leave::server_uuid(&mut conn).await.map_err(mysql_error)?;
     let snapshot = tree.now();
     let member = snapshot.topology.record().and_then(|topology| topology.members.get(&config.name));
     let other = snapshot.topology.record().and_then(|topology| {
@@ -80,15 +80,15 @@ async fn left(config: &Config) -> Result<String, End> {
             // A non-member must not acknowledge, but an interrupted `leave` may have left semi-sync on. Before
             // adoption, semi-sync is not ours to change.
             if snapshot.topology.record().is_some() {
-                let before = leave::stop_acknowledging(&mut conn).await.map_err(mysql)?;
-                leave::restore_receiving(&mut conn, before, false).await.map_err(mysql)?;
+                let before = leave::stop_acknowledging(&mut conn).await.map_err(mysql_error)?;
+                leave::restore_receiving(&mut conn, before, false).await.map_err(mysql_error)?;
             }
             "this server is not a cluster member".to_owned()
         }
     };
-    leave::reset_persisted_variables(&mut conn).await.map_err(mysql)?;
+    leave::reset_persisted_variables(&mut conn).await.map_err(mysql_error)?;
     // A read-only server rejects account statements, so the operator must unlock these later.
-    let locked = accounts::locked_for_members(&mut conn, LIMIT).await.unwrap_or_default();
+    let locked = accounts::locked_for_members(&mut conn, QUERY_TIMEOUT).await.unwrap_or_default();
     let locked: Vec<String> = locked.into_iter().map(|(account, _)| account).collect();
     if !locked.is_empty() {
         eprintln!(
@@ -109,11 +109,11 @@ async fn left(config: &Config) -> Result<String, End> {
     ))
 }
 
-async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnection) -> Result<String, End> {
+async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnection) -> Result<String, Failure> {
     let snapshot = tree.now();
     let Some(topology) = snapshot.topology.present() else { return Err(refused("cannot read the topology")) };
     if topology.record.members.len() == 1 {
-        leave::clean_up_primary(conn, &config.heartbeat.schema).await.map_err(mysql)?;
+        leave::clean_up_primary(conn, &config.heartbeat.schema).await.map_err(mysql_error)?;
         tree.writer.remove_tree().await.map_err(|why| {
             (
                 Exit::No,
@@ -123,16 +123,16 @@ async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnecti
         return Ok("the last member has left; the cluster was deleted from ZooKeeper".to_owned());
     }
     // Give a replica that has just returned time to report that it acknowledges.
-    tree.wait(LIMIT, |snapshot| commits_would_block(&config.name, snapshot).is_none().then_some(())).await;
+    tree.wait(QUERY_TIMEOUT, |snapshot| commits_would_block(&config.name, snapshot).is_none().then_some(())).await;
     let snapshot = tree.now();
     let primary = membership::may_leave(&config.name, &snapshot).map_err(refused)?;
-    let before = leave::stop_acknowledging(conn).await.map_err(mysql)?;
+    let before = leave::stop_acknowledging(conn).await.map_err(mysql_error)?;
     let removed = remove(config, tree, primary).await;
     // Always resume replication, but restore semi-sync only if the server is known to remain in the sync set. The
     // removal may have succeeded without a reply, and no local agent would notice uncounted acknowledgements.
-    let stays = removed.is_err() && reread(tree).await && is_in_sync_set(&tree.now(), &config.name);
-    leave::restore_receiving(conn, before, stays).await.map_err(mysql)?;
-    if stays
+    let still_in_sync_set = removed.is_err() && reread(tree).await && is_in_sync_set(&tree.now(), &config.name);
+    leave::restore_receiving(conn, before, still_in_sync_set).await.map_err(mysql_error)?;
+    if still_in_sync_set
         && let Ok(target) = own_target(config).at(&primary.address)
         && let Err(error) = leave::mark(&mut LazyConnection::new(target), &config.heartbeat.schema).await
     {
@@ -144,17 +144,19 @@ async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnecti
 }
 
 /// Waits until others have everything that only this server acknowledged, then removes it from `topology`.
-async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<(), End> {
-    let target = own_target(config).at(&primary.address).map_err(mysql)?;
-    let mut there = LazyConnection::new(target);
-    if leave::server_uuid(&mut there).await.map_err(mysql)? != primary.server_uuid {
+async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<(), Failure> {
+    let target = own_target(config).at(&primary.address).map_err(mysql_error)?;
+    let mut primary_conn = LazyConnection::new(target);
+    if leave::server_uuid(&mut primary_conn).await.map_err(mysql_error)? != primary.server_uuid {
         return Err((
             Exit::No,
             format!("leave rolled back: the server at {} does not have the primary's server_uuid\n", primary.address),
         ));
     }
     let limit = config.heartbeat.interval * 4 + Duration::from_secs(10);
-    let settled = leave::await_acknowledged_gtids(&mut there, &config.heartbeat.schema, limit).await.map_err(mysql)?;
+    let settled = leave::await_acknowledged_gtids(&mut primary_conn, &config.heartbeat.schema, limit)
+        .await
+        .map_err(mysql_error)?;
     let Some(floor) = settled else {
         let text = "leave rolled back: the remaining replicas did not acknowledge commits in time; \
              hint: run 'mysql-ha-agent check' on the other replicas\n";
@@ -163,8 +165,8 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
     for _ in 0..5 {
         let snapshot = tree.now();
         let Some(topology) = snapshot.topology.present() else { break };
-        let same = snapshot.master.record().is_some_and(|master| master.server_uuid == primary.server_uuid);
-        if !same || topology.record.primary.is_none() {
+        let same_primary = snapshot.master.record().is_some_and(|master| master.server_uuid == primary.server_uuid);
+        if !same_primary || topology.record.primary.is_none() {
             return Err((Exit::No, "leave rolled back: the primary changed; hint: try again\n".to_owned()));
         }
         let write = membership::leave(topology, &snapshot, &config.name, &floor);
@@ -185,12 +187,12 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
 
 /// Rereads the tree in sync with the ZooKeeper leader, retrying across reconnects. Returns false on timeout.
 async fn reread(tree: &mut Tree) -> bool {
-    let looked = async {
+    let refresh = async {
         while tree.viewer.refresh_all().await.is_err() {
             tree.changed().await;
         }
     };
-    timeout(LIMIT, looked).await.is_ok()
+    timeout(QUERY_TIMEOUT, refresh).await.is_ok()
 }
 
 /// Returns whether `name` is in the sync set.

@@ -97,19 +97,19 @@ impl Report {
         format!("{}\n{warnings}", self.text)
     }
 
-    fn left(leave: NoRewind, dry_run: bool) -> Self {
-        let exit = match leave.kind {
+    fn not_rewound(no_rewind: NoRewind, dry_run: bool) -> Self {
+        let exit = match no_rewind.kind {
             NoRewindKind::Nothing => Exit::Done,
             NoRewindKind::Refused => Exit::Refused,
             NoRewindKind::ZooKeeper => Exit::ZooKeeperUnreachable,
             NoRewindKind::Mysql => Exit::MysqlUnreachable,
             NoRewindKind::Unknown => Exit::Unknown,
         };
-        let text = match leave.kind {
-            NoRewindKind::Unknown => leave.why,
-            _ => format!("nothing was changed: {}", leave.why),
+        let text = match no_rewind.kind {
+            NoRewindKind::Unknown => no_rewind.why,
+            _ => format!("nothing was changed: {}", no_rewind.why),
         };
-        let (rule, warnings) = (Some(leave.rule.id()), Vec::new());
+        let (rule, warnings) = (Some(no_rewind.rule.id()), Vec::new());
         Self {
             cut: false,
             dry_run,
@@ -125,25 +125,25 @@ impl Report {
     }
 
     /// Reports that mysqld must wait for at most `left`.
-    fn held(leave: NoRewind, left: Duration) -> Self {
+    fn delayed(no_rewind: NoRewind, left: Duration) -> Self {
         let left = left.as_secs();
         let text = format!(
             "delaying mysqld startup for up to {left} s: {}\n\
              starting now could commit unacknowledged transactions and require a clone; \
              hint: try again, or set rejoin.rewind: false to start immediately",
-            leave.why
+            no_rewind.why
         );
-        Self { text, exit: Exit::NotYet, ..Self::left(leave, false) }
+        Self { text, exit: Exit::NotYet, ..Self::not_rewound(no_rewind, false) }
     }
 
     fn done(done: Done, file: &Path, primary: &str, dry_run: bool) -> Self {
         let Done { cut, copy } = done;
         let action = if dry_run { "would rewind" } else { "rewound" };
         let plural = if cut.count == 1 { "" } else { "s" };
-        let kept = copy.as_ref().map(|copy| format!("; saved to {}", copy.display())).unwrap_or_default();
+        let saved = copy.as_ref().map(|copy| format!("; saved to {}", copy.display())).unwrap_or_default();
         let text = format!(
             "{action} {} in-flight transaction{plural} missing on the new primary {primary}: {} ({} truncated \
-             at offset {}){kept}",
+             at offset {}){saved}",
             cut.count,
             cut.gtids,
             file.display(),
@@ -158,7 +158,7 @@ impl Report {
 pub async fn prestart(config: &Config, dry_run: bool) -> Report {
     let start = Instant::now();
     if !config.rejoin.rewind {
-        return Report::left(NoRewind::nothing(RewindRule::Disabled, "rejoin.rewind is false"), dry_run);
+        return Report::not_rewound(NoRewind::nothing(RewindRule::Disabled, "rejoin.rewind is false"), dry_run);
     }
     work(config, dry_run, start).await
 }
@@ -172,23 +172,23 @@ fn timed_out() -> NoRewind {
 async fn work(config: &Config, dry_run: bool, start: Instant) -> Report {
     let state_dir = config.state_dir.clone();
     let found = match on_blocking_thread(move || find(&state_dir)).await {
-        Ok(scene) => Arc::new(scene),
-        Err(leave) => return Report::left(leave, dry_run),
+        Ok(binlog) => Arc::new(binlog),
+        Err(no_rewind) => return Report::not_rewound(no_rewind, dry_run),
     };
-    let decided = rewound(config, &found, dry_run, start).await;
+    let result = try_rewind(config, &found, dry_run, start).await;
     let scan_time = start.elapsed().saturating_sub(DISK_TIMEOUT);
     let mut warnings = Vec::new();
-    if let Err(leave) = &decided
+    if let Err(no_rewind) = &result
         && !dry_run
-        && let Some(left) = start_delay(config, leave, found.seen.incarnation, scan_time, &mut warnings).await
+        && let Some(left) = start_delay(config, no_rewind, found.seen.incarnation, scan_time, &mut warnings).await
     {
         // Take as long as a wait for the roles. A service manager gives up after several rapid restarts.
         sleep_until(start + SETTLE_TIMEOUT).await;
-        return Report::held(leave.clone(), left);
+        return Report::delayed(no_rewind.clone(), left);
     }
-    let (mut report, tree) = match decided {
+    let (mut report, tree) = match result {
         Ok((done, primary, tree)) => (Report::done(done, &found.file, &primary, dry_run), Some(tree)),
-        Err(leave) => (Report::left(leave, dry_run), None),
+        Err(no_rewind) => (Report::not_rewound(no_rewind, dry_run), None),
     };
     if dry_run {
         return report;
@@ -196,8 +196,8 @@ async fn work(config: &Config, dry_run: bool, start: Instant) -> Report {
     report.warnings.append(&mut warnings);
     // mysqld starts now, with or without a rewind. Record that last, so that a delayed start is not recorded.
     let state_dir = config.state_dir.clone();
-    if let Err(leave) = on_blocking_thread(move || found.record_start(&state_dir)).await {
-        report.warnings.push(leave.why);
+    if let Err(no_rewind) = on_blocking_thread(move || found.record_start(&state_dir)).await {
+        report.warnings.push(no_rewind.why);
     }
     if let Some(tree) = tree
         && let Err(warning) = record_incident(config, &tree, &report).await
@@ -212,22 +212,22 @@ async fn work(config: &Config, dry_run: bool, start: Instant) -> Report {
 /// `scan_time` does not count against the limit: the roles were read before the scan and may have settled since.
 async fn start_delay(
     config: &Config,
-    leave: &NoRewind,
+    no_rewind: &NoRewind,
     incarnation: FileId,
     scan_time: Duration,
     warnings: &mut Vec<String>,
 ) -> Option<Duration> {
     let record = ExitRecord::new(config);
     let now = clock::now();
-    let down = record.down(incarnation, now).filter(|down| exit_time_applies(leave, *down));
+    let down = record.down(incarnation, now).filter(|down| exit_time_applies(no_rewind, *down));
     let down = down.map(|down| Down { ago: down.ago.saturating_sub(scan_time), ..down });
-    let noted = ExitCause::by(leave);
-    let patience = TakeoverTimeouts {
+    let noted = ExitCause::by(no_rewind);
+    let timeouts = TakeoverTimeouts {
         catch_up: config.failover.catch_up_timeout,
         begin: config.zookeeper.session_timeout + ELECTION_START_TIMEOUT,
         cooldown: config.failover.cooldown,
     };
-    let left = remaining_delay(leave, down.unwrap_or(Down { ago: Duration::ZERO, noted }), patience)?;
+    let left = remaining_delay(no_rewind, down.unwrap_or(Down { ago: Duration::ZERO, noted }), timeouts)?;
     if down.is_none()
         && let Err(error) = on_blocking_thread(move || Ok(record.write(now, noted))).await.ok()?
     {
@@ -239,27 +239,27 @@ async fn start_delay(
 }
 
 /// Checks the local conditions, waits for a new primary and rewinds.
-async fn rewound(
+async fn try_rewind(
     config: &Config,
-    scene: &Arc<StoppedBinlog>,
+    binlog: &Arc<StoppedBinlog>,
     dry_run: bool,
     start: Instant,
 ) -> Result<(Done, String, Tree), NoRewind> {
-    let (site, state_dir, cluster) = (scene.clone(), config.state_dir.clone(), config.cluster.clone());
-    let open: OpenBinlog = on_blocking_thread(move || site.examine(&state_dir, &cluster)).await?;
-    let (tree, successor) = settled(config, &scene.seen, open.wrote, start + SETTLE_TIMEOUT).await?;
-    let (site, state_dir, primary) = (scene.clone(), config.state_dir.clone(), successor.name.clone());
+    let (shared, state_dir, cluster) = (binlog.clone(), config.state_dir.clone(), config.cluster.clone());
+    let open: OpenBinlog = on_blocking_thread(move || shared.examine(&state_dir, &cluster)).await?;
+    let (tree, successor) = await_successor(config, &binlog.seen, open.wrote, start + SETTLE_TIMEOUT).await?;
+    let (binlog, state_dir, primary) = (binlog.clone(), config.state_dir.clone(), successor.name.clone());
     let at = clock::wall().0.replace(':', "");
     let done = while_progressing(STALL_TIMEOUT, move |checkpoint| {
-        let keep = SaveOptions { state_dir: &state_dir, at: &at, dry_run };
-        site.rewind(&open, &successor, keep, checkpoint)
+        let options = SaveOptions { state_dir: &state_dir, at: &at, dry_run };
+        binlog.rewind(&open, &successor, options, checkpoint)
     })
     .await?;
     Ok((done, primary, tree))
 }
 
 /// Waits for a new primary and reads its executed set. Gives up at `end`, or if no promotion is expected.
-async fn settled(
+async fn await_successor(
     config: &Config,
     seen: &LastSeen,
     wrote: WriteConditions,
@@ -274,16 +274,16 @@ async fn settled(
         }
     };
     // A published observation can be one renewal interval plus one heartbeat interval old.
-    let old = config.zookeeper.renew_interval + config.heartbeat.interval;
+    let max_age = config.zookeeper.renew_interval + config.heartbeat.interval;
     let now = clock::now();
     let published_after = now
-        + old.saturating_sub(
+        + max_age.saturating_sub(
             ExitRecord::new(config).down(seen.incarnation, now).map_or(Duration::ZERO, |down| down.ago),
         );
     let ours = DownServer { name: &config.name, seen, wrote, published_after };
     let may_move = MayMove(config.failover.mode == Mode::Automatic && config.heartbeat.exit_grace.is_zero());
     loop {
-        let over = Instant::now() >= end;
+        let expired = Instant::now() >= end;
         let snapshot = tree.now();
         let found = match snapshot.complete {
             true => takeover_progress(&snapshot, ours, may_move),
@@ -291,21 +291,21 @@ async fn settled(
         };
         let known = match found {
             TakeoverProgress::Settled(primary) => Ok((primary, None)),
-            TakeoverProgress::Doubtful(primary, doubt) if over => Ok((primary, Some(doubt))),
-            TakeoverProgress::Never(leave) => return Err(leave),
-            TakeoverProgress::Doubtful(_, leave) | TakeoverProgress::Unsettled(leave) => Err(leave),
+            TakeoverProgress::Doubtful(primary, doubt) if expired => Ok((primary, Some(doubt))),
+            TakeoverProgress::Never(no_rewind) => return Err(no_rewind),
+            TakeoverProgress::Doubtful(_, no_rewind) | TakeoverProgress::Unsettled(no_rewind) => Err(no_rewind),
         };
-        let leave = match known {
+        let no_rewind = match known {
             // Retry on failure: all clients log in at once after a promotion.
             Ok((primary, doubt)) => match read_executed(config, &primary).await {
                 Ok(executed) => return Ok((tree, Successor { name: primary.name, executed, snapshot, doubt })),
-                Err(leave) => leave,
+                Err(no_rewind) => no_rewind,
             },
-            Err(leave) => leave,
+            Err(no_rewind) => no_rewind,
         };
         // Recheck the clock, because a query to an unresponsive server takes a second.
-        if over || Instant::now() >= end {
-            return Err(awaited(config, &tree, leave).await);
+        if expired || Instant::now() >= end {
+            return Err(check_expected_failover(config, &tree, no_rewind).await);
         }
         if timeout_at(end, tree.changed()).await.is_err() {
             // This process may have been paused, so the snapshot may be stale.
@@ -315,28 +315,28 @@ async fn settled(
 }
 
 /// If there is no new primary yet, decides whether to wait for an imminent one (`successor::expect_failover`).
-async fn awaited(config: &Config, tree: &Tree, leave: NoRewind) -> NoRewind {
-    let own = crate::agent::run::node_config(config, "prestart", false)
+async fn check_expected_failover(config: &Config, tree: &Tree, no_rewind: NoRewind) -> NoRewind {
+    let node = crate::agent::run::node_config(config, "prestart", false)
         .ok()
-        .filter(|_| leave.rule == RewindRule::NoSuccessor);
-    let Some(own) = own else { return leave };
-    let view = session::view(&own, &tree.now());
+        .filter(|_| no_rewind.rule == RewindRule::NoSuccessor);
+    let Some(node) = node else { return no_rewind };
+    let view = session::view(&node, &tree.now());
     let ctx = Context { view: &view, now: clock::now() };
     let newest = timeout(FINAL_CHECK_TIME, tree.writer.history(1)).await.ok().and_then(Result::ok).unwrap_or_default();
-    successor::expect_failover(leave, &readiness::forecast_after_crash(&ctx, &session::ages(config), newest.last()))
+    successor::expect_failover(no_rewind, &readiness::forecast_after_crash(&ctx, &session::ages(config), newest.last()))
 }
 
 /// Reads the new primary's executed set from its server.
 async fn read_executed(config: &Config, primary: &NewPrimary) -> Result<GtidSet, NoRewind> {
-    let fault = |why: String| NoRewind {
+    let unreachable = |why: String| NoRewind {
         rule: RewindRule::SuccessorUnreachable,
         kind: NoRewindKind::Mysql,
         why: format!("{} at {}: {why}", primary.name, primary.address),
     };
-    let target = own_target(config).at(&primary.address).map_err(|error| fault(error.to_string()))?;
-    let found = executed::read(&target, QUERY_TIMEOUT).await.map_err(|error| fault(error.to_string()))?;
+    let target = own_target(config).at(&primary.address).map_err(|error| unreachable(error.to_string()))?;
+    let found = executed::read(&target, QUERY_TIMEOUT).await.map_err(|error| unreachable(error.to_string()))?;
     if found.server_uuid != primary.server_uuid || found.read_only {
-        return Err(fault("the server is read-only or its server_uuid does not match the topology".into()));
+        return Err(unreachable("the server is read-only or its server_uuid does not match the topology".into()));
     }
     Ok(found.executed)
 }

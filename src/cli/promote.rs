@@ -25,8 +25,8 @@ use crate::zookeeper::writer::Outcome;
 
 /// Evaluates the candidates and plans the promotion.
 #[must_use]
-pub fn plan(own: &NodeConfig, snapshot: &ClusterSnapshot, options: Options<'_>) -> Plan {
-    let view = session::view(own, snapshot);
+pub fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Options<'_>) -> Plan {
+    let view = session::view(node, snapshot);
     let ctx = Context { view: &view, now: clock::now() };
     let Options { force, allow_newer, .. } = options;
     let mut plan = Plan { would_be_lost: "nothing".to_owned(), forced: force, allow_newer, ..Plan::default() };
@@ -61,9 +61,9 @@ fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<Obstacle>) -> Candi
 }
 
 /// Builds the dry-run report.
-pub async fn dry_run_report(config: &Config, own: &NodeConfig, tree: &Tree, plan: &Plan) -> DryRunReport {
+pub async fn dry_run_report(config: &Config, node: &NodeConfig, tree: &Tree, plan: &Plan) -> DryRunReport {
     let snapshot = tree.now();
-    let view = session::view(own, &snapshot);
+    let view = session::view(node, &snapshot);
     let ctx = Context { view: &view, now: clock::now() };
     let ages = session::ages(config);
     let history = tree.writer.history(HISTORY).await.unwrap_or_default();
@@ -90,11 +90,11 @@ pub async fn dry_run_report(config: &Config, own: &NodeConfig, tree: &Tree, plan
 /// Number of role changes used to estimate the downtime.
 const HISTORY: usize = 50;
 
-/// Describes the requesting user and host, for `history`. `verb` is the subcommand if it is not `promote`.
+/// Describes the requesting user and host, for `history`. `subcommand` is `None` for `promote`.
 #[must_use]
 pub fn asked_by(config: &Config, subcommand: Option<&str>) -> String {
-    let named = |variable| std::env::var(variable).ok().filter(|name| !name.is_empty());
-    let account = ["SUDO_USER", "LOGNAME", "USER"].into_iter().find_map(named);
+    let env_var = |variable| std::env::var(variable).ok().filter(|name| !name.is_empty());
+    let account = ["SUDO_USER", "LOGNAME", "USER"].into_iter().find_map(env_var);
     let account = account.unwrap_or_else(|| match rustix::process::getuid() {
         uid if uid.is_root() => "root".to_owned(),
         uid => format!("uid {}", uid.as_raw()),
@@ -110,33 +110,33 @@ pub async fn promote(tree: &mut Tree, plan: &Plan, timeout: Duration, by: String
     };
     let Some(request) = request(tree, plan, timeout, by) else { return (Exit::Refused, plan.text()) };
     let started = clock::now();
-    if let Err(answer) = submit(tree, &request).await {
-        return answer;
+    if let Err(result) = submit(tree, &request).await {
+        return result;
     }
     let operation = request.operation.clone();
-    let answer = await_result(tree, &request, timeout).await;
-    let overtaken = |seen: &SwitchoverRequest| {
+    let result = await_result(tree, &request, timeout).await;
+    let voided = |current: &SwitchoverRequest| {
         let epoch = tree.now().topology.record().map(|topology| topology.epoch);
-        matches!(seen.progress, Progress::Requested | Progress::Refused) && epoch > Some(request.epoch)
+        matches!(current.progress, Progress::Requested | Progress::Refused) && epoch > Some(request.epoch)
     };
     // An election started a new epoch and voided the request. The target may still be its winner.
-    if answer.as_ref().is_some_and(overtaken) {
+    if result.as_ref().is_some_and(voided) {
         tree.wait(GRACE, |snapshot| snapshot.topology.record()?.primary.clone()).await;
     }
     let ms = clock::now().since(started).as_secs_f64() * 1000.0;
-    match answer {
-        Some(seen) if seen.operation != operation => (
+    match result {
+        Some(current) if current.operation != operation => (
             Exit::Unknown,
             format!(
                 "this request was superseded by another ({} to {}); hint: mysql-ha-agent status\n",
-                seen.from, seen.to
+                current.from, current.to
             ),
         ),
-        Some(seen) => match seen.progress {
+        Some(current) => match current.progress {
             Progress::Done if plan.after_loss => (Exit::Done, format!("{to} is the primary ({ms:.0} ms)\n")),
             Progress::Done => {
-                let back = comes_back(tree, from, to).await;
-                (Exit::Done, format!("{to} is the primary ({ms:.0} ms); {back}\n"))
+                let old_primary = describe_old_primary(tree, from, to).await;
+                (Exit::Done, format!("{to} is the primary ({ms:.0} ms); {old_primary}\n"))
             }
             Progress::Requested | Progress::Refused if is_primary(tree, to) => {
                 (Exit::Done, format!("{to} is the primary: a failover from {from} completed first ({ms:.0} ms)\n"))
@@ -144,9 +144,9 @@ pub async fn promote(tree: &mut Tree, plan: &Plan, timeout: Duration, by: String
             Progress::Requested => {
                 (Exit::No, "another server was promoted first; hint: mysql-ha-agent status\n".to_owned())
             }
-            Progress::Refused if plan.after_loss => (Exit::No, format!("not promoted: {}\n", seen.detail)),
-            Progress::Refused => (Exit::Refused, format!("refused, nothing was changed: {}\n", seen.detail)),
-            _ => (Exit::No, format!("switchover rolled back: {}\n", seen.detail)),
+            Progress::Refused if plan.after_loss => (Exit::No, format!("not promoted: {}\n", current.detail)),
+            Progress::Refused => (Exit::Refused, format!("refused, nothing was changed: {}\n", current.detail)),
+            _ => (Exit::No, format!("switchover rolled back: {}\n", current.detail)),
         },
         None => (Exit::Unknown, "outcome unknown: the request timed out; hint: mysql-ha-agent status\n".to_owned()),
     }
@@ -179,24 +179,24 @@ pub async fn hand_over(config: &Config, tree: &mut Tree, limit: Duration, by: St
     let started = clock::now();
     wait_for_running_switchover(tree, limit).await;
     let limit = limit.saturating_sub(clock::now().since(started));
-    let own = crate::agent::run::node_config(config, "promote", false).map_err(|error| error.to_string())?;
+    let node = crate::agent::run::node_config(config, "promote", false).map_err(|error| error.to_string())?;
     let snapshot = tree.now();
-    let plan = plan(&own, &snapshot, Options::default());
+    let plan = plan(&node, &snapshot, Options::default());
     if let Some((_, why)) = handover::reason_to_stay(config, &snapshot, &plan) {
         return Err(why);
     }
     let request = request(tree, &plan, limit, by).ok_or_else(|| plan.text())?;
     submit(tree, &request).await.map_err(|(_, why)| why)?;
-    let ended = tree.wait(limit, |snapshot| {
-        let seen = snapshot.switchover.record().filter(|seen| seen.operation == request.operation)?;
-        match seen.progress {
+    let result = tree.wait(limit, |snapshot| {
+        let current = snapshot.switchover.record().filter(|current| current.operation == request.operation)?;
+        match current.progress {
             Progress::Done => Some(Ok(request.to.clone())),
             Progress::Requested | Progress::Released => None,
-            _ => Some(Err(seen.detail.clone())),
+            _ => Some(Err(current.detail.clone())),
         }
     });
-    match ended.await {
-        Some(ended) => ended,
+    match result.await {
+        Some(result) => result,
         None => {
             withdraw(tree, &request).await;
             Err(format!("{} was not promoted within {limit:?}", request.to))
@@ -206,11 +206,10 @@ pub async fn hand_over(config: &Config, tree: &mut Tree, limit: Duration, by: St
 
 /// Waits for a concurrent switchover to end. Refusing instead would let the host shut down in the middle of it.
 pub async fn wait_for_running_switchover(tree: &mut Tree, limit: Duration) {
-    let over = |snapshot: &ClusterSnapshot| {
-        let under_way = snapshot.switchover.record().is_some_and(|request| under_way(request, snapshot));
-        (!under_way).then_some(())
+    let finished = |snapshot: &ClusterSnapshot| {
+        snapshot.switchover.record().is_none_or(|request| !in_progress(request, snapshot)).then_some(())
     };
-    tree.wait(limit, over).await;
+    tree.wait(limit, finished).await;
 }
 
 fn is_primary(tree: &Tree, name: &str) -> bool {
@@ -221,17 +220,17 @@ fn is_primary(tree: &Tree, name: &str) -> bool {
 const REPLICATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Describes whether the old primary replicates. The new primary may reject its login.
-async fn comes_back(tree: &mut Tree, from: &str, to: &str) -> String {
-    if tree.wait(REPLICATE_TIMEOUT, |snapshot| follows(snapshot, from, to)).await.is_some() {
+async fn describe_old_primary(tree: &mut Tree, from: &str, to: &str) -> String {
+    if tree.wait(REPLICATE_TIMEOUT, |snapshot| replicates_from(snapshot, from, to)).await.is_some() {
         return format!("{from} is replicating");
     }
     let snapshot = tree.now();
-    let says = snapshot.agents.get(from).map_or("the agent is not running", |agent| &agent.record.detail);
-    format!("{from} is not replicating yet: {says}")
+    let detail = snapshot.agents.get(from).map_or("the agent is not running", |agent| &agent.record.detail);
+    format!("{from} is not replicating yet: {detail}")
 }
 
 /// Returns `Some` if the agent on `from` reports that it replicates from `to`.
-fn follows(snapshot: &ClusterSnapshot, from: &str, to: &str) -> Option<()> {
+fn replicates_from(snapshot: &ClusterSnapshot, from: &str, to: &str) -> Option<()> {
     let primary = snapshot.topology.record()?.members.get(to)?;
     let agent = &snapshot.agents.get(from)?.record;
     (topology::follows(agent, &primary.server_uuid) && topology::receives(agent)).then_some(())
@@ -247,26 +246,26 @@ const WITHDRAW_MARGIN: Duration = Duration::from_millis(500);
 const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 
 /// Describes who has not responded. A recently killed agent still has its nodes.
-fn waits_for(snapshot: &ClusterSnapshot, request: &SwitchoverRequest) -> String {
+fn describe_wait(snapshot: &ClusterSnapshot, request: &SwitchoverRequest) -> String {
     if request.after_loss {
         return format!("waiting for {} to win the election ...", request.to);
     }
     // The agent has started the switchover and reports its own progress.
-    let says = snapshot.agents.get(&request.from).map(|seen| &seen.record);
-    if let Some(agent) = says.filter(|agent| agent.reason == Reason::Switchover) {
+    let agent = snapshot.agents.get(&request.from).map(|node| &node.record);
+    if let Some(agent) = agent.filter(|agent| agent.reason == Reason::Switchover) {
         return format!("{}: {} ...", request.from, agent.detail);
     }
-    let seen = snapshot.lease.present().filter(|lease| lease.record.name == request.from && !lease.record.released);
-    let renewed = seen.map_or_else(
+    let lease = snapshot.lease.present().filter(|lease| lease.record.name == request.from && !lease.record.released);
+    let renewed = lease.map_or_else(
         || "lease no longer held".to_owned(),
         |lease| {
             let (ago, ttl) = (clock::now().since(lease.first_seen), Duration::from_millis(lease.record.ttl_ms));
-            let gone = match lease.record.paused {
+            let next_step = match lease.record.paused {
                 // No failover starts while the primary may rely on a pause.
                 Some(_) => "run 'promote' again after its ZooKeeper session expires".to_owned(),
                 None => format!("failover starts {:.0} s after that renewal", ttl.as_secs_f64()),
             };
-            format!("last lease renewal seen {:.1} s ago; if the agent is down, {gone}", ago.as_secs_f64())
+            format!("last lease renewal seen {:.1} s ago; if the agent is down, {next_step}", ago.as_secs_f64())
         },
     );
     format!("waiting for the agent on {} to start the switchover ({renewed}) ...", request.from)
@@ -275,58 +274,58 @@ fn waits_for(snapshot: &ClusterSnapshot, request: &SwitchoverRequest) -> String 
 /// Waits for the result, and withdraws a request that has not started in time. A claim updates the request in the same
 /// transaction, so a withdrawn request cannot be executed.
 async fn await_result(tree: &mut Tree, request: &SwitchoverRequest, limit: Duration) -> Option<SwitchoverRequest> {
-    let over = |snapshot: &ClusterSnapshot| {
-        let seen = snapshot.switchover.record()?;
-        let open = match seen.progress {
+    let finished = |snapshot: &ClusterSnapshot| {
+        let current = snapshot.switchover.record()?;
+        let open = match current.progress {
             Progress::Requested => snapshot.topology.record().is_none_or(|topology| topology.epoch == request.epoch),
             Progress::Released => true,
             _ => false,
         };
-        (seen.operation != request.operation || !open).then(|| seen.clone())
+        (current.operation != request.operation || !open).then(|| current.clone())
     };
-    let first = if request.after_loss { limit.saturating_sub(WITHDRAW_MARGIN) } else { limit + GRACE };
-    if let Some(answer) = tree.wait(PROGRESS_DELAY.min(first), over).await {
-        return Some(answer);
+    let first_wait = if request.after_loss { limit.saturating_sub(WITHDRAW_MARGIN) } else { limit + GRACE };
+    if let Some(result) = tree.wait(PROGRESS_DELAY.min(first_wait), finished).await {
+        return Some(result);
     }
-    super::screen::print_stderr(&waits_for(&tree.now(), request));
-    if let Some(answer) = tree.wait(first.saturating_sub(PROGRESS_DELAY), over).await {
-        return Some(answer);
+    super::screen::print_stderr(&describe_wait(&tree.now(), request));
+    if let Some(result) = tree.wait(first_wait.saturating_sub(PROGRESS_DELAY), finished).await {
+        return Some(result);
     }
     withdraw(tree, request).await;
-    tree.wait(GRACE, over).await
+    tree.wait(GRACE, finished).await
 }
 
 async fn withdraw(tree: &Tree, request: &SwitchoverRequest) {
     let snapshot = tree.now();
-    let Some(seen) = snapshot.switchover.present() else { return };
-    if seen.record.operation != request.operation || seen.record.progress != Progress::Requested {
+    let Some(current) = snapshot.switchover.present() else { return };
+    if current.record.operation != request.operation || current.record.progress != Progress::Requested {
         return;
     }
-    let says = snapshot.agents.get(&request.to).map_or("the agent is not running", |agent| &agent.record.detail);
-    let detail = format!("the request timed out and was withdrawn; {}: {says}", request.to);
-    let record = SwitchoverRequest { progress: Progress::Refused, detail, ..seen.record.clone() };
+    let detail = snapshot.agents.get(&request.to).map_or("the agent is not running", |agent| &agent.record.detail);
+    let detail = format!("the request timed out and was withdrawn; {}: {detail}", request.to);
+    let record = SwitchoverRequest { progress: Progress::Refused, detail, ..current.record.clone() };
     // A rejection means that execution has started, and a result will follow.
-    let _ = tree.write(Op::Set(Path::Switchover, Record::Switchover(record), seen.version)).await;
+    let _ = tree.write(Op::Set(Path::Switchover, Record::Switchover(record), current.version)).await;
 }
 
 /// Writes the request to ZooKeeper, unless a switchover is in progress.
 async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), (Exit, String)> {
     if request.after_loss {
-        outlast_hold(tree).await?;
+        await_released_switchover(tree).await?;
     }
     let snapshot = tree.now();
     let record = Record::Switchover(request.clone());
     let op = match snapshot.switchover.present() {
         // After the primary is lost, nobody will answer the old request, so replace it. If one of its two servers still
         // claims the role, the epoch changes and voids ours.
-        Some(seen) if !request.after_loss && under_way(&seen.record, &snapshot) => {
+        Some(current) if !request.after_loss && in_progress(&current.record, &snapshot) => {
             let text = format!(
                 "a switchover from {} to {} is already in progress; hint: mysql-ha-agent status --watch\n",
-                seen.record.from, seen.record.to
+                current.record.from, current.record.to
             );
             return Err((Exit::Refused, text));
         }
-        Some(seen) => Op::Set(Path::Switchover, record, seen.version),
+        Some(current) => Op::Set(Path::Switchover, record, current.version),
         None => Op::Create(Path::Switchover, record),
     };
     match tree.write(op).await {
@@ -345,8 +344,8 @@ async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), (Exi
         Outcome::Unknown { why } => {
             // If the request was stored, it will be executed whether or not we wait.
             let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
-            let stands = tree.now().switchover.record().is_some_and(|seen| seen.operation == request.operation);
-            stands.then_some(()).ok_or_else(|| {
+            let stored = tree.now().switchover.record().is_some_and(|current| current.operation == request.operation);
+            stored.then_some(()).ok_or_else(|| {
                 let text =
                     format!("outcome unknown: no response from ZooKeeper ({why}); hint: mysql-ha-agent status\n");
                 (Exit::Unknown, text)
@@ -358,7 +357,7 @@ async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), (Exi
 
 /// Waits for a switchover that has released the lease, so as not to disturb it. The wait ends with its hold time: if
 /// both servers failed, the request stays `released` until an election succeeds, perhaps forever.
-async fn outlast_hold(tree: &mut Tree) -> Result<(), (Exit, String)> {
+async fn await_released_switchover(tree: &mut Tree) -> Result<(), (Exit, String)> {
     let Some(left) = hold_left(&tree.now(), clock::now()) else { return Ok(()) };
     let seconds = left.as_secs_f64().ceil();
     eprintln!("waiting up to {seconds} s for a switchover to complete or roll back ...");
@@ -380,7 +379,7 @@ fn hold_left(snapshot: &ClusterSnapshot, now: Moment) -> Option<Duration> {
 /// Returns true for an unanswered request of the current epoch. Older requests are void
 /// (`docs/hazards.md#19-abandoned-switchover`). A request that waits for an election does not count either, because its
 /// sender may be gone.
-fn under_way(request: &SwitchoverRequest, snapshot: &ClusterSnapshot) -> bool {
+fn in_progress(request: &SwitchoverRequest, snapshot: &ClusterSnapshot) -> bool {
     let epoch = snapshot.topology.record().map_or(0, |topology| topology.epoch);
     if request.after_loss && request.progress == Progress::Requested {
         return false;
@@ -438,14 +437,14 @@ mod tests {
     #[test]
     fn old_primary_counts_as_replicating_once_connected() {
         let mut snapshot = switched("repointing");
-        assert_eq!(follows(&snapshot, "db1", "db2"), None, "is not pointed there yet");
+        assert_eq!(replicates_from(&snapshot, "db1", "db2"), None, "is not pointed there yet");
         let server_uuid = snapshot.topology.record().map(|topology| topology.members["db2"].server_uuid.clone());
         for io_running in [false, true] {
             let address = "10.0.0.1:3306".to_owned();
             let server_uuid = server_uuid.clone();
             let source = SourceRecord { address, user: None, server_uuid, io_running, sql_running: true, error: None };
             snapshot.agents.get_mut("db1").unwrap().record.server.as_mut().unwrap().source = Some(source);
-            assert_eq!(follows(&snapshot, "db1", "db2").is_some(), io_running);
+            assert_eq!(replicates_from(&snapshot, "db1", "db2").is_some(), io_running);
         }
     }
 }

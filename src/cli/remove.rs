@@ -30,7 +30,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn remove(config: &Config, names: &[String]) -> (Exit, String) {
     let tree = match session::open(config).await {
         Ok(tree) => tree,
-        Err(end) => return end,
+        Err(failure) => return failure,
     };
     for _ in 0..5 {
         let snapshot = tree.now();
@@ -69,12 +69,12 @@ async fn check_locked_everywhere(
     config: &Config,
     topology: &Versioned<Topology>,
     snapshot: &ClusterSnapshot,
-    (name, gone): (&str, &[String]),
+    (name, removed): (&str, &[String]),
     users: &BTreeSet<String>,
 ) -> Result<(), String> {
-    let own = own_target(config);
-    let dropped = users.iter().map(|user| format!("'{user}'")).collect::<Vec<_>>().join(", ");
-    for (other, member) in topology.record.members.iter().filter(|(other, _)| !gone.contains(*other)) {
+    let local = own_target(config);
+    let user_list = users.iter().map(|user| format!("'{user}'")).collect::<Vec<_>>().join(", ");
+    for (other, member) in topology.record.members.iter().filter(|(other, _)| !removed.contains(*other)) {
         if !snapshot.agents.contains_key(other) {
             return Err(format!(
                 "cannot verify that {other} rejects connections from {name}: the agent on {other} is not \
@@ -82,18 +82,18 @@ async fn check_locked_everywhere(
                  hint: bring {other} back, or remove both in one command if it is also permanently down"
             ));
         }
-        let target = own.at(&member.address).map_err(|error| error.to_string())?;
+        let target = local.at(&member.address).map_err(|error| error.to_string())?;
         match accounts::remaining_access(&target, &member.server_uuid, users, QUERY_TIMEOUT).await {
             Ok(None) => {}
-            Ok(Some(what)) => {
+            Ok(Some(access)) => {
                 return Err(format!(
-                    "{name} is evicted, but could replicate from a future primary: {other} still has {what}; \
+                    "{name} is evicted, but could replicate from a future primary: {other} still has {access}; \
                      hint: if {name} is permanently down, run DROP USER on the primary for all accounts of \
-                     {dropped} and try again"
+                     {user_list} and try again"
                 ));
             }
-            Err(fault) => {
-                return Err(format!("cannot verify that {other} rejects connections from {name}: {fault}"));
+            Err(error) => {
+                return Err(format!("cannot verify that {other} rejects connections from {name}: {error}"));
             }
         }
     }

@@ -53,7 +53,7 @@ pub struct OpenBinlog {
 pub struct Successor {
     /// The agent's name.
     pub name: String,
-    /// What its server has executed, read after it was named in `ensemble`.
+    /// What its server has executed, read after it was named in `snapshot`.
     pub executed: GtidSet,
     /// The ZooKeeper snapshot.
     pub snapshot: Arc<ClusterSnapshot>,
@@ -137,7 +137,7 @@ impl StoppedBinlog {
         let binlog =
             datadir::open_for_rewind(&self.seen.files, &self.file).map_err(|error| self.not_understood(&error))?;
         let length = self.seek_to_start(&binlog)?;
-        let head = head::read(&binlog, length).map_err(|fault| self.not_understood(&fault))?;
+        let head = head::read(&binlog, length).map_err(|error| self.not_understood(&error))?;
         let file = self.file.display().to_string();
         let uuid = datadir::server_uuid(Path::new(&self.seen.files.datadir));
         let wrote = check_local_state(&StoppedServer {
@@ -156,7 +156,7 @@ impl StoppedBinlog {
 
     /// Saves the in-flight transactions and truncates the binlog. With `dry_run`, only reports them.
     ///
-    /// `late` is called after each small piece of work, so the caller can observe progress. Returning true cancels.
+    /// `cancelled` is called after each small piece of work, so the caller can observe progress.
     ///
     /// # Errors
     /// Why nothing was changed.
@@ -164,8 +164,8 @@ impl StoppedBinlog {
         &self,
         open: &OpenBinlog,
         successor: &Successor,
-        keep: SaveOptions<'_>,
-        late: &(dyn Fn() -> bool + Sync),
+        options: SaveOptions<'_>,
+        cancelled: &(dyn Fn() -> bool + Sync),
     ) -> Result<Done, NoRewind> {
         let length = self.seek_to_start(&open.file)?;
         if length != open.length {
@@ -174,35 +174,36 @@ impl StoppedBinlog {
                 format!("{} changed while it was being inspected", self.file.display()),
             ));
         }
-        let too_late = || {
+        let stalled = || {
             NoRewind::refused(
                 RewindRule::DiskStalled,
                 format!("the rewind of {} was cancelled because the disk stalled", self.file.display()),
             )
         };
-        let reader = BufReader::with_capacity(BUFFER, Cancellable { file: &open.file, cancelled: late });
-        let tail = tail::read(reader, length, &successor.executed, late).map_err(|fault| match late() {
-            true => too_late(),
-            false => self.not_understood(&fault),
+        let reader = BufReader::with_capacity(BUFFER, Cancellable { file: &open.file, cancelled });
+        let tail = tail::read(reader, length, &successor.executed, cancelled).map_err(|error| match cancelled() {
+            true => stalled(),
+            false => self.not_understood(&error),
         })?;
         let cut = cut(&tail, &self.seen, &successor.executed, &successor.snapshot, open.head.version)?;
         if let Some(doubt) = &successor.doubt {
             return Err(doubt.clone());
         }
-        if keep.dry_run {
+        if options.dry_run {
             return Ok(Done { cut, copy: None });
         }
         let name = self.file.file_name().unwrap_or_default().to_string_lossy();
-        let name = format!("{}-{name}-{}", keep.at, cut.at);
-        let copy = save_rewound(keep.state_dir, &name, &open.file, &cut, late).map_err(|error| match late() {
-            true => too_late(),
-            false => NoRewind::refused(
-                RewindRule::CannotSave,
-                format!("cannot save the in-flight transactions in {}: {error}", keep.state_dir.display()),
-            ),
-        })?;
-        if late() {
-            return Err(too_late());
+        let name = format!("{}-{name}-{}", options.at, cut.at);
+        let copy =
+            save_rewound(options.state_dir, &name, &open.file, &cut, cancelled).map_err(|error| match cancelled() {
+                true => stalled(),
+                false => NoRewind::refused(
+                    RewindRule::CannotSave,
+                    format!("cannot save the in-flight transactions in {}: {error}", options.state_dir.display()),
+                ),
+            })?;
+        if cancelled() {
+            return Err(stalled());
         }
         datadir::cut(&open.file, cut.at, length).map_err(|error| {
             NoRewind::refused(RewindRule::CannotTruncate, format!("cannot truncate {}: {error}", self.file.display()))

@@ -13,22 +13,22 @@ use crate::store;
 /// Returns success, or exit code 5 and the reason why a restart would fail.
 #[must_use]
 pub fn would_start(config: &Config) -> (Exit, String) {
-    if let Err(end) = trusted_directories(config) {
-        return end;
+    if let Err(failure) = trusted_directories(config) {
+        return failure;
     }
     // The running agent already has the lock file open, so only a new process would hit this error.
     if let Err(error) = store::check_lock_file(&config.state_dir) {
         return refused(error.to_string());
     }
-    let own = format!("{}-{}", config.cluster, config.name);
-    let runs = store::lock_holder(&config.state_dir);
+    let agent_id = format!("{}-{}", config.cluster, config.name);
+    let agent_pid = store::lock_holder(&config.state_dir);
     for lease in session::leases_here(&config.run_dir) {
-        if lease.of == own && config.failover.mode == Mode::Observe {
+        if lease.of == agent_id && config.failover.mode == Mode::Observe {
             return refused(OBSERVED_PRIMARY);
         }
-        if lease.of != own && Some(lease.pid) == runs {
+        if lease.of != agent_id && Some(lease.pid) == agent_pid {
             let text = format!(
-                "cannot rename the primary's agent from {} to {own} while it holds the lease; hint: restore \
+                "cannot rename the primary's agent from {} to {agent_id} while it holds the lease; hint: restore \
                  `cluster` and `name` in the configuration",
                 lease.of
             );
@@ -49,10 +49,10 @@ mod tests {
     /// The test process acts as the primary's agent.
     #[test]
     fn reports_a_primary_that_the_agent_would_refuse() {
-        let folder = tempfile::tempdir().unwrap();
-        let (run_dir, state_dir) = (folder.path().join("run"), folder.path().join("state"));
+        let directory = tempfile::tempdir().unwrap();
+        let (run_dir, state_dir) = (directory.path().join("run"), directory.path().join("state"));
         let read = |more: &str| {
-            let file = folder.path().join("agent.yaml");
+            let file = directory.path().join("agent.yaml");
             let text = format!(
                 "cluster: orders\nname: db1\nzookeeper: {{hosts: ['zk1:2181']}}\nrun_dir: {}\nstate_dir: {}\n\
                  mysql: {{socket: /s, user: a, password: b, advertise: 'db1:3306', replication: {{user: r, password: s}}}}\n{more}",
@@ -60,7 +60,7 @@ mod tests {
                 state_dir.display()
             );
             std::fs::write(&file, text).unwrap();
-            crate::config::load(&file).unwrap_or_else(|faults| panic!("{faults}"))
+            crate::config::load(&file).unwrap_or_else(|errors| panic!("{errors}"))
         };
         let _held = store::StateDir::take(&state_dir).unwrap();
         let mut lease =
