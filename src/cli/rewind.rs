@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tracing::warn;
+
 use crate::binlog::head::{self, Head};
 use crate::binlog::tail;
 use crate::core::recovery::rewind::{
@@ -128,6 +130,14 @@ fn stopped(files: &ServerFiles) -> Result<Stopped, DatadirError> {
     }
 }
 
+/// Returns the binlog on which mysqld last started. An unreadable record may name `newest`, so assume that it does.
+fn last_start(state_dir: &Path, newest: &str) -> Option<StartedOn> {
+    store::started_on(state_dir).try_read().unwrap_or_else(|error| {
+        warn!(event = "note_unreadable", %error, "assuming that mysqld has already started on the newest binlog");
+        Some(StartedOn { path: newest.to_owned(), id: None })
+    })
+}
+
 impl StoppedBinlog {
     /// Opens the binlog and checks the local conditions for a rewind.
     ///
@@ -148,7 +158,8 @@ impl StoppedBinlog {
             file: &file,
             id: datadir::file_id(&self.file).ok(),
             in_use: head.in_use,
-            started_on: store::started_on(state_dir).read().as_ref(),
+            started_on: last_start(state_dir, &file).as_ref(),
+            // This only selects the reason for not rewinding. An unreadable file gives the stricter one.
             copied: matches!(store::clone_state(state_dir).try_read(), Ok(Some(_))),
         })?;
         Ok(OpenBinlog { file: binlog, head, length, wrote })
@@ -256,4 +267,28 @@ pub struct SaveOptions<'a> {
     pub at: &'a str,
     /// Change nothing.
     pub dry_run: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn unreadable_start_record_counts_as_a_start_on_the_newest_binlog() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("started_on");
+        let started_on = || last_start(directory.path(), "/binlog.7").map(|start| start.path);
+        assert_eq!(started_on(), None);
+        fs::write(&path, r#"{"path":"/binlog.6"}"#).unwrap();
+        assert_eq!(started_on().as_deref(), Some("/binlog.6"));
+        for corrupt in [&b""[..], b"\xff", b"\0\0\0", br#"{"path":"/bin"#] {
+            fs::write(&path, corrupt).unwrap();
+            assert_eq!(started_on().as_deref(), Some("/binlog.7"), "{corrupt:?}");
+        }
+        fs::remove_file(&path).unwrap();
+        fs::create_dir(&path).unwrap();
+        assert_eq!(started_on().as_deref(), Some("/binlog.7"), "an I/O error");
+    }
 }

@@ -109,8 +109,11 @@ pub fn last_seen(state_dir: &Path) -> StateFile<LastSeen> {
 /// The newest binlog when `prestart` last let mysqld start. mysqld may have committed the transactions in it.
 pub fn started_on(state_dir: &Path) -> StateFile<StartedOn> {
     let raw = RawFile::in_state_dir(state_dir, "started_on", Synced).creating_directory();
-    // Earlier versions stored only the path.
-    let decode = |text: &str| serde_json::from_str(text).ok().or(Some(StartedOn { path: text.to_owned(), id: None }));
+    // Earlier versions stored only the absolute path.
+    let decode = |text: &str| match text.starts_with('/') {
+        true => Some(StartedOn { path: text.to_owned(), id: None }),
+        false => serde_json::from_str(text).ok(),
+    };
     StateFile::text(raw, to_json, decode)
 }
 
