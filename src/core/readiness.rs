@@ -11,7 +11,6 @@ use super::context::Context;
 use super::eligibility::{candidates, filters, no_ops, problems};
 use super::quorum::{self, Lock, Ranking};
 use super::{policy, topology};
-use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{
     AgentRecord, DurabilityMode, HistoryRecord, IneligibleKind, Limits, Mode, Report, Topology, Vote,
@@ -38,9 +37,9 @@ pub enum Readiness {
     UnmanagedReplica,
     /// No replica is eligible for promotion.
     NoCandidate,
-    /// No candidate has `failover.mode: automatic`.
+    /// The primary has `failover.mode: manual`, or no candidate has `automatic`.
     NotAutomatic,
-    /// `async`: every candidate lags by more than `failover.max_lag`.
+    /// `async`: every voter lags by more than `failover.max_lag`.
     TooFarBehind,
     /// `lossless`: too few members of the sync set could vote.
     NoQuorum,
@@ -122,11 +121,17 @@ pub fn failover(ctx: &Context<'_>, cooling: bool) -> Readiness {
     // Refused logins are only reported. They impair a failover, but must not keep it from being attempted.
     let refuses_logins = |agent: &&AgentRecord| problems::has(agent, IneligibleKind::LoginRefused);
     match failover_from(ctx, topology, primary, cooling) {
+        // Such a primary keeps its role if only mysqld fails (`policy::failover_blocker`).
+        Readiness::Ready if is_manual(ctx, primary) => Readiness::NotAutomatic,
         Readiness::Ready if automatic_candidates(ctx, topology, primary).iter().all(refuses_logins) => {
             Readiness::LoginRefused
         }
         readiness => readiness,
     }
+}
+
+fn is_manual(ctx: &Context<'_>, name: &str) -> bool {
+    ctx.agent(name).is_some_and(|agent| agent.mode == Mode::Manual)
 }
 
 fn failover_from(ctx: &Context<'_>, topology: &Topology, primary: &str, cooling: bool) -> Readiness {
@@ -241,6 +246,8 @@ pub fn forecast(ctx: &Context<'_>, cooling: bool) -> Forecast {
 #[must_use]
 pub fn forecast_after_crash(ctx: &Context<'_>, ages: &Ages, newest: Option<&HistoryRecord>) -> Forecast {
     let mut view = ctx.view.clone();
+    // The record of an agent that died with mysqld remains until its session expires, but its mode no longer applies.
+    view.snapshot.agents.remove(ctx.me());
     // Agents clear the primary before they vote. The forecast needs the state before that.
     if let Node::Present(topology) = &mut view.snapshot.topology
         && topology.record.primary.is_none()
@@ -276,6 +283,9 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>) -> Strin
         Readiness::UnmanagedReplica => "writes acknowledged only by an unmanaged semi-sync replica would be lost",
         Readiness::LoginRefused => "a password is expired or wrong on every candidate; hint: mysql-ha-agent check",
         Readiness::NoCandidate => "no replica is eligible for promotion",
+        Readiness::NotAutomatic if ctx.last_writer().is_some_and(|primary| is_manual(ctx, primary)) => {
+            "failover.mode is manual on the primary, which keeps its role if mysqld fails"
+        }
         Readiness::NotAutomatic => "no candidate has failover.mode set to automatic",
         Readiness::TooFarBehind => "every candidate lags by more than failover.max_lag",
         Readiness::NoQuorum => {
@@ -302,38 +312,48 @@ fn has_filters(ctx: &Context<'_>) -> bool {
 
 /// Returns the eligible replicas, including those in manual mode.
 fn candidates<'a>(ctx: &Context<'a>, topology: &'a Topology, primary: &str) -> Vec<&'a AgentRecord> {
-    let fit = |name: &&String| {
-        *name != primary && candidates::why_not_promotable(&ctx.view.snapshot, topology, name, false).is_none()
+    // An election judges them without a primary, so the old primary's MySQL version does not count.
+    let vacant = Topology { primary: None, ..topology.clone() };
+    let eligible = |name: &&String| {
+        *name != primary && candidates::why_not_promotable(&ctx.view.snapshot, &vacant, name, false).is_none()
     };
-    topology.members.keys().filter(fit).filter_map(|name| ctx.agent(name)).collect()
+    topology.members.keys().filter(eligible).filter_map(|name| ctx.agent(name)).collect()
 }
 
 /// Returns the candidates that could be promoted automatically.
 fn automatic_candidates<'a>(ctx: &Context<'a>, topology: &'a Topology, primary: &str) -> Vec<&'a AgentRecord> {
     let mut all = candidates(ctx, topology, primary);
-    let lossless = topology.durability.mode == DurabilityMode::Lossless;
-    all.retain(|agent| agent.mode == Mode::Automatic && (lossless || is_recent(ctx, agent)));
+    all.retain(|agent| agent.mode == Mode::Automatic);
+    if topology.durability.mode == DurabilityMode::Lossless {
+        return all;
+    }
+    let lag = |agent: &AgentRecord| agent.server.as_ref()?.lag_ms;
+    let allows = |agent: &AgentRecord, lag: Option<u64>| lag.is_some_and(|lag| lag <= limits(ctx, agent).max_lag_ms);
+    if all.iter().any(|agent| allows(agent, lag(agent))) {
+        all.retain(|agent| allows(agent, lag(agent)));
+    } else {
+        // A lagging leader fetches from the other voters before its lag is judged.
+        let least_lag = voters(ctx, Some(primary)).into_iter().filter_map(lag).min();
+        all.retain(|agent| allows(agent, least_lag));
+    }
     all
 }
 
-/// Returns whether a replica's lag is within its `failover.max_lag`.
-fn is_recent(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
-    let lag = agent.server.as_ref().and_then(|server| server.lag_ms);
-    lag.is_some_and(|lag| lag <= limits(ctx, agent).max_lag_ms)
+/// Returns the members that can vote, except `lost`.
+fn voters<'a>(ctx: &Context<'a>, lost: Option<&str>) -> Vec<&'a AgentRecord> {
+    let agents = ctx.view.snapshot.agents.values().map(|seen| &seen.record);
+    agents.filter(|agent| Some(agent.name.as_str()) != lost && candidates::can_vote(ctx, agent)).collect()
 }
 
 /// Estimates the number of transactions that a failover would lose. The quorum makes that 0 in `lossless` mode. In
-/// `async` mode only those that no candidate has received are lost, because candidates fetch from each other.
+/// `async` mode only those that no voter has received are lost, because the leader fetches from the others.
 fn would_be_lost(ctx: &Context<'_>, topology: &Topology) -> Option<u64> {
     if topology.durability.mode == DurabilityMode::Lossless {
         return Some(0);
     }
     let primary = topology.primary.as_ref()?;
     let executed = &ctx.agent(primary)?.server.as_ref()?.executed;
-    let received = candidates(ctx, topology, primary)
-        .iter()
-        .filter_map(|agent| agent.server.as_ref())
-        .fold(GtidSet::new(), |all, server| all.union(&server.received()));
+    let received = quorum::received(&ExpectedVotes::without(ctx, Some(primary)).locks());
     Some(executed.subtract(&received).count())
 }
 
@@ -345,8 +365,6 @@ impl ExpectedVotes {
     /// Returns the votes of all members that can vote, except `lost`.
     #[must_use]
     pub fn without(ctx: &Context<'_>, lost: Option<&str>) -> Self {
-        let agents = ctx.view.snapshot.agents.values().map(|seen| &seen.record);
-        let voters = agents.filter(|agent| Some(agent.name.as_str()) != lost && candidates::can_vote(ctx, agent));
         let vote = |agent: &AgentRecord| {
             let server = agent.server.as_ref()?;
             let record = Vote {
@@ -360,7 +378,7 @@ impl ExpectedVotes {
             };
             Some(Versioned { record, version: 0, owner: 0, created: 0, first_seen: Moment(0) })
         };
-        Self(voters.filter_map(vote).collect())
+        Self(voters(ctx, lost).into_iter().filter_map(vote).collect())
     }
 
     /// Returns the votes in the form in which an election counts them.

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::context::{self, Context};
 use mysql_ha_agent::core::eligibility::no_ops::Scan;
-use mysql_ha_agent::core::readiness::{ExpectedVotes, best_candidate, forecast};
+use mysql_ha_agent::core::readiness::{Ages, ExpectedVotes, best_candidate, forecast, forecast_after_crash};
 use mysql_ha_agent::core::report::agent_record::agent_record;
 use mysql_ha_agent::model::action::{Op, Record};
 use mysql_ha_agent::model::filtered::FilteredData;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::model::records::{Ineligibility, IneligibleKind};
+use mysql_ha_agent::model::records::{DurabilityMode, Ineligibility, IneligibleKind, Mode};
 use mysql_ha_agent::model::server::Health;
 use support::world::{NOW, T, World, beat_at, gtids, handed_over, names, primary, replica, uuid, vacant, voted, write};
 
@@ -123,6 +123,38 @@ fn failover_is_not_ready_when_every_candidate_refuses_logins() {
         world.agent(name).ineligible =
             vec![Ineligibility { fault: IneligibleKind::LoginRefused, why: "expired".into() }];
         assert_eq!(forecast(&Context { view: &world.view, now: NOW }, false).reason, reason);
+    }
+}
+
+/// The replicas are upgraded first, and an election ignores the version of the lost primary.
+#[test]
+fn failover_is_ready_when_only_the_primary_runs_an_older_series() {
+    let mut world = primary();
+    for (name, expected) in [("db2", "db3 would be"), ("db3", "db2 or db3 would be")] {
+        world.agent(name).version = "10.0.1".into();
+        let text = forecast(&Context { view: &world.view, now: NOW }, false).text;
+        assert!(text.starts_with(expected), "{text}");
+    }
+}
+
+#[test]
+fn transactions_on_a_voter_that_cannot_lead_are_not_lost() {
+    let mut world = primary().with(|w| w.topology().durability.mode = DurabilityMode::Async);
+    world.agent("db1").executed = gtids(12);
+    world.agent("db3").retrieved = gtids(12);
+    world.view.snapshot.agents.get_mut("db3").unwrap().record.priority = 0;
+    assert_eq!(forecast(&Context { view: &world.view, now: NOW }, false).would_be_lost, Some(0));
+}
+
+#[test]
+fn failover_is_expected_after_a_crash_whatever_the_mode_of_the_dead_agent() {
+    let mut world = primary();
+    world.view.snapshot.agents.get_mut("db1").unwrap().record.mode = Mode::Manual;
+    assert_eq!(forecast(&Context { view: &world.view, now: NOW }, false).reason, "not_automatic");
+    let ages = Ages { now: world.view.wall.clone(), between: |_, _| None, fresh_within: T };
+    for primary in [Some("db1".to_owned()), None] {
+        world.topology().primary = primary;
+        assert!(forecast_after_crash(&Context { view: &world.view, now: NOW }, &ages, None).ready);
     }
 }
 
