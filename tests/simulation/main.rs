@@ -22,6 +22,7 @@ mod executor;
 mod faults;
 mod fence;
 mod files;
+mod forecast;
 mod guard;
 mod hooks;
 mod host;
