@@ -101,10 +101,11 @@ fn agents_restarted_one_by_one_while_a_replica_is_down() {
 #[test]
 #[ignore = "needs servers"]
 fn rolling_upgrade_changes_no_role_and_fails_no_write() {
-    run("rolling_upgrade", async |stage| {
+    run("rolling_upgrade", async |sandbox| {
         let previous = std::env::var_os("MYSQL_HA_AGENT_PREVIOUS").map_or_else(binary, PathBuf::from);
         println!("upgrading from {}", previous.display());
-        let cluster = Cluster::start(&stage, lossless().standalone().set("*", "zookeeper.session_timeout", "6s")).await;
+        let cluster =
+            Cluster::start(&sandbox, lossless().standalone().set("*", "zookeeper.session_timeout", "6s")).await;
         for host in &cluster.hosts {
             host.start_build(Kind::Guard, &previous);
             host.start_build(Kind::Agent, &previous);

@@ -86,7 +86,8 @@ impl Host {
     /// Like `start`, with another build of the agent or the guard.
     pub fn start_build(&self, kind: Kind, program: &Path) {
         let (namespace, arguments) = (self.namespace.as_ref().map(Namespace::pid), &self.launches[kind as usize].1);
-        let process = Process::start(self.bond, namespace, program, arguments, &self.environment, &self.log(kind));
+        let process =
+            Process::start(self.orphan_policy, namespace, program, arguments, &self.environment, &self.log(kind));
         assert!(self.processes()[kind as usize].replace(process).is_none(), "{kind:?} was already started");
     }
 
