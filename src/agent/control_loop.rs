@@ -72,7 +72,7 @@ impl ControlLoop {
                 return refusal;
             }
             notifier.cycle_completed(now());
-            changes.note(&view, &self.shared.metrics);
+            changes.observe(&view, &self.shared.metrics);
             let epoch = view.snapshot.topology.record().map(|topology| topology.epoch);
             epoch.into_iter().for_each(super::log::in_epoch);
             log.record(&step.decision, step.write_deferred, epoch.unwrap_or(0), &notifier, at);
@@ -96,17 +96,17 @@ impl ControlLoop {
     fn view(&mut self) -> View {
         let lease = self.dispatcher.lease(self.lease.borrow_and_update().clone());
         View {
-            own: self.shared.own.borrow().as_ref().clone(),
+            config: self.shared.config.borrow().as_ref().clone(),
             snapshot: self.snapshot.borrow_and_update().as_ref().clone(),
             server: self.shared.server.get(),
-            held: lease,
+            lease,
             wall: clock::wall(),
         }
     }
 
     /// Adopts the filter state that the previous process published, if we have none. The next step sees it.
     fn inherit_filters(&self, view: &View) {
-        let published = filters::taken_over(&Context { view, now: now() }).filter(|_| view.server.filtered.is_none());
+        let published = filters::inherited(&Context { view, now: now() }).filter(|_| view.server.filtered.is_none());
         if let Some(filtered) = published {
             self.shared.server.update(|server| {
                 server.filtered.get_or_insert(filtered);

@@ -441,7 +441,7 @@ mod tests {
         fs::create_dir(&leftover).unwrap();
         let config = crate::config::tests::config_with("");
         let shared = Shared {
-            own: watch::channel(Arc::new(run::node_config(&config, "instance", true).unwrap())).1,
+            config: watch::channel(Arc::new(run::node_config(&config, "instance", true).unwrap())).1,
             server: ServerCell::new(None, HighWaterMark::default(), None),
             decision: watch::channel(None).1,
             watermark: watch::channel(GtidSet::new()).1,

@@ -38,7 +38,7 @@ const SLOW: Duration = Duration::from_millis(200);
 /// Actions whose success is always logged at `info`.
 const LOGGED_AT_INFO: [MysqlKind; 6] = [
     MysqlKind::FenceRemote,
-    MysqlKind::ForgetSource,
+    MysqlKind::RemoveSource,
     MysqlKind::FollowTarget,
     MysqlKind::PersistReadOnly,
     MysqlKind::LoadSemiSync,
@@ -100,7 +100,7 @@ impl ZookeeperExecutor {
                 let _ = self.viewer.refresh_all().await;
                 let refused = self.refused.fetch_add(1, Ordering::Relaxed).saturating_add(1);
                 if refused.is_multiple_of(RECONNECT_AFTER) {
-                    self.writer.doubt(&format!("{path}: {why}, {refused} times in a row"));
+                    self.writer.suspect_server(&format!("{path}: {why}, {refused} times in a row"));
                 }
                 tokio::time::sleep(pause_after(refused)).await;
             }
@@ -210,7 +210,7 @@ impl MysqlExecutor {
             self.shared.server.update(|server| execution.confirm(server, result, now()));
         }
         let result = match (action, result) {
-            (MysqlAction::ForgetCopied { operation }, Ok(done)) => {
+            (MysqlAction::FinishClone { operation }, Ok(done)) => {
                 let persisted = persist_clone_done(&self.state_dir, &self.shared.server, operation).await;
                 persisted.map(|()| done).map_err(ControlError::NotInForce)
             }

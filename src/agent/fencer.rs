@@ -102,20 +102,20 @@ impl Fencer {
     }
 
     async fn fence_now(&mut self, reason: Reason) {
-        if self.shared.own.borrow().mode == Mode::Observe {
+        if self.shared.config.borrow().mode == Mode::Observe {
             warn!(event = "fencing", %reason, "would make the server read-only, but failover.mode is observe");
             return;
         }
         let started = now();
         let until = self.deadline.get();
-        let budget = time_for(self.shared.own.borrow().fencing_budget, until, started);
+        let budget = time_for(self.shared.config.borrow().fencing_budget, until, started);
         warn!(event = "fencing", %reason, "fencing: making the server read-only");
         // Record the start: the first steps take effect even if the fence is cancelled.
         self.shared.server.update(|server| server.fence_begins_for(reason, started));
         // A renewal cancels a fence for lease expiry, but no other fence.
         let deadline = self.deadline.clone();
         let needed = || reason != Reason::LeaseLost || deadline.get() <= until;
-        self.fence.set_kill_connections(self.shared.own.borrow().kill_connections);
+        self.fence.set_kill_connections(self.shared.config.borrow().kill_connections);
         let report = self.fence.escalate(budget, needed).await;
         let fence_step = report.fence_step.map_or(NO_STEP, FenceStep::code);
         if !report.problems.is_empty() {
@@ -144,10 +144,10 @@ impl Fencer {
         }
         if let Some(incarnation) = &report.killed {
             self.killed.write_in_background(now());
-            let incarnation = incarnation.in_boot(&self.shared.own.borrow().boot_id);
+            let incarnation = incarnation.in_boot(&self.shared.config.borrow().boot_id);
             self.shared
                 .server
-                .update(|server| server.termination = Some(Termination { hand: Terminator::Fence, incarnation }));
+                .update(|server| server.termination = Some(Termination { terminator: Terminator::Fence, incarnation }));
         }
         if matches!(report.fenced, Fenced::ReadOnly | Fenced::Dead) {
             // The `fence` subcommand may have disabled writes first, but leaves the hook to the agent. Run it once,
@@ -182,7 +182,7 @@ async fn keep_open(shared: &Shared, fence: &mut Fence, deadline: &Deadline) {
 fn time_before_fence(shared: &Shared, deadline: &Deadline) -> Duration {
     match deadline.get() {
         None => Duration::MAX,
-        Some(until) => (until - shared.own.borrow().fencing_budget).until(now()),
+        Some(until) => (until - shared.config.borrow().fencing_budget).until(now()),
     }
 }
 
@@ -190,7 +190,7 @@ fn time_before_fence(shared: &Shared, deadline: &Deadline) -> Duration {
 async fn lease_expiring(shared: &Shared, deadline: &Deadline, last_fence: Option<Moment>) {
     loop {
         let at = now();
-        let start = deadline.get().map(|until| until - shared.own.borrow().fencing_budget);
+        let start = deadline.get().map(|until| until - shared.config.borrow().fencing_budget);
         let delay_passed = last_fence.is_none_or(|last_fence| at.since(last_fence) > REFENCE_DELAY);
         let writable = shared.server.may_be_writable();
         // The control loop handles a removed deadline, because it knows who the primary is now.

@@ -62,7 +62,7 @@ pub fn start(
         return requests;
     }
     let (jobs, queue) = mpsc::channel(QUEUE_CAPACITY);
-    let boot_id = shared.own.borrow().boot_id.clone();
+    let boot_id = shared.config.borrow().boot_id.clone();
     let file = store::term(config);
     let term = file.read().filter(|term| term.boot_id == boot_id).map(|term| term.value);
     let scheduler =

@@ -87,8 +87,8 @@ fn handler(
         let guard = *guard.borrow();
         let server = shared.server.get();
         let ages = {
-            let own = shared.own.borrow();
-            clock::ages(own.renew_interval, own.op_timeout)
+            let node = shared.config.borrow();
+            clock::ages(node.renew_interval, node.op_timeout)
         };
         let state = AgentState {
             last_cycle: last_cycle.as_deref(),

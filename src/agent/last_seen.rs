@@ -62,8 +62,8 @@ impl LastSeenRecorder {
             if mysqld.has_exited() {
                 continue;
             }
-            let own = self.shared.own.borrow().clone();
-            let Some(facts) = facts.filter(|facts| facts.incarnation == mysqld.incarnation(&own.boot_id)) else {
+            let node = self.shared.config.borrow().clone();
+            let Some(facts) = facts.filter(|facts| facts.incarnation == mysqld.incarnation(&node.boot_id)) else {
                 continue;
             };
             if known.as_ref().is_none_or(|(incarnation, _)| *incarnation != facts.incarnation) {
@@ -81,7 +81,8 @@ impl LastSeenRecorder {
             let topology = self.snapshot.borrow().topology.record().cloned();
             let primary =
                 self.shared.decision.borrow().as_ref().is_some_and(|decision| decision.outcome.role == Role::Primary);
-            let record = last_seen(&own.name, &own.cluster, &facts, info, topology.as_ref(), primary, stored.as_ref());
+            let record =
+                last_seen(&node.name, &node.cluster, &facts, info, topology.as_ref(), primary, stored.as_ref());
             let Some(record) = record.filter(|record| stored.as_ref() != Some(record)) else { continue };
             writer.set(Some(record.clone()));
             stored = Some(record);

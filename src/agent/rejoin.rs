@@ -87,15 +87,15 @@ impl RejoinWatcher {
     }
 
     async fn poll_clone(&self, conn: &mut LazyConnection) {
-        let incarnation = current_incarnation(&self.mysqld, &self.shared.own.borrow().boot_id);
+        let incarnation = current_incarnation(&self.mysqld, &self.shared.config.borrow().boot_id);
         let Ok(status) = clone::status(conn, QUERY_TIMEOUT).await else { return };
         self.shared.server.update(|server| {
             let before = server
                 .cloning
                 .as_ref()
-                .filter(|before| before.said.bytes == status.bytes && before.said.stage == status.stage);
+                .filter(|before| before.status.bytes == status.bytes && before.status.stage == status.stage);
             let grew = before.map_or_else(now, |before| before.grew);
-            server.cloning = Some(CloneProgress { incarnation, said: status, grew });
+            server.cloning = Some(CloneProgress { incarnation, status, grew });
         });
     }
 

@@ -56,7 +56,7 @@ pub struct RenewalTask {
 impl RenewalTask {
     /// Runs until the program ends.
     pub async fn run(mut self) {
-        let mut schedule = Schedule::new(self.shared.own.borrow().renew_interval, now());
+        let mut schedule = Schedule::new(self.shared.config.borrow().renew_interval, now());
         loop {
             if let Some(trigger) = schedule.start(now()) {
                 let renewal = self.renew_or_publish().await;
@@ -77,7 +77,7 @@ impl RenewalTask {
     fn record(&self) -> AgentRecord {
         let decision = self.shared.decision.borrow().clone();
         let record = agent_record(
-            &self.shared.own.borrow(),
+            &self.shared.config.borrow(),
             &self.shared.server.get(),
             decision.as_deref(),
             clock::wall(),
@@ -116,21 +116,21 @@ impl RenewalTask {
     /// Detects a stale ZooKeeper server: the leader accepts writes to our node, but reads do not show it. Decisions
     /// could otherwise stall forever ([`crate::zookeeper::session::SessionHandle::report_inconsistency`]).
     fn verify_registration(&mut self) {
-        let (grace, own) = {
-            let own = self.shared.own.borrow();
-            (own.op_timeout + own.renew_interval, own.name.clone())
+        let (grace, name) = {
+            let node = self.shared.config.borrow();
+            (node.op_timeout + node.renew_interval, node.name.clone())
         };
         let snapshot = self.snapshot.borrow().clone();
         let Session::Connected { id, .. } = snapshot.session else {
             self.missing_since = None;
             return;
         };
-        let visible = snapshot.agent_in(&own, id).is_some();
+        let visible = snapshot.agent_in(&name, id).is_some();
         if visible || !snapshot.complete || id != self.session {
             self.missing_since = None;
         } else if now() >= *self.missing_since.get_or_insert_with(now) + grace {
             self.missing_since = None;
-            self.writer.doubt(&format!("agents/{own} exists, but is missing on this ZooKeeper server"));
+            self.writer.suspect_server(&format!("agents/{name} exists, but is missing on this ZooKeeper server"));
         }
     }
 
@@ -269,7 +269,7 @@ mod tests {
     use crate::host::lease_file;
 
     fn lease_until(until: u64, opened: bool) -> Option<LocalLease> {
-        Some(LocalLease { epoch: 1, until: Moment(until), opened, inherited: false, proof: Duration::ZERO })
+        Some(LocalLease { epoch: 1, until: Moment(until), opened, inherited: false, failsafe_window: Duration::ZERO })
     }
 
     /// The lease is in the file before any task can see it (case 6 in `src/guard/mod.rs`).

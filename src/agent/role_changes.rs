@@ -16,7 +16,7 @@ pub struct RoleChanges {
 
 impl RoleChanges {
     /// Counts any new role change in `view`.
-    pub fn note(&mut self, view: &View, metrics: &Metrics) {
+    pub fn observe(&mut self, view: &View, metrics: &Metrics) {
         if !view.snapshot.complete {
             return;
         }
@@ -33,7 +33,8 @@ impl RoleChanges {
             return;
         };
         let before = self.epoch.replace(topology.epoch);
-        if before.is_none_or(|before| before >= topology.epoch) || topology.primary.as_ref() != Some(&view.own.name) {
+        if before.is_none_or(|before| before >= topology.epoch) || topology.primary.as_ref() != Some(&view.config.name)
+        {
             return;
         }
         match topology.reason {
@@ -51,7 +52,7 @@ impl RoleChanges {
         if std::mem::replace(&mut self.switchover, current.clone()) == current || first {
             return;
         }
-        let Some(request) = request.filter(|request| request.from == view.own.name && !request.after_loss) else {
+        let Some(request) = request.filter(|request| request.from == view.config.name && !request.after_loss) else {
             return;
         };
         match request.progress {

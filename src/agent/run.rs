@@ -139,7 +139,7 @@ fn configured(config: &Config, incarnation: ProcessIdentity) -> NodeConfig {
         degrade: Policy {
             period: config.degrade.check_period.unwrap_or(config.heartbeat.interval * 2),
             // One interval to read the replica, one to publish, and a 50% margin for delivery.
-            news: (config.heartbeat.interval + config.zookeeper.renew_interval) * 3 / 2,
+            report_age: (config.heartbeat.interval + config.zookeeper.renew_interval) * 3 / 2,
             times: config.degrade.allow_times,
         },
         rejoin: config.rejoin.policy,
@@ -149,9 +149,9 @@ fn configured(config: &Config, incarnation: ProcessIdentity) -> NodeConfig {
     }
 }
 
-/// Rebuilds `own` from the configuration in effect after a reload ([`Config::reloaded`]).
-fn reconfigured(own: &NodeConfig, config: &Config) -> NodeConfig {
-    let NodeConfig { boot_id, home, instance, managed, .. } = own.clone();
+/// Rebuilds `node` from the configuration in effect after a reload ([`Config::reloaded`]).
+fn reconfigured(node: &NodeConfig, config: &Config) -> NodeConfig {
+    let NodeConfig { boot_id, home, instance, managed, .. } = node.clone();
     configured(config, ProcessIdentity { boot_id, home, instance, managed })
 }
 
@@ -179,7 +179,7 @@ pub const OBSERVED_PRIMARY: &str = "failover.mode is observe, but this server is
 /// State prepared before any task runs.
 struct Startup {
     config: Config,
-    own: NodeConfig,
+    node: NodeConfig,
     lease_file: Option<LeaseFile>,
     inherited: Option<LocalLease>,
     /// See [`predecessor`].
@@ -208,17 +208,17 @@ impl Startup {
         let managed = marker.is_some_and(|marker| marker.adopted && marker.cluster == config.cluster);
         let host = |error: std::io::Error| (Exit::Usage, format!("cannot read host information: {error}"));
         let instance = clock::new_instance().map_err(host)?;
-        let mut own = node_config(&config, &instance, managed).map_err(host)?;
+        let mut node = node_config(&config, &instance, managed).map_err(host)?;
         let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
-        let inherited = inherited_lease(&path, &own.boot_id);
-        let predecessor = predecessor(&path, &own.boot_id);
+        let inherited = inherited_lease(&path, &node.boot_id);
+        let predecessor = predecessor(&path, &node.boot_id);
         // A new `state_dir` has no marker, but a server made writable under our lease is still managed.
-        own.managed |= inherited.is_some() && predecessor.is_some();
-        if own.mode == Mode::Observe && inherited.is_some() {
+        node.managed |= inherited.is_some() && predecessor.is_some();
+        if node.mode == Mode::Observe && inherited.is_some() {
             return Err((Exit::Refused, OBSERVED_PRIMARY.to_owned()));
         }
         let lease_file =
-            (own.mode != Mode::Observe).then(|| LeaseFile::open(&path, &own.boot_id, &instance)).and_then(|file| {
+            (node.mode != Mode::Observe).then(|| LeaseFile::open(&path, &node.boot_id, &instance)).and_then(|file| {
                 file.inspect_err(|error| {
                     warn!(
                         event = "lease_file", %error,
@@ -227,13 +227,13 @@ impl Startup {
                 })
                 .ok()
             });
-        Ok(Self { config, own, lease_file, inherited, predecessor })
+        Ok(Self { config, node, lease_file, inherited, predecessor })
     }
 
     async fn run(self, panic: super::fencer::PanicFlag, path: &std::path::Path) -> ExitMessage {
-        let Startup { config, own, lease_file, inherited, predecessor } = self;
+        let Startup { config, node, lease_file, inherited, predecessor } = self;
         let (session_handle, viewer, writer) = open_session(&config, true);
-        let (own_sender, own_receiver) = watch::channel(Arc::new(own));
+        let (own_sender, own_receiver) = watch::channel(Arc::new(node));
         let (decisions, decision) = watch::channel(None);
         let (watermarks, watermark) = watch::channel(GtidSet::new());
         // `observe` mode must persist nothing that a later run in another mode would rely on.
@@ -245,20 +245,20 @@ impl Startup {
         let guard_path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
         let guard = GuardFile::new(guard_path.clone(), &boot_id);
         let metrics = Arc::default();
-        let shared = Shared { own: own_receiver, server, decision, watermark, guard, metrics };
+        let shared = Shared { config: own_receiver, server, decision, watermark, guard, metrics };
         let name = Arc::new(Registration::new(writer.clone(), config.name.clone(), clock::now).after(predecessor));
-        let instance = shared.own.borrow().instance.clone();
+        let instance = shared.config.borrow().instance.clone();
         let keeper = LeaseKeeper::new(writer.clone(), name.clone(), config.name.clone(), instance, clock::now);
         let keeper = Arc::new(keeper);
 
-        let (hurry, hurried) = mpsc::channel(1);
+        let (renew, hurried) = mpsc::channel(1);
         let (orders, ordered) = mpsc::channel(4);
-        let (notes, noted) = mpsc::channel(64);
+        let (archive, archive_queue) = mpsc::channel(64);
         let (fatal, mut ended) = mpsc::channel::<ExitMessage>(4);
 
         let (snapshots, last_cycle) = watch::channel(None);
         let (in_force, hooks_in_force) = watch::channel(config.hooks.clone());
-        let hooks = hooks::start(&config, hooks_in_force, &shared, last_cycle.clone(), notes.clone());
+        let hooks = hooks::start(&config, hooks_in_force, &shared, last_cycle.clone(), archive.clone());
         let deadline = Deadline::new(keeper.until());
         let mysqld = mysqld::watch_process(&config);
         let fencer = Fencer {
@@ -272,9 +272,9 @@ impl Startup {
             last_fence: None,
         };
         let fenced = tokio::spawn(fencer.run());
-        let (mirrored, held) = watch::channel(None);
+        let (mirrored, lease) = watch::channel(None);
         let (acknowledged, acknowledgements) = watch::channel(None);
-        tokio::spawn(mirror(keeper.held(), acknowledgements, lease_file, mirrored));
+        tokio::spawn(mirror(keeper.lease(), acknowledgements, lease_file, mirrored));
         let (guards, guard) = watch::channel(None);
         tokio::spawn(watch_guard(guard_path, guards));
         if persists_state {
@@ -311,7 +311,7 @@ impl Startup {
             tokio::spawn(warm_auth_caches(config.clone(), viewer.view()));
             tokio::spawn(record_disabled_events(shared.clone(), own_target(&config), config.heartbeat.schema.clone()));
         }
-        tokio::spawn(write_archive_records(writer.clone(), noted));
+        tokio::spawn(write_archive_records(writer.clone(), archive_queue));
         tokio::spawn(watch_disk_space(shared.server.clone()));
         tokio::spawn(watch_login(shared.server.clone(), own_target(&config), replication_target(&config)));
         if persists_state {
@@ -359,26 +359,26 @@ impl Startup {
             snapshot: viewer.view(),
             dispatcher: Dispatcher::restore(persisted, inherited),
             files,
-            lease: held,
+            lease,
             deadline,
             acknowledged,
             decisions,
             snapshots,
             zookeeper: ZookeeperExecutor { busy: BusyFlag::default(), keeper, viewer, writer, refused: Arc::default() },
             mysql,
-            archive: notes,
+            archive,
             starts,
             fence: orders,
             hooks,
             rejoined,
-            renew: hurry,
+            renew,
         };
         tokio::spawn(async move {
             let refusal = control_loop.run().await;
             let _ = fatal.send((Exit::Refused, refusal)).await;
         });
         let reload =
-            reload_on_hangup(config, path.to_owned(), ReloadChannels { own: own_sender, hooks: in_force, listen });
+            reload_on_hangup(config, path.to_owned(), ReloadChannels { node: own_sender, hooks: in_force, listen });
         tokio::select! {
             Some(end) = ended.recv() => end,
             outcome = fenced => failed(outcome),
@@ -431,7 +431,7 @@ fn inherited_lease(path: &std::path::Path, boot_id: &str) -> Option<LocalLease> 
     };
     let until = state.until.filter(|until| state.boot_id == boot_id && *until > now())?;
     // The file has no epoch. The core compares epochs only once `topology` is known, and then uses `master`.
-    Some(LocalLease { epoch: 0, until, opened: true, inherited: true, proof: Duration::ZERO })
+    Some(LocalLease { epoch: 0, until, opened: true, inherited: true, failsafe_window: Duration::ZERO })
 }
 
 /// Exits if mysqld appears at a different socket. systemd starts a new process, which takes over.
@@ -519,7 +519,7 @@ fn stopped(shared: &Shared) -> ExitMessage {
 
 /// Channels that distribute reloadable settings.
 struct ReloadChannels {
-    own: watch::Sender<Arc<NodeConfig>>,
+    node: watch::Sender<Arc<NodeConfig>>,
     hooks: watch::Sender<Hooks>,
     /// The HTTP listen address.
     listen: watch::Sender<Option<String>>,
@@ -541,7 +541,7 @@ async fn reload_on_hangup(mut config: Config, path: std::path::PathBuf, in_force
         config = config.reloaded(&next);
         // Hooks first: a promotion that requests `pre_promote` must find its command.
         in_force.hooks.send_replace(config.hooks.clone());
-        in_force.own.send_modify(|own| *own = Arc::new(reconfigured(own, &config)));
+        in_force.node.send_modify(|node| *node = Arc::new(reconfigured(node, &config)));
         http::listen_at(&in_force.listen, &config);
     }
     std::future::pending().await
@@ -610,7 +610,7 @@ mod tests {
         let mut file = LeaseFile::open(&path, "boot", "one").unwrap();
         let until = now() + std::time::Duration::from_secs(60);
         file.write(Some(until)).unwrap();
-        assert_eq!(inherited_lease(&path, "boot").map(|held| held.until), Some(until));
+        assert_eq!(inherited_lease(&path, "boot").map(|lease| lease.until), Some(until));
         assert_eq!(inherited_lease(&path, "another boot"), None);
         // Only another process can see our lock, so a live holder is not tested here (`host::presence`).
         assert_eq!(predecessor(&path, "boot").as_deref(), Some("one"));

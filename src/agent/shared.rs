@@ -189,7 +189,7 @@ fn persist_filtered(filtered: Option<&FilteredData>, writers: Option<&ServerWrit
 #[derive(Debug, Clone)]
 pub struct Shared {
     /// The node configuration. A reload replaces it.
-    pub own: watch::Receiver<Arc<NodeConfig>>,
+    pub config: watch::Receiver<Arc<NodeConfig>>,
     /// The local server.
     pub server: ServerCell,
     /// The current decision. `None` before the first step.

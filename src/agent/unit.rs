@@ -53,7 +53,7 @@ impl UnitWatcher {
         self.shared.server.update(|server| {
             let incarnation = server.clone_record.as_ref().map(|copy| copy.incarnation.clone());
             server.termination = incarnation
-                .map(|incarnation| Termination { hand: Terminator::Clone, incarnation })
+                .map(|incarnation| Termination { terminator: Terminator::Clone, incarnation })
                 .or(server.termination.take());
         });
     }
@@ -64,7 +64,7 @@ impl UnitWatcher {
         }
         let Some(termination) = self.termination().await else { return };
         let at = now();
-        let unit = self.systemctl.look(&self.name).await;
+        let unit = self.systemctl.query(&self.name).await;
         self.shared.server.update(|server| {
             if server.termination.as_ref() == Some(&termination) {
                 server.unit = Some(UnitObservation { unit, at });
@@ -83,9 +83,9 @@ impl UnitWatcher {
                 .guard
                 .killed()
                 .await
-                .map(|killed| Termination { hand: Terminator::Fence, incarnation: killed.incarnation }),
+                .map(|killed| Termination { terminator: Terminator::Fence, incarnation: killed.incarnation }),
         };
-        let boot_id = self.shared.own.borrow().boot_id.clone();
+        let boot_id = self.shared.config.borrow().boot_id.clone();
         let stopped = self.stop_file.read().await.map(|stopped| stopped.incarnation);
         let last = self.mysqld.borrow().as_ref().map(|mysqld| mysqld.incarnation(&boot_id));
         let applies = |termination: &Termination| {
@@ -115,7 +115,7 @@ impl UnitWatcher {
         };
         warn!(event = "starting_unit", unit = self.name, "starting mysqld, which is still down after a fence or clone");
         self.shared.server.update(|server| server.start = Start::UnderWay);
-        let answer = self.systemctl.start(&self.name, |unit| unit.may_start(termination.hand)).await;
+        let answer = self.systemctl.start(&self.name, |unit| unit.may_start(termination.terminator)).await;
         match &answer {
             Ok(()) => info!(event = "unit_started", unit = self.name, "started mysqld's unit"),
             Err(why) => warn!(event = "unit_not_started", unit = self.name, %why, "cannot start mysqld's unit"),

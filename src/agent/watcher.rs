@@ -141,7 +141,7 @@ impl Watcher {
                     }
                     // Probe a new process immediately.
                     Ok(()) = self.mysqld.changed() => {
-                        let incarnation = current_incarnation(&self.mysqld, &self.shared.own.borrow().boot_id);
+                        let incarnation = current_incarnation(&self.mysqld, &self.shared.config.borrow().boot_id);
                         self.shared.server.update(|server| server.found_incarnation(&incarnation));
                         self.observe(Outcome::NewProcess);
                         break;
@@ -161,7 +161,7 @@ impl Watcher {
     /// Regular probes keep a fixed rate. A retry waits from the end of the failed probe.
     fn next_probe(&self, started: Instant, ended: Instant) -> Instant {
         match self.detector.next() {
-            Next::Interval if self.writes_heartbeats() => started + heartbeat_interval(&self.shared.own.borrow()),
+            Next::Interval if self.writes_heartbeats() => started + heartbeat_interval(&self.shared.config.borrow()),
             Next::Interval => started + self.config.heartbeat.interval,
             Next::Retry => ended + self.config.heartbeat.retry_interval,
         }
@@ -177,12 +177,12 @@ impl Watcher {
 
     /// Runs one probe, and cancels it if mysqld exits.
     async fn probe_once(&mut self) {
-        let own = self.shared.own.borrow().clone();
+        let node = self.shared.config.borrow().clone();
         let decision = self.shared.decision.borrow().clone();
         let heartbeat_row = decision
             .filter(|decision| decision.heartbeat_write)
-            .map(|decision| Beat { name: own.name.clone(), epoch: decision.epoch });
-        let incarnation = current_incarnation(&self.mysqld, &own.boot_id);
+            .map(|decision| Beat { name: node.name.clone(), epoch: decision.epoch });
+        let incarnation = current_incarnation(&self.mysqld, &node.boot_id);
         let exit = self.mysqld.borrow().clone();
         let known_exited = self.known_exited();
         let started = now();
@@ -277,9 +277,9 @@ impl Watcher {
 }
 
 /// Returns the primary's heartbeat interval under the current configuration. Heartbeats also test semi-sync.
-fn heartbeat_interval(own: &NodeConfig) -> Duration {
+fn heartbeat_interval(node: &NodeConfig) -> Duration {
     // With `degrade.check_period: 0`, `period` is two heartbeat intervals and has no effect here.
-    own.heartbeat_interval.min(own.degrade.period.max(MIN_HEARTBEAT_INTERVAL))
+    node.heartbeat_interval.min(node.degrade.period.max(MIN_HEARTBEAT_INTERVAL))
 }
 
 /// Completes when the process exits. Never completes for an unknown process.
@@ -318,7 +318,7 @@ mod tests {
             ineligible: Vec::new(),
             pre_promote_result: None,
             unmanaged: None,
-            proof: None,
+            failsafe_window: None,
             acknowledged_until: None,
         }
     }
@@ -327,9 +327,9 @@ mod tests {
     fn reload_changes_the_heartbeat_interval() {
         let start = with_period("2s");
         let node_config = |config: &Config| Arc::new(run::node_config(config, "instance", true).unwrap());
-        let (reload, own) = watch::channel(node_config(&start));
+        let (reload, node) = watch::channel(node_config(&start));
         let shared = Shared {
-            own,
+            config: node,
             server: ServerCell::new(None, HighWaterMark::default(), None),
             decision: watch::channel(Some(Arc::new(primary()))).1,
             watermark: watch::channel(GtidSet::new()).1,

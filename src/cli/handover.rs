@@ -50,8 +50,8 @@ mod tests {
              mysql: {{socket: /s, user: a, password: b, advertise: 'db:3306', replication: {{user: r, password: s}}}}\n"
         );
         let config = crate::config::parse(&text, "agent.yaml", &|_| None).unwrap();
-        let own = crate::agent::run::node_config(&config, "test", false).unwrap();
-        reason_to_stay(&config, snapshot, &plan(&own, snapshot, Default::default()))
+        let node = crate::agent::run::node_config(&config, "test", false).unwrap();
+        reason_to_stay(&config, snapshot, &plan(&node, snapshot, Default::default()))
     }
 
     fn is_refused(reason: Option<(Exit, String)>, part: &str) -> bool {

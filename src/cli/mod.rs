@@ -244,10 +244,10 @@ async fn status_command(config: &Config, json: bool, watch: bool) -> Result<Exit
         // `--watch` waits for ZooKeeper. The connection timeout paces the retries.
         print_stderr(&text);
     };
-    let own = session::node_config(config, "status")?;
+    let node = session::node_config(config, "status")?;
     let screen = Screen::of_stdout(watch && !json);
     loop {
-        let status = session::status(&mut tree, &own, &session::ages(config)).await;
+        let status = session::status(&mut tree, &node, &session::ages(config)).await;
         let text = if json { to_json(&status) } else { status::text(&status, screen.colours) };
         // Stop on a closed pipe (`| head`).
         if screen.show(&text).is_err() || !watch {
@@ -280,12 +280,12 @@ async fn promote_command(
     handover: bool,
 ) -> Result<ExitCode, ExitMessage> {
     let mut tree = session::open(config).await?;
-    let own = session::node_config(config, "promote")?;
+    let node = session::node_config(config, "promote")?;
     if handover {
         promote::wait_for_running_switchover(&mut tree, args.timeout).await;
     }
     let options = Options { target: args.name.as_deref(), force: args.allow_data_loss, allow_newer: args.allow_newer };
-    let mut plan = promote::plan(&own, &tree.now(), options);
+    let mut plan = promote::plan(&node, &tree.now(), options);
     let skip = handover.then(|| handover::reason_to_stay(config, &tree.now(), &plan)).flatten();
     if let Some((exit, why)) = skip {
         return Ok(print_result(json, (exit, format!("{why}\n"))));
@@ -296,7 +296,7 @@ async fn promote_command(
         plan.warnings.extend(side_effects::inspect(config, &tree.now(), target).await);
     }
     if args.dry_run {
-        plan.dry_run_report = Some(promote::dry_run_report(config, &own, &tree, &plan).await);
+        plan.dry_run_report = Some(promote::dry_run_report(config, &node, &tree, &plan).await);
         show(json, &plan, || plan.text());
         return Ok(if plan.refused.is_some() { Exit::Refused } else { Exit::Done }.into());
     }

@@ -221,15 +221,15 @@ async fn start_delay(
     let now = clock::now();
     let down = record.down(incarnation, now).filter(|down| exit_time_applies(no_rewind, *down));
     let down = down.map(|down| Down { ago: down.ago.saturating_sub(scan_time), ..down });
-    let noted = ExitCause::by(no_rewind);
+    let recorded_cause = ExitCause::by(no_rewind);
     let timeouts = TakeoverTimeouts {
         catch_up: config.failover.catch_up_timeout,
         begin: config.zookeeper.session_timeout + ELECTION_START_TIMEOUT,
         cooldown: config.failover.cooldown,
     };
-    let left = remaining_delay(no_rewind, down.unwrap_or(Down { ago: Duration::ZERO, noted }), timeouts)?;
+    let left = remaining_delay(no_rewind, down.unwrap_or(Down { ago: Duration::ZERO, recorded_cause }), timeouts)?;
     if down.is_none()
-        && let Err(error) = on_blocking_thread(move || Ok(record.write(now, noted))).await.ok()?
+        && let Err(error) = on_blocking_thread(move || Ok(record.write(now, recorded_cause))).await.ok()?
     {
         // Without the record, the delay would never expire.
         warnings.push(format!("not delaying mysqld startup: cannot record the delay in run_dir: {error}"));

@@ -46,12 +46,12 @@ pub async fn rejoin(config: &Config, args: &RejoinArgs) -> (Exit, String) {
 async fn try_rejoin(config: &Config, args: &RejoinArgs) -> Result<(Exit, String), (Exit, String)> {
     let mut tree = session::open(config).await?;
     let host_error = |error: std::io::Error| (Exit::Usage, format!("cannot inspect this host: {error}\n"));
-    let own = session::node_config(config, "rejoin")?;
+    let node = session::node_config(config, "rejoin")?;
     let snapshot = tree.now();
     // A corrupt state file also means an unfinished clone. After an I/O error, writing the request fails anyway.
     let clone_unfinished =
         !matches!(store::clone_state(&config.state_dir).try_read(), Ok(None) | Err(StoreError::Io { .. }));
-    let epoch = check_allowed(&own, &snapshot, args, clone_unfinished).map_err(refused)?;
+    let epoch = check_allowed(&node, &snapshot, args, clone_unfinished).map_err(refused)?;
     let request = RejoinRequest {
         operation: clock::new_instance().map_err(host_error)?,
         clone: args.clone,
@@ -65,7 +65,7 @@ async fn try_rejoin(config: &Config, args: &RejoinArgs) -> Result<(Exit, String)
 
 /// Returns the epoch for the request, or why it is refused. With `clone_unfinished`, the data cannot be trusted.
 fn check_allowed(
-    own: &NodeConfig,
+    node: &NodeConfig,
     snapshot: &ClusterSnapshot,
     args: &RejoinArgs,
     clone_unfinished: bool,
@@ -74,9 +74,9 @@ fn check_allowed(
         "the topology is missing or unreadable; \
              hint: for a new cluster, run 'mysql-ha-agent bootstrap' on the intended primary",
     )?;
-    let agent = snapshot.agents.get(&own.name).map(|node| &node.record);
+    let agent = snapshot.agents.get(&node.name).map(|agent| &agent.record);
     let agent = agent.ok_or("the agent is not running on this host; hint: systemctl start mysql-ha-agent")?;
-    if agent.home.is_some() && agent.home != own.home {
+    if agent.home.is_some() && agent.home != node.home {
         return Err("the running agent with this name uses a different state_dir; \
              hint: check that 'name' is unique and that this is the agent's configuration file"
             .to_owned());
@@ -90,13 +90,13 @@ fn check_allowed(
     let server =
         agent.server.as_ref().ok_or("the agent has not connected to MySQL yet; hint: check that mysqld is running")?;
     if server.writable {
-        let role = match topology.primary.as_ref() == Some(&own.name) {
+        let role = match topology.primary.as_ref() == Some(&node.name) {
             true => "the primary; hint: run 'mysql-ha-agent promote' first",
             false => "writable but is not the primary; hint: SET GLOBAL super_read_only=ON",
         };
         return Err(format!("this server is {role}"));
     }
-    let view = session::view(own, snapshot);
+    let view = session::view(node, snapshot);
     let ctx = Context { view: &view, now: clock::now() };
     let pending = PendingClone { operation: "asked", from: args.from.as_deref(), manual: true };
     if let Some(why) = clone_blocker(&ctx, &pending) {

@@ -155,20 +155,26 @@ pub(super) fn node_config(config: &Config, subcommand: &str) -> Result<NodeConfi
 
 /// Builds a view from ZooKeeper alone, so that subcommands can evaluate the core's rules.
 #[must_use]
-pub fn view(own: &NodeConfig, snapshot: &ClusterSnapshot) -> View {
-    View { own: own.clone(), snapshot: snapshot.clone(), server: Server::default(), held: None, wall: clock::wall() }
+pub fn view(node: &NodeConfig, snapshot: &ClusterSnapshot) -> View {
+    View {
+        config: node.clone(),
+        snapshot: snapshot.clone(),
+        server: Server::default(),
+        lease: None,
+        wall: clock::wall(),
+    }
 }
 
 /// Returns the cluster's status. If ZooKeeper is unavailable, returns the last known status, marked as such.
-pub async fn status(tree: &mut Tree, own: &NodeConfig, ages: &Ages) -> Status {
+pub async fn status(tree: &mut Tree, node: &NodeConfig, ages: &Ages) -> Status {
     let snapshot = tree.now();
     let newest = if snapshot.is_usable() { tree.writer.history(1).await.unwrap_or_default() } else { Vec::new() };
     // A misspelled `cluster` looks like a replica set that has not been adopted yet.
     let unknown = matches!(snapshot.topology, Node::Absent) && snapshot.agents.is_empty() && snapshot.is_usable();
     let misnamed = if unknown { tree.writer.misnamed().await } else { None };
-    let view = view(own, &snapshot);
+    let view = view(node, &snapshot);
     let ctx = Context { view: &view, now: clock::now() };
-    let mut status = status::status(&own.cluster, &snapshot, ages)
+    let mut status = status::status(&node.cluster, &snapshot, ages)
         .with_history(newest.last())
         .with_failover(readiness::forecast(&ctx, readiness::cooldown_active(&ctx, ages, newest.last())));
     if let Some(why) = misnamed {

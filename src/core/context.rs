@@ -34,7 +34,7 @@ pub struct Term<'a> {
 impl<'a> Context<'a> {
     #[must_use]
     pub fn me(&self) -> &'a str {
-        &self.view.own.name
+        &self.view.config.name
     }
 
     /// Returns when ZooKeeper connected, and the granted session timeout. `None` until all nodes are read and this
@@ -114,7 +114,7 @@ impl<'a> Context<'a> {
     /// Returns our term if we hold both `master` and the lease for the current epoch.
     #[must_use]
     pub fn term(&self) -> Option<Term<'a>> {
-        let (topology, lease, (_, ttl)) = (self.topology()?, self.view.held.as_ref()?, self.connected()?);
+        let (topology, lease, (_, ttl)) = (self.topology()?, self.view.lease.as_ref()?, self.connected()?);
         let is_current =
             self.own_master()?.record.epoch == topology.record.epoch && lease.epoch == topology.record.epoch;
         is_current.then_some(Term { topology, lease, ttl })
@@ -153,13 +153,13 @@ impl<'a> Context<'a> {
     /// Returns our lease while it is usable. Fencing starts `fencing.budget` before it expires.
     #[must_use]
     pub fn lease(&self) -> Option<&'a LocalLease> {
-        self.view.held.as_ref().filter(|lease| self.now + self.view.own.fencing_budget < lease.until)
+        self.view.lease.as_ref().filter(|lease| self.now + self.view.config.fencing_budget < lease.until)
     }
 
     /// Returns true if our server may be writable now, under its lease or the failsafe (`docs/protocol.md#failsafe`).
     #[must_use]
     pub fn may_write(&self) -> bool {
-        self.leased() || failsafe_deadline(self).is_some_and(|until| self.now + self.view.own.fencing_budget < until)
+        self.leased() || failsafe_deadline(self).is_some_and(|until| self.now + self.view.config.fencing_budget < until)
     }
 
     /// Returns whether the lease allows writes, without relying on the failsafe.
@@ -184,7 +184,7 @@ impl<'a> Context<'a> {
     /// Returns `master` if an earlier session of this agent left it during the current boot.
     #[must_use]
     pub fn predecessors_master(&self) -> Option<&'a Versioned<Master>> {
-        let config = &self.view.own;
+        let config = &self.view.config;
         let master = self.view.snapshot.master.present()?;
         let record = &master.record;
         let is_predecessor =
@@ -284,14 +284,14 @@ impl<'a> Context<'a> {
     /// Returns whether a member is known to be in our zone.
     #[must_use]
     pub fn in_our_zone(&self, name: &str) -> bool {
-        let our_zone = self.view.own.zone.as_ref();
+        let our_zone = self.view.config.zone.as_ref();
         our_zone.is_some() && self.agent(name).is_some_and(|agent| agent.zone.as_ref() == our_zone)
     }
 
     /// Returns whether a member is known to be in another zone.
     #[must_use]
     pub fn in_another_zone(&self, name: &str) -> bool {
-        let our_zone = self.view.own.zone.as_ref();
+        let our_zone = self.view.config.zone.as_ref();
         let their_zone = self.agent(name).and_then(|agent| agent.zone.as_ref());
         our_zone.is_some() && their_zone.is_some() && their_zone != our_zone
     }
@@ -311,7 +311,8 @@ impl<'a> Context<'a> {
 /// Returns until when acknowledged heartbeats allow writes regardless of the lease, or `None` if they do not.
 #[must_use]
 pub fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
-    let lease = ctx.view.held.as_ref().filter(|lease| lease.opened && !lease.inherited && !lease.proof.is_zero())?;
+    let lease =
+        ctx.view.lease.as_ref().filter(|lease| lease.opened && !lease.inherited && !lease.failsafe_window.is_zero())?;
     let topology = &ctx.topology()?.record;
     let server = &ctx.view.server;
     let heartbeats = server.heartbeat.iter().chain(&server.earlier_heartbeats);
@@ -320,8 +321,8 @@ pub fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
         .find(|heartbeat| is_acknowledged(topology, heartbeat))?;
     // An unlogged heartbeat returns without an acknowledgement.
     let logged = ctx.facts().is_none_or(|facts| facts.heartbeat_not_logged.is_none());
-    let applies = logged && ctx.view.own.failsafe && topology.epoch == lease.epoch && ctx.others_master().is_none();
-    applies.then(|| heartbeat.sent + lease_length(lease.proof))
+    let applies = logged && ctx.view.config.failsafe && topology.epoch == lease.epoch && ctx.others_master().is_none();
+    applies.then(|| heartbeat.sent + lease_length(lease.failsafe_window))
 }
 
 /// Returns whether enough sync set members acknowledged the heartbeat in the current epoch.

@@ -138,7 +138,7 @@ impl Controller {
     /// # Panics
     /// If the decision violates a safety invariant.
     pub fn step(&mut self, view: &View, now: Moment) -> Decision {
-        if view.own.mode != Mode::Observe {
+        if view.config.mode != Mode::Observe {
             return self.decide(&Context { view, now });
         }
         let assumed = observe::simulated_view(&mut self.simulated, view, now);
@@ -201,8 +201,8 @@ impl Controller {
             // The local lease is dropped before its release is sent.
             return switchover::hand_over(ctx, &mut local.switchover);
         }
-        if let Some(copy) = &ctx.view.server.clone_record {
-            return Some(state.become_rebuilding().step(ctx, local, copy));
+        if let Some(record) = &ctx.view.server.clone_record {
+            return Some(state.become_rebuilding().step(ctx, local, record));
         }
         if let Some(cause) = vacancy::cause(ctx, &local.receiver.growth) {
             return step_without_primary(ctx, state, local, cause);
@@ -215,22 +215,22 @@ impl Controller {
     /// Adds what the agent publishes and records in every role.
     fn complete(&mut self, ctx: &Context<'_>, Ruling { rule, mut outcome }: Ruling) -> Decision {
         // The hook runs alongside the other actions and does not delay them.
-        let hook = pre_promote::to_ask(ctx, self.state.candidate().and_then(Election::leading));
-        outcome.actions.extend(hook.map(Action::AskHook));
+        let hook = pre_promote::due(ctx, self.state.candidate().and_then(Election::leading));
+        outcome.actions.extend(hook.map(Action::RunHook));
         failsafe::record_decision(ctx, &mut self.local.receiver, &outcome);
-        let held = ctx.view.held.as_ref();
+        let lease = ctx.view.lease.as_ref();
         Decision {
             rule: rule.id(),
-            epoch: held.map_or(0, |held| held.epoch),
+            epoch: lease.map_or(0, |lease| lease.epoch),
             heartbeat_write: ctx.may_write() && ctx.writable() && !self.local.switchover.is_closing(),
             // The lease keeper never clears `opened` during a lease, so a decision that predates the lease is harmless.
             // An inherited lease must not count, or a new claim would be marked opened before the old lease expires.
-            want_opened: outcome.opens_lease || held.is_some_and(|held| held.opened && !held.inherited),
+            want_opened: outcome.opens_lease || lease.is_some_and(|lease| lease.opened && !lease.inherited),
             may_acknowledge: acks::allowed(ctx),
             pause: self.local.pause.clone(),
             read_in: policy::read_in(ctx, &self.local.epochs),
             led_in: self.local.epochs.led_in,
-            proof: ctx.connected().map(|_| failsafe::length(ctx)),
+            failsafe_window: ctx.connected().map(|_| failsafe::window(ctx)),
             acknowledged_until: failsafe_deadline(ctx),
             ineligible: problems::local_problems(ctx, &self.local.eligibility),
             unmanaged: unmanaged::report(ctx),
@@ -280,9 +280,9 @@ fn step_without_primary(ctx: &Context<'_>, state: &mut State, local: &mut LocalS
 fn assert_safe(ctx: &Context<'_>, decision: &Decision) {
     for action in &decision.outcome.actions {
         if let Action::Mysql(MysqlAction::Open { not_after, .. }) = action {
-            let held = ctx.lease().expect("invariant: enabling writes requires a valid lease");
+            let lease = ctx.lease().expect("invariant: enabling writes requires a valid lease");
             assert!(
-                held.opened && *not_after < held.until,
+                lease.opened && *not_after < lease.until,
                 "invariant: enabling writes requires a lease marked opened and a deadline before its expiry"
             );
         }
@@ -294,11 +294,11 @@ fn assert_safe(ctx: &Context<'_>, decision: &Decision) {
             );
         }
         if let Action::Mysql(MysqlAction::Clone(_)) = action {
-            let counted = ctx.topology().is_none_or(|topology| preconditions::counted_on(ctx, &topology.record));
-            let closed = ctx.facts().is_some_and(|facts| facts.super_read_only);
-            let stands = ctx.own_master().is_some() || ctx.may_write() || ctx.own_locks().next().is_some();
+            let relied_on = ctx.topology().is_none_or(|topology| preconditions::is_relied_on(ctx, &topology.record));
+            let read_only = ctx.facts().is_some_and(|facts| facts.super_read_only);
+            let competes = ctx.own_master().is_some() || ctx.may_write() || ctx.own_locks().next().is_some();
             assert!(
-                closed && !stands && (ctx.view.server.clone_record.is_some() || !counted),
+                read_only && !competes && (ctx.view.server.clone_record.is_some() || !relied_on),
                 "invariant: a clone requires a read-only server outside the sync set, with no lease or vote"
             );
         }

@@ -133,7 +133,7 @@ pub struct Decision {
     /// Connected semi-sync replicas outside the sync set, if any.
     pub unmanaged: Option<Report>,
     /// The failsafe window to record in the lease. `None` keeps the current value.
-    pub proof: Option<Duration>,
+    pub failsafe_window: Option<Duration>,
     /// Until when the failsafe allows writes. The later of this and the lease expiry applies.
     pub acknowledged_until: Option<Moment>,
 }
@@ -142,15 +142,15 @@ impl Decision {
     /// Returns the values for the next lease renewal.
     #[must_use]
     pub fn wanted(&self) -> Wanted<'_> {
-        Wanted { opened: self.want_opened, pause: self.pause.as_ref(), proof: self.proof }
+        Wanted { opened: self.want_opened, pause: self.pause.as_ref(), failsafe_window: self.failsafe_window }
     }
 
     /// Returns whether to renew the lease or publish the agent record now, because something waits for it. `last` is
     /// the previous decision.
     #[must_use]
-    pub fn needs_renewal(&self, last: Option<&Decision>, held: Option<&LocalLease>) -> bool {
+    pub fn needs_renewal(&self, last: Option<&Decision>, lease: Option<&LocalLease>) -> bool {
         // A promotion waits for `opened` to be recorded before it enables writes.
-        let opened = held.is_some_and(|held| !held.inherited && self.want_opened != held.opened);
+        let opened = lease.is_some_and(|lease| !lease.inherited && self.want_opened != lease.opened);
         let changed = last.is_none_or(|last| last.rule != self.rule || last.outcome.reason != self.outcome.reason);
         let awaited = last.is_some_and(|last| {
             // The old primary's `prestart` waits for a reading from the new epoch.

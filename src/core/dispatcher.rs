@@ -156,7 +156,7 @@ impl Dispatcher {
                 }
                 Action::Rejoined(result) => Command::FinishRejoin(result),
                 Action::StartUnit => Command::StartUnit,
-                Action::AskHook(occasion) => Command::RunHook(occasion),
+                Action::RunHook(attempt) => Command::RunHook(attempt),
                 Action::Refuse(why) => Command::Exit(why),
             });
         }
@@ -165,7 +165,7 @@ impl Dispatcher {
             persist: self.changes(view),
             commands,
             write_deferred,
-            renew: decision.needs_renewal(last.as_deref(), view.held.as_ref()),
+            renew: decision.needs_renewal(last.as_deref(), view.lease.as_ref()),
             next_in: if decision.outcome.urgent { BUSY_INTERVAL } else { IDLE_INTERVAL },
             decision,
         }
@@ -173,7 +173,7 @@ impl Dispatcher {
 
     fn changes(&mut self, view: &View) -> Vec<Persist> {
         // `observe` mode must persist nothing that a later run in another mode would rely on.
-        if view.own.mode == Mode::Observe {
+        if view.config.mode == Mode::Observe {
             return Vec::new();
         }
         let old = std::mem::replace(&mut self.persisted, self.controller.persisted());
@@ -199,10 +199,10 @@ fn prerequisite(action: &MysqlAction) -> Option<Prerequisite> {
 
 /// Returns the server's UUID once `topology` lists it. A rebuilt server has a new UUID, and needs a new marker.
 fn managed_uuid(view: &View) -> Option<String> {
-    let member = view.snapshot.topology.record()?.members.get(&view.own.name)?;
+    let member = view.snapshot.topology.record()?.members.get(&view.config.name)?;
     let (facts, _) = view.server.facts.as_ref()?;
     // The guard fences a marked, writable server that has no lease in the file. During adoption, the `topology` watch
     // fires before the reply that grants the lease.
-    let guarded = facts.super_read_only || view.held.as_ref().is_some_and(|lease| lease.opened);
+    let guarded = facts.super_read_only || view.lease.as_ref().is_some_and(|lease| lease.opened);
     (guarded && member.server_uuid == facts.server_uuid).then(|| facts.server_uuid.clone())
 }

@@ -35,7 +35,7 @@ impl Execution {
         let earlier_opening = server.opening;
         match action {
             // A member that is being readmitted must never count as evicted.
-            MysqlAction::ShutOut { .. } | MysqlAction::LetIn { .. } => server.accounts = None,
+            MysqlAction::Evict { .. } | MysqlAction::Readmit { .. } => server.accounts = None,
             MysqlAction::Open { not_after, .. } => server.opening = Some(not_after),
             // The statement can take effect after a timeout or an agent crash.
             MysqlAction::Close { .. } => server.fence_begins(now),
@@ -123,8 +123,8 @@ impl Execution {
             }
             (MysqlAction::Follow { .. } | MysqlAction::FollowTarget { .. }, _) => server.errant = GtidSet::new(),
             (MysqlAction::StartApplier, _) => server.applier_started = Some(now),
-            (MysqlAction::ShutOut { .. }, _) => server.accounts = account_change(),
-            (MysqlAction::LetIn { member }, _) => {
+            (MysqlAction::Evict { .. }, _) => server.accounts = account_change(),
+            (MysqlAction::Readmit { member }, _) => {
                 server.accounts = account_change();
                 if let Some(locked) = &mut server.locked {
                     locked.members.remove(member);
@@ -133,7 +133,7 @@ impl Execution {
             (MysqlAction::FenceRemote { server_uuid, .. }, _) => {
                 server.fenced_remote = Some((server_uuid.clone(), *started));
             }
-            (MysqlAction::GiveHeartbeats { set, .. }, _) => {
+            (MysqlAction::ReconcileHeartbeats { set, .. }, _) => {
                 server.errant = server.errant.subtract(set);
                 server.given = server.given.union(set);
             }

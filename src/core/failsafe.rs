@@ -140,8 +140,8 @@ pub struct ReachabilityChecks {
 }
 
 /// Returns the failsafe window to record in our lease, or zero if the failsafe does not apply.
-pub(super) fn length(ctx: &Context<'_>) -> Duration {
-    let config = &ctx.view.own;
+pub(super) fn window(ctx: &Context<'_>) -> Duration {
+    let config = &ctx.view.config;
     let lossless = ctx.topology().is_some_and(|topology| topology.record.durability.mode == DurabilityMode::Lossless);
     let (true, true, Some((_, session_timeout))) = (config.failsafe, lossless, ctx.connected()) else {
         return Duration::ZERO;
@@ -153,7 +153,7 @@ pub(super) fn length(ctx: &Context<'_>) -> Duration {
 /// Returns `proof_ms` for a claim. It covers the window of the old primary too, which may still be writable.
 pub(super) fn window_for_claim(ctx: &Context<'_>) -> u64 {
     let replaced = ctx.lease_node().filter(|lease| !lease.record.released).map_or(0, |lease| lease.record.proof_ms);
-    milliseconds(length(ctx)).max(replaced)
+    milliseconds(window(ctx)).max(replaced)
 }
 
 /// Returns when the lease holder's failsafe window ends, according to the votes. The caller must also wait for the
@@ -171,7 +171,7 @@ pub(super) fn window_end(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Moment {
     // In a forced promotion, members that did not vote keep acknowledging until they see the claim and change their
     // source (found by simulation).
     if quorum::quorum_missing(counted, durability, None).is_some() {
-        return ctx.now + window + ctx.view.own.op_timeout * 2;
+        return ctx.now + window + ctx.view.config.op_timeout * 2;
     }
     let stop_times = counted
         .iter()
@@ -186,7 +186,7 @@ pub(super) fn io_stopped_for(ctx: &Context<'_>, receiver: &Receiver) -> Duration
 }
 
 /// Before a decision, records whether the primary has entered the failsafe.
-pub(super) fn note(ctx: &Context<'_>, state: &mut FailsafeState) {
+pub(super) fn observe(ctx: &Context<'_>, state: &mut FailsafeState) {
     if ctx.lease().is_none() && ctx.may_write() && ctx.writable() {
         state.entered_at.get_or_insert(ctx.now);
     } else if ctx.lease().is_none() {

@@ -85,11 +85,11 @@ impl LocalState {
 
     /// Updates the state from the latest observations. Runs before every decision.
     pub fn observe(&mut self, ctx: &Context<'_>) {
-        self.had_lease |= ctx.view.held.as_ref().is_some_and(|held| held.opened && !held.inherited);
+        self.had_lease |= ctx.view.lease.as_ref().is_some_and(|lease| lease.opened && !lease.inherited);
         policy::record_opened_epoch(ctx, &mut self.epochs);
         policy::record_led_epoch(ctx, &mut self.epochs);
         self.pause = policy::acknowledge(ctx, self.pause.as_ref());
-        failsafe::note(ctx, &mut self.failsafe);
+        failsafe::observe(ctx, &mut self.failsafe);
         failsafe::observe_receiver(ctx, &mut self.receiver);
         self.eligibility.progress.observe(ctx);
         self.unmanaged.observe(ctx);

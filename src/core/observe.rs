@@ -36,7 +36,7 @@ pub(super) fn report_only(mut decision: Decision) -> Decision {
         want_opened: false,
         may_acknowledge: false,
         pause: None,
-        proof: None,
+        failsafe_window: None,
         acknowledged_until: None,
         epoch: 0,
         ..decision
@@ -50,7 +50,7 @@ fn describe(action: &Action) -> String {
         Action::Mysql(action) => action.kind().name().to_owned(),
         Action::Write(write) => write.purpose.name().to_owned(),
         Action::Rejoined(_) => "finish the rejoin".to_owned(),
-        Action::AskHook(_) => "run hooks.pre_promote".to_owned(),
+        Action::RunHook(_) => "run hooks.pre_promote".to_owned(),
         Action::StartUnit => "start mysqld's systemd unit".to_owned(),
         Action::Refuse(_) => "exit with code 5".to_owned(),
     }
@@ -82,7 +82,7 @@ pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now:
     let accounts_of = |agent: &&AgentRecord| Some((agent.name.clone(), eviction::reported_users(agent)??));
     topology.durability.accounts = agents.iter().filter(|agent| agent.name != name).filter_map(accounts_of).collect();
     let mut next = view.clone();
-    let is_primary = name == view.own.name;
+    let is_primary = name == view.config.name;
     // A failed primary's agent may still be running, so check the health that it reports.
     let alive =
         agents.iter().any(|agent| agent.name == name && agent.server.as_ref().is_some_and(|server| server.healthy));
@@ -97,18 +97,18 @@ pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now:
             epoch: topology.epoch,
             address: member.address.clone(),
             server_uuid: member.server_uuid.clone(),
-            boot_id: view.own.boot_id.clone(),
-            instance: view.own.instance.clone(),
+            boot_id: view.config.boot_id.clone(),
+            instance: view.config.instance.clone(),
         };
         next.snapshot.master = Node::Present(versioned(master, owner, now));
         next.snapshot.lease = Node::Present(versioned(just_renewed(&name, topology.epoch, view), 0, now));
-        let until = now + view.own.cooldown.max(view.own.fencing_budget * 4);
-        next.held = is_primary.then_some(LocalLease {
+        let until = now + view.config.cooldown.max(view.config.fencing_budget * 4);
+        next.lease = is_primary.then_some(LocalLease {
             epoch: topology.epoch,
             until,
             opened: true,
             inherited: false,
-            proof: Duration::ZERO,
+            failsafe_window: Duration::ZERO,
         });
     } else {
         topology.primary = None;
@@ -124,7 +124,7 @@ fn just_renewed(name: &str, epoch: u64, view: &View) -> Lease {
         name: name.to_owned(),
         epoch,
         sequence: 0,
-        ttl_ms: milliseconds(view.own.fencing_budget * 4),
+        ttl_ms: milliseconds(view.config.fencing_budget * 4),
         proof_ms: 0,
         opened: true,
         watermark: GtidSet::new(),
@@ -159,12 +159,12 @@ fn adopted(
     }
     let durability = Durability {
         sync: members.keys().filter(|name| **name != primary.name).cloned().collect(),
-        ..Durability::without_members(view.own.durability_settings())
+        ..Durability::without_members(view.config.durability_settings())
     };
     // As in a real adoption, a primary needs at least one replica.
     members.values().any(|member| member.state == MemberState::Read).then(|| {
         Topology::initial(
-            &view.own.cluster,
+            &view.config.cluster,
             epoch,
             &primary.name,
             view.wall.clone(),

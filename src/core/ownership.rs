@@ -11,7 +11,7 @@ use crate::model::time::{Moment, milliseconds};
 
 /// Our `master` node for an epoch.
 pub(super) fn own_master(ctx: &Context<'_>, epoch: u64) -> Option<Master> {
-    Some(master_of(&ctx.view.own, epoch, ctx.facts()?.server_uuid.clone()))
+    Some(master_of(&ctx.view.config, epoch, ctx.facts()?.server_uuid.clone()))
 }
 
 /// Returns our `master` node with an explicit `server_uuid`.
@@ -43,7 +43,7 @@ pub(super) fn own_lease(ctx: &Context<'_>, epoch: u64, opened: bool) -> Option<L
         epoch,
         sequence: 0,
         ttl_ms: milliseconds(session_timeout),
-        proof_ms: milliseconds(failsafe::length(ctx)),
+        proof_ms: milliseconds(failsafe::window(ctx)),
         opened,
         watermark: ctx.facts()?.executed.clone(),
         released: false,

@@ -146,7 +146,7 @@ pub(super) fn describe(lease: &Lease, pause: Option<&Pause>) -> String {
 
 /// Returns what prevents an automatic promotion of this server, if anything. Manual promotions ignore it.
 pub(super) fn promotion_blocker(ctx: &Context<'_>, epochs: &Epochs) -> Option<Blocker> {
-    let config = &ctx.view.own;
+    let config = &ctx.view.config;
     if let Some(why) = paused(ctx) {
         return Some((Reason::Paused, why));
     }
@@ -185,7 +185,7 @@ pub(super) fn cooldown_left(ctx: &Context<'_>, epochs: &Epochs) -> Option<Durati
     let unpublished = ctx.last_writer() != topology.last_writer.as_deref();
     let given_up = matches!(topology.reason, Reason::FencedByHand | Reason::CannotOpen);
     let exempt = topology.primary.is_none() && (unpublished || given_up);
-    let left = (opened.at + ctx.view.own.cooldown).until(ctx.now);
+    let left = (opened.at + ctx.view.config.cooldown).until(ctx.now);
     (opened.failover && !exempt && !left.is_zero()).then_some(left)
 }
 
@@ -233,7 +233,7 @@ pub(super) fn failover_blocker(ctx: &Context<'_>) -> Option<Blocker> {
     if let Some(why) = paused(ctx) {
         return Some((Reason::Paused, why));
     }
-    let manual = ctx.view.own.mode == Mode::Manual;
+    let manual = ctx.view.config.mode == Mode::Manual;
     let text = "failover.mode is manual, so this server remains the primary; \
          hint: wait for the server to recover, or run 'promote NAME'";
     manual.then(|| (Reason::NotAutomatic, text.to_owned()))

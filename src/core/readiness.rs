@@ -164,7 +164,7 @@ fn failover_from(ctx: &Context<'_>, topology: &Topology, primary: &str, cooling:
 
 /// Returns why fencing the local primary, which has been failing `since`, would not lead to a timely failover.
 pub(super) fn failover_obstacle(ctx: &Context<'_>, since: Moment, cooling: bool) -> Option<String> {
-    let own = &ctx.view.own;
+    let own = &ctx.view.config;
     let mut view = ctx.view.clone();
     // Agents publish once per renewal interval. The record of a dead host remains until its session expires.
     view.snapshot.agents.retain(|_, seen| ctx.now.since(seen.first_seen) <= own.renew_interval * 2 + own.op_timeout);
@@ -196,7 +196,7 @@ pub(super) fn failover_obstacle(ctx: &Context<'_>, since: Moment, cooling: bool)
 fn applier_backlog(ctx: &Context<'_>, agent: &AgentRecord) -> Duration {
     let behind = agent.server.as_ref().filter(|server| !server.executed.contains(&server.retrieved));
     let Some(server) = behind else { return Duration::ZERO };
-    let timeout = ctx.view.own.catch_up_timeout;
+    let timeout = ctx.view.config.catch_up_timeout;
     let lag = server.lag_ms.map_or(timeout, Duration::from_millis);
     let applying = server.source.as_ref().is_some_and(|source| source.sql_running)
         && !server.ineligible.iter().any(|ineligible| ineligible.fault == IneligibleKind::NoProgress);
@@ -225,7 +225,7 @@ pub fn cooldown_active(ctx: &Context<'_>, ages: &Ages, newest: Option<&HistoryRe
 /// Returns the limits that a candidate publishes. The caller's own may be mere defaults, so they are only a fallback
 /// for older agents.
 fn limits(ctx: &Context<'_>, agent: &AgentRecord) -> Limits {
-    agent.limits.unwrap_or_else(|| ctx.view.own.limits())
+    agent.limits.unwrap_or_else(|| ctx.view.config.limits())
 }
 
 /// Returns the result of [`failover`] with an explanation and the estimated loss.

@@ -50,19 +50,19 @@ enum Phase<'a> {
 
 fn phase<'a>(ctx: &Context<'a>, last: Option<&Attempt>, record: &CloneRecord) -> Phase<'a> {
     let progress = ctx.view.server.cloning.as_ref().filter(|_| ctx.healthy());
-    let Some(current) = progress.filter(|progress| progress.said.began != record.before) else {
+    let Some(current) = progress.filter(|progress| progress.status.began != record.before) else {
         return phase_before_start(ctx, last, record);
     };
-    match current.said.state {
+    match current.status.state {
         CloneState::Completed => Phase::Complete,
-        CloneState::InProgress if current.said.running && current.incarnation == record.incarnation => {
+        CloneState::InProgress if current.status.running && current.incarnation == record.incarnation => {
             Phase::Running(current)
         }
         CloneState::InProgress => Phase::Broken("mysqld exited during the clone".to_owned()),
-        CloneState::None if current.said.error.is_empty() => {
+        CloneState::None if current.status.error.is_empty() => {
             Phase::Broken("this server has no record of the clone".to_owned())
         }
-        CloneState::Failed | CloneState::None => Phase::Broken(current.said.error.clone()),
+        CloneState::Failed | CloneState::None => Phase::Broken(current.status.error.clone()),
     }
 }
 
@@ -100,7 +100,7 @@ fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>
     match current_phase {
         Phase::Beginning => clone::waiting(format!("starting to clone from {donor}")),
         Phase::Unknown if ctx.exited() => {
-            let agent_may_start = ctx.view.own.service_unit.is_some() && ctx.member().is_some();
+            let agent_may_start = ctx.view.config.service_unit.is_some() && ctx.member().is_some();
             let when = if agent_may_start { " only if it stays down" } else { "; the agent will not start it" };
             clone::waiting(format!(
                 "cloning from {donor}: mysqld has exited, which is normal at the end of a clone; \
@@ -115,7 +115,7 @@ fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>
         Phase::Complete => {
             let text = format!("the clone from {donor} is complete; resetting the cloned replication channel");
             let operation = record.operation.clone();
-            clone::waiting(text).mysql(MysqlAction::ForgetCopied { operation }).urgent()
+            clone::waiting(text).mysql(MysqlAction::FinishClone { operation }).urgent()
         }
         Phase::Broken(why) => handle_failure(ctx, state, last, record, &why),
     }
@@ -129,20 +129,20 @@ fn await_operator(ctx: &Context<'_>, since: Moment, text: String) -> Outcome {
 }
 
 fn report_progress(ctx: &Context<'_>, record: &CloneRecord, progress: &CloneProgress) -> Outcome {
-    let percent = match progress.said.of {
+    let percent = match progress.status.of {
         0 => String::new(),
-        of => format!(", {} %", progress.said.bytes.min(of) * 100 / of),
+        of => format!(", {} %", progress.status.bytes.min(of) * 100 / of),
     };
-    let megabytes = progress.said.bytes / 1_000_000;
+    let megabytes = progress.status.bytes / 1_000_000;
     // The stage is empty until the first one starts.
-    let stage = if progress.said.stage.is_empty() { String::new() } else { format!("{}, ", progress.said.stage) };
+    let stage = if progress.status.stage.is_empty() { String::new() } else { format!("{}, ", progress.status.stage) };
     let attempt = describe_attempt(record.attempt);
     let text = format!("cloning from {} ({stage}{megabytes} MB{percent}; {attempt})", record.donor);
     let server = ctx.server_of(&record.donor);
     let donor_is_down = server.is_none_or(|server| !server.healthy);
     if donor_is_down && ctx.now.since(progress.grew) > STALL_TIMEOUT {
         let text = format!("{text}: aborting, because the donor is unavailable and the transfer has stalled");
-        return clone::waiting(text).mysql(MysqlAction::EndCopy);
+        return clone::waiting(text).mysql(MysqlAction::CancelClone);
     }
     clone::waiting(text)
 }
@@ -169,7 +169,7 @@ fn handle_failure(
     if let Some(outcome) = handle_restored_backup(ctx, record, since, &failure_text).filter(|_| new_request.is_none()) {
         return outcome;
     }
-    let has_dropped = |progress: &CloneProgress| progress.said.began != record.before && progress.said.dropped;
+    let has_dropped = |progress: &CloneProgress| progress.status.began != record.before && progress.status.dropped;
     let dropped = record.dropped || server.cloning.as_ref().is_some_and(has_dropped);
     // Data restored since then has not been dropped.
     let dropped = dropped && !preconditions::holds_other_data(server, record);

@@ -32,13 +32,13 @@ pub(super) fn after_failsafe(ctx: &Context<'_>) -> Option<Outcome> {
     if !holds_lease || !lost || !ctx.may_write() || !ctx.writable() {
         return None;
     }
-    let next = Lease { proof_ms: milliseconds(failsafe::length(ctx)), ..next_lease(ctx)? };
+    let next = Lease { proof_ms: milliseconds(failsafe::window(ctx)), ..next_lease(ctx)? };
     let mut ops = vec![Op::set_topology(topology::reclaimed(&topology.record, ctx), topology.version)];
     ops.extend(old_master.map(|master| Op::Delete(Path::Master, master.version)));
     ops.push(Op::Create(Path::Master, Record::Master(own_master(ctx, topology.record.epoch)?)));
     ops.push(Op::Set(Path::Lease, Record::Lease(next), lease.version));
     let text = "ZooKeeper is available again; recreating the master node in the same epoch";
-    Some(Outcome::wait(Role::Primary, Reason::Failsafe, text).write(Purpose::TakeBack, ops).urgent())
+    Some(Outcome::wait(Role::Primary, Reason::Failsafe, text).write(Purpose::RecreateMaster, ops).urgent())
 }
 
 /// Takes over `master` and the lease from this agent's previous session.
@@ -55,7 +55,7 @@ pub(super) fn after_restart(ctx: &Context<'_>) -> Option<Outcome> {
     let refused =
         ctx.facts().is_none() && matches!(ctx.view.server.health, Health::Unreachable { .. } | Health::Slow { .. });
     let new_master = match refused {
-        true => master_of(&ctx.view.own, topology.record.epoch, master.record.server_uuid.clone()),
+        true => master_of(&ctx.view.config, topology.record.epoch, master.record.server_uuid.clone()),
         false => own_master(ctx, topology.record.epoch)?,
     };
     Some(

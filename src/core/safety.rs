@@ -15,7 +15,7 @@ use crate::model::time::Moment;
 /// Exits without changing anything if the agent cannot manage this server.
 pub(super) fn unsupported(ctx: &Context<'_>) -> Option<Outcome> {
     let bad_setting = || {
-        problems::settings(ctx.facts()?, ctx.view.own.durability).into_iter().next().map(|ineligible| ineligible.why)
+        problems::settings(ctx.facts()?, ctx.view.config.durability).into_iter().next().map(|ineligible| ineligible.why)
     };
     let why = ctx.view.server.unsupported.clone().or_else(bad_setting)?;
     let outcome = Outcome::wait(Role::Unknown, Reason::Unsupported, why.clone());
@@ -46,7 +46,7 @@ pub(super) fn duplicate_uuid(ctx: &Context<'_>) -> Option<Outcome> {
     let duplicate = recorded.or_else(present)?;
     let fix_copy = "stop mysqld, remove auto.cnf from the copied data directory, then start mysqld and the agent";
     let hint = match ctx.agent(&duplicate) {
-        Some(agent) if agent.boot_id == ctx.view.own.boot_id => {
+        Some(agent) if agent.boot_id == ctx.view.config.boot_id => {
             "two agents on one host manage the same server; stop one of them".to_owned()
         }
         Some(_) => fix_copy.to_owned(),
@@ -60,7 +60,7 @@ pub(super) fn duplicate_uuid(ctx: &Context<'_>) -> Option<Outcome> {
 pub(super) fn writable_non_member(ctx: &Context<'_>) -> Option<Outcome> {
     let topology = &ctx.topology()?.record;
     // A clone disables `super_read_only` while it drops tables. S4 handles that case.
-    if ctx.member().is_some() || !ctx.writable() || ctx.view.own.managed || ctx.view.server.clone_record.is_some() {
+    if ctx.member().is_some() || !ctx.writable() || ctx.view.config.managed || ctx.view.server.clone_record.is_some() {
         return None;
     }
     let text = format!(
@@ -85,7 +85,7 @@ pub(super) fn writable_without_lease(
     // may be a second agent on the lease holder's server. The lease must count before a new session registers the name,
     // because its first read may show a new epoch, which ends the failsafe.
 
-    let managed = ctx.view.own.managed || local.had_lease || (ctx.topology().is_some() && ctx.connected().is_some());
+    let managed = ctx.view.config.managed || local.had_lease || (ctx.topology().is_some() && ctx.connected().is_some());
     // `offline_mode` is not enough: CONNECTION_ADMIN accounts can still write, and commits waiting for semi-sync block
     // read-only until the fence escalates. Ignore a previous incarnation's facts, or we could kill a starting mysqld.
     let read_only = ctx.reading_is_stale() || ctx.facts().is_none_or(|facts| facts.super_read_only);
@@ -100,7 +100,7 @@ pub(super) fn writable_without_lease(
         let text = "started a new epoch; waiting for ZooKeeper to confirm the lease";
         return Some(Outcome::wait(Role::Primary, Reason::Adopted, text).urgent());
     }
-    let (reason, why) = match (&ctx.view.held, ctx.topology()) {
+    let (reason, why) = match (&ctx.view.lease, ctx.topology()) {
         (Some(lease), Some(topology)) if lease.epoch != topology.record.epoch => (
             Reason::LeaseLost,
             format!("epoch {} has started, but this agent's lease is for epoch {}", topology.record.epoch, lease.epoch),
@@ -127,8 +127,8 @@ fn started_current_epoch(ctx: &Context<'_>) -> bool {
 
 /// Returns true while a first adoption may be awaiting confirmation. The other members respect the lease it wrote.
 fn has_adopted(ctx: &Context<'_>, local: &LocalState, adopting: Option<Moment>) -> bool {
-    let recent = adopting.is_some_and(|at| ctx.now < at + ctx.view.own.op_timeout * 2);
-    recent && !local.had_lease && ctx.view.held.is_none() && ctx.others_master().is_none()
+    let recent = adopting.is_some_and(|at| ctx.now < at + ctx.view.config.op_timeout * 2);
+    recent && !local.had_lease && ctx.view.lease.is_none() && ctx.others_master().is_none()
 }
 
 /// Suspends all later rules while ZooKeeper is unavailable.
@@ -144,7 +144,7 @@ pub(super) fn no_zookeeper(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
                 Some(_) => "paused: ZooKeeper is unavailable, but the primary stays writable".to_owned(),
                 None => format!(
                     "waiting for ZooKeeper; the lease allows writes for another {:.1} s; if it expires, {}",
-                    (lease.until - ctx.view.own.fencing_budget).until(ctx.now).as_secs_f64(),
+                    (lease.until - ctx.view.config.fencing_budget).until(ctx.now).as_secs_f64(),
                     match failsafe_deadline(ctx) {
                         Some(_) => "writes continue while replicas acknowledge them (failover.failsafe)",
                         None => "the server is fenced",
@@ -166,7 +166,7 @@ pub(super) fn no_zookeeper(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
 /// Describes a primary that the failsafe keeps writable after its lease expired.
 fn describe_failsafe(ctx: &Context<'_>) -> String {
     let sync = ctx.topology().map(|topology| topology.record.durability.sync.join(", ")).unwrap_or_default();
-    let left = failsafe_deadline(ctx).map(|until| (until - ctx.view.own.fencing_budget).until(ctx.now));
+    let left = failsafe_deadline(ctx).map(|until| (until - ctx.view.config.fencing_budget).until(ctx.now));
     format!(
         "ZooKeeper is unavailable; writes continue while the sync set ({sync}) acknowledges them \
          (failover.failsafe); fencing in {:.1} s without another acknowledgement",
@@ -195,7 +195,7 @@ pub(super) fn stray_master(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
     }
     let epoch = ctx.topology().map(|topology| topology.record.epoch);
     let has_lease =
-        ctx.view.held.as_ref().is_some_and(|lease| Some(lease.epoch) == epoch && master.record.epoch == lease.epoch);
+        ctx.view.lease.as_ref().is_some_and(|lease| Some(lease.epoch) == epoch && master.record.epoch == lease.epoch);
     if has_lease {
         return None;
     }
@@ -227,7 +227,7 @@ pub(super) fn stray_master(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
 /// The reply to a claim, takeover or release may have been lost. The keeper drops its local lease before sending a
 /// release, and may have to repeat it. Removing `master` now would make the next primary wait for the full TTL.
 fn may_still_hold_lease(ctx: &Context<'_>) -> bool {
-    let config = &ctx.view.own;
+    let config = &ctx.view.config;
     let epoch = ctx.topology().map(|topology| topology.record.epoch);
     let is_ours = |lease: &Lease| lease.name == config.name && Some(lease.epoch) == epoch && !lease.released;
     // Allow for that transaction and one renewal, each with a read to verify it.

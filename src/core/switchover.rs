@@ -202,7 +202,7 @@ fn not_replicating(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<O
 
 /// Returns the maximum lag of a caught-up target. Writing and observing a heartbeat each take up to one interval.
 pub(super) fn max_target_lag(ctx: &Context<'_>) -> Duration {
-    ctx.view.own.heartbeat_interval * 2 + Duration::from_secs(1)
+    ctx.view.config.heartbeat_interval * 2 + Duration::from_secs(1)
 }
 
 /// Validates a request. Refuses it if it cannot succeed, and waits if the target is not ready yet.
@@ -301,7 +301,7 @@ fn await_catch_up(
 ) -> Option<Outcome> {
     let (to, switch) = (&request.record.to, state.switch.as_ref()?);
     // Require a probe taken after the request. A record published within one heartbeat interval may predate it.
-    let fresh = switch.started + ctx.view.own.heartbeat_interval;
+    let fresh = switch.started + ctx.view.config.heartbeat_interval;
     let late = ctx.now >= switch.deadline;
     if ctx.view.snapshot.agents.get(to).is_none_or(|agent| agent.first_seen <= fresh) && !late {
         let text = format!("switchover: waiting for a status update from {to}");
@@ -334,11 +334,10 @@ pub(super) fn drain_clients(ctx: &Context<'_>, state: &mut Switchover) -> Option
         Some(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent())
     };
     let since = *switch.preparing.get_or_insert(ctx.now);
-    match ctx.view.server.result_of(MysqlKind::LookBeforeClose, since) {
+    match ctx.view.server.result_of(MysqlKind::CheckBlockers, since) {
         // Once `closing` is set the check has passed, even if a later action replaced its result.
         None if !topology.record.closing => {
-            return waiting("checking for blocking sessions")
-                .map(|outcome| outcome.mysql(MysqlAction::LookBeforeClose));
+            return waiting("checking for blocking sessions").map(|outcome| outcome.mysql(MysqlAction::CheckBlockers));
         }
         Some(Err(failure)) => {
             schedule_retry(switch, &failure.why, false, ctx.now);
@@ -431,7 +430,7 @@ fn release(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> {
     }
     let remaining = switch.deadline.until(ctx.now);
     // The others wait a little longer than we do, so a rollback needs no election.
-    let hold = remaining + ctx.view.own.op_timeout * 2;
+    let hold = remaining + ctx.view.config.op_timeout * 2;
     let handover = Handover {
         operation: switch.operation.clone(),
         to: switch.to.clone(),
@@ -468,7 +467,7 @@ pub(super) fn clear_if_finished(ctx: &Context<'_>, state: &mut Switchover) {
         let has_successor = ctx
             .topology()
             .is_some_and(|topology| topology.record.primary.as_deref().is_some_and(|primary| primary != ctx.me()));
-        let disconnect = has_successor && switch.closing.is_some() && ctx.view.own.kill_connections;
+        let disconnect = has_successor && switch.closing.is_some() && ctx.view.config.kill_connections;
         state.demoted_at = disconnect.then_some(ctx.now);
         state.switch = None;
     }

@@ -14,7 +14,7 @@ use crate::model::time::Moment;
 
 /// Returns the first topology of a running replica set, with this server as the primary.
 pub(super) fn adopted(ctx: &Context<'_>, reason: Reason) -> Option<Topology> {
-    let config = &ctx.view.own;
+    let config = &ctx.view.config;
     let facts = ctx.facts()?;
     let mut members: BTreeMap<String, Member> = ctx
         .others()
@@ -377,5 +377,5 @@ fn replica_member(agent: &AgentRecord, primary_uuid: &str) -> Option<Member> {
 
 fn own_member(ctx: &Context<'_>, state: MemberState) -> Option<Member> {
     let facts = ctx.facts()?;
-    Some(Member { address: ctx.view.own.address.clone(), server_uuid: facts.server_uuid.clone(), state })
+    Some(Member { address: ctx.view.config.address.clone(), server_uuid: facts.server_uuid.clone(), state })
 }

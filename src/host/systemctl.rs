@@ -36,7 +36,7 @@ impl Default for Systemctl {
 
 impl Systemctl {
     /// Returns the unit's state.
-    pub async fn look(&self, unit: &str) -> Unit {
+    pub async fn query(&self, unit: &str) -> Unit {
         match self.output(&["show", "-p", "LoadState,ActiveState,SubState,Job", unit], QUERY_TIMEOUT).await {
             Ok(text) => Unit::of(&text),
             Err(why) => Unit::Unresponsive(why),
@@ -49,7 +49,7 @@ impl Systemctl {
     /// # Errors
     /// Why the unit was not started, including systemd's message.
     pub async fn start(&self, unit: &str, allowed: impl Fn(&Unit) -> bool) -> Result<(), String> {
-        let state = self.look(unit).await;
+        let state = self.query(unit).await;
         if !allowed(&state) {
             return Err(format!("the unit's state has changed ({state})"));
         }
@@ -155,7 +155,7 @@ mod tests {
         let why = failing.start("mysql.service", |_| true).await.unwrap_err();
         assert_eq!(why, "systemctl start: exit status: 1: Job for mysql.service failed.");
         let missing = Systemctl("/no/such/systemctl".into());
-        assert!(matches!(missing.look("mysql.service").await, Unit::Unresponsive(_)));
+        assert!(matches!(missing.query("mysql.service").await, Unit::Unresponsive(_)));
         assert!(missing.settings("mysql.service").await.unwrap_err().contains("could not be started"));
     }
 }

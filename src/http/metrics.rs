@@ -123,7 +123,7 @@ fn server_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
     }
     let phase = phase_code(outcome.reason);
     scrape.gauge("phase_code", "The number of the reason code (docs/reference/reason-codes.md).", Some(phase));
-    let lease = last_cycle.view.held.as_ref().map(|local_lease| local_lease.until.until(now).as_secs_f64());
+    let lease = last_cycle.view.lease.as_ref().map(|local_lease| local_lease.until.until(now).as_secs_f64());
     scrape.gauge("lease_remaining_seconds", "Time until this server's lease expires; absent without a lease.", lease);
     scrape.gauge("zookeeper_connected", "Whether ZooKeeper is available.", Some(last_cycle.view.snapshot.is_usable()));
     let age = server.facts.as_ref().map(|(_, probed)| now.since(*probed).as_secs_f64());

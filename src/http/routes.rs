@@ -87,7 +87,7 @@ fn filtered_check(
 fn cluster_status(state: &AgentState<'_>) -> Response {
     let Some(health) = state.health_input() else { return unavailable(STARTING) };
     let view = &health.last_cycle.view;
-    let status = status::status(&view.own.cluster, &view.snapshot, state.ages)
+    let status = status::status(&view.config.cluster, &view.snapshot, state.ages)
         .with_history(state.history.and_then(<[_]>::last))
         .with_failover(readiness::forecast(&health.context(), health.is_in_cooldown()));
     if view.snapshot.is_usable() {

@@ -29,7 +29,7 @@ pub enum Action {
     /// rechecked first, and an operator's job is never replaced. Dropped if another start is in progress.
     StartUnit,
     /// Run the `pre_promote` hook for this promotion attempt ([`crate::core::hooks::pre_promote`]).
-    AskHook(String),
+    RunHook(String),
     /// Exit with code 5 without changing anything.
     Refuse(String),
 }
@@ -93,7 +93,7 @@ pub enum MysqlAction {
         acknowledge: bool,
     },
     /// Commit this server's errant heartbeats on the primary under the same GTIDs, so that they are no longer errant.
-    GiveHeartbeats {
+    ReconcileHeartbeats {
         /// `host:port` of the primary.
         address: String,
         /// The primary's UUID. Any other server at that address is refused.
@@ -131,7 +131,7 @@ pub enum MysqlAction {
     CommitMarker,
     /// Remove the replication source of a writable server. Refused while the IO thread runs or the relay log has
     /// unapplied transactions.
-    ForgetSource,
+    RemoveSource,
     /// Enable writes: stop replication, then clear read-only with a statement that includes the lease deadline
     /// (`docs/hazards.md#14-late-write-enable`).
     Open {
@@ -141,7 +141,7 @@ pub enum MysqlAction {
         acknowledgements: u32,
     },
     /// Check whether a session would block [`MysqlAction::Close`]. Changes nothing.
-    LookBeforeClose,
+    CheckBlockers,
     /// Disable writes for a switchover within `limit`, or leave the server unchanged.
     Close {
         /// How long to wait for read-only to take effect.
@@ -173,18 +173,18 @@ pub enum MysqlAction {
     /// Create the heartbeat table on the primary if it is missing.
     CreateHeartbeatTable,
     /// Disconnect the clients of a server that has become read-only (`fencing.kill_connections`).
-    EndClientConnections,
+    DisconnectClients,
     /// Evict a member (`docs/hazards.md#6-incomplete-eviction`): lock its accounts on this server, mark them as locked
     /// for it, and kill all their connections. Nothing is written to the binary log, so nothing waits for an
     /// acknowledgement (`docs/hazards.md#16-stuck-commits`).
-    ShutOut {
+    Evict {
         /// The member.
         member: String,
         /// Exactly the users that the member can connect as.
         users: BTreeSet<String>,
     },
-    /// Readmit a member. Unlocks only the accounts that [`MysqlAction::ShutOut`] locked for it on this server.
-    LetIn {
+    /// Readmit a member. Unlocks only the accounts that [`MysqlAction::Evict`] locked for it on this server.
+    Readmit {
         /// The member.
         member: String,
     },
@@ -193,17 +193,17 @@ pub enum MysqlAction {
         /// See `DumpThread::replica`.
         replicas: BTreeSet<String>,
     },
-    /// Find the members whose accounts [`MysqlAction::ShutOut`] locked here, in any epoch. Changes nothing.
+    /// Find the members whose accounts [`MysqlAction::Evict`] locked here, in any epoch. Changes nothing.
     FindLocked,
     /// Replace this server's data with `CLONE INSTANCE`. The attempt is recorded in `state_dir` first, and is never
     /// started twice. Returns once the clone is running in the background. Refused while this server receives,
     /// acknowledges or accepts writes.
     Clone(Box<CloneParams>),
     /// Cancel a running clone. The server then reports it as failed.
-    EndCopy,
+    CancelClone,
     /// After a clone, remove the cloned replication channels and the in-progress record, so that the server can
     /// replicate from the primary.
-    ForgetCopied {
+    FinishClone {
         /// The id of the `rejoin` request.
         operation: String,
     },
@@ -268,29 +268,29 @@ pub enum MysqlKind {
     Follow,
     Compare,
     FollowTarget,
-    GiveHeartbeats,
+    ReconcileHeartbeats,
     ReconcileNoOps,
     Acknowledge,
     AwaitAcknowledgements,
     LoadSemiSync,
     CommitMarker,
-    ForgetSource,
+    RemoveSource,
     Open,
-    LookBeforeClose,
+    CheckBlockers,
     Close,
     FenceRemote,
     Reach,
     FlushBinaryLog,
     PersistReadOnly,
     CreateHeartbeatTable,
-    EndClientConnections,
-    ShutOut,
-    LetIn,
+    DisconnectClients,
+    Evict,
+    Readmit,
     DisconnectReplicas,
     FindLocked,
     Clone,
-    EndCopy,
-    ForgetCopied,
+    CancelClone,
+    FinishClone,
 }
 
 impl MysqlKind {
@@ -306,29 +306,29 @@ impl MysqlKind {
             Self::Follow => "replicate from primary",
             Self::Compare => "check for errant transactions",
             Self::FollowTarget => "replicate from switchover target",
-            Self::GiveHeartbeats => "reconcile errant heartbeats",
+            Self::ReconcileHeartbeats => "reconcile errant heartbeats",
             Self::ReconcileNoOps => "inject empty transactions",
             Self::Acknowledge => "configure replica semi-sync",
             Self::AwaitAcknowledgements => "configure source semi-sync",
             Self::LoadSemiSync => "install semi-sync plugins",
             Self::CommitMarker => "commit marker",
-            Self::ForgetSource => "remove replication source",
+            Self::RemoveSource => "remove replication source",
             Self::Open => "enable writes",
-            Self::LookBeforeClose => "check for blocking sessions",
+            Self::CheckBlockers => "check for blocking sessions",
             Self::Close => "disable writes",
             Self::FenceRemote => "fence old primary",
             Self::Reach => "test connection",
             Self::FlushBinaryLog => "rotate binary log",
             Self::PersistReadOnly => "persist read-only",
             Self::CreateHeartbeatTable => "create heartbeat table",
-            Self::EndClientConnections => "disconnect clients",
-            Self::ShutOut => "evict member",
-            Self::LetIn => "readmit member",
+            Self::DisconnectClients => "disconnect clients",
+            Self::Evict => "evict member",
+            Self::Readmit => "readmit member",
             Self::DisconnectReplicas => "disconnect replicas",
             Self::FindLocked => "find locked accounts",
             Self::Clone => "start clone",
-            Self::EndCopy => "cancel clone",
-            Self::ForgetCopied => "clean up after clone",
+            Self::CancelClone => "cancel clone",
+            Self::FinishClone => "clean up after clone",
         }
     }
 }
@@ -353,7 +353,7 @@ impl MysqlAction {
             Self::Follow { address, .. }
             | Self::Compare { address, .. }
             | Self::FollowTarget { address, .. }
-            | Self::GiveHeartbeats { address, .. }
+            | Self::ReconcileHeartbeats { address, .. }
             | Self::ReconcileNoOps { address, .. }
             | Self::FenceRemote { address, .. }
             | Self::Reach { address, .. } => Some(address),
@@ -373,29 +373,29 @@ impl MysqlAction {
             Self::Follow { .. } => MysqlKind::Follow,
             Self::Compare { .. } => MysqlKind::Compare,
             Self::FollowTarget { .. } => MysqlKind::FollowTarget,
-            Self::GiveHeartbeats { .. } => MysqlKind::GiveHeartbeats,
+            Self::ReconcileHeartbeats { .. } => MysqlKind::ReconcileHeartbeats,
             Self::ReconcileNoOps { .. } => MysqlKind::ReconcileNoOps,
             Self::Acknowledge { .. } => MysqlKind::Acknowledge,
             Self::AwaitAcknowledgements { .. } => MysqlKind::AwaitAcknowledgements,
             Self::LoadSemiSync { .. } => MysqlKind::LoadSemiSync,
             Self::CommitMarker => MysqlKind::CommitMarker,
-            Self::ForgetSource => MysqlKind::ForgetSource,
+            Self::RemoveSource => MysqlKind::RemoveSource,
             Self::Open { .. } => MysqlKind::Open,
-            Self::LookBeforeClose => MysqlKind::LookBeforeClose,
+            Self::CheckBlockers => MysqlKind::CheckBlockers,
             Self::Close { .. } => MysqlKind::Close,
             Self::FenceRemote { .. } => MysqlKind::FenceRemote,
             Self::Reach { .. } => MysqlKind::Reach,
             Self::FlushBinaryLog => MysqlKind::FlushBinaryLog,
             Self::PersistReadOnly => MysqlKind::PersistReadOnly,
             Self::CreateHeartbeatTable => MysqlKind::CreateHeartbeatTable,
-            Self::EndClientConnections => MysqlKind::EndClientConnections,
-            Self::ShutOut { .. } => MysqlKind::ShutOut,
-            Self::LetIn { .. } => MysqlKind::LetIn,
+            Self::DisconnectClients => MysqlKind::DisconnectClients,
+            Self::Evict { .. } => MysqlKind::Evict,
+            Self::Readmit { .. } => MysqlKind::Readmit,
             Self::DisconnectReplicas { .. } => MysqlKind::DisconnectReplicas,
             Self::FindLocked => MysqlKind::FindLocked,
             Self::Clone(_) => MysqlKind::Clone,
-            Self::EndCopy => MysqlKind::EndCopy,
-            Self::ForgetCopied { .. } => MysqlKind::ForgetCopied,
+            Self::CancelClone => MysqlKind::CancelClone,
+            Self::FinishClone { .. } => MysqlKind::FinishClone,
         }
     }
 }
@@ -417,7 +417,7 @@ pub enum Purpose {
     /// Take over the znodes and lease of this agent's previous process.
     TakeOver,
     /// Recreate `master` in the same epoch, after staying writable without ZooKeeper.
-    TakeBack,
+    RecreateMaster,
     /// Vote in the election.
     Vote,
     /// Delete this node's vote.
@@ -447,7 +447,7 @@ impl Purpose {
         match self {
             Self::Adopt => "adopt cluster",
             Self::TakeOver => "take over lease",
-            Self::TakeBack => "recreate master znode",
+            Self::RecreateMaster => "recreate master znode",
             Self::Vote => "vote",
             Self::Withdraw => "withdraw vote",
             Self::Claim => "claim primary role",

@@ -20,25 +20,25 @@ pub struct DurationError {
 /// # Errors
 /// [`DurationError`] for a missing or unknown unit, a fraction, a sign, or more than 64 bits of milliseconds.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
-    let fault = |what: &str, hint: String| Err(DurationError { what: format!("`{text}` {what}"), hint });
+    let error = |what: &str, hint: String| Err(DurationError { what: format!("`{text}` {what}"), hint });
     let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (digits, unit) = text.split_at(split);
     if digits.is_empty() || unit.starts_with(['.', ',']) {
-        return fault("is not a duration", "use a whole number with a unit: 500ms, 3s, 2m or 1h".into());
+        return error("is not a duration", "use a whole number with a unit: 500ms, 3s, 2m or 1h".into());
     }
     if unit.is_empty() {
         return if digits.bytes().all(|b| b == b'0') {
             Ok(Duration::ZERO)
         } else {
-            fault("has no unit", format!("write {text}s or {text}ms (units: ms, s, m, h)"))
+            error("has no unit", format!("write {text}s or {text}ms (units: ms, s, m, h)"))
         };
     }
     let Some((_, length)) = UNITS.iter().find(|(name, _)| *name == unit.trim_start()) else {
-        return fault("has an unknown unit", "use one of ms, s, m, h, for example 500ms".into());
+        return error("has an unknown unit", "use one of ms, s, m, h, for example 500ms".into());
     };
     match digits.parse::<u64>().ok().and_then(|number| number.checked_mul(*length)) {
         Some(ms) => Ok(Duration::from_millis(ms)),
-        None => fault("is too long", "use a smaller number".into()),
+        None => error("is too long", "use a smaller number".into()),
     }
 }
 
@@ -82,8 +82,8 @@ mod tests {
             ("99999999999999999999s", "smaller"),
             ("18446744073709551615h", "smaller"),
         ] {
-            let fault = parse(text).unwrap_err();
-            assert!(fault.hint.contains(hint), "{text}: {fault}");
+            let error = parse(text).unwrap_err();
+            assert!(error.hint.contains(hint), "{text}: {error}");
         }
     }
 

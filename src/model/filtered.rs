@@ -6,7 +6,7 @@
 //!
 //! A server whose applier runs with a filter is therefore marked ([`FilteredData`]) in `state_dir` and in
 //! `agents/<name>`. If `state_dir` is lost, the agent recovers the mark from its predecessor's znode while that exists
-//! (`filters::taken_over`). `rejoin --clone`, `rejoin --data-complete` or a new `server_uuid` clears the mark. Losing
+//! (`filters::inherited`). `rejoin --clone`, `rejoin --data-complete` or a new `server_uuid` clears the mark. Losing
 //! transactions ([`crate::model::high_water_mark`]) does not: the gap survives `RESET BINARY LOGS AND GTIDS`, and may
 //! be in an older backup.
 //!

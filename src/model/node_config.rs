@@ -91,7 +91,7 @@ pub struct Policy {
     /// `degrade.check_period`, or twice `heartbeat.interval` if that is 0.
     pub period: Duration,
     /// The maximum age of the received set in a healthy replica's report.
-    pub news: Duration,
+    pub report_age: Duration,
     /// `degrade.allow_times`. `None` means never degrade.
     pub times: Option<u32>,
 }

@@ -64,7 +64,7 @@ pub fn phase_code(reason: Reason) -> u16 {
         Reason::NotMember => 55,
         Reason::ReplicationBroken => 56,
         Reason::AgentStopped => 57,
-        Reason::ShutOut => 58,
+        Reason::Evicted => 58,
         Reason::MemberJoined => 59,
         Reason::Fenced => 60,
         Reason::Rewound => 61,

@@ -151,7 +151,7 @@ reasons! {
     /// The agent shut down cleanly.
     AgentStopped = "agent_stopped",
     /// A member without an agent was evicted from the sync set by locking its replication account.
-    ShutOut = "shut_out",
+    Evicted = "shut_out",
     /// A member joined.
     MemberJoined = "member_joined",
     /// The server was made read-only.

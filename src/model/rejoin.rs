@@ -86,7 +86,7 @@ pub struct CloneProgress {
     /// The mysqld incarnation that reported the status.
     pub incarnation: String,
     /// The reported status.
-    pub said: CloneStatus,
+    pub status: CloneStatus,
     /// When `bytes` or `stage` was last seen to change.
     pub grew: Moment,
 }

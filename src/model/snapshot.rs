@@ -111,7 +111,7 @@ impl<T> Node<T> {
     #[must_use]
     pub fn present(&self) -> Option<&Versioned<T>> {
         match self {
-            Node::Present(seen) => Some(seen),
+            Node::Present(node) => Some(node),
             _ => None,
         }
     }
@@ -119,7 +119,7 @@ impl<T> Node<T> {
     /// Returns the record without metadata.
     #[must_use]
     pub fn record(&self) -> Option<&T> {
-        self.present().map(|seen| &seen.record)
+        self.present().map(|node| &node.record)
     }
 }
 

@@ -66,19 +66,19 @@ pub fn failsafe_window(
 /// The version seen before the disconnect gives a second bound. It was sent before we saw it. If one process sent both
 /// versions, its clock gives the time between them, to within the drift.
 ///
-/// This bound applies only to the first read after a reconnect (`back`). While connected, the time seen is as tight,
+/// This bound applies only to the first read after a reconnect (`reconnected`). While connected, the time seen is as tight,
 /// and stays correct even if the holder's clock stopped in a paused virtual machine.
 #[must_use]
-pub fn sent_by(before: Option<&Versioned<Lease>>, lease: &Lease, back: bool, seen: Moment) -> Moment {
-    let Some(before) = before else { return seen };
-    let (Some(earlier), Some(this)) = (&before.record.sent, &lease.sent) else { return seen };
+pub fn sent_by(before: Option<&Versioned<Lease>>, lease: &Lease, reconnected: bool, seen_at: Moment) -> Moment {
+    let Some(before) = before else { return seen_at };
+    let (Some(earlier), Some(this)) = (&before.record.sent, &lease.sent) else { return seen_at };
     let one_process = before.record.name == lease.name && earlier.instance == this.instance;
-    if !back || !one_process || this.at_us < earlier.at_us {
-        return seen;
+    if !reconnected || !one_process || this.at_us < earlier.at_us {
+        return seen_at;
     }
     // Both are rounded down, so the real gap may be a microsecond longer.
     let between = Duration::from_micros((this.at_us - earlier.at_us).saturating_add(1));
-    seen.min(before.first_seen + between + drift(between))
+    seen_at.min(before.first_seen + between + drift(between))
 }
 
 /// What has to fit into one lease.
@@ -296,18 +296,18 @@ mod tests {
     #[test]
     fn renewal_during_a_disconnect_counts_from_its_send_time() {
         let before = seen_at(50_000, lease("a", 7000));
-        let back = true;
-        let by = |before, lease: &Lease, back| sent_by(before, lease, back, ms(52_600));
+        let reconnected = true;
+        let by = |before, lease: &Lease, reconnected| sent_by(before, lease, reconnected, ms(52_600));
         // Sent 500 ms + 1 µs later by the holder's clock, which may be 2% off.
         let bound = Moment(ms(50_510).0 + 1_020);
-        assert_eq!(by(Some(&before), &lease("a", 7500), back), bound);
+        assert_eq!(by(Some(&before), &lease("a", 7500), reconnected), bound);
         // Never later than it was seen.
-        assert_eq!(by(Some(&before), &lease("a", 9900), back), ms(52_600));
+        assert_eq!(by(Some(&before), &lease("a", 9900), reconnected), ms(52_600));
         // No reference point: another process, no timestamp, or no earlier version.
-        assert_eq!(by(Some(&before), &lease("b", 7500), back), ms(52_600));
-        assert_eq!(by(Some(&before), &Lease { name: "db2".into(), ..lease("a", 7500) }, back), ms(52_600));
-        assert_eq!(by(Some(&before), &Lease { sent: None, ..lease("a", 7500) }, back), ms(52_600));
-        assert_eq!(by(None, &lease("a", 7500), back), ms(52_600));
+        assert_eq!(by(Some(&before), &lease("b", 7500), reconnected), ms(52_600));
+        assert_eq!(by(Some(&before), &Lease { name: "db2".into(), ..lease("a", 7500) }, reconnected), ms(52_600));
+        assert_eq!(by(Some(&before), &Lease { sent: None, ..lease("a", 7500) }, reconnected), ms(52_600));
+        assert_eq!(by(None, &lease("a", 7500), reconnected), ms(52_600));
         // Without a reconnect the time seen applies, even if the holder's paused clock suggests an earlier one.
         assert_eq!(by(Some(&before), &lease("a", 7500), false), ms(52_600));
     }
@@ -338,8 +338,12 @@ mod tests {
         for (t, interval, timeout, budget) in
             [(10_000, 1000, 1000, 1000), (3000, 500, 500, 500), (9000, 900, 2000, 700)]
         {
-            let proof = length(t, interval, timeout, budget).unwrap();
-            assert!(ms(interval + 2 * timeout + budget) + drift(proof) <= proof && proof <= ms(t), "{t}");
+            let failsafe_window = length(t, interval, timeout, budget).unwrap();
+            assert!(
+                ms(interval + 2 * timeout + budget) + drift(failsafe_window) <= failsafe_window
+                    && failsafe_window <= ms(t),
+                "{t}"
+            );
         }
         assert_eq!(failsafe_window(Duration::MAX, Duration::MAX, Duration::MAX, Duration::MAX), None);
     }

@@ -17,7 +17,7 @@ pub enum Terminator {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Termination {
     /// What terminated it.
-    pub hand: Terminator,
+    pub terminator: Terminator,
     /// Its `ServerFacts::incarnation`.
     pub incarnation: String,
 }
@@ -26,23 +26,23 @@ impl Termination {
     /// Serializes it for the next agent process.
     #[must_use]
     pub fn text(&self) -> String {
-        let hand = match self.hand {
+        let terminator = match self.terminator {
             Terminator::Fence => "fence",
             Terminator::Clone => "copy",
         };
-        format!("{hand} {}", self.incarnation)
+        format!("{terminator} {}", self.incarnation)
     }
 
     /// Parses the persisted form. Returns `None` if it is malformed.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let (hand, incarnation) = text.split_once(' ')?;
-        let hand = match hand {
+        let (terminator, incarnation) = text.split_once(' ')?;
+        let terminator = match terminator {
             "fence" => Terminator::Fence,
             "copy" => Terminator::Clone,
             _ => return None,
         };
-        Some(Self { hand, incarnation: incarnation.to_owned() })
+        Some(Self { terminator, incarnation: incarnation.to_owned() })
     }
 
     /// Returns whether the incarnation ran in this boot.
@@ -95,13 +95,13 @@ impl Unit {
         }
     }
 
-    /// Whether the agent may start the unit after `hand` terminated mysqld. A killed unit ends as failed, so one that
+    /// Whether the agent may start the unit after `terminator` terminated mysqld. A killed unit ends as failed, so one that
     /// is inactive after a fence was stopped deliberately.
     #[must_use]
-    pub fn may_start(&self, hand: Terminator) -> bool {
+    pub fn may_start(&self, terminator: Terminator) -> bool {
         match self {
             Self::Failed => true,
-            Self::Inactive => hand == Terminator::Clone,
+            Self::Inactive => terminator == Terminator::Clone,
             _ => false,
         }
     }
@@ -170,8 +170,8 @@ mod tests {
     #[test]
     fn termination_record_is_valid_only_in_its_boot() {
         let of = |text: &str, boot_id| Termination::parse(text).filter(|end| end.is_from(boot_id));
-        for hand in [Terminator::Fence, Terminator::Clone] {
-            let end = Termination { hand, incarnation: "boot/7/9".into() };
+        for terminator in [Terminator::Fence, Terminator::Clone] {
+            let end = Termination { terminator, incarnation: "boot/7/9".into() };
             assert_eq!(of(&end.text(), "boot"), Some(end.clone()));
             assert_eq!(of(&end.text(), "boo"), None);
             assert_eq!(of(&end.text(), "another"), None);
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn new_incarnation_clears_the_termination_record() {
-        let end = Termination { hand: Terminator::Fence, incarnation: "boot/7/9".into() };
+        let end = Termination { terminator: Terminator::Fence, incarnation: "boot/7/9".into() };
         let mut server = Server { termination: Some(end.clone()), ..Server::default() };
         server.found_incarnation("boot/7/9");
         assert_eq!(server.termination, Some(end));

@@ -11,13 +11,13 @@ use super::time::{Moment, Wall};
 #[derive(Debug, Clone)]
 pub struct View {
     /// This node's identity and configuration.
-    pub own: NodeConfig,
+    pub config: NodeConfig,
     /// ZooKeeper as last seen.
     pub snapshot: ClusterSnapshot,
     /// Our server as last seen.
     pub server: Server,
     /// The local lease state after the last renewal.
-    pub held: Option<LocalLease>,
+    pub lease: Option<LocalLease>,
     /// The wall-clock time, for display only.
     pub wall: Wall,
 }
@@ -34,5 +34,5 @@ pub struct LocalLease {
     /// Read from the previous agent's lease file, and not yet confirmed in ZooKeeper by this process.
     pub inherited: bool,
     /// The failsafe window that ZooKeeper has confirmed in our lease record. Zero disables the failsafe.
-    pub proof: Duration,
+    pub failsafe_window: Duration,
 }

@@ -57,7 +57,7 @@ async fn session(control: &Control) -> Result<Connection, ControlError> {
     Ok(session)
 }
 
-/// See `MysqlAction::ShutOut`.
+/// See `MysqlAction::Evict`.
 pub(crate) async fn evict(
     control: &mut Control,
     member: &str,
@@ -85,7 +85,7 @@ pub(crate) async fn evict(
     Ok(ActionResult::Done)
 }
 
-/// See `MysqlAction::LetIn`.
+/// See `MysqlAction::Readmit`.
 pub(crate) async fn readmit(control: &mut Control, member: &str) -> Result<ActionResult, ControlError> {
     const DOING: &str = "unlocking a replication account";
     let mut session = session(control).await?;

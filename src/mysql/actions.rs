@@ -46,7 +46,7 @@ impl Control {
             MysqlAction::FollowTarget { address, server_uuid, final_set, acknowledge } => {
                 follow::follow(self, address, server_uuid, final_set, *acknowledge).await
             }
-            MysqlAction::GiveHeartbeats { address, server_uuid, set } => {
+            MysqlAction::ReconcileHeartbeats { address, server_uuid, set } => {
                 heartbeats::commit_on_primary(self, address, server_uuid, set).await
             }
             MysqlAction::ReconcileNoOps { address, server_uuid, set } => {
@@ -61,9 +61,9 @@ impl Control {
                 plugins::load(self, *lift).await
             }
             MysqlAction::CommitMarker => self.commit_marker().await,
-            MysqlAction::ForgetSource => open::forget_source(self).await,
+            MysqlAction::RemoveSource => open::forget_source(self).await,
             MysqlAction::Open { not_after, acknowledgements } => open::open(self, *not_after, *acknowledgements).await,
-            MysqlAction::LookBeforeClose => close::precheck_switchover(self).await,
+            MysqlAction::CheckBlockers => close::precheck_switchover(self).await,
             MysqlAction::Close { limit } => {
                 // An event that was just disabled must not run on the new primary.
                 if let Err(error) = events::record_disabled(&mut self.conn, &self.settings.schema, EVENTS_TIMEOUT).await
@@ -82,16 +82,16 @@ impl Control {
             }
             MysqlAction::PersistReadOnly => self.persist_read_only().await,
             MysqlAction::CreateHeartbeatTable => self.create_heartbeat_table().await,
-            MysqlAction::EndClientConnections => self.end_client_connections().await,
-            MysqlAction::ShutOut { member, users } => accounts::evict(self, member, users).await,
-            MysqlAction::LetIn { member } => accounts::readmit(self, member).await,
+            MysqlAction::DisconnectClients => self.end_client_connections().await,
+            MysqlAction::Evict { member, users } => accounts::evict(self, member, users).await,
+            MysqlAction::Readmit { member } => accounts::readmit(self, member).await,
             MysqlAction::DisconnectReplicas { replicas } => {
                 super::dump_threads::disconnect(&mut self.conn, replicas).await
             }
             MysqlAction::FindLocked => accounts::find_locked(&mut self.conn).await,
             MysqlAction::Clone(order) => clone::start(self, &order.address, &order.server_uuid).await,
-            MysqlAction::EndCopy => clone::cancel(self).await,
-            MysqlAction::ForgetCopied { .. } => clone::forget_channels(self).await,
+            MysqlAction::CancelClone => clone::cancel(self).await,
+            MysqlAction::FinishClone { .. } => clone::forget_channels(self).await,
         }
     }
 

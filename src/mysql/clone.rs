@@ -242,7 +242,7 @@ async fn await_data_drop(
     }
 }
 
-/// See `MysqlAction::EndCopy`.
+/// See `MysqlAction::CancelClone`.
 pub(crate) async fn cancel(control: &mut Control) -> Result<ActionResult, ControlError> {
     let sql = "SELECT PID AS id FROM performance_schema.clone_status WHERE STATE = 'In Progress'";
     let rows = control.conn.rows(sql, STATEMENT_TIMEOUT).await.doing("checking for a running clone")?;
@@ -255,7 +255,7 @@ pub(crate) async fn cancel(control: &mut Control) -> Result<ActionResult, Contro
     Ok(ActionResult::Done)
 }
 
-/// See `MysqlAction::ForgetCopied`. Cloned channels have received nothing, but this is verified:
+/// See `MysqlAction::FinishClone`. Cloned channels have received nothing, but this is verified:
 /// if the clone's state file is unreadable, an old clone can be mistaken for a new one.
 pub(crate) async fn forget_channels(control: &mut Control) -> Result<ActionResult, ControlError> {
     if !is_read_only(control).await? {

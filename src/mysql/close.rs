@@ -87,7 +87,7 @@ pub(crate) async fn disable_writes(control: &mut Control, limit: Duration) -> Re
     Err(read_only_cleared())
 }
 
-/// See `MysqlAction::LookBeforeClose`.
+/// See `MysqlAction::CheckBlockers`.
 pub(crate) async fn precheck_switchover(control: &mut Control) -> Result<ActionResult, ControlError> {
     check_blockers(control).await?;
     match xa::count_abandoned(&mut control.conn).await.doing("checking for XA transactions")? {

@@ -36,7 +36,7 @@ pub(super) async fn open(
     Ok(connection)
 }
 
-/// See `MysqlAction::GiveHeartbeats`. A read-only primary rejects the write, and a retry skips
+/// See `MysqlAction::ReconcileHeartbeats`. A read-only primary rejects the write, and a retry skips
 /// committed GTIDs. Only the first transaction writes the rows, because it may hold their locks while it waits for
 /// semi-sync.
 pub(crate) async fn commit_on_primary(

@@ -59,7 +59,7 @@ async fn stop_io_and_check_applied(control: &mut Control) -> Result<(), ControlE
     }
 }
 
-/// See `MysqlAction::ForgetSource`.
+/// See `MysqlAction::RemoveSource`.
 pub(crate) async fn forget_source(control: &mut Control) -> Result<ActionResult, ControlError> {
     // Check again, because `RESET REPLICA ALL` discards unapplied transactions.
     stop_io_and_check_applied(control).await?;

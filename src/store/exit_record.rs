@@ -54,6 +54,6 @@ impl ExitRecord {
     pub fn down(&self, incarnation: FileId, now: Moment) -> Option<Down> {
         // A time in the future must be from another boot.
         let killed = self.file.read().filter(|killed| killed.incarnation == incarnation && killed.at <= now.0)?;
-        Some(Down { ago: now.since(Moment(killed.at)), noted: killed.cause })
+        Some(Down { ago: now.since(Moment(killed.at)), recorded_cause: killed.cause })
     }
 }

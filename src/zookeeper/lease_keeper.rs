@@ -27,7 +27,7 @@ pub struct LeaseKeeper {
     clock: Clock,
     /// Locked for a whole operation.
     keeper: Mutex<Keeper>,
-    held: watch::Sender<Option<LocalLease>>,
+    lease: watch::Sender<Option<LocalLease>>,
     until: Arc<AtomicU64>,
 }
 
@@ -36,13 +36,13 @@ impl LeaseKeeper {
     #[must_use]
     pub fn new(writer: Writer, registration: Arc<Registration>, name: String, instance: String, clock: Clock) -> Self {
         let keeper = Mutex::new(Keeper::new(name, instance, writer.tree.base().to_owned()));
-        LeaseKeeper { writer, registration, clock, keeper, held: watch::Sender::new(None), until: Arc::default() }
+        LeaseKeeper { writer, registration, clock, keeper, lease: watch::Sender::new(None), until: Arc::default() }
     }
 
-    /// Subscribes to the local lease ([`Keeper::held`]).
+    /// Subscribes to the local lease ([`Keeper::lease`]).
     #[must_use]
-    pub fn held(&self) -> watch::Receiver<Option<LocalLease>> {
-        self.held.subscribe()
+    pub fn lease(&self) -> watch::Receiver<Option<LocalLease>> {
+        self.lease.subscribe()
     }
 
     /// Returns the expiry ([`LocalLease::until`]) in nanoseconds, or 0 without a lease. Fencing must read it without
@@ -94,7 +94,7 @@ impl LeaseKeeper {
 
     async fn drive<O: Operation>(&self, keeper: &mut Keeper, live: &LiveSession, mut step: Step<O>) -> O::Output {
         loop {
-            self.publish(keeper.held());
+            self.publish(keeper.lease());
             while let Some(event) = keeper.poll_event() {
                 log(event);
             }
@@ -120,7 +120,7 @@ impl LeaseKeeper {
     fn publish(&self, lease: Option<LocalLease>) {
         // Fencing reads this value. Store it first, so that it never lags behind the core's.
         self.until.store(lease.as_ref().map_or(0, |lease| lease.until.0), Ordering::Release);
-        self.held.send_if_modified(|before| {
+        self.lease.send_if_modified(|before| {
             let changed = *before != lease;
             *before = lease;
             changed

@@ -142,7 +142,7 @@ impl Registration {
                     why: why @ (Refusal::NodeExists | Refusal::BadVersion | Refusal::NoNode), ..
                 } => {
                     if retries.next().is_none() {
-                        self.writer.doubt(&format!("{node}: {why}"));
+                        self.writer.suspect_server(&format!("{node}: {why}"));
                         return Err(RegistrationError::NoAnswer(format!(
                             "{node}: ZooKeeper reads and writes are inconsistent: {why}"
                         )));

@@ -65,7 +65,7 @@ impl Writer {
     }
 
     /// See [`SessionHandle::report_inconsistency`].
-    pub fn doubt(&self, why: &str) {
+    pub fn suspect_server(&self, why: &str) {
         self.session_handle.report_inconsistency(why);
     }
 

@@ -18,7 +18,7 @@ fn lost() -> World {
 }
 
 fn bootstrapped(world: &mut World) -> Result<Topology, String> {
-    let own = world.view.own.clone();
+    let own = world.view.config.clone();
     let candidate = Candidate {
         cluster: own.cluster,
         name: own.name,

@@ -77,8 +77,8 @@ fn a_later_claim_never_waits_shorter_than_an_earlier_one() {
 #[test]
 fn enabling_writes_expires_before_the_lease_and_requires_acks() {
     let mut world = promoted();
-    world.held().opened = true;
-    let until = world.held().until;
+    world.local_lease().opened = true;
+    let until = world.local_lease().until;
     let decision = world.step();
     let expected = MysqlAction::Open { not_after: until - Duration::from_secs(1), acknowledgements: 1 };
     assert_eq!(decision.outcome.actions, [Action::Mysql(expected)], "enabling writes must include the lease deadline");
@@ -89,7 +89,7 @@ fn enabling_writes_expires_before_the_lease_and_requires_acks() {
 fn holder_that_never_enabled_writes_does_not_release_the_lease() {
     for opened in [true, false] {
         let mut world = promoted();
-        world.held().opened = opened;
+        world.local_lease().opened = opened;
         world.view.server.process = mysql_ha_agent::model::server::Process::Exited { at: NOW };
         world.view.server.health = mysql_ha_agent::model::server::Health::Failed { since: NOW, why: "exited".into() };
         let decision = world.step();
@@ -254,7 +254,7 @@ fn history_records_lost_transactions() {
     restarted.topology().lost = claimed.lost.clone();
     restarted.step();
     restarted.topology().primary = Some("db1".into());
-    restarted.held().opened = true;
+    restarted.local_lease().opened = true;
     restarted.facts().super_read_only = false;
     let history = write(&restarted.step()).ops.iter().find_map(|op| match op {
         Op::Create(Path::History(_), Record::History(history)) => Some(history.lost.clone()),
@@ -272,7 +272,7 @@ fn downtime_counts_from_the_last_heartbeat() {
     world.view.server.facts.as_mut().unwrap().1 = world.now;
     world.facts().heartbeat_age = Some(Duration::from_millis(200));
     world.step();
-    world.held().opened = true;
+    world.local_lease().opened = true;
     world.facts().super_read_only = false;
     assert_eq!(world.step().rule, "P8");
     world.topology().primary = Some("db1".into());
@@ -324,7 +324,7 @@ fn switchover_blocks_writes_for_seconds_at_most() {
     let mut world = asked().with(|w| {
         w.local().switchover.switch = Some(switch(None));
         w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
-        w.held().until = NOW + Duration::from_secs(60);
+        w.local_lease().until = NOW + Duration::from_secs(60);
         led_away(w);
     });
     let decision = world.step();
@@ -341,8 +341,8 @@ fn switchover_blocks_writes_for_seconds_at_most() {
         world.now = world.now + Duration::from_millis(100);
         let (decision, at) = (world.step(), world.now);
         match names(&decision).join(" ").as_str() {
-            "LookBeforeClose" => {
-                let running = world.start(MysqlAction::LookBeforeClose, at);
+            "CheckBlockers" => {
+                let running = world.start(MysqlAction::CheckBlockers, at);
                 world.succeed(running, at);
             }
             "Members" => world.topology().closing = next_topology(&decision).closing,
@@ -368,7 +368,7 @@ fn switchover_blocks_writes_for_seconds_at_most() {
     });
     let released = closed.step();
     let hold = next_topology(&released).handover.unwrap().hold_ms;
-    let own = closed.view.own.op_timeout * 2;
+    let own = closed.view.config.op_timeout * 2;
     assert_eq!(Duration::from_millis(hold), Duration::from_secs(4) + own);
     assert_eq!(closed.local().switchover.switch.as_ref().unwrap().deadline, NOW + Duration::from_secs(4));
 }

@@ -11,12 +11,12 @@ use support::world::{NOW, primary, replica};
 fn result_of_an_action_that_was_already_running_does_not_answer_a_later_request() {
     let ms = Duration::from_millis;
     let mut world = replica();
-    let running = world.start(MysqlAction::LookBeforeClose, NOW);
+    let running = world.start(MysqlAction::CheckBlockers, NOW);
     world.succeed(running, NOW + ms(20));
     let server = &world.view.server;
-    assert_eq!(server.result_of(MysqlKind::LookBeforeClose, NOW), Some(Ok(NOW + ms(20))));
-    assert_eq!(server.result_of(MysqlKind::LookBeforeClose, NOW + ms(10)), None);
-    assert!(server.returned_since(MysqlKind::LookBeforeClose, NOW + ms(10)));
+    assert_eq!(server.result_of(MysqlKind::CheckBlockers, NOW), Some(Ok(NOW + ms(20))));
+    assert_eq!(server.result_of(MysqlKind::CheckBlockers, NOW + ms(10)), None);
+    assert!(server.returned_since(MysqlKind::CheckBlockers, NOW + ms(10)));
 }
 
 #[test]
@@ -39,6 +39,6 @@ fn state_is_persisted_when_it_changes_and_never_in_observe_mode() {
     let mut dispatcher = Dispatcher::default();
     assert!(opened(&dispatcher.step(&world.view, Busy::default(), NOW).persist));
     assert!(!opened(&dispatcher.step(&world.view, Busy::default(), NOW).persist));
-    world.view.own.mode = Mode::Observe;
+    world.view.config.mode = Mode::Observe;
     assert_eq!(Dispatcher::default().step(&world.view, Busy::default(), NOW).persist, []);
 }

@@ -36,7 +36,7 @@ pub(crate) fn settled(w: &mut World, count: u32) {
 
 /// The primary's configured durability differs from the recorded one.
 fn durability_settings(case: Add<'_>) {
-    let wants = |k: u32| primary().with(|w| w.view.own.sync_replicas = k);
+    let wants = |k: u32| primary().with(|w| w.view.config.sync_replicas = k);
     let beat = |w: &mut World, after: u64, by: u32| {
         let beat = beat_at(NOW + Duration::from_millis(after));
         w.view.server.heartbeat = Some(Heartbeat { acknowledged_by: Some(by), ..beat });
@@ -110,7 +110,7 @@ fn durability_settings(case: Add<'_>) {
         wants(2).with(|w| w.topology().durability.degraded = true)
     });
 
-    let wants_async = || primary().with(|w| w.view.own.durability = DurabilityMode::Async);
+    let wants_async = || primary().with(|w| w.view.config.durability = DurabilityMode::Async);
     case("D7", "primary", "Members", "async: recorded as degraded first", wants_async());
     case("P11", "primary", "", "async, and the file of another asks for lossless", {
         wants_async().with(|w| w.proposes("db3", DurabilityMode::Lossless))
@@ -139,7 +139,7 @@ fn durability_settings(case: Add<'_>) {
     });
     case("D7", "primary", "Members", "then async is recorded", giving_up().with(|w| settled(w, 0)));
     case("D2", "degraded", "AwaitAcknowledgements", "the file is back at lossless in between: restored", {
-        giving_up().with(|w| w.view.own.durability = DurabilityMode::Lossless)
+        giving_up().with(|w| w.view.config.durability = DurabilityMode::Lossless)
     });
 
     let in_async = || {
@@ -154,7 +154,7 @@ fn durability_settings(case: Add<'_>) {
         in_async().with(|w| w.facts().semi_sync.source = None)
     });
     case("P11", "primary", "", "lossless, with fewer replicas than the ack count", {
-        in_async().with(|w| w.view.own.sync_replicas = 3)
+        in_async().with(|w| w.view.config.sync_replicas = 3)
     });
 }
 
@@ -196,7 +196,7 @@ fn sync_set(case: Add<'_>) {
         for period in 0..=periods {
             world.now = NOW + Duration::from_secs(2 * period);
             world.view.server.unacknowledged = Some(NOW);
-            world.view.held.as_mut().unwrap().until = world.now + Duration::from_secs(9);
+            world.view.lease.as_mut().unwrap().until = world.now + Duration::from_secs(9);
             if period < periods {
                 world.step();
             }
@@ -249,7 +249,7 @@ fn sync_set(case: Add<'_>) {
     });
     case("P11", "primary", "", "degrade.allow_times 0: blocks", {
         unacknowledged(2).with(|w| {
-            w.view.own.degrade.times = None;
+            w.view.config.degrade.times = None;
             w.step();
             w.view.server.success = success(MysqlKind::CommitMarker, w.now);
             w.step();
@@ -518,7 +518,7 @@ fn incarnations(case: Add<'_>) {
 /// Puts db1 and db2 in zone a, and db3 in zone b.
 fn in_zones(world: World) -> World {
     world.with(|w| {
-        w.view.own.zone = Some("a".into());
+        w.view.config.zone = Some("a".into());
         for (name, zone) in [("db1", "a"), ("db2", "a"), ("db3", "b")] {
             w.view.snapshot.agents.get_mut(name).unwrap().record.zone = Some(zone.into());
         }
@@ -550,7 +550,7 @@ fn zones(case: Add<'_>) {
     case("P11", "primary", "", "two are to acknowledge, one is elsewhere", {
         in_zones(primary()).with(long).with(|w| {
             w.topology().durability.sync_replicas = 2;
-            w.view.own.sync_replicas = 2;
+            w.view.config.sync_replicas = 2;
             w.facts().semi_sync.source.as_mut().unwrap().count = 2;
         })
     });
@@ -578,7 +578,7 @@ fn zones(case: Add<'_>) {
         filtered().with(db3_fails),
     );
     case("P11", "primary", "Members", "left out, and the file asks for more than are elsewhere: it joins", {
-        filtered().with(|w| w.view.own.sync_replicas = 2)
+        filtered().with(|w| w.view.config.sync_replicas = 2)
     });
     case("P11", "primary", "Members", "left out, and an acknowledgement is missing for a period: it joins", {
         filtered().with(|w| {
@@ -627,7 +627,7 @@ fn joining_the_sync_set_checks_the_agent_node() {
 #[test]
 fn ack_count_is_raised_with_a_floor_and_lowered_without() {
     let mut world = primary().with(|w| {
-        w.view.own.sync_replicas = 2;
+        w.view.config.sync_replicas = 2;
         settled(w, 2);
         let beat = beat_at(NOW + Duration::from_millis(1));
         w.view.server.heartbeat = Some(Heartbeat { executed: gtids(8), acknowledged_by: Some(2), ..beat });
@@ -643,7 +643,7 @@ fn ack_count_is_raised_with_a_floor_and_lowered_without() {
 #[test]
 fn async_empties_the_sync_set_and_lossless_fills_it() {
     let mut world = primary().with(|w| {
-        w.view.own.durability = DurabilityMode::Async;
+        w.view.config.durability = DurabilityMode::Async;
         w.topology().durability.degraded = true;
         w.primary_state().sync.degraded_over = Some(VERSION - 1);
         settled(w, 0);
@@ -666,10 +666,10 @@ fn async_empties_the_sync_set_and_lossless_fills_it() {
 /// Without earlier failures, semi-sync is enabled as soon as enough replicas acknowledge.
 #[test]
 fn adoption_and_promotion_need_no_prior_successes() {
-    let primary_policy = primary().view.own.degrade;
+    let primary_policy = primary().view.config.degrade;
     assert!(!Counters::default().may_restore(primary_policy));
     let opened = promoted().with(|w| {
-        w.held().opened = true;
+        w.local_lease().opened = true;
         w.facts().super_read_only = false;
     });
     for mut world in [unadopted("db1"), opened] {
@@ -697,10 +697,10 @@ fn zone_change_asks_before_removing_and_records_before_adding() {
 #[test]
 fn reports_configured_durability_that_is_not_in_force() {
     let detail = |change: fn(&mut World)| primary().with(change).step().outcome.detail;
-    let more = detail(|w| w.view.own.sync_replicas = 3);
+    let more = detail(|w| w.view.config.sync_replicas = 3);
     assert!(more.contains("failover.sync_replicas is 3") && more.contains("1 is in effect"), "{more}");
     let less = detail(|w| {
-        w.view.own.durability = DurabilityMode::Async;
+        w.view.config.durability = DurabilityMode::Async;
         w.proposes("db2", DurabilityMode::Lossless);
     });
     assert!(less.contains("configured on db2"), "{less}");

@@ -76,7 +76,7 @@ type Change = fn(&mut World);
 
 const HARD: [(IneligibleKind, Change, &str); 7] = [
     (IneligibleKind::SourceDelay, |w| w.channel().delay = Duration::from_secs(3600), "3600 s"),
-    (IneligibleKind::Address, |w| w.view.own.address = address("db1"), "mysql.advertise db1:3306"),
+    (IneligibleKind::Address, |w| w.view.config.address = address("db1"), "mysql.advertise db1:3306"),
     (IneligibleKind::SemiSync, |w| w.facts().semi_sync.source = None, "packaging/mysql-ha.cnf"),
     (IneligibleKind::BinaryLog, |w| w.facts().no_binary_log = true, "skip_log_bin"),
     (IneligibleKind::BinaryLog, |w| w.facts().no_replica_updates = true, "log_replica_updates"),
@@ -251,7 +251,7 @@ fn removed_filter_counts_until_the_data_is_replaced() {
         record.instance = "before".into();
         record.server.as_mut().unwrap().filtered = Some(recorded.filters.clone());
     });
-    assert_eq!(filters::taken_over(&Context { view: &lost.view, now: lost.now }), Some(recorded));
+    assert_eq!(filters::inherited(&Context { view: &lost.view, now: lost.now }), Some(recorded));
     // A filter does not count if the applier was stopped, or if the data has been replaced.
     let stopped = replica().with(|w| {
         read(w, 1, |w| {

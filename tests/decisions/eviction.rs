@@ -77,7 +77,7 @@ fn recorded() -> World {
 }
 
 fn evicted(users: BTreeSet<String>) -> MysqlAction {
-    MysqlAction::ShutOut { member: "db3".into(), users }
+    MysqlAction::Evict { member: "db3".into(), users }
 }
 
 /// Records an account change that was requested 2 s ago. `begun` and `ended` are in ms before `NOW`.
@@ -95,7 +95,7 @@ fn done(beat: u64) -> World {
 }
 
 fn failed(w: &mut World, age: Duration) {
-    w.view.server.failure = failure(MysqlKind::ShutOut, "denied", NOW - age, true);
+    w.view.server.failure = failure(MysqlKind::Evict, "denied", NOW - age, true);
 }
 
 fn eviction(case: Add<'_>) {
@@ -134,7 +134,7 @@ fn eviction(case: Add<'_>) {
     });
     case("P11", "primary", "", "not retiring yet", long_gone().with(|w| w.topology().durability.retiring.clear()));
 
-    case("D10", "shut_out", "ShutOut", "recorded: locked", recorded());
+    case("D10", "shut_out", "Evict", "recorded: locked", recorded());
     case("D10", "primary", "Members", "another primary has recorded itself: we too", {
         recorded().with(|w| w.topology().durability.evicted = [("db3".into(), one("db2"))].into())
     });
@@ -153,23 +153,23 @@ fn eviction(case: Add<'_>) {
         })
     };
     case("P11", "old_primary_unfenced", "", "it has failed just now, and a fence over the network since", {
-        both_fail([MysqlKind::ShutOut, MysqlKind::FenceRemote])
+        both_fail([MysqlKind::Evict, MysqlKind::FenceRemote])
     });
     case("P11", "old_primary_unfenced", "", "the same the other way round", {
-        both_fail([MysqlKind::FenceRemote, MysqlKind::ShutOut])
+        both_fail([MysqlKind::FenceRemote, MysqlKind::Evict])
     });
-    case("D10", "shut_out", "ShutOut", "it has failed a minute ago", recorded().with(|w| failed(w, ms(60_001))));
-    case("D10", "shut_out", "ShutOut", "done before it was recorded: done again", {
+    case("D10", "shut_out", "Evict", "it has failed a minute ago", recorded().with(|w| failed(w, ms(60_001))));
+    case("D10", "shut_out", "Evict", "done before it was recorded: done again", {
         recorded().with(|w| changed(w, evicted(one(&account("db3"))), 2_001, 500))
     });
-    case("D10", "shut_out", "ShutOut", "done in an earlier epoch", {
+    case("D10", "shut_out", "Evict", "done in an earlier epoch", {
         done(400).with(|w| w.primary_state().evictions.eviction.as_mut().unwrap().epoch = 6)
     });
-    case("D10", "shut_out", "ShutOut", "another account was locked", {
+    case("D10", "shut_out", "Evict", "another account was locked", {
         recorded().with(|w| changed(w, evicted(one("repl")), 1_000, 500))
     });
-    case("D10", "shut_out", "ShutOut", "readmitted since", {
-        done(400).with(|w| changed(w, MysqlAction::LetIn { member: "db3".into() }, 300, 200))
+    case("D10", "shut_out", "Evict", "readmitted since", {
+        done(400).with(|w| changed(w, MysqlAction::Readmit { member: "db3".into() }, 300, 200))
     });
     case("D10", "primary", "Members", "done, and a later heartbeat is acknowledged: leaves the sync set", done(499));
     case("P11", "primary", "", "done, and the heartbeat was sent before", done(500));
@@ -199,8 +199,8 @@ fn back_outside(acknowledges: bool) -> World {
 }
 
 fn readmission(case: Add<'_>) {
-    case("D11", "primary", "LetIn", "back, and in the sync set", back());
-    case("D11", "primary", "LetIn", "back, and not acknowledging", back_outside(false));
+    case("D11", "primary", "Readmit", "back, and in the sync set", back());
+    case("D11", "primary", "Readmit", "back, and not acknowledging", back_outside(false));
     case("P11", "primary", "Members", "back, and may acknowledge: recorded first", back_outside(true));
     case("D3", "primary", "Members", "back, retiring and replicating: reinstated first", {
         back().with(|w| w.topology().durability.retiring = vec!["db3".into()])
@@ -222,26 +222,26 @@ fn readmission(case: Add<'_>) {
     case("P11", "primary", "", "another primary has locked it, not we", {
         back().with(|w| w.topology().durability.evicted = [("db3".into(), one("db2"))].into())
     });
-    case("D11", "primary", "LetIn", "it has left the cluster", {
+    case("D11", "primary", "Readmit", "it has left the cluster", {
         back().with(|w| {
             w.view.snapshot.agents.remove("db3");
             w.topology().members.remove("db3");
             w.topology().durability.forget("db3");
         })
     });
-    case("D11", "primary", "LetIn", "async: commits wait for no replica", {
+    case("D11", "primary", "Readmit", "async: commits wait for no replica", {
         back_outside(true).with(|w| {
             w.topology().durability.mode = DurabilityMode::Async;
-            w.view.own.durability = DurabilityMode::Async;
+            w.view.config.durability = DurabilityMode::Async;
             w.topology().durability.sync.clear();
         })
     });
     case("P11", "primary", "", "it has failed just now", back().with(|w| failed(w, ms(5_001))));
     case("D11", "primary", "Members", "unlocked: recorded", {
-        back().with(|w| changed(w, MysqlAction::LetIn { member: "db3".into() }, 300, 200))
+        back().with(|w| changed(w, MysqlAction::Readmit { member: "db3".into() }, 300, 200))
     });
-    case("D11", "primary", "LetIn", "another member was unlocked", {
-        back().with(|w| changed(w, MysqlAction::LetIn { member: "db2".into() }, 300, 200))
+    case("D11", "primary", "Readmit", "another member was unlocked", {
+        back().with(|w| changed(w, MysqlAction::Readmit { member: "db2".into() }, 300, 200))
     });
 }
 
@@ -279,13 +279,13 @@ fn locks_taken_over(case: Add<'_>) {
         found(&["db3"]).with(|w| w.agent("db3").acknowledges = Some(true))
     });
     case("P11", "primary", "", "another member is locked, and its agent is gone", found(&["db4"]));
-    case("D11", "primary", "LetIn", "recorded: the ordinary way", {
+    case("D11", "primary", "Readmit", "recorded: the ordinary way", {
         found(&["db3"]).with(|w| w.topology().durability.evicted = [("db3".into(), one("db1"))].into())
     });
-    case("D11", "primary", "LetIn", "the same, readmitted before this server was cloned", {
+    case("D11", "primary", "Readmit", "the same, readmitted before this server was cloned", {
         found(&["db3"]).with(|w| {
             w.topology().durability.evicted = [("db3".into(), one("db1"))].into();
-            changed(w, MysqlAction::LetIn { member: "db3".into() }, 900, 800);
+            changed(w, MysqlAction::Readmit { member: "db3".into() }, 900, 800);
         })
     });
     case("P11", "primary", "", "a replica is refused by another server than ours", {
@@ -397,7 +397,7 @@ fn status_reports_evicted_and_unevictable_members() {
 #[test]
 fn readmitted_member_is_no_longer_locked() {
     let mut w = found(&["db3", "db4"]);
-    let readmit = MysqlAction::LetIn { member: "db3".into() };
+    let readmit = MysqlAction::Readmit { member: "db3".into() };
     let running = w.start(readmit, NOW - ms(2));
     w.succeed(running, NOW - ms(1));
     assert_eq!(w.view.server.locked.unwrap().members, one("db4"), "the member would otherwise be recorded again");

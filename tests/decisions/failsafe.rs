@@ -26,9 +26,9 @@ fn ms(ms: u64) -> Duration {
 /// Enables the failsafe and records a 4 s window in the lease.
 fn with_failsafe(mut world: World) -> World {
     world.lease().proof_ms = 4000;
-    world.view.own.failsafe = true;
-    if let Some(lease) = &mut world.view.held {
-        lease.proof = P;
+    world.view.config.failsafe = true;
+    if let Some(lease) = &mut world.view.lease {
+        lease.failsafe_window = P;
     }
     world
 }
@@ -36,7 +36,7 @@ fn with_failsafe(mut world: World) -> World {
 /// db1's lease expired 30 s ago in a ZooKeeper outage. Its last acknowledged heartbeat was sent a second ago.
 pub(crate) fn outage() -> World {
     with_failsafe(primary()).with(|w| {
-        w.held().until = NOW - T * 3;
+        w.local_lease().until = NOW - T * 3;
         w.view.snapshot.session = Session::Lost { since: NOW - T * 4 };
         w.view.snapshot.complete = false;
         w.view.server.heartbeat = Some(beat_at(NOW - ms(1000)));
@@ -104,13 +104,13 @@ fn entered_at(case: Add<'_>) {
     case("S4", "lease_lost", "Fence", "degraded", outage().with(|w| w.topology().durability.degraded = true));
     case("S4", "lease_lost", "Fence", "async", outage().with(|w| w.topology().durability.mode = DurabilityMode::Async));
     case("S4", "lease_lost", "Fence", "empty sync set", outage().with(|w| w.topology().durability.sync.clear()));
-    case("S4", "lease_lost", "Fence", "failover.failsafe: false", outage().with(|w| w.view.own.failsafe = false));
+    case("S4", "lease_lost", "Fence", "failover.failsafe: false", outage().with(|w| w.view.config.failsafe = false));
     case(
         "S4",
         "lease_lost",
         "Fence",
         "no acknowledgement within the failsafe window",
-        outage().with(|w| w.held().proof = Duration::ZERO),
+        outage().with(|w| w.local_lease().failsafe_window = Duration::ZERO),
     );
     let unproven = outage().with(|w| beat(w).acknowledged_by = None);
     case("S4", "lease_lost", "Fence", "the heartbeat returned, perhaps unacknowledged", unproven);
@@ -120,19 +120,19 @@ fn entered_at(case: Add<'_>) {
     case("S4", "lease_lost", "Fence", "another epoch has begun", outage().with(|w| w.topology().epoch = 8));
     let foreign = outage().with(|w| w.view.snapshot.master = Node::Present(seen(master("db2", 7), 2, T)));
     case("S4", "lease_lost", "Fence", "another holds master", foreign);
-    let inherited = outage().with(|w| w.held().inherited = true);
+    let inherited = outage().with(|w| w.local_lease().inherited = true);
     assert!(!inherited.clone().step().want_opened, "an inherited lease must not let a later claim skip its wait");
     case("S4", "lease_lost", "Fence", "a restarted agent knows of no proof", inherited);
     let new_session = back().with(|w| {
         w.topology().epoch = 8;
-        w.view.own.managed = false;
+        w.view.config.managed = false;
         w.view.snapshot.agents.remove("db1");
     });
     case("S4", "lease_lost", "Fence", "the next epoch, read in a session in which our name is not taken", new_session);
     let lost_again = || {
         outage().with(|w| {
-            w.view.own.managed = false;
-            w.view.held = None;
+            w.view.config.managed = false;
+            w.view.lease = None;
             w.view.snapshot.complete = false;
         })
     };
@@ -149,13 +149,13 @@ fn entered_at(case: Add<'_>) {
 }
 
 fn zookeeper_is_back(case: Add<'_>) {
-    case("P12", "failsafe", "TakeBack", "back, without master", back());
+    case("P12", "failsafe", "RecreateMaster", "back, without master", back());
     let old = back().with(|w| w.view.snapshot.master = Node::Present(seen(master("db1", 7), 99, T)));
-    case("P12", "failsafe", "TakeBack", "back, with the node of our last session", old.clone());
+    case("P12", "failsafe", "RecreateMaster", "back, with the node of our last session", old.clone());
     let unnamed = back().with(|w| w.topology().primary = None);
-    case("P12", "failsafe", "TakeBack", "reconnected, and the others have cleared the primary", unnamed);
+    case("P12", "failsafe", "RecreateMaster", "reconnected, and the others have cleared the primary", unnamed);
     let holds = old.with(|w| {
-        w.held().until = NOW + ms(5000);
+        w.local_lease().until = NOW + ms(5000);
         first_seen(w, NOW - ms(4000));
     });
     case("P1", "agent_restarted", "TakeOver", "the session alone was lost: topology stays as it is", holds);
@@ -169,7 +169,7 @@ fn zookeeper_is_back(case: Add<'_>) {
     });
     case("P11", "primary", "", "its session is alive: a failing member is not recorded yet", resumed.clone());
     let renewed = resumed.with(|w| {
-        w.held().until = NOW + ms(9000);
+        w.local_lease().until = NOW + ms(9000);
         w.local().failsafe.entered_at = Some(NOW - T);
     });
     case("P11", "primary", "Incident Members", "renewed: the outage is written down", renewed);
@@ -317,7 +317,7 @@ fn the_others(case: Add<'_>) {
     case("F11", "frozen_early", "", "stopped during a session: waits for a new session", frozen.clone().with(blind));
     case("S5", "no_zookeeper", "", "it does not begin then", unrenewed(ms(10_000)).with(blind));
     case("S5", "no_zookeeper", "", "nor before it is old", unrenewed(ms(5699)).with(blind));
-    let not_yet = |w: &mut World| w.view.own.instance = "another".into();
+    let not_yet = |w: &mut World| w.view.config.instance = "another".into();
     case("S5", "no_zookeeper", "", "nor before its name is taken", unrenewed(ms(6000)).with(blind).with(not_yet));
     let cooling = unrenewed(ms(6000)).with(|w| {
         let opened = w.local().epochs.opened.as_mut().unwrap();
@@ -431,7 +431,7 @@ fn valid_lease_is_still_awaited() {
 fn claim_keeps_the_larger_window_until_writes_are_enabled() {
     let mut world = with_failsafe(voted()).with(|w| {
         w.lease().released = false;
-        w.view.own.failsafe = false;
+        w.view.config.failsafe = false;
         first_seen(w, NOW - T);
     });
     assert_eq!(lease_of(&write(&world.step()).ops).proof_ms, 4000, "the next winner must wait for the old primary too");

@@ -248,7 +248,7 @@ fn killed_server_releases_its_role_before_it_exits() {
     let mut killed = primary().with(|w| {
         let failed = Health::Failed { since: NOW - Duration::from_secs(1), why: "a write hangs in the server".into() };
         w.view.server.health = failed;
-        w.view.server.termination = Some(Termination { hand: Terminator::Fence, incarnation: "db1/1".into() });
+        w.view.server.termination = Some(Termination { terminator: Terminator::Fence, incarnation: "db1/1".into() });
         w.view.server.fence_returned(Reason::MysqlSilent, NOW);
     });
     assert!(releases(&killed, "P3"));

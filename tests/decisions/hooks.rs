@@ -17,7 +17,7 @@ use support::world::{
 use super::scenarios::Add;
 
 fn with_hook(world: &mut World) {
-    world.view.own.pre_promote = true;
+    world.view.config.pre_promote = true;
 }
 
 /// Records that the hook ran for `occasion`, and its result if it has finished.
@@ -40,13 +40,13 @@ fn target_reports(operation: &str, refused: Option<&str>) -> impl FnOnce(&mut Wo
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
-    case("R17", "racing", "AskHook", "leads with everything: asks its hook", voted().with(with_hook));
+    case("R17", "racing", "RunHook", "leads with everything: asks its hook", voted().with(with_hook));
     case("R17", "racing", "", "the hook has not answered", voted().with(hook_ran("epoch 8", None)));
     case("R14", "mysql_down", "Claim", "the hook agrees", voted().with(hook_ran("epoch 8", Some(Ok(())))));
     case(
         "R17",
         "racing",
-        "AskHook",
+        "RunHook",
         "the hook approved another epoch",
         voted().with(hook_ran("epoch 7", Some(Ok(())))),
     );
@@ -60,7 +60,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     case("R17", "hook_failed", "", "the hook refuses, and no other candidate may lead", {
         voted().with(hook_ran("epoch 8", veto())).with(|w| w.vote(2).priority = 0)
     });
-    case("R12", "catching_up", "WaitApplied AskHook", "the hook runs while the relay log is applied", {
+    case("R12", "catching_up", "WaitApplied RunHook", "the hook runs while the relay log is applied", {
         voted().with(with_hook).with(|w| w.facts().executed = support::world::gtids(5))
     });
     case("R14", "mysql_down", "Claim", "the last writer reclaims its role: no hook runs", {
@@ -72,7 +72,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     case(
         "F7",
         "following",
-        "FlushBinaryLog AskHook",
+        "FlushBinaryLog RunHook",
         "a switchover to this server: the hook runs while the primary is writable",
         {
             replica().with(with_hook).with(|w| {
@@ -87,7 +87,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     let released = |w: &mut World| {
         w.view.snapshot.switchover = Node::Present(seen(request(Progress::Released), 0, Duration::ZERO));
     };
-    case("R4", "racing", "AskHook", "handed over by a primary that knows of no hooks: asked now", {
+    case("R4", "racing", "RunHook", "handed over by a primary that knows of no hooks: asked now", {
         handed_over("db2").with(with_hook).with(released)
     });
     case("R4", "hook_failed", "", "handed over, and it refuses: the old primary takes the role back", {
@@ -96,7 +96,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     case("R4", "mysql_down", "Claim", "handed over, and it had agreed before", {
         handed_over("db2").with(hook_ran("op", Some(Ok(())))).with(released)
     });
-    case("R17", "racing", "AskHook", "handed over, and its time is over: it races, and asks for that", {
+    case("R17", "racing", "RunHook", "handed over, and its time is over: it races, and asks for that", {
         let late = handed_over("db2").with(hook_ran("op", Some(Ok(())))).with(released);
         late.lock(1, "db2", 9).lock(2, "db3", 9).with(|w| w.topology().handover.as_mut().unwrap().hold_ms = 1_000)
     });
@@ -107,7 +107,7 @@ fn vetoed_hook_is_retried_after_a_delay() {
     let mut world = voted().with(hook_ran("epoch 8", veto())).with(|w| w.vote(2).priority = 0);
     assert_eq!(names(&world.step()), Vec::<String>::new());
     world.now = NOW + HOOK_RETRY_INTERVAL;
-    assert_eq!(names(&world.step()), ["AskHook"]);
+    assert_eq!(names(&world.step()), ["RunHook"]);
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn switchover_hook_result_is_published() {
     world.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, Duration::ZERO));
     let refused = PrePromoteRecord { operation: "op".into(), refused: Some("exit status: 1".into()) };
     assert_eq!(world.step().pre_promote_result, Some(refused));
-    world.view.own.pre_promote = false;
+    world.view.config.pre_promote = false;
     assert_eq!(world.step().pre_promote_result, None);
 }
 
@@ -171,7 +171,7 @@ fn primary_runs_post_promote_and_post_demote() {
     world.facts().super_read_only = true;
     assert_eq!(hook_call(&mut tracker, &mut world), None);
     // The lease is released to db2, which is not writable yet.
-    world.view.held = None;
+    world.view.lease = None;
     world.view.snapshot.master = Node::Absent;
     world.topology().primary = None;
     world.topology().reason = Reason::Switchover;
@@ -187,7 +187,7 @@ fn post_demote_runs_when_mysqld_exits() {
     let mut tracker = HookTracker::new(Some(7));
     world.view.server.process = Process::Exited { at: NOW };
     assert_eq!(hook_call(&mut tracker, &mut world), None, "the lease is still valid");
-    world.view.held = None;
+    world.view.lease = None;
     assert_eq!(
         hook_call(&mut tracker, &mut world),
         None,
@@ -241,7 +241,7 @@ fn post_promote_gets_the_old_primary() {
 fn failover_failed_runs_on_one_agent() {
     let lost = |me: &str| {
         vacant().with(|w| {
-            w.view.own.name = me.into();
+            w.view.config.name = me.into();
             let id = w.view.snapshot.agents[me].owner;
             w.view.snapshot.session = Session::Connected { since: Moment(0), granted: T, id };
             w.view.snapshot.agents.remove("db1");

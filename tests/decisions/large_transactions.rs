@@ -79,7 +79,7 @@ fn catch_up_timeout_starts_after_the_fetch() {
 #[test]
 fn leader_with_the_only_copy_keeps_applying() {
     let mut world = vacant().lock(1, "db2", 11).lock(2, "db3", 9).with(|w| w.channel().retrieved = gtids(11));
-    world.view.own.catch_up_timeout = Duration::from_secs(1);
+    world.view.config.catch_up_timeout = Duration::from_secs(1);
     world.step();
     advance(&mut world, 2);
     assert_eq!(world.step().rule, "R12");

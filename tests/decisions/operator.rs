@@ -80,7 +80,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
 }
 
 fn manual(case: Add<'_>) {
-    let manual = |w: &mut World| w.view.own.mode = Mode::Manual;
+    let manual = |w: &mut World| w.view.config.mode = Mode::Manual;
     case(
         "O6",
         "not_automatic",
@@ -145,11 +145,11 @@ fn manual(case: Add<'_>) {
         primary().with(manual).with(mysqld_exited).with(|w| request_promotion(w, "db2", false))
     });
     case("P11", "primary", "", "observe: reports what a primary would do, and does nothing", {
-        primary().with(|w| w.view.own.mode = Mode::Observe)
+        primary().with(|w| w.view.config.mode = Mode::Observe)
     });
     case("F7", "following", "", "observe, nothing adopted: all is well for as long as it is", {
         unadopted("db2").with(|w| {
-            w.view.own.mode = Mode::Observe;
+            w.view.config.mode = Mode::Observe;
             // The agent's own record is missing in the first cycle.
             let own = w.view.snapshot.agents.remove("db2");
             w.step();
@@ -158,7 +158,7 @@ fn manual(case: Add<'_>) {
     });
     case("R7", "racing", "", "observe, not adopted: would start an election if the primary failed", {
         unadopted("db2").with(|w| {
-            w.view.own.mode = Mode::Observe;
+            w.view.config.mode = Mode::Observe;
             w.step();
             w.agent("db1").healthy = false;
             w.agent("db1").writable = false;
@@ -407,7 +407,7 @@ fn no_election_while_a_paused_lease_may_be_in_use() {
 
 #[test]
 fn a_manual_vote_is_cast_with_priority_0_and_counts() {
-    let mut world = vacant().with(|w| w.view.own.mode = Mode::Manual).lock(2, "db3", 9);
+    let mut world = vacant().with(|w| w.view.config.mode = Mode::Manual).lock(2, "db3", 9);
     let decision = world.step();
     let Some(Op::Create(Path::NewLock, Record::Vote(vote))) = write(&decision).ops.last() else {
         panic!("{decision:?}")
@@ -444,7 +444,7 @@ fn winner_enables_writes_after_a_manually_read_only_primary() {
     });
     let mut holder = promoted().with(|w| {
         w.topology().reason = reason.expect("a claim");
-        w.held().opened = true;
+        w.local_lease().opened = true;
     });
     let decision = holder.step();
     assert_eq!((decision.rule, names(&decision).join(" ")), ("P7", "Open".to_owned()), "{reason:?}");

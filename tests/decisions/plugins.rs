@@ -39,7 +39,7 @@ fn plugins_are_loaded_in_lossless_mode() {
     assert_eq!(loads(&without().with(|w| w.view.server.manually_fenced = true).step()), None);
     let mut world = without().with(|w| w.topology().durability.mode = DurabilityMode::Async);
     assert_eq!(loads(&world.clone().step()), Some(true), "the local configuration requires the plugin");
-    world.view.own.durability = DurabilityMode::Async;
+    world.view.config.durability = DurabilityMode::Async;
     assert_eq!(loads(&world.step()), None);
 }
 

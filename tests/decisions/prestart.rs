@@ -142,14 +142,14 @@ fn takeover_progress_of(
     takeover_progress(&world.view.snapshot, ours, MayMove(may_move))
 }
 
-fn takeover_progress(world: &World, may_move: bool) -> TakeoverProgress {
+fn progress_of_db2(world: &World, may_move: bool) -> TakeoverProgress {
     takeover_progress_of(world, "db2", &default_last_seen(), WROTE, may_move)
 }
 
 #[test]
 fn rewinds_once_all_others_replicate_from_the_new_primary() {
-    let TakeoverProgress::Settled(found) = takeover_progress(&taken_over(), true) else {
-        panic!("{:?}", takeover_progress(&taken_over(), true))
+    let TakeoverProgress::Settled(found) = progress_of_db2(&taken_over(), true) else {
+        panic!("{:?}", progress_of_db2(&taken_over(), true))
     };
     assert_eq!((found.name.as_str(), found.server_uuid), ("db1", uuid("db1")));
 }
@@ -188,9 +188,9 @@ fn server_without_a_source_has_reported_all_its_gtids() {
             }
         });
         assert!(
-            matches!(takeover_progress(&world, true), TakeoverProgress::Settled(_)),
+            matches!(progress_of_db2(&world, true), TakeoverProgress::Settled(_)),
             "{:?}",
-            takeover_progress(&world, true)
+            progress_of_db2(&world, true)
         );
     }
 }
@@ -223,7 +223,7 @@ fn waits_only_while_roles_are_unsettled() {
     ];
     for (rule, change) in unsettled {
         let world = taken_over().with(change);
-        let found = takeover_progress(&world, true);
+        let found = progress_of_db2(&world, true);
         assert!(matches!(&found, TakeoverProgress::Unsettled(leave) if leave.rule.id() == rule), "{rule}: {found:?}");
     }
     let never: [(&str, Change); 7] = [
@@ -242,9 +242,9 @@ fn waits_only_while_roles_are_unsettled() {
     for (rule, change) in never {
         let world = taken_over().with(change);
         assert!(
-            matches!(takeover_progress(&world, true), TakeoverProgress::Never(leave) if leave.rule.id() == rule),
+            matches!(progress_of_db2(&world, true), TakeoverProgress::Never(leave) if leave.rule.id() == rule),
             "{rule}: {:?}",
-            takeover_progress(&world, true)
+            progress_of_db2(&world, true)
         );
     }
     // A non-member may use any source, because T8 checks its received set.
@@ -252,16 +252,16 @@ fn waits_only_while_roles_are_unsettled() {
         world.topology().members.remove("db3");
         world.agent("db3").source = None;
     });
-    assert!(matches!(takeover_progress(&joins, true), TakeoverProgress::Settled(_)));
+    assert!(matches!(progress_of_db2(&joins, true), TakeoverProgress::Settled(_)));
     // An earlier forced promotion cannot have lost db2's writes.
     assert!(matches!(
-        takeover_progress(&taken_over().with(|world| world.topology().forced = Some(6)), true),
+        progress_of_db2(&taken_over().with(|world| world.topology().forced = Some(6)), true),
         TakeoverProgress::Settled(_)
     ));
     // Do not wait in `manual` mode, or if mysqld is expected back before a failover.
     let own = taken_over().with(|world| world.topology().epoch = 6);
     assert!(matches!(
-        takeover_progress(&own, false),
+        progress_of_db2(&own, false),
         TakeoverProgress::Never(leave) if leave.rule.id() == "C3" && leave.kind == NoRewindKind::Nothing
     ));
 }
@@ -295,7 +295,7 @@ fn no_rewind_while_a_server_may_have_more() {
         },
     ];
     for (number, change) in doubtful.into_iter().enumerate() {
-        let found = takeover_progress(&taken_over().with(change), true);
+        let found = progress_of_db2(&taken_over().with(change), true);
         let right = matches!(&found, TakeoverProgress::Doubtful(primary, leave) if (primary.name.as_str(), leave.rule.id()) == ("db1", "C9"));
         assert!(right, "{number}: {found:?}");
     }
@@ -416,7 +416,7 @@ fn waits_until_the_new_primary_responds() {
     ] {
         let leave = refused(rule);
         for (recorded, bound) in [(ExitCause::Fenced, fenced), (ExitCause::by(&leave), died)] {
-            let after = |ago| remaining_delay(&leave, Down { ago, noted: recorded }, timeout);
+            let after = |ago| remaining_delay(&leave, Down { ago, recorded_cause: recorded }, timeout);
             assert_eq!(after(second), bound.map(|bound| bound - second), "{rule} {recorded:?}");
             assert_eq!(after(bound.unwrap_or(second)), None, "{rule} {recorded:?}: the wait must be over");
         }
@@ -436,14 +436,14 @@ fn server_about_to_be_replaced_is_not_started() {
 /// ZooKeeper returns 55 s after a power failure. The successor must still get its full time to catch up.
 #[test]
 fn waiting_for_zookeeper_does_not_use_up_the_time_for_a_takeover() {
-    let recorded = |leave: &NoRewind| Down { ago: Duration::from_secs(55), noted: ExitCause::by(leave) };
+    let recorded = |leave: &NoRewind| Down { ago: Duration::from_secs(55), recorded_cause: ExitCause::by(leave) };
     assert!(exit_time_applies(&refused("C1"), recorded(&refused("C1"))));
     assert!(!exit_time_applies(&refused("C8"), recorded(&refused("C1"))), "the timer must restart once");
     assert!(
         exit_time_applies(&refused("C1"), recorded(&refused("C8"))),
         "the timer must not restart when ZooKeeper is unreachable again"
     );
-    assert!(exit_time_applies(&refused("C8"), Down { noted: ExitCause::Fenced, ..recorded(&refused("C1")) }));
+    assert!(exit_time_applies(&refused("C8"), Down { recorded_cause: ExitCause::Fenced, ..recorded(&refused("C1")) }));
 }
 
 #[test]

@@ -108,8 +108,8 @@ fn filters_are_recorded_once_every_member_has_them() {
 
 #[test]
 fn an_unlogged_heartbeat_does_not_extend_the_failsafe() {
-    let mut world = primary().with(|w| w.held().proof = T);
-    world.view.own.failsafe = true;
+    let mut world = primary().with(|w| w.local_lease().failsafe_window = T);
+    world.view.config.failsafe = true;
     world.view.server.heartbeat = Some(beat_at(NOW));
     assert!(context::failsafe_deadline(&Context { view: &world.view, now: NOW }).is_some());
     world.facts().heartbeat_not_logged = Some(Default::default());
@@ -183,7 +183,8 @@ fn a_member_is_expected_to_vote_exactly_if_it_votes() {
         let decision = world.step();
         assert_eq!(names(&decision) == ["Vote"], votes, "{name}: {}", decision.outcome.detail);
 
-        let record = agent_record(&world.view.own, &world.view.server, Some(&decision), world.view.wall.clone(), NOW);
+        let record =
+            agent_record(&world.view.config, &world.view.server, Some(&decision), world.view.wall.clone(), NOW);
         world.view.snapshot.agents.get_mut("db2").unwrap().record = record;
         let expected = ExpectedVotes::without(&Context { view: &world.view, now: NOW }, None);
         assert_eq!(expected.locks().iter().any(|(_, lock)| lock.record.name == "db2"), votes, "{name}");

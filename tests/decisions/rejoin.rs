@@ -120,7 +120,7 @@ fn copy(attempt: u32) -> CloneRecord {
 fn progress_in(state: CloneState) -> CloneProgress {
     CloneProgress {
         incarnation: "db2/1".into(),
-        said: CloneStatus {
+        status: CloneStatus {
             began: Some("now".into()),
             state,
             running: state == CloneState::InProgress,
@@ -210,13 +210,13 @@ pub(crate) fn scenarios(case: Add<'_>) {
         ready().with(|world| world.view.server.rejoin.as_mut().unwrap().epoch = Some(6)),
     );
     case("C1", "rebuilding", "", "copies", cloning(CloneState::InProgress));
-    case("C1", "rebuilding", "ForgetCopied", "complete", cloning(CloneState::Completed));
+    case("C1", "rebuilding", "FinishClone", "complete", cloning(CloneState::Completed));
     case("C1", "rebuilding", "", "broken a moment ago", cloning(CloneState::Failed));
     case("C1", "rebuilding", "Clone", "broken, and rested", retry_due(cloning(CloneState::Failed)));
     case(
         "C1",
         "rebuilding",
-        "EndCopy",
+        "CancelClone",
         "the donor is dead and nothing comes",
         cloning(CloneState::InProgress).with(|world| {
             world.agent("db3").healthy = false;
@@ -237,7 +237,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "given up, nothing dropped",
         cloning(CloneState::None).with(|world| {
             world.view.server.clone_record = Some(copy(ATTEMPTS));
-            world.view.server.cloning.as_mut().unwrap().said.began = Some("before".into());
+            world.view.server.cloning.as_mut().unwrap().status.began = Some("before".into());
         }),
     );
     case(
@@ -267,7 +267,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     case(
         "F16",
         "repointing",
-        "GiveHeartbeats Incident",
+        "ReconcileHeartbeats Incident",
         "holds heartbeats of an agent alone",
         returned().with(|world| diverge(world, true)),
     );
@@ -287,7 +287,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "",
         "rejoin.policy: manual, comes back",
         replica().with(|world| {
-            world.view.own.rejoin = Policy::Manual;
+            world.view.config.rejoin = Policy::Manual;
             world.channel().io = IoThread::No;
             world.channel().sql_running = false;
         }),
@@ -402,7 +402,7 @@ fn policy_clones_only_diverged_servers() {
     let diverge = |policy, paused: bool| {
         ready().with(|world| {
             world.view.server.rejoin = None;
-            world.view.own.rejoin = policy;
+            world.view.config.rejoin = policy;
             world.view.server.errant = gtids(2);
             if paused {
                 let pause = mysql_ha_agent::model::records::Pause {
@@ -423,11 +423,11 @@ fn policy_clones_only_diverged_servers() {
     assert_eq!(diverge(Policy::Auto, false).step().outcome.reason, Reason::Diverged);
     let purged = ready().with(|world| {
         world.view.server.rejoin = None;
-        world.view.own.rejoin = Policy::Clone;
+        world.view.config.rejoin = Policy::Clone;
         world.channel().io_error = "Got fatal error 1236: the source has purged required binary logs".into();
     });
     assert!(from(&purged.clone().step()).is_some());
-    assert_eq!(replica().with(|world| world.view.own.rejoin = Policy::Clone).step().rule, "F7");
+    assert_eq!(replica().with(|world| world.view.config.rejoin = Policy::Clone).step().rule, "F7");
 }
 
 /// db2's errant transactions. The first `unacknowledged` were never acknowledged to a client.
@@ -443,7 +443,7 @@ fn policy_never_discards_the_only_copy() {
     let rebuilds = |known: Option<Examined>, manual: bool, change: fn(&mut World)| {
         let mut world = ready().with(|world| {
             world.view.server.rejoin = manual.then(|| request(true));
-            world.view.own.rejoin = Policy::Clone;
+            world.view.config.rejoin = Policy::Clone;
             (world.view.server.errant, world.view.server.examined) = (gtids(2), known);
         });
         change(&mut world);
@@ -482,10 +482,10 @@ fn failed_clone_is_retried_a_limited_number_of_times() {
     assert_eq!(step(cloning(CloneState::Failed)), next);
     let killed = |world: &mut World| world.view.server.cloning.as_mut().unwrap().incarnation = "db2/2".into();
     assert_eq!(step(cloning(CloneState::InProgress).with(killed)), next, "mysqld was killed during the clone");
-    let ended = |world: &mut World| world.view.server.cloning.as_mut().unwrap().said.running = false;
+    let ended = |world: &mut World| world.view.server.cloning.as_mut().unwrap().status.running = false;
     assert_eq!(step(cloning(CloneState::InProgress).with(ended)), next);
     let earlier_clone =
-        |world: &mut World| world.view.server.cloning.as_mut().unwrap().said.began = Some("before".into());
+        |world: &mut World| world.view.server.cloning.as_mut().unwrap().status.began = Some("before".into());
     let before = step(cloning(CloneState::Completed).with(earlier_clone));
     assert_eq!(before, Some(("db1".to_owned(), 2, false)), "the status of an earlier clone must be ignored");
     // CLONE drops tables first and GTIDs last. The remains must not be mistaken for a restored backup.
@@ -513,7 +513,7 @@ fn failed_clone_is_retried_a_limited_number_of_times() {
 /// Returns the progress that the `rejoin` subcommand sees.
 fn progress(world: &mut World) -> RejoinProgress {
     let decision = world.step();
-    let record = agent_record(&world.view.own, &world.view.server, Some(&decision), Wall::default(), world.now);
+    let record = agent_record(&world.view.config, &world.view.server, Some(&decision), Wall::default(), world.now);
     record.rejoin.expect("a clone was started").progress
 }
 
@@ -536,7 +536,7 @@ fn restored() -> World {
         // The old UUID was dropped with the data.
         world.view.server.clone_record = Some(CloneRecord { server_uuid: Some(uuid("db9")), ..copy(1) });
         let clone_progress = world.view.server.cloning.as_mut().unwrap();
-        (clone_progress.incarnation, clone_progress.said) = ("db2/2".into(), CloneStatus::default());
+        (clone_progress.incarnation, clone_progress.status) = ("db2/2".into(), CloneStatus::default());
         world.facts().incarnation = "db2/2".into();
     })
 }
@@ -570,7 +570,7 @@ fn clone_unknown_to_a_restarted_mysqld_is_not_awaited() {
     world.view.server.success = success(MysqlKind::Clone, NOW);
     world.view.server.clone_record = Some(CloneRecord { before: None, ..copy(1) });
     let silent = |incarnation: &str| {
-        Some(CloneProgress { incarnation: incarnation.into(), said: CloneStatus::default(), grew: NOW })
+        Some(CloneProgress { incarnation: incarnation.into(), status: CloneStatus::default(), grew: NOW })
     };
     world.view.server.cloning = silent("db2/1");
     assert!(!world.step().outcome.detail.contains("failed (attempt"), "the clone status predates this attempt");
@@ -589,7 +589,7 @@ fn starting_clone_is_not_interrupted() {
     let decision = world.step();
     assert!(decision.rule == "C1" && decision.outcome.actions.is_empty(), "{decision:?}");
     let joining = world.clone().with(|world| {
-        world.view.own.managed = false;
+        world.view.config.managed = false;
         world.topology().members.remove("db2");
     });
     assert_eq!(
@@ -603,7 +603,7 @@ fn starting_clone_is_not_interrupted() {
     assert_eq!(world.step().rule, "S4", "the server is writable after the clone returned");
     world.facts().super_read_only = true;
     let mut earlier = progress_in(CloneState::None);
-    earlier.said.began = Some("before".into());
+    earlier.status.began = Some("before".into());
     world.view.server.cloning = Some(earlier);
     let decision = world.step();
     assert!(decision.outcome.detail.contains("access denied"), "{}", decision.outcome.detail);
@@ -632,7 +632,7 @@ fn running_clone_causes_no_fence() {
 fn clone_reports_its_stage() {
     let says = |stage: &str| {
         let mut world = cloning(CloneState::InProgress);
-        world.view.server.cloning.as_mut().unwrap().said.stage = stage.into();
+        world.view.server.cloning.as_mut().unwrap().status.stage = stage.into();
         world.step().outcome.detail
     };
     assert!(says("file copy").contains("db3 (file copy, 0 MB"), "{}", says("file copy"));
@@ -655,7 +655,7 @@ fn clone_waits_for_mysqld_to_restart() {
 fn manual_policy_holds_only_returning_servers() {
     let moved = |change: fn(&mut World)| {
         let mut world = replica().with(|world| {
-            world.view.own.rejoin = Policy::Manual;
+            world.view.config.rejoin = Policy::Manual;
             world.channel().source = address("db9");
         });
         change(&mut world);
@@ -688,11 +688,11 @@ fn errant_heartbeats_are_reconciled_when_safe() {
     };
     assert_eq!(rule(&|_| {}), "F16");
     assert_eq!(
-        rule(&|world| world.view.own.rejoin = Policy::Manual),
+        rule(&|world| world.view.config.rejoin = Policy::Manual),
         "F16",
         "the manual policy also reconciles heartbeats"
     );
-    assert_eq!(rule(&|world| world.view.own.rejoin = Policy::Clone), "F16", "heartbeats must not trigger a clone");
+    assert_eq!(rule(&|world| world.view.config.rejoin = Policy::Clone), "F16", "heartbeats must not trigger a clone");
     assert_eq!(rule(&|world| diverge(world, false)), "F4");
     assert_eq!(rule(&|world| world.view.server.examined = None), "F4");
     assert_eq!(rule(&|world| world.view.server.errant = gtids(3)), "F4", "the analysis is for another GTID set");
@@ -728,8 +728,8 @@ fn errant_heartbeats_are_published_before_they_are_reconciled() {
 #[test]
 fn failed_heartbeat_reconciliation_is_retried() {
     let mut world = returned().with(|world| diverge(world, true));
-    assert_eq!(names(&world.step()), ["GiveHeartbeats", "Incident"]);
-    world.view.server.failure = failure(MysqlKind::GiveHeartbeats, "no answer", NOW, true);
+    assert_eq!(names(&world.step()), ["ReconcileHeartbeats", "Incident"]);
+    world.view.server.failure = failure(MysqlKind::ReconcileHeartbeats, "no answer", NOW, true);
     let rests = world.step();
     assert_eq!((rests.rule, names(&rests)), ("F16", Vec::new()));
     assert!(rests.outcome.detail.contains("no answer"), "{}", rests.outcome.detail);
@@ -740,5 +740,5 @@ fn failed_heartbeat_reconciliation_is_retried() {
     // Retry soon: with two servers, the primary's commits are waiting for this one.
     world.now = NOW + SECOND;
     world.view.server.facts.as_mut().unwrap().1 = world.now;
-    assert_eq!(names(&world.step()), ["GiveHeartbeats"], "one incident for each set");
+    assert_eq!(names(&world.step()), ["ReconcileHeartbeats"], "one incident for each set");
 }

@@ -18,11 +18,11 @@ use super::scenarios::Add;
 
 fn down(world: World, terminator: Terminator) -> World {
     world.with(|w| {
-        w.view.own.service_unit = Some("mysql.service".into());
+        w.view.config.service_unit = Some("mysql.service".into());
         let server = &mut w.view.server;
         server.process = Process::Exited { at: NOW };
         server.health = Health::Failed { since: NOW, why: "mysqld has exited".into() };
-        server.termination = Some(Termination { hand: terminator, incarnation: "db2/1".into() });
+        server.termination = Some(Termination { terminator: terminator, incarnation: "db2/1".into() });
         set_unit(w, Unit::Failed);
     })
 }
@@ -127,7 +127,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "unhealthy",
         "",
         "no unit is named",
-        with_restart_grace(fenced().with(|w| w.view.own.service_unit = None), INITIAL_DELAY),
+        with_restart_grace(fenced().with(|w| w.view.config.service_unit = None), INITIAL_DELAY),
     );
     case(
         "F2",
@@ -143,9 +143,9 @@ pub(crate) fn scenarios(case: Add<'_>) {
 fn a_primary_that_keeps_its_role_is_started() {
     let manual = |terminator: Option<Terminator>| {
         let mut world = down(primary(), Terminator::Fence).with(|w| {
-            w.view.own.mode = Mode::Manual;
+            w.view.config.mode = Mode::Manual;
             w.view.server.termination =
-                terminator.map(|terminator| Termination { hand: terminator, incarnation: "db1/1".into() });
+                terminator.map(|terminator| Termination { terminator: terminator, incarnation: "db1/1".into() });
         });
         assert_eq!(
             support::world::names(&world.step()),
@@ -154,7 +154,7 @@ fn a_primary_that_keeps_its_role_is_started() {
         );
         world.topology().primary = None;
         let mut world = with_restart_grace(world, INITIAL_DELAY);
-        world.held().until = world.now + Duration::from_secs(3);
+        world.local_lease().until = world.now + Duration::from_secs(3);
         let decision = world.step();
         assert_eq!((decision.rule, decision.outcome.role), ("P2", Role::Primary));
         (starts(&decision), decision.outcome.detail)
@@ -169,7 +169,7 @@ fn clone_hint_says_whether_the_agent_may_start_mysqld() {
     let exited = || down(replica().with(cloning), Terminator::Clone).with(|w| w.view.server.termination = None);
     let detail = exited().step().outcome.detail;
     assert!(detail.ends_with("start mysqld on db2 only if it stays down"), "{detail}");
-    let detail = exited().with(|w| w.view.own.service_unit = None).step().outcome.detail;
+    let detail = exited().with(|w| w.view.config.service_unit = None).step().outcome.detail;
     assert!(detail.ends_with("the agent will not start it"), "{detail}");
 }
 
@@ -178,9 +178,9 @@ fn clone_hint_says_whether_the_agent_may_start_mysqld() {
 fn each_role_reports_who_starts_mysqld() {
     let detail_of = |world: World, unit: Option<&str>, terminator: Option<Terminator>| {
         let mut world = down(world, Terminator::Fence).with(|w| {
-            w.view.own.service_unit = unit.map(str::to_owned);
+            w.view.config.service_unit = unit.map(str::to_owned);
             w.view.server.termination =
-                terminator.map(|terminator| Termination { hand: terminator, incarnation: "db2/1".into() });
+                terminator.map(|terminator| Termination { terminator: terminator, incarnation: "db2/1".into() });
         });
         world.step().outcome.detail
     };
@@ -197,7 +197,7 @@ fn each_role_reports_who_starts_mysqld() {
     ] {
         assert_eq!(detail_of(replica(), unit, terminator), text);
         assert_eq!(detail_of(vacant(), unit, terminator), format!("not voting: {text}"));
-        let detail = detail_of(primary().with(|w| w.view.own.mode = Mode::Manual), unit, terminator);
+        let detail = detail_of(primary().with(|w| w.view.config.mode = Mode::Manual), unit, terminator);
         let (problem, hint) = text.split_once("; hint: ").unwrap();
         let (problems, hints) = detail.split_once("; hint: ").unwrap();
         assert!(problems.starts_with(problem) && problems.contains("failover.mode is manual"), "{detail}");
@@ -279,7 +279,7 @@ fn pause_and_manual_fence_keep_mysqld_down() {
     left_stopped(fenced().with(|w| drop(w.topology().members.remove("db2"))));
     left_stopped(fenced().with(|w| w.view.snapshot.complete = false));
     // `observe` mode only reports the action.
-    left_stopped(fenced().with(|w| w.view.own.mode = Mode::Observe));
+    left_stopped(fenced().with(|w| w.view.config.mode = Mode::Observe));
 }
 
 /// Only one start runs at a time, and unit states read before it returned are ignored (cases 5 and 9 in

@@ -89,7 +89,7 @@ fn before_roles(case: Add<'_>) {
         "a writable unmanaged server",
         replica().with(|w| {
             w.topology().members.remove("db2");
-            w.view.own.managed = false;
+            w.view.config.managed = false;
             w.facts().super_read_only = false;
         }),
     );
@@ -114,7 +114,7 @@ fn before_roles(case: Add<'_>) {
     );
     let adopted = |since: Moment| {
         primary().with(|w| {
-            w.view.held = None;
+            w.view.lease = None;
             *w.state() = State::Unadopted(Unadopted { adopting: Some(since) });
         })
     };
@@ -128,7 +128,7 @@ fn before_roles(case: Add<'_>) {
         "Fence",
         "a primary at the end of its lease",
         primary().with(|w| {
-            w.held().until = NOW + Duration::from_millis(900);
+            w.local_lease().until = NOW + Duration::from_millis(900);
         }),
     );
     case(
@@ -185,7 +185,7 @@ fn before_roles(case: Add<'_>) {
         claimed().with(|w| w.now = NOW + Duration::from_secs(4))
     });
     // The lease keeper has dropped the local lease, which was renewed a second ago.
-    let unanswered = || primary().with(exited).with(|w| w.view.held = None);
+    let unanswered = || primary().with(exited).with(|w| w.view.lease = None);
     case("S7", "stray_master", "", "its release is unanswered: the next renewal shows the outcome", unanswered());
     case("S7", "stray_master", "DropStrayMaster", "the same, and no renewal has shown it", {
         unanswered().with(|w| w.now = NOW + Duration::from_secs(4))
@@ -343,7 +343,7 @@ fn holder(case: Add<'_>) {
         {
             promoted().with(|w| {
                 w.not_released();
-                w.held().opened = true;
+                w.local_lease().opened = true;
             })
         },
     );
@@ -351,13 +351,13 @@ fn holder(case: Add<'_>) {
         promoted().with(|w| {
             w.not_released();
             w.topology().reason = Reason::PromotedByHand;
-            w.held().opened = true;
+            w.local_lease().opened = true;
         })
     });
     let fencing = || {
         let mut world = promoted().with(|w| {
             w.not_released();
-            w.held().opened = true;
+            w.local_lease().opened = true;
         });
         world.step();
         world
@@ -444,12 +444,12 @@ fn holder(case: Add<'_>) {
         }),
     );
     case("P7", "opening", "", "opened is not recorded yet", promoted());
-    case("P7", "opening", "Open", "opened is recorded", promoted().with(|w| w.held().opened = true));
+    case("P7", "opening", "Open", "opened is recorded", promoted().with(|w| w.local_lease().opened = true));
     let fails = |seconds: u64| {
-        let mut world = promoted().with(|w| w.held().opened = true);
+        let mut world = promoted().with(|w| w.local_lease().opened = true);
         world.step();
         world.now = NOW + Duration::from_secs(seconds);
-        world.held().until = world.now + Duration::from_secs(3);
+        world.local_lease().until = world.now + Duration::from_secs(3);
         let (kind, why, at) = (MysqlKind::Open, "no plugin", world.now - Duration::from_millis(100));
         world.view.server.failure = failure(kind, why, at, true);
         world
@@ -466,7 +466,7 @@ fn holder(case: Add<'_>) {
         "Publish",
         "writable and not named",
         promoted().with(|w| {
-            w.held().opened = true;
+            w.local_lease().opened = true;
             w.facts().super_read_only = false;
         }),
     );
@@ -474,7 +474,7 @@ fn holder(case: Add<'_>) {
         let mut w = promoted();
         w.step();
         w.topology().primary = Some("db1".into());
-        w.held().opened = true;
+        w.local_lease().opened = true;
         w.facts().super_read_only = false;
         w
     });
@@ -535,7 +535,7 @@ fn holder(case: Add<'_>) {
         })
     };
     let member = primary().topology().members["db2"].address.clone();
-    case("P11", "primary", "ForgetSource", "the channel of the replica it was is left", with_channel(member.leak()));
+    case("P11", "primary", "RemoveSource", "the channel of the replica it was is left", with_channel(member.leak()));
     case("P11", "primary", "", "an operator's channel to a server elsewhere", with_channel("elsewhere:3306"));
     case(
         "P11",
@@ -639,13 +639,13 @@ fn switchover(case: Add<'_>) {
         w.local().switchover.switch = Some(switch(None));
         w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
     };
-    case("W4", "switchover", "LookBeforeClose", "the target has caught up", asked().with(read_since));
+    case("W4", "switchover", "CheckBlockers", "the target has caught up", asked().with(read_since));
     let after_check = |result: Result<(), &str>| {
         asked().with(read_since).with(|w| {
             w.local().switchover.switch.as_mut().unwrap().preparing = Some(NOW);
-            let kind = MysqlKind::LookBeforeClose;
+            let kind = MysqlKind::CheckBlockers;
             match result {
-                Ok(()) => w.view.server.success = success(MysqlKind::LookBeforeClose, NOW),
+                Ok(()) => w.view.server.success = success(MysqlKind::CheckBlockers, NOW),
                 Err(why) => w.view.server.failure = failure(kind, why, NOW, false),
             }
         })
@@ -681,7 +681,7 @@ fn switchover(case: Add<'_>) {
                 Some(failed_before(1, NOW + Duration::from_millis(1)));
         })
     });
-    case("W4", "switchover", "LookBeforeClose", "tried again", {
+    case("W4", "switchover", "CheckBlockers", "tried again", {
         asked()
             .with(read_since)
             .with(|w| w.local().switchover.switch.as_mut().unwrap().failed = Some(failed_before(1, NOW)))
@@ -916,7 +916,8 @@ fn election(case: Add<'_>) {
             w.facts().super_read_only = false;
             let until = NOW + Duration::from_secs(60);
             let epoch = w.topology().epoch;
-            w.view.held = Some(LocalLease { epoch, until, opened: true, inherited: false, proof: Duration::ZERO });
+            w.view.lease =
+                Some(LocalLease { epoch, until, opened: true, inherited: false, failsafe_window: Duration::ZERO });
         }),
     );
     case("R7", "racing", "StopIo", "the IO thread runs", vacant().with(|w| w.channel().io = IoThread::Connecting));
@@ -981,7 +982,7 @@ fn election(case: Add<'_>) {
         "no candidate may be promoted",
         vacant().lock(1, "db2", 9).with(|w| {
             w.view.snapshot.locks.get_mut(&1).unwrap().record.priority = 0;
-            w.view.own.priority = 0;
+            w.view.config.priority = 0;
         }),
     );
     case("R10", "no_quorum", "", "alone of two", vacant().lock(1, "db2", 9));
@@ -1286,7 +1287,7 @@ fn replicas(case: Add<'_>) {
     case(
         "F1",
         "switchover",
-        "EndClientConnections",
+        "DisconnectClients",
         "switchover from this server, and the new primary is published",
         given(true),
     );
@@ -1295,7 +1296,7 @@ fn replicas(case: Add<'_>) {
         "repointing",
         "Follow",
         "the same, and the clients have been ended",
-        given(true).with(|w| w.view.server.success = success(MysqlKind::EndClientConnections, NOW)),
+        given(true).with(|w| w.view.server.success = success(MysqlKind::DisconnectClients, NOW)),
     );
     let cleared = |age| {
         given(false).with(|w| {

@@ -12,7 +12,7 @@ pub(crate) fn send(scope: &Scope, next: &mut World, server: Server, kind: Kind) 
         | (Delay::Only(Slow::Removals), Kind::Remove { .. })
         | (Delay::Only(Slow::Votes), Kind::Vote { .. })
         | (Delay::Only(Slow::Claims), Kind::Claim { .. })
-        | (Delay::Only(Slow::TakeBacks), Kind::ReclaimMaster { .. }) => (false, false),
+        | (Delay::Only(Slow::MasterRecreations), Kind::ReclaimMaster { .. }) => (false, false),
         (Delay::Answer, _) => (true, false),
         (Delay::None | Delay::Only(_), _) => (true, true),
     };
@@ -119,7 +119,7 @@ fn claim(scope: &Scope, world: &mut World, server: Server, request: &Request, ep
 /// Failsafe: recreates `master` in the same epoch if `topology` and `lease` are unchanged.
 fn reclaim_master(scope: &Scope, world: &mut World, server: Server, request: &Request) -> bool {
     let fresh = request.topology && request.lease;
-    if (!fresh || world.tree.master.is_some()) && scope.keeps(Rule::TakeBackVersion) {
+    if (!fresh || world.tree.master.is_some()) && scope.keeps(Rule::RecreateMasterVersion) {
         return false;
     }
     world.tree.master = Some(server);

@@ -201,7 +201,7 @@ fn votes_that_land_late() {
 #[test]
 #[ignore = "slow"]
 fn master_reclaimed_late() {
-    holds(&Scope { delay: Delay::Only(Slow::TakeBacks), ..failsafe() });
+    holds(&Scope { delay: Delay::Only(Slow::MasterRecreations), ..failsafe() });
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn a_heartbeat_counts_from_its_sending() {
 #[test]
 #[ignore = "slow"]
 fn reclaiming_master_checks_the_topology_version() {
-    needs(Rule::TakeBackVersion, ONE_WRITER, Scope { delay: Delay::Only(Slow::TakeBacks), ..failsafe() });
+    needs(Rule::RecreateMasterVersion, ONE_WRITER, Scope { delay: Delay::Only(Slow::MasterRecreations), ..failsafe() });
 }
 
 /// A member outside the quorum acknowledges the heartbeats.

@@ -70,7 +70,7 @@ pub(crate) enum Rule {
     /// The failsafe window counts from when the heartbeat was sent.
     ProofFromSending,
     /// Failsafe: reclaiming `master` checks the version of `topology`.
-    TakeBackVersion,
+    RecreateMasterVersion,
     /// The ack count is raised for an unmanaged replica.
     RaiseAckCount,
     /// The ack count is lowered only when members have received every waiting commit.
@@ -139,7 +139,7 @@ pub(crate) enum Slow {
     Renewals,
     Votes,
     Claims,
-    TakeBacks,
+    MasterRecreations,
     Removals,
 }
 

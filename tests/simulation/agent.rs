@@ -37,7 +37,7 @@ const PROBE_RETRY: u64 = 100;
 const PROBE_LIMIT: u64 = 300;
 
 /// A MySQL action in progress.
-pub(crate) struct Doing {
+pub(crate) struct RunningAction {
     pub(crate) execution: Execution,
     pub(crate) after: Option<Prerequisite>,
     pub(crate) ready: u64,
@@ -57,7 +57,7 @@ pub(crate) struct Agent {
     pub(crate) frozen: bool,
     /// When the agent last started or resumed.
     pub(crate) since_work: u64,
-    pub(crate) own: NodeConfig,
+    pub(crate) config: NodeConfig,
     pub(crate) dispatcher: Dispatcher,
     /// What the state files should contain.
     pub(crate) files: StateFiles,
@@ -75,14 +75,14 @@ pub(crate) struct Agent {
     pub(crate) schedule: Schedule,
     pub(crate) queued_renewal: Option<QueuedRenewal>,
     /// The lease as the core and the fencing task see it.
-    pub(crate) held: Option<LocalLease>,
+    pub(crate) lease: Option<LocalLease>,
     pub(crate) calls: Vec<Call>,
     /// A ZooKeeper write that is waiting for the lease mutex or is in flight.
     pub(crate) executor: Option<Write>,
     pub(crate) executor_sent: bool,
     pub(crate) executor_rests_until: u64,
-    pub(crate) notes: Vec<Write>,
-    pub(crate) doing: Option<Doing>,
+    pub(crate) archive_queue: Vec<Write>,
+    pub(crate) action_in_progress: Option<RunningAction>,
     /// When the running probe times out.
     probe: Option<u64>,
     heartbeat: Option<PendingHeartbeat>,
@@ -105,7 +105,7 @@ pub(crate) struct Agent {
 impl Agent {
     pub(crate) fn new(id: usize, instance: u32, boot: u32, plan: &Plan, now: u64) -> Self {
         let ms = Duration::from_millis;
-        let own = NodeConfig {
+        let config = NodeConfig {
             cluster: "orders".into(),
             name: format!("db{}", id + 1),
             address: address(id),
@@ -130,18 +130,18 @@ impl Agent {
             heartbeat_timeout: ms(PROBE_LIMIT),
             replication_user: plan.account(id),
             failsafe: true,
-            degrade: Policy { period: ms(400), news: ms(400), times: Some(5) },
+            degrade: Policy { period: ms(400), report_age: ms(400), times: Some(5) },
             rejoin: Default::default(),
             service_unit: plan.service_unit.then(|| "mysql.service".into()),
             pre_promote: plan.hook.is_some(),
             managed: false,
         };
-        let keeper = Keeper::new(own.name.clone(), own.instance.clone(), own.cluster.clone());
+        let keeper = Keeper::new(config.name.clone(), config.instance.clone(), config.cluster.clone());
         Self {
             alive: true,
             frozen: false,
             since_work: now,
-            own,
+            config,
             dispatcher: Dispatcher::default(),
             files: StateFiles::default(),
             detector: FailureDetector::new(Config {
@@ -162,13 +162,13 @@ impl Agent {
             running: None,
             schedule: Schedule::new(ms(RENEW), Moment(0)),
             queued_renewal: None,
-            held: None,
+            lease: None,
             calls: vec![],
             executor: None,
             executor_sent: false,
             executor_rests_until: 0,
-            notes: vec![],
-            doing: None,
+            archive_queue: vec![],
+            action_in_progress: None,
             probe: None,
             heartbeat: None,
             progress: WriteProgress::default(),
@@ -187,7 +187,7 @@ impl Agent {
 
     /// Like `shared::Deadline`: the end of the lease or of the failsafe window, whichever is later.
     pub(crate) fn deadline(&self) -> Option<Moment> {
-        let lease = self.held.as_ref()?.until;
+        let lease = self.lease.as_ref()?.until;
         let acknowledged = self.decision.as_ref().and_then(|decision| decision.acknowledged_until);
         Some(acknowledged.map_or(lease, |until| until.max(lease)))
     }
@@ -226,10 +226,10 @@ impl World {
     fn mirror(&mut self, i: usize) {
         let agent = &mut self.agents[i];
         let failsafe = agent.decision.as_ref().and_then(|decision| decision.acknowledged_until);
-        let until = writable_until(agent.held.as_ref(), failsafe);
+        let until = writable_until(agent.lease.as_ref(), failsafe);
         if until != agent.mirrored {
             agent.mirrored = until;
-            self.hosts[i].lease_file = Some(Lease { until, instance: agent.own.instance.clone() });
+            self.hosts[i].lease_file = Some(Lease { until, instance: agent.config.instance.clone() });
         }
     }
 
@@ -241,13 +241,13 @@ impl World {
         }
         agent.dirty = false;
         agent.server.manually_fenced = self.hosts[i].manually_fenced;
-        let busy = Busy { mysql: agent.doing.is_some(), zookeeper: agent.executor.is_some() };
+        let busy = Busy { mysql: agent.action_in_progress.is_some(), zookeeper: agent.executor.is_some() };
         // Move these out and back. Cloning them took a third of the simulation's time.
         let view = View {
-            own: agent.own.clone(),
+            config: agent.config.clone(),
             snapshot: std::mem::take(&mut agent.snapshot),
             server: std::mem::take(&mut agent.server),
-            held: agent.dispatcher.lease(agent.held.clone()),
+            lease: agent.dispatcher.lease(agent.lease.clone()),
             wall: Wall::default(),
         };
         let step = agent.dispatcher.step(&view, busy, now);
@@ -260,7 +260,7 @@ impl World {
         let Decision { rule, outcome, .. } = &*step.decision;
         let last = agent.decision.replace(step.decision.clone());
         if last.is_none_or(|last| last.rule != *rule || last.outcome.reason != outcome.reason) {
-            self.say(i, format!("{rule} {} {}", outcome.reason, outcome.detail));
+            self.log(i, format!("{rule} {} {}", outcome.reason, outcome.detail));
         }
         for command in step.commands {
             self.execute(i, command);
@@ -276,17 +276,17 @@ impl World {
             Command::StartUnit => self.start_unit(i),
             Command::Fence(reason) => self.start_fence(i, reason),
             Command::Mysql { id, action, after } => self.start_action(i, id, action, after),
-            Command::Archive(write) => agent.notes.push(write),
+            Command::Archive(write) => agent.archive_queue.push(write),
             Command::Write(write) => (agent.executor, agent.executor_sent) = (Some(write), false),
         }
     }
 
     pub(crate) fn start_action(&mut self, i: usize, id: ActionId, action: MysqlAction, after: Option<Prerequisite>) {
         let (started, now) = (self.t, self.now(i));
-        let ready = started + self.chance.between(10, 60);
+        let ready = started + self.rng.between(10, 60);
         let agent = &mut self.agents[i];
         let execution = Execution::start(&mut agent.server, id, action, now);
-        agent.doing = Some(Doing { execution, after, ready, started, half_way: false });
+        agent.action_in_progress = Some(RunningAction { execution, after, ready, started, half_way: false });
     }
 
     fn watch_server(&mut self, i: usize) {
@@ -423,7 +423,7 @@ impl World {
         let agent = &self.agents[i];
         let now = self.now(i);
         Record::Agent(Box::new(agent_record(
-            &agent.own,
+            &agent.config,
             &agent.server,
             agent.decision.as_deref(),
             Wall::default(),
@@ -432,6 +432,6 @@ impl World {
     }
 
     pub(crate) fn own_node(&self, i: usize) -> Path {
-        Path::Agent(self.agents[i].own.name.clone())
+        Path::Agent(self.agents[i].config.name.clone())
     }
 }

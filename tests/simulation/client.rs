@@ -101,7 +101,7 @@ impl World {
             return;
         }
         if self.agents[i].seen_revision != self.zk.revision && self.agents[i].refresh_at.is_none() {
-            self.agents[i].refresh_at = Some(t + self.chance.between(0, 40));
+            self.agents[i].refresh_at = Some(t + self.rng.between(0, 40));
         }
         if self.agents[i].refresh_at.is_some_and(|at| t >= at) {
             self.refresh(i);
@@ -134,10 +134,10 @@ impl World {
 
     pub(crate) fn send(&mut self, i: usize, caller: Caller, session: i64, request: Request) {
         let t = self.t;
-        let slow = self.faults && self.chance.percent(2);
-        let lost = self.faults && self.chance.percent(2);
-        let apply_at = t + self.chance.between(1, if slow { OP_TIMEOUT * 3 } else { 20 });
-        let reply_at = apply_at + self.chance.between(1, 20);
+        let slow = self.faults && self.rng.percent(2);
+        let lost = self.faults && self.rng.percent(2);
+        let apply_at = t + self.rng.between(1, if slow { OP_TIMEOUT * 3 } else { 20 });
+        let reply_at = apply_at + self.rng.between(1, 20);
         // ZooKeeper executes a session's calls in order.
         let apply_at = self.agents[i].calls.iter().map(|call| call.apply_at).fold(apply_at, u64::max);
         let reply_at = reply_at.max(apply_at + 1);

@@ -47,16 +47,16 @@ impl World {
         }
         server.rejoin.clone_from(&host.rejoin);
         if server.clone_record.is_some() && mysqld.answers() {
-            let said = mysqld.clone_job.as_ref().map(|job| job.status.clone()).unwrap_or_default();
-            let unchanged = server.cloning.as_ref().filter(|before| before.said.bytes == said.bytes);
+            let status = mysqld.clone_job.as_ref().map(|job| job.status.clone()).unwrap_or_default();
+            let unchanged = server.cloning.as_ref().filter(|before| before.status.bytes == status.bytes);
             let grew = unchanged.map_or(now, |before| before.grew);
-            server.cloning = Some(CloneProgress { incarnation: mysqld.incarnation_id(host.boot), said, grew });
+            server.cloning = Some(CloneProgress { incarnation: mysqld.incarnation_id(host.boot), status, grew });
         }
     }
 
     /// Removes a finished request. A newer one is kept.
     pub(crate) fn finish_rejoin(&mut self, i: usize, result: RejoinResult) {
-        self.say(i, format!("rejoin ends: {}", result.detail));
+        self.log(i, format!("rejoin ends: {}", result.detail));
         let (host, agent) = (&mut self.hosts[i], &mut self.agents[i]);
         host.rejoin.take_if(|request| request.operation == result.operation);
         host.clone_record = None;
@@ -143,7 +143,7 @@ impl World {
             if job.status.bytes >= DATA_BYTES {
                 job.end(CloneState::Completed, "");
                 server.copy_data(source);
-                self.say(i, format!("the clone from db{} is complete", donor + 1));
+                self.log(i, format!("the clone from db{} is complete", donor + 1));
                 self.terminate_mysqld(i, Terminator::Clone);
             }
         }

@@ -75,7 +75,7 @@ impl World {
         let i = below(rng, self.plan.hosts);
         let fault = if rng.percent(50) { DiskFault::StateDir } else { DiskFault::StateAndRunDir };
         self.hosts[i].disk.fault = Some((fault, self.t + rng.between(500, 10_000)));
-        self.say(i, format!("--- disk fault: {fault:?}"));
+        self.log(i, format!("--- disk fault: {fault:?}"));
     }
 
     /// Runs one tick of the agent's file writers, which retry until they succeed.

@@ -35,13 +35,13 @@ fn host_of(at: &str) -> usize {
 impl World {
     /// Runs one tick of the MySQL executor.
     pub(crate) fn act(&mut self, i: usize) {
-        let Some(doing) = &self.agents[i].doing else { return };
-        if self.t < doing.ready {
+        let Some(action_in_progress) = &self.agents[i].action_in_progress else { return };
+        if self.t < action_in_progress.ready {
             return;
         }
-        let (action, started) = (doing.execution.action().clone(), doing.started);
+        let (action, started) = (action_in_progress.execution.action().clone(), action_in_progress.started);
         let opened = |files: &StateFiles| files.controller.opened_incarnation.clone();
-        let unpersisted = doing.after == Some(Prerequisite::OpenedIncarnation)
+        let unpersisted = action_in_progress.after == Some(Prerequisite::OpenedIncarnation)
             && opened(&self.hosts[i].disk.read()) != opened(&self.agents[i].files);
         let done = match (self.servers[i].up, self.servers[i].frozen) {
             _ if unpersisted && self.t - started < STEP => Done::NotYet,
@@ -49,7 +49,7 @@ impl World {
             (false, _) => Done::Failed("connection refused".into()),
             (true, true) if self.t - started < STEP => Done::NotYet,
             (true, true) => Done::Failed(UNANSWERED.into()),
-            _ => self.look(i, &action, started),
+            _ => self.poll_action(i, &action, started),
         };
         let executed = || self.servers[i].executed.gtids();
         let result = match (done, &action) {
@@ -64,9 +64,9 @@ impl World {
         };
         if action.kind() != MysqlKind::WaitApplied {
             let text = result.as_ref().map_or_else(|error| error.why.as_str(), |_| "done");
-            self.say(i, format!("mysql {:?}: {text}", action.kind()));
+            self.log(i, format!("mysql {:?}: {text}", action.kind()));
         }
-        let (execution, now) = (self.agents[i].doing.take().unwrap().execution, self.now(i));
+        let (execution, now) = (self.agents[i].action_in_progress.take().unwrap().execution, self.now(i));
         if let Ok(result) = &result {
             execution.confirm(&mut self.agents[i].server, result, now);
         }
@@ -75,7 +75,7 @@ impl World {
         self.agents[i].dirty = true;
     }
 
-    fn look(&mut self, i: usize, action: &MysqlAction, started: u64) -> Done {
+    fn poll_action(&mut self, i: usize, action: &MysqlAction, started: u64) -> Done {
         let over = |limit: std::time::Duration| u128::from(self.t - started) >= limit.as_millis();
         match action {
             MysqlAction::StopIo => {
@@ -142,7 +142,7 @@ impl World {
                     self.stop_io(i);
                     return Done::NotYet;
                 }
-                if self.agents[i].doing.as_ref().unwrap().half_way
+                if self.agents[i].action_in_progress.as_ref().unwrap().half_way
                     && let Some(channel) = self.servers[i].channel.as_mut()
                 {
                     (channel.io, channel.connected, channel.acknowledges, channel.readmit) = (true, false, *on, None);
@@ -159,7 +159,7 @@ impl World {
                 let _ = self.servers[i].commit(self.t, false);
                 Done::Yes
             }
-            MysqlAction::ForgetSource => {
+            MysqlAction::RemoveSource => {
                 let server = &mut self.servers[i];
                 if !server.executed.gtids().contains(&server.received()) {
                     return Done::Failed("not everything received is applied".into());
@@ -186,7 +186,7 @@ impl World {
                 (server.super_read_only, server.closing) = (false, false);
                 Done::Yes
             }
-            MysqlAction::LookBeforeClose => Done::Yes,
+            MysqlAction::CheckBlockers => Done::Yes,
             MysqlAction::Close { limit } => {
                 let late = over(*limit);
                 let server = &mut self.servers[i];
@@ -227,9 +227,9 @@ impl World {
                     server.closing = false;
                     // `offline_mode` and read-only take separate round trips. The local agent may enable writes in
                     // between.
-                    let (t, doing) = (self.t, self.agents[i].doing.as_mut().unwrap());
-                    if !doing.half_way {
-                        (doing.half_way, doing.ready) = (true, t + 5);
+                    let (t, action_in_progress) = (self.t, self.agents[i].action_in_progress.as_mut().unwrap());
+                    if !action_in_progress.half_way {
+                        (action_in_progress.half_way, action_in_progress.ready) = (true, t + 5);
                         server.go_offline();
                     } else if server.waiting.is_empty() {
                         server.super_read_only = true;
@@ -245,19 +245,19 @@ impl World {
                 }
                 Done::NotYet
             }
-            MysqlAction::ShutOut { .. } | MysqlAction::LetIn { .. } if self.servers[i].super_read_only => {
+            MysqlAction::Evict { .. } | MysqlAction::Readmit { .. } if self.servers[i].super_read_only => {
                 Done::Failed("read-only".into())
             }
-            MysqlAction::ShutOut { member, users } => self.evicted(i, member, users),
-            MysqlAction::LetIn { member } => {
+            MysqlAction::Evict { member, users } => self.evicted(i, member, users),
+            MysqlAction::Readmit { member } => {
                 self.servers[i].locked.retain(|_, of| of != member);
                 Done::Yes
             }
             MysqlAction::Clone(params) => self.start_clone(i, params).into(),
-            MysqlAction::EndCopy => self.cancel_clone(i).into(),
-            MysqlAction::ForgetCopied { operation } => self.clean_up_clone(i, operation).into(),
+            MysqlAction::CancelClone => self.cancel_clone(i).into(),
+            MysqlAction::FinishClone { operation } => self.clean_up_clone(i, operation).into(),
             // These need replication errors or binary log contents, which are not simulated.
-            MysqlAction::FindLocked | MysqlAction::GiveHeartbeats { .. } | MysqlAction::ReconcileNoOps { .. } => {
+            MysqlAction::FindLocked | MysqlAction::ReconcileHeartbeats { .. } | MysqlAction::ReconcileNoOps { .. } => {
                 panic!("server {i}: {action:?}")
             }
             MysqlAction::DisconnectReplicas { .. } => panic!("server {i} has no unmanaged replicas"),
@@ -266,7 +266,7 @@ impl World {
             MysqlAction::FlushBinaryLog
             | MysqlAction::PersistReadOnly
             | MysqlAction::CreateHeartbeatTable
-            | MysqlAction::EndClientConnections => Done::Yes,
+            | MysqlAction::DisconnectClients => Done::Yes,
         }
     }
 
@@ -303,18 +303,18 @@ impl World {
 
     /// Returns whether the first of an action's two statements should take effect now.
     fn first_half(&mut self, i: usize, least: u64, most: u64) -> bool {
-        let (t, takes) = (self.t, self.chance.between(least, most));
-        let doing = self.agents[i].doing.as_mut().unwrap();
-        if doing.half_way {
+        let (t, takes) = (self.t, self.rng.between(least, most));
+        let action_in_progress = self.agents[i].action_in_progress.as_mut().unwrap();
+        if action_in_progress.half_way {
             return false;
         }
-        (doing.half_way, doing.ready) = (true, t + takes);
+        (action_in_progress.half_way, action_in_progress.ready) = (true, t + takes);
         true
     }
 
     fn follow(&mut self, i: usize, primary: usize, server_uuid: &str, final_set: &GtidSet, acknowledge: bool) -> Done {
         assert_eq!(uuid(primary), server_uuid);
-        if self.agents[i].doing.as_ref().unwrap().half_way {
+        if self.agents[i].action_in_progress.as_ref().unwrap().half_way {
             let server = &mut self.servers[i];
             server.replica_enabled = acknowledge;
             let user = server.user.clone();

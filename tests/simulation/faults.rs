@@ -33,7 +33,7 @@ impl World {
             }
             // Evictions need a stable primary, so space the other faults out.
             let rest = if self.plan.absences { 9_000 } else { 5_000 };
-            self.next_fault = self.t + self.chance.between(200, rest);
+            self.next_fault = self.t + self.rng.between(200, rest);
             self.fault();
         }
         if self.plan.absences && self.t >= self.next_absence {
@@ -51,7 +51,7 @@ impl World {
     }
 
     pub(crate) fn end_faults(&mut self) {
-        self.say(0, "--- no more faults".into());
+        self.log(0, "--- no more faults".into());
         self.faults = false;
         let soon = self.t + 10;
         for host in &mut self.hosts {
@@ -65,21 +65,21 @@ impl World {
     }
 
     fn fault(&mut self) {
-        let any = below(&mut self.chance, self.plan.hosts);
-        let on_primary = self.chance.percent(60);
+        let any = below(&mut self.rng, self.plan.hosts);
+        let on_primary = self.rng.percent(60);
         let i = self.primary().filter(|_| on_primary).unwrap_or(any);
-        let until = self.t + self.chance.between(200, 7_000);
-        if self.chance.percent(15) {
+        let until = self.t + self.rng.between(200, 7_000);
+        if self.rng.percent(15) {
             if self.outages.lasts() {
                 return; // subcommands cannot reach it either
             }
             return self.operator(any);
         }
-        let which = self.chance.between(0, 9);
+        let which = self.rng.between(0, 9);
         let what = match which {
             0 if self.agents[i].alive => {
                 self.agents[i].alive = false;
-                self.hosts[i].back.agent = Some(self.t + self.chance.between(100, 6_000));
+                self.hosts[i].back.agent = Some(self.t + self.rng.between(100, 6_000));
                 "agent crashes"
             }
             1 if self.servers[i].up => {
@@ -114,7 +114,7 @@ impl World {
                 "a switch is asked for"
             }
         };
-        self.say(i, format!("--- {what}"));
+        self.log(i, format!("--- {what}"));
     }
 
     /// Injects a second group of faults, including a stalled agent, which only the guard can handle.
@@ -156,7 +156,7 @@ impl World {
                 "loses one other host"
             }
         };
-        self.say(i, format!("--- {what}"));
+        self.log(i, format!("--- {what}"));
     }
 
     /// Takes an agent away for long enough to be evicted (three lease TTLs or more). Its mysqld goes with it, keeps
@@ -196,7 +196,7 @@ impl World {
                 "agent is away for long"
             }
         };
-        self.say(i, format!("--- {what}, until {until}"));
+        self.log(i, format!("--- {what}, until {until}"));
     }
 
     pub(crate) fn freeze_agent(&mut self, i: usize, until: u64) {
@@ -211,7 +211,7 @@ impl World {
 
     pub(crate) fn kill_mysqld(&mut self, i: usize) {
         self.servers[i].kill();
-        let back = self.t + self.chance.between(300, 4_000);
+        let back = self.t + self.rng.between(300, 4_000);
         self.hosts[i].back.mysqld = Some(back);
     }
 
@@ -239,7 +239,7 @@ impl World {
         for i in 0..self.plan.hosts {
             if due(&mut self.hosts[i].back.network) {
                 (self.hosts[i].zookeeper_cut, self.hosts[i].network_cut) = (false, false);
-                self.say(i, "--- connected again".into());
+                self.log(i, "--- connected again".into());
             }
             self.thaw(i);
             if due(&mut self.hosts[i].back.host) {
@@ -247,19 +247,19 @@ impl World {
                 (host.up, host.boot) = (true, host.boot + 1);
                 (host.back.agent, host.back.mysqld) = (Some(t + 100), Some(t + 200));
                 host.back.guard = self.plan.guards.then_some(t + 150);
-                self.say(i, "--- host is back".into());
+                self.log(i, "--- host is back".into());
             }
             if due(&mut self.hosts[i].back.mysqld) && !self.servers[i].up {
                 self.servers[i].start();
-                self.say(i, "--- mysqld starts".into());
+                self.log(i, "--- mysqld starts".into());
             }
             if due(&mut self.hosts[i].back.agent) && !self.agents[i].alive {
                 self.start_agent(i);
-                self.say(i, "--- agent starts".into());
+                self.log(i, "--- agent starts".into());
             }
             if due(&mut self.hosts[i].back.guard) && !self.guards[i].alive {
                 self.guards[i] = Guard::new(true, self.hosts[i].guard_report.clone(), t);
-                self.say(i, "--- guard starts".into());
+                self.log(i, "--- guard starts".into());
             }
         }
     }
@@ -269,15 +269,15 @@ impl World {
         let due = |at: &mut Option<u64>| at.take_if(|at| *at <= t).is_some();
         if due(&mut self.hosts[i].back.mysqld_thaws) && self.servers[i].frozen {
             (self.servers[i].frozen, self.hosts[i].thawed) = (false, t);
-            self.say(i, "--- mysqld thaws".into());
+            self.log(i, "--- mysqld thaws".into());
         }
         if due(&mut self.hosts[i].back.agent_thaws) && self.agents[i].frozen {
             (self.agents[i].frozen, self.agents[i].since_work) = (false, t);
-            self.say(i, "--- agent thaws".into());
+            self.log(i, "--- agent thaws".into());
         }
         if due(&mut self.hosts[i].back.guard_thaws) && self.guards[i].frozen {
             (self.guards[i].frozen, self.guards[i].since) = (false, t);
-            self.say(i, "--- guard thaws".into());
+            self.log(i, "--- guard thaws".into());
         }
     }
 
@@ -287,14 +287,19 @@ impl World {
         let host = &self.hosts[i];
         let mut agent = Agent::new(i, host.instances, host.boot, &self.plan, self.t);
         agent.files = host.disk.read();
-        agent.own.managed = agent.files.managed;
+        agent.config.managed = agent.files.managed;
         agent.server.fenced = agent.files.fenced;
         if agent.files.fence_begun && agent.files.fenced.is_none() {
             agent.server.fence_begins(now);
         }
         let until = host.lease_file.as_ref().and_then(|lease| lease.until).filter(|until| *until > now);
-        let inherited =
-            until.map(|until| LocalLease { epoch: 0, until, opened: true, inherited: true, proof: Duration::ZERO });
+        let inherited = until.map(|until| LocalLease {
+            epoch: 0,
+            until,
+            opened: true,
+            inherited: true,
+            failsafe_window: Duration::ZERO,
+        });
         agent.dispatcher = Dispatcher::restore(agent.files.controller.clone(), inherited);
         self.agents[i] = agent;
         self.read_file(i);

@@ -60,7 +60,7 @@ impl World {
         if age < escalation.within * 7 / 10 {
             return EscalationResult::NotYet;
         }
-        self.say(i, "fence: SIGKILL".into());
+        self.log(i, "fence: SIGKILL".into());
         self.terminate_mysqld(i, Terminator::Fence);
         EscalationResult::Done
     }
@@ -69,7 +69,7 @@ impl World {
         if self.agents[i].fencing.is_some() {
             return;
         }
-        self.say(i, format!("FENCE {reason}"));
+        self.log(i, format!("FENCE {reason}"));
         let until = self.agents[i].deadline();
         let escalation = self.begin_escalation(i, BUDGET);
         let now = self.now(i);
@@ -85,7 +85,7 @@ impl World {
             let renewed = fencing.reason == Reason::LeaseLost && held > fencing.until;
             let age = t - fencing.escalation.started;
             if renewed && age >= fencing.escalation.within * 45 / 100 {
-                self.say(i, "fence: the lease was renewed, not needed any more".into());
+                self.log(i, "fence: the lease was renewed, not needed any more".into());
                 self.servers[i].closing = false;
                 self.agents[i].last_fence = Some(t);
                 return;
@@ -100,7 +100,7 @@ impl World {
         let agent = &self.agents[i];
         let rested = agent.last_fence.is_none_or(|last| t - last > 500);
         let writable = agent.server.facts.as_ref().is_some_and(|(facts, _)| facts.writable());
-        if now + agent.own.fencing_budget >= until && rested && writable {
+        if now + agent.config.fencing_budget >= until && rested && writable {
             self.start_fence(i, Reason::LeaseLost);
         }
     }

@@ -29,7 +29,7 @@ impl Files {
 impl World {
     /// Loads the agent's durability settings from its file.
     pub(crate) fn read_file(&mut self, i: usize) {
-        let own = &mut self.agents[i].own;
+        let own = &mut self.agents[i].config;
         (own.durability, own.sync_replicas) = self.files.durability_settings[i];
     }
 
@@ -63,7 +63,7 @@ impl World {
                 self.read_file(i);
             }
         }
-        self.say(
+        self.log(
             0,
             format!("--- the files say {mode} with {k}: {:?}, read by {reloaded:?}", self.files.durability_settings),
         );
@@ -76,7 +76,7 @@ impl World {
         for i in [first, second] {
             let until = self.t + self.files.rng.between(4_000, 8_000);
             self.host_dies(i, until);
-            self.say(i, "--- host dies".into());
+            self.log(i, "--- host dies".into());
         }
     }
 }

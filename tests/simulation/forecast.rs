@@ -66,13 +66,13 @@ impl World {
     }
 
     fn impair(&mut self, i: usize, impairment: Impairment) {
-        self.say(i, format!("--- {impairment:?}"));
+        self.log(i, format!("--- {impairment:?}"));
         match impairment {
             Impairment::HostDown => self.cut_power(i),
             Impairment::MysqldDown => self.crash_mysqld(i),
             Impairment::AgentDown => self.crash_agent(i),
-            Impairment::PriorityZero => self.agents[i].own.priority = 0,
-            Impairment::ManualMode => self.agents[i].own.mode = Mode::Manual,
+            Impairment::PriorityZero => self.agents[i].config.priority = 0,
+            Impairment::ManualMode => self.agents[i].config.mode = Mode::Manual,
             Impairment::ManuallyFenced => self.hosts[i].manually_fenced = true,
             Impairment::ErrantTransaction => {
                 let server = &mut self.servers[i];
@@ -105,8 +105,8 @@ impl World {
         let now = Moment(0);
         let session = Session::Connected { since: now, granted: GRANTED, id: 0 };
         let snapshot = self.zk.view(ClusterSnapshot::default(), session, now);
-        let own = self.agents[0].own.clone();
-        let view = View { own, snapshot, server: Server::default(), held: None, wall: Wall::default() };
+        let own = self.agents[0].config.clone();
+        let view = View { config: own, snapshot, server: Server::default(), lease: None, wall: Wall::default() };
         let ctx = Context { view: &view, now };
         // There is no wall clock. Any age gives the same result, because the cooldown is zero or outlasts the run.
         let ages = Ages { now: Wall::default(), between: |_, _| Some(Duration::ZERO), fresh_within: GRANTED };
@@ -116,7 +116,7 @@ impl World {
     /// Kills the primary for good, and returns the server that replaces it, if any.
     fn fail_primary(&mut self, failure: Failure) -> Option<usize> {
         let primary = self.primary().unwrap();
-        self.say(primary, format!("--- the primary fails: {failure:?}"));
+        self.log(primary, format!("--- the primary fails: {failure:?}"));
         match failure {
             Failure::Mysqld => self.crash_mysqld(primary),
             Failure::Host => self.cut_power(primary),

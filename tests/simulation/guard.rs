@@ -73,7 +73,7 @@ impl World {
         let Some(verdict) = self.verdict(i) else { return };
         if verdict.rule != self.guards[i].rule {
             self.guards[i].rule = verdict.rule;
-            self.say(i, format!("guard: {} {}", verdict.rule, verdict.message));
+            self.log(i, format!("guard: {} {}", verdict.rule, verdict.message));
         }
         let now = self.now(i);
         match verdict.action {
@@ -100,7 +100,7 @@ impl World {
         let now = self.now(i);
         let budget = Duration::from_millis(BUDGET);
         if until.is_some_and(|until| now < until - budget) {
-            self.say(i, "guard: a lease holds again: fences no more".into());
+            self.log(i, "guard: a lease holds again: fences no more".into());
             self.servers[i].closing = false;
             let lease = self.guards[i].escalation.take().and_then(|(_, lease)| lease);
             self.fence_ended(i, FenceResult::Withdrawn, lease);

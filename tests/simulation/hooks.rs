@@ -16,7 +16,7 @@ impl World {
     /// Starts the hook. The result of a run that it supersedes is ignored.
     pub(crate) fn ask_hook(&mut self, i: usize, occasion: String) {
         let hook = self.hosts[i].hook.expect("only a configured hook is run");
-        self.say(i, format!("pre_promote starts for {occasion}"));
+        self.log(i, format!("pre_promote starts for {occasion}"));
         self.agents[i].server.asked = Some(HookRun { occasion, at: self.now(i), answer: None });
         self.agents[i].hook_exits = Some(self.t + hook.takes);
     }
@@ -32,6 +32,6 @@ impl World {
         let answer = if vetoes { Err("exit code 1".to_owned()) } else { Ok(()) };
         agent.server.asked.as_mut().unwrap().answer = Some((answer, now));
         agent.dirty = true;
-        self.say(i, format!("pre_promote {}", if vetoes { "vetoes" } else { "succeeds" }));
+        self.log(i, format!("pre_promote {}", if vetoes { "vetoes" } else { "succeeds" }));
     }
 }

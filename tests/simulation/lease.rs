@@ -41,7 +41,7 @@ impl World {
         if self.agents[i].schedule.start(now).is_some() {
             if let Some(Connection { session, .. }) = self.working_connection(i) {
                 self.register(i, session);
-                for note in std::mem::take(&mut self.agents[i].notes) {
+                for note in std::mem::take(&mut self.agents[i].archive_queue) {
                     self.zk.transact(session, &note.ops);
                 }
             }
@@ -91,7 +91,7 @@ impl World {
             Some(node) if node.owner == session => return,
             Some(node) => {
                 let Record::Agent(other) = &node.record else { return };
-                if other.boot_id != self.agents[i].own.boot_id {
+                if other.boot_id != self.agents[i].config.boot_id {
                     return; // a dead host's: it vanishes with its session
                 }
                 vec![Op::Delete(path.clone(), node.version)]
@@ -135,7 +135,7 @@ impl World {
     pub(crate) fn wrote(&mut self, i: usize, outcome: &Outcome) {
         let purpose = self.agents[i].executor.as_ref().map(|write| write.purpose);
         let result = if matches!(outcome, Outcome::Done { .. }) { "done".to_owned() } else { format!("{outcome:?}") };
-        self.say(i, format!("zookeeper {purpose:?}: {result}"));
+        self.log(i, format!("zookeeper {purpose:?}: {result}"));
         match outcome {
             Outcome::NotDone { .. } => {
                 self.agents[i].executor_rests_until = self.t + 50;
@@ -196,12 +196,12 @@ impl World {
         park: fn(O) -> Running,
     ) -> Option<O::Output> {
         let agent = &mut self.agents[i];
-        let held = agent.keeper.held();
-        agent.dirty |= held != agent.held;
-        agent.held = held;
+        let held = agent.keeper.lease();
+        agent.dirty |= held != agent.lease;
+        agent.lease = held;
         while let Some(event) = self.agents[i].keeper.poll_event() {
             if let Event::Lost(why) = event {
-                self.say(i, format!("the lease is lost: {why}"));
+                self.log(i, format!("the lease is lost: {why}"));
             }
         }
         let (operation, request) = match step {

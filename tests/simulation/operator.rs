@@ -10,9 +10,9 @@ use super::world::World;
 impl World {
     /// Runs a random operator command.
     pub(super) fn operator(&mut self, any: usize) {
-        let what = match self.chance.between(0, 5) {
+        let what = match self.rng.between(0, 5) {
             0 => {
-                let for_ms = self.chance.percent(50).then(|| self.chance.between(1_000, 9_000));
+                let for_ms = self.rng.percent(50).then(|| self.rng.between(1_000, 9_000));
                 self.pause(for_ms);
                 "paused"
             }
@@ -34,7 +34,7 @@ impl World {
                 "promote after a loss"
             }
         };
-        self.say(any, format!("--- {what}"));
+        self.log(any, format!("--- {what}"));
     }
 
     pub(super) fn write(&mut self, path: Path, record: Record) {
@@ -74,7 +74,7 @@ impl World {
         let Some(topology) = self.topology() else { return };
         let (epoch, last) = (topology.epoch, topology.last_writer.clone());
         if force {
-            self.say(to, "--- with --allow-data-loss".into());
+            self.log(to, "--- with --allow-data-loss".into());
         }
         let request =
             SwitchoverRequest { after_loss: true, force, ..self.request(epoch, last.unwrap_or_default(), to) };
@@ -121,7 +121,7 @@ impl World {
             // Outlast the request's timeout, so that the next one does not overwrite it.
             self.next_operator_check = self.t + 4_000;
             let to = below(&mut self.more, self.plan.hosts);
-            self.say(to, "--- promote, since nobody takes writes".into());
+            self.log(to, "--- promote, since nobody takes writes".into());
             self.promote_after_loss(to);
         }
     }

@@ -77,7 +77,7 @@ impl World {
             }
             // If the outage was cut short, cancel a partition that has not begun.
             outages.moment = outages.moment.filter(|(begins, _)| *begins <= t);
-            self.say(0, "--- the ensemble is back".into());
+            self.log(0, "--- the ensemble is back".into());
         } else if outages.until.is_none() && t >= outages.next && t < last {
             let length = outages.rng.between(200, 9_000);
             outages.until = Some(t + length);
@@ -87,7 +87,7 @@ impl World {
             let ends = begins + outages.moments.between(50, 700).min(MOMENT);
             outages.moment = outages.moments.percent(50).then_some((begins, ends));
             let how = if outages.is_stalled { "stands still" } else { "cannot be reached" };
-            self.say(0, format!("--- the whole ensemble {how} for {length} ms"));
+            self.log(0, format!("--- the whole ensemble {how} for {length} ms"));
         }
     }
 
@@ -98,10 +98,10 @@ impl World {
         if t >= ends {
             self.outages.moment = None;
             self.hosts[0].network_cut = false;
-            self.say(0, "--- its host is reached again".into());
+            self.log(0, "--- its host is reached again".into());
         } else if t >= begins && !self.hosts[0].network_cut {
             self.hosts[0].network_cut = true;
-            self.say(0, format!("--- its host is cut off for {} ms", ends - t));
+            self.log(0, format!("--- its host is cut off for {} ms", ends - t));
         }
     }
 

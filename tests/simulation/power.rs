@@ -53,6 +53,6 @@ impl World {
             }
             _ => return,
         };
-        self.say(i, format!("--- {what}"));
+        self.log(i, format!("--- {what}"));
     }
 }

@@ -127,7 +127,7 @@ fn late_removal_of_a_stray_master_spares_the_next_holder() {
     run(lossless, |w| {
         // A foreign write makes db1 lose the lease while it still owns `master`.
         w.write(Path::Lease, Record::Lease(w.lease().unwrap().clone()));
-        w.run_until("db1 has lost the lease", |w| w.agents[DB1].held.is_none());
+        w.run_until("db1 has lost the lease", |w| w.agents[DB1].lease.is_none());
         w.hosts[DB1].calls_delayed = true;
         w.run_until("db1 removes its master node", removal_is_in_transit);
         w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
@@ -178,7 +178,7 @@ fn restart_of_agent_and_mysqld_is_not_a_manual_read_only() {
         w.restart_mysqld(DB1);
         w.restart_agent(DB1);
         w.tick();
-        w.run_until("the new agent holds the lease", |w| w.agents[DB1].held.is_some());
+        w.run_until("the new agent holds the lease", |w| w.agents[DB1].lease.is_some());
         assert!(w.servers[DB1].super_read_only);
         w.assert_for(1_000, "the read-only is not manual", |w| w.topology().unwrap().reason != Reason::ReadOnlyByHand);
         assert!(w.servers[DB1].accepts());
@@ -246,7 +246,7 @@ fn agent_suspended_during_its_claim_publishes_in_its_next_session() {
         w.run_until("the session has expired", |w| w.agent_node_version(winner).is_none());
         w.resume_agent(winner);
         w.run_until("the agent keeps publishing", |w| w.agent_node_version(winner) >= Some(5));
-        assert_eq!(w.agents[winner].held, None);
+        assert_eq!(w.agents[winner].lease, None);
     });
 }
 

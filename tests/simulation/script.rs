@@ -154,10 +154,10 @@ impl World {
 
     /// Keeps the MySQL executor busy for the next `ms` milliseconds, so that it drops new actions.
     pub(crate) fn occupy_executor(&mut self, i: usize, ms: u64) {
-        if self.agents[i].doing.is_none() {
+        if self.agents[i].action_in_progress.is_none() {
             self.start_action(i, ActionId(self.now(i)), MysqlAction::FlushBinaryLog, None);
         }
-        self.agents[i].doing.as_mut().unwrap().ready = self.t + ms;
+        self.agents[i].action_in_progress.as_mut().unwrap().ready = self.t + ms;
     }
 }
 

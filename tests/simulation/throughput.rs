@@ -55,7 +55,7 @@ impl World {
         let megabytes = self.more.between(5, 40);
         for i in 0..self.plan.hosts {
             if self.servers[i].commit_bytes(self.t, true, megabytes * MB).is_some() {
-                self.say(i, format!("--- a client commits {megabytes} MB"));
+                self.log(i, format!("--- a client commits {megabytes} MB"));
             }
         }
     }

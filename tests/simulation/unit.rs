@@ -14,14 +14,14 @@ impl World {
         self.kill_mysqld(i);
         if self.plan.service_unit {
             let incarnation = self.servers[i].incarnation_id(self.hosts[i].boot);
-            self.hosts[i].termination = Some(Termination { hand: by, incarnation });
+            self.hosts[i].termination = Some(Termination { terminator: by, incarnation });
             self.hosts[i].back.mysqld = None;
         }
     }
 
     fn unit_state(&self, i: usize) -> Unit {
         let host = &self.hosts[i];
-        match host.termination.as_ref().map(|end| end.hand) {
+        match host.termination.as_ref().map(|end| end.terminator) {
             _ if self.servers[i].up => Unit::Active,
             _ if host.back.mysqld.is_some() => Unit::Busy("activating".into()),
             Some(Terminator::Clone) => Unit::Inactive,
@@ -32,8 +32,8 @@ impl World {
     /// Runs `systemctl start`, if the unit's state still allows it.
     pub(crate) fn start_unit(&mut self, i: usize) {
         assert!(self.plan.service_unit, "db{} starts a unit that is not configured", i + 1);
-        if self.hosts[i].termination.as_ref().is_some_and(|end| self.unit_state(i).may_start(end.hand)) {
-            self.say(i, "systemctl start".into());
+        if self.hosts[i].termination.as_ref().is_some_and(|end| self.unit_state(i).may_start(end.terminator)) {
+            self.log(i, "systemctl start".into());
             self.hosts[i].back.mysqld = Some(self.t + START_TIME);
             self.agents[i].server.start = Start::UnderWay;
         }

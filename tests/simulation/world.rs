@@ -48,7 +48,7 @@ pub(crate) enum FaultScenario {
 
 pub(crate) struct World {
     pub(crate) t: u64,
-    pub(crate) chance: Rng,
+    pub(crate) rng: Rng,
     /// A second generator, for the settings, the fences and the less common faults.
     pub(crate) more: Rng,
     pub(crate) plan: Plan,
@@ -90,44 +90,37 @@ pub(crate) struct World {
 
 /// For a quarter of the seeds, picks a server without old binary logs, as after a clone. Fetches from it fail.
 fn purged(seed: u64, hosts: usize) -> Option<usize> {
-    let mut chance = Rng::new(seed ^ 0x0BAD_109C);
-    let host = usize::try_from(chance.between(0, u64::try_from(hosts).unwrap())).unwrap();
-    chance.percent(25).then_some(host)
+    let mut rng = Rng::new(seed ^ 0x0BAD_109C);
+    let host = usize::try_from(rng.between(0, u64::try_from(hosts).unwrap())).unwrap();
+    rng.percent(25).then_some(host)
 }
 
 impl World {
     pub(crate) fn new(seed: u64, scenario: FaultScenario) -> Self {
-        let mut chance = Rng::new(seed);
+        let mut rng = Rng::new(seed);
         let mut more = Rng::new(seed ^ 0x5EED_0F07_4E12);
         let mut plan = match scenario {
-            FaultScenario::Calm => Plan::plain(&mut chance),
+            FaultScenario::Calm => Plan::plain(&mut rng),
             FaultScenario::Mixed => Plan::mixed(&mut more),
             FaultScenario::Zones => Plan::zones(&mut more),
             FaultScenario::Power => Plan::lossless(&mut more),
             FaultScenario::Absent => Plan::absences(&mut more),
         };
-        let hosts: Vec<Host> = (0..plan.hosts).map(|_| Host::new(&mut chance, plan.hook)).collect();
-        plan.cooldown = Duration::from_secs(if chance.percent(20) { 4 } else { 0 });
-        Self::assemble(seed, scenario, plan, hosts, chance, more)
+        let hosts: Vec<Host> = (0..plan.hosts).map(|_| Host::new(&mut rng, plan.hook)).collect();
+        plan.cooldown = Duration::from_secs(if rng.percent(20) { 4 } else { 0 });
+        Self::assemble(seed, scenario, plan, hosts, rng, more)
     }
 
     /// Creates a world for a script. The seed selects only latencies, clock drift and client writes.
     pub(crate) fn scripted(seed: u64, plan: Plan) -> Self {
-        let mut chance = Rng::new(seed);
-        let hosts = (0..plan.hosts).map(|_| Host::new(&mut chance, plan.hook)).collect();
-        let mut world = Self::assemble(seed, FaultScenario::Mixed, plan, hosts, chance, Rng::new(!seed));
+        let mut rng = Rng::new(seed);
+        let hosts = (0..plan.hosts).map(|_| Host::new(&mut rng, plan.hook)).collect();
+        let mut world = Self::assemble(seed, FaultScenario::Mixed, plan, hosts, rng, Rng::new(!seed));
         (world.purged, world.fetch_time, world.outages.account_refused) = (None, 0, false);
         world
     }
 
-    fn assemble(
-        seed: u64,
-        scenario: FaultScenario,
-        plan: Plan,
-        hosts: Vec<Host>,
-        mut chance: Rng,
-        mut more: Rng,
-    ) -> Self {
+    fn assemble(seed: u64, scenario: FaultScenario, plan: Plan, hosts: Vec<Host>, mut rng: Rng, mut more: Rng) -> Self {
         let ids = 0..plan.hosts;
         let mut world = Self {
             t: 0,
@@ -148,7 +141,7 @@ impl World {
             guards: ids.map(|_| Guard::new(plan.guards, GuardReport::default(), 0)).collect(),
             hosts,
             faults: false,
-            next_fault: chance.between(5_000, 8_000),
+            next_fault: rng.between(5_000, 8_000),
             next_other_fault: more.between(5_000, 8_000),
             next_absence: 4_000,
             next_large_transaction: 4_000,
@@ -160,7 +153,7 @@ impl World {
             healed_since: None,
             trace: vec![],
             promotions: 0,
-            chance,
+            rng,
             more,
             plan,
         };
@@ -176,7 +169,7 @@ impl World {
         Moment(host.offset * 1_000_000 + u64::try_from(passed).unwrap())
     }
 
-    pub(crate) fn say(&mut self, i: usize, text: String) {
+    pub(crate) fn log(&mut self, i: usize, text: String) {
         self.trace.push(format!("{:>6} db{}  {text}", self.t, i + 1));
     }
 
@@ -227,7 +220,7 @@ impl World {
                 server.relay.len(),
                 self.agents[i].server.errant
             );
-            self.say(i, text);
+            self.log(i, text);
         }
         panic!("not healed {} s after the last fault", (END - FAULTS_END) / 1000);
     }
@@ -263,11 +256,11 @@ impl World {
     }
 
     fn clients(&mut self) {
-        if !self.chance.percent(25) {
+        if !self.rng.percent(25) {
             return;
         }
         // A worst-case client, which writes to any server that allows it.
-        let i = below(&mut self.chance, self.plan.hosts);
+        let i = below(&mut self.rng, self.plan.hosts);
         if let Some((tx, true)) = self.servers[i].commit(self.t, true) {
             self.acknowledge(i, tx);
         }
@@ -279,7 +272,7 @@ impl World {
 
     fn replicate(&mut self) {
         for i in 0..self.plan.hosts {
-            let applies = (!self.servers[i].slow || self.chance.percent(15)) && !self.servers[i].stalled;
+            let applies = (!self.servers[i].slow || self.rng.percent(15)) && !self.servers[i].stalled;
             if applies {
                 self.servers[i].apply();
             }
@@ -290,7 +283,7 @@ impl World {
                 self.servers[i].channel.as_mut().unwrap().connected = false;
                 continue;
             }
-            if self.chance.percent(10) {
+            if self.rng.percent(10) {
                 continue;
             }
             let channel = self.servers[i].channel.as_mut().unwrap();

@@ -65,7 +65,7 @@ impl World {
             }
         }
         let how = if dies { "dies" } else { "is cut off" };
-        self.say(0, format!("--- zone {zone} {how} for {} ms, guaranteed: {guaranteed}", until - t));
+        self.log(0, format!("--- zone {zone} {how} for {} ms, guaranteed: {guaranteed}", until - t));
     }
 
     fn another_zone_takes_over(&mut self) {

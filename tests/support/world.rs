@@ -88,7 +88,7 @@ fn running(me: &'static str) -> World {
     }
     let server =
         Server { health: Health::Healthy, process: Process::Alive, facts: Some((facts(me), NOW)), ..Server::default() };
-    let view = View { own: own(me), snapshot, server, held: None, wall: Wall::default() };
+    let view = View { config: own(me), snapshot, server, lease: None, wall: Wall::default() };
     // The current epoch's promotion was an hour ago.
     let opened = OpenedEpoch { epoch: 7, primary: "db1".into(), at: NOW - T * 360, failover: false };
     let controller = Controller::restore(DurableState { opened_epoch: Some(opened), ..DurableState::default() });
@@ -103,12 +103,12 @@ pub fn replica() -> World {
 /// db1 is the primary and holds the lease.
 pub fn primary() -> World {
     let mut world = running("db1");
-    world.view.held = Some(LocalLease {
+    world.view.lease = Some(LocalLease {
         epoch: 7,
         until: NOW + Duration::from_secs(9),
         opened: true,
         inherited: false,
-        proof: Duration::ZERO,
+        failsafe_window: Duration::ZERO,
     });
     world.view.snapshot.agents.values_mut().for_each(|agent| agent.first_seen = NOW - Duration::from_secs(3));
     world.local().opened_incarnation = Some("db1/1".into());
@@ -123,7 +123,7 @@ pub fn promoted() -> World {
     world.topology().primary = None;
     world.topology().last_writer = Some("db3".into());
     world.facts().super_read_only = true;
-    world.held().opened = false;
+    world.local_lease().opened = false;
 
     world.after_claim(Duration::ZERO)
 }
@@ -168,7 +168,7 @@ pub fn unadopted(me: &'static str) -> World {
     world.view.snapshot.topology = Node::Absent;
     world.view.snapshot.master = Node::Absent;
     world.view.snapshot.lease = Node::Absent;
-    world.view.own.managed = false;
+    world.view.config.managed = false;
     world
 }
 
@@ -294,7 +294,7 @@ fn own(name: &str) -> NodeConfig {
         heartbeat_timeout: Duration::from_secs(1),
         replication_user: account(name),
         failsafe: false,
-        degrade: Policy { period: Duration::from_secs(2), news: Duration::from_secs(3), times: Some(3) },
+        degrade: Policy { period: Duration::from_secs(2), report_age: Duration::from_secs(3), times: Some(3) },
         rejoin: mysql_ha_agent::model::rejoin::Policy::Auto,
         service_unit: None,
         pre_promote: false,
@@ -484,8 +484,8 @@ impl World {
         }
     }
 
-    pub fn held(&mut self) -> &mut LocalLease {
-        self.view.held.as_mut().unwrap()
+    pub fn local_lease(&mut self) -> &mut LocalLease {
+        self.view.lease.as_mut().unwrap()
     }
 
     pub fn facts(&mut self) -> &mut ServerFacts {
@@ -523,7 +523,7 @@ impl World {
 
     /// Makes the other voters ineligible, so that we must fetch from them instead of yielding.
     pub fn only_candidate(mut self) -> Self {
-        let others = self.view.snapshot.locks.values_mut().filter(|lock| lock.record.name != self.view.own.name);
+        let others = self.view.snapshot.locks.values_mut().filter(|lock| lock.record.name != self.view.config.name);
         others.for_each(|lock| lock.record.priority = 0);
         self
     }
@@ -570,7 +570,7 @@ pub fn names(decision: &Decision) -> Vec<String> {
         Action::Refuse(_) => "Refuse".to_owned(),
         Action::Rejoined(_) => "Rejoined".to_owned(),
         Action::StartUnit => "StartUnit".to_owned(),
-        Action::AskHook(_) => "AskHook".to_owned(),
+        Action::RunHook(_) => "RunHook".to_owned(),
         Action::Mysql(action) => format!("{:?}", action.kind()),
         Action::Write(write) => format!("{:?}", write.purpose),
     };

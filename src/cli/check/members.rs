@@ -25,35 +25,35 @@ struct HostIdentity {
 }
 
 fn host_identity(config: &Config) -> std::io::Result<HostIdentity> {
-    let own = crate::agent::run::node_config(config, "check", false)?;
-    Ok(HostIdentity { name: own.name, address: own.address, boot_id: own.boot_id, home: own.home })
+    let node = crate::agent::run::node_config(config, "check", false)?;
+    Ok(HostIdentity { name: node.name, address: node.address, boot_id: node.boot_id, home: node.home })
 }
 
 /// Compares `state_dir` as well as the boot id, because containers on one host share the boot id.
-fn is_local_agent(own: &HostIdentity, agent: &AgentRecord) -> bool {
-    agent.boot_id == own.boot_id && (agent.home.is_none() || agent.home == own.home)
+fn is_local_agent(node: &HostIdentity, agent: &AgentRecord) -> bool {
+    agent.boot_id == node.boot_id && (agent.home.is_none() || agent.home == node.home)
 }
 
 /// Checks that `name` belongs to this server. This catches a configuration copied from another host.
 pub(super) fn name(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
-    let Ok(own) = host_identity(config) else { return };
-    match name_conflict(&own, snapshot, &facts.server_uuid) {
-        None => report.must("name", true, format!("the name {} is unique", own.name), ""),
+    let Ok(node) = host_identity(config) else { return };
+    match name_conflict(&node, snapshot, &facts.server_uuid) {
+        None => report.must("name", true, format!("the name {} is unique", node.name), ""),
         Some((verdict, message, hint)) => report.add("name", false, verdict, message, hint),
     }
 }
 
 /// Returns the verdict, problem and hint for a name conflict, if any.
 fn name_conflict(
-    own: &HostIdentity,
+    node: &HostIdentity,
     snapshot: &ClusterSnapshot,
     server_uuid: &str,
 ) -> Option<(Verdict, String, String)> {
-    let name = &own.name;
+    let name = &node.name;
     let agents = || snapshot.agents.values().map(|node| &node.record);
     let uuid = |agent: &AgentRecord| agent.server.as_ref().map(|server| server.server_uuid.clone());
     let is_renamed = |agent: &&AgentRecord| {
-        agent.name != *name && is_local_agent(own, agent) && uuid(agent).as_deref() == Some(server_uuid)
+        agent.name != *name && is_local_agent(node, agent) && uuid(agent).as_deref() == Some(server_uuid)
     };
     if let Some(agent) = agents().find(is_renamed) {
         let message = format!("this host's agent is running as {}, but the configured name is {name}", agent.name);
@@ -63,11 +63,11 @@ fn name_conflict(
     if let Some(agent) = agents().find(|agent| agent.name == *name) {
         let address = &agent.address;
         return match uuid(agent) {
-            _ if is_local_agent(own, agent) && *address == own.address => None,
+            _ if is_local_agent(node, agent) && *address == node.address => None,
             // Older agents do not publish their `state_dir`, so such a record may be another agent on this host.
-            _ if is_local_agent(own, agent) && agent.home.is_some() => {
+            _ if is_local_agent(node, agent) && agent.home.is_some() => {
                 let message =
-                    format!("the running agent has mysql.advertise {address}, but {} is configured", own.address);
+                    format!("the running agent has mysql.advertise {address}, but {} is configured", node.address);
                 Some((Verdict::Warn, message, "restart the agent to apply the new address".to_owned()))
             }
             Some(other) if other != server_uuid => {
@@ -84,7 +84,7 @@ fn name_conflict(
         };
     }
     let member = snapshot.topology.record()?.members.get(name)?;
-    (member.server_uuid != server_uuid && member.address != own.address).then(|| {
+    (member.server_uuid != server_uuid && member.address != node.address).then(|| {
         let message = format!(
             "the name {name} belongs to another server ({}, server_uuid {}) whose agent is down",
             member.address, member.server_uuid
@@ -154,8 +154,8 @@ fn blocked(snapshot: &ClusterSnapshot, server_uuid: &str) -> Option<Option<Strin
 
 /// Checks failover readiness as `status` does. The `topology` rule reports a missing primary.
 pub(super) async fn failover_ready(config: &Config, report: &mut Report, tree: &mut Tree) {
-    let Ok(own) = crate::agent::run::node_config(config, "check", false) else { return };
-    let status = session::status(tree, &own, &session::ages(config)).await;
+    let Ok(node) = crate::agent::run::node_config(config, "check", false) else { return };
+    let status = session::status(tree, &node, &session::ages(config)).await;
     let (Some(forecast), Some(_)) = (status.failover, status.primary) else { return };
     // Do not warn about a cooldown, which expires, or about a mode that the operator chose.
     let expected = [Readiness::Cooldown, Readiness::NotAutomatic].map(Readiness::code).contains(&forecast.reason);
@@ -314,11 +314,11 @@ pub(super) async fn locked_accounts(config: &Config, report: &mut Report, snapsh
 
 /// Checks that `server_uuid` and `server_id` are unique in the cluster.
 pub(super) fn unique(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
-    let own = host_identity(config);
+    let node = host_identity(config);
     let others = || {
         let agents = snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.name != config.name);
         // This server under another name is not a duplicate. The `name` rule covers that.
-        let remote_agents = agents.filter(|agent| !own.as_ref().is_ok_and(|own| is_local_agent(own, agent)));
+        let remote_agents = agents.filter(|agent| !node.as_ref().is_ok_and(|node| is_local_agent(node, agent)));
         remote_agents.filter_map(|agent| Some((agent.name.as_str(), agent.server.as_ref()?)))
     };
     let uuid = others().find(|(_, server)| server.server_uuid == facts.server_uuid).map(|(name, _)| name);

@@ -65,7 +65,7 @@ impl Counters {
         }
         let failed = acks.missing.is_some_and(|sent| now.since(sent) >= policy.period);
         // Compare with an older set. Reports always trail a busy primary, which would otherwise stay degraded forever.
-        while self.executed.get(1).is_some_and(|(at, _)| now.since(*at) >= policy.news) {
+        while self.executed.get(1).is_some_and(|(at, _)| now.since(*at) >= policy.report_age) {
             self.executed.pop_front();
         }
         let succeeded =
@@ -105,7 +105,8 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    const POLICY: Policy = Policy { period: Duration::from_secs(2), news: Duration::from_secs(3), times: Some(3) };
+    const POLICY: Policy =
+        Policy { period: Duration::from_secs(2), report_age: Duration::from_secs(3), times: Some(3) };
 
     fn at(ms: u64) -> Moment {
         Moment(0) + Duration::from_millis(ms)

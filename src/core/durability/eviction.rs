@@ -89,7 +89,7 @@ pub(crate) fn reported_users(agent: &AgentRecord) -> Option<Option<BTreeSet<Stri
 pub(super) fn accounts_are_recorded(ctx: &Context<'_>, durability: &Durability) -> bool {
     let Some(entry) = durability.accounts.get(ctx.me()) else { return true };
     let channel = ctx.channel();
-    entry.contains(&ctx.view.own.replication_user) && channel.is_none_or(|channel| entry.contains(&channel.user))
+    entry.contains(&ctx.view.config.replication_user) && channel.is_none_or(|channel| entry.contains(&channel.user))
 }
 
 /// Records a sync set member's accounts when its agent reports a change. The member does not acknowledge until then.
@@ -180,7 +180,7 @@ fn member_to_evict<'a>(
 }
 
 fn retry_is_due(ctx: &Context<'_>, delay: Duration) -> bool {
-    let is_account_action = |kind| matches!(kind, MysqlKind::ShutOut | MysqlKind::LetIn | MysqlKind::FindLocked);
+    let is_account_action = |kind| matches!(kind, MysqlKind::Evict | MysqlKind::Readmit | MysqlKind::FindLocked);
     let failure = ctx.view.server.failure.as_ref().filter(|failure| is_account_action(failure.kind));
     failure.is_none_or(|failure| ctx.now.since(failure.at) > delay)
 }
@@ -204,7 +204,7 @@ pub(crate) fn evict(ctx: &Context<'_>, state: &mut Evictions) -> Option<Outcome>
     let begun = state.eviction.take().filter(|begun| begun.member == *name && begun.epoch == epoch);
     let asked = begun.map_or(ctx.now, |begun| begun.asked);
     state.eviction = Some(Eviction { member: name.clone(), epoch, asked });
-    let action = MysqlAction::ShutOut { member: name.clone(), users: users.clone() };
+    let action = MysqlAction::Evict { member: name.clone(), users: users.clone() };
     let of_this_term = |change: &&AccountChange| change.action == action && change.begun >= asked;
     if let Some(change) = ctx.view.server.accounts.as_ref().filter(of_this_term) {
         return remove_evicted(ctx, state, topology, name, users, change.ended);
@@ -213,7 +213,7 @@ pub(crate) fn evict(ctx: &Context<'_>, state: &mut Evictions) -> Option<Outcome>
         "evicting {name}, whose agent is down: locking account {} and closing its connections",
         quote_users(users)
     );
-    retry_is_due(ctx, EVICT_RETRY_DELAY).then(|| Outcome::wait(Role::Primary, Reason::ShutOut, text).mysql(action))
+    retry_is_due(ctx, EVICT_RETRY_DELAY).then(|| Outcome::wait(Role::Primary, Reason::Evicted, text).mysql(action))
 }
 
 /// Removes a member locked out at `since` from the sync set, once the others have acknowledged a later heartbeat.
@@ -249,7 +249,7 @@ fn remove_evicted(
         ctx.me()
     );
     // Write the incident atomically with the record, since this rule repeats until the write succeeds.
-    let incident_op = incident(ctx, Reason::ShutOut, name, text.clone());
+    let incident_op = incident(ctx, Reason::Evicted, name, text.clone());
     Some(record_durability(topology, next, vec![incident_op], text))
 }
 
@@ -278,7 +278,7 @@ pub(crate) fn readmit(ctx: &Context<'_>) -> Option<Outcome> {
     let locked_by_us = |(_, locked_on): &(&String, &BTreeSet<String>)| locked_on.contains(ctx.me());
     let mut evicted = durability.evicted.iter().filter(locked_by_us).map(|(name, _)| name);
     let name = evicted.find(|name| may_connect(ctx, &topology.record, name))?;
-    let action = MysqlAction::LetIn { member: name.clone() };
+    let action = MysqlAction::Readmit { member: name.clone() };
     // Readmission clears this entry. If it is back, a clone brought the lock with it.
     let locked = ctx.view.server.locked.as_ref().is_some_and(|locked| locked.members.contains(name));
     if locked || ctx.view.server.accounts.as_ref().is_none_or(|change| change.action != action) {
@@ -296,7 +296,7 @@ pub(crate) fn readmit(ctx: &Context<'_>) -> Option<Outcome> {
 fn is_refused(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
     let Some(source) = agent.server.as_ref().and_then(|server| server.source.as_ref()) else { return false };
     let own_uuid = ctx.facts().map(|facts| facts.server_uuid.as_str());
-    let is_our_replica = source.address == ctx.view.own.address
+    let is_our_replica = source.address == ctx.view.config.address
         || (source.server_uuid.is_some() && source.server_uuid.as_deref() == own_uuid);
     is_our_replica && !source.io_running && source.error.is_some()
 }
@@ -329,7 +329,7 @@ pub(crate) fn recover_locks(ctx: &Context<'_>, state: &mut Evictions) -> Option<
 pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
     let topology = as_writable_primary(ctx)?;
     let failure = ctx.view.server.failure.as_ref();
-    let failed = failure.filter(|failure| matches!(failure.kind, MysqlKind::ShutOut | MysqlKind::LetIn));
+    let failed = failure.filter(|failure| matches!(failure.kind, MysqlKind::Evict | MysqlKind::Readmit));
     let members = describe_members(&topology.record, &ctx.view.snapshot.agents);
     members
         .into_iter()

@@ -51,7 +51,7 @@ pub(crate) fn load(
 ) -> Option<MysqlAction> {
     let semi_sync = ctx.facts().filter(|_| ctx.healthy() && !ctx.view.server.manually_fenced)?.semi_sync;
     let recorded_mode = ctx.topology()?.record.durability.mode;
-    let lossless = [recorded_mode, ctx.view.own.durability].contains(&DurabilityMode::Lossless);
+    let lossless = [recorded_mode, ctx.view.config.durability].contains(&DurabilityMode::Lossless);
     if !lossless || (semi_sync.source.is_some() && semi_sync.replica.is_some()) {
         *state = None;
         return None;
@@ -67,9 +67,9 @@ pub(crate) fn load(
     // Repeat until it completes, since a busy executor drops actions. Refresh a timestamp too old for `is_loading`.
     let asked = loading.asked.filter(|asked| ctx.now.since(*asked) < LOAD_TIMEOUT).unwrap_or(ctx.now);
     loading.asked = Some(asked);
-    if let Some(came) = ctx.view.server.result_of(MysqlKind::LoadSemiSync, asked) {
+    if let Some(result) = ctx.view.server.result_of(MysqlKind::LoadSemiSync, asked) {
         loading.asked = None;
-        if came.is_err_and(|failure| !failure.touched) {
+        if result.is_err_and(|failure| !failure.touched) {
             loading.backoff = Backoff::new(ctx.now, INITIAL_DELAY);
         } else {
             loading.backoff.count(ctx.now, INITIAL_DELAY);

@@ -38,14 +38,14 @@ pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState) {
         };
         durability.is_enough(acknowledging_members(ctx, durability).filter(has_received).count())
     };
-    state.degrade.observe(ctx.view.own.degrade, durability.degraded, acks, received, ctx.now);
+    state.degrade.observe(ctx.view.config.degrade, durability.degraded, acks, received, ctx.now);
 }
 
 /// Degrades after too many consecutive missed acknowledgements. Records that before disabling semi-sync.
 pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    let policy = ctx.view.own.degrade;
+    let policy = ctx.view.config.degrade;
     let on = ctx.facts()?.semi_sync.source.is_some_and(|source| source.on);
     if durability.degraded {
         if !on || state.degrade.may_restore(policy) || !retry_is_due(ctx) {
@@ -135,7 +135,7 @@ pub(crate) fn restore(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Trac
         return None;
     }
     let enough = durability.is_enough(acknowledging_members(ctx, durability).count());
-    if !enough || !state.degrade.may_restore(ctx.view.own.degrade) {
+    if !enough || !state.degrade.may_restore(ctx.view.config.degrade) {
         state.setting = None;
         return None;
     }

@@ -39,7 +39,7 @@ use crate::model::snapshot::Versioned;
 /// Returns true if the cluster should leave `lossless`: we are configured for `async` and no running agent disagrees.
 pub(super) fn is_leaving_lossless(ctx: &Context<'_>, durability: &Durability) -> bool {
     durability.mode == DurabilityMode::Lossless
-        && ctx.view.own.durability == DurabilityMode::Async
+        && ctx.view.config.durability == DurabilityMode::Async
         && lossless_agents(ctx).next().is_none()
 }
 
@@ -53,7 +53,7 @@ fn lossless_agents<'a>(ctx: &Context<'a>) -> impl Iterator<Item = &'a str> {
 
 /// Returns our configured ack count if it exceeds the recorded one and enough members acknowledge.
 pub(super) fn higher_ack_count(ctx: &Context<'_>, durability: &Durability) -> Option<u32> {
-    let configured = Durability { sync_replicas: ctx.view.own.sync_replicas, ..durability.clone() };
+    let configured = Durability { sync_replicas: ctx.view.config.sync_replicas, ..durability.clone() };
     (configured.ack_count() > durability.ack_count()
         && configured.is_enough(acknowledging_members(ctx, durability).count()))
     .then(|| configured.ack_count())
@@ -67,7 +67,7 @@ fn why_not_lossless(ctx: &Context<'_>) -> Option<String> {
             "the semi-sync plugin is not loaded yet; hint: if this persists, check the agent's log".to_owned(),
         );
     }
-    let configured = Durability { sync_replicas: ctx.view.own.sync_replicas, ..topology.durability.clone() };
+    let configured = Durability { sync_replicas: ctx.view.config.sync_replicas, ..topology.durability.clone() };
     let replicating = topology.members.keys().filter(|name| replica_record(ctx, name).is_some()).count();
     (!configured.is_enough(replicating))
         .then(|| format!("only {replicating} of {} required replicas are replicating", configured.ack_count()))
@@ -77,7 +77,7 @@ fn why_not_lossless(ctx: &Context<'_>) -> Option<String> {
 pub(crate) fn change_mode(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
     let topology = as_writable_primary(ctx)?;
     let durability = &topology.record.durability;
-    match (durability.mode, ctx.view.own.durability) {
+    match (durability.mode, ctx.view.config.durability) {
         (DurabilityMode::Lossless, DurabilityMode::Async) if is_leaving_lossless(ctx, durability) => {
             leave_lossless(ctx, state, unmanaged, topology)
         }
@@ -88,7 +88,7 @@ pub(crate) fn change_mode(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &
                 mode: DurabilityMode::Lossless,
                 degraded: true,
                 sync: topology.record.members.keys().filter(|name| *name != ctx.me()).cloned().collect(),
-                sync_replicas: ctx.view.own.sync_replicas,
+                sync_replicas: ctx.view.config.sync_replicas,
                 retiring: Vec::new(),
                 incarnations: BTreeMap::new(),
                 ..durability.clone()
@@ -127,7 +127,7 @@ fn leave_lossless(
                 mode: DurabilityMode::Async,
                 degraded: false,
                 sync: Vec::new(),
-                sync_replicas: ctx.view.own.sync_replicas,
+                sync_replicas: ctx.view.config.sync_replicas,
                 retiring: Vec::new(),
                 incarnations: BTreeMap::new(),
                 accounts: Default::default(),
@@ -146,7 +146,7 @@ fn leave_lossless(
 pub(crate) fn change_ack_count(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    let next = Durability { sync_replicas: ctx.view.own.sync_replicas, ..durability.clone() };
+    let next = Durability { sync_replicas: ctx.view.config.sync_replicas, ..durability.clone() };
     let (from, to) = (durability.ack_count(), next.ack_count());
     let text = format!("failover.sync_replicas changed from {from} to {to}");
     if to < from {
@@ -180,7 +180,7 @@ fn record_with_incident(ctx: &Context<'_>, topology: &Versioned<Topology>, next:
 /// Explains why our configured durability settings are not in effect, if they are not.
 pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
     let durability = &as_writable_primary(ctx)?.record.durability;
-    let configured = ctx.view.own.durability_settings();
+    let configured = ctx.view.config.durability_settings();
     if durability.matches(&configured) {
         return None;
     }

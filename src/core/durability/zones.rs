@@ -26,7 +26,7 @@ pub(crate) fn enough_in_other_zones(ctx: &Context<'_>, counters: &Counters) -> b
         .filter(|name| ctx.in_another_zone(name) && !durability.retiring.contains(name))
         .count();
     // Members needed for a higher ack count must join before it can be raised.
-    let ack_count = durability.ack_count().max(ctx.view.own.sync_replicas);
+    let ack_count = durability.ack_count().max(ctx.view.config.sync_replicas);
     let (failures, _) = counters.consecutive();
     failures == 0 && u32::try_from(remote).is_ok_and(|remote| remote >= ack_count)
 }

@@ -71,7 +71,7 @@ fn too_far_behind(
     if !has_all_votes_data || !ctx.facts()?.executed.contains(&election.received) {
         return None;
     }
-    let config = &ctx.view.own;
+    let config = &ctx.view.config;
     // The watermark is at most one renewal old. Having it outweighs the heartbeat's age.
     let watermark = ctx.lease_node().map(|lease| &lease.record.watermark)?;
     if !watermark.is_empty() && election.received.contains(watermark) {
@@ -119,7 +119,7 @@ pub(super) fn yield_if_behind(ctx: &Context<'_>, election: &mut Election, local:
     let broken = !channel.sql_running && !channel.sql_error.is_empty();
     // Time spent fetching does not count. Yielding gains nothing if the next leader needs our applier to finish.
     let timed_out =
-        election.led.is_some_and(|led| ctx.now.since(led.max(last_received)) > ctx.view.own.catch_up_timeout)
+        election.led.is_some_and(|led| ctx.now.since(led.max(last_received)) > ctx.view.config.catch_up_timeout)
             && !applier::has_unique_unapplied(ctx, &counted);
     if !broken && !timed_out {
         return None;
@@ -278,7 +278,7 @@ pub(super) fn fetch(ctx: &Context<'_>, election: &mut Election) -> Option<Outcom
     }
     // Transactions fetched during a pending claim would be outside the floor and later look errant. After `op_timeout`,
     // either the claim's result is known or the snapshot is incomplete.
-    if election.claim.is_some_and(|claim| ctx.now < claim.at + ctx.view.own.op_timeout) {
+    if election.claim.is_some_and(|claim| ctx.now < claim.at + ctx.view.config.op_timeout) {
         let text = format!(
             "waiting for the result of a pending claim before fetching {}",
             plural(missing.count(), "transaction")

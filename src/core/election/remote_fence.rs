@@ -36,8 +36,8 @@ pub(super) fn paused_primary(ctx: &Context<'_>, election: &mut Election) -> Opti
         return None;
     }
     let started = *election.proving.get_or_insert(ctx.now);
-    let came = ctx.view.server.result_of(MysqlKind::FenceRemote, started);
-    election.proven = match came {
+    let result = ctx.view.server.result_of(MysqlKind::FenceRemote, started);
+    election.proven = match result {
         Some(Ok(at)) => at >= started + OPEN_WITHIN,
         Some(Err(_)) => request.record.force,
         None => false,
@@ -45,8 +45,8 @@ pub(super) fn paused_primary(ctx: &Context<'_>, election: &mut Election) -> Opti
     if election.proven {
         return None;
     }
-    let last = came.map(|came| came.unwrap_or_else(|failure| failure.at));
-    let text = match came.and_then(Result::err) {
+    let last = result.map(|result| result.unwrap_or_else(|failure| failure.at));
+    let text = match result.and_then(Result::err) {
         Some(failure) => with_hint(
             &format!(
                 "promotion is blocked: {old} may be writable under a paused lease and cannot be fenced remotely: {}",

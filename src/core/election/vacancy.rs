@@ -46,7 +46,7 @@ fn fell_silent_early(ctx: &Context<'_>, growth: &Growth) -> bool {
     else {
         return false;
     };
-    let half = session_timeout.saturating_sub(ctx.view.own.fencing_budget) / 2;
+    let half = session_timeout.saturating_sub(ctx.view.config.fencing_budget) / 2;
     ctx.now >= ctx.lease_over_at() && last_received <= lease.first_seen + half
 }
 
@@ -55,7 +55,7 @@ fn fell_silent_early(ctx: &Context<'_>, growth: &Growth) -> bool {
 /// Under the failsafe it may still be writable, and stopping IO threads would block its commits. It then gets two call
 /// timeouts, or a full lease TTL while its writes keep arriving.
 fn grace_period(ctx: &Context<'_>, growth: &Growth, calls: u32) -> Duration {
-    let config = &ctx.view.own;
+    let config = &ctx.view.config;
     let failsafe = ctx.lease_node().is_some_and(|lease| lease.record.proof_ms > 0);
     let grace = config.renew_interval + config.op_timeout * if failsafe { 2 } else { calls };
     let recent = config.heartbeat_interval * 3;
@@ -110,7 +110,7 @@ pub(super) fn clear_primary(ctx: &Context<'_>, cause: Reason) -> Option<Outcome>
 /// Returns operations that fail if `master` exists. They do not need a reachable MySQL server.
 fn check_no_master(ctx: &Context<'_>, epoch: u64) -> Vec<Op> {
     let server_uuid = ctx.facts().map(|facts| facts.server_uuid.clone()).unwrap_or_default();
-    let placeholder = master_of(&ctx.view.own, epoch, server_uuid);
+    let placeholder = master_of(&ctx.view.config, epoch, server_uuid);
     vec![Op::Create(Path::Master, Record::Master(placeholder)), Op::Delete(Path::Master, 0)]
 }
 

@@ -30,7 +30,7 @@ const KEEP_DELAY_FOR: Duration = Duration::from_secs(2);
 
 /// Returns the priority for this agent's vote, or 0 if it must not lead now.
 fn priority(ctx: &Context<'_>, local: &LocalState) -> u32 {
-    let configured = ctx.view.own.priority;
+    let configured = ctx.view.config.priority;
     match policy::manual_promotion(ctx) {
         Some(request) if request.record.to == ctx.me() => configured.max(1),
         Some(_) => 0,
@@ -198,7 +198,7 @@ fn rank(ctx: &Context<'_>, facts: &ServerFacts) -> u32 {
     let published = ctx.server_of(ctx.me());
     // Compare published sets. Using a fresher local one would make every agent rank itself first.
     let received = published.map_or_else(|| facts.received(), ServerRecord::received).subtract(&no_ops);
-    quorum::rank(&Ranking { name: ctx.me(), priority: ctx.view.own.priority, received }, &others)
+    quorum::rank(&Ranking { name: ctx.me(), priority: ctx.view.config.priority, received }, &others)
 }
 
 /// Creates our lock, conditional on the records that the decision was based on. Otherwise a delayed vote could arrive

@@ -108,8 +108,8 @@ fn like(pattern: &[u8], text: &[u8]) -> bool {
 
 /// Returns the mark that the previous agent process published, for recovery from a lost `state_dir`.
 #[must_use]
-pub fn taken_over(ctx: &Context<'_>) -> Option<FilteredData> {
-    let record = ctx.agent(ctx.me()).filter(|record| record.instance != ctx.view.own.instance)?;
+pub fn inherited(ctx: &Context<'_>) -> Option<FilteredData> {
+    let record = ctx.agent(ctx.me()).filter(|record| record.instance != ctx.view.config.instance)?;
     let server = record.server.as_ref()?;
     // We may publish before the first reading. That reading drops a mark with another UUID (`FilteredData::after`).
     server.filtered.as_ref().map(|filters| FilteredData { uuid: server.server_uuid.clone(), filters: filters.clone() })

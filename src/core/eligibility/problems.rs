@@ -118,7 +118,7 @@ pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Ineligib
 /// Returns the local server's eligibility problems.
 pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Ineligibility> {
     let Some(facts) = ctx.facts() else { return Vec::new() };
-    let mut problems = settings(facts, ctx.view.own.durability);
+    let mut problems = settings(facts, ctx.view.config.durability);
     problems.extend(filters(ctx, facts));
     if let Some((problem, fix)) = &facts.heartbeat_not_logged {
         problems.push(Ineligibility::new(IneligibleKind::BinaryLog, format!("{problem}; hint: {fix}")));
@@ -188,7 +188,7 @@ fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibili
     if ctx.last_writer() == Some(ctx.me()) {
         return None;
     }
-    let address = &ctx.view.own.address;
+    let address = &ctx.view.config.address;
     let is_other_server = |uuid: &str| !uuid.is_empty() && uuid != facts.server_uuid;
     if facts.channel.as_ref().is_some_and(|channel| channel.source == *address && is_other_server(&channel.source_uuid))
     {

@@ -183,7 +183,7 @@ impl HookTracker {
         let vacancy = self.vacancy.get_or_insert(Vacancy { since: ctx.now, reported: false });
         let reasons = || ctx.view.snapshot.agents.values().map(|node| node.record.reason);
         let timeout = match reasons().any(makes_progress) {
-            true => session_timeout + ctx.view.own.catch_up_timeout,
+            true => session_timeout + ctx.view.config.catch_up_timeout,
             false => session_timeout,
         };
         let is_first_agent = ctx.view.snapshot.agents.keys().next().is_some_and(|name| name == ctx.me());

@@ -30,8 +30,8 @@ pub enum PrePromoteState<'a> {
 
 /// Returns the id of the promotion attempt for which the hook should run now, if any. `leading` is when the
 /// election began, if this agent leads it with a quorum.
-pub(crate) fn to_ask(ctx: &Context<'_>, leading: Option<Moment>) -> Option<String> {
-    if !ctx.view.own.pre_promote {
+pub(crate) fn due(ctx: &Context<'_>, leading: Option<Moment>) -> Option<String> {
+    if !ctx.view.config.pre_promote {
         return None;
     }
     let asked = ctx.view.server.asked.as_ref();
@@ -95,7 +95,7 @@ pub(crate) fn for_switchover<'a>(ctx: &Context<'a>, operation: &str) -> PrePromo
 }
 
 fn hook_state<'a>(ctx: &Context<'a>, occasion: &str, since: Moment) -> PrePromoteState<'a> {
-    if !ctx.view.own.pre_promote {
+    if !ctx.view.config.pre_promote {
         return PrePromoteState::Approved;
     }
     let asked = ctx.view.server.asked.as_ref().filter(|asked| asked.occasion == occasion && asked.at >= since);
@@ -108,7 +108,7 @@ fn hook_state<'a>(ctx: &Context<'a>, occasion: &str, since: Moment) -> PrePromot
 
 /// Returns the record to publish, or `None` if the hook is not configured.
 pub(crate) fn record(ctx: &Context<'_>) -> Option<PrePromoteRecord> {
-    if !ctx.view.own.pre_promote {
+    if !ctx.view.config.pre_promote {
         return None;
     }
     let answered = active_switchover(ctx).and_then(|operation| {

@@ -135,7 +135,7 @@ impl Keeper {
     /// Other agents may see a pending write before we get its response. A release, a shorter TTL or a shorter failsafe
     /// window therefore applies as soon as it is sent.
     #[must_use]
-    pub fn held(&self) -> Option<LocalLease> {
+    pub fn lease(&self) -> Option<LocalLease> {
         let confirmed = self.confirmed.as_ref()?;
         let latest = self.pending.as_ref().unwrap_or(confirmed);
         self.is_ours(&latest.record).then(|| LocalLease {
@@ -143,7 +143,7 @@ impl Keeper {
             until: confirmed.until().min(latest.until()),
             opened: confirmed.record.opened,
             inherited: false,
-            proof: Duration::from_millis(confirmed.record.proof_ms.min(latest.record.proof_ms)),
+            failsafe_window: Duration::from_millis(confirmed.record.proof_ms.min(latest.record.proof_ms)),
         })
     }
 

@@ -28,7 +28,7 @@ pub struct Wanted<'a> {
     /// The pause to record in the lease.
     pub pause: Option<&'a PauseTerm>,
     /// The failsafe window (`proof_ms`). `None` keeps the current one.
-    pub proof: Option<Duration>,
+    pub failsafe_window: Option<Duration>,
 }
 
 /// The result of a renewal.
@@ -61,7 +61,7 @@ pub struct Renew {
     connection: Connection,
     opened: bool,
     pause: Option<PauseTerm>,
-    proof: Option<Duration>,
+    failsafe_window: Option<Duration>,
     watermark: GtidSet,
     agent_update: Option<Op>,
     /// When the transaction was last sent.
@@ -91,9 +91,9 @@ impl Renew {
         agent_update: Option<Op>,
         now: Moment,
     ) -> Step<Self> {
-        let Wanted { opened, pause, proof } = wanted;
+        let Wanted { opened, pause, failsafe_window } = wanted;
         let (pause, reading) = (pause.cloned(), Reading::EarlierWrite);
-        let renew = Self { connection, opened, pause, proof, watermark, agent_update, sent: now, reading };
+        let renew = Self { connection, opened, pause, failsafe_window, watermark, agent_update, sent: now, reading };
         if keeper.has_pending() { Step::Read(renew) } else { renew.send(keeper, now) }
     }
 
@@ -119,7 +119,7 @@ impl Renew {
         // The granted timeout can change with `session_timeout` or the ensemble's limits.
         let granted = self.connection.granted;
         let ttl = self.pause.as_ref().map_or(granted, |pause| pause.until.until(now).max(granted));
-        let proof_ms = match self.proof.map(milliseconds) {
+        let proof_ms = match self.failsafe_window.map(milliseconds) {
             None => last.proof_ms,
             Some(wanted) if last.opened => wanted,
             // The previous holder may still be in failsafe mode, and our successor must wait for that too.

@@ -78,7 +78,7 @@ fn holder() -> (Keeper, LeaseNode) {
 }
 
 fn until(keeper: &Keeper) -> Option<Moment> {
-    keeper.held().map(|local| local.until)
+    keeper.lease().map(|local| local.until)
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn renewal_counts_from_its_sending_once_confirmed() {
     let result = expect_done(renewal.on_write(&mut keeper, applied(), at(1_500)));
     assert_eq!(result, Renewal::Renewed { took: Duration::from_millis(500) });
     assert_eq!(until(&keeper), Some(at(10_800)));
-    assert!(keeper.held().unwrap().opened, "the renewal did not ask for it, but must keep it");
+    assert!(keeper.lease().unwrap().opened, "the renewal did not ask for it, but must keep it");
 }
 
 #[test]
@@ -116,15 +116,15 @@ fn unanswered_renewal_is_resolved_by_reading_the_node() {
 fn shorter_lease_applies_as_soon_as_it_is_sent() {
     let (mut keeper, _) = holder();
     expect_write(commit(&mut keeper, Lease { ttl_ms: 1_000, proof_ms: 500, ..lease() }, at(100)));
-    let local = keeper.held().unwrap();
-    assert_eq!((local.until, local.proof), (at(1_080), Duration::from_millis(500)));
+    let local = keeper.lease().unwrap();
+    assert_eq!((local.until, local.failsafe_window), (at(1_080), Duration::from_millis(500)));
 }
 
 #[test]
 fn release_suspends_the_lease_until_it_is_known_to_have_failed() {
     let (mut keeper, before) = holder();
     expect_write(commit(&mut keeper, Lease { released: true, ..lease() }, at(100)));
-    assert_eq!(keeper.held(), None);
+    assert_eq!(keeper.lease(), None);
     let renewal = expect_read(renew(&mut keeper, CONNECTION, at(200)));
     expect_write(renewal.on_read(&mut keeper, Ok(Some(before)), at(300)));
     assert_eq!(until(&keeper), Some(at(9_800)));
@@ -134,7 +134,7 @@ fn release_suspends_the_lease_until_it_is_known_to_have_failed() {
 fn abandoned_claim_is_picked_up_and_voids_the_next_transaction() {
     let mut keeper = new_keeper();
     let (_, node) = expect_write(commit(&mut keeper, lease(), at(0)));
-    assert_eq!(keeper.held(), None);
+    assert_eq!(keeper.lease(), None);
     let second = expect_read(commit(&mut keeper, lease(), at(500)));
     let outcome = expect_done(second.on_read(&mut keeper, Ok(Some(node)), at(600)));
     assert!(matches!(outcome, Outcome::NotDone { .. }), "{outcome:?}");
@@ -152,7 +152,7 @@ fn new_session_only_checks_for_a_takeover() {
     };
     assert_eq!(read(node.clone()), Renewal::OtherSession);
     assert!(matches!(read(LeaseNode { version: node.version + 1, ..node }), Renewal::Lost { .. }));
-    assert_eq!(keeper.held(), None);
+    assert_eq!(keeper.lease(), None);
 }
 
 #[test]

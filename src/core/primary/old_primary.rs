@@ -26,7 +26,7 @@ pub(super) fn fence_action(old: &Member, limit: Duration) -> MysqlAction {
 
 /// Returns whether the last remote fence since `asked` succeeded, or `None` if there is no result.
 pub(super) fn fence_result(ctx: &Context<'_>, asked: Moment) -> Option<bool> {
-    ctx.view.server.result_of(MysqlKind::FenceRemote, asked).map(|came| came.is_ok())
+    ctx.view.server.result_of(MysqlKind::FenceRemote, asked).map(|result| result.is_ok())
 }
 
 /// Returns the old primary's name, and a remote fence if one is due, until its agent or a fence confirms it read-only.

@@ -101,7 +101,7 @@ fn pending_setup(ctx: &Context<'_>, topology: &Versioned<Topology>, facts: &Serv
     } else if !facts.heartbeat_table {
         Some(MysqlAction::CreateHeartbeatTable)
     } else {
-        (ctx.writable() && has_leftover_channel(&topology.record, facts)).then_some(MysqlAction::ForgetSource)
+        (ctx.writable() && has_leftover_channel(&topology.record, facts)).then_some(MysqlAction::RemoveSource)
     }
 }
 

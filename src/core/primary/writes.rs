@@ -42,7 +42,7 @@ fn enable_action(ctx: &Context<'_>, local: &LocalState, lease: &LocalLease, topo
     };
     // A paused lease is long. Limit the deadline so that an old decision cannot take effect
     // (`docs/hazards.md#14-late-write-enable`).
-    let end = lease.until - ctx.view.own.fencing_budget;
+    let end = lease.until - ctx.view.config.fencing_budget;
     let not_after = if policy::paused_lease(ctx) { end.min(ctx.now + OPEN_WITHIN) } else { end };
     MysqlAction::Open { not_after, acknowledgements }
 }

@@ -34,7 +34,7 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(700);
 /// across an agent restart, and a fence by the new process would kill mysqld midway.
 pub(crate) fn may_clear_super_read_only(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
     let server = &ctx.view.server;
-    let still_running = || server.cloning.as_ref().is_none_or(|progress| progress.said.running);
+    let still_running = || server.cloning.as_ref().is_none_or(|progress| progress.status.running);
     let from_previous_agent = server.clone_record.is_some() && last.is_none();
     is_starting(ctx, last) || (from_previous_agent && still_running())
 }
@@ -42,8 +42,8 @@ pub(crate) fn may_clear_super_read_only(ctx: &Context<'_>, last: Option<&Attempt
 /// Returns true if the action that starts a clone may be running.
 pub(crate) fn is_starting(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
     let Some(asked) = last.filter(|_| ctx.view.server.clone_record.is_some()) else { return false };
-    let came = ctx.view.server.result_of(MysqlKind::Clone, asked.asked);
-    came.is_none() && ctx.now.since(asked.asked) < START_TIMEOUT
+    let result = ctx.view.server.result_of(MysqlKind::Clone, asked.asked);
+    result.is_none() && ctx.now.since(asked.asked) < START_TIMEOUT
 }
 
 pub(crate) fn start(

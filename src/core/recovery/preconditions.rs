@@ -69,7 +69,7 @@ pub(crate) fn pending_clone<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
     let purged = || ctx.channel().is_some_and(Channel::is_purged);
     // Errant heartbeats do not justify a clone, and the primary may need this server's acknowledgements.
     let needs_clone = (!server.errant.is_empty() && !errant::are_only_heartbeats(ctx)) || purged();
-    (ctx.view.own.rejoin == Policy::Clone && needs_clone && ctx.member().is_some()).then_some(PendingClone {
+    (ctx.view.config.rejoin == Policy::Clone && needs_clone && ctx.member().is_some()).then_some(PendingClone {
         operation: POLICY_OPERATION,
         from: None,
         manual: false,
@@ -83,7 +83,7 @@ pub(crate) fn must_stop_acknowledging(ctx: &Context<'_>) -> bool {
 }
 
 /// Returns true if this server may be the only replica that has an acknowledged write.
-pub(crate) fn counted_on(ctx: &Context<'_>, topology: &Topology) -> bool {
+pub(crate) fn is_relied_on(ctx: &Context<'_>, topology: &Topology) -> bool {
     let durability = &topology.durability;
     let listed = |names: &[String]| names.iter().any(|name| name == ctx.me());
     // While degraded, replica votes cannot elect anyone, and the primary has everything.
@@ -121,7 +121,7 @@ pub fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<St
     if let Some(why) = holds_only_copy(ctx).filter(|_| !pending.manual) {
         return Some(why);
     }
-    if !counted_on(ctx, topology) {
+    if !is_relied_on(ctx, topology) {
         return None;
     }
     let others = count_other_acknowledgers(&ctx.view.snapshot, topology, ctx.me());
@@ -176,7 +176,7 @@ pub(crate) fn holds_other_data(server: &Server, record: &CloneRecord) -> bool {
     let Some(((facts, _), progress)) = server.facts.as_ref().zip(server.cloning.as_ref()) else { return false };
     // The UUID is discarded along with the old data.
     let uuid_changed = record.server_uuid.as_ref().is_some_and(|uuid| *uuid != facts.server_uuid);
-    let no_clone_known = progress.said.state == CloneState::None && progress.said.error.is_empty();
+    let no_clone_known = progress.status.state == CloneState::None && progress.status.error.is_empty();
     // A status from an earlier incarnation may describe a clone that has since completed.
     (uuid_changed || (record.dropped && no_clone_known))
         && progress.incarnation == facts.incarnation

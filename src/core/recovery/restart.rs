@@ -70,7 +70,7 @@ struct Down<'a> {
 fn down<'a>(ctx: &Context<'a>) -> Option<Down<'a>> {
     ctx.connected()?;
     let server = &ctx.view.server;
-    let (unit, termination) = (ctx.view.own.service_unit.as_deref()?, server.termination.as_ref()?);
+    let (unit, termination) = (ctx.view.config.service_unit.as_deref()?, server.termination.as_ref()?);
     // Let other rules withdraw our vote first.
     let may_start = ctx.member().is_some() && ctx.own_locks().next().is_none();
     (may_start && server.is_down()).then_some(Down { unit, termination })
@@ -79,7 +79,7 @@ fn down<'a>(ctx: &Context<'a>) -> Option<Down<'a>> {
 /// Starts mysqld after it exited at the end of a clone.
 pub(crate) fn after_clone(ctx: &Context<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
     let record = ctx.view.server.clone_record.as_ref()?;
-    let down = down(ctx).filter(|down| down.termination.hand == Terminator::Clone)?;
+    let down = down(ctx).filter(|down| down.termination.terminator == Terminator::Clone)?;
     let cause = format!("the clone from {} is complete and mysqld has exited", record.donor);
     Some(start(ctx, state, &down, INITIAL_DELAY, Reason::Rebuilding, &cause))
 }
@@ -115,9 +115,9 @@ pub(crate) fn describe_exit(ctx: &Context<'_>) -> String {
         return EXITED.to_owned();
     }
     let by_fence =
-        ctx.view.server.termination.as_ref().is_some_and(|termination| termination.hand == Terminator::Fence);
+        ctx.view.server.termination.as_ref().is_some_and(|termination| termination.terminator == Terminator::Fence);
     let cause = if by_fence { FENCED } else { EXITED };
-    if let Some(unit) = &ctx.view.own.service_unit {
+    if let Some(unit) = &ctx.view.config.service_unit {
         return format!("{cause}; hint: run 'systemctl start {unit}' unless systemd restarts it");
     }
     // `mysql.service_unit` would only help after a fence.
@@ -126,7 +126,7 @@ pub(crate) fn describe_exit(ctx: &Context<'_>) -> String {
 }
 
 fn down_by_fence<'a>(ctx: &Context<'a>) -> Option<Down<'a>> {
-    down(ctx).filter(|down| down.termination.hand == Terminator::Fence)
+    down(ctx).filter(|down| down.termination.terminator == Terminator::Fence)
 }
 
 /// Starts the unit when an attempt is due, or reports why not.
@@ -189,7 +189,7 @@ fn why_not_start(ctx: &Context<'_>, down: &Down<'_>) -> Option<String> {
         .as_ref()
         .filter(|status| Some(status.at) >= answered && ctx.now.since(status.at) < MAX_UNIT_STATE_AGE);
     let Some(status) = status else { return Some(format!("querying systemd for the state of {unit}")) };
-    if status.unit.may_start(down.termination.hand) {
+    if status.unit.may_start(down.termination.terminator) {
         return None;
     }
     Some(match &status.unit {

@@ -61,7 +61,7 @@ pub struct Down {
     /// The known time since the exit.
     pub ago: Duration,
     /// What was known when the exit was recorded.
-    pub noted: ExitCause,
+    pub recorded_cause: ExitCause,
 }
 
 /// What was known when mysqld's exit was recorded.
@@ -87,7 +87,7 @@ impl ExitCause {
 /// After a zone loses power, the failover can start only once ZooKeeper is back.
 #[must_use]
 pub fn exit_time_applies(no_rewind: &NoRewind, down: Down) -> bool {
-    down.noted != ExitCause::Unasked || ExitCause::by(no_rewind) == ExitCause::Unasked
+    down.recorded_cause != ExitCause::Unasked || ExitCause::by(no_rewind) == ExitCause::Unasked
 }
 
 /// Time limits derived from the configuration.
@@ -121,7 +121,7 @@ pub struct TakeoverTimeouts {
 /// has no successor (C5), writes may be waiting for it.
 #[must_use]
 pub fn remaining_delay(no_rewind: &NoRewind, down: Down, timeouts: TakeoverTimeouts) -> Option<Duration> {
-    let fenced = down.noted == ExitCause::Fenced;
+    let fenced = down.recorded_cause == ExitCause::Fenced;
     let bound = match no_rewind.rule {
         RewindRule::NoZookeeper | RewindRule::SuccessorUnreachable | RewindRule::SuccessorLost if fenced => HOLD,
         RewindRule::NoWritableSuccessor if fenced => timeouts.catch_up,

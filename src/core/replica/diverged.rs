@@ -43,7 +43,7 @@ pub(super) fn report(
         &join(&summary, &format!("{}this server cannot be promoted{blocker}", applier.unwrap_or_default())),
         &format!("run 'mysql-ha-agent rejoin --clone' on {0}, which deletes all data on {0}", ctx.me()),
     );
-    let manual = ctx.view.own.rejoin == Policy::Manual;
+    let manual = ctx.view.config.rejoin == Policy::Manual;
     let due = !manual && source::last_attempt_age(ctx, replica, primary).is_none_or(|age| age > COMPARE_INTERVAL);
     let outcome = if due {
         source::change(ctx, replica, primary, Reason::Diverged, text)
@@ -72,8 +72,8 @@ pub(super) fn compare(ctx: &Context<'_>, replica: &mut Replica, primary: &Master
     let retry_due = |known: &Comparison| known.ended.is_some_and(|ended| ctx.now.since(ended) > COMPARE_INTERVAL);
     let known = replica.compared.take().filter(|known| known.extra == extra && !retry_due(known));
     let mut known = known.unwrap_or_else(|| Comparison { extra: extra.clone(), asked: ctx.now, ended: None });
-    let came = || ctx.view.server.result_of(MysqlKind::Compare, known.asked);
-    known.ended = known.ended.or_else(|| Some(came()?.unwrap_or_else(|failure| failure.at)));
+    let result = || ctx.view.server.result_of(MysqlKind::Compare, known.asked);
+    known.ended = known.ended.or_else(|| Some(result()?.unwrap_or_else(|failure| failure.at)));
     let ended = replica.compared.insert(known).ended;
     let text = format!("checking whether {} also has {extra}", primary.name);
     let compare = MysqlAction::Compare { address: primary.address.clone(), server_uuid: primary.server_uuid.clone() };

@@ -54,7 +54,7 @@ pub(super) fn copy_to_primary(ctx: &Context<'_>, local: &mut LocalState, primary
         return await_scan(ctx);
     }
     let subject = format!("{} ({errant}) to {}", plural(errant.count(), "errant heartbeat"), primary.name);
-    let failure = server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::GiveHeartbeats);
+    let failure = server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::ReconcileHeartbeats);
     if let Some(failure) = failure.filter(|failure| ctx.now.since(failure.at) < RETRY_DELAY) {
         let text = format!("cannot copy {subject}, retrying: {}", failure.why);
         // Let a pending `rejoin` request report the failure and finish.
@@ -74,7 +74,7 @@ pub(super) fn copy_to_primary(ctx: &Context<'_>, local: &mut LocalState, primary
 }
 
 fn action(primary: &Master, ctx: &Context<'_>) -> MysqlAction {
-    MysqlAction::GiveHeartbeats {
+    MysqlAction::ReconcileHeartbeats {
         address: primary.address.clone(),
         server_uuid: primary.server_uuid.clone(),
         set: ctx.view.server.errant.clone(),

@@ -32,7 +32,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// host responds (`resume`).
 pub(crate) fn without_session(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
     let Session::Lost { .. } = ctx.view.snapshot.session else { return None };
-    let is_registered = ctx.agent(ctx.me()).is_some_and(|agent| agent.instance == ctx.view.own.instance);
+    let is_registered = ctx.agent(ctx.me()).is_some_and(|agent| agent.instance == ctx.view.config.instance);
     let too_late = ctx.now >= ctx.lease_over_at() && local.receiver.reachability.is_none_or(|early| !early.unreachable);
     if !is_registered || too_late || ctx.writable() || ctx.lease().is_some() {
         return None;
@@ -125,7 +125,7 @@ fn probe_state(ctx: &Context<'_>, receiver: &mut Receiver) -> Option<ProbeState>
         Some(Ok(at)) => return Some(next_check(at, 0)),
         Some(Err(failure)) => failure.at,
     };
-    let recent = grew.is_some_and(|grew| ctx.now.since(grew) < ctx.view.own.heartbeat_interval * silence);
+    let recent = grew.is_some_and(|grew| ctx.now.since(grew) < ctx.view.config.heartbeat_interval * silence);
     if !recent && early.missed + 1 >= misses {
         (early.unreachable, early.without_session) = (true, has_no_session(ctx));
         return Some(ProbeState::Unreachable);
@@ -168,7 +168,7 @@ fn reach(ctx: &Context<'_>, name: &str, outcome: Outcome) -> Option<Outcome> {
 /// Reports a probe of the primary. With a short lease TTL, probing starts before the next renewal is even due, so it
 /// also happens in a healthy cluster.
 fn probing(ctx: &Context<'_>, lease: &Versioned<Lease>) -> Outcome {
-    let (name, config) = (&lease.record.name, &ctx.view.own);
+    let (name, config) = (&lease.record.name, &ctx.view.config);
     let overdue = ctx.now.since(lease.first_seen) > config.renew_interval + config.op_timeout;
     if !overdue && !has_no_session(ctx) {
         let text = format!("routine connectivity check of {name}");

@@ -45,7 +45,7 @@ pub(super) fn start_clone(ctx: &Context<'_>, local: &mut LocalState) -> Option<O
     if !preconditions::published_stopped(ctx) {
         return Some(clone::waiting("preparing to clone: recording that this replica no longer acknowledges").urgent());
     }
-    if preconditions::counted_on(ctx, topology) {
+    if preconditions::is_relied_on(ctx, topology) {
         return Some(clone::waiting(
             "preparing to clone: waiting to leave the sync set (one session timeout plus two heartbeats)",
         ));
@@ -108,8 +108,8 @@ pub(super) fn on_request(
             ),
         );
     }
-    let came = ctx.view.server.result_of(MysqlKind::Follow, asked);
-    if let Some(Ok(_)) = came {
+    let result = ctx.view.server.result_of(MysqlKind::Follow, asked);
+    if let Some(Ok(_)) = result {
         if !errant.is_empty() {
             let (errant, name) = (describe_errant(errant), &primary.name);
             return end(
@@ -125,12 +125,12 @@ pub(super) fn on_request(
         }
     }
     // Thread errors from before the change refer to the previous source.
-    let error = match came {
+    let error = match result {
         Some(Err(failure)) => Some(failure.why.clone()),
         Some(Ok(_)) => channel.and_then(errors::describe),
         None => None,
     };
-    if came.is_some() && ctx.now.since(asked) > CONNECT_TIMEOUT {
+    if result.is_some() && ctx.now.since(asked) > CONNECT_TIMEOUT {
         let why = error.unwrap_or_else(|| "replication is not running, and MySQL reports no error".to_owned());
         let detail = format!("not replicating from {} after {} s: {why}", primary.name, CONNECT_TIMEOUT.as_secs());
         let outcome = Outcome::wait(Role::Replica, Reason::ReplicationBroken, detail.clone());
@@ -138,7 +138,7 @@ pub(super) fn on_request(
     }
     let why = error.map(|why| format!(": {why}")).unwrap_or_default();
     let text = format!("changing the replication source to {}{why}", primary.name);
-    let due = came.is_none() || source::retry_is_due(ctx, replica, primary);
+    let due = result.is_none() || source::retry_is_due(ctx, replica, primary);
     Some(match due {
         true => source::change(ctx, replica, primary, Reason::Repointing, text),
         false => Outcome::wait(Role::Replica, Reason::Repointing, text),
@@ -154,7 +154,8 @@ pub(super) fn await_request(
     primary: &Master,
 ) -> Option<Outcome> {
     let facts = ctx.facts()?;
-    if ctx.view.own.rejoin != Policy::Manual || !source::needs_change(facts, primary) || local.may_still_commit(ctx) {
+    if ctx.view.config.rejoin != Policy::Manual || !source::needs_change(facts, primary) || local.may_still_commit(ctx)
+    {
         return None;
     }
     let ran = replica.follow.as_ref().is_some_and(|attempt| attempt.ran && attempt.incarnation == facts.incarnation);

@@ -37,12 +37,12 @@ pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
 /// actions.
 pub(super) fn disconnect_clients(ctx: &Context<'_>, switchover: &mut Switchover) -> Option<Outcome> {
     let asked = switchover.demoted_at.filter(|_| ctx.healthy())?;
-    if ctx.view.server.result_of(MysqlKind::EndClientConnections, asked).is_some() {
+    if ctx.view.server.result_of(MysqlKind::DisconnectClients, asked).is_some() {
         switchover.demoted_at = None;
         return None;
     }
     let text = "switchover: closing client connections on the old primary";
-    Some(Outcome::wait(Role::Replica, Reason::Switchover, text).mysql(MysqlAction::EndClientConnections).urgent())
+    Some(Outcome::wait(Role::Replica, Reason::Switchover, text).mysql(MysqlAction::DisconnectClients).urgent())
 }
 
 /// Reports that the local server is down or not responding.
@@ -92,7 +92,7 @@ pub(super) fn maintain(
 /// recorded ([`crate::core::durability::eviction`]). If the new login fails, the channel is left unchanged.
 fn change_account(ctx: &Context<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
     let channel = ctx.channel()?;
-    let configured_user = &ctx.view.own.replication_user;
+    let configured_user = &ctx.view.config.replication_user;
     let failed = ctx.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
     let retry_due = failed.is_none_or(|failure| ctx.now.since(failure.at) > ACCOUNT_RETRY_DELAY);
     if configured_user.is_empty()

@@ -69,7 +69,7 @@ fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRec
         of: None,
     };
     if let Some(clone) = &server.clone_record {
-        let status = server.cloning.as_ref().filter(|status| status.said.began != clone.before);
+        let status = server.cloning.as_ref().filter(|status| status.status.began != clone.before);
         // A new request replaces the clone's operation id.
         let new_operation = server.rejoin.as_ref().filter(|request| request.clone).map(|request| &request.operation);
         // Rule C1 has handed the clone over to an operator.
@@ -77,9 +77,9 @@ fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRec
             && outcome.is_some_and(|outcome| outcome.reason == Reason::WaitingForRejoin);
         let progress = if given_up { RejoinProgress::Failed } else { RejoinProgress::Copying };
         return Some(RejoinRecord {
-            dropped: given_up || clone.dropped || status.is_some_and(|status| status.said.dropped),
-            bytes: status.map(|status| status.said.bytes),
-            of: status.map(|status| status.said.of),
+            dropped: given_up || clone.dropped || status.is_some_and(|status| status.status.dropped),
+            bytes: status.map(|status| status.status.bytes),
+            of: status.map(|status| status.status.of),
             ..record(new_operation.unwrap_or(&clone.operation), progress, message)
         });
     }

@@ -73,7 +73,7 @@ impl<'a> HealthCheck<'a> {
     }
 
     fn config(&self) -> &'a NodeConfig {
-        &self.last_cycle.view.own
+        &self.last_cycle.view.config
     }
 
     /// Returns the last probe's facts if they are fresh and mysqld has not exited since.

@@ -32,7 +32,7 @@ async fn a_fetch_keeps_options_and_leaves_other_channels_alone() {
 
     server.catch_up(&source).await;
     server.root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.2', SOURCE_SSL=0 FOR CHANNEL 'feed'"]).await;
-    control.execute(&MysqlAction::ForgetSource).await.unwrap();
+    control.execute(&MysqlAction::RemoveSource).await.unwrap();
     assert_eq!(server.value(options).await, "feed NO uncompressed");
 }
 

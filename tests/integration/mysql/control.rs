@@ -288,7 +288,7 @@ async fn enabling_writes_needs_an_applied_relay_log_and_ends_replication() {
     }
     assert_eq!(status(&replica, "Replica_IO_Running").await, "No");
     for _ in 0..2 {
-        act(&replica, MysqlAction::ForgetSource).await.unwrap();
+        act(&replica, MysqlAction::RemoveSource).await.unwrap();
     }
     let channels = "(SELECT COUNT(*) FROM performance_schema.replication_connection_configuration)";
     assert_eq!(replica.value(channels).await, "0");
@@ -625,7 +625,7 @@ async fn disconnects_clients_except_replicas_spared_users_and_later_readers() {
     // The response can arrive before the session shows as idle, and busy sessions get a grace period.
     let command = format!("(SELECT COMMAND FROM performance_schema.processlist WHERE ID = {})", client.id());
     primary.until(&format!("{command} = 'Sleep'")).await;
-    act(&primary, MysqlAction::EndClientConnections).await.unwrap();
+    act(&primary, MysqlAction::DisconnectClients).await.unwrap();
     assert!(client.run("SELECT 1", LONG).await.is_err());
     let (answer, mut asks) = asked.await.unwrap();
     answer.expect("the statement completes");
@@ -639,7 +639,7 @@ async fn disconnects_clients_except_replicas_spared_users_and_later_readers() {
     let mut client = hold(&primary.app(), &["SELECT 1"]).await;
     control.execute(&MysqlAction::Close { limit: LONG }).await.unwrap();
     let mut reader = hold(&primary.app(), &["SELECT 1"]).await;
-    control.execute(&MysqlAction::EndClientConnections).await.unwrap();
+    control.execute(&MysqlAction::DisconnectClients).await.unwrap();
     assert!(client.run("SELECT 1", LONG).await.is_err());
     reader.run("SELECT 1", LONG).await.unwrap();
 }

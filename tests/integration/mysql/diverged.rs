@@ -372,7 +372,7 @@ async fn in_flight_heartbeat_is_reconciled_and_the_server_replicates() {
     let diverged = follow(&bed.server, &primary).await.unwrap();
     assert_eq!(diverged, ActionResult::Diverged { extra: found.extra.clone() });
     let (address, server_uuid) = (primary.address(), primary.uuid().await);
-    let give = MysqlAction::GiveHeartbeats { address, server_uuid, set: found.extra.clone() };
+    let give = MysqlAction::ReconcileHeartbeats { address, server_uuid, set: found.extra.clone() };
     for _ in 0..2 {
         assert_eq!(act(&bed.server, give.clone()).await.unwrap(), ActionResult::Done);
     }
@@ -416,8 +416,11 @@ async fn heartbeat_is_reconciled_on_a_primary_that_waits_for_this_server() {
     let set = bed.examined(&topology()).await.extra;
     no_acknowledgement(&primary).await;
     let (address, server_uuid) = (primary.address(), primary.uuid().await);
-    let give =
-        MysqlAction::GiveHeartbeats { address: address.clone(), server_uuid: server_uuid.clone(), set: set.clone() };
+    let give = MysqlAction::ReconcileHeartbeats {
+        address: address.clone(),
+        server_uuid: server_uuid.clone(),
+        set: set.clone(),
+    };
     act(&bed.server, give.clone()).await.expect_err("the commit waits for an acknowledgement");
     assert_eq!(act(&bed.server, give).await.unwrap(), ActionResult::Done);
     assert!(!executed(&primary).await.contains(&set));

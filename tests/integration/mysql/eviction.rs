@@ -22,11 +22,11 @@ fn users(users: &[&str]) -> BTreeSet<String> {
 }
 
 async fn evicted(server: &Server, of: &[&str]) -> Result<ActionResult, ControlError> {
-    act(server, MysqlAction::ShutOut { member: "db3".into(), users: users(of) }).await
+    act(server, MysqlAction::Evict { member: "db3".into(), users: users(of) }).await
 }
 
 async fn readmit(server: &Server, member: &str) {
-    act(server, MysqlAction::LetIn { member: member.into() }).await.unwrap();
+    act(server, MysqlAction::Readmit { member: member.into() }).await.unwrap();
 }
 
 /// Eviction writes no binlog, so it works when no other replica can acknowledge. After readmission, the replica

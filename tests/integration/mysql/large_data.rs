@@ -37,7 +37,7 @@ async fn thousands_of_clients_are_disconnected_and_mysqld_survives() {
     let start = Instant::now();
     assert!(blockers::sessions(&mut LazyConnection::new(server.agent()), LONG).await.unwrap().len() >= 3000);
     println!("listed after {:?}", start.elapsed());
-    act(&server, MysqlAction::EndClientConnections).await.unwrap();
+    act(&server, MysqlAction::DisconnectClients).await.unwrap();
     println!("ready for the next action after {:?}", start.elapsed());
     server.until(no_clients).await;
     drop(clients);
@@ -100,6 +100,6 @@ async fn progress_is_visible_within_a_transaction_and_a_partial_one_is_discarded
         "(SELECT PROCESSING_TRANSACTION <> '' FROM performance_schema.replication_applier_status_by_coordinator)";
     replica.until(started).await;
     open_until(&replica, clock::now() + LONG).await.unwrap();
-    act(&replica, MysqlAction::ForgetSource).await.unwrap();
+    act(&replica, MysqlAction::RemoveSource).await.unwrap();
     assert_eq!(replica.value("(SELECT COUNT(*) FROM app.big)").await, "1");
 }

@@ -42,7 +42,7 @@ async fn fencing_task(
 ) -> (Fencer, mpsc::Sender<Reason>, mpsc::Receiver<HookRequest>) {
     let config = configuration(server, folder);
     let shared = Shared {
-        own: watch::channel(Arc::new(node_config(&config, "instance", true).unwrap())).1,
+        config: watch::channel(Arc::new(node_config(&config, "instance", true).unwrap())).1,
         server: ServerCell::new(recorded, HighWaterMark::default(), Some(ServerWriters::start(&config))),
         decision: watch::channel(None).1,
         watermark: watch::channel(GtidSet::new()).1,

@@ -49,7 +49,7 @@ async fn unfinished_xa_transaction_prevents_a_switchover() {
     server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
     // Once the branch has been prepared for two seconds, the precheck fails without changing anything.
     let error = loop {
-        match act(&server, MysqlAction::LookBeforeClose).await {
+        match act(&server, MysqlAction::CheckBlockers).await {
             Ok(_) => tokio::time::sleep(Duration::from_millis(200)).await,
             Err(error) => break error,
         }

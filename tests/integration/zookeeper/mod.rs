@@ -65,7 +65,7 @@ fn assert_done(outcome: &Outcome) {
 }
 
 /// The renewal request of a writable primary.
-const OPENED: Wanted<'static> = Wanted { opened: true, pause: None, proof: None };
+const OPENED: Wanted<'static> = Wanted { opened: true, pause: None, failsafe_window: None };
 
 #[track_caller]
 fn assert_renewed(renewal: &Renewal) {
@@ -140,7 +140,7 @@ async fn of_two_claims_on_the_same_state_one_wins() {
     assert_eq!(won, 1, "{one:?} {two:?}");
     let refused = Outcome::Rejected { op: 0, path: Path::Topology, why: Refusal::BadVersion };
     assert!(one == refused || two == refused, "{one:?} {two:?}");
-    let holding = [&a, &b].iter().filter(|agent| agent.keeper.held().borrow().is_some()).count();
+    let holding = [&a, &b].iter().filter(|agent| agent.keeper.lease().borrow().is_some()).count();
     assert_eq!(holding, 1);
 }
 
@@ -149,7 +149,7 @@ async fn deposed_primary(server: &Server) -> (Agent, Agent) {
     let a = Agent::ready(server, "db1").await;
     assert_done(&a.keeper.commit(&adopt("db1")).await);
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
-    assert!(a.keeper.held().borrow().as_ref().is_some_and(|lease| lease.opened && lease.epoch == 1));
+    assert!(a.keeper.lease().borrow().as_ref().is_some_and(|lease| lease.opened && lease.epoch == 1));
     let b = Agent::ready(server, "db2").await;
     assert_done(&b.writer.commit(&write(Purpose::DropStrayMaster, vec![Op::Delete(Path::Master, 0)])).await);
     let outcome = b.keeper.commit(&claim("db2", 2, &*b.fresh_snapshot().await)).await;
@@ -165,7 +165,7 @@ async fn deposed_primary_cannot_renew() {
     let (a, b) = deposed_primary(&server).await;
     let renewal = a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await;
     assert!(matches!(renewal, Renewal::Lost { .. }), "{renewal:?}");
-    assert_eq!(*a.keeper.held().borrow(), None);
+    assert_eq!(*a.keeper.lease().borrow(), None);
     assert_eq!(a.keeper.until().load(Ordering::Acquire), 0);
     assert_eq!(b.fresh_snapshot().await.lease.record().unwrap().name, "db2");
     assert_renewed(&b.keeper.renew(&b.record(), &GtidSet::new(), OPENED).await);
@@ -223,7 +223,7 @@ async fn release_uses_the_latest_version_and_ends_the_lease() {
         vec![Op::Set(Path::Lease, Record::Lease(released), version), Op::Delete(Path::Master, 0)],
     );
     assert_done(&a.keeper.commit(&release).await);
-    assert_eq!(*a.keeper.held().borrow(), None);
+    assert_eq!(*a.keeper.lease().borrow(), None);
     assert_eq!(a.keeper.until().load(Ordering::Acquire), 0);
     let snapshot = a.fresh_snapshot().await;
     let lease = snapshot.lease.record().unwrap();
@@ -238,7 +238,7 @@ async fn unknown_outcome_is_read_back() {
     let server = Server::start().await;
     let mut a = Agent::ready(&server, "db1").await;
     assert_done(&a.keeper.commit(&adopt("db1")).await);
-    let before = a.keeper.held().borrow().clone().unwrap();
+    let before = a.keeper.lease().borrow().clone().unwrap();
 
     server.freeze();
     let (record, watermark) = (a.record(), GtidSet::new());
@@ -246,7 +246,7 @@ async fn unknown_outcome_is_read_back() {
     let (renewal, outcome) = tokio::join!(a.keeper.renew(&record, &watermark, OPENED), a.writer.commit(&progress));
     assert!(matches!(renewal, Renewal::Unknown { .. }), "{renewal:?}");
     assert!(matches!(outcome, Outcome::Unknown { .. }), "{outcome:?}");
-    assert_eq!(a.keeper.held().borrow().clone(), Some(before.clone()), "the lease must stay valid until it expires");
+    assert_eq!(a.keeper.lease().borrow().clone(), Some(before.clone()), "the lease must stay valid until it expires");
     a.until(|view| session(view).is_none()).await;
     assert!(a.viewer.refresh_all().await.is_err());
     assert!(matches!(a.writer.commit(&adopt("db1")).await, Outcome::NotDone { .. }), "the write must not be queued");
@@ -256,7 +256,7 @@ async fn unknown_outcome_is_read_back() {
     let snapshot = a.fresh_snapshot().await;
     assert!(matches!(snapshot.switchover, Node::Present(_) | Node::Absent));
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
-    let local_lease = a.keeper.held().borrow().clone().unwrap();
+    let local_lease = a.keeper.lease().borrow().clone().unwrap();
     assert!(local_lease.opened && local_lease.until > before.until, "{local_lease:?}");
     assert_eq!(a.keeper.until().load(Ordering::Acquire), local_lease.until.0);
     // If the first renewal was committed, its sequence number is not reused.
@@ -294,7 +294,7 @@ async fn cancelled_claim() -> (Server, Agent, Moment) {
     server.freeze();
     assert!(timeout(Duration::from_millis(50), a.keeper.commit(&adopt("db1"))).await.is_err());
     let gave_up = clock();
-    assert_eq!(*a.keeper.held().borrow(), None);
+    assert_eq!(*a.keeper.lease().borrow(), None);
     server.thaw();
     a.until(|view| view.complete && view.lease.present().is_some()).await;
     (server, a, gave_up)
@@ -316,7 +316,7 @@ async fn cancelled_claim_counts_from_its_send_time() {
     let (_server, a, gave_up) = cancelled_claim().await;
     let next = a.keeper.commit(&claim("db1", 2, &*a.fresh_snapshot().await)).await;
     assert!(matches!(next, Outcome::NotDone { .. }), "a write decided without the held lease must fail: {next:?}");
-    let lease = a.keeper.held().borrow().clone().unwrap();
+    let lease = a.keeper.lease().borrow().clone().unwrap();
     assert!(lease.epoch == 1 && lease.until <= gave_up + lease_length(Duration::from_secs(20)), "{lease:?}");
 }
 
@@ -342,7 +342,7 @@ async fn paused_lease_is_shortened_from_the_send_time() {
     let (server, mut a) = long_timeout_holder().await;
     let record = a.record();
     let hour = Duration::from_secs(3600);
-    let until = |agent: &Agent| agent.keeper.held().borrow().as_ref().map(|local_lease| local_lease.until).unwrap();
+    let until = |agent: &Agent| agent.keeper.lease().borrow().as_ref().map(|local_lease| local_lease.until).unwrap();
     let usual = until(&a);
 
     let pause = PauseTerm { operation: "p".into(), until: clock() + hour };
@@ -457,7 +457,7 @@ async fn lease_taken_during_a_lost_session_is_detected() {
     assert_done(&b.keeper.commit(&claim("db2", 2, &*b.fresh_snapshot().await)).await);
     let renewal = a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await;
     assert!(matches!(renewal, Renewal::Lost { .. }), "{renewal:?}");
-    assert_eq!(*a.keeper.held().borrow(), None);
+    assert_eq!(*a.keeper.lease().borrow(), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -622,8 +622,9 @@ async fn failsafe_window_shrinks_from_the_send_time_once_writes_are_enabled() {
     }
     assert_done(&a.keeper.commit(&claim).await);
     let record = a.record();
-    let proof = |agent: &Agent| agent.keeper.held().borrow().as_ref().map(|local_lease| local_lease.proof).unwrap();
-    let second = Wanted { proof: Some(Duration::from_secs(1)), ..OPENED };
+    let proof =
+        |agent: &Agent| agent.keeper.lease().borrow().as_ref().map(|local_lease| local_lease.failsafe_window).unwrap();
+    let second = Wanted { failsafe_window: Some(Duration::from_secs(1)), ..OPENED };
 
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), Wanted { opened: false, ..second }).await);
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), second).await);
@@ -651,19 +652,19 @@ async fn failsafe_window_shrinks_from_the_send_time_once_writes_are_enabled() {
 #[ignore = "needs servers"]
 async fn a_shorter_lease_in_a_takeover_applies_as_soon_as_it_is_sent() {
     let (server, a) = long_timeout_holder().await;
-    let wanted = Wanted { proof: Some(Duration::from_secs(2)), ..OPENED };
+    let wanted = Wanted { failsafe_window: Some(Duration::from_secs(2)), ..OPENED };
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), wanted).await);
     let shorter = Lease { opened: true, ttl_ms: 1000, proof_ms: 500, ..lease("db1", 1, 3) };
     let takeover = write(Purpose::TakeOver, vec![Op::Set(Path::Lease, Record::Lease(shorter), 1)]);
 
     server.freeze();
     assert!(timeout(Duration::from_millis(50), a.keeper.commit(&takeover)).await.is_err());
-    let local_lease = a.keeper.held().borrow().clone().unwrap();
+    let local_lease = a.keeper.lease().borrow().clone().unwrap();
     server.thaw();
     assert!(
         local_lease.until < clock() + Duration::from_secs(1),
         "other agents may have seen the shorter TTL: {local_lease:?}"
     );
-    assert_eq!(local_lease.proof, Duration::from_millis(500));
+    assert_eq!(local_lease.failsafe_window, Duration::from_millis(500));
     assert_eq!(a.keeper.until().load(Ordering::Acquire), local_lease.until.0);
 }

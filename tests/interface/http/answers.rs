@@ -35,11 +35,15 @@ fn situations() -> Vec<(&'static str, World, &'static str)> {
         ("a primary whose mysqld has exited", primary().with(exited), "00000011"),
         ("a primary whose mysqld has failed", primary().with(failed), "00000011"),
         ("a primary that does not let the agent in", primary().with(refused), "11101011"),
-        ("a primary without a lease", primary().with(|w| w.view.held = None), "00000111"),
-        ("a primary whose lease does not allow writes yet", primary().with(|w| w.held().opened = false), "00000111"),
-        ("a primary whose lease has run out", primary().with(|w| w.held().until = NOW), "00000111"),
+        ("a primary without a lease", primary().with(|w| w.view.lease = None), "00000111"),
+        (
+            "a primary whose lease does not allow writes yet",
+            primary().with(|w| w.local_lease().opened = false),
+            "00000111",
+        ),
+        ("a primary whose lease has run out", primary().with(|w| w.local_lease().until = NOW), "00000111"),
         ("a primary of an earlier epoch", primary().with(|w| w.topology().epoch = 8), "00000111"),
-        ("the primary, observed", primary().with(|w| w.view.own.mode = Mode::Observe), "00000111"),
+        ("the primary, observed", primary().with(|w| w.view.config.mode = Mode::Observe), "00000111"),
         ("without ZooKeeper, under a lease", primary().with(|w| w.view.snapshot.complete = false), "11101111"),
         ("without ZooKeeper, on acknowledgements", failsafe(), "11101111"),
         ("a paused primary whose session has expired", paused(), "11101111"),
@@ -84,10 +88,10 @@ fn closing() -> World {
 /// The lease has expired, but an acknowledged heartbeat keeps the primary writable.
 fn failsafe() -> World {
     primary().with(|world| {
-        world.view.own.failsafe = true;
+        world.view.config.failsafe = true;
         world.view.snapshot.complete = false;
-        world.held().until = NOW;
-        world.held().proof = SECOND * 5;
+        world.local_lease().until = NOW;
+        world.local_lease().failsafe_window = SECOND * 5;
         world.view.server.heartbeat = Some(beat_at(NOW - SECOND));
     })
 }
@@ -97,7 +101,7 @@ fn paused() -> World {
     primary().with(|world| {
         world.lease().paused = Some("pause".into());
         world.lease().ttl_ms = Lease::FOREVER_MS;
-        world.held().until = NOW + Duration::from_millis(Lease::FOREVER_MS);
+        world.local_lease().until = NOW + Duration::from_millis(Lease::FOREVER_MS);
         world.view.snapshot.master = Node::Absent;
     })
 }
@@ -194,7 +198,8 @@ fn fresh_probe_counts_before_the_next_cycle() {
 #[test]
 fn lag_and_tags_of_a_replica() {
     let mut agent = AgentFixture::of(replica().with(|world| {
-        world.view.own.tags = [("rack".to_owned(), "a b".to_owned()), ("use".to_owned(), "reports".to_owned())].into();
+        world.view.config.tags =
+            [("rack".to_owned(), "a b".to_owned()), ("use".to_owned(), "reports".to_owned())].into();
     }));
     // The newest heartbeat was half a second old when it was read, a second ago.
     agent.now = NOW + SECOND;

@@ -351,8 +351,8 @@ fn role_changes_count_once() {
         primary().with(began(11, Reason::SwitchoverUndone)),
     ] {
         let mut view = world.view;
-        view.own.name = "db1".into();
-        changes.note(&view, &agent.metrics);
+        view.config.name = "db1".into();
+        changes.observe(&view, &agent.metrics);
     }
     let found = samples(&agent);
     let switchovers =
