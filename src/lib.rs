@@ -5,6 +5,9 @@
 //! The hidden modules are public only for the binary and its tests, and may change in any release.
 //! `docs/architecture.md` describes them.
 
+// The hidden modules are read with `--document-private-items`. `datasource` enables this lint again.
+#![allow(rustdoc::private_intra_doc_links)]
+
 #[cfg(feature = "agent")]
 #[doc(hidden)]
 pub mod agent;
@@ -17,9 +20,11 @@ pub mod cli;
 #[cfg(feature = "agent")]
 #[doc(hidden)]
 pub mod config;
+#[cfg_attr(not(feature = "agent"), allow(dead_code))]
 #[doc(hidden)]
 pub mod core;
 #[cfg(feature = "datasource")]
+#[warn(rustdoc::private_intra_doc_links)]
 pub mod datasource;
 #[cfg(feature = "datasource")]
 mod driver;
@@ -33,15 +38,13 @@ pub mod host;
 #[doc(hidden)]
 pub mod http;
 #[cfg(feature = "agent")]
-#[doc(hidden)]
-pub mod local;
+mod local;
 pub mod model;
 #[cfg(feature = "agent")]
 #[doc(hidden)]
 pub mod mysql;
 #[cfg(feature = "agent")]
-#[doc(hidden)]
-pub mod router;
+mod router;
 #[cfg(feature = "agent")]
 #[doc(hidden)]
 pub mod store;

@@ -26,7 +26,7 @@ const START_DELAY: Duration = Duration::from_secs(1);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Logs in to the other members with the replication account, periodically and after each `topology` change.
-pub async fn warm_auth_caches(config: Config, mut snapshot: watch::Receiver<Arc<ClusterSnapshot>>) {
+pub(super) async fn warm_auth_caches(config: Config, mut snapshot: watch::Receiver<Arc<ClusterSnapshot>>) {
     if config.mysql.replication.tls == Some(true) && config.mysql.tls.is_none() {
         // The account may require TLS, but no CA is configured.
         return;

@@ -27,7 +27,7 @@ use crate::model::time::Moment;
 use crate::model::view::{LocalLease, View};
 
 #[derive(Debug)]
-pub struct ControlLoop {
+pub(super) struct ControlLoop {
     pub shared: Shared,
     pub dispatcher: Dispatcher,
     pub files: ControllerFiles,
@@ -57,7 +57,7 @@ pub struct ControlLoop {
 
 impl ControlLoop {
     /// Runs until the core refuses to continue, and returns the reason.
-    pub async fn run(mut self) -> String {
+    pub(super) async fn run(mut self) -> String {
         let mut server = self.shared.server.changes();
         let (mut changes, mut log, mut notifier) =
             (RoleChanges::default(), DecisionLog::default(), Notifier::default());

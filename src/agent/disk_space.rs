@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Polls the free space until the program ends.
-pub async fn watch_disk_space(server: ServerCell) {
+pub(super) async fn watch_disk_space(server: ServerCell) {
     loop {
         let files_and_uuid = server.inspect(|server| {
             let (facts, _) = server.facts.as_ref()?;

@@ -131,7 +131,6 @@ fn examine_request(server: &Server, schema: &str) -> Option<ExamineRequest> {
 
 /// Classifies and saves the errant transactions, unless a copy of this set exists. Blocks on disk I/O. `client` decodes
 /// the copy and reads encrypted binlogs.
-#[must_use]
 pub fn examine(
     state_dir: &Path,
     request: &ExamineRequest,

@@ -47,7 +47,7 @@ const LOGGED_AT_INFO: [MysqlKind; 6] = [
 
 /// Writes to ZooKeeper.
 #[derive(Debug, Clone)]
-pub struct ZookeeperExecutor {
+pub(super) struct ZookeeperExecutor {
     /// Allows one write at a time.
     pub busy: BusyFlag,
     /// Commits writes, holding the lease mutex for those that affect the lease.
@@ -69,7 +69,7 @@ fn pause_after(refused: u32) -> Duration {
 
 impl ZookeeperExecutor {
     /// Starts a write. The executor must be idle.
-    pub fn start(&self, write: Write) {
+    pub(super) fn start(&self, write: Write) {
         tokio::spawn(self.clone().run(write, self.busy.take()));
     }
 
@@ -123,7 +123,7 @@ impl ZookeeperExecutor {
 }
 
 /// Writes queued incident and history records in the background, with limited retries.
-pub async fn write_archive_records(writer: Writer, mut records: mpsc::Receiver<Write>) {
+pub(super) async fn write_archive_records(writer: Writer, mut records: mpsc::Receiver<Write>) {
     while let Some(record) = records.recv().await {
         for attempt in 1..=ARCHIVE_ATTEMPTS {
             match writer.commit(&record).await {
@@ -160,7 +160,7 @@ const PERSIST_OPENED: Duration = Duration::from_secs(1);
 
 /// Executes actions on MySQL.
 #[derive(Debug, Clone)]
-pub struct MysqlExecutor {
+pub(super) struct MysqlExecutor {
     /// Allows one action at a time.
     pub busy: BusyFlag,
     /// The executor and its connections.
@@ -178,7 +178,7 @@ pub struct MysqlExecutor {
 impl MysqlExecutor {
     /// Keeps the connections open, because connecting takes longer than most actions. The executor is not marked busy,
     /// so a concurrent action waits briefly instead of being dropped.
-    pub async fn keep_open(self) {
+    pub(super) async fn keep_open(self) {
         loop {
             // The probes report an unresponsive server.
             let _ = self.handle.lock().await.control().warm(KEEPALIVE_TIMEOUT).await;
@@ -187,7 +187,7 @@ impl MysqlExecutor {
     }
 
     /// Starts an action, which runs once `after` is durable. The executor must be idle.
-    pub fn start(&self, id: ActionId, action: MysqlAction, after: Option<Prerequisite>) {
+    pub(super) fn start(&self, id: ActionId, action: MysqlAction, after: Option<Prerequisite>) {
         let taken = self.busy.take();
         let execution = self.shared.server.update(|server| Execution::start(server, id, action, now()));
         tokio::spawn(self.clone().run(execution, after, taken));

@@ -39,7 +39,6 @@ pub struct PanicFlag {
 }
 
 /// Installs a panic hook that raises the flag before printing the message. The HTTP thread is exempt.
-#[must_use]
 pub fn on_panic() -> PanicFlag {
     let flag = PanicFlag::default();
     let raise = flag.clone();

@@ -36,7 +36,6 @@ const QUEUE_CAPACITY: usize = 32;
 /// A queued hook and the `pre_promote` request that it answers, if any.
 type Job = (Call, Option<HookRun>);
 
-#[must_use]
 pub fn command(hooks: &Hooks, event: Event) -> Option<&CommandLine> {
     let command = match event {
         Event::PrePromote => &hooks.pre_promote,
@@ -49,7 +48,6 @@ pub fn command(hooks: &Hooks, event: Event) -> Option<&CommandLine> {
 }
 
 /// Starts both tasks, except in `observe` mode, and returns the request channel. A reload can change `hooks`.
-#[must_use]
 pub fn start(
     config: &Config,
     hooks: watch::Receiver<Hooks>,

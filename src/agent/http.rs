@@ -20,7 +20,7 @@ use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::Writer;
 
 /// The thread's name. A panic in this thread does not trigger fencing ([`super::fencer::on_panic`]).
-pub const HTTP_THREAD: &str = "http";
+pub(crate) const HTTP_THREAD: &str = "http";
 /// Maximum concurrent connections, if the open files limit allows.
 const CONNECTIONS: u64 = 1100;
 /// Timeout for receiving a request and for sending the response.
@@ -33,7 +33,7 @@ const HISTORY_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 type History = watch::Receiver<Option<Arc<Vec<HistoryRecord>>>>;
 
 /// Starts the HTTP server. Returns the channel through which a reload changes the listen address.
-pub fn start(
+pub(crate) fn start(
     config: &Config,
     shared: &Shared,
     last_cycle: watch::Receiver<Option<Arc<LoopSnapshot>>>,
@@ -63,13 +63,12 @@ pub fn start(
 }
 
 /// Returns the value of the `Server` header.
-#[must_use]
-pub fn server_header(cluster: &str, name: &str) -> String {
+pub(crate) fn server_header(cluster: &str, name: &str) -> String {
     format!("mysql-ha-agent/{} ({cluster}/{name})", env!("CARGO_PKG_VERSION"))
 }
 
 /// Applies the configured listen address.
-pub fn listen_at(listen: &watch::Sender<Option<String>>, config: &Config) {
+pub(crate) fn listen_at(listen: &watch::Sender<Option<String>>, config: &Config) {
     let address = config.http.listen.as_ref().map(ToString::to_string);
     listen.send_if_modified(|before| std::mem::replace(before, address.clone()) != address);
 }

@@ -28,7 +28,7 @@ use crate::model::snapshot::ClusterSnapshot;
 use crate::store::{self, Persisted};
 
 /// The task that maintains the state file.
-pub struct LastSeenRecorder {
+pub(super) struct LastSeenRecorder {
     pub state_dir: PathBuf,
     pub shared: Shared,
     /// The mysqld process that the file describes.
@@ -40,7 +40,7 @@ pub struct LastSeenRecorder {
 
 impl LastSeenRecorder {
     /// Runs until the program ends.
-    pub async fn run(self) {
+    pub(super) async fn run(self) {
         let file = store::last_seen(&self.state_dir);
         let start = move || (file.read(), Persisted::start_with_warning(file, |error| warn_not_recorded(error)));
         let Ok((mut stored, writer)) = spawn_blocking(start).await else { return };

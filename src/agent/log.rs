@@ -31,14 +31,14 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The process's log. Logging never blocks on the reader ([`queue`](crate::host::queue)).
 #[derive(Debug)]
-pub enum Log {
+pub(crate) enum Log {
     Journal(Queue<Entry>),
     Stderr(Queue<Vec<u8>>),
 }
 
 impl Log {
     /// Waits briefly for queued lines to be written. Call before exiting.
-    pub fn settle(&self) {
+    pub(crate) fn settle(&self) {
         match self {
             Self::Journal(entries) => entries.settle(FLUSH_TIMEOUT),
             Self::Stderr(lines) => lines.settle(FLUSH_TIMEOUT),
@@ -47,7 +47,7 @@ impl Log {
 }
 
 /// Sets the epoch added to journal records that have no `epoch` field.
-pub fn in_epoch(epoch: u64) {
+pub(crate) fn in_epoch(epoch: u64) {
     EPOCH.store(epoch, Ordering::Relaxed);
 }
 
@@ -63,7 +63,7 @@ fn level_filter(level: LevelFilter) -> Targets {
 }
 
 /// Starts logging at this level. Called once.
-pub fn start(level: LevelFilter, cluster: &str, name: &str) -> Log {
+pub(crate) fn start(level: LevelFilter, cluster: &str, name: &str) -> Log {
     if connected_to_journal() {
         let fields = [("CLUSTER", cluster.to_owned()), ("NAME", name.to_owned())];
         let entries = Queue::start("log", QUEUE_CAPACITY, move || to_journal(fields));
@@ -174,7 +174,7 @@ impl std::io::Write for Lines {
 
 /// A queued journal record.
 #[derive(Debug)]
-pub struct Entry {
+pub(crate) struct Entry {
     level: log::Level,
     target: &'static str,
     fields: Fields,

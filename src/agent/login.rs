@@ -16,7 +16,7 @@ const LOGIN_INTERVAL: Duration = Duration::from_secs(30);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Tries to log in periodically, as the agent (`target`) and with the `replication` account.
-pub async fn watch_login(server: ServerCell, target: Target, replication: Option<Target>) {
+pub(super) async fn watch_login(server: ServerCell, target: Target, replication: Option<Target>) {
     loop {
         let refused = match Connection::open(&target, LOGIN_TIMEOUT).await {
             Ok(_) => expired_password(replication.as_ref()).await,

@@ -28,25 +28,25 @@
 //! hung ZooKeeper cannot block fencing. Decisions belong in [`crate::core`].
 
 mod acl;
-pub mod auth_cache;
-pub mod control_loop;
+mod auth_cache;
+mod control_loop;
 mod decision_log;
-pub mod disk_space;
+mod disk_space;
 pub mod diverged;
-pub mod events;
-pub mod executors;
+pub(crate) mod events;
+mod executors;
 pub mod fencer;
 pub mod hooks;
-pub mod http;
-pub mod last_seen;
-pub mod log;
-pub mod login;
-pub mod no_ops;
+pub(crate) mod http;
+mod last_seen;
+pub(crate) mod log;
+mod login;
+mod no_ops;
 pub mod persistence;
-pub mod rejoin;
+pub(crate) mod rejoin;
 pub mod renewal;
 pub mod role_changes;
 pub mod run;
 pub mod shared;
-pub mod unit;
-pub mod watcher;
+pub(crate) mod unit;
+mod watcher;

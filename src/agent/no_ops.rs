@@ -21,7 +21,7 @@ const MAX_TRANSACTIONS: u64 = 10_000;
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Classifies new errant transactions after each reading of the server. Runs until the program ends.
-pub async fn watch_no_ops(server: ServerCell, snapshot: watch::Receiver<Arc<ClusterSnapshot>>, target: Target) {
+pub(super) async fn watch_no_ops(server: ServerCell, snapshot: watch::Receiver<Arc<ClusterSnapshot>>, target: Target) {
     let mut changes = server.changes();
     let mut classifier = Classifier {
         scanner: Scanner::new(target),

@@ -20,7 +20,6 @@ use crate::store::{self, InBoot, Member, Persisted, StateFile};
 
 /// Restores the server state that the previous process persisted. Call before any task runs, so that a restarted agent
 /// cannot lift a manual fence.
-#[must_use]
 pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
     let fence = store::fenced(config).read();
     // The time serves as a loss count that `topology` cannot contain yet.

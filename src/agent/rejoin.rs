@@ -29,7 +29,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The task that polls the rejoin request and the clone.
-pub struct RejoinWatcher {
+pub(crate) struct RejoinWatcher {
     pub state_dir: PathBuf,
     /// Receives the results.
     pub shared: Shared,
@@ -41,7 +41,7 @@ pub struct RejoinWatcher {
 
 impl RejoinWatcher {
     /// Runs until the program ends.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let mut conn = LazyConnection::new(self.target.clone());
         loop {
             tokio::select! {
@@ -132,7 +132,7 @@ impl RejoinWatcher {
 ///
 /// # Errors
 /// The state file cannot be written. The clone must not start then.
-pub async fn persist_clone_start(
+pub(crate) async fn persist_clone_start(
     state_dir: &Path,
     server: &ServerCell,
     action: &MysqlAction,
@@ -173,7 +173,7 @@ pub async fn persist_clone_start(
 ///
 /// # Errors
 /// The state files cannot be written.
-pub async fn persist_clone_done(state_dir: &Path, server: &ServerCell, operation: &str) -> Result<(), String> {
+pub(crate) async fn persist_clone_done(state_dir: &Path, server: &ServerCell, operation: &str) -> Result<(), String> {
     let request =
         RejoinRequest { operation: operation.to_owned(), clone: false, data_complete: false, from: None, epoch: None };
     let (state_dir, to_write) = (state_dir.to_owned(), request.clone());

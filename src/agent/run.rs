@@ -53,7 +53,6 @@ use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::Writer;
 
 /// Connects to the cluster's ZooKeeper tree. Set `keep_session` if the session must outlive the process.
-#[must_use]
 pub fn open_tree(config: &Config, keep_session: bool) -> (Viewer, Writer) {
     let (_, viewer, writer) = open_session(config, keep_session);
     (viewer, writer)

@@ -47,7 +47,6 @@ pub struct ServerWriters {
 
 impl ServerWriters {
     /// Starts the writers. Must run within tokio.
-    #[must_use]
     pub fn start(config: &Config) -> Self {
         Self {
             fence: Persisted::start(store::fenced(config)),
@@ -60,7 +59,6 @@ impl ServerWriters {
 
 impl ServerCell {
     /// Creates the cell from the persisted fence state and GTID high-water mark. `writers` persists later changes.
-    #[must_use]
     pub fn new(fence: Option<FenceState>, high_water: HighWaterMark, writers: Option<ServerWriters>) -> Self {
         let mut server = Server { high_water, ..Server::default() };
         match fence {
@@ -72,21 +70,18 @@ impl ServerCell {
     }
 
     /// Returns a copy of the current state.
-    #[must_use]
     pub fn get(&self) -> Server {
         self.sender.borrow().clone()
     }
 
     /// Returns whether the server was writable at the last reading. Without a reading it counts as writable until
     /// fenced, because a restarted agent that cannot log in still inherits the lease.
-    #[must_use]
     pub fn may_be_writable(&self) -> bool {
         let server = self.sender.borrow();
         server.facts.as_ref().map_or(server.fenced.is_none(), |(facts, _)| facts.writable())
     }
 
     /// Returns whether we fenced the server.
-    #[must_use]
     pub fn is_fenced(&self) -> bool {
         self.sender.borrow().fenced.is_some()
     }
@@ -100,19 +95,16 @@ impl ServerCell {
     }
 
     /// Returns whether the manual fence marker existed at the last check.
-    #[must_use]
     pub fn is_manually_fenced(&self) -> bool {
         self.sender.borrow().manually_fenced
     }
 
     /// Reads part of the state without cloning it.
-    #[must_use]
     pub fn inspect<T>(&self, at: impl FnOnce(&Server) -> T) -> T {
         at(&self.sender.borrow())
     }
 
     /// Subscribes to changes.
-    #[must_use]
     pub fn changes(&self) -> watch::Receiver<Server> {
         self.sender.subscribe()
     }
@@ -215,13 +207,11 @@ pub struct Deadline {
 
 impl Deadline {
     /// Wraps the lease deadline that the renewal task updates.
-    #[must_use]
     pub fn new(lease: Arc<AtomicU64>) -> Self {
         Self { lease, acknowledged: Arc::default() }
     }
 
     /// Returns the later deadline, or `None` without a lease.
-    #[must_use]
     pub fn get(&self) -> Option<Moment> {
         let lease = self.lease.load(Ordering::Acquire);
         (lease != 0).then(|| Moment(lease.max(self.acknowledged.load(Ordering::Acquire))))
@@ -243,7 +233,6 @@ pub struct GuardFile {
 
 impl GuardFile {
     /// Creates a reader that ignores reports from other boots.
-    #[must_use]
     pub fn new(path: PathBuf, boot_id: &str) -> Self {
         Self { path, boot_id: boot_id.to_owned(), reading: Arc::default() }
     }
@@ -311,7 +300,6 @@ impl Drop for BusyGuard {
 }
 
 /// Returns the current time on the clock that decisions use.
-#[must_use]
 pub fn now() -> Moment {
     clock::now()
 }

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The task that watches and starts mysqld's unit.
 #[derive(Debug)]
-pub struct UnitWatcher {
+pub(crate) struct UnitWatcher {
     pub name: String,
     pub systemctl: Systemctl,
     /// Receives the results.
@@ -37,7 +37,7 @@ pub struct UnitWatcher {
 
 impl UnitWatcher {
     /// Runs until the program ends.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         loop {
             tokio::select! {
                 Some(()) = self.start_requests.recv() => self.start().await,

@@ -32,15 +32,14 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Executes actions on the local server and reads its state afterwards.
 #[derive(Debug)]
-pub struct ServerHandle {
+pub(super) struct ServerHandle {
     control: Control,
     boot_id: String,
     mysqld: MysqldWatch,
 }
 
 impl ServerHandle {
-    #[must_use]
-    pub fn new(
+    pub(super) fn new(
         config: &Config,
         boot_id: &str,
         mysqld: MysqldWatch,
@@ -59,23 +58,21 @@ impl ServerHandle {
         Arc::new(Mutex::new(Self { control, boot_id: boot_id.to_owned(), mysqld }))
     }
 
-    #[must_use]
-    pub fn incarnation(&self) -> String {
+    pub(super) fn incarnation(&self) -> String {
         current_incarnation(&self.mysqld, &self.boot_id)
     }
 
     /// Whether the process is known and has not exited.
-    #[must_use]
-    pub fn is_alive(&self) -> bool {
+    pub(super) fn is_alive(&self) -> bool {
         self.mysqld.borrow().as_ref().is_some_and(|mysqld| !mysqld.has_exited())
     }
 
-    pub fn control(&mut self) -> &mut Control {
+    pub(super) fn control(&mut self) -> &mut Control {
         &mut self.control
     }
 
     /// Reads the server's state. Returns `None` if it is unresponsive or unsupported, which the probes report.
-    pub async fn facts(&mut self) -> Option<ServerFacts> {
+    pub(super) async fn facts(&mut self) -> Option<ServerFacts> {
         let incarnation = current_incarnation(&self.mysqld, &self.boot_id);
         let reading = self.control.read(&incarnation, READ_TIMEOUT).await;
         match reading {
@@ -90,7 +87,7 @@ impl ServerHandle {
 }
 
 /// The probe loop.
-pub struct Watcher {
+pub(super) struct Watcher {
     prober: Prober,
     detector: FailureDetector,
     config: Config,
@@ -101,8 +98,12 @@ pub struct Watcher {
 
 impl Watcher {
     /// Creates the probe loop. `watermarks` receives the GTIDs known to be acknowledged.
-    #[must_use]
-    pub fn new(config: &Config, shared: &Shared, mysqld: MysqldWatch, watermarks: watch::Sender<GtidSet>) -> Self {
+    pub(super) fn new(
+        config: &Config,
+        shared: &Shared,
+        mysqld: MysqldWatch,
+        watermarks: watch::Sender<GtidSet>,
+    ) -> Self {
         let target = own_target(config);
         let admin = config
             .mysql
@@ -120,7 +121,7 @@ impl Watcher {
     }
 
     /// Runs until the program ends.
-    pub async fn run(mut self) {
+    pub(super) async fn run(mut self) {
         let mut decisions = self.shared.decision.clone();
         let mut writes = false;
         loop {

@@ -14,38 +14,38 @@ pub const MAX_BODY_BYTES: usize = 1 << 20;
 pub(super) type Visitor<'a> = &'a mut dyn FnMut(&Event) -> Result<(), BinlogError>;
 
 /// Event types that matter here.
-pub mod kind {
+pub(crate) mod kind {
     /// A statement, including `BEGIN`, `COMMIT` and DDL.
-    pub const QUERY: u8 = 2;
+    pub(crate) const QUERY: u8 = 2;
     /// The server shut down cleanly.
-    pub const STOP: u8 = 3;
+    pub(crate) const STOP: u8 = 3;
     /// The log continues in the next file.
-    pub const ROTATE: u8 = 4;
+    pub(crate) const ROTATE: u8 = 4;
     /// The first event.
-    pub const FORMAT_DESCRIPTION: u8 = 15;
+    pub(crate) const FORMAT_DESCRIPTION: u8 = 15;
     /// Identifies the table of the following row events.
-    pub const TABLE_MAP: u8 = 19;
+    pub(crate) const TABLE_MAP: u8 = 19;
     /// The statement text, before its row events.
-    pub const ROWS_QUERY: u8 = 29;
+    pub(crate) const ROWS_QUERY: u8 = 29;
     /// The commit of a transactional engine.
-    pub const XID: u8 = 16;
+    pub(crate) const XID: u8 = 16;
     /// Row events: write, update and delete.
-    pub const ROWS: [u8; 3] = [30, 31, 32];
+    pub(crate) const ROWS: [u8; 3] = [30, 31, 32];
     /// The GTID that a transaction begins with.
-    pub const GTID: u8 = 33;
+    pub(crate) const GTID: u8 = 33;
     /// Starts a transaction without a GTID (`gtid_mode` was not ON).
-    pub const ANONYMOUS_GTID: u8 = 34;
+    pub(crate) const ANONYMOUS_GTID: u8 = 34;
     /// The GTIDs in earlier files.
-    pub const PREVIOUS_GTIDS: u8 = 35;
+    pub(crate) const PREVIOUS_GTIDS: u8 = 35;
     /// `XA PREPARE`.
-    pub const XA_PREPARE: u8 = 38;
+    pub(crate) const XA_PREPARE: u8 = 38;
     /// A compressed transaction.
-    pub const TRANSACTION_PAYLOAD: u8 = 40;
+    pub(crate) const TRANSACTION_PAYLOAD: u8 = 40;
     /// A GTID with a tag, since 8.3.
-    pub const GTID_TAGGED: u8 = 42;
+    pub(crate) const GTID_TAGGED: u8 = 42;
     /// Events inside a transaction: statement context, statement text, table maps, rows (v1, v2 and partial updates),
     /// and the file blocks of a statement-based `LOAD DATA`.
-    pub const WITHIN: [u8; 16] = [5, 9, 11, 13, 14, 17, 18, 19, 23, 24, 25, 29, 30, 31, 32, 39];
+    pub(crate) const WITHIN: [u8; 16] = [5, 9, 11, 13, 14, 17, 18, 19, 23, 24, 25, 29, 30, 31, 32, 39];
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -99,7 +99,6 @@ pub struct Event {
 
 impl Event {
     /// Returns the offset of the next event.
-    #[must_use]
     pub fn end(&self) -> u64 {
         self.at + self.length
     }

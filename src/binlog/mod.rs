@@ -25,7 +25,7 @@ pub mod head;
 mod heartbeat;
 mod origin;
 mod payload;
-pub mod reader;
+mod reader;
 mod statement;
 pub mod tail;
 #[cfg(test)]

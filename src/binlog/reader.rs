@@ -14,7 +14,7 @@ const ENCRYPTED: [u8; 4] = [0xfd, b'b', b'i', b'n'];
 const MAX_PREVIOUS_GTIDS: usize = 16 << 20;
 
 #[derive(Debug)]
-pub enum Next {
+pub(super) enum Next {
     Event(Event),
     /// An event truncated by the end of the file.
     Torn,
@@ -22,7 +22,7 @@ pub enum Next {
 }
 
 /// Reads the events in the first `length` bytes of a file.
-pub struct Events<R> {
+pub(super) struct Events<R> {
     file: R,
     at: u64,
     length: u64,
@@ -35,7 +35,7 @@ impl<R: Read> Events<R> {
     ///
     /// # Errors
     /// The file is unreadable, encrypted or not a binlog.
-    pub fn open(mut file: R, length: u64) -> Result<Self, BinlogError> {
+    pub(super) fn open(mut file: R, length: u64) -> Result<Self, BinlogError> {
         let mut magic = [0; MAGIC.len()];
         if length < MAGIC.len() as u64 {
             return Err(BinlogError::NotBinlog);
@@ -57,7 +57,7 @@ impl<R: Read> Events<R> {
     ///
     /// # Errors
     /// An I/O error, an invalid header or a checksum mismatch.
-    pub fn read_next(&mut self) -> Result<Next, BinlogError> {
+    pub(super) fn read_next(&mut self) -> Result<Next, BinlogError> {
         self.read_unpacking(None)
     }
 

@@ -208,7 +208,6 @@ pub struct PromoteArgs {
 
 impl PromoteArgs {
     /// Returns the arguments that `handover` uses.
-    #[must_use]
     pub fn for_best_candidate() -> Self {
         let timeout = Duration::from_secs(30);
         Self { name: None, dry_run: false, allow_data_loss: false, allow_newer: false, timeout }
@@ -289,7 +288,6 @@ pub enum ConfigCommand {
 
 impl CliCommand {
     /// Returns whether the subcommand needs only ZooKeeper, and so works on hosts without MySQL settings.
-    #[must_use]
     pub fn needs_only_zookeeper(&self) -> bool {
         matches!(
             self,

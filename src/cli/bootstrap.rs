@@ -29,7 +29,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Makes the local server the first primary. Returns the exit code and a message.
-pub async fn bootstrap(config: &Config) -> (Exit, String) {
+pub(super) async fn bootstrap(config: &Config) -> (Exit, String) {
     match try_bootstrap(config).await {
         Ok(text) => (Exit::Done, text),
         Err(failure) => failure,

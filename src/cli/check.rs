@@ -7,10 +7,10 @@ mod clock;
 mod ensemble;
 mod hooks;
 mod members;
-pub mod monitor;
+pub(crate) mod monitor;
 mod privileges;
 mod readiness;
-pub mod report;
+pub(crate) mod report;
 mod rewind;
 mod security;
 mod settings;
@@ -40,7 +40,7 @@ use crate::mysql::facts::{self, Reading};
 use crate::mysql::grants;
 
 /// Runs all rules. `path` is the configuration file.
-pub async fn check(config: &Config, path: &Path) -> Report {
+pub(super) async fn check(config: &Config, path: &Path) -> Report {
     let mut report = Report::default();
     run_rules(config, path, &mut report).await;
     report

@@ -20,8 +20,7 @@ const SHELLS: [(Shell, &str); 3] =
     [(Shell::Bash, "mysql-ha-agent"), (Shell::Zsh, "_mysql-ha-agent"), (Shell::Fish, "mysql-ha-agent.fish")];
 
 /// Writes `man/*.8`, `bash/`, `zsh/` and `fish/` into `dir`.
-#[must_use]
-pub fn documents(dir: &Path) -> (Exit, String) {
+pub(super) fn documents(dir: &Path) -> (Exit, String) {
     match write(dir) {
         Ok(()) => (Exit::Done, format!("wrote man pages and shell completions to {}\n", dir.display())),
         Err(error) => (Exit::No, format!("cannot write to {}: {error}\n", dir.display())),

@@ -15,7 +15,7 @@ use crate::mysql::connect::LazyConnection;
 
 /// The dry-run report: `foresight` in `promote --dry-run --json`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct DryRunReport {
+pub(super) struct DryRunReport {
     /// Sessions that would block `super_read_only` on the primary. `None` if unknown.
     pub held_up_by: Option<Vec<String>>,
     /// Why the sessions could not be queried.
@@ -31,7 +31,7 @@ pub struct DryRunReport {
 
 /// How long the cluster had no writable primary during the role changes in `history`.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
-pub struct Downtime {
+pub(super) struct Downtime {
     /// The number of role changes in the sample.
     pub changes: usize,
     /// The median in milliseconds.
@@ -44,8 +44,7 @@ pub struct Downtime {
 
 impl Downtime {
     /// Summarizes the switchovers (`planned`) or failovers in `history`, if there are any.
-    #[must_use]
-    pub fn of(history: &[HistoryRecord], planned: bool) -> Option<Self> {
+    pub(super) fn of(history: &[HistoryRecord], planned: bool) -> Option<Self> {
         let same_kind = |record: &&HistoryRecord| match planned {
             true => record.cause == Reason::Switchover,
             false => record.cause.is_failover(),
@@ -85,8 +84,7 @@ pub(super) async fn blocking_sessions(config: &Config, address: &str) -> Result<
 
 impl DryRunReport {
     /// Renders the report. `from` is the primary, if any.
-    #[must_use]
-    pub fn text(&self, from: Option<&str>) -> String {
+    pub(super) fn text(&self, from: Option<&str>) -> String {
         let from = from.unwrap_or("the primary");
         let mut lines = Vec::new();
         match (&self.held_up_by, &self.not_asked) {

@@ -26,7 +26,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of `fence`, as printed by `--json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct FenceOutput {
+pub(super) struct FenceOutput {
     /// `read_only`, `dead`, `unreachable` or `failed`.
     pub server: &'static str,
     /// The last fencing step that was needed.
@@ -43,14 +43,13 @@ pub struct FenceOutput {
 }
 
 impl FenceOutput {
-    #[must_use]
-    pub fn exit(&self) -> Exit {
+    pub(super) fn exit(&self) -> Exit {
         self.exit.unwrap_or(Exit::Done)
     }
 }
 
 /// Fences the local server, escalating as far as necessary.
-pub async fn fence(config: &Config) -> FenceOutput {
+pub(super) async fn fence(config: &Config) -> FenceOutput {
     // Check first: the marker makes the agent release the lease, after which we could not tell that it held one.
     let held_lease = may_write_for(config).is_some();
     let marked = store::manual_fence(&config.state_dir).write(&());
@@ -160,7 +159,7 @@ fn role_consequence(name: &str, lease: &str, snapshot: &ClusterSnapshot) -> Stri
 }
 
 /// Clears the manual fence.
-pub fn unfence(config: &Config) -> (Exit, String) {
+pub(super) fn unfence(config: &Config) -> (Exit, String) {
     match store::manual_fence(&config.state_dir).remove() {
         Ok(true) => {
             let text = "unfenced: the agent decides whether the server becomes writable\n\

@@ -11,7 +11,6 @@ use crate::model::snapshot::ClusterSnapshot;
 ///
 /// The code is success only if another server is the primary. Otherwise `handover && reboot` would take the primary
 /// down.
-#[must_use]
 pub(super) fn reason_to_stay(config: &Config, snapshot: &ClusterSnapshot, plan: &Plan) -> Option<(Exit, String)> {
     let name = &config.name;
     let refused = |why: &str| Some((Exit::Refused, why.to_owned()));

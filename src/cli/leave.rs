@@ -40,7 +40,7 @@ fn mysql_error(error: impl std::fmt::Display) -> Failure {
 }
 
 /// Leaves the cluster. Returns the exit code and a message.
-pub async fn leave(config: &Config) -> (Exit, String) {
+pub(super) async fn leave(config: &Config) -> (Exit, String) {
     match try_leave(config).await {
         Ok(text) => (Exit::Done, text),
         Err(failure) => failure,

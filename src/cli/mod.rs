@@ -2,29 +2,29 @@
 //! ZooKeeper and MySQL modules.
 
 pub mod args;
-pub mod bootstrap;
-pub mod check;
-pub mod documents;
-pub mod dry_run;
+mod bootstrap;
+mod check;
+mod documents;
+mod dry_run;
 mod failover_plan;
-pub mod fence;
+mod fence;
 mod handover;
-pub mod leave;
+mod leave;
 mod listener;
-pub mod pause;
-pub mod plan;
-pub mod preremove;
-pub mod prestart;
-pub mod prestop;
-pub mod promote;
-pub mod rejoin;
-pub mod remove;
+mod pause;
+mod plan;
+mod preremove;
+mod prestart;
+mod prestop;
+mod promote;
+mod rejoin;
+mod remove;
 pub mod rewind;
 mod screen;
-pub mod session;
-pub mod side_effects;
-pub mod status;
-pub mod would_start;
+mod session;
+mod side_effects;
+mod status;
+mod would_start;
 mod wrap;
 
 use std::process::ExitCode;
@@ -44,7 +44,6 @@ use crate::host::exit::{Exit, ExitMessage};
 use crate::host::hint;
 
 /// Parses the command line, runs the subcommand and returns its exit code.
-#[must_use]
 pub fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,

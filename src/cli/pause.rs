@@ -22,7 +22,12 @@ fn is_confirmed(snapshot: &ClusterSnapshot, operation: &str) -> bool {
 
 /// Requests a pause and waits until it takes effect. An unconfirmed request is rolled back to the previous state.
 /// Returns the exit code and a message.
-pub async fn pause(config: &Config, tree: &mut Tree, duration: Option<Duration>, reason: &str) -> (Exit, String) {
+pub(super) async fn pause(
+    config: &Config,
+    tree: &mut Tree,
+    duration: Option<Duration>,
+    reason: &str,
+) -> (Exit, String) {
     let snapshot = tree.now();
     let Some(topology) = snapshot.topology.record() else {
         return (
@@ -105,7 +110,7 @@ async fn withdraw_pause(tree: &Tree, operation: &str, previous: Option<Pause>) -
 }
 
 /// Ends a pause and waits until the lease is no longer paused.
-pub async fn resume(config: &Config, tree: &mut Tree) -> (Exit, String) {
+pub(super) async fn resume(config: &Config, tree: &mut Tree) -> (Exit, String) {
     let snapshot = tree.now();
     let unpaused = |snapshot: &ClusterSnapshot| {
         snapshot.lease.record().is_none_or(|lease| lease.paused.is_none() || lease.released).then_some(())

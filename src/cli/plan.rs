@@ -7,7 +7,7 @@ use super::side_effects::Warning;
 
 /// What `promote` would do; the JSON form of `promote --dry-run --json`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct Plan {
+pub(super) struct Plan {
     /// The old primary.
     pub from: Option<String>,
     /// The target.
@@ -38,7 +38,7 @@ pub struct Plan {
 
 /// A candidate.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Candidate {
+pub(super) struct Candidate {
     /// Its name.
     pub name: String,
     /// Whether it can be promoted.
@@ -51,8 +51,7 @@ pub struct Candidate {
 
 impl Plan {
     /// Renders the plan.
-    #[must_use]
-    pub fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let mut text = match (&self.refused, &self.from, &self.to) {
             (Some(why), _, _) => format!("refused: {why}\n"),
             // Only a dry run has `foresight`.

@@ -9,8 +9,7 @@ use crate::host::exit::{Exit, refused};
 use crate::store;
 
 /// Refuses if the local server is the primary. Otherwise describes what the removal leaves behind.
-#[must_use]
-pub fn preremove(config: &Config) -> (Exit, String) {
+pub(super) fn preremove(config: &Config) -> (Exit, String) {
     if let Some(lease) = session::leases_here(&config.run_dir).first() {
         return refused(primary_refusal(&lease.of, lease.left));
     }

@@ -54,7 +54,7 @@ const INCIDENT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The result of `prestart`.
 #[derive(Debug, Serialize)]
-pub struct Report {
+pub(super) struct Report {
     /// Whether the binlog was truncated or, with `--dry-run`, would be.
     cut: bool,
     /// Whether `--dry-run` was given.
@@ -85,14 +85,12 @@ pub struct Report {
 
 impl Report {
     /// The exit code.
-    #[must_use]
-    pub fn exit(&self) -> Exit {
+    pub(super) fn exit(&self) -> Exit {
         self.exit
     }
 
     /// Renders the result and any warnings.
-    #[must_use]
-    pub fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let warnings: String = self.warnings.iter().map(|warning| format!("warning: {warning}\n")).collect();
         format!("{}\n{warnings}", self.text)
     }
@@ -155,7 +153,7 @@ impl Report {
 }
 
 /// Rewinds the binlog if that is safe, and reports whether mysqld may start.
-pub async fn prestart(config: &Config, dry_run: bool) -> Report {
+pub(super) async fn prestart(config: &Config, dry_run: bool) -> Report {
     let start = Instant::now();
     if !config.rejoin.rewind {
         return Report::not_rewound(NoRewind::nothing(RewindRule::Disabled, "rejoin.rewind is false"), dry_run);

@@ -37,7 +37,7 @@ const REQUEST_TIME: Duration = Duration::from_secs(1);
 const BUDGET: Duration = Duration::from_secs(5);
 
 /// Prepares the local server for a shutdown.
-pub async fn prestop(config: &Config) -> (Exit, String) {
+pub(super) async fn prestop(config: &Config) -> (Exit, String) {
     // Record the stop before the switchover too. If a fence kills mysqld meanwhile, it must not be restarted.
     if find_and_record_stop(config).is_err() {
         return (Exit::Done, "mysqld is not running\n".to_owned());

@@ -24,8 +24,7 @@ use crate::model::time::Moment;
 use crate::zookeeper::writer::Outcome;
 
 /// Evaluates the candidates and plans the promotion.
-#[must_use]
-pub fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Options<'_>) -> Plan {
+pub(super) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Options<'_>) -> Plan {
     let view = session::view(node, snapshot);
     let ctx = Context { view: &view, now: clock::now() };
     let Options { force, allow_newer, .. } = options;
@@ -61,7 +60,7 @@ fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<Obstacle>) -> Candi
 }
 
 /// Builds the dry-run report.
-pub async fn dry_run_report(config: &Config, node: &NodeConfig, tree: &Tree, plan: &Plan) -> DryRunReport {
+pub(super) async fn dry_run_report(config: &Config, node: &NodeConfig, tree: &Tree, plan: &Plan) -> DryRunReport {
     let snapshot = tree.now();
     let view = session::view(node, &snapshot);
     let ctx = Context { view: &view, now: clock::now() };
@@ -91,8 +90,7 @@ pub async fn dry_run_report(config: &Config, node: &NodeConfig, tree: &Tree, pla
 const HISTORY: usize = 50;
 
 /// Describes the requesting user and host, for `history`. `subcommand` is `None` for `promote`.
-#[must_use]
-pub fn asked_by(config: &Config, subcommand: Option<&str>) -> String {
+pub(super) fn asked_by(config: &Config, subcommand: Option<&str>) -> String {
     let env_var = |variable| std::env::var(variable).ok().filter(|name| !name.is_empty());
     let account = ["SUDO_USER", "LOGNAME", "USER"].into_iter().find_map(env_var);
     let account = account.unwrap_or_else(|| match rustix::process::getuid() {
@@ -104,7 +102,7 @@ pub fn asked_by(config: &Config, subcommand: Option<&str>) -> String {
 }
 
 /// Executes the plan on behalf of `by`. Returns the exit code and a message.
-pub async fn promote(tree: &mut Tree, plan: &Plan, timeout: Duration, by: String) -> (Exit, String) {
+pub(super) async fn promote(tree: &mut Tree, plan: &Plan, timeout: Duration, by: String) -> (Exit, String) {
     let (Some(from), Some(to)) = (&plan.from, &plan.to) else {
         return (Exit::Refused, plan.text());
     };
@@ -175,7 +173,7 @@ fn request(tree: &Tree, plan: &Plan, timeout: Duration, by: String) -> Option<Sw
 ///
 /// # Errors
 /// Why the role did not move. A switchover whose lease was already released may still complete.
-pub async fn hand_over(config: &Config, tree: &mut Tree, limit: Duration, by: String) -> Result<String, String> {
+pub(super) async fn hand_over(config: &Config, tree: &mut Tree, limit: Duration, by: String) -> Result<String, String> {
     let started = clock::now();
     wait_for_running_switchover(tree, limit).await;
     let limit = limit.saturating_sub(clock::now().since(started));
@@ -205,7 +203,7 @@ pub async fn hand_over(config: &Config, tree: &mut Tree, limit: Duration, by: St
 }
 
 /// Waits for a concurrent switchover to end. Refusing instead would let the host shut down in the middle of it.
-pub async fn wait_for_running_switchover(tree: &mut Tree, limit: Duration) {
+pub(super) async fn wait_for_running_switchover(tree: &mut Tree, limit: Duration) {
     let finished = |snapshot: &ClusterSnapshot| {
         snapshot.switchover.record().is_none_or(|request| !in_progress(request, snapshot)).then_some(())
     };

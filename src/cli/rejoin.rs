@@ -37,7 +37,7 @@ const INCOMPLETE_AFTER_CLONE: &str = "this server's data may be incomplete after
      restored a full backup";
 
 /// Requests a rejoin and waits for it. Returns the exit code and a message.
-pub async fn rejoin(config: &Config, args: &RejoinArgs) -> (Exit, String) {
+pub(super) async fn rejoin(config: &Config, args: &RejoinArgs) -> (Exit, String) {
     match try_rejoin(config, args).await {
         Ok(result) | Err(result) => result,
     }

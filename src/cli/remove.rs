@@ -27,7 +27,7 @@ use crate::zookeeper::writer::Outcome;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Removes the members. Returns the exit code and a message.
-pub async fn remove(config: &Config, names: &[String]) -> (Exit, String) {
+pub(super) async fn remove(config: &Config, names: &[String]) -> (Exit, String) {
     let tree = match session::open(config).await {
         Ok(tree) => tree,
         Err(failure) => return failure,

@@ -28,7 +28,7 @@ pub(super) fn connect_timeout(config: &Config) -> Duration {
 }
 
 /// A connection to the cluster's ZooKeeper tree.
-pub struct Tree {
+pub(super) struct Tree {
     pub viewer: Viewer,
     pub writer: Writer,
     view: watch::Receiver<Arc<ClusterSnapshot>>,
@@ -38,7 +38,7 @@ pub struct Tree {
 ///
 /// # Errors
 /// Exit code 3 and a message, if ZooKeeper is unreachable.
-pub async fn open(config: &Config) -> Result<Tree, (Exit, String)> {
+pub(super) async fn open(config: &Config) -> Result<Tree, (Exit, String)> {
     let (viewer, writer) = crate::agent::run::open_tree(config, false);
     let mut view = viewer.view();
     let limit = connect_timeout(config);
@@ -54,8 +54,7 @@ pub async fn open(config: &Config) -> Result<Tree, (Exit, String)> {
 }
 
 /// Returns how much longer the local lease file allows writes, or `None` if it does not. Needs no ZooKeeper.
-#[must_use]
-pub fn may_write_for(config: &Config) -> Option<Duration> {
+pub(super) fn may_write_for(config: &Config) -> Option<Duration> {
     let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
     let state = lease_file::read(&path).ok().flatten().and_then(Result::ok)?;
     state.left(&clock::boot_id().ok()?, clock::now())
@@ -63,7 +62,7 @@ pub fn may_write_for(config: &Config) -> Option<Duration> {
 
 /// An unexpired lease on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HostLease {
+pub(super) struct HostLease {
     /// The holder, as `<cluster>-<name>`.
     pub of: String,
     /// The agent's process id.
@@ -73,8 +72,7 @@ pub struct HostLease {
 }
 
 /// Returns all unexpired leases in `run_dir`. The running agent's name may differ from the configured one.
-#[must_use]
-pub fn leases_here(run_dir: &Path) -> Vec<HostLease> {
+pub(super) fn leases_here(run_dir: &Path) -> Vec<HostLease> {
     let (Ok(boot_id), now) = (clock::boot_id(), clock::now()) else { return Vec::new() };
     let host_lease = |(path, state): (PathBuf, LeaseState)| {
         let remaining = state.left(&boot_id, now)?;
@@ -84,8 +82,7 @@ pub fn leases_here(run_dir: &Path) -> Vec<HostLease> {
 }
 
 /// Describes the local lease, or why its file cannot be read.
-#[must_use]
-pub fn describe_lease(config: &Config) -> String {
+pub(super) fn describe_lease(config: &Config) -> String {
     let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
     match lease_file::read(&path) {
         Ok(_) => describe(may_write_for(config)),
@@ -96,8 +93,7 @@ pub fn describe_lease(config: &Config) -> String {
 }
 
 /// Describes how much longer the server may be writable.
-#[must_use]
-pub fn describe(remaining: Option<Duration>) -> String {
+pub(super) fn describe(remaining: Option<Duration>) -> String {
     match remaining {
         Some(remaining) => format!(
             "the local lease allows writes for another {:.1} s; with failover.failsafe, each acknowledged \
@@ -109,19 +105,18 @@ pub fn describe(remaining: Option<Duration>) -> String {
 }
 
 impl Tree {
-    #[must_use]
-    pub fn now(&self) -> Arc<ClusterSnapshot> {
+    pub(super) fn now(&self) -> Arc<ClusterSnapshot> {
         self.view.borrow().clone()
     }
 
     /// Waits for a change, but at most one second, because ages grow without any change.
-    pub async fn changed(&mut self) {
+    pub(super) async fn changed(&mut self) {
         let _ = timeout(Duration::from_secs(1), self.view.changed()).await;
         self.view.mark_unchanged();
     }
 
     /// Waits up to `limit` for `predicate` to return a value.
-    pub async fn wait<T>(
+    pub(super) async fn wait<T>(
         &mut self,
         limit: Duration,
         mut predicate: impl FnMut(&ClusterSnapshot) -> Option<T>,
@@ -142,7 +137,7 @@ impl Tree {
     }
 
     /// Commits a single operation.
-    pub async fn write(&self, op: Op) -> Outcome {
+    pub(super) async fn write(&self, op: Op) -> Outcome {
         self.writer.commit(&Write { purpose: Purpose::Progress, ops: vec![op] }).await
     }
 }
@@ -154,8 +149,7 @@ pub(super) fn node_config(config: &Config, subcommand: &str) -> Result<NodeConfi
 }
 
 /// Builds a view from ZooKeeper alone, so that subcommands can evaluate the core's rules.
-#[must_use]
-pub fn view(node: &NodeConfig, snapshot: &ClusterSnapshot) -> View {
+pub(super) fn view(node: &NodeConfig, snapshot: &ClusterSnapshot) -> View {
     View {
         config: node.clone(),
         snapshot: snapshot.clone(),
@@ -166,7 +160,7 @@ pub fn view(node: &NodeConfig, snapshot: &ClusterSnapshot) -> View {
 }
 
 /// Returns the cluster's status. If ZooKeeper is unavailable, returns the last known status, marked as such.
-pub async fn status(tree: &mut Tree, node: &NodeConfig, ages: &Ages) -> Status {
+pub(super) async fn status(tree: &mut Tree, node: &NodeConfig, ages: &Ages) -> Status {
     let snapshot = tree.now();
     let newest = if snapshot.is_usable() { tree.writer.history(1).await.unwrap_or_default() } else { Vec::new() };
     // A misspelled `cluster` looks like a replica set that has not been adopted yet.
@@ -184,8 +178,7 @@ pub async fn status(tree: &mut Tree, node: &NodeConfig, ages: &Ages) -> Status {
 }
 
 /// Returns the current time and the threshold for judging the age of records.
-#[must_use]
-pub fn ages(config: &Config) -> Ages {
+pub(super) fn ages(config: &Config) -> Ages {
     clock::ages(config.zookeeper.renew_interval, config.zookeeper.op_timeout)
 }
 

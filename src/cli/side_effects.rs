@@ -17,7 +17,7 @@ use crate::mysql::setup::{self, Setup};
 const LIMIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Warning {
+pub(super) struct Warning {
     /// What would happen.
     pub problem: String,
     /// How to avoid it.

@@ -12,14 +12,12 @@ use crate::model::reason::Reason;
 use crate::model::records::{HistoryRecord, MemberState, Phases};
 
 /// Returns exit code 0 if the cluster is healthy, otherwise 1.
-#[must_use]
-pub fn exit(status: &Status) -> Exit {
+pub(super) fn exit(status: &Status) -> Exit {
     if status.healthy { Exit::Done } else { Exit::No }
 }
 
 /// Renders problems and warnings, a summary, the members, and any details that were not shown above.
-#[must_use]
-pub fn text(status: &Status, colours: bool) -> String {
+pub(super) fn text(status: &Status, colours: bool) -> String {
     let mut page = Page { colours, members: &status.members, ..Page::default() };
     page.add_once(Some(Colour::Red), "!  ", &status.problems);
     page.add_once(Some(Colour::Yellow), "~  ", &status.warnings);
@@ -227,8 +225,7 @@ fn has_disqualifying_problem(member: &MemberStatus) -> bool {
 }
 
 /// Renders one paragraph per role change, newest last.
-#[must_use]
-pub fn history_text(records: &[HistoryRecord]) -> String {
+pub(super) fn history_text(records: &[HistoryRecord]) -> String {
     if records.is_empty() {
         return "no role changes yet\n".to_owned();
     }

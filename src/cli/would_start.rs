@@ -11,8 +11,7 @@ use crate::model::records::Mode;
 use crate::store;
 
 /// Returns success, or exit code 5 and the reason why a restart would fail.
-#[must_use]
-pub fn would_start(config: &Config) -> (Exit, String) {
+pub(super) fn would_start(config: &Config) -> (Exit, String) {
     if let Err(failure) = trusted_directories(config) {
         return failure;
     }

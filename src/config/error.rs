@@ -35,7 +35,6 @@ impl ConfigErrors {
         Self::new(file, vec![ConfigError { line, key: String::new(), what, hint: hint.to_owned() }])
     }
 
-    #[must_use]
     pub fn first(&self) -> String {
         self.errors.first().map(|error| self.format_error(error)).unwrap_or_default()
     }

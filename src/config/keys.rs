@@ -43,7 +43,6 @@ pub struct Key {
 pub const TAGS: &str = "tags.<name>";
 
 /// Looks up a key by path. All tags share one entry.
-#[must_use]
 pub fn find(path: &str) -> Option<&'static Key> {
     let path = if path.starts_with("tags.") { TAGS } else { path };
     KEYS.iter().find(|key| key.path == path)

@@ -19,7 +19,7 @@ pub mod keys;
 mod reader;
 mod rule;
 mod secret;
-pub mod sections;
+pub(crate) mod sections;
 #[cfg(test)]
 pub(crate) mod tests;
 mod value;
@@ -131,7 +131,6 @@ pub struct Differences {
 impl Config {
     /// Returns whether the file configures a local server. If not, `mysql` and `failover.durability` are meaningless.
     /// Only [`load_client`] accepts such a file.
-    #[must_use]
     pub fn names_server(&self) -> bool {
         // Validation rejects an empty user, so only the placeholder is empty.
         !self.mysql.user.is_empty()
@@ -139,14 +138,12 @@ impl Config {
 
     /// Returns the possible socket paths, or none if the file sets the endpoint. The right path cannot be detected
     /// while mysqld is down.
-    #[must_use]
     pub fn usual_sockets(&self) -> &'static [&'static str] {
         let is_detected = self.values.detected.contains("mysql.socket");
         if is_detected && matches!(self.mysql.endpoint, Endpoint::Socket(_)) { &cross_checks::SOCKETS } else { &[] }
     }
 
     /// Returns the lease timing for the `granted` session timeout. Pass the requested one before connecting.
-    #[must_use]
     pub fn timing(&self, granted: Duration) -> Timing {
         let failsafe = self.failover.failsafe && self.failover.durability == DurabilityMode::Lossless;
         Timing {
@@ -160,20 +157,17 @@ impl Config {
 
     /// Returns the failsafe window: how long an acknowledged heartbeat keeps a primary writable without ZooKeeper.
     /// `None` if no window fits the `granted` session timeout.
-    #[must_use]
     pub fn failsafe_window(&self, granted: Duration) -> Option<Duration> {
         timing::failsafe_window(granted, self.heartbeat.interval, self.heartbeat.timeout, self.fencing.budget)
     }
 
     /// Returns the effective configuration as YAML, including defaults. Inline secrets appear as `***`, and others as
     /// the name of their file or variable.
-    #[must_use]
     pub fn masked_yaml(&self) -> String {
         serde_yaml::to_string(&self.masked()).unwrap_or_else(|e| format!("# cannot be shown: {e}\n"))
     }
 
     /// Returns the masked configuration as a tree, for `--json`.
-    #[must_use]
     pub fn masked(&self) -> impl serde::Serialize + use<> {
         let mut root = serde_yaml::Mapping::new();
         for key in KEYS {
@@ -195,7 +189,6 @@ impl Config {
     }
 
     /// Returns the keys that differ in `new`, grouped by whether a reload applies them.
-    #[must_use]
     pub fn reload_differences(&self, new: &Config) -> Differences {
         let mut differences = Differences::default();
         let all = self.values.by_path.keys().chain(new.values.by_path.keys());
@@ -215,7 +208,6 @@ impl Config {
     }
 
     /// Returns this configuration with the reloadable keys taken from `new`.
-    #[must_use]
     pub fn reloaded(&self, new: &Config) -> Config {
         let applied = |path: &str| keys::find(path).is_some_and(|key| key.on_reload == OnReload::Applied);
         let mut values = self.values.clone();
@@ -226,7 +218,6 @@ impl Config {
     }
 
     /// Returns the `password_env` variable names, which child processes should not inherit.
-    #[must_use]
     pub fn secret_variables(&self) -> Vec<String> {
         let secrets = [&self.mysql.password, &self.mysql.replication.password];
         let all = secrets.into_iter().chain(self.zookeeper.auth.as_ref().map(|auth| &auth.password));

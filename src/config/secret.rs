@@ -20,18 +20,15 @@ pub enum SecretOrigin {
 }
 
 impl Secret {
-    #[must_use]
     pub fn new(text: String, origin: SecretOrigin) -> Self {
         Self { text, origin }
     }
 
     /// Returns the plain text, for passing to a client library.
-    #[must_use]
     pub fn reveal(&self) -> &str {
         &self.text
     }
 
-    #[must_use]
     pub fn origin(&self) -> &SecretOrigin {
         &self.origin
     }

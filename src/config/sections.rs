@@ -9,7 +9,7 @@ use super::address::HostPort;
 use super::reader::Values;
 use super::secret::Secret;
 use crate::model::records::DurabilityMode;
-pub use crate::model::records::Mode;
+pub(crate) use crate::model::records::Mode;
 
 /// A validated configuration. The fields mirror `agent.yaml.example`.
 #[derive(Debug, Clone, PartialEq)]
@@ -200,7 +200,7 @@ pub struct Fencing {
     pub mysqld_pid_file: Option<PathBuf>,
 }
 
-pub use crate::model::rejoin::Policy as RejoinPolicy;
+pub(crate) use crate::model::rejoin::Policy as RejoinPolicy;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejoin {
@@ -276,4 +276,4 @@ pub struct Log {
 }
 
 /// `tags.*` by name.
-pub type Tags = BTreeMap<String, String>;
+pub(crate) type Tags = BTreeMap<String, String>;

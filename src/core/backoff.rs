@@ -26,7 +26,6 @@ pub struct Backoff {
 
 impl Backoff {
     /// Starts a backoff for a fault seen at `now`. The first attempt is due after `initial_delay`.
-    #[must_use]
     pub fn new(now: Moment, initial_delay: Duration) -> Self {
         Self { tries: 0, next: now + initial_delay, last_failure: now }
     }
@@ -37,7 +36,6 @@ impl Backoff {
     }
 
     /// Returns the time until the next attempt, or `None` if it is due.
-    #[must_use]
     pub fn left(&self, now: Moment) -> Option<Duration> {
         (now < self.next).then(|| self.next.since(now))
     }
@@ -55,14 +53,12 @@ impl Backoff {
     }
 
     /// Returns whether the regular attempts are used up.
-    #[must_use]
     pub fn is_exhausted(&self) -> bool {
         self.tries > TRIES
     }
 
     /// Returns whether the backoff of a cleared fault can be discarded. If no attempt was made, that is true at once,
     /// so something an operator stops right afterwards gets the full initial delay.
-    #[must_use]
     pub fn is_over(&self, now: Moment) -> bool {
         self.tries == 0 || now.since(self.last_failure) > RESET_AFTER
     }

@@ -32,14 +32,12 @@ pub struct Term<'a> {
 }
 
 impl<'a> Context<'a> {
-    #[must_use]
     pub fn me(&self) -> &'a str {
         &self.view.config.name
     }
 
     /// Returns when ZooKeeper connected, and the granted session timeout. `None` until all nodes are read and this
     /// session has registered our name, because another agent may be using the name until then.
-    #[must_use]
     pub fn connected(&self) -> Option<(Moment, Duration)> {
         let snapshot = &self.view.snapshot;
         match snapshot.session {
@@ -57,13 +55,11 @@ impl<'a> Context<'a> {
         }
     }
 
-    #[must_use]
     pub fn topology(&self) -> Option<&'a Versioned<Topology>> {
         self.view.snapshot.topology.present()
     }
 
     /// Returns our entry in `topology`, unless its UUID differs from the local server's.
-    #[must_use]
     pub fn member(&self) -> Option<&'a Member> {
         let member = self.topology()?.record.members.get(self.me())?;
         match self.facts() {
@@ -73,25 +69,21 @@ impl<'a> Context<'a> {
     }
 
     /// Returns the latest reading of the local server.
-    #[must_use]
     pub fn facts(&self) -> Option<&'a ServerFacts> {
         self.view.server.facts.as_ref().map(|(facts, _)| facts)
     }
     /// Returns the local server's replication channel, as of the latest reading.
-    #[must_use]
     pub fn channel(&self) -> Option<&'a Channel> {
         self.facts()?.channel.as_ref()
     }
 
     /// Returns when the latest reading started.
-    #[must_use]
     pub fn facts_at(&self) -> Option<Moment> {
         self.view.server.facts.as_ref().map(|(_, at)| *at)
     }
 
     /// Returns whether the latest reading started after the last fence completed. Only such a reading includes the
     /// commits that the fence waited for, so votes and handovers require one.
-    #[must_use]
     pub fn read_since_fence(&self) -> bool {
         self.facts_at() >= self.view.server.fenced_at
     }
@@ -99,20 +91,17 @@ impl<'a> Context<'a> {
     /// Returns true if our server had writes enabled, is fenced and will stay read-only, so that its lease can be
     /// released (`docs/hazards.md#2-early-release`). Our statement that enables writes may still be in flight (case 12
     /// in [`crate::core::fencing::tracking`]).
-    #[must_use]
     pub fn stays_fenced(&self, lease: &LocalLease) -> bool {
         lease.opened && self.view.server.opening.is_none_or(|until| self.facts_at() > Some(until))
     }
 
     /// Returns the `master` record if another agent holds it for the current epoch.
-    #[must_use]
     pub fn other_primary(&self) -> Option<&'a Master> {
         let master = &self.others_master()?.record;
         (master.epoch == self.topology()?.record.epoch).then_some(master)
     }
 
     /// Returns our term if we hold both `master` and the lease for the current epoch.
-    #[must_use]
     pub fn term(&self) -> Option<Term<'a>> {
         let (topology, lease, (_, ttl)) = (self.topology()?, self.view.lease.as_ref()?, self.connected()?);
         let is_current =
@@ -121,49 +110,41 @@ impl<'a> Context<'a> {
     }
 
     /// Returns whether mysqld is known to have exited.
-    #[must_use]
     pub fn exited(&self) -> bool {
         matches!(self.view.server.process, Process::Exited { .. })
     }
 
     /// Returns whether the latest reading is obsolete: mysqld has exited, or has restarted and not answered yet.
-    #[must_use]
     pub fn reading_is_stale(&self) -> bool {
         matches!(self.view.server.process, Process::Exited { .. } | Process::Started)
     }
 
     /// Returns whether any client can write to the local server, as of the latest reading.
-    #[must_use]
     pub fn writable(&self) -> bool {
         !self.reading_is_stale() && self.facts().is_some_and(ServerFacts::writable)
     }
 
     /// Returns whether unprivileged clients can write. `read_only` is enough to stop them.
-    #[must_use]
     pub fn accepts_writes(&self) -> bool {
         !self.reading_is_stale() && self.facts().is_some_and(ServerFacts::accepts_writes)
     }
 
     /// Returns whether the local server is up and has a valid reading.
-    #[must_use]
     pub fn healthy(&self) -> bool {
         self.view.server.health.is_up() && self.facts().is_some() && !self.reading_is_stale()
     }
 
     /// Returns our lease while it is usable. Fencing starts `fencing.budget` before it expires.
-    #[must_use]
     pub fn lease(&self) -> Option<&'a LocalLease> {
         self.view.lease.as_ref().filter(|lease| self.now + self.view.config.fencing_budget < lease.until)
     }
 
     /// Returns true if our server may be writable now, under its lease or the failsafe (`docs/protocol.md#failsafe`).
-    #[must_use]
     pub fn may_write(&self) -> bool {
         self.leased() || failsafe_deadline(self).is_some_and(|until| self.now + self.view.config.fencing_budget < until)
     }
 
     /// Returns whether the lease allows writes, without relying on the failsafe.
-    #[must_use]
     pub fn leased(&self) -> bool {
         self.lease().is_some_and(|lease| {
             // An inherited lease has no epoch, so check instead that no other agent holds `master`.
@@ -175,14 +156,12 @@ impl<'a> Context<'a> {
     }
 
     /// Returns `master` if our session owns it.
-    #[must_use]
     pub fn own_master(&self) -> Option<&'a Versioned<Master>> {
         let master = self.view.snapshot.master.present()?;
         (master.record.name == self.me() && Some(master.owner) == self.session_id()).then_some(master)
     }
 
     /// Returns `master` if an earlier session of this agent left it during the current boot.
-    #[must_use]
     pub fn predecessors_master(&self) -> Option<&'a Versioned<Master>> {
         let config = &self.view.config;
         let master = self.view.snapshot.master.present()?;
@@ -193,18 +172,15 @@ impl<'a> Context<'a> {
     }
 
     /// Returns `master` if another agent holds it.
-    #[must_use]
     pub fn others_master(&self) -> Option<&'a Versioned<Master>> {
         self.view.snapshot.master.present().filter(|master| master.record.name != self.me())
     }
 
-    #[must_use]
     pub fn lease_node(&self) -> Option<&'a Versioned<Lease>> {
         self.view.snapshot.lease.present()
     }
 
     /// See `ClusterSnapshot::last_writer`.
-    #[must_use]
     pub fn last_writer(&self) -> Option<&'a str> {
         self.view.snapshot.last_writer()
     }
@@ -224,7 +200,6 @@ impl<'a> Context<'a> {
     /// A winner that died between enabling writes and publishing itself is still listed in the sync set. It is excluded
     /// here so that it cannot block the quorum. That is safe, because the others acknowledged its commits and the floor
     /// covers all earlier ones.
-    #[must_use]
     pub fn counted_by(&self) -> Option<Durability> {
         let topology = &self.topology()?.record;
         let mut durability = topology.durability.clone();
@@ -243,7 +218,6 @@ impl<'a> Context<'a> {
     ///   but nothing conflicts with them yet. Excluding their holders would block the election until an operator forces
     ///   it again (simulation seed 304978).
     /// - GTIDs in the floor. The last claimer had them, even if an earlier claimer did not (seed 21001246).
-    #[must_use]
     pub fn disqualifying_errant(&self, errant: &GtidSet) -> GtidSet {
         let floor = self.topology().map(|topology| &topology.record.durability.floor);
         let errant = &floor.map_or_else(|| errant.clone(), |floor| errant.subtract(floor));
@@ -256,7 +230,6 @@ impl<'a> Context<'a> {
 
     /// Returns when the lease in ZooKeeper is certainly over: one TTL after we first saw this version, or immediately
     /// if it was released.
-    #[must_use]
     pub fn lease_over_at(&self) -> Moment {
         match self.lease_node() {
             Some(lease) if lease.record.released => lease.first_seen,
@@ -271,25 +244,21 @@ impl<'a> Context<'a> {
         self.view.snapshot.agents.values().map(|node| &node.record).filter(move |agent| agent.name != me)
     }
 
-    #[must_use]
     pub fn agent(&self, name: &str) -> Option<&'a AgentRecord> {
         self.view.snapshot.agents.get(name).map(|node| &node.record)
     }
     /// Returns what an agent has published about its server.
-    #[must_use]
     pub fn server_of(&self, name: &str) -> Option<&'a ServerRecord> {
         self.agent(name)?.server.as_ref()
     }
 
     /// Returns whether a member is known to be in our zone.
-    #[must_use]
     pub fn in_our_zone(&self, name: &str) -> bool {
         let our_zone = self.view.config.zone.as_ref();
         our_zone.is_some() && self.agent(name).is_some_and(|agent| agent.zone.as_ref() == our_zone)
     }
 
     /// Returns whether a member is known to be in another zone.
-    #[must_use]
     pub fn in_another_zone(&self, name: &str) -> bool {
         let our_zone = self.view.config.zone.as_ref();
         let their_zone = self.agent(name).and_then(|agent| agent.zone.as_ref());
@@ -309,7 +278,6 @@ impl<'a> Context<'a> {
 }
 
 /// Returns until when acknowledged heartbeats allow writes regardless of the lease, or `None` if they do not.
-#[must_use]
 pub fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
     let lease =
         ctx.view.lease.as_ref().filter(|lease| lease.opened && !lease.inherited && !lease.failsafe_window.is_zero())?;

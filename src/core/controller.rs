@@ -110,19 +110,16 @@ pub struct Controller {
 
 impl Controller {
     /// Creates the controller of a restarted agent.
-    #[must_use]
     pub fn restore(persisted: DurableState) -> Self {
         Self { local: LocalState::restore(persisted), ..Self::default() }
     }
 
     /// Returns the state to persist before the last decision's actions run.
-    #[must_use]
     pub fn persisted(&self) -> DurableState {
         self.local.persisted()
     }
 
     /// Returns the remaining `failover.cooldown`, if any.
-    #[must_use]
     pub fn cooldown_left(&self, ctx: &Context<'_>) -> Option<Duration> {
         policy::cooldown_left(ctx, &self.local.epochs)
     }

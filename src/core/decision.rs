@@ -31,7 +31,6 @@ pub struct Outcome {
 
 impl Outcome {
     /// Creates an outcome without actions.
-    #[must_use]
     pub fn wait(role: Role, reason: Reason, detail: impl Into<String>) -> Self {
         Self {
             reason,
@@ -140,14 +139,12 @@ pub struct Decision {
 
 impl Decision {
     /// Returns the values for the next lease renewal.
-    #[must_use]
     pub fn wanted(&self) -> Wanted<'_> {
         Wanted { opened: self.want_opened, pause: self.pause.as_ref(), failsafe_window: self.failsafe_window }
     }
 
     /// Returns whether to renew the lease or publish the agent record now, because something waits for it. `last` is
     /// the previous decision.
-    #[must_use]
     pub fn needs_renewal(&self, last: Option<&Decision>, lease: Option<&LocalLease>) -> bool {
         // A promotion waits for `opened` to be recorded before it enables writes.
         let opened = lease.is_some_and(|lease| !lease.inherited && self.want_opened != lease.opened);

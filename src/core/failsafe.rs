@@ -108,7 +108,6 @@ impl Growth {
     }
 
     /// Returns when the set last grew, or `None` if it has not since the agent started.
-    #[must_use]
     pub fn grew(&self) -> Option<Moment> {
         self.grew
     }

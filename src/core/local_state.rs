@@ -63,7 +63,6 @@ pub struct DurableState {
 
 impl LocalState {
     /// Restores the result of [`Self::persisted`].
-    #[must_use]
     pub fn restore(persisted: DurableState) -> Self {
         Self {
             opened_incarnation: persisted.opened_incarnation,
@@ -74,7 +73,6 @@ impl LocalState {
     }
 
     /// Returns what must survive an agent restart.
-    #[must_use]
     pub fn persisted(&self) -> DurableState {
         DurableState {
             opened_incarnation: self.opened_incarnation.clone(),
@@ -99,7 +97,6 @@ impl LocalState {
 
     /// Returns whether we enabled writes in this mysqld process and no fence has completed since. Commits may then
     /// still succeed, even if `super_read_only` reads ON.
-    #[must_use]
     pub fn may_still_commit(&self, ctx: &Context<'_>) -> bool {
         let incarnation = ctx.facts().map(|facts| facts.incarnation.as_str());
         incarnation.is_some() && self.opened_incarnation.as_deref() == incarnation && ctx.view.server.fenced.is_none()

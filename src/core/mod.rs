@@ -3,7 +3,7 @@
 //! This module must not use clocks, I/O, async, logging, randomness, or any crate other than `serde` (derives) and
 //! `thiserror`. Time is passed in. The `layers` test enforces this, and that no modules import each other.
 
-pub mod admin;
+pub(crate) mod admin;
 pub mod adoption;
 pub mod backoff;
 pub mod bootstrap;
@@ -26,7 +26,7 @@ mod observe;
 mod ownership;
 pub mod policy;
 pub mod primary;
-pub mod quorum;
+pub(crate) mod quorum;
 pub mod readiness;
 mod rebuilding;
 pub mod recovery;
@@ -35,4 +35,4 @@ pub mod report;
 mod resume;
 mod safety;
 pub mod switchover;
-pub mod topology;
+pub(crate) mod topology;

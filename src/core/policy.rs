@@ -26,7 +26,7 @@
 //! - The pause ends while the primary has lost ZooKeeper. The others wait for a release, the end of `ttl_ms`, or one
 //!   TTL after a renewal without the pause. A manual promotion can instead fence the primary remotely before its claim.
 //! - The reply to the first renewal after `resume` is lost. The holder assumes the shorter lease from the moment it
-//!   sends the renewal ([`super::lease::Keeper::held`]).
+//!   sends the renewal ([`super::lease::Keeper::lease`]).
 //! - The agent restarts or its session expires. The holder of the unexpired paused lease recreates `master` in the same
 //!   epoch (rule O1). The `topology` version proves that no other epoch has started.
 //! - The host reboots. Rule O1 applies again, and the agent re-enables writes on the restarted server.
@@ -92,7 +92,6 @@ pub(super) fn promotion_for_us<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Sw
 }
 
 /// Returns whether the lease records a pause and its holder may still rely on it.
-#[must_use]
 pub fn paused_lease(ctx: &Context<'_>) -> bool {
     ctx.lease_node()
         .is_some_and(|lease| lease.record.paused.is_some() && !lease.record.released && ctx.now < ctx.lease_over_at())

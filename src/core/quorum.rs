@@ -20,7 +20,7 @@ use crate::model::records::{AgentRecord, Durability, DurabilityMode, Topology, V
 use crate::model::snapshot::Versioned;
 
 /// A vote and the sequence number of its lock.
-pub type Lock<'a> = (i64, &'a Versioned<Vote>);
+pub(crate) type Lock<'a> = (i64, &'a Versioned<Vote>);
 
 /// Returns the valid votes for this `topology` version, lowest sequence first. If a candidate has requeued and has
 /// several locks, only the highest counts.
@@ -140,7 +140,7 @@ pub(super) fn rank(me: &Ranking<'_>, others: &[Ranking<'_>]) -> u32 {
 
 /// A replica's published state before the election.
 #[derive(Debug, Clone)]
-pub struct Ranking<'a> {
+pub(crate) struct Ranking<'a> {
     pub name: &'a str,
     /// `failover.priority`.
     pub priority: u32,
@@ -150,8 +150,7 @@ pub struct Ranking<'a> {
 
 impl<'a> Ranking<'a> {
     /// Returns an agent's ranking. `no_ops` are ignored, because they say nothing about who is ahead.
-    #[must_use]
-    pub fn of(agent: &'a AgentRecord, no_ops: &GtidSet) -> Option<Self> {
+    pub(crate) fn of(agent: &'a AgentRecord, no_ops: &GtidSet) -> Option<Self> {
         let received = agent.server.as_ref()?.received().subtract(no_ops);
         Some(Self { name: &agent.name, priority: agent.priority, received })
     }

@@ -104,14 +104,12 @@ pub struct Forecast {
 
 impl Forecast {
     /// Returns the readiness and its reason code, as `status` shows them.
-    #[must_use]
     pub fn verdict(&self) -> String {
         if self.ready { "failover ready".to_owned() } else { format!("failover NOT READY ({})", self.reason) }
     }
 }
 
 /// Predicts the result of losing the primary now. `cooling` means that `failover.cooldown` has not elapsed.
-#[must_use]
 pub fn failover(ctx: &Context<'_>, cooling: bool) -> Readiness {
     if !ctx.view.snapshot.is_usable() {
         return Readiness::NoZookeeper;
@@ -206,7 +204,6 @@ fn applier_backlog(ctx: &Context<'_>, agent: &AgentRecord) -> Duration {
 
 /// Estimates whether `failover.cooldown` is still running by comparing two hosts' wall clocks. This is for callers that
 /// did not see the failover. Agents use `policy::cooldown_left`. `newest` is the last `history` record, if readable.
-#[must_use]
 pub fn cooldown_active(ctx: &Context<'_>, ages: &Ages, newest: Option<&HistoryRecord>) -> bool {
     let topology = ctx.topology().map(|seen| &seen.record);
     let primary = topology.and_then(|topology| topology.primary.as_ref());
@@ -229,7 +226,6 @@ fn limits(ctx: &Context<'_>, agent: &AgentRecord) -> Limits {
 }
 
 /// Returns the result of [`failover`] with an explanation and the estimated loss.
-#[must_use]
 pub fn forecast(ctx: &Context<'_>, cooling: bool) -> Forecast {
     let readiness = failover(ctx, cooling);
     let topology = ctx.topology().map(|seen| &seen.record);
@@ -243,7 +239,6 @@ pub fn forecast(ctx: &Context<'_>, cooling: bool) -> Forecast {
 }
 
 /// Returns the [`forecast`] for the local primary after it has crashed. `prestart` waits for an expected failover.
-#[must_use]
 pub fn forecast_after_crash(ctx: &Context<'_>, ages: &Ages, newest: Option<&HistoryRecord>) -> Forecast {
     let mut view = ctx.view.clone();
     // The record of an agent that died with mysqld remains until its session expires, but its mode no longer applies.
@@ -363,7 +358,6 @@ pub struct ExpectedVotes(Vec<Versioned<Vote>>);
 
 impl ExpectedVotes {
     /// Returns the votes of all members that can vote, except `lost`.
-    #[must_use]
     pub fn without(ctx: &Context<'_>, lost: Option<&str>) -> Self {
         let vote = |agent: &AgentRecord| {
             let server = agent.server.as_ref()?;
@@ -382,13 +376,11 @@ impl ExpectedVotes {
     }
 
     /// Returns the votes in the form in which an election counts them.
-    #[must_use]
     pub fn locks(&self) -> Vec<Lock<'_>> {
         (0..).zip(&self.0).collect()
     }
 
     /// Returns why an election with these votes would refuse to promote any server, if it would.
-    #[must_use]
     pub fn obstacle(&self, ctx: &Context<'_>, topology: &Topology) -> Option<String> {
         let locks = self.locks();
         quorum::votes_missing(ctx, &locks).or_else(|| {
@@ -400,7 +392,6 @@ impl ExpectedVotes {
 }
 
 /// Returns the promotable member that an election would rank first.
-#[must_use]
 pub fn best_candidate<'a>(ctx: &Context<'a>, topology: &Topology, allow_newer: bool) -> Option<&'a str> {
     let snapshot = &ctx.view.snapshot;
     let no_ops = no_ops::proven_by_peers(snapshot, "");
@@ -413,7 +404,6 @@ pub fn best_candidate<'a>(ctx: &Context<'a>, topology: &Topology, allow_newer: b
 
 /// Returns how many sync set members report that they acknowledge and are connected to this server. `None` unless this
 /// server is a `lossless` primary.
-#[must_use]
 pub fn acknowledging(ctx: &Context<'_>) -> Option<usize> {
     let topology = &ctx.topology()?.record;
     let (facts, lossless) = (ctx.facts()?, topology.durability.mode == DurabilityMode::Lossless);
@@ -441,7 +431,6 @@ pub struct Ages {
 }
 
 /// Returns what the primary's agent has published.
-#[must_use]
 pub fn unmanaged_on_primary(snapshot: &ClusterSnapshot) -> Option<&Report> {
     let primary = snapshot.topology.record()?.primary.as_ref()?;
     snapshot.agents.get(primary)?.record.server.as_ref()?.unmanaged_semi_sync.as_ref()

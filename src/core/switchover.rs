@@ -53,19 +53,16 @@ pub struct Switchover {
 
 impl Switchover {
     /// Returns whether the switchover has begun to disable writes.
-    #[must_use]
     pub fn is_closing(&self) -> bool {
         self.switch.as_ref().is_some_and(|switch| switch.closing.is_some())
     }
 
     /// Like [`Self::is_closing`], but only until the switchover's deadline.
-    #[must_use]
     pub fn is_handing_over(&self, now: Moment) -> bool {
         self.switch.as_ref().is_some_and(|switch| switch.closing.is_some() && now < switch.deadline)
     }
 
     /// Returns the switchover in progress if it led to this handover.
-    #[must_use]
     pub fn source_of(&self, handover: &Handover) -> Option<&ActiveSwitchover> {
         self.switch.as_ref().filter(|switch| switch.operation == handover.operation)
     }
@@ -151,7 +148,6 @@ pub struct Obstacle {
 }
 
 /// Returns why `to` cannot take over now. Also used by `promote --dry-run`.
-#[must_use]
 pub fn obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<Obstacle> {
     let permanent = |why| Obstacle { why, transient: false };
     permanent_obstacle(ctx, topology, to, allow_newer)

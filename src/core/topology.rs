@@ -147,8 +147,7 @@ pub(super) fn acknowledged(topology: &Topology, ctx: &Context<'_>) -> GtidSet {
 }
 
 /// Returns the GTIDs known to be acknowledged that no voter has received.
-#[must_use]
-pub fn not_received(topology: &Topology, ctx: &Context<'_>, counted: &[Lock<'_>]) -> GtidSet {
+pub(crate) fn not_received(topology: &Topology, ctx: &Context<'_>, counted: &[Lock<'_>]) -> GtidSet {
     acknowledged(topology, ctx).subtract(&quorum::received(counted))
 }
 
@@ -351,8 +350,7 @@ fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet
 }
 
 /// Whether an agent's server replicates from the server with this UUID and can be read from.
-#[must_use]
-pub fn follows(agent: &AgentRecord, primary_uuid: &str) -> bool {
+pub(crate) fn follows(agent: &AgentRecord, primary_uuid: &str) -> bool {
     let source = agent.server.as_ref().and_then(|server| server.source.as_ref());
     is_readable(agent)
         && source.is_some_and(|source| source.server_uuid.as_deref() == Some(primary_uuid) && source.sql_running)
@@ -364,8 +362,7 @@ fn is_readable(agent: &AgentRecord) -> bool {
 }
 
 /// Returns whether the IO thread of an agent's server is running.
-#[must_use]
-pub fn receives(agent: &AgentRecord) -> bool {
+pub(crate) fn receives(agent: &AgentRecord) -> bool {
     agent.server.as_ref().and_then(|server| server.source.as_ref()).is_some_and(|source| source.io_running)
 }
 

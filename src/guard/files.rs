@@ -37,7 +37,6 @@ pub struct Files {
 
 impl Files {
     /// Sets up the paths without reading anything.
-    #[must_use]
     pub fn new(config: &Config, boot_id: &str) -> Self {
         let own_path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
         Self {
@@ -57,7 +56,6 @@ impl Files {
     }
 
     /// Whether the agent has the guard's name, and therefore reads its fence reports.
-    #[must_use]
     pub fn has_same_name(&self) -> bool {
         self.lease_path == self.own_path
     }
@@ -108,7 +106,6 @@ impl Files {
     }
 
     /// Whether the file shows a lease with more than `budget` left. Called during a fence.
-    #[must_use]
     pub fn is_lease_renewed(&self, budget: Duration, now: Moment) -> bool {
         let state = self.reader.clone().read(&self.lease_path).ok().flatten().and_then(Result::ok);
         let until = state.filter(|state| state.boot_id == self.boot_id).and_then(|state| state.until);

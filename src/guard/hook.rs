@@ -9,7 +9,7 @@ use crate::host::hook::Hook;
 use crate::model::reason::Reason;
 
 #[derive(Debug)]
-pub struct FencedHook {
+pub(super) struct FencedHook {
     command: Option<CommandLine>,
     limit: Duration,
     cluster: String,
@@ -19,8 +19,7 @@ pub struct FencedHook {
 }
 
 impl FencedHook {
-    #[must_use]
-    pub fn new(config: &Config) -> Self {
+    pub(super) fn new(config: &Config) -> Self {
         Self {
             command: config.hooks.fenced.clone(),
             limit: config.hooks.timeout,
@@ -32,13 +31,13 @@ impl FencedHook {
     }
 
     /// Updates the command and timeout. A running hook is not affected.
-    pub fn configure(&mut self, hooks: &Hooks) {
+    pub(super) fn configure(&mut self, hooks: &Hooks) {
         self.command.clone_from(&hooks.fenced);
         self.limit = hooks.timeout;
     }
 
     /// Starts the hook in the background unless it is running. A fence may repeat many times per second.
-    pub fn start(&mut self, reason: Reason) {
+    pub(super) fn start(&mut self, reason: Reason) {
         let Some(CommandLine(argv)) = self.command.clone() else { return };
         if self.running.as_ref().is_some_and(|running| !running.is_finished()) {
             return;

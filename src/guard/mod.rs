@@ -77,5 +77,5 @@
 //!     and would never connect. When the other socket appears, it exits and systemd restarts it. So does the agent.
 
 pub mod files;
-pub mod hook;
-pub mod run;
+mod hook;
+pub(crate) mod run;

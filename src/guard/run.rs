@@ -38,7 +38,7 @@ const AGENT_RESTART: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Runs the guard until it is stopped. `path` is the configuration file, which SIGHUP reloads.
-pub async fn run(config: Config, path: &Path) -> ExitMessage {
+pub(crate) async fn run(config: Config, path: &Path) -> ExitMessage {
     let boot_id = match clock::boot_id() {
         Ok(boot_id) => boot_id,
         Err(error) => return (Exit::Usage, format!("cannot read host information: {error}")),

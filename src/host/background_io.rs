@@ -9,13 +9,13 @@ use super::clock;
 use crate::model::time::Moment;
 
 /// How long a caller waits for disk I/O.
-pub const IO_TIMEOUT: Duration = Duration::from_millis(50);
+pub(crate) const IO_TIMEOUT: Duration = Duration::from_millis(50);
 /// Results of work older than this are discarded. Longer than `IO_TIMEOUT`, so that a slow disk can still deliver.
 const STALE: Duration = Duration::from_secs(1);
 
 /// Runs one job at a time, so that a hung file system ties up only one thread.
 #[derive(Debug)]
-pub struct BackgroundIo<T> {
+pub(crate) struct BackgroundIo<T> {
     /// The job and its start time.
     running: Option<(JoinHandle<T>, Moment)>,
 }
@@ -29,7 +29,7 @@ impl<T> Default for BackgroundIo<T> {
 impl<T: Send + 'static> BackgroundIo<T> {
     /// Starts `work` and waits briefly. If an earlier job is pending, waits for that instead. Returns `None` on a
     /// timeout. A later call then gets the result or, if it is stale, starts again.
-    pub async fn run(&mut self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    pub(crate) async fn run(&mut self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let until = Instant::now() + IO_TIMEOUT;
         if let Some((stale, _)) = self.running.as_mut().filter(|(_, started)| clock::now().since(*started) > STALE) {
             let _ = timeout_at(until, stale).await.ok()?;

@@ -10,7 +10,6 @@ use crate::core::readiness::Ages;
 use crate::model::time::{Moment, Wall};
 
 /// Returns the time on `CLOCK_BOOTTIME`. It includes suspend, so a resumed host sees that its lease has expired.
-#[must_use]
 pub fn now() -> Moment {
     let time = clock_gettime(ClockId::Boottime);
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
@@ -19,20 +18,17 @@ pub fn now() -> Moment {
 }
 
 /// Returns the wall-clock time for display: RFC 3339 in UTC, with milliseconds.
-#[must_use]
 pub fn wall() -> Wall {
     Wall(format!("{:.3}", jiff::Timestamp::now()))
 }
 
 /// Returns the time between two timestamps, for display. `None` if it is negative or either is invalid.
-#[must_use]
 pub fn between(earlier: &Wall, later: &Wall) -> Option<Duration> {
     let (earlier, later): (jiff::Timestamp, jiff::Timestamp) = (earlier.0.parse().ok()?, later.0.parse().ok()?);
     Duration::try_from(later.duration_since(earlier)).ok()
 }
 
 /// Returns the parameters for judging record ages. An agent publishes with each renewal, which takes up to three calls.
-#[must_use]
 pub fn ages(renew_interval: Duration, op_timeout: Duration) -> Ages {
     Ages { now: wall(), between, fresh_within: renew_interval + op_timeout * 3 }
 }

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::process::watch;
 
 #[derive(Debug)]
-pub enum CommandResult {
+pub(crate) enum CommandResult {
     /// It exited within the timeout.
     Exit(ExitStatus),
     /// It exceeded this timeout and was killed.
@@ -28,8 +28,7 @@ pub enum CommandResult {
 
 impl CommandResult {
     /// Whether it exited with status 0.
-    #[must_use]
-    pub fn is_success(&self) -> bool {
+    pub(crate) fn is_success(&self) -> bool {
         matches!(self, CommandResult::Exit(status) if status.success())
     }
 }
@@ -115,7 +114,7 @@ impl Drop for Group {
 }
 
 /// Runs `argv`, a program and its arguments, for at most `limit`, and discards its output. Cancellation kills it.
-pub async fn run(argv: &[String], limit: Duration) -> CommandResult {
+pub(crate) async fn run(argv: &[String], limit: Duration) -> CommandResult {
     let outcome = timeout(limit, async {
         match spawn(argv, Stdio::null).await {
             Ok(mut group) => group.wait().await,
@@ -126,7 +125,7 @@ pub async fn run(argv: &[String], limit: Duration) -> CommandResult {
 }
 
 /// Like `run`, but also returns up to 16 KB each of stdout and stderr. The output is empty after a timeout.
-pub async fn run_with_output(argv: &[String], limit: Duration) -> (CommandResult, String) {
+pub(crate) async fn run_with_output(argv: &[String], limit: Duration) -> (CommandResult, String) {
     let output = timeout(limit, async {
         let mut group = match spawn(argv, Stdio::piped).await {
             Ok(group) => group,

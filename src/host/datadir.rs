@@ -114,7 +114,6 @@ pub fn check_rewindable(files: &ServerFiles, path: &Path) -> io::Result<()> {
 }
 
 /// Returns `server-uuid` from `auto.cnf`, if present.
-#[must_use]
 pub fn server_uuid(datadir: &Path) -> Option<String> {
     uuid_in(&untrusted::directory(datadir).ok()?)
 }
@@ -165,7 +164,6 @@ pub fn disk_space(path: &Path) -> io::Result<DiskSpace> {
 
 /// Returns how many bytes one copy of binlog data may use in `directory`: half of the free space. The rest is left
 /// for the agent's state and for mysqld, which may share the disk. There is no limit if the free space is unknown.
-#[must_use]
 pub fn copy_budget(directory: &Path) -> u64 {
     disk_space(directory).map_or(u64::MAX, |disk_space| disk_space.free / 2)
 }

@@ -62,7 +62,6 @@ fn download_dir(state_dir: &Path) -> PathBuf {
 
 impl<'a> Decrypted<'a> {
     /// Prepares to download into a subdirectory of `state_dir`.
-    #[must_use]
     pub fn new(state_dir: &Path, client: Client<'a>) -> Self {
         Self { client, dir: download_dir(state_dir) }
     }

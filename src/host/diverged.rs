@@ -23,13 +23,13 @@ const MAX_ARCHIVES: usize = 20;
 /// Copies are removed for their size only beyond this total, and beyond [`copy_budget`]. Unit: bytes.
 const MAX_TOTAL_BYTES: u64 = 512 << 20;
 /// Size limit for decoding a copy, and for its text. Larger copies also need [`copy_budget`]. Unit: bytes.
-pub const MAX_DECODE_BYTES: u64 = 64 << 20;
+pub(crate) const MAX_DECODE_BYTES: u64 = 64 << 20;
 /// The client tool, found on the `PATH`.
-pub const TOOL: &str = "mysqlbinlog";
+pub(crate) const TOOL: &str = "mysqlbinlog";
 
 /// `about.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct About {
+pub(crate) struct About {
     /// `@@server_uuid`.
     pub server_uuid: String,
     /// The errant GTIDs.
@@ -52,7 +52,7 @@ pub struct About {
 
 /// The parts of one binary log file to copy.
 #[derive(Debug, Clone)]
-pub struct Part {
+pub(crate) struct Part {
     pub file: PathBuf,
     /// The descriptor that was scanned. The path may lead elsewhere by now.
     pub source: Arc<File>,
@@ -83,8 +83,7 @@ fn about(archive: &Path) -> Option<About> {
 }
 
 /// Finds an existing copy of exactly this GTID set from this server.
-#[must_use]
-pub fn existing(state_dir: &Path, server_uuid: &str, extra: &GtidSet) -> Option<(PathBuf, About)> {
+pub(crate) fn existing(state_dir: &Path, server_uuid: &str, extra: &GtidSet) -> Option<(PathBuf, About)> {
     let complete = archives(state_dir)
         .ok()?
         .into_iter()
@@ -100,7 +99,13 @@ pub fn existing(state_dir: &Path, server_uuid: &str, extra: &GtidSet) -> Option<
 ///
 /// # Errors
 /// An I/O error. A failed write leaves no partial copy and keeps the earlier ones.
-pub fn save(state_dir: &Path, at: &str, mut about: About, parts: &[Part], tool: &Path) -> io::Result<(PathBuf, About)> {
+pub(crate) fn save(
+    state_dir: &Path,
+    at: &str,
+    mut about: About,
+    parts: &[Part],
+    tool: &Path,
+) -> io::Result<(PathBuf, About)> {
     let parent = archive_dir(state_dir);
     create_private_dir(&parent)?;
     let (draft, path) = (parent.join(format!("{at}.new")), parent.join(at));

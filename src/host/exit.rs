@@ -25,7 +25,7 @@ pub enum Exit {
 }
 
 /// An exit code and a message for stderr.
-pub type ExitMessage = (Exit, String);
+pub(crate) type ExitMessage = (Exit, String);
 
 impl Exit {
     #[must_use]
@@ -41,8 +41,7 @@ impl From<Exit> for ExitCode {
 }
 
 /// Returns the result of a subcommand that a safety rule refused before any change.
-#[must_use]
-pub fn refused(why: impl Into<String>) -> (Exit, String) {
+pub(crate) fn refused(why: impl Into<String>) -> (Exit, String) {
     (Exit::Refused, format!("refused, nothing was changed: {}\n", why.into()))
 }
 

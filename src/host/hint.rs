@@ -3,8 +3,7 @@
 const SEPARATOR: &str = "; hint: ";
 
 /// Moves each hint to its own line, indented like the line that it came from.
-#[must_use]
-pub fn on_own_line(text: &str) -> String {
+pub(crate) fn on_own_line(text: &str) -> String {
     let expand = |line: &str| {
         let indent = &line[..line.len() - line.trim_start_matches(' ').len()];
         line.replace(SEPARATOR, &format!("\n{indent}hint: "))
@@ -13,8 +12,7 @@ pub fn on_own_line(text: &str) -> String {
 }
 
 /// Splits a message before its first hint. The second part is empty or starts with the separator.
-#[must_use]
-pub fn split(message: &str) -> (&str, &str) {
+pub(crate) fn split(message: &str) -> (&str, &str) {
     message.split_at(message.find(SEPARATOR).unwrap_or(message.len()))
 }
 

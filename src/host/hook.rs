@@ -30,7 +30,7 @@ const RUN_ID_VARIABLE: &str = "MYSQL_HA_HOOK_RUN";
 
 /// One invocation of a hook.
 #[derive(Debug)]
-pub struct Hook<'a> {
+pub(crate) struct Hook<'a> {
     /// As in `hooks.<name>`, for the log.
     pub name: &'static str,
     pub argv: &'a [String],
@@ -46,7 +46,7 @@ impl Hook<'_> {
     ///
     /// # Errors
     /// A message if it cannot start, fails or times out.
-    pub async fn run(self) -> Result<(), String> {
+    pub(crate) async fn run(self) -> Result<(), String> {
         let Self { name, limit, .. } = self;
         info!(event = "hook", hook = name, "running hooks.{name}");
         let result = self.execute().await;

@@ -63,13 +63,11 @@ pub enum Invalid {
 
 impl LeaseState {
     /// Returns the time left on the lease. `None` if there is no lease, it has expired, or it is from another boot.
-    #[must_use]
     pub fn left(&self, boot_id: &str, now: Moment) -> Option<Duration> {
         let until = self.until.filter(|until| self.boot_id == boot_id && *until > now)?;
         Some(until.until(now))
     }
 
-    #[must_use]
     pub fn encode(&self) -> [u8; SIZE] {
         let mut bytes = [0; SIZE];
         bytes[..8].copy_from_slice(MAGIC);
@@ -119,7 +117,6 @@ fn number(bytes: &[u8]) -> u64 {
 }
 
 /// Returns the files in `run_dir` with a valid lease at `now`, under any agent name.
-#[must_use]
 pub fn valid_leases(run_dir: &Path, boot_id: &str, now: Moment) -> Vec<(PathBuf, LeaseState)> {
     let files = fs::read_dir(run_dir).into_iter().flatten().flatten().map(|file| file.path());
     let leases = files.filter(|path| path.extension().is_some_and(|extension| extension == "lease"));
@@ -142,7 +139,6 @@ pub struct LeaseFile {
 
 impl LeaseFile {
     /// `<cluster>-<name>.lease` in `run_dir`.
-    #[must_use]
     pub fn path_in(run_dir: &Path, cluster: &str, name: &str) -> PathBuf {
         run_dir.join(format!("{cluster}-{name}.lease"))
     }

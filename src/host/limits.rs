@@ -5,7 +5,6 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// Raises the open file limit to `wanted`, capped by the hard limit, and returns the result. Never lowers it.
 ///
 /// systemd defaults to 1024 for programs that use `select`. This one does not use it.
-#[must_use]
 pub fn raise_open_files(wanted: u64) -> u64 {
     let limit = getrlimit(Resource::Nofile);
     let current = limit.current.unwrap_or(u64::MAX);

@@ -28,7 +28,7 @@ use rustix::process::{Resource, getrlimit};
 ///
 /// # Errors
 /// `/proc` is unreadable, or `LimitMEMLOCK=` is too low without `CAP_IPC_LOCK`. The guard still works unlocked.
-pub fn settle() -> io::Result<()> {
+pub(crate) fn settle() -> io::Result<()> {
     // Locked pages cannot be released.
     let _ = munlockall();
     trim_heap();
@@ -48,7 +48,7 @@ pub fn settle() -> io::Result<()> {
 ///
 /// # Errors
 /// `RLIMIT_MEMLOCK` is too low and the process lacks `CAP_IPC_LOCK`.
-pub fn lock() -> io::Result<()> {
+pub(crate) fn lock() -> io::Result<()> {
     let mut flags = MlockAllFlags::CURRENT | MlockAllFlags::ONFAULT;
     // Under a finite limit, locking future mappings would make allocations fail.
     flags.set(MlockAllFlags::FUTURE, getrlimit(Resource::Memlock).current.is_none());

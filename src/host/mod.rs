@@ -11,25 +11,25 @@
 //! This module makes no decisions and connects to neither MySQL nor ZooKeeper. System calls go through `rustix`.
 //! [`memory`] contains the program's only unsafe code.
 
-pub mod background_io;
+pub(crate) mod background_io;
 mod checksum;
 pub mod clock;
-pub mod command;
+pub(crate) mod command;
 pub mod datadir;
 pub mod decrypted;
-pub mod diverged;
-pub mod exit;
-pub mod hint;
-pub mod hook;
+pub(crate) mod diverged;
+pub(crate) mod exit;
+pub(crate) mod hint;
+pub(crate) mod hook;
 pub mod lease_file;
 pub mod limits;
-pub mod memory;
-pub mod notify;
+pub(crate) mod memory;
+pub(crate) mod notify;
 pub mod presence;
-pub mod private;
+pub(crate) mod private;
 pub mod process;
-pub mod queue;
-pub mod rewind;
+pub(crate) mod queue;
+pub(crate) mod rewind;
 pub mod shutdown;
-pub mod systemctl;
+pub(crate) mod systemctl;
 mod untrusted;

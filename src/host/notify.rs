@@ -19,14 +19,14 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports readiness, liveness and status to systemd.
 #[derive(Debug, Default)]
-pub struct Notifier {
+pub(crate) struct Notifier {
     pinged: Option<Moment>,
 }
 
 impl Notifier {
     /// Pings the watchdog after a cycle of the control loop. The first call reports readiness unconditionally, so that
     /// a ZooKeeper or MySQL outage does not cause a restart loop.
-    pub fn cycle_completed(&mut self, now: Moment) {
+    pub(crate) fn cycle_completed(&mut self, now: Moment) {
         match self.pinged {
             Some(last) if now.since(last) < PING_INTERVAL => return,
             Some(_) => enqueue(Notification::Watchdog),
@@ -36,13 +36,13 @@ impl Notifier {
     }
 
     /// Sets the text that `systemctl status` shows.
-    pub fn status(&self, text: &str) {
+    pub(crate) fn status(&self, text: &str) {
         enqueue(Notification::Status(text.to_owned()));
     }
 }
 
 /// Tells systemd that the process is shutting down.
-pub fn stopping() {
+pub(crate) fn stopping() {
     enqueue(Notification::Stopping);
     if let Some(systemd) = systemd() {
         systemd.settle(IO_TIMEOUT);
@@ -81,7 +81,7 @@ fn send(notification: &Notification) {
 }
 
 /// Waits for SIGTERM or SIGINT.
-pub async fn stop_signal() {
+pub(crate) async fn stop_signal() {
     let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
     else {
         return std::future::pending().await;

@@ -26,13 +26,11 @@ use crate::model::time::Moment;
 const RECORD_BYTES: usize = 512;
 
 /// `run_dir/<cluster>-<name>.guard`, held by the guard.
-#[must_use]
 pub fn guard_path(run_dir: &Path, cluster: &str, name: &str) -> PathBuf {
     run_dir.join(format!("{cluster}-{name}.guard"))
 }
 
 /// `run_dir/<cluster>-<name>.stop`, which names the last mysqld incarnation that `prestop` ran for.
-#[must_use]
 pub fn stop_path(run_dir: &Path, cluster: &str, name: &str) -> PathBuf {
     run_dir.join(format!("{cluster}-{name}.stop"))
 }
@@ -52,7 +50,6 @@ pub struct BeingStopped {
 
 impl BeingStopped {
     /// Reads the record that `prestop` wrote. Returns `None` if it is missing or corrupt.
-    #[must_use]
     pub fn read(path: &Path) -> Option<Self> {
         let line = line(path)?;
         let (incarnation, since) = line.split_once(' ')?;
@@ -60,7 +57,6 @@ impl BeingStopped {
     }
 
     /// Returns whether `incarnation` must stay read-only at `now`.
-    #[must_use]
     pub fn keeps_closed(&self, incarnation: &str, now: Moment) -> bool {
         self.incarnation == incarnation && now.since(self.since) < STOPPING
     }
@@ -75,7 +71,6 @@ pub struct StopFile {
 
 impl StopFile {
     /// Creates a reader for `path`, which need not exist.
-    #[must_use]
     pub fn at(path: PathBuf) -> Self {
         Self { path, io: Mutex::default() }
     }
@@ -110,7 +105,6 @@ pub fn lock(file: &File) -> io::Result<bool> {
 }
 
 /// Returns the pid of the process that has locked `path`, if any. Does not take the lock.
-#[must_use]
 pub fn holder(path: &Path) -> Option<u32> {
     let file = File::open(path).ok()?;
     let lock_info = fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok()??;
@@ -146,7 +140,6 @@ impl Presence {
     }
 
     /// Returns the line that the file contained when it was locked.
-    #[must_use]
     pub fn previous(&self) -> &str {
         &self.previous
     }
@@ -161,7 +154,6 @@ impl Presence {
 }
 
 /// Reads the line in the file at `path`. Returns `None` if it is missing or corrupt.
-#[must_use]
 pub fn line(path: &Path) -> Option<String> {
     let file = File::open(path).ok()?;
     // Retry in case the read overlapped a write.

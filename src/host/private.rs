@@ -22,7 +22,7 @@ const STICKY: u32 = 0o1000;
 /// Why a directory cannot be trusted, with a hint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{} {what}; hint: {hint}", path.display())]
-pub struct UntrustedDirectory {
+pub(crate) struct UntrustedDirectory {
     path: PathBuf,
     what: String,
     hint: String,
@@ -36,7 +36,7 @@ fn untrusted<T>(path: &Path, what: impl Into<String>, hint: impl Into<String>) -
 ///
 /// # Errors
 /// The first path that another user owns or could modify.
-pub fn check(dir: &Path, prefix: &str) -> Result<(), UntrustedDirectory> {
+pub(crate) fn check(dir: &Path, prefix: &str) -> Result<(), UntrustedDirectory> {
     for ancestor in dir.ancestors().skip(1).filter(|ancestor| !ancestor.as_os_str().is_empty()) {
         check_ancestor(ancestor)?;
     }
@@ -69,8 +69,7 @@ pub fn check(dir: &Path, prefix: &str) -> Result<(), UntrustedDirectory> {
 }
 
 /// Returns a parent directory of `dir` that belongs to another user, who could replace `dir` at any time.
-#[must_use]
-pub fn foreign_parent(dir: &Path) -> Option<PathBuf> {
+pub(crate) fn foreign_parent(dir: &Path) -> Option<PathBuf> {
     let resolved = dir.canonicalize().unwrap_or_default();
     let mut parents = dir.ancestors().skip(1).chain(resolved.ancestors().skip(1));
     parents

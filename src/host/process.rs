@@ -57,7 +57,6 @@ pub struct ProcessId {
 
 impl ProcessId {
     /// Returns the incarnation string, which includes the boot id (`docs/hazards.md#7-relay-log-loss`).
-    #[must_use]
     pub fn in_boot(&self, boot_id: &str) -> String {
         format!("{boot_id}/{}/{}", self.started, self.pid)
     }
@@ -163,25 +162,21 @@ impl Mysqld {
         Ok(Self { pid, started, pidfd })
     }
 
-    #[must_use]
     pub fn pid(&self) -> i32 {
         self.pid.as_raw_nonzero().get()
     }
 
     /// Returns the identity of this process within the current boot.
-    #[must_use]
     pub fn process_id(&self) -> ProcessId {
         ProcessId { started: self.started, pid: self.pid() }
     }
 
     /// Returns an identifier of this process that is unique across boots.
-    #[must_use]
     pub fn incarnation(&self, boot_id: &str) -> String {
         self.process_id().in_boot(boot_id)
     }
 
     /// Returns whether the process has exited. A zombie counts as exited.
-    #[must_use]
     pub fn has_exited(&self) -> bool {
         let mut fds = [PollFd::new(self.pidfd.get_ref(), PollFlags::IN)];
         matches!(poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })), Ok(ready) if ready > 0)
@@ -254,7 +249,6 @@ fn start_ticks(pid: Pid) -> io::Result<u64> {
 }
 
 /// Whether a process was killed or is exiting. A stalled disk can keep such a process, and its locks, alive.
-#[must_use]
 pub fn is_dying(pid: u32) -> bool {
     stat(pid).is_ok_and(|stat| shows_exit(&stat))
 }

@@ -16,7 +16,7 @@ enum Job<T> {
 
 /// The sending end of the queue. Clones share one writer thread.
 #[derive(Debug)]
-pub struct Queue<T> {
+pub(crate) struct Queue<T> {
     jobs: SyncSender<Job<T>>,
     dropped: Arc<AtomicU64>,
 }
@@ -32,7 +32,11 @@ impl<T: Send + 'static> Queue<T> {
     ///
     /// `open` runs on the thread and returns the writer, which gets each item and the number dropped since its last
     /// call.
-    pub fn start<W: FnMut(T, u64)>(name: &str, capacity: usize, open: impl FnOnce() -> W + Send + 'static) -> Self {
+    pub(crate) fn start<W: FnMut(T, u64)>(
+        name: &str,
+        capacity: usize,
+        open: impl FnOnce() -> W + Send + 'static,
+    ) -> Self {
         let (jobs, receiver) = sync_channel(capacity);
         let dropped = Arc::<AtomicU64>::default();
         let count = dropped.clone();
@@ -42,7 +46,7 @@ impl<T: Send + 'static> Queue<T> {
     }
 
     /// Enqueues an item without blocking.
-    pub fn put(&self, item: T) {
+    pub(crate) fn put(&self, item: T) {
         if self.jobs.try_send(Job::Write(item)).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -50,7 +54,7 @@ impl<T: Send + 'static> Queue<T> {
 
     /// Waits up to `limit` for queued items to be written, before the process exits. Returns at once if the queue is
     /// full.
-    pub fn settle(&self, limit: Duration) {
+    pub(crate) fn settle(&self, limit: Duration) {
         let (flushed, done) = sync_channel(1);
         if self.jobs.try_send(Job::Flush(flushed)).is_ok() {
             let _ = done.recv_timeout(limit);

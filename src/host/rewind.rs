@@ -18,7 +18,7 @@ const MAX_EARLIER_BYTES: u64 = 512 << 20;
 ///
 /// # Errors
 /// I/O fails, disk space is low or `cancelled` returns true. A partial copy is removed.
-pub fn save_rewound(
+pub(crate) fn save_rewound(
     state_dir: &Path,
     name: &str,
     file: &File,

@@ -17,7 +17,6 @@ pub enum Shutdown {
 
 /// Returns the shutdown phase of a mysqld that was listening before. `None` if it still listens, or if `/proc` cannot
 /// be read.
-#[must_use]
 pub fn phase(pid: i32) -> Option<Shutdown> {
     let inodes = socket_inodes(pid).ok()?;
     let table =

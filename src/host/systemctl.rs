@@ -13,7 +13,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The relevant settings of a unit file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// `LoadState`, such as `loaded`, `not-found` or `masked`.
     pub load: String,
     /// `Restart=`.
@@ -26,7 +26,7 @@ pub struct Settings {
 
 /// Runs `systemctl`, or a stub in tests.
 #[derive(Debug, Clone)]
-pub struct Systemctl(String);
+pub(crate) struct Systemctl(String);
 
 impl Default for Systemctl {
     fn default() -> Self {
@@ -36,7 +36,7 @@ impl Default for Systemctl {
 
 impl Systemctl {
     /// Returns the unit's state.
-    pub async fn query(&self, unit: &str) -> Unit {
+    pub(crate) async fn query(&self, unit: &str) -> Unit {
         match self.output(&["show", "-p", "LoadState,ActiveState,SubState,Job", unit], QUERY_TIMEOUT).await {
             Ok(text) => Unit::of(&text),
             Err(why) => Unit::Unresponsive(why),
@@ -48,7 +48,7 @@ impl Systemctl {
     ///
     /// # Errors
     /// Why the unit was not started, including systemd's message.
-    pub async fn start(&self, unit: &str, allowed: impl Fn(&Unit) -> bool) -> Result<(), String> {
+    pub(crate) async fn start(&self, unit: &str, allowed: impl Fn(&Unit) -> bool) -> Result<(), String> {
         let state = self.query(unit).await;
         if !allowed(&state) {
             return Err(format!("the unit's state has changed ({state})"));
@@ -62,7 +62,7 @@ impl Systemctl {
     ///
     /// # Errors
     /// `systemctl` fails or prints no `LoadState`.
-    pub async fn settings(&self, unit: &str) -> Result<Settings, String> {
+    pub(crate) async fn settings(&self, unit: &str) -> Result<Settings, String> {
         let text = self.output(&["show", "-p", "LoadState,Restart,ExecStop,ExecStartPre", unit], QUERY_TIMEOUT).await?;
         let value = |key| property(&text, key).map(str::to_owned);
         let load = value("LoadState").ok_or_else(|| format!("no LoadState in '{}'", text.trim()))?;

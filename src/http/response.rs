@@ -8,7 +8,6 @@ use serde::Serialize;
 pub type Response = hyper::Response<String>;
 
 /// Returns a plain text response that ends with a newline.
-#[must_use]
 pub fn text(status: StatusCode, body: impl AsRef<str>) -> Response {
     with_content_type(status, "text/plain; charset=utf-8", body.as_ref())
 }
@@ -28,7 +27,6 @@ pub(super) fn with_content_type(status: StatusCode, content_type: &'static str, 
 }
 
 /// Serves `page` for GET, HEAD and OPTIONS. Returns 405 for other methods.
-#[must_use]
 pub fn read_only(method: &Method, page: impl FnOnce() -> Response) -> Response {
     let mut response = match *method {
         Method::GET | Method::HEAD => return page(),

@@ -39,7 +39,6 @@ impl<'a> AgentState<'a> {
 }
 
 /// Returns the agent's response to a request.
-#[must_use]
 pub fn route(method: &Method, uri: &Uri, state: &AgentState<'_>) -> Response {
     read_only(method, || match uri.path() {
         "/" | "/primary" | "/read-write" => health_check(state, |health| health.accepts_writes()),

@@ -10,7 +10,7 @@ use crate::store::cluster_mismatch;
 ///
 /// # Errors
 /// Exit code 5 and a message with a hint, if either check fails.
-pub fn trusted_directories(config: &Config) -> Result<(), ExitMessage> {
+pub(crate) fn trusted_directories(config: &Config) -> Result<(), ExitMessage> {
     if let Some(why) = cluster_mismatch(&config.state_dir, &config.cluster) {
         return Err((Exit::Refused, why));
     }

@@ -9,7 +9,7 @@
 //!
 //! The guard depends on this module, so it must not use ZooKeeper.
 
-pub mod directories;
-pub mod mysqld;
-pub mod reload;
-pub mod target;
+pub(crate) mod directories;
+pub(crate) mod mysqld;
+pub(crate) mod reload;
+pub(crate) mod target;

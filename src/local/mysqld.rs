@@ -22,17 +22,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const UNIDENTIFIED_DELAY: Duration = Duration::from_secs(2);
 
 /// The mysqld process as last found.
-pub type MysqldWatch = watch::Receiver<Option<Arc<Mysqld>>>;
+pub(crate) type MysqldWatch = watch::Receiver<Option<Arc<Mysqld>>>;
 
-#[must_use]
-pub fn fence(config: &Config, mysqld: MysqldWatch) -> Fence {
+pub(crate) fn fence(config: &Config, mysqld: MysqldWatch) -> Fence {
     let command = config.fencing.command.as_ref().map(|command| command.0.clone());
     Fence::new(&own_target(config), config.fencing.spare_users.clone(), mysqld).with_command(command)
 }
 
 /// Returns the identifier of mysqld's current process lifetime.
-#[must_use]
-pub fn current_incarnation(mysqld: &MysqldWatch, boot_id: &str) -> String {
+pub(crate) fn current_incarnation(mysqld: &MysqldWatch, boot_id: &str) -> String {
     mysqld.borrow().as_ref().map_or_else(|| format!("{boot_id}{UNKNOWN}"), |mysqld| mysqld.incarnation(boot_id))
 }
 
@@ -47,7 +45,7 @@ fn socket(config: &Config) -> Option<&Path> {
 /// Returns a message once mysqld appears at a default socket other than the one in use. Otherwise never returns.
 ///
 /// This happens if no socket is configured and mysqld was down at startup. A restart picks the right socket.
-pub async fn await_moved_socket(config: &Config) -> String {
+pub(crate) async fn await_moved_socket(config: &Config) -> String {
     let defaults: Vec<&Path> = config.usual_sockets().iter().map(Path::new).collect();
     let found = match socket(config) {
         Some(current) if !defaults.is_empty() => wait_for_socket(current, &defaults).await,
@@ -79,13 +77,11 @@ async fn exists(path: &Path) -> bool {
 
 /// Looks for mysqld once, as the agent and guard do. Returns `None` without a socket or pid file. Must run within
 /// tokio.
-#[must_use]
-pub fn find_process(config: &Config) -> Option<Result<Mysqld, FindError>> {
+pub(crate) fn find_process(config: &Config) -> Option<Result<Mysqld, FindError>> {
     Mysqld::find(socket(config), config.fencing.mysqld_pid_file.as_deref())
 }
 
-#[must_use]
-pub fn watch_process(config: &Config) -> MysqldWatch {
+pub(crate) fn watch_process(config: &Config) -> MysqldWatch {
     let (sender, receiver) = watch::channel(None);
     let socket = socket(config).map(Path::to_owned);
     tokio::spawn(track_process(socket, config.fencing.mysqld_pid_file.clone(), sender));

@@ -11,8 +11,7 @@ use crate::config::{self, Config};
 /// Returns a channel of reloaded configurations. An invalid file is logged and ignored. Must run within tokio.
 ///
 /// A separate task reads the file, so a stalled disk blocks nothing and a cancelled future loses no signal.
-#[must_use]
-pub fn reloads(path: PathBuf) -> mpsc::Receiver<Config> {
+pub(crate) fn reloads(path: PathBuf) -> mpsc::Receiver<Config> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         // Without a signal handler, the channel closes and reloads are disabled.

@@ -6,14 +6,12 @@ use crate::mysql::connect::{Location, Target};
 use crate::tls::files::Files;
 
 /// Returns the TLS files configured in `section`.
-#[must_use]
-pub fn files(section: &'static str, tls: &Tls) -> Files {
+pub(crate) fn files(section: &'static str, tls: &Tls) -> Files {
     Files::new(section, tls.ca_file.clone(), tls.identity.clone())
 }
 
 /// The agent's account on its own server.
-#[must_use]
-pub fn own_target(config: &Config) -> Target {
+pub(crate) fn own_target(config: &Config) -> Target {
     let location = match &config.mysql.endpoint {
         Endpoint::Socket(path) => Location::Socket(path.clone()),
         Endpoint::Tcp(address) => tcp(address),
@@ -22,8 +20,7 @@ pub fn own_target(config: &Config) -> Target {
 }
 
 /// Returns the target for an account at `location`. TCP connections use TLS if `mysql.tls` is set.
-#[must_use]
-pub fn account(config: &Config, location: Location, user: &str, password: &Secret) -> Target {
+pub(crate) fn account(config: &Config, location: Location, user: &str, password: &Secret) -> Target {
     let target = Target::new(location, user, password.reveal());
     match &config.mysql.tls {
         Some(tls) => target.with_tls(files("mysql.tls", tls)),
@@ -32,13 +29,11 @@ pub fn account(config: &Config, location: Location, user: &str, password: &Secre
 }
 
 /// Returns this server as replicas reach it: at its advertised address, with the replication account.
-#[must_use]
-pub fn replication_target(config: &Config) -> Option<Target> {
+pub(crate) fn replication_target(config: &Config) -> Option<Target> {
     let location = Location::tcp(&config.mysql.advertise.to_string()).ok()?;
     Some(account(config, location, &config.mysql.replication.user, &config.mysql.replication.password))
 }
 
-#[must_use]
-pub fn tcp(address: &HostPort) -> Location {
+pub(crate) fn tcp(address: &HostPort) -> Location {
     Location::Tcp { host: address.host.clone(), port: address.port }
 }

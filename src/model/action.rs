@@ -1,7 +1,7 @@
 //! The actions that a decision asks the runtime to perform. They are plain data, so the simulation executes them too.
 //!
 //! Each action belongs to one executor, which runs one action at a time. An executor stays busy until the result has
-//! been read back into the view. Actions sent to a busy executor are dropped, and the next step repeats them if they
+//! been read back into the view. Actions for a busy executor are dropped, and the next step repeats them if they
 //! are still needed. [`Action::Fence`] has its own executor so that it never waits. [`Action::StartUnit`] has one so
 //! that nothing waits for systemd.
 

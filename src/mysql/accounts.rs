@@ -104,7 +104,7 @@ pub(crate) async fn find_locked(conn: &mut LazyConnection) -> Result<ActionResul
 }
 
 /// Returns the quoted name and the member of each account that an eviction has locked.
-pub async fn locked_for_members(
+pub(crate) async fn locked_for_members(
     conn: &mut LazyConnection,
     limit: Duration,
 ) -> Result<Vec<(String, String)>, MysqlError> {
@@ -158,7 +158,7 @@ async fn accounts(session: &mut Connection, users: &BTreeSet<String>) -> Result<
 ///
 /// # Errors
 /// See [`MysqlError`]. A server with a different `server_uuid` counts as unreachable.
-pub async fn remaining_access(
+pub(crate) async fn remaining_access(
     target: &Target,
     server_uuid: &str,
     users: &BTreeSet<String>,

@@ -56,12 +56,10 @@ const BENIGN_STATES: [(&str, &str); 7] = [
 ];
 
 /// Returns a benign explanation for a session state. There is none for a full disk or a hung storage engine.
-#[must_use]
 pub fn benign_explanation(state: &str) -> Option<&'static str> {
     BENIGN_STATES.iter().find(|(start, _)| state.starts_with(start)).map(|(_, explanation)| *explanation)
 }
 
-#[must_use]
 pub fn describe_ack_wait(sessions: &[Session]) -> String {
     // Match the statement. Behind another blocked commit, its state is just `waiting for handler commit`.
     match sessions.iter().any(Session::changes_accounts) {
@@ -77,25 +75,21 @@ impl Session {
         self.command == "Query" && ACCOUNT_STATEMENTS.iter().any(|prefix| statement.starts_with(prefix))
     }
 
-    #[must_use]
     pub fn waits_for_ack(&self) -> bool {
         self.state.starts_with(BENIGN_STATES[0].0)
     }
 
     /// Whether this is a server thread, a dump thread or an unfinished login. These never count as blockers.
-    #[must_use]
     pub fn is_system(&self) -> bool {
         matches!(self.user.as_str(), "system user" | "event_scheduler" | "unauthenticated user")
             || matches!(self.command.as_str(), "Daemon" | "Binlog Dump" | "Binlog Dump GTID" | "Register Replica")
     }
 
     /// Whether this session has held a lock that blocks read-only for over a second. Ordinary statements finish sooner.
-    #[must_use]
     pub fn is_long_blocker(&self) -> bool {
         self.holds_lock && !self.is_system() && self.seconds >= 2
     }
 
-    #[must_use]
     pub fn describe_with_duration(&self) -> String {
         format!("{} (for {} s)", self.describe(), self.seconds)
     }
@@ -159,7 +153,6 @@ fn session(row: &Row) -> Session {
 }
 
 /// Describes up to three lock holders that are not waiting themselves. Empty if there are none.
-#[must_use]
 pub fn describe_holders(sessions: &[Session]) -> String {
     let is_holder =
         |session: &&Session| session.holds_lock && !session.is_system() && !session.state.starts_with("Waiting for");
@@ -167,7 +160,6 @@ pub fn describe_holders(sessions: &[Session]) -> String {
 }
 
 /// Describes the likely blockers for an error message.
-#[must_use]
 pub fn describe(sessions: &[Session]) -> String {
     let waits: Vec<_> = sessions.iter().filter(|session| session.waits_for_ack()).collect();
     if !waits.is_empty() {

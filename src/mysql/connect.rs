@@ -75,7 +75,6 @@ pub struct Target {
 
 impl Target {
     /// Creates a target without TLS.
-    #[must_use]
     pub fn new(location: Location, user: &str, password: &str) -> Self {
         Self { location, user: user.to_owned(), password: password.to_owned(), tls: None }
     }
@@ -96,18 +95,15 @@ impl Target {
         Ok(Self { location: Location::tcp(address)?, ..self.clone() })
     }
 
-    #[must_use]
     pub fn location(&self) -> &Location {
         &self.location
     }
 
-    #[must_use]
     pub fn user(&self) -> &str {
         &self.user
     }
 
     /// Returns the TLS files, or `None` if TLS is disabled.
-    #[must_use]
     pub fn tls(&self) -> Option<&Files> {
         self.tls.as_ref()
     }
@@ -117,7 +113,6 @@ impl Target {
     }
 
     /// Returns an option file (`--defaults-file`) for MySQL's client tools. It contains the password.
-    #[must_use]
     pub fn option_file(&self) -> String {
         // Quoting follows "Using Option Files" in the MySQL manual.
         let escape = |value: &str| value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
@@ -224,31 +219,26 @@ pub struct Row(mysql_async::Row);
 
 impl Row {
     /// Returns the column as text, or `None` if it is NULL or missing.
-    #[must_use]
     pub fn text(&self, column: &str) -> Option<String> {
         self.value(column)
     }
 
     /// The first column as text: for statements whose column names carry data (`SHOW GRANTS`).
-    #[must_use]
     pub fn first_text(&self) -> Option<String> {
         self.0.get_opt(0).and_then(Result::ok)
     }
 
     /// The column as text, empty for NULL or no such column.
-    #[must_use]
     pub fn text_or_empty(&self, column: &str) -> String {
         self.text(column).unwrap_or_default()
     }
 
     /// Returns the column as a number, or `None` if it is NULL, missing or not numeric.
-    #[must_use]
     pub fn number(&self, column: &str) -> Option<u64> {
         self.value(column)
     }
 
     /// Returns whether the column is `1`, `ON` or `Yes`.
-    #[must_use]
     pub fn is_on(&self, column: &str) -> bool {
         self.text(column).is_some_and(|text| matches!(text.to_ascii_uppercase().as_str(), "1" | "ON" | "YES"))
     }
@@ -323,18 +313,15 @@ impl Connection {
     }
 
     /// Returns the connection id, for `KILL`.
-    #[must_use]
     pub fn id(&self) -> u32 {
         self.id
     }
 
-    #[must_use]
     pub fn at(&self) -> &str {
         &self.at
     }
 
     /// Returns whether the connection is open locally. Does not contact the server.
-    #[must_use]
     pub fn usable(&self) -> bool {
         self.conn.is_some()
     }
@@ -430,20 +417,17 @@ pub struct LazyConnection {
 
 impl LazyConnection {
     /// Creates the handle without connecting.
-    #[must_use]
     pub fn new(target: Target) -> Self {
         Self { target, lock_wait: 1, connection: None }
     }
 
     /// Like `new`, but statements wait indefinitely for metadata locks. The process list then shows what they wait for,
     /// which a timeout error would not.
-    #[must_use]
     pub fn without_lock_timeout(target: Target) -> Self {
         // MySQL's maximum: one year.
         Self { target, lock_wait: 31_536_000, connection: None }
     }
 
-    #[must_use]
     pub fn target(&self) -> &Target {
         &self.target
     }
@@ -472,7 +456,6 @@ impl LazyConnection {
     }
 
     /// Returns the connection id, if connected.
-    #[must_use]
     pub fn id(&self) -> Option<u32> {
         self.connection.as_ref().filter(|connection| connection.usable()).map(Connection::id)
     }

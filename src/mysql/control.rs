@@ -85,7 +85,6 @@ impl Position {
 
 impl Control {
     /// Creates an executor. It connects on first use.
-    #[must_use]
     pub fn new(target: Target, settings: Settings) -> Self {
         let reader = facts::Reader::new(&settings.schema);
         let copied = watch::Sender::new(0);
@@ -109,7 +108,6 @@ impl Control {
     }
 
     /// Returns a receiver that is notified when a clone completes and mysqld exits without restarting (error 3707).
-    #[must_use]
     pub fn copied(&self) -> watch::Receiver<u32> {
         self.copied.subscribe()
     }

@@ -7,14 +7,13 @@ use std::fmt;
 
 /// `@@version`, compared by its numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version(pub u16, pub u16, pub u16);
+pub(crate) struct Version(pub u16, pub u16, pub u16);
 
 impl Version {
-    pub const OLDEST: Version = Version(8, 0, 26);
+    pub(crate) const OLDEST: Version = Version(8, 0, 26);
 
     /// Reads `8.0.36-28.1`, `9.7.4`, `8.4.0-commercial`.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut numbers = text.split(|c: char| !c.is_ascii_digit()).map(str::parse);
         let mut next = || numbers.next()?.ok();
         Some(Self(next()?, next()?, next()?))
@@ -22,7 +21,7 @@ impl Version {
 
     /// Returns the statement that shows the binlog position. 8.2 added the new form, and 8.4 removed the old one.
     #[must_use]
-    pub fn binary_log_status(self) -> &'static str {
+    pub(crate) fn binary_log_status(self) -> &'static str {
         if self >= Version(8, 2, 0) { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" }
     }
 }
@@ -35,7 +34,7 @@ impl fmt::Display for Version {
 
 /// Which of the two generations of semi-sync plugins a server has loaded; their variables are named after them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SemiSync {
+pub(crate) enum SemiSync {
     /// `rpl_semi_sync_source`, `rpl_semi_sync_replica`: since 8.0.26, the only one in 9.x.
     New,
     /// `rpl_semi_sync_master`, `rpl_semi_sync_slave`.
@@ -45,7 +44,7 @@ pub enum SemiSync {
 impl SemiSync {
     /// The prefix of the source side's variables and status.
     #[must_use]
-    pub fn source(self) -> &'static str {
+    pub(crate) fn source(self) -> &'static str {
         match self {
             Self::New => "rpl_semi_sync_source",
             Self::Old => "rpl_semi_sync_master",
@@ -54,7 +53,7 @@ impl SemiSync {
 
     /// The prefix of the replica side's variables and status.
     #[must_use]
-    pub fn replica(self) -> &'static str {
+    pub(crate) fn replica(self) -> &'static str {
         match self {
             Self::New => "rpl_semi_sync_replica",
             Self::Old => "rpl_semi_sync_slave",
@@ -63,7 +62,7 @@ impl SemiSync {
 
     /// What the source side's variables call a replica.
     #[must_use]
-    pub fn replica_term(self) -> &'static str {
+    pub(crate) fn replica_term(self) -> &'static str {
         match self {
             Self::New => "replica",
             Self::Old => "slave",
@@ -73,7 +72,7 @@ impl SemiSync {
 
 /// The properties that determine whether a server is supported.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Flavor {
+pub(crate) struct Flavor {
     /// `@@version`.
     pub version: String,
     /// `@@version_comment`.
@@ -85,14 +84,12 @@ pub struct Flavor {
 }
 
 impl Flavor {
-    #[must_use]
-    pub fn is_mariadb(&self) -> bool {
+    pub(crate) fn is_mariadb(&self) -> bool {
         [&self.version, &self.comment].iter().any(|text| text.to_ascii_lowercase().contains("mariadb"))
     }
 
     /// Returns why the server is unsupported, with a hint, or `None` if it is supported.
-    #[must_use]
-    pub fn unsupported(&self) -> Option<String> {
+    pub(crate) fn unsupported(&self) -> Option<String> {
         let old = Version::parse(&self.version).is_none_or(|version| version < Version::OLDEST);
         Some(if self.is_mariadb() {
             format!("MariaDB ({}) is not supported; hint: point mysql.* to a MySQL server", self.version)

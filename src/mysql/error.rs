@@ -138,7 +138,6 @@ impl MysqlError {
     }
 
     /// Returns the error number of an otherwise unclassified server error.
-    #[must_use]
     pub fn code(&self) -> Option<u16> {
         match self {
             Self::Server { code, .. } => Some(*code),
@@ -147,13 +146,11 @@ impl MysqlError {
     }
 
     /// Whether the account lacks a privilege: for a schema, a table, a column, a statement or a routine.
-    #[must_use]
     pub fn is_denied(&self) -> bool {
         matches!(self.code(), Some(1044 | 1142 | 1143 | 1227 | 1370))
     }
 
     /// Whether the connection cannot be used any more.
-    #[must_use]
     pub fn is_connection_broken(&self) -> bool {
         matches!(self, Self::Lost { .. } | Self::Timeout { .. } | Self::Refused { .. } | Self::Tls { .. })
     }

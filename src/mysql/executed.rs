@@ -8,7 +8,7 @@ use super::facts::set;
 use crate::model::gtid::GtidSet;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Executed {
+pub(crate) struct Executed {
     /// `@@server_uuid`.
     pub server_uuid: String,
     /// Whether `super_read_only` is in effect (see [`super::close`]).
@@ -18,7 +18,7 @@ pub struct Executed {
 }
 
 /// Connects and runs the query, all within `limit`.
-pub async fn read(target: &Target, limit: Duration) -> Result<Executed, MysqlError> {
+pub(crate) async fn read(target: &Target, limit: Duration) -> Result<Executed, MysqlError> {
     let at = target.location().to_string();
     let query = async {
         let mut connection = Connection::open(target, limit).await?;

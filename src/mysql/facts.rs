@@ -88,7 +88,6 @@ pub async fn once(conn: &mut LazyConnection, schema: &str, limit: Duration) -> R
 
 impl Reader {
     /// Creates a reader. `schema` is `heartbeat.schema`.
-    #[must_use]
     pub fn new(schema: &str) -> Self {
         Self { schema: schema.to_owned(), settings: None }
     }

@@ -84,7 +84,6 @@ impl Report {
 
 /// Returns the timeout for each of `uses` idle queries, when fencing may be due in `remaining`. It leaves a margin so
 /// that a hung server cannot delay the fence. `None` if too little time is left.
-#[must_use]
 pub fn keepalive_timeout(remaining: Duration, uses: u32) -> Option<Duration> {
     Some(KEEPALIVE.min(remaining / (uses + 1))).filter(|limit| *limit >= MIN_KEEPALIVE_TIMEOUT)
 }
@@ -108,7 +107,6 @@ pub struct Fence {
 impl Fence {
     /// Creates a fence without connecting. The KILL step ends sessions of `spare_users` only if they block read-only.
     /// `mysqld` is the process to kill as a last resort.
-    #[must_use]
     pub fn new(target: &Target, spare_users: Vec<String>, mysqld: watch::Receiver<Option<Arc<Mysqld>>>) -> Self {
         let connection = || LazyConnection::new(target.clone());
         let user = target.user().to_owned();
@@ -189,7 +187,6 @@ impl Fence {
     }
 
     /// Whether the process is known and has not exited.
-    #[must_use]
     pub fn process_is_alive(&self) -> bool {
         self.mysqld.borrow().as_ref().is_some_and(|mysqld| !mysqld.has_exited())
     }

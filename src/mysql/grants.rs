@@ -47,33 +47,28 @@ pub async fn active_roles(conn: &mut LazyConnection, limit: Duration) -> Result<
 
 impl Grants {
     /// Parses the output of `SHOW GRANTS`. Ignores role grants, `PROXY` and partial revokes.
-    #[must_use]
     pub fn of(statements: impl IntoIterator<Item = String>) -> Self {
         Self(statements.into_iter().filter_map(|statement| grant(&statement)).collect())
     }
 
     /// Whether `privilege` is granted on `*.*`.
-    #[must_use]
     pub fn has(&self, privilege: &str) -> bool {
         self.0.iter().any(|grant| grant.level == Level::Global && grant.includes(privilege))
     }
 
     /// Whether `privilege` is granted on the schema or on `*.*`.
-    #[must_use]
     pub fn has_on(&self, schema: &str, privilege: &str) -> bool {
         let covers = |level: &Level| matches!(level, Level::Schema(pattern) if is_like(pattern, schema));
         self.has(privilege) || self.0.iter().any(|grant| covers(&grant.level) && grant.includes(privilege))
     }
 
     /// Whether any grant allows INSERT on the table.
-    #[must_use]
     pub fn can_insert(&self, schema: &str, table: &str) -> bool {
         let is_table = |level: &Level| matches!(level, Level::Table(s, t) if s == schema && t == table);
         self.has_on(schema, "INSERT") || self.0.iter().any(|grant| is_table(&grant.level) && grant.includes("INSERT"))
     }
 
     /// Whether the grants allow SELECT on all these columns.
-    #[must_use]
     pub fn reads(&self, schema: &str, table: &str, columns: &[&str]) -> bool {
         let is_table = |level: &Level| matches!(level, Level::Table(s, t) if s == schema && t == table);
         let by_column = |column: &&str| {

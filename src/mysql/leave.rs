@@ -17,13 +17,13 @@ const POLL: Duration = Duration::from_millis(100);
 
 /// A replica's state before it stopped acknowledging, saved for restoring it.
 #[derive(Debug, Clone, Copy)]
-pub struct Before {
+pub(crate) struct Before {
     receiving: bool,
     acknowledging: Option<SemiSync>,
 }
 
 /// `@@server_uuid`.
-pub async fn server_uuid(conn: &mut LazyConnection) -> Result<String, ControlError> {
+pub(crate) async fn server_uuid(conn: &mut LazyConnection) -> Result<String, ControlError> {
     let row = conn.row("SELECT @@server_uuid AS uuid", STATEMENT_TIMEOUT).await.doing("reading server_uuid")?;
     Ok(row.text_or_empty("uuid"))
 }
@@ -33,7 +33,7 @@ pub async fn server_uuid(conn: &mut LazyConnection) -> Result<String, ControlErr
 ///
 /// # Errors
 /// See [`ControlError`]. It is safe to retry.
-pub async fn stop_acknowledging(conn: &mut LazyConnection) -> Result<Before, ControlError> {
+pub(crate) async fn stop_acknowledging(conn: &mut LazyConnection) -> Result<Before, ControlError> {
     let generation = semisync::replica_side(conn).await?;
     let acknowledging = match generation {
         Some(generation) if is_on(conn, &format!("{}_enabled", generation.replica())).await? => Some(generation),
@@ -62,7 +62,7 @@ pub async fn stop_acknowledging(conn: &mut LazyConnection) -> Result<Before, Con
 }
 
 /// Restores the IO thread's previous state. With `acknowledge`, also restores semi-sync.
-pub async fn restore_receiving(
+pub(crate) async fn restore_receiving(
     conn: &mut LazyConnection,
     before: Before,
     acknowledge: bool,
@@ -79,7 +79,7 @@ pub async fn restore_receiving(
 
 /// Commits a marker on the primary. A replica that re-enables semi-sync acknowledges earlier transactions only together
 /// with a later one. Without the marker, commits could wait forever (`docs/hazards.md#16-stuck-commits`).
-pub async fn mark(primary: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
+pub(crate) async fn mark(primary: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
     // Logged though it creates nothing.
     let sql = format!("CREATE DATABASE IF NOT EXISTS {}", identifier(schema));
     primary.run(&sql, STATEMENT_TIMEOUT).await.doing("committing a marker on the primary")
@@ -87,7 +87,7 @@ pub async fn mark(primary: &mut LazyConnection, schema: &str) -> Result<(), Cont
 
 /// Waits for a heartbeat that starts after this call to commit, then returns the primary's `gtid_executed`. Such a
 /// heartbeat was acknowledged by the other replicas. Returns `None` after `limit`.
-pub async fn await_acknowledged_gtids(
+pub(crate) async fn await_acknowledged_gtids(
     primary: &mut LazyConnection,
     schema: &str,
     limit: Duration,
@@ -116,7 +116,7 @@ pub async fn await_acknowledged_gtids(
 }
 
 /// Resets the variables that the agent persisted. Their runtime values stay in effect until mysqld restarts.
-pub async fn reset_persisted_variables(conn: &mut LazyConnection) -> Result<(), ControlError> {
+pub(crate) async fn reset_persisted_variables(conn: &mut LazyConnection) -> Result<(), ControlError> {
     // At most one of these names exists.
     let semi_sync = ["rpl_semi_sync_replica_enabled", "rpl_semi_sync_slave_enabled"];
     for variable in ["super_read_only", "read_only", "skip_replica_start"].into_iter().chain(semi_sync) {
@@ -126,7 +126,7 @@ pub async fn reset_persisted_variables(conn: &mut LazyConnection) -> Result<(), 
 }
 
 /// Cleans up the last member: disables semi-sync, then drops the heartbeat tables and, if no table is left, the schema.
-pub async fn clean_up_primary(conn: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
+pub(crate) async fn clean_up_primary(conn: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
     semisync::disable_source(conn).await?;
     if is_on(conn, "super_read_only").await? {
         return Err(ControlError::NotInForce(format!(

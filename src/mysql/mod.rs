@@ -29,31 +29,31 @@
 //! This module makes no decisions (see [`crate::core`]) and does not access ZooKeeper. It does not expose the MySQL
 //! client crate's types. It uses [`crate::host`] for the clock, state files and killing mysqld.
 
-pub mod accounts;
+pub(crate) mod accounts;
 mod actions;
 mod activity;
 mod binlog;
 pub mod blockers;
 mod channel;
-pub mod channel_options;
+mod channel_options;
 pub mod clone;
-pub mod close;
+mod close;
 pub mod connect;
 pub mod control;
 mod delay;
-pub mod dialect;
+pub(crate) mod dialect;
 mod dump_threads;
 pub mod error;
 pub mod events;
-pub mod executed;
+pub(crate) mod executed;
 pub mod facts;
 pub mod fence;
-pub mod follow;
+mod follow;
 pub mod grants;
 mod heartbeats;
 mod job;
-pub mod leave;
-pub mod no_ops;
+pub(crate) mod leave;
+pub(crate) mod no_ops;
 pub mod open;
 mod outcome;
 mod partial_transaction;
@@ -64,5 +64,5 @@ mod relay_log;
 mod semisync;
 pub mod setup;
 mod spared;
-pub mod stop;
+pub(crate) mod stop;
 mod xa;

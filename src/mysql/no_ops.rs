@@ -29,7 +29,7 @@ const BATCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Looks up transactions in the local binary log.
 #[derive(Debug)]
-pub struct Scanner {
+pub(crate) struct Scanner {
     conn: LazyConnection,
     /// Two recent ends of the log (file, offset), older first. They spare reading a 1 GiB file during a failover.
     checkpoints: [Option<(String, u64)>; 2],
@@ -38,18 +38,17 @@ pub struct Scanner {
 
 impl Scanner {
     /// Creates a scanner. It connects on first use.
-    #[must_use]
-    pub fn new(target: Target) -> Self {
+    pub(crate) fn new(target: Target) -> Self {
         Self { conn: LazyConnection::new(target), checkpoints: [None, None], checkpointed_at: None }
     }
 
     /// Forgets all log positions. Call this when the binary log may have been replaced.
-    pub fn clear_checkpoints(&mut self) {
+    pub(crate) fn clear_checkpoints(&mut self) {
         (self.checkpoints, self.checkpointed_at) = ([None, None], None);
     }
 
     /// Records the end of the log if a checkpoint is due. A failure only makes the next scan longer.
-    pub async fn checkpoint(&mut self, version: &str) {
+    pub(crate) async fn checkpoint(&mut self, version: &str) {
         if self.checkpointed_at.is_some_and(|at| at.elapsed() < CHECKPOINT_INTERVAL) {
             return;
         }
@@ -64,7 +63,7 @@ impl Scanner {
     ///
     /// # Errors
     /// A query failed or timed out.
-    pub async fn scan(&mut self, wanted: &GtidSet) -> Result<Scan, MysqlError> {
+    pub(crate) async fn scan(&mut self, wanted: &GtidSet) -> Result<Scan, MysqlError> {
         let mut search = Search::default();
         let mut remaining = wanted.clone();
         for log in self.conn.rows("SHOW BINARY LOGS", STATEMENT_TIMEOUT).await?.iter().rev() {

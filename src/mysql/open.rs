@@ -93,7 +93,6 @@ async fn clear_read_only(conn: &mut LazyConnection, not_after: Moment) -> Result
 ///
 /// Both variables are set from the same timestamp. Retries are safe, including automatic ones after a lost connection,
 /// because each execution checks the clock.
-#[must_use]
 pub fn statement(now: &str, remaining: Duration) -> String {
     let too_late =
         format!("(SELECT UTC_TIMESTAMP(6) > {} + INTERVAL {} MICROSECOND)", literal(now), remaining.as_micros());

@@ -147,7 +147,6 @@ async fn write_unlogged(conn: &mut LazyConnection, sql: &str, login: Duration) -
 
 impl Prober {
     /// Creates a prober without connecting. `admin` is the `admin_address`, used when connections are exhausted.
-    #[must_use]
     pub fn new(target: Target, admin: Option<Target>, schema: String) -> Self {
         let connection = || LazyConnection::new(target.clone());
         Self {

@@ -27,4 +27,4 @@ mod run;
 mod socket;
 mod topology_cache;
 
-pub use run::run;
+pub(crate) use run::run;

@@ -25,7 +25,7 @@ use crate::host::notify::{self, Notifier};
 const OTHER_FILES: usize = 100;
 
 /// Runs the router until it is told to stop. Returns the exit code and a message for stderr.
-pub async fn run(config: Router) -> (Exit, String) {
+pub(crate) async fn run(config: Router) -> (Exit, String) {
     let Router { route, cluster, .. } = &config;
     raise_file_limit(route.max_connections);
     let mut cache = TopologyCache::open(&route.state_dir);

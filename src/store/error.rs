@@ -47,7 +47,6 @@ impl StoreError {
     }
 
     /// Returns whether this is a possibly transient disk failure. Other errors need an operator.
-    #[must_use]
     pub fn is_transient(&self) -> bool {
         const PERMANENT: [io::ErrorKind; 7] = [
             io::ErrorKind::NotFound,

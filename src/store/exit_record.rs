@@ -21,7 +21,6 @@ pub struct ExitRecord {
 
 impl ExitRecord {
     /// Creates the handle without touching the disk.
-    #[must_use]
     pub fn new(config: &Config) -> Self {
         Self { last_seen: files::last_seen(&config.state_dir), file: files::killed(config) }
     }
@@ -50,7 +49,6 @@ impl ExitRecord {
     }
 
     /// Returns the recorded exit of `incarnation`, if any.
-    #[must_use]
     pub fn down(&self, incarnation: FileId, now: Moment) -> Option<Down> {
         // A time in the future must be from another boot.
         let killed = self.file.read().filter(|killed| killed.incarnation == incarnation && killed.at <= now.0)?;

@@ -146,7 +146,6 @@ impl<T> StateFile<T> {
         Self { hint: Some(hint), ..self }
     }
 
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.raw.path
     }
@@ -163,7 +162,6 @@ impl<T> StateFile<T> {
     }
 
     /// Like [`Self::try_read`], but logs an error and returns `None`. Only for state that is safe to lose.
-    #[must_use]
     pub fn read(&self) -> Option<T> {
         self.try_read().unwrap_or_else(|error| {
             warn!(event = "note_unreadable", %error, "ignoring an unreadable state file");

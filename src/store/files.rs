@@ -133,7 +133,6 @@ pub(super) fn killed(config: &Config) -> StateFile<Killed> {
 }
 
 /// Removes the agent's state files and its lease file, and returns the failures. The caller must hold the lock.
-#[must_use]
 pub fn remove_all(config: &Config) -> Vec<StoreError> {
     let state_dir = &config.state_dir;
     let files = [

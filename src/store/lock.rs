@@ -75,14 +75,12 @@ pub fn check_lock_file(state_dir: &Path) -> Result<(), StoreError> {
 }
 
 /// Returns the pid that last locked the directory. That process may have exited.
-#[must_use]
 pub fn lock_holder(state_dir: &Path) -> Option<u32> {
     fs::read_to_string(state_dir.join(LOCK)).ok()?.trim().parse().ok()
 }
 
 /// Returns an error message if the server belongs to a cluster other than `cluster`. Without this check, a typo in the
 /// name would get the server adopted as a separate cluster, next to the real primary.
-#[must_use]
 pub fn cluster_mismatch(state_dir: &Path, cluster: &str) -> Option<String> {
     let member = member(state_dir).try_read().ok()??;
     (member.adopted && member.cluster != cluster).then(|| {

@@ -41,7 +41,6 @@ pub struct Persisted<T> {
 impl<T> Persisted<T> {
     /// Starts the writer, and replays a journal that the previous process left. Reads the file, so it blocks on the
     /// disk. Must run within tokio.
-    #[must_use]
     pub fn start(file: StateFile<T>) -> Self {
         Self::start_with_warning(file, |error| {
             tracing::warn!(event = "not_noted", %error, "cannot write a state file, retrying; hint: repair state_dir");
@@ -49,7 +48,6 @@ impl<T> Persisted<T> {
     }
 
     /// Like [`Self::start`]. `warn` logs the first of a series of failed writes.
-    #[must_use]
     pub fn start_with_warning(file: StateFile<T>, warn: fn(&StoreError)) -> Self {
         let raw = file.raw.clone();
         Self::spawn(&file, warn, move |content| match content {

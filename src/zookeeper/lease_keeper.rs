@@ -33,21 +33,18 @@ pub struct LeaseKeeper {
 
 impl LeaseKeeper {
     /// Creates the keeper for process `instance` of agent `name`. Renewals also publish the agent record .
-    #[must_use]
     pub fn new(writer: Writer, registration: Arc<Registration>, name: String, instance: String, clock: Clock) -> Self {
         let keeper = Mutex::new(Keeper::new(name, instance, writer.tree.base().to_owned()));
         LeaseKeeper { writer, registration, clock, keeper, lease: watch::Sender::new(None), until: Arc::default() }
     }
 
     /// Subscribes to the local lease ([`Keeper::lease`]).
-    #[must_use]
     pub fn lease(&self) -> watch::Receiver<Option<LocalLease>> {
         self.lease.subscribe()
     }
 
     /// Returns the expiry ([`LocalLease::until`]) in nanoseconds, or 0 without a lease. Fencing must read it without
     /// locking.
-    #[must_use]
     pub fn until(&self) -> Arc<AtomicU64> {
         self.until.clone()
     }

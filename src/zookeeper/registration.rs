@@ -63,7 +63,6 @@ enum Owner {
 
 impl Registration {
     /// Creates the handle for the agent `name`. Writes nothing.
-    #[must_use]
     pub fn new(writer: Writer, name: String, clock: Clock) -> Self {
         Registration { writer, clock, name, predecessor: None, session: AtomicI64::new(0) }
     }

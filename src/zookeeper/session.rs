@@ -122,7 +122,6 @@ pub struct SessionHandle {
 
 impl SessionHandle {
     /// Starts connecting in the background on the current tokio runtime.
-    #[must_use]
     pub fn open(options: Options, clock: Clock) -> SessionHandle {
         let (sender, state) = watch::channel(State::Down { since: clock(), why: "not connected yet".to_owned() });
         let options = Arc::new(options);
@@ -156,7 +155,6 @@ impl SessionHandle {
     }
 
     /// Subscribes to [`State`] changes. Even a very short disconnect counts as a change.
-    #[must_use]
     pub fn changes(&self) -> watch::Receiver<State> {
         self.state.clone()
     }
@@ -173,7 +171,6 @@ impl SessionHandle {
     }
 
     /// Returns why ZooKeeper is disconnected, or `None` if it is connected.
-    #[must_use]
     pub fn why_down(&self) -> Option<String> {
         match &*self.state.borrow() {
             State::Up(_) => None,
@@ -193,7 +190,6 @@ impl SessionHandle {
         self.live()
     }
 
-    #[must_use]
     pub fn options(&self) -> &Options {
         &self.options
     }
@@ -201,7 +197,6 @@ impl SessionHandle {
 
 impl State {
     /// Converts the state to the core's type.
-    #[must_use]
     pub fn session(&self) -> Session {
         match self {
             State::Up(live) => Session::Connected { since: live.since, granted: live.granted, id: live.id },

@@ -52,30 +52,25 @@ pub struct Tree {
 
 impl Tree {
     /// The tree of `cluster` below `root` (`zookeeper.root`, an absolute path; a trailing slash is ignored).
-    #[must_use]
     pub fn new(root: &str, cluster: &str) -> Self {
         Tree { base: format!("{}/{cluster}", root.trim_end_matches('/')), cluster: cluster.to_owned() }
     }
 
     /// `<root>/<cluster>`.
-    #[must_use]
     pub fn base(&self) -> &str {
         &self.base
     }
 
-    #[must_use]
     pub fn cluster(&self) -> &str {
         &self.cluster
     }
 
     /// Returns the node path. For [`Path::NewLock`] and [`Path::NewIncident`], the server appends a sequence number.
-    #[must_use]
     pub fn node(&self, path: &Path) -> String {
         format!("{}/{path}", self.base)
     }
 
     /// Parses a node path. Returns `None` for directories, incidents and unknown nodes.
-    #[must_use]
     pub fn path(&self, node: &str) -> Option<Path> {
         let below = node.strip_prefix(&self.base)?.strip_prefix('/')?;
         match below {
@@ -157,7 +152,6 @@ fn excerpt(text: &str) -> String {
 }
 
 /// Serializes `record`. The field order is fixed, so equal records give equal bytes.
-#[must_use]
 pub fn encode(record: &Record) -> Vec<u8> {
     match record {
         Record::Topology(record) => to_json(record),

@@ -49,14 +49,12 @@ struct Command {
 
 impl Viewer {
     /// Starts watching `tree` on the current tokio runtime.
-    #[must_use]
     pub fn start(session_handle: &SessionHandle, tree: Tree, clock: Clock) -> Viewer {
         Self::watch_tree(session_handle, tree, clock, Extent::All)
     }
 
     /// Watches only `topology`, so that thousands of clients cause no reads between its changes. `agents` and `locks`
     /// stay empty, and the other nodes may be stale.
-    #[must_use]
     pub fn of_topology(session_handle: &SessionHandle, tree: Tree, clock: Clock) -> Viewer {
         Self::watch_tree(session_handle, tree, clock, Extent::Topology)
     }
@@ -80,7 +78,6 @@ impl Viewer {
         Viewer { view, commands: sender }
     }
 
-    #[must_use]
     pub fn view(&self) -> watch::Receiver<Arc<ClusterSnapshot>> {
         self.view.clone()
     }

@@ -18,13 +18,11 @@ pub struct Writer {
 }
 
 impl Writer {
-    #[must_use]
     pub fn new(session_handle: &SessionHandle, tree: Tree) -> Self {
         Writer { session_handle: session_handle.clone(), policy: Policy::new(session_handle.options()).into(), tree }
     }
 
     /// Returns why ZooKeeper is disconnected, or `None` if it is connected.
-    #[must_use]
     pub fn why_down(&self) -> Option<String> {
         self.session_handle.why_down()
     }

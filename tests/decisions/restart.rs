@@ -22,7 +22,7 @@ fn down(world: World, terminator: Terminator) -> World {
         let server = &mut w.view.server;
         server.process = Process::Exited { at: NOW };
         server.health = Health::Failed { since: NOW, why: "mysqld has exited".into() };
-        server.termination = Some(Termination { terminator: terminator, incarnation: "db2/1".into() });
+        server.termination = Some(Termination { terminator, incarnation: "db2/1".into() });
         set_unit(w, Unit::Failed);
     })
 }
@@ -145,7 +145,7 @@ fn a_primary_that_keeps_its_role_is_started() {
         let mut world = down(primary(), Terminator::Fence).with(|w| {
             w.view.config.mode = Mode::Manual;
             w.view.server.termination =
-                terminator.map(|terminator| Termination { terminator: terminator, incarnation: "db1/1".into() });
+                terminator.map(|terminator| Termination { terminator, incarnation: "db1/1".into() });
         });
         assert_eq!(
             support::world::names(&world.step()),
@@ -180,7 +180,7 @@ fn each_role_reports_who_starts_mysqld() {
         let mut world = down(world, Terminator::Fence).with(|w| {
             w.view.config.service_unit = unit.map(str::to_owned);
             w.view.server.termination =
-                terminator.map(|terminator| Termination { terminator: terminator, incarnation: "db2/1".into() });
+                terminator.map(|terminator| Termination { terminator, incarnation: "db2/1".into() });
         });
         world.step().outcome.detail
     };

@@ -14,10 +14,10 @@ use super::run_rules;
 use crate::config::Config;
 
 /// The time limit. Monitoring systems typically allow 10 s, including process startup.
-pub const TIME_LIMIT: Duration = Duration::from_secs(8);
+pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(8);
 
 /// Runs the rules for at most `limit`. On timeout, returns the findings so far and an `unfinished` warning.
-pub async fn check_within(limit: Duration, config: &Config, path: &Path) -> Report {
+pub(crate) async fn check_within(limit: Duration, config: &Config, path: &Path) -> Report {
     let (sender, findings) = mpsc::channel();
     let (done, finished) = oneshot::channel();
     let (config, path) = (config.clone(), path.to_owned());

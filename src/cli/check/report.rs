@@ -15,7 +15,7 @@ pub(super) const RUN_GRANTS: &str = "run packaging/grants.sql on the primary";
 /// A rule's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Verdict {
+pub(crate) enum Verdict {
     Pass,
     /// Works, but needs attention.
     Warn,
@@ -24,7 +24,7 @@ pub enum Verdict {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Finding {
+pub(crate) struct Finding {
     /// The rule's name; stable.
     pub rule: &'static str,
     pub verdict: Verdict,
@@ -37,7 +37,7 @@ pub struct Finding {
 
 /// All findings, and whether a service was unreachable.
 #[derive(Debug, Clone, Default, Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     /// In the order they were examined.
     pub findings: Vec<Finding>,
     #[serde(skip)]
@@ -90,8 +90,7 @@ impl Report {
     }
 
     /// 0 when nothing failed, 1 when something did, 3 or 4 when ZooKeeper or MySQL could not be reached.
-    #[must_use]
-    pub fn exit(&self) -> Exit {
+    pub(crate) fn exit(&self) -> Exit {
         match (self.unreachable, self.worst()) {
             (Some(exit), _) => exit,
             (None, Verdict::Fail) => Exit::No,
@@ -100,8 +99,7 @@ impl Report {
     }
 
     /// Renders failures, then warnings, then a count. `verbose` also lists the rules that passed.
-    #[must_use]
-    pub fn text(&self, verbose: bool) -> String {
+    pub(crate) fn text(&self, verbose: bool) -> String {
         let with = |verdict: Verdict| self.findings.iter().filter(move |finding| finding.verdict == verdict);
         let mut text = String::new();
         for (verdict, label) in [(Verdict::Fail, "FAIL"), (Verdict::Warn, "WARN"), (Verdict::Pass, "pass")] {
@@ -124,8 +122,7 @@ impl Report {
 
     /// Returns a Nagios exit code and one line with the worst finding and the names of the others. An unreachable
     /// server is CRITICAL. UNKNOWN (3) is for a check that cannot run, as with an unreadable configuration.
-    #[must_use]
-    pub fn nagios(&self) -> (u8, String) {
+    pub(crate) fn nagios(&self) -> (u8, String) {
         let worst = self.worst();
         let (code, status) = match worst {
             Verdict::Fail => (2, "CRITICAL"),
@@ -161,8 +158,7 @@ fn nagios_rank(finding: &Finding) -> usize {
 }
 
 /// Returns the Nagios UNKNOWN result (exit code 3) with `text` on one line.
-#[must_use]
-pub fn unknown(text: &str) -> (u8, String) {
+pub(crate) fn unknown(text: &str) -> (u8, String) {
     (3, format!("UNKNOWN: {}\n", single_line(text)))
 }
 

@@ -10,7 +10,7 @@ use crate::model::records::{DurabilityMode, Member, Topology};
 use crate::model::snapshot::{ClusterSnapshot, Versioned};
 
 /// Checks that the member can be removed. For an evicted member, returns the users that must be dropped first.
-pub fn check_removable<'a>(
+pub(crate) fn check_removable<'a>(
     topology: &'a Topology,
     snapshot: &ClusterSnapshot,
     name: &str,
@@ -54,8 +54,7 @@ pub fn check_removable<'a>(
 }
 
 /// Returns the transaction that drops members that are permanently down.
-#[must_use]
-pub fn remove(topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, names: &[String]) -> Write {
+pub(crate) fn remove(topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, names: &[String]) -> Write {
     let mut next = topology.record.clone();
     // Their accounts must never be unlocked, even if the cluster returns to `lossless`.
     next.durability.evicted.retain(|name, _| !names.contains(name));
@@ -63,7 +62,7 @@ pub fn remove(topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, names:
 }
 
 /// Checks that this member can leave, and returns the primary.
-pub fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&'a Member, String> {
+pub(crate) fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&'a Member, String> {
     let topology = snapshot.topology.record().ok_or("cannot read the topology")?;
     let name = topology.primary.as_ref().ok_or("the cluster has no primary; hint: mysql-ha-agent status")?;
     if name == me || topology.last_writer.as_deref() == Some(me) {
@@ -82,8 +81,7 @@ pub fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&'a Memb
 
 /// Returns why commits would block without this member. Only members that currently acknowledge count, or writes would
 /// stall until the rollback.
-#[must_use]
-pub fn commits_would_block(me: &str, snapshot: &ClusterSnapshot) -> Option<String> {
+pub(crate) fn commits_would_block(me: &str, snapshot: &ClusterSnapshot) -> Option<String> {
     let topology = snapshot.topology.record()?;
     let durability = &topology.durability;
     let others = count_other_acknowledgers(snapshot, topology, me);
@@ -100,8 +98,7 @@ pub fn commits_would_block(me: &str, snapshot: &ClusterSnapshot) -> Option<Strin
 }
 
 /// Returns the transaction that drops a leaving member. The others must have acknowledged everything in `floor`.
-#[must_use]
-pub fn leave(topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, name: &str, floor: &GtidSet) -> Write {
+pub(crate) fn leave(topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, name: &str, floor: &GtidSet) -> Write {
     let mut next = topology.record.clone();
     // Account locks on that server no longer concern the cluster.
     next.durability.evicted.retain(|_, locked_on| {

@@ -1,4 +1,4 @@
 //! The decisions of the `promote`, `leave` and `remove` subcommands.
 
-pub mod membership;
-pub mod promote;
+pub(crate) mod membership;
+pub(crate) mod promote;

@@ -11,7 +11,7 @@ use crate::model::records::Topology;
 
 /// The operator's arguments.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Options<'a> {
+pub(crate) struct Options<'a> {
     /// The server to promote. `None` selects the best candidate.
     pub target: Option<&'a str>,
     /// `--allow-data-loss`.
@@ -21,15 +21,18 @@ pub struct Options<'a> {
 }
 
 /// Returns whether there is a primary whose agent can perform a switchover.
-#[must_use]
-pub fn can_switch_over(ctx: &Context<'_>, topology: &Topology) -> bool {
+pub(crate) fn can_switch_over(ctx: &Context<'_>, topology: &Topology) -> bool {
     let primary = topology.primary.as_ref().and_then(|name| ctx.agent(name));
     primary.and_then(|agent| agent.server.as_ref()).is_some_and(|server| server.healthy)
 }
 
 /// Returns the target of a switchover, or why it is refused. Ready replicas rank before those with a transient
 /// obstacle, then lag, priority and name decide.
-pub fn switchover_target(ctx: &Context<'_>, topology: &Topology, options: Options<'_>) -> Result<String, String> {
+pub(crate) fn switchover_target(
+    ctx: &Context<'_>,
+    topology: &Topology,
+    options: Options<'_>,
+) -> Result<String, String> {
     if options.force {
         return Err("a switchover is possible without data loss; hint: omit --allow-data-loss".to_owned());
     }
@@ -52,7 +55,7 @@ pub fn switchover_target(ctx: &Context<'_>, topology: &Topology, options: Option
 }
 
 /// Returns the only server that may lead a manual election, or why it is refused. It needs a quorum unless forced.
-pub fn failover_target(ctx: &Context<'_>, topology: &Topology, options: Options<'_>) -> Result<String, String> {
+pub(crate) fn failover_target(ctx: &Context<'_>, topology: &Topology, options: Options<'_>) -> Result<String, String> {
     let Options { target, force, allow_newer } = options;
     if let Some(why) = target.and_then(|name| why_not_promotable(&ctx.view.snapshot, topology, name, allow_newer)) {
         return Err(why);

@@ -40,7 +40,6 @@ pub struct AckState<'a> {
 impl Counters {
     /// Returns counters for a primary that this process has just adopted, promoted or switched to `lossless`. Nothing
     /// has failed yet, so semi-sync can be enabled without waiting for successes.
-    #[must_use]
     pub fn never_failed() -> Self {
         Self { never_failed: true, ..Self::default() }
     }
@@ -82,19 +81,16 @@ impl Counters {
     }
 
     /// Returns whether there were enough consecutive failures to degrade.
-    #[must_use]
     pub fn too_many_failures(&self, policy: Policy) -> bool {
         policy.times.is_some_and(|times| self.failures >= times)
     }
 
     /// Returns whether there were enough consecutive successes to re-enable semi-sync.
-    #[must_use]
     pub fn may_restore(&self, policy: Policy) -> bool {
         self.never_failed || self.successes >= policy.times.unwrap_or(0)
     }
 
     /// Returns the consecutive `(failures, successes)`, for messages.
-    #[must_use]
     pub fn consecutive(&self) -> (u32, u32) {
         (self.failures, self.successes)
     }

@@ -45,19 +45,16 @@ pub struct Tracker {
 
 impl Tracker {
     /// Restores the result of [`Tracker::persisted`].
-    #[must_use]
     pub fn restore(text: &str) -> Self {
         Self { replicas: text.lines().map(|id| (id.to_owned(), None)).collect(), ..Self::default() }
     }
 
     /// The state that must survive an agent restart, if any.
-    #[must_use]
     pub fn persisted(&self) -> Option<String> {
         self.replicas.keys().cloned().reduce(|all, id| format!("{all}\n{id}"))
     }
 
     /// The server's ack count that guarantees `members` acknowledgements from the sync set. 0 (off) stays 0.
-    #[must_use]
     pub fn ack_count(&self, members: u32) -> u32 {
         if members == 0 { 0 } else { members.saturating_add(saturate(self.replicas.len())) }
     }

@@ -54,7 +54,6 @@ pub struct Election {
 
 impl Election {
     /// Joins the election for the vacancy that `cause` explains.
-    #[must_use]
     pub fn new(ctx: &Context<'_>, cause: Reason) -> Self {
         let published = ctx.topology().and_then(|topology| topology.record.primary.as_deref());
         Self {
@@ -77,7 +76,6 @@ impl Election {
     }
 
     /// Returns when the election began, if this agent leads it with a quorum.
-    #[must_use]
     pub fn leading(&self) -> Option<Moment> {
         self.led.map(|_| self.noticed)
     }

@@ -23,7 +23,6 @@ pub(crate) fn is_likely_voter(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
 }
 
 /// Returns why `to` cannot lead an election. This does not require a primary.
-#[must_use]
 pub fn why_not_promotable(
     snapshot: &ClusterSnapshot,
     topology: &Topology,

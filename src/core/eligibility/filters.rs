@@ -38,7 +38,6 @@ pub(crate) fn shared<'a>(ctx: &Context<'a>) -> &'a [String] {
 }
 
 /// Returns why the binary log filters exclude `schema`, followed by the fix; `None` if it is logged.
-#[must_use]
 pub fn heartbeat_not_logged(filters: &[String], schema: &str) -> Option<(String, String)> {
     database_excluded(filters, "Binlog", schema).map(|(setting, fix)| {
         let problem = format!("{setting} keeps the heartbeat schema {schema} out of the binary log");
@@ -49,7 +48,6 @@ pub fn heartbeat_not_logged(filters: &[String], schema: &str) -> Option<(String,
 /// Returns why the replication filters drop the heartbeat table, followed by the fix; `None` if it is applied.
 ///
 /// Source: MySQL manual, "How Servers Evaluate Replication Filtering Rules".
-#[must_use]
 pub fn heartbeat_not_applied(filters: &[String], schema: &str) -> Option<(String, String)> {
     let rewritten = values(filters, "Replicate_Rewrite_DB").contains(&format!("({schema}").as_str());
     let rewrite = rewritten.then(|| ("replicate_rewrite_db".to_owned(), format!("remove the rule for {schema}")));
@@ -107,7 +105,6 @@ fn like(pattern: &[u8], text: &[u8]) -> bool {
 }
 
 /// Returns the mark that the previous agent process published, for recovery from a lost `state_dir`.
-#[must_use]
 pub fn inherited(ctx: &Context<'_>) -> Option<FilteredData> {
     let record = ctx.agent(ctx.me()).filter(|record| record.instance != ctx.view.config.instance)?;
     let server = record.server.as_ref()?;

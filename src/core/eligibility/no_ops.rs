@@ -32,7 +32,6 @@ impl Scan {
     ///
     /// An empty transaction can replace a real one that a filter or an operator skipped. It therefore counts only if
     /// this server is its origin, or if no member is its origin and this server has never filtered.
-    #[must_use]
     pub fn proven(&self, server: &Server, snapshot: &ClusterSnapshot) -> GtidSet {
         let Some(((facts, _), topology)) = server.facts.as_ref().zip(snapshot.topology.record()) else {
             return GtidSet::new();
@@ -51,7 +50,6 @@ fn originating_at(set: &GtidSet, server_uuid: &str) -> GtidSet {
 }
 
 /// Returns whether a proof made for `before` still holds. A crash, clone or GTID reset lets MySQL reuse GTIDs.
-#[must_use]
 pub fn proofs_survive(before: &ServerFacts, now: &ServerFacts) -> bool {
     before.server_uuid == now.server_uuid && before.incarnation == now.incarnation && before.losses == now.losses
 }
@@ -59,7 +57,6 @@ pub fn proofs_survive(before: &ServerFacts, now: &ServerFacts) -> bool {
 /// Returns the GTIDs on this server that the primary is not known to have, or `None` if that cannot be told now.
 ///
 /// GTIDs with the primary's own UUID are excluded: it may assign those numbers to clients at any time.
-#[must_use]
 pub fn candidates(server: &Server, snapshot: &ClusterSnapshot) -> Option<GtidSet> {
     let (facts, _) = server.facts.as_ref().filter(|_| snapshot.is_usable() && server.clone_record.is_none())?;
     let topology = snapshot.topology.record()?;
@@ -75,7 +72,6 @@ pub fn candidates(server: &Server, snapshot: &ClusterSnapshot) -> Option<GtidSet
 }
 
 /// Returns the no-ops that other members have proven. A member is believed only about GTIDs with its own UUID.
-#[must_use]
 pub fn proven_by_peers(snapshot: &ClusterSnapshot, own_uuid: &str) -> GtidSet {
     let peers = snapshot.agents.values().filter_map(|agent| agent.record.server.as_ref());
     peers

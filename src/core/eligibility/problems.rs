@@ -82,14 +82,12 @@ impl ReplicationProgress {
     }
 
     /// Returns whether the running applier has been stalled with a backlog for at least `duration`.
-    #[must_use]
     pub fn is_stalled(&self, duration: Duration) -> bool {
         self.applier_stalled_since.zip(self.read).is_some_and(|(since, read_at)| read_at >= since + duration)
     }
 }
 
 /// Returns the settings that make a server unsuitable for any role in a cluster.
-#[must_use]
 pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Ineligibility> {
     let mut problems = Vec::new();
     if facts.no_binary_log {

@@ -67,7 +67,6 @@ const DEADLINE_PERCENT: [(FenceStep, u32); 5] = [
 ];
 
 /// Returns the fencing steps for a budget. Includes SIGKILL if `process_known`, and `fencing.command` if `command`.
-#[must_use]
 pub fn escalation(budget: Duration, process_known: bool, command: bool) -> Vec<ScheduledStep> {
     let is_available = |fence_step: FenceStep| match fence_step {
         FenceStep::Command => command,
@@ -92,7 +91,6 @@ const SHORTEST: Duration = Duration::from_millis(300);
 
 /// Returns the time allowed for a fence that starts `now`: the rest of the lease, capped at `budget`. After `until`,
 /// another server may already be writable, so a shorter cap applies.
-#[must_use]
 pub fn time_for(budget: Duration, until: Option<Moment>, now: Moment) -> Duration {
     match until.map(|until| until.until(now)) {
         None => budget.min(OVERDUE),

@@ -133,7 +133,6 @@ impl Server {
     }
 
     /// Returns why mysqld exited: the reason of the fence that killed it, or otherwise `MysqlDown`.
-    #[must_use]
     pub fn exit_cause(&self) -> Reason {
         match self.fence_begun.and(self.fence_for) {
             _ if self.manually_fenced => Reason::FencedByHand,
@@ -188,7 +187,6 @@ pub struct Killed {
 
 impl GuardReport {
     /// Serializes the state. The boot id comes first, because monotonic times are valid only within one boot.
-    #[must_use]
     pub fn text(&self, boot_id: &str) -> String {
         let mut text = boot_id.to_owned();
         if let Some(proven) = &self.proven {
@@ -208,7 +206,6 @@ impl GuardReport {
     }
 
     /// Parses the file, stopping at the first malformed entry. A file from another boot counts as empty.
-    #[must_use]
     pub fn parse(text: &str, boot_id: &str) -> Self {
         let mut fields = text.split(' ');
         let mut parsed = Self::default();

@@ -88,7 +88,6 @@ pub struct FailureDetector {
 
 impl FailureDetector {
     /// Creates a detector in the state `Health::Unknown`.
-    #[must_use]
     pub fn new(config: Config) -> Self {
         Self {
             config,
@@ -106,12 +105,10 @@ impl FailureDetector {
         self.config = config;
     }
 
-    #[must_use]
     pub fn health(&self) -> &Health {
         &self.health
     }
 
-    #[must_use]
     pub fn process(&self) -> Process {
         self.process
     }
@@ -147,7 +144,6 @@ impl FailureDetector {
     }
 
     /// Returns when [`FailureDetector::tick`] must be called next.
-    #[must_use]
     pub fn wake_at(&self) -> Option<Moment> {
         match self.process {
             Process::Exited { at } if !self.is_failed() => Some(at + self.config.exit_grace),
@@ -156,14 +152,12 @@ impl FailureDetector {
     }
 
     /// Returns when to probe next. The retry interval applies after a failure, until the server has failed or exited.
-    #[must_use]
     pub fn next(&self) -> Next {
         let counting = self.failures > 0 && !self.is_failed() && !self.has_exited();
         if counting { Next::Retry } else { Next::Interval }
     }
 
     /// Whether the server counts as failed only because it has not yet passed `recover_after` probes.
-    #[must_use]
     pub fn is_recovering(&self) -> bool {
         self.is_failed() && self.successes > 0
     }

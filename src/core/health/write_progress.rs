@@ -57,7 +57,6 @@ impl WriteProgress {
     }
 
     /// Returns whether a counter has grown since the last [`Self::take`]. An assumed `fsync` does not count.
-    #[must_use]
     pub fn has_advanced(&self) -> bool {
         self.advanced
     }

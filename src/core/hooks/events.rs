@@ -75,13 +75,11 @@ pub struct Call {
 
 impl Call {
     /// Creates a call without an epoch or roles, for the guard or an agent that has no topology yet.
-    #[must_use]
     pub fn without_topology(event: Event, reason: Reason) -> Self {
         Self { event, epoch: 0, reason, old: None, new: None }
     }
 
     /// Returns the hook's environment variables. Unknown values are empty.
-    #[must_use]
     pub fn environment(&self, cluster: &str, name: &str) -> [(&'static str, String); 9] {
         let (old, new) = (self.old.clone().unwrap_or_default(), self.new.clone().unwrap_or_default());
         [
@@ -120,13 +118,11 @@ struct Vacancy {
 
 impl HookTracker {
     /// Resumes from the `term` persisted during this boot. The effects of hooks do not survive a reboot.
-    #[must_use]
     pub fn new(term: Option<u64>) -> Self {
         Self { term, ..Self::default() }
     }
 
     /// Returns the epoch to persist: that of the last `post_promote` without a `post_demote`.
-    #[must_use]
     pub fn term(&self) -> Option<u64> {
         self.term
     }
@@ -198,14 +194,12 @@ impl HookTracker {
     }
 
     /// Returns the reason for promoting this server.
-    #[must_use]
     pub fn cause(ctx: &Context<'_>) -> Reason {
         let vacancy = ctx.topology().map(|node| &node.record).filter(|topology| topology.primary.is_none());
         vacancy.map_or(Reason::Switchover, |topology| topology.reason)
     }
 
     /// Builds the call for an event that the caller has detected.
-    #[must_use]
     pub fn call(&self, ctx: &Context<'_>, event: Event, reason: Reason) -> Call {
         let topology = ctx.topology().map(|node| &node.record);
         let epoch = topology.map_or(0, |topology| topology.epoch);

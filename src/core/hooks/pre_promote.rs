@@ -51,7 +51,6 @@ pub(crate) fn due(ctx: &Context<'_>, leading: Option<Moment>) -> Option<String> 
 /// Returns until when only the target or the old primary may claim the role after a switchover's handover. After that,
 /// any member can be elected, and the request stays `Released` until one is. `None` before the handover or after a
 /// claim.
-#[must_use]
 pub fn held_until(topology: &Versioned<Topology>, operation: &str) -> Option<Moment> {
     let handover = topology.record.handover.as_ref().filter(|handover| handover.operation == operation)?;
     Some(topology.first_seen + Duration::from_millis(handover.hold_ms))

@@ -7,7 +7,6 @@ use crate::model::records::Lease;
 use crate::model::time::Moment;
 
 /// Returns whether a transaction writes the lease, and so must run as a [`Commit`].
-#[must_use]
 pub fn writes_lease(ops: &[Op]) -> bool {
     ops.iter()
         .any(|op| matches!(op, Op::Set(Path::Lease, Record::Lease(_), _) | Op::Create(Path::Lease, Record::Lease(_))))

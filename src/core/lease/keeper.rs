@@ -125,7 +125,6 @@ pub struct Keeper {
 
 impl Keeper {
     /// Creates the keeper for process `instance` of agent `name`. `directory` is the cluster's node, for messages.
-    #[must_use]
     pub fn new(name: String, instance: String, directory: String) -> Self {
         Self { name, instance, directory, confirmed: None, pending: None, events: VecDeque::new() }
     }
@@ -134,7 +133,6 @@ impl Keeper {
     ///
     /// Other agents may see a pending write before we get its response. A release, a shorter TTL or a shorter failsafe
     /// window therefore applies as soon as it is sent.
-    #[must_use]
     pub fn lease(&self) -> Option<LocalLease> {
         let confirmed = self.confirmed.as_ref()?;
         let latest = self.pending.as_ref().unwrap_or(confirmed);
@@ -148,7 +146,6 @@ impl Keeper {
     }
 
     /// Returns whether we hold the lease, or an unanswered write may have acquired it.
-    #[must_use]
     pub fn may_hold(&self) -> bool {
         self.confirmed.is_some() || self.pending.is_some()
     }
@@ -251,7 +248,6 @@ pub(super) fn describe_loss(node: Option<&LeaseNode>) -> String {
 
 /// Returns until when the server may be writable: the later of the lease deadline and the failsafe deadline. Without an
 /// `opened` lease, it may not.
-#[must_use]
 pub fn writable_until(lease: Option<&LocalLease>, failsafe: Option<Moment>) -> Option<Moment> {
     let until = lease.filter(|lease| lease.opened)?.until;
     Some(failsafe.map_or(until, |failsafe| until.max(failsafe)))

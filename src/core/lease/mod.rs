@@ -7,7 +7,7 @@
 //! A driver must follow two rules:
 //!
 //! - Run one operation at a time, because each write names the version that the previous one produced.
-//! - Pass [`Keeper::held`] on to fencing after every step, *before* it sends the next request.
+//! - Pass [`Keeper::lease`] on to fencing after every step, *before* it sends the next request.
 //!
 //! An operation may be dropped at any step. The next one first reads what became of it.
 

@@ -31,7 +31,6 @@ pub enum Outcome {
 
 impl Outcome {
     /// Returns the new version of `path`, if this write created or updated it.
-    #[must_use]
     pub fn version(&self, path: &Path) -> Option<i32> {
         match self {
             Outcome::Done { versions, .. } => versions.iter().find(|(at, _)| at == path).map(|(_, version)| *version),
@@ -40,7 +39,6 @@ impl Outcome {
     }
 
     /// Returns the paths to reread so that the snapshot includes `write`.
-    #[must_use]
     pub fn touched(&self, write: &Write) -> Vec<Path> {
         let created = match self {
             Outcome::Done { created, .. } => created.as_slice(),

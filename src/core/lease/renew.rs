@@ -41,7 +41,7 @@ pub enum Renewal {
     },
     /// We hold no lease. The driver must publish the agent record itself.
     NotHeld,
-    /// The lease is definitely lost. [`Keeper::held`] is now `None`.
+    /// The lease is definitely lost. [`Keeper::lease`] is now `None`.
     Lost { why: String },
     /// An earlier session owns our `master` node. Renewals resume once a transaction recreates it and writes the lease.
     /// The lease stays valid until it expires. The driver must publish the agent record itself.

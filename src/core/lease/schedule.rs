@@ -38,7 +38,6 @@ pub struct Schedule {
 
 impl Schedule {
     /// Creates a schedule whose first renewal is due now.
-    #[must_use]
     pub fn new(interval: Duration, now: Moment) -> Self {
         Self { interval, next_periodic: now, requested: false, session: 0, state: State::Idle }
     }
@@ -49,7 +48,6 @@ impl Schedule {
     }
 
     /// Returns the last session passed to [`Schedule::on_session`], or 0.
-    #[must_use]
     pub fn session(&self) -> i64 {
         self.session
     }
@@ -61,7 +59,6 @@ impl Schedule {
     }
 
     /// Returns when to call [`Schedule::start`] again, if there is no request before.
-    #[must_use]
     pub fn deadline(&self) -> Moment {
         match self.state {
             State::RetryAt(at) => at,

@@ -34,7 +34,6 @@ pub struct Primary {
 
 impl Primary {
     /// Returns the state of a primary that has just been adopted or promoted. No acknowledgement has been missed yet.
-    #[must_use]
     pub fn new_term() -> Self {
         Self { sync: SyncState::new_term(), ..Self::default() }
     }

@@ -59,7 +59,6 @@ pub struct Promotion {
 
 impl Promotion {
     /// Starts the promotion for `term`. Without the election that won it, as after a restart, the full wait applies.
-    #[must_use]
     pub fn new(ctx: &Context<'_>, term: Term<'_>, election: Option<&Election>) -> Self {
         let topology = &term.topology.record;
         let claim = election.and_then(|election| election.claim);
@@ -90,13 +89,11 @@ impl Promotion {
     }
 
     /// Returns the epoch that this promotion begins.
-    #[must_use]
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
     /// Returns whether this promotion has made the server writable.
-    #[must_use]
     pub fn enabled_writes(&self) -> bool {
         self.reached == Stage::Opened
     }

@@ -36,7 +36,7 @@ use crate::model::server::Verdict;
 
 /// The binary log files of a mysqld process that has exited.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Trace {
+pub(crate) struct Trace {
     /// The file names, in order.
     pub files: Vec<String>,
     /// Whether the last file was closed cleanly.
@@ -47,8 +47,7 @@ pub struct Trace {
 
 /// Classifies `errant`, which must come from reading the local GTIDs before the primary's. `former_incarnations` are
 /// the agent's records of earlier mysqld processes.
-#[must_use]
-pub fn classify(
+pub(crate) fn classify(
     errant: &GtidSet,
     server_uuid: &str,
     topology: Option<&Topology>,

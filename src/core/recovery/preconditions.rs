@@ -48,7 +48,7 @@ use crate::model::snapshot::ClusterSnapshot;
 const DONOR_LAG_MS: u64 = 30_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PendingClone<'a> {
+pub(crate) struct PendingClone<'a> {
     pub operation: &'a str,
     /// The required donor, if any.
     pub from: Option<&'a str>,
@@ -93,8 +93,7 @@ pub(crate) fn is_relied_on(ctx: &Context<'_>, topology: &Topology) -> bool {
 }
 
 /// Returns why a clone cannot start yet. The server is left unchanged meanwhile.
-#[must_use]
-pub fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
+pub(crate) fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
     let Some(topology) = ctx.topology() else { return Some("the cluster has no topology".to_owned()) };
     let topology = &topology.record;
     if topology.primary.as_deref() == Some(ctx.me()) || ctx.own_master().is_some() {
@@ -135,8 +134,7 @@ pub fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<St
 }
 
 /// Counts the sync set members, other than `me`, that report that they acknowledge.
-#[must_use]
-pub fn count_other_acknowledgers(snapshot: &ClusterSnapshot, topology: &Topology, me: &str) -> usize {
+pub(crate) fn count_other_acknowledgers(snapshot: &ClusterSnapshot, topology: &Topology, me: &str) -> usize {
     let acknowledges = |name: &&String| {
         let server = snapshot.agents.get(*name).and_then(|agent| agent.record.server.as_ref());
         name.as_str() != me && server.is_some_and(|server| server.acknowledging)
@@ -187,7 +185,7 @@ pub(crate) fn holds_other_data(server: &Server, record: &CloneRecord) -> bool {
 ///
 /// # Errors
 /// No member qualifies. The message gives the reason for each.
-pub fn donor<'a>(ctx: &Context<'a>, from: Option<&str>, avoid: Option<&str>) -> Result<&'a AgentRecord, String> {
+pub(crate) fn donor<'a>(ctx: &Context<'a>, from: Option<&str>, avoid: Option<&str>) -> Result<&'a AgentRecord, String> {
     let Some(topology) = ctx.topology() else { return Err("the cluster has no topology".to_owned()) };
     let topology = &topology.record;
     let mut eligible = Vec::new();

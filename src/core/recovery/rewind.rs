@@ -64,7 +64,6 @@ pub struct LastSeen {
 
 impl LastSeen {
     /// Returns the summary to keep after a restart: of this incarnation if it was writable, otherwise the previous one.
-    #[must_use]
     pub fn as_former(&self) -> Option<FormerIncarnation> {
         let current = self.wrote.zip(self.log.clone()).map(|(wrote, log)| FormerIncarnation {
             log,
@@ -183,12 +182,10 @@ pub enum NoRewindKind {
 }
 
 impl NoRewind {
-    #[must_use]
     pub fn nothing(rule: RewindRule, why: impl Into<String>) -> Self {
         Self { rule, kind: NoRewindKind::Nothing, why: why.into() }
     }
 
-    #[must_use]
     pub fn refused(rule: RewindRule, why: impl Into<String>) -> Self {
         Self { rule, kind: NoRewindKind::Refused, why: why.into() }
     }

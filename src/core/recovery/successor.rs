@@ -77,7 +77,6 @@ pub enum ExitCause {
 
 impl ExitCause {
     /// Classifies an exit that no fence caused.
-    #[must_use]
     pub fn by(no_rewind: &NoRewind) -> Self {
         if no_rewind.rule == RewindRule::NoZookeeper { Self::Unasked } else { Self::Asked }
     }
@@ -85,7 +84,6 @@ impl ExitCause {
 
 /// Whether the recorded exit time still applies. Waiting for ZooKeeper must not use up the time allowed for a failover.
 /// After a zone loses power, the failover can start only once ZooKeeper is back.
-#[must_use]
 pub fn exit_time_applies(no_rewind: &NoRewind, down: Down) -> bool {
     down.recorded_cause != ExitCause::Unasked || ExitCause::by(no_rewind) == ExitCause::Unasked
 }
@@ -119,7 +117,6 @@ pub struct TakeoverTimeouts {
 ///
 /// The delay normally costs only stale reads, because mysqld starts read-only. If this server is the last writer and
 /// has no successor (C5), writes may be waiting for it.
-#[must_use]
 pub fn remaining_delay(no_rewind: &NoRewind, down: Down, timeouts: TakeoverTimeouts) -> Option<Duration> {
     let fenced = down.recorded_cause == ExitCause::Fenced;
     let bound = match no_rewind.rule {
@@ -140,13 +137,11 @@ pub fn remaining_delay(no_rewind: &NoRewind, down: Down, timeouts: TakeoverTimeo
 
 /// Turns `no_rewind` (rule C3, no successor yet) into C10 if a failover is forecast. Our agent died with mysqld or lost
 /// ZooKeeper, so the others are waiting for its lease to expire.
-#[must_use]
 pub fn expect_failover(no_rewind: NoRewind, forecast: &Forecast) -> NoRewind {
     if forecast.ready { NoRewind::refused(RewindRule::FailoverExpected, forecast.text.clone()) } else { no_rewind }
 }
 
 /// Determines from the ZooKeeper snapshot whether another server has replaced ours.
-#[must_use]
 pub fn takeover_progress(
     snapshot: &ClusterSnapshot,
     down_server: DownServer<'_>,

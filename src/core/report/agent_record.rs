@@ -11,7 +11,6 @@ use crate::model::server::{Enabling, Examined, Health, Process, Server};
 use crate::model::time::{Moment, Wall};
 
 /// Returns the agent's record for the latest observation and decision.
-#[must_use]
 pub fn agent_record(
     config: &NodeConfig,
     server: &Server,

@@ -61,13 +61,11 @@ pub struct HealthCheck<'a> {
 
 impl<'a> HealthCheck<'a> {
     /// Returns the last view, evaluated at the time of the request.
-    #[must_use]
     pub fn context(&self) -> Context<'a> {
         Context { view: &self.last_cycle.view, now: self.now }
     }
 
     /// Returns true while `failover.cooldown` is active.
-    #[must_use]
     pub fn is_in_cooldown(&self) -> bool {
         self.last_cycle.cooldown.is_some_and(|until| self.now < until)
     }
@@ -179,7 +177,6 @@ impl<'a> HealthCheck<'a> {
     }
 
     /// Returns the age of the newest applied heartbeat. `None` if it is unknown or the server is not a replica.
-    #[must_use]
     pub fn lag(&self) -> Option<Duration> {
         let (facts, read_at) = self.server.facts.as_ref()?;
         facts.channel.as_ref()?;

@@ -73,7 +73,6 @@ pub struct MemberStatus {
 
 impl MemberStatus {
     /// Returns the agent's status message, with its age if it is stale.
-    #[must_use]
     pub fn message(&self) -> String {
         let detail = self.agent.as_ref().map_or("-", |agent| &agent.detail);
         match self.last_word_ms {
@@ -87,7 +86,6 @@ impl MemberStatus {
 const REJOIN_GRACE: Duration = Duration::from_secs(10);
 
 /// Builds the status from a ZooKeeper snapshot.
-#[must_use]
 pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status {
     let topology = snapshot.topology.record();
     let mut names: Vec<&String> = topology.map(|topology| topology.members.keys().collect()).unwrap_or_default();
@@ -317,7 +315,6 @@ fn warnings(members: &[MemberStatus]) -> Vec<String> {
 }
 
 /// Returns one line for each server that has unmanaged semi-sync replicas.
-#[must_use]
 pub fn unmanaged_replicas(snapshot: &ClusterSnapshot) -> Vec<String> {
     let lines = snapshot.agents.iter().filter_map(|(name, agent)| {
         let report = agent.record.server.as_ref()?.unmanaged_semi_sync.as_ref()?;
