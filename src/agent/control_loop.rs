@@ -76,11 +76,11 @@ impl ControlLoop {
             let epoch = view.snapshot.topology.record().map(|topology| topology.epoch);
             epoch.into_iter().for_each(super::log::in_epoch);
             log.record(&step.decision, step.write_deferred, epoch.unwrap_or(0), &notifier, at);
-            self.decisions.send_replace(Some(step.decision.clone()));
+            self.decisions.send_replace(Some(Arc::new(step.decision.clone())));
             if step.renew {
                 let _ = self.renew.try_send(());
             }
-            let (cooldown, decision) = (self.dispatcher.cooldown_end(&view, at), step.decision.as_ref().clone());
+            let (cooldown, decision) = (self.dispatcher.cooldown_end(&view, at), step.decision);
             self.snapshots.send_replace(Some(Arc::new(LoopSnapshot { view, decision, at, cooldown })));
             tokio::select! {
                 _ = self.snapshot.changed() => {}

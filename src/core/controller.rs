@@ -114,7 +114,7 @@ impl Controller {
         Self { local: LocalState::restore(persisted), ..Self::default() }
     }
 
-    /// Returns the state to persist before the last decision's actions run.
+    /// Returns the state that must survive an agent restart.
     pub fn persisted(&self) -> DurableState {
         self.local.persisted()
     }

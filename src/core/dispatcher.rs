@@ -1,7 +1,6 @@
 //! The control loop without its I/O: steps the controller, and turns the decision into commands for the executors.
 //! The agent and the simulation both drive this.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::context::Context;
@@ -81,7 +80,7 @@ pub enum Command {
 #[derive(Debug)]
 pub struct Step {
     /// The decision, to be published to the other tasks.
-    pub decision: Arc<Decision>,
+    pub decision: Decision,
     /// Submit these before running the commands.
     pub persist: Vec<Persist>,
     /// The decision's actions, without those for a busy executor. The next step repeats them if they are still needed.
@@ -101,7 +100,7 @@ pub struct Dispatcher {
     /// The state that has been submitted for writing.
     persisted: DurableState,
     inherited: Option<LocalLease>,
-    last: Option<Arc<Decision>>,
+    last: Option<Decision>,
 }
 
 impl Dispatcher {
@@ -133,7 +132,7 @@ impl Dispatcher {
     /// # Panics
     /// If the decision violates a safety invariant.
     pub fn step(&mut self, view: &View, mut busy: Busy, now: Moment) -> Step {
-        let decision = Arc::new(self.controller.step(view, now));
+        let decision = self.controller.step(view, now);
         let (mut commands, mut write_deferred) = (Vec::new(), false);
         for action in decision.outcome.actions.iter().cloned() {
             commands.push(match action {
@@ -165,7 +164,7 @@ impl Dispatcher {
             persist: self.changes(view),
             commands,
             write_deferred,
-            renew: decision.needs_renewal(last.as_deref(), view.lease.as_ref()),
+            renew: decision.needs_renewal(last.as_ref(), view.lease.as_ref()),
             next_in: if decision.outcome.urgent { BUSY_INTERVAL } else { IDLE_INTERVAL },
             decision,
         }

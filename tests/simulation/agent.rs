@@ -1,6 +1,5 @@
 //! Simulates the I/O layer of `src/agent` around the real decision core.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use mysql_ha_agent::core::decision::Decision;
@@ -91,7 +90,7 @@ pub(crate) struct Agent {
     probed_incarnation: u32,
     next_probe: u64,
     pub(crate) watermark: GtidSet,
-    pub(crate) decision: Option<Arc<Decision>>,
+    pub(crate) decision: Option<Decision>,
     pub(crate) dirty: bool,
     next_step: u64,
     pub(crate) fencing: Option<Fencing>,
@@ -257,7 +256,7 @@ impl World {
             agent.schedule.request();
         }
         step.persist.into_iter().for_each(|change| agent.files.apply(change));
-        let Decision { rule, outcome, .. } = &*step.decision;
+        let Decision { rule, outcome, .. } = &step.decision;
         let last = agent.decision.replace(step.decision.clone());
         if last.is_none_or(|last| last.rule != *rule || last.outcome.reason != outcome.reason) {
             self.log(i, format!("{rule} {} {}", outcome.reason, outcome.detail));
@@ -425,7 +424,7 @@ impl World {
         Record::Agent(Box::new(agent_record(
             &agent.config,
             &agent.server,
-            agent.decision.as_deref(),
+            agent.decision.as_ref(),
             Wall::default(),
             now,
         )))

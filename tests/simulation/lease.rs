@@ -47,7 +47,7 @@ impl World {
             }
             let record = self.observation(i);
             let agent = &mut self.agents[i];
-            let (decision, watermark) = (agent.decision.as_deref().cloned(), agent.watermark.clone());
+            let (decision, watermark) = (agent.decision.clone(), agent.watermark.clone());
             agent.queued_renewal = Some(QueuedRenewal { decision, watermark, record });
         }
         if self.agents[i].running.is_some() {
