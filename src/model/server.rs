@@ -145,7 +145,7 @@ impl Server {
 
     /// Returns the result of an action that a rule first requested at `requested`: its time of success, or its failure.
     /// A busy executor drops requests, so the action may have been started by a later step. One that was already
-    /// running does not count.
+    /// running does not count, so `requested` must not move until there is a result.
     #[must_use]
     pub fn result_of(&self, kind: MysqlKind, requested: Moment) -> Option<Result<Moment, &Failure>> {
         let first = ActionId(requested);
@@ -155,7 +155,7 @@ impl Server {
         failure.map(Err).or(success.map(|success| Ok(success.at)))
     }
 
-    /// Returns whether an action of this kind has returned since `since`, whenever it started.
+    /// Returns whether an action of this kind has returned since `since`, whenever it started. For backoffs.
     #[must_use]
     pub fn returned_since(&self, kind: MysqlKind, since: Moment) -> bool {
         self.succeeded_at(kind).max(self.failure_of(kind).map(|failure| failure.at)) >= Some(since)

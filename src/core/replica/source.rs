@@ -99,7 +99,7 @@ fn change_action(ctx: &Context<'_>, primary: &Master) -> MysqlAction {
 /// and commits may be waiting for this one.
 fn must_resubmit(ctx: &Context<'_>, replica: &Replica, source: &str, kind: MysqlKind) -> Option<bool> {
     let attempt = replica.follow.as_ref().filter(|attempt| attempt.source == source)?;
-    (ctx.now.since(attempt.at) < RETRY_DELAY).then(|| ctx.view.server.result_of(kind, attempt.at).is_none())
+    (ctx.now.since(attempt.at) < RETRY_DELAY).then(|| !ctx.view.server.returned_since(kind, attempt.at))
 }
 
 /// Returns true if the next attempt to start replication is due.
