@@ -241,8 +241,6 @@ pub fn forecast(ctx: &Context<'_>, cooling: bool) -> Forecast {
 /// Returns the [`forecast`] for the local primary after it has crashed. `prestart` waits for an expected failover.
 pub fn forecast_after_crash(ctx: &Context<'_>, ages: &Ages, newest: Option<&HistoryRecord>) -> Forecast {
     let mut view = ctx.view.clone();
-    // The record of an agent that died with mysqld remains until its session expires, but its mode no longer applies.
-    view.snapshot.agents.remove(ctx.me());
     // Agents clear the primary before they vote. The forecast needs the state before that.
     if let Node::Present(topology) = &mut view.snapshot.topology
         && topology.record.primary.is_none()

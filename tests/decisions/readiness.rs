@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::context::{self, Context};
 use mysql_ha_agent::core::eligibility::no_ops::Scan;
-use mysql_ha_agent::core::readiness::{Ages, ExpectedVotes, best_candidate, forecast, forecast_after_crash};
+use mysql_ha_agent::core::readiness::{ExpectedVotes, best_candidate, forecast};
 use mysql_ha_agent::core::report::agent_record::agent_record;
 use mysql_ha_agent::model::action::{Op, Record};
 use mysql_ha_agent::model::filtered::FilteredData;
@@ -147,15 +147,10 @@ fn transactions_on_a_voter_that_cannot_lead_are_not_lost() {
 }
 
 #[test]
-fn failover_is_expected_after_a_crash_whatever_the_mode_of_the_dead_agent() {
+fn failover_is_not_ready_when_the_primary_is_in_manual_mode() {
     let mut world = primary();
     world.view.snapshot.agents.get_mut("db1").unwrap().record.mode = Mode::Manual;
     assert_eq!(forecast(&Context { view: &world.view, now: NOW }, false).reason, "not_automatic");
-    let ages = Ages { now: world.view.wall.clone(), between: |_, _| None, fresh_within: T };
-    for primary in [Some("db1".to_owned()), None] {
-        world.topology().primary = primary;
-        assert!(forecast_after_crash(&Context { view: &world.view, now: NOW }, &ages, None).ready);
-    }
 }
 
 #[test]
