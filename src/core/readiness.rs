@@ -190,9 +190,14 @@ pub(super) fn failover_obstacle(ctx: &Context<'_>, since: Moment, cooling: bool)
         .then(|| format!("the best candidate has an applier backlog of about {} s", backlog.as_secs()))
 }
 
-/// Estimates how long a candidate needs to apply its relay log.
+/// Estimates how long a candidate needs to apply its relay log, and in `async` mode what it must fetch first.
 fn applier_backlog(ctx: &Context<'_>, agent: &AgentRecord) -> Duration {
-    let behind = agent.server.as_ref().filter(|server| !server.executed.contains(&server.retrieved));
+    let is_async = ctx.topology().is_some_and(|topology| topology.record.durability.mode == DurabilityMode::Async);
+    let must_fetch = |lag: Option<u64>| is_async && lag.is_none_or(|lag| lag > limits(ctx, agent).max_lag_ms);
+    let behind = agent
+        .server
+        .as_ref()
+        .filter(|server| !server.executed.contains(&server.retrieved) || must_fetch(server.lag_ms));
     let Some(server) = behind else { return Duration::ZERO };
     let timeout = ctx.view.config.catch_up_timeout;
     let lag = server.lag_ms.map_or(timeout, Duration::from_millis);

@@ -64,6 +64,20 @@ fn the_stall_itself_does_not_count_against_max_lag() {
 }
 
 #[test]
+fn transactions_that_the_only_candidate_must_fetch_postpone_the_fence() {
+    let with_lag = |seconds: u64| {
+        failed_for(5).with(|w| {
+            w.topology().durability.mode = DurabilityMode::Async;
+            w.view.snapshot.agents.get_mut("db3").unwrap().record.priority = 0;
+            let db2 = w.agent("db2");
+            (db2.executed, db2.retrieved, db2.lag_ms) = (gtids(1), gtids(1), Some(seconds * 1000));
+        })
+    };
+    assert!(fences(with_lag(6)));
+    assert!(!fences(with_lag(3600)));
+}
+
+#[test]
 fn a_switchover_waits_for_a_slow_primary() {
     let decision = asked().with(|w| w.view.server.health = Health::Slow { why: "a large commit".into() }).step();
     assert!(names(&decision).is_empty() && decision.outcome.detail.contains("a large commit"), "{decision:?}");
