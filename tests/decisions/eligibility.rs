@@ -74,15 +74,27 @@ fn little_disk_space(world: &mut World) {
 
 type Change = fn(&mut World);
 
-const HARD: [(IneligibleKind, Change, &str); 7] = [
+/// The kind, the change that causes it, and a part of its message.
+type Problem = (IneligibleKind, Change, &'static str);
+
+/// Problems that prevent a promotion.
+const HARD: &[Problem] = &[
     (IneligibleKind::SourceDelay, |w| w.channel().delay = Duration::from_secs(3600), "3600 s"),
     (IneligibleKind::Address, |w| w.view.config.address = address("db1"), "mysql.advertise db1:3306"),
     (IneligibleKind::SemiSync, |w| w.facts().semi_sync.source = None, "packaging/mysql-ha.cnf"),
+];
+
+/// Problems that also keep a server from joining.
+const UNSUITABLE: &[Problem] = &[
     (IneligibleKind::BinaryLog, |w| w.facts().no_binary_log = true, "skip_log_bin"),
     (IneligibleKind::BinaryLog, |w| w.facts().no_replica_updates = true, "log_replica_updates"),
     (IneligibleKind::SeveralSources, |w| w.facts().channels = vec!["other".into()], "FOR CHANNEL"),
     (IneligibleKind::PerformanceSchema, |w| w.facts().no_performance_schema = true, "performance_schema is OFF"),
 ];
+
+fn all_hard() -> impl Iterator<Item = Problem> {
+    HARD.iter().chain(UNSUITABLE).copied()
+}
 
 const FILTERS: [Change; 2] = [
     |w| w.channel().filters = vec!["Replicate_Do_DB: app".into()],
@@ -92,10 +104,10 @@ const FILTERS: [Change; 2] = [
 #[test]
 fn ineligibility_is_reported_and_does_not_stop_replication() {
     let filters = FILTERS.map(|change| (IneligibleKind::Filters, change, "rejoin --clone"));
-    let disk_space: (IneligibleKind, Change, &str) = (IneligibleKind::DiskNearlyFull, little_disk_space, "/data");
-    let login: (IneligibleKind, Change, &str) =
+    let disk_space: Problem = (IneligibleKind::DiskNearlyFull, little_disk_space, "/data");
+    let login: Problem =
         (IneligibleKind::LoginRefused, |w| w.view.server.login_refused = Some("access denied".into()), "access denied");
-    for (fault, change, part) in HARD.into_iter().chain(filters).chain([disk_space, login]) {
+    for (fault, change, part) in all_hard().chain(filters).chain([disk_space, login]) {
         let decision = replica().with(change).step();
         let found: Vec<(IneligibleKind, bool)> =
             decision.ineligible.iter().map(|one| (one.fault, one.why.contains(part))).collect();
@@ -106,7 +118,7 @@ fn ineligibility_is_reported_and_does_not_stop_replication() {
 
 #[test]
 fn unsuitable_server_is_not_admitted() {
-    for (_, change, part) in HARD.into_iter().skip(3) {
+    for (_, change, part) in UNSUITABLE.iter().copied() {
         let decision = unadopted("db2").with(change).step();
         assert_eq!((decision.rule, names(&decision)), ("S1", vec!["Refuse".to_owned()]), "{}", decision.outcome.detail);
         assert!(decision.outcome.detail.contains(part));
@@ -191,7 +203,7 @@ fn delayed_replica_with_the_only_copy_applies_immediately() {
 #[test]
 fn ineligible_candidate_still_votes() {
     assert_eq!(vote(&votes(vacant()).step()).unwrap().priority, 100);
-    for (fault, change, _) in HARD {
+    for (fault, change, _) in all_hard() {
         let vote = vote(&votes(vacant().with(change)).step()).unwrap_or_else(|| panic!("{fault:?} does not vote"));
         assert_eq!((vote.priority, &vote.received), (0, &gtids(9)), "{fault:?}");
     }
@@ -203,7 +215,7 @@ fn ineligible_candidate_still_votes() {
     assert_eq!((decision.rule, decision.outcome.reason), ("R9", Reason::NotTrusted), "{}", decision.outcome.detail);
     assert!(decision.outcome.detail.contains("delay"), "{}", decision.outcome.detail);
     // The last writer stays eligible despite these faults.
-    for change in HARD.iter().map(|(_, change, _)| *change).chain(FILTERS) {
+    for change in all_hard().map(|(_, change, _)| change).chain(FILTERS) {
         let last = votes(vacant().with(change)).with(|w| {
             w.topology().last_writer = Some("db2".into());
             w.lease().opened = false;
