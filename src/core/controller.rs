@@ -82,12 +82,12 @@ impl State {
     }
 
     fn become_primary(&mut self) -> &mut Primary {
-        let new_term = match self {
-            Self::Unadopted(unadopted) => unadopted.adopting.is_some(),
-            Self::Promoting(promotion) => promotion.enabled_writes(),
-            _ => false,
+        let new = match self {
+            Self::Unadopted(unadopted) if unadopted.adopting.is_some() => Primary::adopted,
+            Self::Promoting(promotion) if promotion.enabled_writes() => Primary::promoted,
+            _ => Primary::default,
         };
-        enter!(self, Primary, if new_term { Primary::new_term() } else { Primary::default() })
+        enter!(self, Primary, new())
     }
 
     fn become_rebuilding(&mut self) -> &mut Rebuilding {

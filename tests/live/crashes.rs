@@ -1,7 +1,7 @@
 //! Servers and hosts that die or freeze.
 
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless};
-use support::{Cluster, Kind, next_heartbeat, run, wait_for};
+use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
 
 /// An option file meant for a primary. It would make a replica writable and block its commits on semi-sync forever.
 const OF_A_PRIMARY: &str = "[mysqld]\nread_only=OFF\nsuper_read_only=OFF\nrpl_semi_sync_source_enabled=ON\n\
@@ -13,7 +13,7 @@ async fn running_events(cluster: &Cluster, host: &str) -> Result<Vec<String>, St
     Ok(cluster.host(host).try_query::<(String,)>(sql).await?.into_iter().map(|(name,)| name).collect())
 }
 
-/// m1: the primary's mysqld is killed. It restarts as a read-only replica regardless of its option file. The enabled
+/// The primary's mysqld is killed. It restarts as a read-only replica regardless of its option file. The enabled
 /// event runs only on the new primary, and the disabled one stays disabled.
 #[test]
 #[ignore = "needs servers"]
@@ -129,7 +129,7 @@ async fn assert_failover_is_logged(cluster: &Cluster, primary: &str, before: &st
     }
 }
 
-/// m1: the primary's mysqld is paused. It is killed before another server becomes writable.
+/// The primary's mysqld is paused. It is killed before another server becomes writable.
 #[test]
 #[ignore = "needs servers"]
 fn primary_mysqld_frozen() {
@@ -219,6 +219,21 @@ fn leader_yields_after_the_catch_up_timeout() {
         drop(paused);
         assert_eq!(bed.failed_over_from("db1").await, "db3");
         bed.returns("db1", "db3").await;
+        bed.end().await;
+    });
+}
+
+/// No replica is left to acknowledge, so the new primary degrades without first missing acknowledgements.
+#[test]
+#[ignore = "needs servers"]
+fn crash_with_two_members_degrades_at_once() {
+    run("crash_of_two", async |sandbox| {
+        // Waiting for missed acknowledgements would outlast the test.
+        let options = ClusterOptions { hosts: 2, ..lossless().standalone() }.set("*", "degrade.allow_times", 100);
+        let bed = TestBed::start(&sandbox, options).await;
+        bed.cluster.host("db1").kill(Kind::Mysqld);
+        assert_eq!(bed.failed_over_from("db1").await, "db2");
+        bed.cluster.wait_for_topology("degraded", LIMIT, |topology| topology["durability"]["degraded"] == true).await;
         bed.end().await;
     });
 }

@@ -4,7 +4,7 @@
 
 use mysql_ha_agent::model::action::{Action, MysqlAction, Op, Path, Record};
 use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::model::records::{DurabilityMode, Progress};
+use mysql_ha_agent::model::records::{DurabilityMode, Mode, Progress};
 use mysql_ha_agent::model::server::Health;
 
 use super::disk::DiskFault;
@@ -75,6 +75,54 @@ fn dropped_source_change_is_repeated_at_once() {
         w.occupy_executor(replica, 0);
         w.run_for(400);
         assert_eq!(w.source(replica), Some(winner));
+    });
+}
+
+fn two_hosts() -> Plan {
+    Plan { hosts: 2, modes: vec![Mode::Automatic; 2], ..lossless() }
+}
+
+/// Waiting for missed acknowledgements would take 2 s here.
+#[test]
+fn new_primary_does_not_wait_for_a_replica_that_is_down() {
+    for fault in [World::crash_mysqld, World::cut_power] {
+        run(two_hosts, |w| {
+            fault(w, DB1);
+            w.run_until("db2 is the primary", |w| w.primary() == Some(DB2));
+            w.run_for(400);
+            assert!(is_degraded(w));
+            assert!(matches!(w.servers[DB2].commit(w.t, true), Some((_, true))), "the commit returns at once");
+        });
+    }
+}
+
+#[test]
+fn new_primary_still_waits_if_degrading_is_disabled() {
+    run(two_hosts, |w| {
+        w.agents[DB2].config.degrade.times = None;
+        w.crash_mysqld(DB1);
+        w.run_until("db2 is the primary", |w| w.primary() == Some(DB2));
+        w.assert_for(5_000, "the cluster is not degraded", |w| !is_degraded(w));
+        w.agents[DB2].config.degrade.times = Some(5);
+    });
+}
+
+#[test]
+fn new_primary_waits_for_a_running_replica() {
+    run(lossless, |w| {
+        w.crash_mysqld(DB1);
+        w.run_until("a claim is applied", |w| w.epoch() == 2);
+        let replica = other_replica(w.master().unwrap());
+        w.occupy_executor(replica, 1_000);
+        w.assert_for(3_000, "the cluster is not degraded", |w| !is_degraded(w));
+    });
+}
+
+#[test]
+fn established_primary_waits_for_a_replica_that_goes_down() {
+    run(two_hosts, |w| {
+        w.crash_mysqld(DB2);
+        w.assert_for(1_500, "the cluster is not degraded", |w| !is_degraded(w));
     });
 }
 

@@ -112,7 +112,7 @@ pub fn primary() -> World {
     });
     world.view.snapshot.agents.values_mut().for_each(|agent| agent.first_seen = NOW - Duration::from_secs(3));
     world.local().opened_incarnation = Some("db1/1".into());
-    *world.state() = State::Primary(Primary::new_term());
+    *world.state() = State::Primary(Primary::adopted());
     world
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::counters::AckState;
+use super::counters::{AckState, Counters};
 use super::members::{
     acknowledged_since, acknowledging_members, as_lossless_primary, is_acknowledging, record_durability, retry_is_due,
 };
@@ -16,7 +16,7 @@ use crate::core::message::incident;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{Durability, Role};
+use crate::model::records::{Durability, Role, Topology};
 
 /// Initial delay before an unacknowledged marker is repeated. It doubles each time.
 const MARKER_DELAY: Duration = Duration::from_secs(3);
@@ -29,6 +29,7 @@ pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState) {
     let durability = &topology.record.durability;
     let server = &ctx.view.server;
     let executed = &facts.executed;
+    state.just_promoted &= server.heartbeat.as_ref().is_none_or(|heartbeat| heartbeat.epoch != topology.record.epoch);
     let acknowledged = server.heartbeat.as_ref().map(|heartbeat| heartbeat.sent);
     let acks = AckState { acknowledged, missing: server.unacknowledged, executed };
     let received = |set: &GtidSet| {
@@ -41,7 +42,8 @@ pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState) {
     state.degrade.observe(ctx.view.config.degrade, durability.degraded, acks, received, ctx.now);
 }
 
-/// Degrades after too many consecutive missed acknowledgements. Records that before disabling semi-sync.
+/// Degrades after too many consecutive missed acknowledgements, or right after a promotion if too few replicas are left
+/// to acknowledge. Records that before disabling semi-sync.
 pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
@@ -58,19 +60,33 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
         let action = MysqlAction::AwaitAcknowledgements { count: 0 };
         return Some(Outcome::wait(Role::Primary, Reason::Degraded, text).mysql(action));
     }
-    if !on || !state.degrade.too_many_failures(policy) {
+    let times = policy.times.filter(|_| on)?;
+    let running = running_replicas(ctx, &topology.record);
+    let cause = if state.just_promoted && !durability.is_enough(running) {
+        // Semi-sync returns only after the usual number of successes.
+        state.degrade = Counters::default();
+        format!("{running} of {} required replicas are running", durability.ack_count())
+    } else if state.degrade.too_many_failures(policy) {
+        format!("no acknowledgement {times} times in a row ({:.1} s each)", policy.period.as_secs_f64())
+    } else {
         return None;
-    }
+    };
     state.degraded_over = Some(topology.version);
-    let (times, period) = (policy.times.unwrap_or(0), policy.period.as_secs_f64());
     let text = format!(
-        "no acknowledgement {times} times in a row ({period:.1} s each); degrading to asynchronous replication: new \
-         commits may exist only on the primary, and automatic failover is off"
+        "{cause}; degrading to asynchronous replication: new commits may exist only on the primary, and automatic \
+         failover is off"
     );
     let next = Durability { degraded: true, ..durability.clone() };
     let incident_op = incident(ctx, Reason::Degraded, ctx.me(), text.clone());
     // Write both atomically. The counters persist until that succeeds, so a failed write is retried at once.
     Some(record_durability(topology, next, vec![incident_op], text))
+}
+
+/// Counts the other members that are not known to be down. A member without an agent counts as down, because nothing
+/// would change its source to this server.
+fn running_replicas(ctx: &Context<'_>, topology: &Topology) -> usize {
+    let agents = topology.members.keys().filter(|name| *name != ctx.me()).filter_map(|name| ctx.agent(name));
+    agents.filter(|agent| agent.server.as_ref().is_none_or(|server| server.healthy)).count()
 }
 
 /// Commits a marker if commits are blocked and a member has since enabled semi-sync
