@@ -104,8 +104,8 @@ fn rolling_upgrade_changes_no_role_and_fails_no_write() {
     run("rolling_upgrade", async |sandbox| {
         let previous = std::env::var_os("MYSQL_HA_AGENT_PREVIOUS").map_or_else(binary, PathBuf::from);
         println!("upgrading from {}", previous.display());
-        let cluster =
-            Cluster::start(&sandbox, lossless().standalone().set("*", "zookeeper.session_timeout", "6s")).await;
+        let options = lossless().standalone().for_older_builds().set("*", "zookeeper.session_timeout", "6s");
+        let cluster = Cluster::start(&sandbox, options).await;
         for host in &cluster.hosts {
             host.start_build(Kind::Guard, &previous);
             host.start_build(Kind::Agent, &previous);
