@@ -6,7 +6,7 @@ use mysql_ha_agent::model::reason::Reason;
 use support::rng::Rng;
 
 use super::plan::{Plan, below};
-use super::world::World;
+use super::world::{World, host_of};
 
 /// The content of the state files.
 #[derive(Clone, Default, PartialEq)]
@@ -42,9 +42,16 @@ pub(crate) struct Disk {
     pub(crate) journal: Option<StateFiles>,
     /// The current fault, and when it ends.
     pub(crate) fault: Option<(DiskFault, u64)>,
+    /// A reboot has lost the record that writes were enabled.
+    lost_opened: bool,
 }
 
 impl Disk {
+    pub(crate) fn lose_power(&mut self) {
+        let pending = self.journal.take().is_some_and(|journal| journal.controller.opened_incarnation.is_some());
+        self.lost_opened |= pending && self.state_dir.controller.opened_incarnation.is_none();
+    }
+
     /// Returns what a restarted agent reads. The managed-server marker has no journal.
     pub(crate) fn read(&self) -> StateFiles {
         StateFiles { managed: self.state_dir.managed, ..self.journal.as_ref().unwrap_or(&self.state_dir).clone() }
@@ -66,6 +73,14 @@ impl DiskFaults {
 }
 
 impl World {
+    /// Returns whether the last writer takes its restart for an operator's `read_only`, because a reboot lost the file
+    /// that tells them apart. That needs an operator (`docs/state-files.md`).
+    pub(crate) fn is_read_only_after_lost_state(&self) -> bool {
+        let topology = self.topology().filter(|topology| topology.reason == Reason::ReadOnlyByHand);
+        let last_writer = topology.and_then(|topology| topology.last_writer.as_deref());
+        last_writer.is_some_and(|name| self.hosts[host_of(name)].disk.lost_opened)
+    }
+
     pub(crate) fn inject_disk_fault(&mut self) {
         let DiskFaults { rng, next } = &mut self.disk_faults;
         if next.is_none_or(|next| self.t < next) {

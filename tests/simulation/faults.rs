@@ -221,7 +221,8 @@ impl World {
         self.guards[i].alive = false;
         let host = &mut self.hosts[i];
         host.up = false;
-        (host.lease_file, host.disk.journal, host.guard_report) = (None, None, GuardReport::default());
+        (host.lease_file, host.guard_report) = (None, GuardReport::default());
+        host.disk.lose_power();
         host.back.host = Some(until);
         (host.back.agent, host.back.guard, host.back.mysqld) = (None, None, None);
         if let Some(power) = &mut self.power {

@@ -93,7 +93,8 @@ impl World {
         for _ in 0..10 {
             let before = self.topology().cloned();
             self.run_for(T + 500);
-            if self.topology() == before.as_ref() {
+            let is_writing = self.agents.iter().any(|agent| agent.alive && agent.executor.is_some());
+            if self.topology() == before.as_ref() && !is_writing {
                 return;
             }
         }

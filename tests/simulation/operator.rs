@@ -111,9 +111,11 @@ impl World {
         self.operations
     }
 
-    /// In `manual` mode, eventually requests a promotion if there is no primary.
+    /// Eventually requests a promotion if there is no primary, and the cluster is meant to wait for an operator.
     pub(super) fn promote_manually(&mut self) {
-        if !self.plan.waits_for_operator() || self.t < self.next_operator_check {
+        if !(self.plan.waits_for_operator() || self.is_read_only_after_lost_state())
+            || self.t < self.next_operator_check
+        {
             return;
         }
         self.next_operator_check = self.t + 1_000;
