@@ -66,8 +66,8 @@ pub fn failsafe_window(
 /// The version seen before the disconnect gives a second bound. It was sent before we saw it. If one process sent both
 /// versions, its clock gives the time between them, to within the drift.
 ///
-/// This bound applies only to the first read after a reconnect (`reconnected`). While connected, the time seen is as tight,
-/// and stays correct even if the holder's clock stopped in a paused virtual machine.
+/// This bound applies only to the first read after a reconnect (`reconnected`). While connected, the time seen is as
+/// tight, and stays correct even if the holder's clock stopped in a paused virtual machine.
 #[must_use]
 pub fn sent_by(before: Option<&Versioned<Lease>>, lease: &Lease, reconnected: bool, seen_at: Moment) -> Moment {
     let Some(before) = before else { return seen_at };

@@ -95,8 +95,8 @@ impl Unit {
         }
     }
 
-    /// Whether the agent may start the unit after `terminator` terminated mysqld. A killed unit ends as failed, so one that
-    /// is inactive after a fence was stopped deliberately.
+    /// Whether the agent may start the unit after `terminator` terminated mysqld. A killed unit ends as failed, so one
+    /// that is inactive after a fence was stopped deliberately.
     #[must_use]
     pub fn may_start(&self, terminator: Terminator) -> bool {
         match self {

@@ -15,7 +15,7 @@ fn documented_dependency_matches_the_library() {
     assert!(own.contains(&format!("\nmysql_async = {{ version = {version},")), "the documentation has {version}");
 }
 
-/// The snippet must come from the example, which `another_language_follows` runs on a real ensemble.
+/// The snippet must come from the example, which `python_example_follows_the_primary` runs on a real ensemble.
 #[test]
 fn documented_python_matches_the_example() {
     let printed = block_in("python", &["def take("]);

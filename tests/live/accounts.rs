@@ -1,4 +1,4 @@
-//! a2: the agent cannot connect to a running MySQL. No role may change.
+//! The agent cannot connect to a running MySQL. No role may change.
 
 use std::time::Duration;
 

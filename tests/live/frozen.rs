@@ -34,7 +34,7 @@ fn primary_host_frozen_and_thawed() {
     });
 }
 
-/// a1: the primary's agent is paused. The winner fences the old primary remotely before it enables writes.
+/// The primary's agent is paused. The winner fences the old primary remotely before it enables writes.
 #[test]
 #[ignore = "needs servers"]
 fn agent_frozen_and_thawed() {
@@ -48,7 +48,7 @@ fn agent_frozen_and_thawed() {
     });
 }
 
-/// a1: the primary's agent stays down, so the winner fences its server remotely. The server rejoins once the agent is
+/// The primary's agent stays down, so the winner fences its server remotely. The server rejoins once the agent is
 /// back.
 #[test]
 #[ignore = "needs servers"]

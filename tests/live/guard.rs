@@ -1,4 +1,4 @@
-//! a1: the guard fences when the agent is killed, hangs or never restarts.
+//! The guard fences when the agent is killed, hangs or never restarts.
 
 use std::time::Duration;
 

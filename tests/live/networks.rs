@@ -33,7 +33,7 @@ fn one_way(name: &str, way: Direction) {
     });
 }
 
-/// a3: the primary repeatedly loses ZooKeeper for less than its lease TTL. No role changes and no write fails.
+/// The primary repeatedly loses ZooKeeper for less than its lease TTL. No role changes and no write fails.
 #[test]
 #[ignore = "needs root"]
 fn zookeeper_intermittent() {

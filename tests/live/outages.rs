@@ -116,7 +116,7 @@ fn the_whole_ensemble_cut_off_from_all() {
     });
 }
 
-/// a3: only the primary loses ZooKeeper. The others fence it while they still acknowledge, and before they promote. Its
+/// Only the primary loses ZooKeeper. The others fence it while they still acknowledge, and before they promote. Its
 /// mysqld survives and rejoins without errant transactions.
 #[test]
 #[ignore = "needs root"]
@@ -138,7 +138,7 @@ fn isolated_primary_is_fenced_by_the_others() {
     });
 }
 
-/// a4: the replicas find the primary's host dead and stop their IO threads before its session expires. The failsafe
+/// The replicas find the primary's host dead and stop their IO threads before its session expires. The failsafe
 /// window then adds no delay.
 #[test]
 #[ignore = "needs root"]

@@ -3,7 +3,7 @@
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed};
 use support::{Kind, next_heartbeat, run, wait_for};
 
-/// a3: the primary's agent loses ZooKeeper. Its server is read-only before another is writable, and later rejoins.
+/// The primary's agent loses ZooKeeper. Its server is read-only before another is writable, and later rejoins.
 #[test]
 #[ignore = "needs root"]
 fn zookeeper_traffic_of_the_primary_dropped() {
@@ -18,7 +18,7 @@ fn zookeeper_traffic_of_the_primary_dropped() {
     });
 }
 
-/// m3: the primary's host is isolated. An unacknowledged heartbeat forces the fence to kill mysqld, and crash recovery
+/// The primary's host is isolated. An unacknowledged heartbeat forces the fence to kill mysqld, and crash recovery
 /// commits that heartbeat. The server still rejoins automatically.
 #[test]
 #[ignore = "needs root"]

@@ -7,7 +7,7 @@ use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happen
 use support::{Cluster, Kind, WriterOptions, binary, run, wait_for};
 use zookeeper_client::{Acls, CreateMode};
 
-/// a1: a killed agent that restarts in time takes over its lease. No role changes and no write fails.
+/// A killed agent that restarts in time takes over its lease. No role changes and no write fails.
 #[test]
 #[ignore = "needs servers"]
 fn agent_killed_and_back_in_time() {

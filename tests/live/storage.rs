@@ -6,7 +6,7 @@ use support::{Cluster, ClusterOptions, Kind, Unread, run};
 use super::accounts::wait_for_problem;
 use super::eligibility::both_warn;
 
-/// m1: the primary's data disk fills up. The server is fenced, by SIGKILL if necessary, and replaced. It rejoins once
+/// The primary's data disk fills up. The server is fenced, by SIGKILL if necessary, and replaced. It rejoins once
 /// space is freed.
 #[test]
 #[ignore = "needs root"]
@@ -23,7 +23,7 @@ fn primary_disk_full() {
     });
 }
 
-/// m1: the disk with the primary's data and `state_dir` hangs. The killed mysqld cannot exit until the disk responds.
+/// The disk with the primary's data and `state_dir` hangs. The killed mysqld cannot exit until the disk responds.
 /// The failover must not wait for that, and the server later rejoins.
 #[test]
 #[ignore = "needs root"]

@@ -1,4 +1,4 @@
-//! m4: zone failures.
+//! Zone failures.
 
 use serde_json::{Value, json};
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless};
