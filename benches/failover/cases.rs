@@ -116,7 +116,10 @@ pub(crate) struct Bench {
 impl Bench {
     /// Starts the cluster and waits until it is stable.
     pub(crate) async fn start(sandbox: &Sandbox, hosts: u8, timeline: bool) -> Self {
-        let options = ClusterOptions { name: "bench".into(), hosts, ..lossless().for_older_builds() };
+        // The applications retry an insert whose outcome is unknown. The crashed primary may have that row too, and
+        // `heal` keeps its errant transactions.
+        let mysqld = vec!["--replica-exec-mode=IDEMPOTENT".into()];
+        let options = ClusterOptions { name: "bench".into(), hosts, mysqld, ..lossless().for_older_builds() };
         let options = if hosts < 3 { options.standalone() } else { options };
         // Step durations are logged at `debug`.
         let options = if timeline { options.set("*", "log.level", "debug") } else { options };
