@@ -59,7 +59,7 @@ impl LastSeenRecorder {
                 sleep(EXIT_GRACE).await;
             }
             // Failures after the exit do not show how mysqld ended.
-            if mysqld.has_exited() {
+            if mysqld.has_exited() || (!answers && mysqld.is_terminated().await) {
                 continue;
             }
             let node = self.shared.config.borrow().clone();

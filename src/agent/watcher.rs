@@ -286,7 +286,7 @@ fn heartbeat_interval(node: &NodeConfig) -> Duration {
 /// Completes when the process exits. Never completes for an unknown process.
 async fn wait_for_exit(mysqld: Option<Arc<Mysqld>>) {
     match mysqld {
-        Some(mysqld) => mysqld.exited().await,
+        Some(mysqld) => mysqld.terminated().await,
         None => std::future::pending().await,
     }
 }

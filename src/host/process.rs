@@ -11,19 +11,25 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use futures_util::FutureExt;
+use futures_util::future::select_all;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::CWD;
+use rustix::fs::{CWD, OFlags};
 use rustix::io::Errno;
 use rustix::net::sockopt::socket_peercred;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::task::spawn_blocking;
 
 use super::untrusted::RegularFile;
 
 /// Size limit of a pid file. Unit: bytes.
 const MAX_PID_FILE: u64 = 64;
+
+/// Makes a pidfd refer to one thread (`pidfd_open(2)`, since Linux 6.9).
+const PIDFD_THREAD: PidfdFlags = PidfdFlags::from_bits_retain(OFlags::EXCL.bits());
 
 #[derive(Debug, thiserror::Error)]
 pub enum FindError {
@@ -68,6 +74,8 @@ pub struct Mysqld {
     pid: Pid,
     started: u64,
     pidfd: AsyncFd<OwnedFd>,
+    /// See [`watch_threads`].
+    threads: Vec<AsyncFd<OwnedFd>>,
 }
 
 impl Mysqld {
@@ -159,7 +167,7 @@ impl Mysqld {
     fn open(pid: Pid) -> io::Result<Self> {
         let pidfd = watch(pid)?;
         let started = start_ticks(pid)?;
-        Ok(Self { pid, started, pidfd })
+        Ok(Self { pid, started, pidfd, threads: watch_threads(pid) })
     }
 
     pub fn pid(&self) -> i32 {
@@ -191,6 +199,29 @@ impl Mysqld {
         }
     }
 
+    /// Returns whether the process can run no more code, which is so before [`Mysqld::has_exited`].
+    ///
+    /// The kernel reports an exit only after it has freed the memory, which takes longer the larger the buffer pool is.
+    /// Until then the process still holds its sockets and file locks.
+    pub async fn is_terminated(&self) -> bool {
+        let pid = self.pid().cast_unsigned();
+        // Reading /proc can leave us with the last reference to the memory, and so with freeing it.
+        self.has_exited() || spawn_blocking(move || is_dying(pid)).await.unwrap_or(false) || self.has_exited()
+    }
+
+    /// Waits until [`Mysqld::is_terminated`].
+    pub async fn terminated(&self) {
+        let by_thread = self.threads.iter().map(|thread| self.killed_with(thread).boxed());
+        select_all(by_thread.chain([self.exited().boxed()])).await;
+    }
+
+    /// Returns if `thread` exits because the whole process does.
+    async fn killed_with(&self, thread: &AsyncFd<OwnedFd>) {
+        if thread.readable().await.is_err() || !self.is_terminated().await {
+            std::future::pending::<()>().await;
+        }
+    }
+
     /// Sends SIGKILL. The process is only known to be dead once [`Mysqld::exited`] returns.
     ///
     /// # Errors
@@ -211,7 +242,20 @@ impl Mysqld {
 
 /// Opens a pidfd, which becomes readable when the process exits, even before it is reaped. Requires a tokio runtime.
 pub(super) fn watch(pid: Pid) -> io::Result<AsyncFd<OwnedFd>> {
-    let pidfd = pidfd_open(pid, PidfdFlags::empty())?;
+    open_pidfd(pid, PidfdFlags::empty())
+}
+
+/// Opens pidfds for the two oldest threads after the main one. mysqld's are InnoDB's, which run until shutdown.
+///
+/// The last thread to exit frees the memory, so one of the two exits promptly. The result is empty before Linux 6.9.
+fn watch_threads(pid: Pid) -> Vec<AsyncFd<OwnedFd>> {
+    let tasks = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).into_iter().flatten().flatten();
+    let threads = tasks.filter_map(|task| Pid::from_raw(task.file_name().to_str()?.parse().ok()?));
+    threads.filter(|thread| *thread != pid).take(2).filter_map(|thread| open_pidfd(thread, PIDFD_THREAD).ok()).collect()
+}
+
+fn open_pidfd(pid: Pid, flags: PidfdFlags) -> io::Result<AsyncFd<OwnedFd>> {
+    let pidfd = pidfd_open(pid, flags)?;
     #[expect(
         deprecated,
         reason = "its replacement is unsafe; an OwnedFd keeps its descriptor, which is all that is asked"
@@ -351,11 +395,30 @@ mod tests {
         let mut child = sleeper();
         let watched = watch(&child);
         watched.kill().unwrap();
+        watched.terminated().await;
         watched.exited().await;
         assert!(watched.has_exited());
         child.0.wait().unwrap();
         watched.kill().unwrap();
         watched.exited().await;
+    }
+
+    #[tokio::test]
+    async fn the_exit_of_one_thread_is_not_a_termination() {
+        let (stop, stopped) = std::sync::mpsc::channel::<()>();
+        let (report, reported) = std::sync::mpsc::channel();
+        let thread = std::thread::spawn(move || {
+            report.send(rustix::thread::gettid()).unwrap();
+            let _ = stopped.recv();
+        });
+        let Ok(pidfd) = open_pidfd(reported.recv().unwrap(), PIDFD_THREAD) else {
+            return eprintln!("SKIPPED: this kernel cannot watch a thread");
+        };
+        let watched = Mysqld { threads: vec![pidfd], ..Mysqld::open(rustix::process::getpid()).unwrap() };
+        drop(stop);
+        thread.join().unwrap();
+        drop(watched.threads[0].readable().await.unwrap());
+        assert!(tokio::time::timeout(std::time::Duration::from_millis(100), watched.terminated()).await.is_err());
     }
 
     #[tokio::test]

@@ -285,7 +285,7 @@ impl Fence {
         }
         report.killed = Some(mysqld.process_id());
         report.fenced_after = Some(start.elapsed());
-        if timeout_at(start + step_deadline(steps, FenceStep::KillProcess), mysqld.exited()).await.is_err() {
+        if timeout_at(start + step_deadline(steps, FenceStep::KillProcess), mysqld.terminated()).await.is_err() {
             let pid = mysqld.pid();
             if self.socket_has_new_owner(mysqld) {
                 return Fenced::Failed(format!(
