@@ -165,12 +165,13 @@ pub(crate) fn withdraw(scope: &Scope, world: &World, server: Server) -> Option<W
     Some(next)
 }
 
-/// Rules F1 and F5: replicates from the holder of `master`. The member's vote must be gone, and it must have no errant
-/// transactions (F4).
+/// Rules F1 and F5: replicates from the holder of `master`. The member's vote must be gone or outdated, and it must have
+/// no errant transactions (F4).
 pub(crate) fn follow(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (host, tree) = (world.host(server), &world.tree);
     let source = tree.master.filter(|source| *source != server && tree.lease.name == *source)?;
-    let unlocked = tree.locks[server as usize].is_none() || !scope.keeps(Rule::UnfreezeWithoutLock);
+    let unlocked = tree.locks[server as usize].as_ref().is_none_or(|lock| !lock.current)
+        || !scope.keeps(Rule::UnfreezeWithoutLock);
     let may = host.up && host.mode == Mode::ReadOnly && host.held.is_none() && unlocked;
     let from = world.host(source);
     let subset = host.received() & !from.executed == 0 && from.up && !from.frozen;

@@ -14,8 +14,10 @@ use crate::core::context::Context;
 use crate::core::decision::{Ruling, try_rule};
 use crate::core::durability::acks;
 use crate::core::local_state::LocalState;
+use crate::core::quorum;
 use crate::core::recovery::restart;
 use crate::core::replica::state::Replica;
+use crate::model::action::Purpose;
 use crate::model::records::Master;
 use crate::model::rule::Rule;
 
@@ -30,6 +32,15 @@ pub(super) fn step(
         Rule::LeaveElection,
         steady::disconnect_clients(ctx, &mut local.switchover).or_else(|| steady::withdraw_vote(ctx))
     );
+    // Any remaining vote was outdated by the winner's claim. Its removal must not delay the first acknowledgement.
+    let mut ruling = replicate(ctx, replica, local, primary)?;
+    if let Some(ops) = quorum::withdraw_ops(ctx) {
+        ruling.outcome = ruling.outcome.write(Purpose::Withdraw, ops);
+    }
+    Some(ruling)
+}
+
+fn replicate(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, primary: &Master) -> Option<Ruling> {
     try_rule!(Rule::StartAsReplica, restart::as_replica(ctx, &mut local.restart));
     try_rule!(Rule::ReplicaUnavailable, steady::unavailable(ctx));
     try_rule!(Rule::ProbePrimary, probe::check_primary(ctx, replica, local));

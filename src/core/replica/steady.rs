@@ -22,9 +22,11 @@ use crate::model::server::Health;
 /// Delay before a failed change of replication account is retried.
 const ACCOUNT_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// Removes our lock from a finished election. A member may replicate and acknowledge again only once its lock is known
-/// to be gone (`docs/hazards.md#3-stale-votes`).
+/// Removes a vote that could still count. The member must not acknowledge again until it is known to be gone
+/// (`docs/hazards.md#3-stale-votes`).
 pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
+    let version = ctx.topology()?.version;
+    ctx.own_locks().find(|(_, lock)| lock.record.topology_version >= version)?;
     let ops = quorum::withdraw_ops(ctx)?;
     Some(
         Outcome::wait(Role::Replica, Reason::Repointing, "the election is over; withdrawing this server's vote")
