@@ -181,9 +181,6 @@ impl Control {
 
     /// Stops the IO thread and verifies that it stopped. Does nothing without a channel.
     pub(crate) async fn stop_io(&mut self) -> Result<ActionResult, ControlError> {
-        if self.channel().await?.is_none() {
-            return Ok(ActionResult::Done);
-        }
         // Even if it appears stopped: a concurrent START may be in progress, and STOP waits for it.
         self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
         match self.channel().await?.map(|channel| channel.io) {

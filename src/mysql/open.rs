@@ -48,9 +48,6 @@ pub(crate) async fn open(
 
 /// Stops the IO thread. Fails if transactions are unapplied, because they would be applied on top of new writes.
 async fn stop_io_and_check_applied(control: &mut Control) -> Result<(), ControlError> {
-    if control.channel().await?.is_none() {
-        return Ok(());
-    }
     // Nothing can arrive between this read and enabling writes.
     let position = control.stop_receiving().await?;
     match position.unapplied() {

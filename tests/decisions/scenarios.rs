@@ -835,8 +835,8 @@ fn election(case: Add<'_>) {
     case(
         "R4",
         "mysql_down",
-        "Claim StopIo",
-        "named, and the IO thread runs still",
+        "Claim",
+        "the target's IO thread is running, and enabling writes will stop it",
         handed_over("db2").with(|w| w.channel().io = IoThread::Yes),
     );
     case("R4", "diverged", "", "the target, with manual writes", {
@@ -1179,6 +1179,14 @@ fn election(case: Add<'_>) {
 
 fn replicas(case: Add<'_>) {
     case("F1", "repointing", "Withdraw", "the election is decided", replica().lock(1, "db2", 9));
+    let voted_earlier = || {
+        replica().lock(1, "db2", 9).with(|w| {
+            w.view.snapshot.locks.values_mut().for_each(|lock| lock.record.topology_version -= 1);
+        })
+    };
+    let stopped = |w: &mut World| w.channel().io = IoThread::No;
+    case("F1", "repointing", "Withdraw", "a vote that could still count", replica().lock(1, "db2", 9).with(stopped));
+    case("F5", "repointing", "Follow Withdraw", "a vote that the claim has outdated", voted_earlier().with(stopped));
     case("F2", "unhealthy", "", "own server silent", replica().with(|w| w.view.server.health = failed()));
     case(
         "F3",

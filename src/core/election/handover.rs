@@ -9,7 +9,6 @@ use crate::core::hooks::pre_promote::{self, PrePromoteState};
 use crate::core::local_state::LocalState;
 use crate::core::message::describe_errant;
 use crate::model::action::MysqlAction;
-use crate::model::facts::IoThread;
 use crate::model::reason::Reason;
 use crate::model::records::{Progress, Role};
 
@@ -50,10 +49,7 @@ pub(super) fn accept(ctx: &Context<'_>, election: &mut Election, cause: Reason) 
             return Some(Outcome::wait(Role::Replica, Reason::HookFailed, text).urgent());
         }
     }
-    let outcome = claim::claim_role(ctx, election, cause, &[])?;
-    // Stop the IO thread in parallel with the claim, so that enabling writes need not wait for it.
-    let receives = ctx.facts()?.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
-    Some(if receives { outcome.mysql(MysqlAction::StopIo) } else { outcome })
+    claim::claim_role(ctx, election, cause, &[])
 }
 
 /// After the deadline, the old primary resumes its role. It claims `master` before it enables writes
