@@ -150,10 +150,8 @@ impl Decision {
         let opened = lease.is_some_and(|lease| !lease.inherited && self.want_opened != lease.opened);
         let changed = last.is_none_or(|last| last.rule != self.rule || last.outcome.reason != self.outcome.reason);
         let awaited = last.is_some_and(|last| {
-            // The old primary's `prestart` waits for a reading from the new epoch.
-            last.read_in != self.read_in
-                // In a switchover, the primary waits for our `pre_promote` result.
-                || last.pre_promote_result != self.pre_promote_result
+            // In a switchover, the primary waits for our `pre_promote` result.
+            last.pre_promote_result != self.pre_promote_result
                 // A replica starts acknowledging only after its record announces it.
                 || last.may_acknowledge != self.may_acknowledge
                 || last.unmanaged != self.unmanaged
