@@ -3,14 +3,42 @@
 use std::fmt;
 use std::time::{Duration, Instant, SystemTime};
 
-use clap::ValueEnum;
+use clap::{Args, ValueEnum};
 use serde_json::Value;
 use support::applications::Applications;
 use support::test_bed::{LIMIT, at_rest, epoch, lossless};
 use support::{
     Cluster, ClusterOptions, Gap, Kind, Outcome, ReadOnlyProbe, Sandbox, Writer, WriterOptions, Written, missing,
-    wait_for,
+    sysbench, wait_for,
 };
+
+/// The cluster and its load.
+#[derive(Args)]
+pub(crate) struct Setup {
+    /// Number of hosts. Fewer than three use one ZooKeeper server and support only `mysqld` and `switch`.
+    #[arg(long, default_value_t = 3)]
+    hosts: u8,
+    /// Use the agent's default timeouts.
+    #[arg(long)]
+    default_timing: bool,
+    /// Set a key of agent.yaml. Can be repeated.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = setting)]
+    set: Vec<(String, Value)>,
+    /// Pass an option to mysqld. Can be repeated.
+    #[arg(long, value_name = "OPTION", allow_hyphen_values = true)]
+    mysqld: Vec<String>,
+    /// Also run sysbench's oltp_read_write at full speed, from 3 s before each fault.
+    #[arg(long, value_name = "THREADS")]
+    sysbench: Option<u32>,
+    /// Print what the agents logged during each gap, on stderr.
+    #[arg(long)]
+    timeline: bool,
+}
+
+fn setting(text: &str) -> Result<(String, Value), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    Ok((key.to_owned(), value.parse().unwrap_or_else(|_| value.into())))
+}
 
 /// What happens to the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -25,6 +53,8 @@ pub(crate) enum Case {
     Switch,
     /// Its mysqld is suspended. Connections stay open but get no response.
     Frozen,
+    /// All processes of its host are suspended, including a ZooKeeper follower. The kernel still accepts connections.
+    Stalled,
     /// Its agent is killed and not started again; a guard runs.
     Agent,
     /// Agent and guard are killed and not started again.
@@ -36,28 +66,18 @@ pub(crate) enum Case {
 }
 
 impl Case {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Mysqld,
         Self::Host,
         Self::Leader,
         Self::Switch,
         Self::Frozen,
+        Self::Stalled,
         Self::Agent,
         Self::Unwatched,
         Self::Zookeeper,
         Self::Cable,
     ];
-
-    /// Returns the target median and maximum write gap in ms, if the case has a target.
-    pub(crate) fn targets(self) -> Option<(f64, f64)> {
-        match self {
-            Self::Mysqld => Some((300.0, 800.0)),
-            // Median: session timeout + 0.5 s. Maximum: another 1.5 ZooKeeper ticks.
-            Self::Host | Self::Leader => Some((3500.0, 3800.0)),
-            Self::Switch => Some((60.0, 200.0)),
-            Self::Frozen | Self::Agent | Self::Unwatched | Self::Zookeeper | Self::Cable => None,
-        }
-    }
 }
 
 impl fmt::Display for Case {
@@ -68,6 +88,7 @@ impl fmt::Display for Case {
             Self::Leader => "ZooKeeper leader's host killed",
             Self::Switch => "switchover",
             Self::Frozen => "mysqld frozen",
+            Self::Stalled => "all processes of the host frozen",
             Self::Agent => "agent killed and kept down",
             Self::Unwatched => "agent and guard killed and kept down",
             Self::Zookeeper => "primary cut off from ZooKeeper alone",
@@ -110,24 +131,30 @@ impl fmt::Display for Run {
 pub(crate) struct Bench {
     pub(crate) cluster: Cluster,
     primary: String,
-    timeline: bool,
+    setup: Setup,
 }
 
 impl Bench {
     /// Starts the cluster and waits until it is stable.
-    pub(crate) async fn start(sandbox: &Sandbox, hosts: u8, timeline: bool) -> Self {
+    pub(crate) async fn start(sandbox: &Sandbox, setup: Setup) -> Self {
+        let Setup { hosts, timeline, .. } = setup;
         // The applications retry an insert whose outcome is unknown. The crashed primary may have that row too, and
         // `heal` keeps its errant transactions.
-        let mysqld = vec!["--replica-exec-mode=IDEMPOTENT".into()];
+        let mysqld = [&["--replica-exec-mode=IDEMPOTENT".into()], &setup.mysqld[..]].concat();
         let options = ClusterOptions { name: "bench".into(), hosts, mysqld, ..lossless().for_older_builds() };
         let options = if hosts < 3 { options.standalone() } else { options };
+        let options = if setup.default_timing { options.default_timing() } else { options };
+        let options = setup.set.iter().fold(options, |options, (key, value)| options.set("*", key, value.clone()));
         // Step durations are logged at `debug`.
         let options = if timeline { options.set("*", "log.level", "debug") } else { options };
         let cluster = Cluster::start(sandbox, options).await;
+        if setup.sysbench.is_some() {
+            sysbench::prepare(cluster.host("db1"));
+        }
         cluster.start_agents();
         cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         at_rest(&cluster, "db1").await;
-        Self { cluster, primary: "db1".into(), timeline }
+        Self { cluster, primary: "db1".into(), setup }
     }
 
     /// Injects the fault, measures the gap and restores the cluster.
@@ -139,11 +166,19 @@ impl Bench {
         let probe = ReadOnlyProbe::start(&self.cluster);
         writer.wait_for_acknowledged(100).await;
         let before = epoch(&self.cluster).await;
+        let load = self.setup.sysbench.map(|threads| {
+            let test = format!("oltp_read_write --threads={threads} --time=60");
+            sysbench::start(&self.cluster, self.cluster.host(&self.primary), &test)
+        });
+        if load.is_some() {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+        }
         random_phase().await;
 
         let clocks = (Instant::now(), SystemTime::now());
         self.fault(case).await;
         let next = self.next_primary(before).await;
+        drop(load);
         let acknowledged_by_next = 50;
         writer.wait_for_acknowledged(acknowledged_by_next).await;
         applications.wait_for_progress().await;
@@ -161,7 +196,7 @@ impl Bench {
         let applications = applications.map(|progress| ms(longest_pause(&progress.answers(), around)));
         let phases = phases(gap, clocks, &history);
         let run = Run { gap: ms(longest.length()), applications, refused, phases, lost, overlap };
-        if self.timeline {
+        if self.setup.timeline {
             self.print_timeline(gap, clocks);
             print_writes(&written, gap, clocks);
         }
@@ -172,13 +207,13 @@ impl Bench {
 
     /// Moves the primary to or from the ZooKeeper leader's host, as the case requires.
     async fn choose_primary(&mut self, case: Case) {
-        if !matches!(case, Case::Host | Case::Leader) {
+        if !matches!(case, Case::Host | Case::Leader | Case::Stalled) {
             return;
         }
         let leader = self.cluster.zookeeper_leader().await.name.clone();
         let wanted = match case {
             Case::Leader => leader,
-            Case::Host if leader == self.primary => {
+            Case::Host | Case::Stalled if leader == self.primary => {
                 let other = self.cluster.hosts.iter().find(|host| host.name != leader);
                 other.map(|host| host.name.clone()).expect("there is another host")
             }
@@ -196,6 +231,7 @@ impl Bench {
             Case::Mysqld => self.cluster.host(&self.primary).kill(Kind::Mysqld),
             Case::Host | Case::Leader => self.cluster.kill_host(&self.primary),
             Case::Frozen => self.cluster.host(&self.primary).pause(Kind::Mysqld),
+            Case::Stalled => self.cluster.host(&self.primary).pause_all(),
             Case::Agent => self.cluster.host(&self.primary).kill(Kind::Agent),
             Case::Unwatched => {
                 self.cluster.host(&self.primary).kill(Kind::Guard);
@@ -232,7 +268,10 @@ impl Bench {
                 self.cluster.start_mysqld(old).await;
                 self.cluster.inject_empty_transactions(old, &self.primary).await;
             }
-            Case::Host | Case::Leader => {
+            Case::Host | Case::Leader | Case::Stalled => {
+                if case == Case::Stalled {
+                    self.cluster.kill_host(old);
+                }
                 self.cluster.start_host(old, false).await;
                 self.cluster.inject_empty_transactions(old, &self.primary).await;
                 self.cluster.host(old).start(Kind::Agent);
@@ -295,10 +334,10 @@ fn handover_gap(written: &Written, old: &str, new: &str) -> Option<Gap> {
     Some(Gap { from: times(old).into_iter().max()?, to: times(new).into_iter().min()? })
 }
 
-/// Sleeps for a random time, so that faults do not align with heartbeats (500 ms) or renewals.
+/// Sleeps for a random time, so that faults do not align with heartbeats or renewals.
 async fn random_phase() {
     let nanos = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().subsec_nanos();
-    tokio::time::sleep(Duration::from_micros(u64::from(nanos) % 500_000)).await;
+    tokio::time::sleep(Duration::from_micros(u64::from(nanos) % 1_000_000)).await;
 }
 
 /// Returns the longest gap between responses that ends at or after `since`.

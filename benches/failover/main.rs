@@ -1,13 +1,12 @@
-//! Measures failover time: `cargo bench --bench failover [-- --runs N] [--only CASE] [--hosts N] [--timeline]`.
+//! Measures failover time: `cargo bench --bench failover -- --help`.
 //!
-//! Three hosts each run mysqld, ZooKeeper and a release build of the agent in `lossless` mode. The session timeout is 3
-//! s, the heartbeat 500 ms, the renewal interval 300 ms and the ZooKeeper tick 200 ms. A client writes 200 rows per
-//! second, watches `topology` and stays connected to every server. The output is Markdown.
+//! By default, three hosts each run mysqld, ZooKeeper and a release build of the agent in `lossless` mode. The session
+//! timeout is 3 s, the heartbeat 500 ms, the renewal interval 300 ms and the ZooKeeper tick 200 ms. A client writes 200
+//! rows per second, watches `topology` and stays connected to every server. The output is Markdown.
 //!
 //! The *gap* is the client's longest time without an acknowledged write. It is usually the change of primary:
 //!
-//! - *noticed* runs from the last acknowledged write until the winner detects the failure. After a mysqld kill, this is
-//!   mostly the kernel freeing memory and threads. `--timeline` shows when the agent saw the exit.
+//! - *noticed* runs from the last acknowledged write until the winner detects the failure. `--timeline` shows the steps.
 //! - *raced*, *caught up*, *claimed*, *waited*, *promoted* and *published* come from `history/<epoch>`.
 //! - *writing again* is the rest. It uses the machine's wall clock, which the record stores in whole milliseconds.
 //!
@@ -22,7 +21,7 @@ mod table;
 
 use clap::Parser;
 
-use cases::{Bench, Case};
+use cases::{Bench, Case, Setup};
 
 /// Measures failover time on real servers.
 #[derive(Parser)]
@@ -33,12 +32,8 @@ struct Options {
     /// Run only this case.
     #[arg(long, value_enum)]
     only: Option<Case>,
-    /// Number of hosts. Fewer than three use one ZooKeeper server and support only `mysqld` and `switch`.
-    #[arg(long, default_value_t = 3)]
-    hosts: u8,
-    /// Print what the agents logged during each gap, on stderr.
-    #[arg(long)]
-    timeline: bool,
+    #[command(flatten)]
+    setup: Setup,
     /// Given by cargo.
     #[arg(long, hide = true)]
     bench: bool,
@@ -47,7 +42,7 @@ struct Options {
 fn main() {
     let options = Options::parse();
     support::run("bench", async |sandbox| {
-        let mut bench = Bench::start(&sandbox, options.hosts, options.timeline).await;
+        let mut bench = Bench::start(&sandbox, options.setup).await;
         eprintln!("the agent is {}", support::binary().display());
         if options.only.is_none() {
             let rest = rest::measure(&bench.cluster).await;

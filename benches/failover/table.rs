@@ -5,24 +5,23 @@ use support::statistics::percentile;
 use crate::cases::{Case, Run};
 use crate::rest::Rest;
 
-fn row(name: &str, mut values: Vec<f64>, targets: &str) {
+fn row(name: &str, mut values: Vec<f64>) {
     let [median, p90, max] = [0.5, 0.9, 1.0].map(|share| percentile(&mut values, share));
-    println!("| {name} | {median:.0} | {p90:.0} | {max:.0} | {targets} |");
+    println!("| {name} | {median:.0} | {p90:.0} | {max:.0} |");
 }
 
 /// Prints the gap and its phases.
 pub(crate) fn print_case(case: Case, runs: &[Run]) {
     let Some(first) = runs.first() else { return };
-    println!("\n| {case}, {} runs, ms | median | p90 | max | wanted |\n| --- | ---: | ---: | ---: | --- |", runs.len());
-    let targets = case.targets().map(|(median, max)| format!("median ≤ {median:.0}, max ≤ {max:.0}"));
-    row("**client's write gap**", runs.iter().map(|run| run.gap).collect(), &targets.unwrap_or_default());
+    println!("\n| {case}, {} runs, ms | median | p90 | max |\n| --- | ---: | ---: | ---: |", runs.len());
+    row("**client's write gap**", runs.iter().map(|run| run.gap).collect());
     for (at, name) in ["the client library", "the router"].into_iter().enumerate() {
-        row(&format!("the same through {name}"), runs.iter().map(|run| run.applications[at]).collect(), "");
+        row(&format!("the same through {name}"), runs.iter().map(|run| run.applications[at]).collect());
         let longer = runs.iter().map(|run| run.applications[at] - run.gap).collect();
-        row(&format!("added by {name}"), longer, "≤ 50");
+        row(&format!("added by {name}"), longer);
     }
     for (at, (name, _)) in first.phases.iter().enumerate() {
-        row(&name.replace('_', " "), runs.iter().map(|run| run.phases[at].1).collect(), "");
+        row(&name.replace('_', " "), runs.iter().map(|run| run.phases[at].1).collect());
     }
     let refused: u64 = runs.iter().map(|run| run.refused).sum();
     println!("\nServer errors seen through the router: {refused}.");

@@ -1,12 +1,11 @@
 //! Production load: sysbench, large transactions, DDL, log rotation and slow links. None of it may change a role.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
 use support::rng::Rng;
-use support::{Cluster, Host, MYSQL_PORT, Program, wait_for};
+use support::{Cluster, Host, Program, sysbench, wait_for};
 
 use super::injection::host_of;
 use super::plan::Place;
@@ -80,17 +79,9 @@ async fn execute(host: &Host, statements: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn sysbench_arguments(host: &Host) -> String {
-    format!(
-        "oltp_read_write --mysql-host={} --mysql-port={MYSQL_PORT} --mysql-user=app --mysql-password=app-secret \
-         --mysql-db=app --tables=2 --table-size=20000 --rand-type=uniform",
-        host.address
-    )
-}
-
 /// Creates and fills the tables.
 pub(crate) async fn prepare(primary: &Host) {
-    primary.run(&["sh", "-c", &format!("sysbench {} prepare", sysbench_arguments(primary))]);
+    sysbench::prepare(primary);
     let statements = [
         "CREATE TABLE app.big (id INT PRIMARY KEY, v LONGBLOB)",
         "CREATE TABLE app.numbers (id INT PRIMARY KEY)",
@@ -114,9 +105,8 @@ impl Sysbench {
         while !paused.load(Ordering::Relaxed) {
             let primary = host_of(cluster, Place::Primary).await;
             if !self.running.as_mut().is_some_and(|(host, program)| *host == primary.name && program.is_running()) {
-                let line = sysbench_arguments(primary) + " --threads=8 --rate=50 --time=600 --report-interval=1 run";
-                let arguments: Vec<&str> = line.split_whitespace().collect();
-                let program = cluster.start_program("sysbench", Path::new("sysbench"), &arguments);
+                let test = "oltp_read_write --threads=8 --rate=50 --time=600 --report-interval=1";
+                let program = sysbench::start(cluster, primary, test);
                 self.running = Some((primary.name.clone(), program));
             }
             tokio::time::sleep(Duration::from_secs(1)).await;

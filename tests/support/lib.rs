@@ -36,6 +36,7 @@ mod sandbox;
 mod sql;
 pub mod statistics;
 mod subcommands;
+pub mod sysbench;
 mod systemd;
 pub mod test_bed;
 mod tree;

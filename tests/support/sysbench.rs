@@ -1,0 +1,24 @@
+//! sysbench's OLTP tests on two tables of 20,000 rows, `app.sbtest1` and `app.sbtest2`.
+
+use std::path::Path;
+
+use crate::{Cluster, Host, MYSQL_PORT, Program};
+
+fn connection(host: &Host) -> String {
+    format!(
+        "--mysql-host={} --mysql-port={MYSQL_PORT} --mysql-user=app --mysql-password=app-secret --mysql-db=app \
+         --tables=2 --table-size=20000 --rand-type=uniform",
+        host.address
+    )
+}
+
+/// Creates and fills the tables.
+pub fn prepare(primary: &Host) {
+    primary.run(&["sh", "-c", &format!("sysbench oltp_read_write {} prepare", connection(primary))]);
+}
+
+/// Starts a test such as `oltp_read_write --threads=8`. sysbench exits when it loses a connection.
+pub fn start(cluster: &Cluster, primary: &Host, test: &str) -> Program {
+    let line = format!("{test} {} run", connection(primary));
+    cluster.start_program("sysbench", Path::new("sysbench"), &line.split_whitespace().collect::<Vec<_>>())
+}
