@@ -137,7 +137,7 @@ impl ControlLoop {
             Command::FinishRejoin(result) => drop(self.rejoined.try_send(result)),
             // Also fails if `mysql.service_unit` is not set.
             Command::StartUnit => drop(self.starts.try_send(())),
-            Command::RunHook(occasion) => hooks::ask(&self.hooks, &self.shared.server, occasion),
+            Command::RunHook(hook) => hooks::ask(&self.hooks, &self.shared.server, hook),
         }
         Ok(())
     }

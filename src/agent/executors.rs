@@ -225,7 +225,8 @@ impl MysqlExecutor {
             self.forget_uuid().await;
         }
         let sent = now();
-        let facts = handle.facts().await;
+        // A drain changes nothing, and clients are waiting for the action that follows it.
+        let facts = if action.kind() == MysqlKind::Drain { None } else { handle.facts().await };
         drop(handle);
         let read = ReadBack { sent, fence_report: self.shared.guard_fence_report(facts.as_ref()).await, facts };
         self.shared

@@ -1,9 +1,10 @@
 //! Runs hooks (`hooks.*`) one at a time, in event order. [`crate::core::hooks::events`] decides which to run.
 //!
-//! One task watches the control loop, and another runs the programs. Nothing waits for them, except that a promotion
-//! waits for `pre_promote`.
+//! One task watches the control loop, and another runs the programs. Only the controller's rules wait for a result
+//! ([`AwaitedHook`]).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
@@ -16,7 +17,7 @@ use crate::core::hooks::events::{Call, Event, HookTracker};
 use crate::core::report::health_checks::LoopSnapshot;
 use crate::host::clock;
 use crate::host::hook::Hook;
-use crate::model::action::{Op, Path, Purpose, Record, Write};
+use crate::model::action::{AwaitedHook, Demotion, Op, Path, Purpose, Record, Write};
 use crate::model::reason::Reason;
 use crate::model::records::{Incident, Mode};
 use crate::model::server::HookRun;
@@ -25,21 +26,26 @@ use crate::store::{self, InBoot, Persisted};
 /// A request from another task.
 #[derive(Debug)]
 pub enum HookRequest {
-    /// Run `pre_promote`.
-    Ask(HookRun),
+    /// Run a hook and record its result.
+    Ask(AwaitedHook, HookRun),
     /// A fence made the server read-only or killed it.
     Fenced(Reason),
 }
 
 const QUEUE_CAPACITY: usize = 32;
 
-/// A queued hook and the `pre_promote` request that it answers, if any.
-type Job = (Call, Option<HookRun>);
+/// How long `pre_demote` waits for its attempt to be persisted.
+const PERSIST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A queued hook and the request that it answers, if any.
+type Job = (Call, Option<(AwaitedHook, HookRun)>);
 
 pub fn command(hooks: &Hooks, event: Event) -> Option<&CommandLine> {
     let command = match event {
         Event::PrePromote => &hooks.pre_promote,
         Event::PostPromote => &hooks.post_promote,
+        Event::PreDemote => &hooks.pre_demote,
+        Event::SwitchoverAborted => &hooks.switchover_aborted,
         Event::PostDemote => &hooks.post_demote,
         Event::Fenced => &hooks.fenced,
         Event::FailoverFailed => &hooks.failover_failed,
@@ -54,6 +60,7 @@ pub fn start(
     shared: &Shared,
     snapshots: watch::Receiver<Option<Arc<LoopSnapshot>>>,
     incidents: mpsc::Sender<Write>,
+    demotion: Persisted<Demotion>,
 ) -> mpsc::Sender<HookRequest> {
     let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
     if config.failover.mode == Mode::Observe {
@@ -71,6 +78,7 @@ pub fn start(
         shared: shared.clone(),
         incidents,
         term: Persisted::start(file),
+        demotion,
         boot_id,
     };
     tokio::spawn(scheduler.run());
@@ -78,13 +86,13 @@ pub fn start(
     requests
 }
 
-/// Requests `pre_promote` and records the request for the next step. If the queue is full, that step asks again.
-pub fn ask(requests: &mpsc::Sender<HookRequest>, server: &ServerCell, occasion: String) {
+/// Requests a hook and records the request for the next step. If the queue is full, that step asks again.
+pub fn ask(requests: &mpsc::Sender<HookRequest>, server: &ServerCell, hook: AwaitedHook) {
     let Ok(permit) = requests.try_reserve() else { return };
-    let hook_run = HookRun { occasion, at: now(), answer: None };
+    let hook_run = HookRun { occasion: hook.occasion(), at: now(), answer: None };
     // Record before sending. Otherwise a fast hook's result would find no request and be lost.
-    server.update(|server| server.asked = Some(hook_run.clone()));
-    permit.send(HookRequest::Ask(hook_run));
+    server.update(|server| *server.hook_run(&hook) = Some(hook_run.clone()));
+    permit.send(HookRequest::Ask(hook, hook_run));
 }
 
 struct HookScheduler {
@@ -106,22 +114,32 @@ impl HookScheduler {
                 },
             };
             if let Some(job) = job {
-                self.queue(job);
+                self.queue(job).await;
             }
         }
     }
 
     fn job_for_request(&self, request: HookRequest) -> Job {
-        let (event, reason, hook_run) = match request {
-            HookRequest::Ask(hook_run) => (Event::PrePromote, None, Some(hook_run)),
-            HookRequest::Fenced(reason) => (Event::Fenced, Some(reason), None),
+        let (hook, hook_run) = match request {
+            HookRequest::Ask(hook, hook_run) => (hook, hook_run),
+            HookRequest::Fenced(reason) => return (self.call(Event::Fenced, Some(reason)), None),
         };
+        let for_demotion = |event, demotion| Call::for_demotion(event, &self.shared.config.borrow(), demotion);
+        let call = match &hook {
+            AwaitedHook::PrePromote(_) => self.call(Event::PrePromote, None),
+            AwaitedHook::PreDemote(demotion) => for_demotion(Event::PreDemote, demotion),
+            AwaitedHook::SwitchoverAborted(demotion) => for_demotion(Event::SwitchoverAborted, demotion),
+        };
+        (call, Some((hook, hook_run)))
+    }
+
+    fn call(&self, event: Event, reason: Option<Reason>) -> Call {
         let last_cycle = self.snapshots.borrow();
         let call = last_cycle.as_ref().map(|last_cycle| {
             let ctx = Context { view: &last_cycle.view, now: last_cycle.at };
             self.tracker.call(&ctx, event, reason.unwrap_or_else(|| HookTracker::cause(&ctx)))
         });
-        (call.unwrap_or_else(|| Call::without_topology(event, reason.unwrap_or(Reason::Unknown))), hook_run)
+        call.unwrap_or_else(|| Call::without_topology(event, reason.unwrap_or(Reason::Unknown)))
     }
 
     fn job_for_cycle(&mut self) -> Option<Job> {
@@ -130,8 +148,11 @@ impl HookScheduler {
         Some((self.tracker.observe(&ctx, &last_cycle.decision)?, None))
     }
 
-    fn queue(&self, job: Job) {
-        if let Err(error) = self.jobs.try_send(job) {
+    async fn queue(&self, job: Job) {
+        // Skipping this one would leave a proxy drained.
+        if job.0.event == Event::SwitchoverAborted {
+            let _ = self.jobs.send(job).await;
+        } else if let Err(error) = self.jobs.try_send(job) {
             let (call, hook_run) = error.into_inner();
             warn!(event = "hook_dropped", hook = call.event.name(), "skipping a hook: the hook queue is full");
             record_result(&self.shared, hook_run, Err("the hook queue is full".to_owned()));
@@ -139,11 +160,11 @@ impl HookScheduler {
     }
 }
 
-fn record_result(shared: &Shared, hook_run: Option<HookRun>, result: Result<(), String>) {
-    let Some(finished) = hook_run else { return };
+fn record_result(shared: &Shared, hook_run: Option<(AwaitedHook, HookRun)>, result: Result<(), String>) {
+    let Some((hook, finished)) = hook_run else { return };
     shared.server.update(|server| {
         // Ignore the result of a superseded request.
-        if let Some(hook_run) = server.asked.as_mut().filter(|hook_run| **hook_run == finished) {
+        if let Some(hook_run) = server.hook_run(&hook).as_mut().filter(|hook_run| **hook_run == finished) {
             hook_run.answer = Some((result, now()));
         }
     });
@@ -155,6 +176,7 @@ struct Runner {
     shared: Shared,
     incidents: mpsc::Sender<Write>,
     term: Persisted<InBoot<u64>>,
+    demotion: Persisted<Demotion>,
     boot_id: String,
 }
 
@@ -171,7 +193,7 @@ impl Runner {
             match call.event {
                 Event::PostPromote => self.term.set(Some(InBoot { boot_id: self.boot_id.clone(), value: call.epoch })),
                 Event::PostDemote => self.term.set(None::<InBoot<u64>>),
-                Event::PrePromote | Event::Fenced | Event::FailoverFailed => {}
+                _ => {}
             }
         }
     }
@@ -179,6 +201,10 @@ impl Runner {
     async fn run_one(&self, call: &Call, hidden: &[String]) -> Result<(), String> {
         let hooks = self.hooks.borrow().clone();
         let Some(CommandLine(words)) = command(&hooks, call.event) else { return Ok(()) };
+        // Otherwise a restarted agent would not know that it has to run `switchover_aborted`.
+        if call.event == Event::PreDemote && !self.demotion.recoverable_within(PERSIST_TIMEOUT).await {
+            return Err("cannot persist the attempt in state_dir or run_dir; hint: make state_dir writable".to_owned());
+        }
         let environment = call.environment(&self.config.cluster, &self.config.name).to_vec();
         Hook { name: call.event.name(), argv: words, environment, secret_variables: hidden, limit: hooks.timeout }
             .run()
@@ -228,11 +254,11 @@ mod tests {
         let hook = Arc::new(InstantHook { server: server.clone(), found: AtomicBool::new(false) });
         let waker = Waker::from(hook.clone());
         assert!(receiver.poll_recv(&mut Context::from_waker(&waker)).is_pending());
-        ask(&requests, &server, "epoch 8".to_owned());
+        ask(&requests, &server, AwaitedHook::PrePromote("epoch 8".to_owned()));
         assert!(hook.found.load(Ordering::Relaxed), "the request was queued before it was recorded");
 
         // The queue is still full, so the next step must ask again.
-        ask(&requests, &server, "epoch 9".to_owned());
+        ask(&requests, &server, AwaitedHook::PrePromote("epoch 9".to_owned()));
         assert_eq!(server.get().asked.map(|hook_run| hook_run.occasion), Some("epoch 8".to_owned()));
     }
 }

@@ -11,6 +11,7 @@ use crate::config::Config;
 use crate::core::dispatcher::Persist;
 use crate::core::local_state::DurableState;
 use crate::core::policy::OpenedEpoch;
+use crate::model::action::Demotion;
 use crate::model::filtered::FilteredData;
 use crate::model::high_water_mark::HighWaterMark;
 use crate::model::records::Mode;
@@ -113,6 +114,8 @@ pub fn opened_epoch(file: &StateFile<InBoot<OpenedEpoch>>, boot_id: &str, now: M
 pub struct ControllerFiles {
     /// Shared with the MySQL executor, which waits for it before it enables writes.
     pub opened: Persisted<String>,
+    /// Shared with the hook runner, which waits for it before `pre_demote`.
+    pub demotion: Persisted<Demotion>,
     epoch: Persisted<InBoot<OpenedEpoch>>,
     unmanaged: Persisted<String>,
     member: Persisted<Member>,
@@ -125,10 +128,12 @@ impl ControllerFiles {
     pub fn open(config: &Config, boot_id: &str) -> (Self, DurableState) {
         let (opened, epoch, unmanaged) =
             (store::opened(config), store::epoch(config), store::unmanaged_replicas(config));
+        let demotion = store::demotion(config);
         let state = DurableState {
             opened_incarnation: opened.read(),
             opened_epoch: opened_epoch(&epoch, boot_id, now()),
             unmanaged: unmanaged.read(),
+            demotion: demotion.read(),
         };
         let member = Persisted::start_with_warning(store::member(&config.state_dir), |error| {
             warn!(
@@ -139,6 +144,7 @@ impl ControllerFiles {
         });
         let files = Self {
             opened: Persisted::start(opened),
+            demotion: Persisted::start(demotion),
             epoch: Persisted::start(epoch),
             unmanaged: Persisted::start(unmanaged),
             member,
@@ -154,6 +160,7 @@ impl ControllerFiles {
             Persist::OpenedIncarnation(incarnation) => self.opened.set(incarnation),
             Persist::OpenedEpoch(value) => self.epoch.set(Some(InBoot { boot_id: self.boot_id.clone(), value })),
             Persist::Unmanaged(replicas) => self.unmanaged.set(replicas),
+            Persist::Demotion(demotion) => self.demotion.set(demotion),
             Persist::Managed(server_uuid) => {
                 self.member.set(Some(Member { cluster: self.cluster.clone(), server_uuid, adopted: true }));
             }

@@ -144,6 +144,8 @@ fn configured(config: &Config, incarnation: ProcessIdentity) -> NodeConfig {
         rejoin: config.rejoin.policy,
         service_unit: config.mysql.service_unit.clone(),
         pre_promote: config.hooks.pre_promote.is_some(),
+        demotion_hooks: config.hooks.pre_demote.is_some() || config.hooks.switchover_aborted.is_some(),
+        drain_timeout: config.switchover.drain_timeout,
         managed: incarnation.managed,
     }
 }
@@ -257,7 +259,9 @@ impl Startup {
 
         let (snapshots, last_cycle) = watch::channel(None);
         let (in_force, hooks_in_force) = watch::channel(config.hooks.clone());
-        let hooks = hooks::start(&config, hooks_in_force, &shared, last_cycle.clone(), archive.clone());
+        let (files, persisted) = ControllerFiles::open(&config, &boot_id);
+        let hooks =
+            hooks::start(&config, hooks_in_force, &shared, last_cycle.clone(), archive.clone(), files.demotion.clone());
         let deadline = Deadline::new(keeper.until());
         let mysqld = mysqld::watch_process(&config);
         let fencer = Fencer {
@@ -328,7 +332,6 @@ impl Startup {
         }
         let handle = ServerHandle::new(&config, &boot_id, mysqld.clone(), viewer.view());
         tokio::spawn(Watcher::new(&config, &shared, mysqld.clone(), watermarks).run());
-        let (files, persisted) = ControllerFiles::open(&config, &boot_id);
         let mysql = MysqlExecutor {
             opened_file: files.opened.clone(),
             busy: BusyFlag::default(),
@@ -577,6 +580,8 @@ mod tests {
             "fencing: {kill_connections: false}",
             "tags: {rack: seven}",
             "hooks: {pre_promote: /bin/true}",
+            "hooks: {pre_demote: /bin/true}",
+            "switchover: {drain_timeout: 7s}",
         ] {
             let next = read(more);
             let applied = reconfigured(&running, &before.reloaded(&next));

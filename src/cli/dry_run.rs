@@ -10,8 +10,11 @@ use crate::core::readiness::Forecast;
 use crate::local::target::own_target;
 use crate::model::reason::Reason;
 use crate::model::records::HistoryRecord;
-use crate::mysql::blockers;
 use crate::mysql::connect::LazyConnection;
+use crate::mysql::{blockers, drain};
+
+/// Timeout for each query on the primary.
+const LIMIT: Duration = Duration::from_secs(3);
 
 /// The dry-run report: `foresight` in `promote --dry-run --json`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -20,6 +23,9 @@ pub(super) struct DryRunReport {
     pub held_up_by: Option<Vec<String>>,
     /// Why the sessions could not be queried.
     pub not_asked: Option<String>,
+    /// What a drain would wait for. `None` if the sessions were not queried.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain: Option<DrainForecast>,
     /// Maximum milliseconds until an unresponsive agent's lease expires. `None` while that agent responds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease_left_ms: Option<u64>,
@@ -27,6 +33,16 @@ pub(super) struct DryRunReport {
     pub expected_gap: Option<Downtime>,
     /// What would happen if the primary failed now.
     pub failover: Forecast,
+}
+
+/// What a switchover would wait for before it disables writes.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum DrainForecast {
+    /// The number of client transactions that are open now.
+    OpenTransactions(usize),
+    /// Why they cannot be listed.
+    Unknown(String),
 }
 
 /// How long the cluster had no writable primary during the role changes in `history`.
@@ -72,7 +88,6 @@ impl Downtime {
 /// # Errors
 /// No account is configured, or the query fails.
 pub(super) async fn blocking_sessions(config: &Config, address: &str) -> Result<Vec<String>, String> {
-    const LIMIT: Duration = Duration::from_secs(3);
     if !config.names_server() {
         return Err("mysql.user is not configured on this host".to_owned());
     }
@@ -80,6 +95,15 @@ pub(super) async fn blocking_sessions(config: &Config, address: &str) -> Result<
     let sessions =
         blockers::long_blockers(&mut LazyConnection::new(target), LIMIT).await.map_err(|error| error.to_string())?;
     Ok(sessions.iter().map(blockers::Session::describe_with_duration).collect())
+}
+
+/// Counts the open transactions on the primary at `address`, using the agent's account.
+pub(super) async fn forecast_drain(config: &Config, address: &str) -> DrainForecast {
+    let count = async {
+        let target = own_target(config).at(address).map_err(|error| error.to_string())?;
+        drain::count_open(&mut LazyConnection::new(target), LIMIT).await.map_err(|error| error.to_string())
+    };
+    count.await.map_or_else(DrainForecast::Unknown, DrainForecast::OpenTransactions)
 }
 
 impl DryRunReport {
@@ -98,6 +122,13 @@ impl DryRunReport {
             (None, Some(why)) => lines.push(format!("cannot check for blocking sessions on {from}: {why}")),
             (None, None) => {}
         }
+        lines.extend(self.drain.as_ref().map(|drain| match drain {
+            DrainForecast::OpenTransactions(0) => format!("drain: no transaction is open on {from}"),
+            DrainForecast::OpenTransactions(count) => {
+                format!("drain: would wait up to switchover.drain_timeout for {count} open transaction(s) on {from}")
+            }
+            DrainForecast::Unknown(why) => format!("drain: cannot list open transactions on {from}: {why}"),
+        }));
         lines.push(format!("expected downtime: {}", self.describe_gap(from)));
         let verdict = if self.failover.ready { "ready" } else { "NOT READY" };
         // Sessions are queried only on a healthy primary.
@@ -142,6 +173,7 @@ mod tests {
             lost: GtidSet::new(),
             writes_stopped_ms: None,
             asked_by: None,
+            drain: None,
         }
     }
 
@@ -167,12 +199,14 @@ mod tests {
         let mut dry_run_report = DryRunReport {
             held_up_by: Some(vec!["session 7".into()]),
             not_asked: None,
+            drain: Some(DrainForecast::OpenTransactions(2)),
             lease_left_ms: None,
             expected_gap: None,
             failover,
         };
         let text = dry_run_report.text(Some("db1"));
         let expected = "would block super_read_only on db1: session 7\n\
+                        drain: would wait up to switchover.drain_timeout for 2 open transaction(s) on db1\n\
                         expected downtime: unknown (no comparable role change in the history)\n\
                         failover if db1 fails now: ready: db2 would\n";
         assert_eq!(text, expected);
@@ -191,7 +225,8 @@ mod tests {
         let expected_gap = Downtime::of(&[took(Reason::AgentLost, 148.0)], false);
         let gap = |lease_left_ms| {
             let failover = failover.clone();
-            let report = DryRunReport { held_up_by: None, not_asked: None, lease_left_ms, expected_gap, failover };
+            let report =
+                DryRunReport { held_up_by: None, not_asked: None, drain: None, lease_left_ms, expected_gap, failover };
             report.text(Some("db1")).lines().next().unwrap().to_owned()
         };
         let then = "148 ms (based on the last failover)";

@@ -76,10 +76,15 @@ pub(super) async fn dry_run_report(config: &Config, node: &NodeConfig, tree: &Tr
         },
         None => (None, None),
     };
+    let drain = match member.filter(|_| held_up_by.is_some()) {
+        Some(member) => Some(dry_run::forecast_drain(config, &member.address).await),
+        None => None,
+    };
     let lease_left = failover_plan::silent_lease(&snapshot, &ages);
     DryRunReport {
         held_up_by,
         not_asked,
+        drain,
         lease_left_ms: lease_left.and_then(|left| u64::try_from(left.as_millis()).ok()),
         expected_gap: Downtime::of(&history, !plan.after_loss && lease_left.is_none()),
         failover: readiness::forecast(&ctx, cooling),
@@ -134,7 +139,15 @@ pub(super) async fn promote(tree: &mut Tree, plan: &Plan, timeout: Duration, by:
             Progress::Done if plan.after_loss => (Exit::Done, format!("{to} is the primary ({ms:.0} ms)\n")),
             Progress::Done => {
                 let old_primary = describe_old_primary(tree, from, to).await;
-                (Exit::Done, format!("{to} is the primary ({ms:.0} ms); {old_primary}\n"))
+                let timed_out = current.drain.filter(|drain| drain.timed_out && drain.ms > 0).map(|drain| {
+                    format!(
+                        "warning: the drain timed out after {} ms, so open transactions may have failed; \
+                         hint: raise switchover.drain_timeout\n",
+                        drain.ms
+                    )
+                });
+                let warning = timed_out.unwrap_or_default();
+                (Exit::Done, format!("{to} is the primary ({ms:.0} ms); {old_primary}\n{warning}"))
             }
             Progress::Requested | Progress::Refused if is_primary(tree, to) => {
                 (Exit::Done, format!("{to} is the primary: a failover from {from} completed first ({ms:.0} ms)\n"))
@@ -165,6 +178,7 @@ fn request(tree: &Tree, plan: &Plan, timeout: Duration, by: String) -> Option<Sw
         after_loss: plan.after_loss,
         force: plan.forced,
         allow_newer: plan.allow_newer,
+        drain: None,
     })
 }
 

@@ -244,6 +244,9 @@ fn history_entry(record: &HistoryRecord) -> String {
         format!("lease wait {waited:.1}, promotion {promoted:.1}, publication {published:.1}"),
         format!("total: {:.1} ms{downtime}   lost transactions: {lost}", record.phases.total()),
     ];
+    lines.extend(record.drain.map(|drain| {
+        format!("drain before the switchover: {} ms{}", drain.ms, if drain.timed_out { " (timed out)" } else { "" })
+    }));
     lines.extend(record.asked_by.as_ref().map(|user| format!("requested by: {user}")));
     wrap(&lines.join("\n")).join("\n") + "\n"
 }
@@ -319,7 +322,7 @@ mod tests {
         let json = serde_json::json!({
             "epoch": 2, "at": at(10), "cause": "switchover", "from": "db1", "to": "db2", "received": "", "executed": "",
             "phases": {"raced": 8.0, "caught_up": 1.0, "claimed": 2.0, "waited": 0.0, "promoted": 3.0, "published": 2.5},
-            "writes_stopped_ms": 412.4, "asked_by": "ann on db3",
+            "writes_stopped_ms": 412.4, "asked_by": "ann on db3", "drain": {"ms": 1000, "timed_out": true},
         });
         let mut record: HistoryRecord = serde_json::from_value(json).unwrap();
         let full = history_text(std::slice::from_ref(&record));
@@ -328,11 +331,13 @@ mod tests {
            phases (ms): election 8.0, catch-up 1.0, lease acquisition 2.0,
            lease wait 0.0, promotion 3.0, publication 2.5
            total: 16.5 ms   write downtime: ≤ 412 ms   lost transactions: none known
+           drain before the switchover: 1000 ms (timed out)
            requested by: ann on db3
         ");
         // Older agents do not write these fields.
-        (record.writes_stopped_ms, record.asked_by) = (None, None);
+        (record.writes_stopped_ms, record.asked_by, record.drain) = (None, None, None);
         let expected = full.replace("   requested by: ann on db3\n", "").replace("   write downtime: ≤ 412 ms", "");
+        let expected = expected.replace("   drain before the switchover: 1000 ms (timed out)\n", "");
         assert_eq!(history_text(std::slice::from_ref(&record)), expected);
         record.from = Some(record.to.clone());
         assert_eq!(history_text(&[record]), expected.replace("db1 -> ", ""));

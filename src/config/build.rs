@@ -30,6 +30,7 @@ pub(super) fn build(values: Values) -> Config {
             schema: v.text("heartbeat.schema"),
         },
         failover: failover(v),
+        switchover: Switchover { drain_timeout: v.duration("switchover.drain_timeout") },
         degrade: Degrade {
             check_period: Some(v.duration("degrade.check_period")).filter(|period| !period.is_zero()),
             allow_times: Some(v.number("degrade.allow_times")).filter(|times| *times > 0),
@@ -52,6 +53,8 @@ pub(super) fn build(values: Values) -> Config {
         hooks: Hooks {
             pre_promote: v.command("hooks.pre_promote"),
             post_promote: v.command("hooks.post_promote"),
+            pre_demote: v.command("hooks.pre_demote"),
+            switchover_aborted: v.command("hooks.switchover_aborted"),
             post_demote: v.command("hooks.post_demote"),
             fenced: v.command("hooks.fenced"),
             failover_failed: v.command("hooks.failover_failed"),

@@ -140,6 +140,9 @@ pub static KEYS: &[Key] = &[
     key("failover.failsafe", Flag, Fixed("true"), NeedsRestart,
         "stay writable during a ZooKeeper outage while replicas acknowledge"),
 
+    key("switchover.drain_timeout", Duration(0, 5 * MINUTE), Fixed("1s"), Applied,
+        "how long a switchover waits for open transactions; 0 does not wait"),
+
     key("degrade.check_period", Duration(0, HOUR), Fixed("2s"), Applied,
         "a period without an acknowledged heartbeat is one failure; 0 means twice heartbeat.interval"),
     key("degrade.allow_times", Integer(0, 1_000_000), Fixed("10"), Applied,
@@ -162,6 +165,8 @@ pub static KEYS: &[Key] = &[
 
     key("hooks.pre_promote", Command, Unset, Applied, "runs before a promotion; failure vetoes it"),
     key("hooks.post_promote", Command, Unset, Applied, "runs on the new primary"),
+    key("hooks.pre_demote", Command, Unset, Applied, "runs on the primary before a switchover; failure vetoes it"),
+    key("hooks.switchover_aborted", Command, Unset, Applied, "undoes pre_demote if the switchover does not complete"),
     key("hooks.post_demote", Command, Unset, Applied, "runs on the old primary"),
     key("hooks.fenced", Command, Unset, Applied, "runs after the server was fenced"),
     key("hooks.failover_failed", Command, Unset, Applied, "runs if no replica takes over"),
@@ -181,7 +186,7 @@ pub static KEYS: &[Key] = &[
         "how long statements may run after a server becomes read-only; at most 5s with fencing.kill_connections"),
     key("route.max_connections", Integer(1, 1_000_000), Fixed("5000"), NeedsRestart, "the router's connection limit"),
     key("route.http", AddressOrOff, Fixed("127.0.0.1:8009"), NeedsRestart,
-        "the address for the router's status and metrics, or off"),
+        "the address for the router's status, metrics and events, or off"),
     key("route.proxy_protocol", Flag, Fixed("false"), NeedsRestart, "send PROXY protocol v2 headers"),
     key("route.state_dir", FILE, Fixed("/var/lib/mysql-ha-route"), NeedsRestart,
         "caches the topology for a start without ZooKeeper"),

@@ -24,6 +24,7 @@ pub struct Config {
     pub mysql: Mysql,
     pub heartbeat: Heartbeat,
     pub failover: Failover,
+    pub switchover: Switchover,
     pub degrade: Degrade,
     pub fencing: Fencing,
     pub rejoin: Rejoin,
@@ -175,6 +176,12 @@ pub struct Failover {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Switchover {
+    /// How long to wait for open transactions before writes are disabled.
+    pub drain_timeout: Duration,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Degrade {
     /// The period of the semi-sync check. `None` (`0` in the file) means twice `heartbeat.interval`.
     pub check_period: Option<Duration>,
@@ -216,6 +223,10 @@ pub struct Hooks {
     pub pre_promote: Option<CommandLine>,
     /// Runs after a promotion.
     pub post_promote: Option<CommandLine>,
+    /// Runs on the primary before a switchover, and vetoes it by failing.
+    pub pre_demote: Option<CommandLine>,
+    /// Runs after `pre_demote` if the switchover does not complete.
+    pub switchover_aborted: Option<CommandLine>,
     /// Runs after a primary is demoted.
     pub post_demote: Option<CommandLine>,
     /// Runs after the server is fenced.

@@ -19,7 +19,7 @@ use super::recovery::preconditions;
 use super::replica::state::Replica;
 use super::replica::{self, probe, source};
 use super::{failsafe, observe, policy, resume, safety, switchover};
-use crate::model::action::{Action, MysqlAction};
+use crate::model::action::{Action, AwaitedHook, MysqlAction};
 use crate::model::reason::Reason;
 use crate::model::records::{Mode, Role, Topology};
 use crate::model::rule::Rule;
@@ -211,9 +211,12 @@ impl Controller {
 
     /// Adds what the agent publishes and records in every role.
     fn complete(&mut self, ctx: &Context<'_>, Ruling { rule, mut outcome }: Ruling) -> Decision {
-        // The hook runs alongside the other actions and does not delay them.
-        let hook = pre_promote::due(ctx, self.state.candidate().and_then(Election::leading));
-        outcome.actions.extend(hook.map(Action::RunHook));
+        // Hooks run alongside the other actions and do not delay them.
+        let hooks = [
+            pre_promote::due(ctx, self.state.candidate().and_then(Election::leading)).map(AwaitedHook::PrePromote),
+            self.local.demotion_hooks.due(ctx, self.local.switchover.demotion(ctx.now)),
+        ];
+        outcome.actions.extend(hooks.into_iter().flatten().map(Action::RunHook));
         failsafe::record_decision(ctx, &mut self.local.receiver, &outcome);
         let lease = ctx.view.lease.as_ref();
         Decision {

@@ -8,7 +8,7 @@ use super::controller::Controller;
 use super::decision::Decision;
 use super::local_state::DurableState;
 use super::policy::OpenedEpoch;
-use crate::model::action::{Action, ActionId, MysqlAction, Purpose, Write};
+use crate::model::action::{Action, ActionId, AwaitedHook, Demotion, MysqlAction, Purpose, Write};
 use crate::model::reason::Reason;
 use crate::model::records::Mode;
 use crate::model::rejoin::RejoinResult;
@@ -40,6 +40,8 @@ pub enum Persist {
     OpenedEpoch(OpenedEpoch),
     /// See [`DurableState::unmanaged`].
     Unmanaged(Option<String>),
+    /// See [`DurableState::demotion`].
+    Demotion(Option<Demotion>),
     /// The server with this UUID is managed. From now on it must not be writable without a lease, even if the agent
     /// restarts without ZooKeeper. Repeated in every step.
     Managed(String),
@@ -72,7 +74,7 @@ pub enum Command {
     Archive(Write),
     FinishRejoin(RejoinResult),
     StartUnit,
-    RunHook(String),
+    RunHook(AwaitedHook),
     Exit(String),
 }
 
@@ -155,7 +157,7 @@ impl Dispatcher {
                 }
                 Action::Rejoined(result) => Command::FinishRejoin(result),
                 Action::StartUnit => Command::StartUnit,
-                Action::RunHook(attempt) => Command::RunHook(attempt),
+                Action::RunHook(hook) => Command::RunHook(hook),
                 Action::Refuse(why) => Command::Exit(why),
             });
         }
@@ -182,6 +184,7 @@ impl Dispatcher {
                 .then(|| Persist::OpenedIncarnation(new.opened_incarnation.clone())),
             new.opened_epoch.clone().filter(|_| new.opened_epoch != old.opened_epoch).map(Persist::OpenedEpoch),
             (new.unmanaged != old.unmanaged).then(|| Persist::Unmanaged(new.unmanaged.clone())),
+            (new.demotion != old.demotion).then(|| Persist::Demotion(new.demotion.clone())),
             managed_uuid(view).map(Persist::Managed),
         ];
         changes.into_iter().flatten().collect()

@@ -22,7 +22,7 @@ pub struct Execution {
 pub struct ReadBack {
     /// When the query was sent. The action had returned by then.
     pub sent: Moment,
-    /// `None` if the server did not answer.
+    /// `None` if the server did not answer, or was not asked.
     pub facts: Option<ServerFacts>,
     /// The guard's report, if the server is read-only and the agent did not fence it.
     pub fence_report: Option<FenceReport>,
@@ -122,6 +122,7 @@ impl Execution {
                 (server.opened, server.opening, server.errant) = (Some(now), None, GtidSet::new());
             }
             (MysqlAction::Follow { .. } | MysqlAction::FollowTarget { .. }, _) => server.errant = GtidSet::new(),
+            (MysqlAction::Drain { announced, .. }, ActionResult::Done) => server.drained = Some(*announced),
             (MysqlAction::StartApplier, _) => server.applier_started = Some(now),
             (MysqlAction::Evict { .. }, _) => server.accounts = account_change(),
             (MysqlAction::Readmit { member }, _) => {

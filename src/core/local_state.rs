@@ -7,12 +7,14 @@ use super::durability::plugins::Loading;
 use super::durability::unmanaged::Tracker;
 use super::eligibility::problems::Eligibility;
 use super::failsafe::{self, FailsafeState, Receiver};
+use super::hooks::pre_demote::DemotionHooks;
 use super::lease::PauseTerm;
 use super::policy::{self, Epochs, OpenedEpoch};
 use super::recovery::clone::{self, Attempt};
 use super::recovery::errant::Diverged;
 use super::recovery::restart::{self, Restart};
 use super::switchover::Switchover;
+use crate::model::action::Demotion;
 
 /// What the controller knows about its own node, in any role.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -38,6 +40,8 @@ pub struct LocalState {
     pub unmanaged: Tracker,
     /// A switchover away from this server.
     pub switchover: Switchover,
+    /// Its hooks.
+    pub demotion_hooks: DemotionHooks,
     /// An old primary that lost its agent and is not proven read-only yet.
     pub unfenced: Option<String>,
     /// The pending installation of missing semi-sync plugins.
@@ -59,6 +63,8 @@ pub struct DurableState {
     pub opened_epoch: Option<OpenedEpoch>,
     /// See `Tracker::persisted`.
     pub unmanaged: Option<String>,
+    /// See [`DemotionHooks::pending`].
+    pub demotion: Option<Demotion>,
 }
 
 impl LocalState {
@@ -68,6 +74,7 @@ impl LocalState {
             opened_incarnation: persisted.opened_incarnation,
             epochs: Epochs { opened: persisted.opened_epoch, led_in: None },
             unmanaged: Tracker::restore(&persisted.unmanaged.unwrap_or_default()),
+            demotion_hooks: DemotionHooks::restore(persisted.demotion),
             ..Self::default()
         }
     }
@@ -78,6 +85,7 @@ impl LocalState {
             opened_incarnation: self.opened_incarnation.clone(),
             opened_epoch: self.epochs.opened.clone(),
             unmanaged: self.unmanaged.persisted(),
+            demotion: self.demotion_hooks.pending.clone(),
         }
     }
 
@@ -91,6 +99,7 @@ impl LocalState {
         failsafe::observe_receiver(ctx, &mut self.receiver);
         self.eligibility.progress.observe(ctx);
         self.unmanaged.observe(ctx);
+        self.switchover.observe(ctx);
         clone::clear_if_finished(ctx, &mut self.cloning);
         restart::reset_backoff(ctx, &mut self.restart);
     }

@@ -11,6 +11,7 @@ pub mod context;
 pub mod controller;
 pub mod decision;
 pub mod dispatcher;
+pub mod drain;
 pub mod durability;
 pub mod election;
 pub mod eligibility;

@@ -16,7 +16,7 @@ use super::context::Context;
 use super::decision::Decision;
 use super::topology;
 use crate::core::durability::eviction;
-use crate::model::action::{Action, MysqlAction};
+use crate::model::action::{Action, AwaitedHook, MysqlAction};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, Lease, Master, Member, MemberState, Topology};
@@ -50,7 +50,9 @@ fn describe(action: &Action) -> String {
         Action::Mysql(action) => action.kind().name().to_owned(),
         Action::Write(write) => write.purpose.name().to_owned(),
         Action::Rejoined(_) => "finish the rejoin".to_owned(),
-        Action::RunHook(_) => "run hooks.pre_promote".to_owned(),
+        Action::RunHook(AwaitedHook::PrePromote(_)) => "run hooks.pre_promote".to_owned(),
+        Action::RunHook(AwaitedHook::PreDemote(_)) => "run hooks.pre_demote".to_owned(),
+        Action::RunHook(AwaitedHook::SwitchoverAborted(_)) => "run hooks.switchover_aborted".to_owned(),
         Action::StartUnit => "start mysqld's systemd unit".to_owned(),
         Action::Refuse(_) => "exit with code 5".to_owned(),
     }

@@ -4,8 +4,8 @@
 //! deadline and then enable writes. If we die after the release, the others hold an election once the hold has expired
 //! on their clocks. If a long statement blocks read-only, the switchover is undone before anything else has changed.
 //!
-//! `topology` tells clients to drain `DRAIN_TIME` before writes are disabled. They finish current work and hold new
-//! work, instead of seeing errors 1290 and 3032.
+//! Each attempt checks for blockers, runs `hooks.pre_demote`, announces itself in `topology` and waits for open
+//! transactions ([`super::drain`]). Clients finish their work and hold new work, instead of seeing error 1290.
 //!
 //! The request's timeout covers the whole switchover, which mostly waits for the target or for locks. Writes block only
 //! briefly. Each attempt to disable them gets `DISABLE_WRITES_TIMEOUT`, and they resume if it fails. The target must
@@ -16,13 +16,14 @@ use std::time::Duration;
 use super::context::Context;
 use super::decision::{Outcome, Ruling, try_rule};
 use super::eligibility::candidates;
+use super::hooks::pre_demote;
 use super::message::describe_errant;
 use super::ownership::released_lease;
 use super::topology;
-use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose, Record};
+use crate::model::action::{Demotion, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::model::facts::ServerFacts;
 use crate::model::reason::Reason;
-use crate::model::records::{Handover, Progress, Role, SwitchoverRequest, Topology};
+use crate::model::records::{DrainRecord, Handover, Progress, Role, SwitchoverRequest, Topology};
 use crate::model::rule::Rule;
 use crate::model::server::Health;
 use crate::model::snapshot::Versioned;
@@ -37,8 +38,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(4);
 /// Retry delay if a blocking session was found before writes were affected.
 const RECHECK_DELAY: Duration = Duration::from_millis(500);
 
-/// How long clients get to drain, from when we see `closing` in `topology`. They see it at about the same time.
-const DRAIN_TIME: Duration = Duration::from_millis(20);
+/// How long one action waits for open transactions. Other actions get the executor in between.
+const DRAIN_SLICE: Duration = Duration::from_millis(100);
 
 /// Time limit from starting to disable writes until the target's claim. The target has already caught up.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,6 +63,25 @@ impl Switchover {
         self.switch.as_ref().is_some_and(|switch| switch.closing.is_some() && now < switch.deadline)
     }
 
+    /// Returns the attempt in progress, if it has hooks.
+    pub(super) fn demotion(&self, now: Moment) -> Option<&Demotion> {
+        self.switch.as_ref().filter(|switch| now < switch.deadline)?.attempt.as_ref()?.demotion.as_ref()
+    }
+
+    /// Ends an attempt that cannot proceed because ZooKeeper, the lease or the server is lost.
+    pub(super) fn observe(&mut self, ctx: &Context<'_>) {
+        if !(ctx.connected().is_some() && ctx.may_write() && ctx.writable()) {
+            self.end_preparation();
+        }
+    }
+
+    /// Ends the current attempt, unless it has begun to disable writes.
+    fn end_preparation(&mut self) {
+        if let Some(switch) = self.switch.as_mut().filter(|switch| switch.closing.is_none()) {
+            switch.attempt = None;
+        }
+    }
+
     /// Returns the switchover in progress if it led to this handover.
     pub fn source_of(&self, handover: &Handover) -> Option<&ActiveSwitchover> {
         self.switch.as_ref().filter(|switch| switch.operation == handover.operation)
@@ -77,12 +97,30 @@ pub struct ActiveSwitchover {
     pub started: Moment,
     /// The switchover is rolled back after this time.
     pub deadline: Moment,
-    /// When preparation for the current attempt to disable writes started.
-    pub preparing: Option<Moment>,
+    /// The current attempt to disable writes.
+    pub attempt: Option<Attempt>,
     /// When the server was asked to become read-only.
     pub closing: Option<Moment>,
     /// The last attempt to disable writes, if it failed.
     pub failed: Option<FailedAttempt>,
+}
+
+/// The preparation for one attempt to disable writes.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Attempt {
+    pub started: Moment,
+    /// The argument of the hooks, once the check for blockers has passed. `None` without hooks.
+    pub demotion: Option<Demotion>,
+    /// When `topology` first showed the announcement. Clients see it at about the same time.
+    pub announced: Option<Moment>,
+    /// Set when the drain has ended.
+    pub drain: Option<DrainRecord>,
+}
+
+impl Attempt {
+    pub fn new(started: Moment) -> Self {
+        Self { started, demotion: None, announced: None, drain: None }
+    }
 }
 
 /// A failed attempt to disable writes for a switchover.
@@ -205,6 +243,7 @@ pub(super) fn max_target_lag(ctx: &Context<'_>) -> Duration {
 pub(super) fn validate(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> {
     let (request, topology) = pending(ctx)?;
     let outcome = check_request(ctx, state, request, topology)?;
+    state.end_preparation();
     // Send the answer first. Later rules clean up.
     if !outcome.actions.is_empty() {
         return Some(outcome);
@@ -238,7 +277,7 @@ fn check_request(
             started: ctx.now,
             // Count from first sight, so that a request made while we were not primary cannot run much later.
             deadline: request.first_seen + Duration::from_millis(record.timeout_ms),
-            preparing: None,
+            attempt: None,
             closing: None,
             failed: None,
         });
@@ -258,6 +297,9 @@ fn check_request(
             true => wait_or_refuse(ctx, state, request, obstacle.why),
             false => refuse(state, request, obstacle.why),
         });
+    }
+    if let Some(why) = pre_demote::veto(ctx, &record.operation) {
+        return Some(refuse(state, request, format!("hooks.pre_demote on {} failed: {why}", ctx.me())));
     }
     if let Some(outcome) = await_hook(ctx, state, request) {
         return Some(outcome);
@@ -305,7 +347,11 @@ fn await_catch_up(
     }
     let lag = ctx.server_of(to)?.lag_ms.map(Duration::from_millis);
     if lag.is_some_and(|lag| lag <= max_target_lag(ctx)) {
-        let why = "the request timed out before the switchover could start".to_owned();
+        let demotion = switch.attempt.as_ref().and_then(|attempt| attempt.demotion.as_ref());
+        let why = match demotion.is_some_and(|demotion| !pre_demote::has_succeeded(ctx, demotion)) {
+            true => format!("the request timed out while waiting for hooks.pre_demote on {}", ctx.me()),
+            false => "the request timed out before the switchover could start".to_owned(),
+        };
         return late.then(|| refuse(state, request, why));
     }
     // Lag compares two hosts' clocks, which may disagree.
@@ -318,7 +364,7 @@ fn await_catch_up(
     Some(wait_or_refuse(ctx, state, request, format!("{to} has not caught up: {behind}")))
 }
 
-/// Tells clients to drain, after checking that no session would block read-only.
+/// Prepares an attempt to disable writes. Returns `None` once the clients have drained, or while no attempt is due.
 pub(super) fn drain_clients(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> {
     let (request, topology) = pending(ctx)?;
     let switch = state.switch.as_mut()?;
@@ -327,13 +373,13 @@ pub(super) fn drain_clients(ctx: &Context<'_>, state: &mut Switchover) -> Option
     }
     let waiting = |text: &str| {
         let text = format!("switchover to {}: {text}", request.record.to);
-        Some(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent())
+        Outcome::wait(Role::Primary, Reason::Switchover, text).urgent()
     };
-    let since = *switch.preparing.get_or_insert(ctx.now);
-    match ctx.view.server.result_of(MysqlKind::CheckBlockers, since) {
+    let attempt = switch.attempt.get_or_insert_with(|| Attempt::new(ctx.now));
+    match ctx.view.server.result_of(MysqlKind::CheckBlockers, attempt.started) {
         // Once `closing` is set the check has passed, even if a later action replaced its result.
         None if !topology.record.closing => {
-            return waiting("checking for blocking sessions").map(|outcome| outcome.mysql(MysqlAction::CheckBlockers));
+            return Some(waiting("checking for blocking sessions").mysql(MysqlAction::CheckBlockers));
         }
         Some(Err(failure)) => {
             schedule_retry(switch, &failure.why, false, ctx.now);
@@ -341,10 +387,25 @@ pub(super) fn drain_clients(ctx: &Context<'_>, state: &mut Switchover) -> Option
         }
         _ => {}
     }
-    if !topology.record.closing {
-        return waiting("draining clients").map(|outcome| set_closing(outcome, topology, true));
+    if ctx.view.config.demotion_hooks && attempt.demotion.is_none() {
+        attempt.demotion = pre_demote::new_attempt(ctx, &switch.operation, &switch.to);
     }
-    if ctx.now < topology.first_seen + DRAIN_TIME { waiting("waiting for clients to finish") } else { None }
+    if attempt.demotion.as_ref().is_some_and(|demotion| !pre_demote::has_succeeded(ctx, demotion)) {
+        return Some(waiting("waiting for hooks.pre_demote"));
+    }
+    if !topology.record.closing {
+        return Some(set_closing(waiting("telling clients to drain"), topology, true));
+    }
+    let announced = *attempt.announced.get_or_insert(ctx.now);
+    // Leave half of the request's remaining time for the handover.
+    let until = announced + ctx.view.config.drain_timeout.min(switch.deadline.until(announced) / 2);
+    let is_drained = ctx.view.server.drained == Some(announced);
+    if !is_drained && ctx.now < until {
+        let limit = until.until(ctx.now).min(DRAIN_SLICE);
+        return Some(waiting("waiting for open transactions").mysql(MysqlAction::Drain { announced, limit }));
+    }
+    attempt.drain = Some(DrainRecord { ms: milliseconds(ctx.now.since(announced)), timed_out: !is_drained });
+    None
 }
 
 fn set_closing(outcome: Outcome, topology: &Versioned<Topology>, closing: bool) -> Outcome {
@@ -392,7 +453,7 @@ fn disable_writes(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> 
 fn schedule_retry(switch: &mut ActiveSwitchover, why: &str, touched: bool, now: Moment) {
     let before = switch.failed.as_ref().map_or(0, |failed| failed.tries);
     let (tries, delay) = if touched { (before + 1, RETRY_DELAY) } else { (before, RECHECK_DELAY) };
-    (switch.preparing, switch.closing) = (None, None);
+    (switch.attempt, switch.closing) = (None, None);
     switch.failed = Some(FailedAttempt { why: why.to_owned(), tries, again: now + delay });
 }
 
@@ -434,11 +495,13 @@ fn release(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> {
         hold_ms: milliseconds(hold),
     };
     let next = topology::handed_over(&topology.record, ctx, handover);
+    let drain = switch.attempt.as_ref().and_then(|attempt| attempt.drain);
+    let released = SwitchoverRequest { progress: Progress::Released, drain, ..request.record.clone() };
     let ops = vec![
         Op::set_topology(next, topology.version),
         Op::Delete(Path::Master, ctx.own_master()?.version),
         released_lease(ctx)?,
-        answer(request, Progress::Released, String::new()),
+        Op::Set(Path::Switchover, Record::Switchover(released), request.version),
     ];
     let text = format!("switchover: writes are disabled; handing over to {}", switch.to);
     Some(Outcome::wait(Role::Replica, Reason::Switchover, text).write(Purpose::Release, ops).urgent())

@@ -8,6 +8,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::gtid::GtidSet;
 use super::reason::Reason;
 use super::records::{AgentRecord, HistoryRecord, Incident, Lease, Master, Pause, SwitchoverRequest, Topology, Vote};
@@ -28,10 +30,45 @@ pub enum Action {
     /// Start mysqld's systemd unit ([`crate::core::recovery::restart`]), ignoring its start rate limit. The unit is
     /// rechecked first, and an operator's job is never replaced. Dropped if another start is in progress.
     StartUnit,
-    /// Run the `pre_promote` hook for this promotion attempt ([`crate::core::hooks::pre_promote`]).
-    RunHook(String),
+    /// Run a hook and record its result.
+    RunHook(AwaitedHook),
     /// Exit with code 5 without changing anything.
     Refuse(String),
+}
+
+/// A hook whose result the controller waits for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AwaitedHook {
+    /// `pre_promote`, with the id of the promotion attempt ([`crate::core::hooks::pre_promote`]).
+    PrePromote(String),
+    /// `pre_demote` ([`crate::core::hooks::pre_demote`]). Fails unless its argument has been persisted.
+    PreDemote(Demotion),
+    /// `switchover_aborted`, with the argument of the `pre_demote` that it undoes.
+    SwitchoverAborted(Demotion),
+}
+
+impl AwaitedHook {
+    /// Returns the id under which the run is recorded.
+    #[must_use]
+    pub fn occasion(&self) -> String {
+        match self {
+            Self::PrePromote(attempt) => attempt.clone(),
+            Self::PreDemote(demotion) | Self::SwitchoverAborted(demotion) => demotion.attempt.clone(),
+        }
+    }
+}
+
+/// One attempt of a switchover to demote this server. Persisted in `state_dir`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Demotion {
+    /// The request's operation id, a space, and a number that differs between attempts.
+    pub attempt: String,
+    /// The epoch that would end.
+    pub epoch: u64,
+    /// The target's name.
+    pub to: String,
+    /// The target's `host:port`.
+    pub to_address: String,
 }
 
 /// An action on a MySQL server. Only one runs at a time.
@@ -140,8 +177,17 @@ pub enum MysqlAction {
         /// The ack count for `lossless` mode. Semi-sync is enabled before writes are. 0 leaves semi-sync unchanged.
         acknowledgements: u32,
     },
-    /// Check whether a session would block [`MysqlAction::Close`]. Changes nothing.
+    /// Check whether a session would block [`MysqlAction::Close`], and record the disabled scheduled events. Clients
+    /// are not affected.
     CheckBlockers,
+    /// Wait up to `limit` for the transactions that began before a switchover was announced ([`crate::core::drain`]).
+    /// Changes nothing. The next step repeats the action if necessary.
+    Drain {
+        /// When the announcement was first seen. Actions with the same value continue the same drain.
+        announced: Moment,
+        /// The timeout for one attempt.
+        limit: Duration,
+    },
     /// Disable writes for a switchover within `limit`, or leave the server unchanged.
     Close {
         /// How long to wait for read-only to take effect.
@@ -228,6 +274,8 @@ pub enum ActionResult {
         /// The transactions that are still missing.
         missing: GtidSet,
     },
+    /// `Drain` is incomplete and should be repeated.
+    Draining,
     /// The clone has started or ended. The server reports its outcome.
     Cloning {
         /// Whether it has begun to drop the local data.
@@ -277,6 +325,7 @@ pub enum MysqlKind {
     RemoveSource,
     Open,
     CheckBlockers,
+    Drain,
     Close,
     FenceRemote,
     Reach,
@@ -315,6 +364,7 @@ impl MysqlKind {
             Self::RemoveSource => "remove replication source",
             Self::Open => "enable writes",
             Self::CheckBlockers => "check for blocking sessions",
+            Self::Drain => "wait for open transactions",
             Self::Close => "disable writes",
             Self::FenceRemote => "fence old primary",
             Self::Reach => "test connection",
@@ -382,6 +432,7 @@ impl MysqlAction {
             Self::RemoveSource => MysqlKind::RemoveSource,
             Self::Open { .. } => MysqlKind::Open,
             Self::CheckBlockers => MysqlKind::CheckBlockers,
+            Self::Drain { .. } => MysqlKind::Drain,
             Self::Close { .. } => MysqlKind::Close,
             Self::FenceRemote { .. } => MysqlKind::FenceRemote,
             Self::Reach { .. } => MysqlKind::Reach,

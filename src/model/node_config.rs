@@ -66,6 +66,10 @@ pub struct NodeConfig {
     pub service_unit: Option<String>,
     /// `hooks.pre_promote` is set.
     pub pre_promote: bool,
+    /// `hooks.pre_demote` or `hooks.switchover_aborted` is set.
+    pub demotion_hooks: bool,
+    /// `switchover.drain_timeout`.
+    pub drain_timeout: Duration,
     /// A marker in `state_dir` shows that this server is already managed. It must then not be writable without a lease,
     /// even while ZooKeeper is unreachable.
     pub managed: bool,

@@ -166,7 +166,7 @@ reasons! {
     NotTrusted = "not_trusted",
     /// The agent repaired, or failed to repair, a stopped replication thread or a wrong source.
     Repaired = "repaired",
-    /// A hook failed. A failed `pre_promote` prevents the promotion.
+    /// A hook failed. A failed `pre_promote` or `pre_demote` prevents the role change.
     HookFailed = "hook_failed",
 }
 

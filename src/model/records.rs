@@ -699,6 +699,18 @@ pub struct HistoryRecord {
     /// Who requested the change. None if it was automatic, and from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked_by: Option<String>,
+    /// The drain before a switchover. None for other role changes, and from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain: Option<DrainRecord>,
+}
+
+/// How long the old primary of a switchover waited for open transactions. It was still writable meanwhile.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainRecord {
+    /// Milliseconds from the announcement until the primary began to disable writes.
+    pub ms: u64,
+    /// The time limit ended the wait, so transactions may have failed.
+    pub timed_out: bool,
 }
 
 /// Durations of a role change's phases, each from the end of the one before. Unit: milliseconds.
@@ -790,6 +802,9 @@ pub struct SwitchoverRequest {
     /// `--allow-newer`: proceeds even if some replicas are too old to replicate from the target.
     #[serde(default, skip_serializing_if = "is_false")]
     pub allow_newer: bool,
+    /// The drain, once the lease is released. None from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain: Option<DrainRecord>,
 }
 
 /// `control/pause`: suspends automatic role changes. Takes effect once the primary's lease carries its operation id.

@@ -67,7 +67,7 @@ rules! {
     PrimaryManuallyFenced = "O3",
     /// Switchover requested: refuse, wait for the target, or proceed.
     ValidateSwitchover = "W1",
-    /// Switchover: drain clients unless a session blocks read-only.
+    /// Switchover: check for blockers, run `pre_demote`, announce it and wait for open transactions.
     DrainClients = "W4",
     /// Switchover: disable writes.
     DisableWrites = "W2",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::action::{ActionId, MysqlAction, MysqlKind};
+use super::action::{ActionId, AwaitedHook, MysqlAction, MysqlKind};
 use super::facts::ServerFacts;
 use super::filtered::FilteredData;
 use super::gtid::GtidSet;
@@ -105,9 +105,24 @@ pub struct Server {
     pub start: Start,
     /// The last invocation of the `pre_promote` hook.
     pub asked: Option<HookRun>,
+    /// The last invocation of the `pre_demote` hook.
+    pub pre_demote: Option<HookRun>,
+    /// The last invocation of the `switchover_aborted` hook.
+    pub switchover_aborted: Option<HookRun>,
+    /// The announcement of the last `MysqlAction::Drain` that completed.
+    pub drained: Option<Moment>,
 }
 
 impl Server {
+    /// Returns the last invocation of this kind of hook.
+    pub fn hook_run(&mut self, hook: &AwaitedHook) -> &mut Option<HookRun> {
+        match hook {
+            AwaitedHook::PrePromote(_) => &mut self.asked,
+            AwaitedHook::PreDemote(_) => &mut self.pre_demote,
+            AwaitedHook::SwitchoverAborted(_) => &mut self.switchover_aborted,
+        }
+    }
+
     /// Records a heartbeat that has returned.
     pub fn record_heartbeat(&mut self, beat: Heartbeat) {
         const EARLIER: usize = 4;
@@ -326,10 +341,10 @@ impl Server {
     }
 }
 
-/// One run of the hook.
+/// One run of a hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HookRun {
-    /// The switchover's operation id, or the epoch that the election would start.
+    /// See [`AwaitedHook::occasion`].
     pub occasion: String,
     /// When the run was requested.
     pub at: Moment,

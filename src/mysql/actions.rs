@@ -16,10 +16,7 @@ use super::control::Control;
 use super::error::{MysqlError, code};
 use super::outcome::{ActionResult, ControlError, WithOperation};
 use super::semisync::restarts_closed;
-use super::{accounts, binlog, blockers, clone, close, delay, events, follow, heartbeats, open, plugins};
-
-/// Timeout for each statement that records disabled events during a switchover.
-const EVENTS_TIMEOUT: Duration = Duration::from_millis(500);
+use super::{accounts, binlog, blockers, clone, close, delay, drain, follow, heartbeats, open, plugins};
 
 /// Further sessions are killed in the background. Thousands take seconds, and the new primary's commits may be waiting
 /// for this server to start replicating.
@@ -64,15 +61,10 @@ impl Control {
             MysqlAction::RemoveSource => open::forget_source(self).await,
             MysqlAction::Open { not_after, acknowledgements } => open::open(self, *not_after, *acknowledgements).await,
             MysqlAction::CheckBlockers => close::precheck_switchover(self).await,
-            MysqlAction::Close { limit } => {
-                // An event that was just disabled must not run on the new primary.
-                if let Err(error) = events::record_disabled(&mut self.conn, &self.settings.schema, EVENTS_TIMEOUT).await
-                {
-                    tracing::warn!(event = "scheduled_events", %error,
-                        "events disabled within the last second may run on the new primary");
-                }
-                close::disable_writes_for_switchover(self, *limit).await
+            MysqlAction::Drain { announced, limit } => {
+                Ok(drain::wait(&mut self.conn, &mut self.killer, &mut self.draining, *announced, *limit).await)
             }
+            MysqlAction::Close { limit } => close::disable_writes_for_switchover(self, *limit).await,
             MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
                 close::fence_remote(self, address, server_uuid, *limit, *acknowledged).await
             }

@@ -21,7 +21,7 @@ use super::control::Control;
 use super::error::MysqlError;
 use super::outcome::{ActionResult, ControlError, WithOperation};
 use super::peer::{connect_to, killer_for};
-use super::{blockers, facts, xa};
+use super::{blockers, events, facts, xa};
 
 const READ_ONLY: &str = "SET GLOBAL super_read_only=ON";
 const STATE: &str = "SELECT @@global.super_read_only AND @@global.read_only AS closed, @@global.read_only AS read_only, @@global.gtid_executed AS executed";
@@ -29,16 +29,30 @@ const STATE: &str = "SELECT @@global.super_read_only AND @@global.read_only AS c
 /// Reads whether XA was used since startup, and the newest session id. One query, because each gathers all status.
 const COUNTERS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_xa_start', 'Connections')";
 
+/// Timeout for each statement that records disabled events.
+const EVENTS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long [`precheck_switchover`] stays valid. `Close` repeats its scans only after a long drain or hook.
+const PRECHECK_VALID: Duration = Duration::from_millis(200);
+
 /// See `MysqlAction::Close`. If XA transactions do not finish, the server stays read-only and
 /// the caller re-enables writes under its lease.
 pub(crate) async fn disable_writes_for_switchover(
     control: &mut Control,
     limit: Duration,
 ) -> Result<ActionResult, ControlError> {
+    let is_checked = control.checked_at.take().is_some_and(|at| at.elapsed() < PRECHECK_VALID);
+    if !is_checked {
+        record_disabled_events(control).await;
+    }
     let started = Instant::now();
-    let done = disable_writes(control, limit).await?;
+    set_read_only(control, limit, is_checked).await?;
+    // Writes are down from here on, so use both connections at once.
+    let (after, counters) =
+        tokio::join!(control.conn.row(STATE, STATEMENT_TIMEOUT), control.killer.rows(COUNTERS, STATEMENT_TIMEOUT));
+    let done = final_gtids(control, &after.doing("verifying super_read_only")?)?;
     // XA transactions that start later cannot write. Those from before mysqld started failed the precheck.
-    let counters = control.conn.rows(COUNTERS, STATEMENT_TIMEOUT).await.doing("checking for XA transactions")?;
+    let counters = counters.doing("checking for XA transactions")?;
     let count = |name: &str| {
         counters.iter().find(|row| row.text_or_empty("Variable_name") == name).and_then(|row| row.number("Value"))
     };
@@ -53,20 +67,25 @@ pub(crate) async fn disable_writes_for_switchover(
         return Err(ControlError::NotInForce(why));
     }
     let after = control.row(STATE, "reading the final GTID set").await?;
-    if after.is_on("closed") { final_gtids(control, &after) } else { Err(read_only_cleared()) }
-}
-
-fn read_only_cleared() -> ControlError {
-    ControlError::NotInForce("another client turned super_read_only off again".into())
+    final_gtids(control, &after)
 }
 
 /// Makes the local server read-only.
 pub(crate) async fn disable_writes(control: &mut Control, limit: Duration) -> Result<ActionResult, ControlError> {
+    set_read_only(control, limit, false).await?;
+    let after = control.row(STATE, "verifying super_read_only").await?;
+    final_gtids(control, &after)
+}
+
+/// Runs the statement, which the caller must verify. `is_checked` skips the search for blockers.
+async fn set_read_only(control: &mut Control, limit: Duration, is_checked: bool) -> Result<(), ControlError> {
     let before = control.row(STATE, "reading super_read_only").await?;
     if before.is_on("closed") {
-        return final_gtids(control, &before);
+        return Ok(());
     }
-    check_blockers(control).await?;
+    if !is_checked {
+        check_blockers(control).await?;
+    }
     let mut connection = match control.conn.take() {
         Some(connection) => connection,
         None => super::connect::Connection::open(control.conn.target(), STATEMENT_TIMEOUT).await.doing("connecting")?,
@@ -74,24 +93,30 @@ pub(crate) async fn disable_writes(control: &mut Control, limit: Duration) -> Re
     let outcome = connection.run_or_kill(READ_ONLY, limit, &mut control.killer).await;
     control.conn.put(connection);
     match outcome {
-        Ok(()) => {}
         Err(MysqlError::Timeout { .. } | MysqlError::Lost { .. }) => {
-            return resolve_timeout(control, limit, before.is_on("read_only")).await;
+            resolve_timeout(control, limit, before.is_on("read_only")).await
         }
-        Err(error) => return Err(error).doing("making the server read-only"),
+        other => other.doing("making the server read-only"),
     }
-    let after = control.row(STATE, "verifying super_read_only").await?;
-    if after.is_on("closed") {
-        return final_gtids(control, &after);
+}
+
+/// An event that was just disabled must not run on the new primary.
+async fn record_disabled_events(control: &mut Control) {
+    if let Err(error) = events::record_disabled(&mut control.conn, &control.settings.schema, EVENTS_TIMEOUT).await {
+        tracing::warn!(event = "scheduled_events", %error,
+            "events disabled within the last second may run on the new primary");
     }
-    Err(read_only_cleared())
 }
 
 /// See `MysqlAction::CheckBlockers`.
 pub(crate) async fn precheck_switchover(control: &mut Control) -> Result<ActionResult, ControlError> {
     check_blockers(control).await?;
     match xa::count_abandoned(&mut control.conn).await.doing("checking for XA transactions")? {
-        0 => Ok(ActionResult::Done),
+        0 => {
+            record_disabled_events(control).await;
+            control.checked_at = Some(Instant::now());
+            Ok(ActionResult::Done)
+        }
         count => Err(ControlError::Blocked {
             blockers: format!(
                 "{count} prepared XA transaction(s); \
@@ -113,26 +138,25 @@ pub(crate) async fn check_blockers(control: &mut Control) -> Result<(), ControlE
     Err(ControlError::Blocked { blockers: blockers::describe(&sessions) })
 }
 
-/// Takes the final GTID set from the row that confirmed read-only, so that no further query delays the release.
+/// Takes the final GTID set from the row that confirms read-only, so that no further query delays the release.
 fn final_gtids(control: &Control, row: &Row) -> Result<ActionResult, ControlError> {
+    if !row.is_on("closed") {
+        return Err(ControlError::NotInForce("another client turned super_read_only off again".into()));
+    }
     let at = control.conn.target().location().to_string();
     let executed = facts::set(&row.text_or_empty("executed"), &at).doing("reading gtid_executed")?;
     Ok(ActionResult::Closed { executed })
 }
 
 /// After a timeout, either confirms that the server is read-only or restores its previous state.
-async fn resolve_timeout(
-    control: &mut Control,
-    limit: Duration,
-    was_read_only: bool,
-) -> Result<ActionResult, ControlError> {
+async fn resolve_timeout(control: &mut Control, limit: Duration, was_read_only: bool) -> Result<(), ControlError> {
     let blockers = match blockers::sessions(&mut control.killer, STATEMENT_TIMEOUT).await {
         Ok(sessions) => blockers::describe(&sessions),
         Err(error) => format!("unknown: {error}"),
     };
     let after = control.row(STATE, "verifying super_read_only").await?;
     if after.is_on("closed") {
-        return final_gtids(control, &after);
+        return Ok(());
     }
     if after.is_on("read_only") && !was_read_only {
         // Only read_only was set. Turning it off never blocks.

@@ -14,6 +14,7 @@ use crate::model::snapshot::ClusterSnapshot;
 use super::channel::{self, Channels};
 use super::channel_options::{self, OptionStore};
 use super::connect::{LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
+use super::drain::Draining;
 use super::error::MysqlError;
 use super::facts;
 use super::outcome::WithOperation;
@@ -63,6 +64,10 @@ pub struct Control {
     pub(super) markers: u32,
     /// The highest session id when writes were last disabled for a switchover.
     pub(crate) newest_at_close: Option<u64>,
+    /// When the check before a switchover last passed.
+    pub(super) checked_at: Option<Instant>,
+    /// The last drain.
+    pub(super) draining: Option<Draining>,
 }
 
 /// Retrieved and executed GTIDs, read in that order so that none is missed (see [`facts`]).
@@ -99,6 +104,8 @@ impl Control {
             copied,
             markers: 0,
             newest_at_close: None,
+            checked_at: None,
+            draining: None,
         }
     }
 

@@ -21,7 +21,7 @@
 //! | [`no_ops`] | reads and reconciles errant transactions that change no data |
 //! | [`grants`] | the agent's privileges |
 //! | [`leave`] | reverts the agent's settings |
-//! | `xa` | drains XA transactions in a switchover |
+//! | `drain`, `xa` | wait for open transactions in a switchover |
 //! | `semisync`, `plugins` | both sides of semi-synchronous replication; loading their plugins |
 //! | [`fence`], `spared` | fencing, and the clients that it leaves connected |
 //! | [`stop`] | fencing before a shutdown |
@@ -42,6 +42,7 @@ pub mod connect;
 pub mod control;
 mod delay;
 pub(crate) mod dialect;
+pub(crate) mod drain;
 mod dump_threads;
 pub mod error;
 pub mod events;

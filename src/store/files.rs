@@ -13,6 +13,7 @@ use super::formats::{FenceState, InBoot, Killed, Member, decode_epoch, decode_te
 use crate::config::Config;
 use crate::core::policy::OpenedEpoch;
 use crate::core::recovery::rewind::{LastSeen, StartedOn};
+use crate::model::action::Demotion;
 use crate::model::filtered::FilteredData;
 use crate::model::high_water_mark::HighWaterMark;
 use crate::model::rejoin::{CloneRecord, RejoinRequest};
@@ -58,6 +59,11 @@ pub fn ended(config: &Config) -> StateFile<Termination> {
 /// The epoch for which `post_promote` has run but `post_demote` has not.
 pub fn term(config: &Config) -> StateFile<InBoot<u64>> {
     journaled(config, "term", Unsynced, |term| format!("{} {}", term.boot_id, term.value), decode_term)
+}
+
+/// The switchover attempt for which `switchover_aborted` may have to run. A proxy stays drained through a reboot.
+pub fn demotion(config: &Config) -> StateFile<Demotion> {
+    journaled(config, "demotion", Synced, to_json, |text| serde_json::from_str(text).ok())
 }
 
 /// The replicas for which the ack count is raised, one per line ([`crate::core::durability::unmanaged`]).
@@ -141,6 +147,7 @@ pub fn remove_all(config: &Config) -> Vec<StoreError> {
         epoch(config).into_raw(),
         ended(config).into_raw(),
         term(config).into_raw(),
+        demotion(config).into_raw(),
         unmanaged_replicas(config).into_raw(),
         high_water(config).into_raw(),
         filtered(config).into_raw(),

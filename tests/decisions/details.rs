@@ -166,7 +166,7 @@ fn retiring() -> World {
     })
 }
 
-fn next_topology(decision: &Decision) -> Topology {
+pub(super) fn next_topology(decision: &Decision) -> Topology {
     let of = |op: &Op| match op {
         Op::Set(Path::Topology, Record::Topology(next), VERSION) => Some((**next).clone()),
         _ => None,
@@ -345,6 +345,7 @@ fn switchover_blocks_writes_for_seconds_at_most() {
                 let running = world.start(MysqlAction::CheckBlockers, at);
                 world.succeed(running, at);
             }
+            "Drain" => world.view.server.drained = Some(at),
             "Members" => world.topology().closing = next_topology(&decision).closing,
             "Close" => {
                 closed_at.push(at.since(NOW).as_secs());
@@ -353,7 +354,7 @@ fn switchover_blocks_writes_for_seconds_at_most() {
             _ => {}
         }
     }
-    assert_eq!(closed_at, [4, 8, 12]);
+    assert_eq!(closed_at, [4, 8, 13]);
     world.now = world.local().switchover.switch.as_ref().unwrap().deadline;
     let decision = world.step();
     assert!(decision.outcome.detail.contains("rolled back: tried 4 times: a lock"), "{}", decision.outcome.detail);

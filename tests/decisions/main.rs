@@ -6,6 +6,7 @@ mod bootstrap;
 mod details;
 mod detector;
 mod dispatcher;
+mod drain;
 mod durability;
 mod eligibility;
 mod eviction;

@@ -549,6 +549,7 @@ fn status_counts_the_cooldown_from_the_failover() {
             executed: gtids(9),
             lost: Default::default(),
             writes_stopped_ms: None,
+            drain: None,
             asked_by: None,
         };
         cooldown_active(&Context { view: &world.view, now: world.now }, &ages, Some(&newest))

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::adoption::Unadopted;
 use mysql_ha_agent::core::controller::State;
-use mysql_ha_agent::core::switchover::FailedAttempt;
+use mysql_ha_agent::core::switchover::{Attempt, FailedAttempt};
 use mysql_ha_agent::model::action::MysqlKind;
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::reason::Reason;
@@ -642,7 +642,7 @@ fn switchover(case: Add<'_>) {
     case("W4", "switchover", "CheckBlockers", "the target has caught up", asked().with(read_since));
     let after_check = |result: Result<(), &str>| {
         asked().with(read_since).with(|w| {
-            w.local().switchover.switch.as_mut().unwrap().preparing = Some(NOW);
+            w.local().switchover.switch.as_mut().unwrap().attempt = Some(Attempt::new(NOW));
             let kind = MysqlKind::CheckBlockers;
             match result {
                 Ok(()) => w.view.server.success = success(MysqlKind::CheckBlockers, NOW),
@@ -652,13 +652,10 @@ fn switchover(case: Add<'_>) {
     };
     case("W4", "switchover", "Members", "no blocking session: clients are drained", after_check(Ok(())));
     case("W2", "switchover", "", "a blocking session: clients stay", after_check(Err("LOCK TABLES")));
-    case("W4", "switchover", "", "clients finish their transactions", {
-        asked().with(read_since).with(led_away).with(|w| {
-            let Node::Present(seen) = &mut w.view.snapshot.topology else { unreachable!() };
-            seen.first_seen = NOW - Duration::from_millis(19);
-        })
+    case("W4", "switchover", "Drain", "clients finish their transactions", {
+        asked().with(read_since).with(|w| w.topology().closing = true)
     });
-    case("W2", "switchover", "Close", "they have had their time", asked().with(read_since).with(led_away));
+    case("W2", "switchover", "Close", "they have finished", asked().with(read_since).with(led_away));
     let failed = |touched| {
         asked().with(read_since).with(|w| {
             w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));

@@ -1,5 +1,6 @@
 //! Simulates the I/O layer of `src/agent` around the real decision core.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use mysql_ha_agent::core::decision::Decision;
@@ -10,10 +11,10 @@ use mysql_ha_agent::core::health::detector::{Config, FailureDetector, Next, Outc
 use mysql_ha_agent::core::health::write_progress::{LogBytes, WriteProgress};
 use mysql_ha_agent::core::lease::{Keeper, Schedule, writable_until};
 use mysql_ha_agent::core::report::agent_record::agent_record;
-use mysql_ha_agent::model::action::{ActionId, MysqlAction, Path, Record, Write};
+use mysql_ha_agent::model::action::{ActionId, AwaitedHook, MysqlAction, Path, Record, Write};
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::node_config::{NodeConfig, Policy};
-use mysql_ha_agent::model::server::{Heartbeat, Process, Server};
+use mysql_ha_agent::model::server::{Heartbeat, HookRun, Process, Server};
 use mysql_ha_agent::model::snapshot::{ClusterSnapshot, Session};
 use mysql_ha_agent::model::time::{Moment, Wall};
 use mysql_ha_agent::model::view::{LocalLease, View};
@@ -97,7 +98,9 @@ pub(crate) struct Agent {
     pub(crate) last_fence: Option<u64>,
     /// The deadline last written to the lease file.
     pub(crate) mirrored: Option<Moment>,
-    /// When the running `pre_promote` hook exits.
+    /// The running hook, and those that wait for it.
+    pub(crate) hooks: VecDeque<(AwaitedHook, HookRun)>,
+    /// When the running hook exits.
     pub(crate) hook_exits: Option<u64>,
 }
 
@@ -133,6 +136,8 @@ impl Agent {
             rejoin: Default::default(),
             service_unit: plan.service_unit.then(|| "mysql.service".into()),
             pre_promote: plan.hook.is_some(),
+            demotion_hooks: plan.hook.is_some(),
+            drain_timeout: ms(500),
             managed: false,
         };
         let keeper = Keeper::new(config.name.clone(), config.instance.clone(), config.cluster.clone());
@@ -180,6 +185,7 @@ impl Agent {
             fencing: None,
             last_fence: None,
             mirrored: None,
+            hooks: VecDeque::new(),
             hook_exits: None,
         }
     }
@@ -271,7 +277,7 @@ impl World {
         match command {
             Command::Exit(why) => panic!("agent {i} refuses: {why}"),
             Command::FinishRejoin(result) => self.finish_rejoin(i, result),
-            Command::RunHook(occasion) => self.ask_hook(i, occasion),
+            Command::RunHook(hook) => self.ask_hook(i, hook),
             Command::StartUnit => self.start_unit(i),
             Command::Fence(reason) => self.start_fence(i, reason),
             Command::Mysql { id, action, after } => self.start_action(i, id, action, after),

@@ -23,6 +23,7 @@ impl StateFiles {
             Persist::OpenedIncarnation(incarnation) => self.controller.opened_incarnation = incarnation,
             Persist::OpenedEpoch(epoch) => self.controller.opened_epoch = Some(epoch),
             Persist::Unmanaged(replicas) => self.controller.unmanaged = replicas,
+            Persist::Demotion(demotion) => self.controller.demotion = demotion,
             Persist::Managed(_) => self.managed = true,
         }
     }
@@ -44,10 +45,13 @@ pub(crate) struct Disk {
     pub(crate) fault: Option<(DiskFault, u64)>,
     /// A reboot has lost the record that writes were enabled.
     lost_opened: bool,
+    /// A reboot has lost the record that `pre_demote` ran.
+    pub(crate) lost_demotion: bool,
 }
 
 impl Disk {
     pub(crate) fn lose_power(&mut self) {
+        self.lost_demotion |= self.read().controller.demotion != self.state_dir.controller.demotion;
         let pending = self.journal.take().is_some_and(|journal| journal.controller.opened_incarnation.is_some());
         self.lost_opened |= pending && self.state_dir.controller.opened_incarnation.is_none();
     }

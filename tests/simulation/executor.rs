@@ -57,6 +57,9 @@ impl World {
             (Done::Failed(why), _) => Err(ActionError { touched: true, may_still_act: why == UNANSWERED, why }),
             (Done::Diverged(extra), _) => Ok(ActionResult::Diverged { extra }),
             (Done::Yes, MysqlAction::Close { .. }) => Ok(ActionResult::Closed { executed: executed() }),
+            (Done::Yes, MysqlAction::Drain { .. }) if self.t < self.servers[i].transaction_until => {
+                Ok(ActionResult::Draining)
+            }
             (Done::Yes, MysqlAction::WaitApplied { set, .. }) if !executed().contains(set) => {
                 Ok(ActionResult::NotYet { missing: set.subtract(&executed()) })
             }
@@ -187,6 +190,13 @@ impl World {
                 Done::Yes
             }
             MysqlAction::CheckBlockers => Done::Yes,
+            MysqlAction::Drain { limit, .. } => {
+                if self.t >= self.servers[i].transaction_until || over(*limit) {
+                    Done::Yes
+                } else {
+                    Done::NotYet
+                }
+            }
             MysqlAction::Close { limit } => {
                 let late = over(*limit);
                 let server = &mut self.servers[i];

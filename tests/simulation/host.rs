@@ -62,6 +62,8 @@ pub(crate) struct Host {
     /// When mysqld last resumed.
     pub(crate) thawed: u64,
     pub(crate) hook: Option<Hook>,
+    /// `pre_demote` has drained the proxy for a switchover from this epoch, and nothing has resumed it.
+    pub(crate) proxy_drained: Option<u64>,
     /// Persisted in `state_dir`: the mysqld that a fence or clone ended, the `rejoin` request and an unfinished clone.
     pub(crate) termination: Option<Termination>,
     pub(crate) rejoin: Option<RejoinRequest>,
@@ -87,6 +89,7 @@ impl Host {
             back: Recovery::default(),
             thawed: 0,
             hook,
+            proxy_drained: None,
             termination: None,
             rejoin: None,
             clone_record: None,

@@ -70,6 +70,7 @@ impl World {
             .collect();
         assert!(writable.len() < 2, "two servers take writes at once: {writable:?}");
         self.assert_pause_is_respected();
+        self.assert_no_proxy_is_forgotten();
         if self.calm {
             self.assert_undisturbed();
         }
@@ -225,7 +226,7 @@ impl World {
             let caught_up = server.executed.all.len() + 5 >= self.servers[p].executed.all.len();
             server.super_read_only && ((runs && caught_up && !named) || (named && extra()))
         };
-        let healed = (0..self.plan.hosts).all(|i| i == p || follows(i));
+        let healed = (0..self.plan.hosts).all(|i| (i == p || follows(i)) && self.hosts[i].proxy_drained.is_none());
         if healed {
             self.assert_nothing_lost(p);
             self.assert_losses_are_listed();

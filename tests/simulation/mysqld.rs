@@ -110,6 +110,8 @@ pub(crate) struct Mysqld {
     pub(crate) offline: bool,
     /// A `SET GLOBAL super_read_only=ON` waits for commits and keeps new ones waiting.
     pub(crate) closing: bool,
+    /// Until when a client has an open transaction.
+    pub(crate) transaction_until: u64,
     pub(crate) log: Vec<Tx>,
     pub(crate) executed: Set,
     pub(crate) retrieved: Set,
@@ -162,6 +164,7 @@ impl Mysqld {
             super_read_only: id > 0,
             offline: false,
             closing: false,
+            transaction_until: 0,
             log: vec![],
             executed: Set::default(),
             retrieved: Set::default(),

@@ -5,7 +5,7 @@ use mysql_ha_agent::model::records::{Pause, Progress, SwitchoverRequest};
 use mysql_ha_agent::model::time::Wall;
 
 use super::plan::below;
-use super::world::World;
+use super::world::{World, host_of};
 
 impl World {
     /// Runs a random operator command.
@@ -85,6 +85,8 @@ impl World {
         let Some(topology) = self.topology().filter(|_| !self.outages.lasts()) else { return };
         let Some(from) = topology.primary.clone() else { return };
         let epoch = topology.epoch;
+        // Some switchovers find an open transaction, and some of those outlast the drain.
+        self.servers[host_of(&from)].transaction_until = self.t + u64::from(self.operations % 3) * 600;
         let request = self.request(epoch, from, to);
         self.write(Path::Switchover, Record::Switchover(request));
     }
@@ -103,6 +105,7 @@ impl World {
             after_loss: false,
             force: false,
             allow_newer: false,
+            drain: None,
         }
     }
 

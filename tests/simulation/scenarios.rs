@@ -520,6 +520,65 @@ fn pre_promote_veto_refuses_a_switchover_without_downtime() {
     );
 }
 
+/// Starts a switchover to db2 while a client keeps a transaction open, and runs until the drain has begun.
+fn start_draining(w: &mut World) {
+    w.ask_for_a_switch(DB2);
+    w.servers[DB1].transaction_until = u64::MAX;
+    w.run_until("the switchover is announced", |w| w.topology().is_some_and(|topology| topology.closing));
+}
+
+#[test]
+fn switchover_waits_for_an_open_transaction_until_the_drain_timeout() {
+    run(lossless, |w| {
+        start_draining(w);
+        w.assert_for(450, "db1 is writable", |w| w.servers[DB1].accepts());
+        w.run_until("db2 is the primary", |w| w.primary() == Some(DB2));
+    });
+}
+
+#[test]
+fn agent_restart_during_a_drain_resumes_the_proxy() {
+    run(
+        || with_hook(100),
+        |w| {
+            start_draining(w);
+            assert!(w.hosts[DB1].proxy_drained.is_some());
+            w.crash_agent(DB1);
+            w.restart_agent(DB1);
+            w.run_until("switchover_aborted has run", |w| w.hosts[DB1].proxy_drained.is_none());
+            assert!(db1_keeps_its_role(w));
+            w.run_until("clients are released", |w| w.topology().is_some_and(|topology| !topology.closing));
+        },
+    );
+}
+
+#[test]
+fn primary_that_is_isolated_during_a_drain_is_fenced_and_resumes_the_proxy() {
+    run(
+        || with_hook(100),
+        |w| {
+            start_draining(w);
+            w.isolate(DB1);
+            w.run_until("switchover_aborted has run", |w| w.hosts[DB1].proxy_drained.is_none());
+            w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+        },
+    );
+}
+
+#[test]
+fn pre_demote_veto_refuses_a_switchover_without_downtime() {
+    run(
+        || with_hook(400),
+        |w| {
+            w.hosts[DB1].hook.as_mut().unwrap().vetoes = true;
+            w.ask_for_a_switch(DB2);
+            w.run_until("pre_demote runs", |w| w.hosts[DB1].proxy_drained.is_some());
+            w.assert_for(1_000, "db1 is the primary", db1_keeps_its_role);
+            assert_eq!((w.switchover_progress(), w.hosts[DB1].proxy_drained), (Some(Progress::Refused), None));
+        },
+    );
+}
+
 /// Isolates db1 with a commit that waits for an acknowledgement, so that its fence must kill mysqld. Crash recovery
 /// later makes that commit an errant transaction.
 fn fail_over_from_a_killed_primary(w: &mut World) -> Tx {

@@ -10,7 +10,7 @@ use mysql_ha_agent::core::execution::{Execution, ReadBack};
 use mysql_ha_agent::core::local_state::{DurableState, LocalState};
 use mysql_ha_agent::core::policy::OpenedEpoch;
 use mysql_ha_agent::core::primary::Primary;
-use mysql_ha_agent::core::switchover::ActiveSwitchover;
+use mysql_ha_agent::core::switchover::{ActiveSwitchover, Attempt};
 use mysql_ha_agent::model::action::{Action, ActionId, ActionResult, MysqlAction, MysqlKind, Write};
 use mysql_ha_agent::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
 use mysql_ha_agent::model::gtid::GtidSet;
@@ -186,6 +186,7 @@ pub fn request(progress: Progress) -> SwitchoverRequest {
         after_loss: false,
         force: false,
         allow_newer: false,
+        drain: None,
     }
 }
 
@@ -195,14 +196,15 @@ pub fn switch(closing: Option<Moment>) -> ActiveSwitchover {
         to: "db2".into(),
         started: NOW - Duration::from_secs(2),
         deadline: NOW + Duration::from_secs(20),
-        preparing: closing,
+        attempt: closing.map(Attempt::new),
         closing,
         failed: None,
     }
 }
 
-/// Records that clients have been told to drain from db1.
+/// Records that the clients of db1 have drained, if the next step is the first to see the announcement.
 pub fn led_away(world: &mut World) {
+    world.view.server.drained = Some(world.now);
     world.topology().closing = true;
 }
 
@@ -298,6 +300,8 @@ fn own(name: &str) -> NodeConfig {
         rejoin: mysql_ha_agent::model::rejoin::Policy::Auto,
         service_unit: None,
         pre_promote: false,
+        demotion_hooks: false,
+        drain_timeout: Duration::from_secs(1),
         managed: true,
     }
 }

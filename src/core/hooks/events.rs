@@ -1,5 +1,5 @@
-//! Decides when hooks run and what they are passed. The controller itself runs `pre_promote`, the only hook with a
-//! veto ([`crate::core::hooks::pre_promote`]).
+//! Decides when hooks run and what they are passed. The controller itself runs those whose result it waits for
+//! ([`crate::core::hooks::pre_promote`], [`crate::core::hooks::pre_demote`]).
 //!
 //! Hooks are derived from the current state rather than from transitions, so a late check finds the same event and no
 //! hook runs twice. [`HookTracker::term`] is persisted in `state_dir`, so that a restarted agent still releases a
@@ -8,6 +8,8 @@
 use crate::core::context::Context;
 use crate::core::decision::Decision;
 use crate::core::policy;
+use crate::model::action::Demotion;
+use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::Topology;
 use crate::model::time::Moment;
@@ -19,6 +21,10 @@ pub enum Event {
     PrePromote,
     /// This server has become the writable primary.
     PostPromote,
+    /// This primary is about to announce a switchover.
+    PreDemote,
+    /// That attempt has ended without promoting its target.
+    SwitchoverAborted,
     /// This former primary is no longer writable, and its lease has expired or been released.
     PostDemote,
     /// This server was made read-only by a fence.
@@ -28,8 +34,15 @@ pub enum Event {
 }
 
 impl Event {
-    pub const ALL: [Event; 5] =
-        [Self::PrePromote, Self::PostPromote, Self::PostDemote, Self::Fenced, Self::FailoverFailed];
+    pub const ALL: [Event; 7] = [
+        Self::PrePromote,
+        Self::PostPromote,
+        Self::PreDemote,
+        Self::SwitchoverAborted,
+        Self::PostDemote,
+        Self::Fenced,
+        Self::FailoverFailed,
+    ];
 
     /// Returns the name used in `hooks.<event>` and `MYSQL_HA_EVENT`.
     #[must_use]
@@ -37,6 +50,8 @@ impl Event {
         match self {
             Self::PrePromote => "pre_promote",
             Self::PostPromote => "post_promote",
+            Self::PreDemote => "pre_demote",
+            Self::SwitchoverAborted => "switchover_aborted",
             Self::PostDemote => "post_demote",
             Self::Fenced => "fenced",
             Self::FailoverFailed => "failover_failed",
@@ -77,6 +92,17 @@ impl Call {
     /// Creates a call without an epoch or roles, for the guard or an agent that has no topology yet.
     pub fn without_topology(event: Event, reason: Reason) -> Self {
         Self { event, epoch: 0, reason, old: None, new: None }
+    }
+
+    /// Creates a call of `pre_demote` or `switchover_aborted`. Both get the same roles, whatever has changed since.
+    pub fn for_demotion(event: Event, config: &NodeConfig, demotion: &Demotion) -> Self {
+        Self {
+            event,
+            epoch: demotion.epoch,
+            reason: Reason::Switchover,
+            old: Some(HookMember { name: config.name.clone(), address: config.address.clone() }),
+            new: Some(HookMember { name: demotion.to.clone(), address: demotion.to_address.clone() }),
+        }
     }
 
     /// Returns the hook's environment variables. Unknown values are empty.

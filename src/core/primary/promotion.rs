@@ -137,11 +137,11 @@ fn newest_heartbeat(ctx: &Context<'_>) -> Option<Moment> {
     (read_at.since(Moment(0)) > age).then(|| read_at - age)
 }
 
-/// Returns who requested the promotion that began this epoch.
-fn requested_by(ctx: &Context<'_>, epoch: u64) -> Option<String> {
+/// Returns the request for the promotion that began this epoch.
+fn executed_request<'a>(ctx: &Context<'a>, epoch: u64) -> Option<&'a SwitchoverRequest> {
     let request = ctx.view.snapshot.switchover.record()?;
     let executed = matches!(request.progress, Progress::Released | Progress::Done);
-    request.by.clone().filter(|_| executed && request.to == ctx.me() && request.epoch + 1 == epoch)
+    (executed && request.to == ctx.me() && request.epoch + 1 == epoch).then_some(request)
 }
 
 /// Ends a phase of the promotion now.
@@ -325,6 +325,7 @@ pub(crate) fn record_history(
     promotion.phases.published = in_ms(ctx.now.since(promotion.last));
     let writes_stopped_ms = promotion.heartbeat.map(|heartbeat| in_ms(promotion.last.since(heartbeat)));
     let executed = ctx.facts()?.executed.clone();
+    let request = executed_request(ctx, promotion.epoch);
     let record = HistoryRecord {
         epoch: promotion.epoch,
         at: ctx.view.wall.clone(),
@@ -336,7 +337,8 @@ pub(crate) fn record_history(
         lost: promotion.expected.subtract(&executed),
         executed,
         writes_stopped_ms,
-        asked_by: requested_by(ctx, promotion.epoch),
+        asked_by: request.and_then(|request| request.by.clone()),
+        drain: request.and_then(|request| request.drain),
     };
     let text = format!("became primary of epoch {} in {:.0} ms", record.epoch, record.phases.total());
     let lost = (!record.lost.is_empty()).then(|| {

@@ -7,6 +7,7 @@ mod channels;
 mod clone;
 mod control;
 mod diverged;
+mod drain;
 mod eviction;
 mod fence;
 mod fence_budget;

@@ -56,6 +56,7 @@ fn request(operation: &str) -> Record {
         after_loss: false,
         force: false,
         allow_newer: false,
+        drain: None,
     })
 }
 

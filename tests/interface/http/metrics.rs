@@ -74,6 +74,7 @@ fn failover(at: &str) -> HistoryRecord {
         executed: gtids(9),
         lost: GtidSet::new(),
         writes_stopped_ms: Some(400.0),
+        drain: None,
         asked_by: None,
     }
 }
