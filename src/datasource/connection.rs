@@ -11,25 +11,31 @@ use std::time::Duration;
 use mysql_async::prelude::{AsQuery, FromRow, Queryable, StatementLike};
 use mysql_async::{BinaryProtocol, Conn, Params, QueryResult, Statement, TextProtocol};
 use tokio::runtime::Handle;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::error::is_read_only;
 use super::reading::ReadOnlyScope;
 use super::scope::Route;
 use super::server::ZkStateDataSource;
-use super::statement::{StatementClass, classify};
+use super::statement::{StatementClass, classify, is_single_write};
 use crate::driver::contained;
 
 /// The timeout for a graceful disconnect.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before a retry, unless the server is lost first.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How long after a rejected write the announcement of a switchover may arrive. Otherwise the error is returned.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection from a data source. Implements `mysql_async::prelude::Queryable`.
 ///
 /// Its server is *lost* when it becomes `NA` or, for a write connection, read-only. The caller keeps the connection,
 /// which is closed when dropped. A statement on a stalled host keeps waiting. With `ending_when_lost`, it fails as soon
 /// as the server is `NA`.
+///
+/// A write connection that has not been used yet follows a switchover: its first call waits for the next primary and
+/// runs there. If that call is `query_drop` with a single `INSERT`, `UPDATE`, `DELETE` or `REPLACE`, it is also sent
+/// again after the old primary rejected it as read-only. No other statement is ever repeated.
 ///
 /// A partition between only this client and the server does not change `topology`. A pending statement then fails after
 /// about 12 minutes with kernel defaults: 30 s (the account's `tcp_keepalive`) plus `net.ipv4.tcp_keepalive_probes` ×
@@ -60,11 +66,25 @@ pub struct Connection {
     reading: Option<ReadOnlyScope>,
     /// The routing data source whose key is pinned during a transaction on this connection.
     route: Option<Route>,
+    /// Set until the first call. The session has no state until then, so another can take its place.
+    reopen: Option<Reopen>,
 }
+
+/// Opens another connection from the same data source, within its timeout.
+type Reopen = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Option<Opened>> + Send>> + Send + Sync>;
 
 enum Inner {
     Own(Opened),
     Pooled(Box<dyn Checkout>),
+}
+
+impl Inner {
+    fn opened(&mut self) -> &mut Opened {
+        match self {
+            Self::Own(opened) => opened,
+            Self::Pooled(object) => object,
+        }
+    }
 }
 
 /// A connection that is checked out of a pool.
@@ -129,6 +149,24 @@ impl Opened {
     pub(super) fn is_good(&self) -> bool {
         !self.conn.is_disconnected() && self.origin.as_ref().is_none_or(Origin::is_good)
     }
+
+    /// Connects to the next primary if this one is draining or was demoted. Returns whether it did.
+    async fn follow_switchover(&mut self, reopen: &Reopen) -> bool {
+        let has_left =
+            |origin: &Origin| origin.writes && !origin.is_good() && origin.source.member_state().is_available();
+        if !self.origin.as_ref().is_some_and(has_left) {
+            return false;
+        }
+        reopen().await.map(|new| close(std::mem::replace(self, new).conn)).is_some()
+    }
+
+    /// Waits up to `limit` until the server takes no new work.
+    async fn wait_until_unusable(&self, limit: Duration) {
+        match &self.origin {
+            Some(origin) => drop(timeout(limit, origin.unusable()).await),
+            None => sleep(limit).await,
+        }
+    }
 }
 
 impl Origin {
@@ -138,7 +176,8 @@ impl Origin {
         &self.source
     }
 
-    /// Whether the server has stayed available, and writable if required, since the connection was opened.
+    /// Whether the connection may start new work. The server must have stayed available since it was opened. For a
+    /// write connection, it must also have stayed the primary, and must not be draining for a switchover.
     #[must_use]
     pub fn is_good(&self) -> bool {
         let snapshots = self.source.watcher().snapshot();
@@ -146,6 +185,15 @@ impl Origin {
     }
 
     /// Waits until `is_good` becomes false.
+    pub(super) async fn unusable(&self) {
+        let mut snapshots = self.source.watcher().snapshot();
+        let unusable = snapshots.wait_for(|now| !now.still_good(self.source.member(), self.opened, self.writes));
+        // Cannot fail: see `until_invalid`.
+        let _ = unusable.await.map(drop);
+    }
+
+    /// Waits until the connection should be closed: the server is unavailable or, for a write connection, no longer
+    /// the primary. A drain does not count, because open transactions may finish during it.
     pub async fn lost(&self) {
         self.until_invalid(self.writes).await;
     }
@@ -168,7 +216,7 @@ impl Origin {
 
     async fn until_invalid(&self, for_writes: bool) {
         let mut snapshots = self.source.watcher().snapshot();
-        let lost = snapshots.wait_for(|now| !now.still_good(self.source.member(), self.opened, for_writes));
+        let lost = snapshots.wait_for(|now| !now.still_valid(self.source.member(), self.opened, for_writes));
         // Cannot fail, because our own source keeps the watcher alive.
         let _ = lost.await.map(drop);
     }
@@ -199,7 +247,16 @@ impl Connection {
     }
 
     fn of(inner: Inner, ends_when_lost: bool) -> Self {
-        Self { inner: Some(inner), ends_when_lost, reading: None, route: None }
+        Self { inner: Some(inner), ends_when_lost, reading: None, route: None, reopen: None }
+    }
+
+    /// Lets the first call follow a switchover, on a connection from `open`.
+    pub(super) fn reopening_with<F>(mut self, open: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Option<Opened>> + Send + 'static,
+    {
+        self.reopen = Some(Arc::new(move || Box::pin(open())));
+        self
     }
 
     /// Marks the connection as obtained from `route`. `reading` is the key of the read-only scope, if any.
@@ -213,19 +270,21 @@ impl Connection {
         self.route.as_ref()
     }
 
-    pub(super) fn begin_statement(&self) -> &'static str {
-        if self.reading.is_some() { "START TRANSACTION READ ONLY" } else { "START TRANSACTION" }
+    /// Starts a transaction on this session.
+    pub(super) async fn begin(&mut self) -> mysql_async::Result<()> {
+        self.reopen = None;
+        let statement = match &self.opened().origin {
+            _ if self.reading.is_some() => "START TRANSACTION READ ONLY",
+            // A read-only server rejects this, so the work does not start there.
+            Some(origin) if origin.writes => "START TRANSACTION READ WRITE",
+            _ => "START TRANSACTION",
+        };
+        self.query_drop(statement).await
     }
 
-    /// Waits until the server is lost, for at most `RETRY_DELAY`.
+    /// Waits until the server takes no new work, for at most `RETRY_DELAY`.
     pub(super) async fn wait_before_retry(&self) {
-        let lost = async {
-            match &self.opened().origin {
-                Some(origin) => origin.lost().await,
-                None => std::future::pending().await,
-            }
-        };
-        let _ = timeout(RETRY_DELAY, lost).await;
+        self.opened().wait_until_unusable(RETRY_DELAY).await;
     }
 
     /// Unwraps the connection for a pool, detaching it from any other pool.
@@ -249,7 +308,7 @@ impl Connection {
         self.opened().server()
     }
 
-    /// Whether the connection is open and its server is not known to be lost.
+    /// Whether the connection is open and may start new work ([`Origin::is_good`]).
     #[must_use]
     pub fn is_good(&self) -> bool {
         self.opened().is_good()
@@ -277,19 +336,20 @@ impl Connection {
     where
         F: Future<Output = mysql_async::Result<T>> + Send + 's,
     {
-        let (ends, reading) = (self.ends_when_lost, self.reading.as_mut());
-        let Opened { conn, origin, .. } = match self.inner.as_mut().expect(INNER_PRESENT) {
-            Inner::Own(opened) => opened,
-            Inner::Pooled(object) => &mut ***object,
-        };
-        let origin = origin.as_ref();
-        let call = async move {
-            let Some(reading) = reading else { return call(conn).await };
-            let writable = origin.is_none_or(|origin| origin.source.member_state().is_writable());
-            reading.admit(class, writable, conn).await?;
-            call(conn).await.map_err(|error| reading.explain(error))
-        };
+        let (ends, reading, reopen) = (self.ends_when_lost, self.reading.as_mut(), self.reopen.take());
+        let opened = self.inner.as_mut().expect(INNER_PRESENT).opened();
         Box::pin(async move {
+            if let Some(reopen) = reopen {
+                opened.follow_switchover(&reopen).await;
+            }
+            let Opened { conn, origin, .. } = opened;
+            let origin = origin.as_ref();
+            let call = async move {
+                let Some(reading) = reading else { return call(conn).await };
+                let writable = origin.is_none_or(|origin| origin.source.member_state().is_writable());
+                reading.admit(class, writable, conn).await?;
+                call(conn).await.map_err(|error| reading.explain(error))
+            };
             let call = contained(call);
             let result = match origin {
                 Some(origin) if ends => origin.cancel_if_gone(call).await,
@@ -352,7 +412,23 @@ impl Queryable for Connection {
     where
         Q: AsQuery + 'a,
     {
-        self.call(self.classify(&query.as_query()), |conn| conn.query_drop(query))
+        Box::pin(async move {
+            let statement = &*query.as_query();
+            let (class, reopen) = (self.classify(statement), self.reopen.clone());
+            let result = self.call(class, |conn| conn.query_drop(statement)).await;
+            // The statement overtook the announcement of a switchover. The rejection proves that it had no effect.
+            let is_rejected = result.as_ref().is_err_and(is_read_only) && is_single_write(statement);
+            if let Some(reopen) = reopen.filter(|_| is_rejected) {
+                let opened = self.inner.as_mut().expect(INNER_PRESENT).opened();
+                if opened.origin.as_ref().is_some_and(|origin| origin.writes) {
+                    opened.wait_until_unusable(ANNOUNCEMENT_TIMEOUT).await;
+                }
+                if opened.follow_switchover(&reopen).await {
+                    return self.call(class, |conn| conn.query_drop(statement)).await;
+                }
+            }
+            result
+        })
     }
 
     // `StatementLike` hides its text, so these are always sent. In a read-only scope the server rejects writes.

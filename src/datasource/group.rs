@@ -136,9 +136,17 @@ impl GroupDataSource {
 
     fn connect(&self, account: Opts) -> Connecting<'_> {
         Box::pin(async move {
-            let (conn, origin) = self.find(|address| driver::connect(with_address(&account, &address))).await?;
-            Ok(Connection::new(conn, Some(origin)))
+            let (connection, group) = (self.log_in(&account).await?, self.clone());
+            Ok(connection.reopening_with(move || {
+                let (group, account) = (group.clone(), account.clone());
+                async move { group.log_in(&account).await.ok().map(Connection::into_opened) }
+            }))
         })
+    }
+
+    async fn log_in(&self, account: &Opts) -> Result<Connection, Error> {
+        let (conn, origin) = self.find(|address| driver::connect(with_address(account, &address))).await?;
+        Ok(Connection::new(conn, Some(origin)))
     }
 
     async fn find<T, F>(&self, open: impl Fn(String) -> F) -> Result<(T, Origin), Error>

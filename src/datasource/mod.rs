@@ -62,6 +62,8 @@
 //!   connection (`scope_never_leaks`).
 //! - **A switchover is about to reject new work.** The primary is drained. If ZooKeeper is lost just then, it counts as
 //!   writable again (`running_work_finishes_before_a_switchover`, `without_zookeeper_the_last_topology_stays`).
+//! - **New work overtakes the announcement of a switchover.** The old primary rejects it before it has any effect, and
+//!   it starts on the next one (`new_work_follows_a_switchover`).
 //! - **A replica is unreachable from this client.** It becomes *suspect* and is chosen last, even if the caller gave up
 //!   early. One new connection tries it every 10 s. Pools keep their other connections until that succeeds or
 //!   `topology` reports it back (`unreachable_replica_does_not_delay_readers`,

@@ -360,7 +360,12 @@ impl DataSource for ConnectionPool {
     fn get_connection(&self) -> Connecting<'_> {
         Box::pin(async move {
             let object = self.with_retries(|| self.pooled.pool.get()).await?;
-            Ok(Connection::of_pool(object, self.pooled.options.ends_when_lost))
+            let pool = self.clone();
+            Ok(Connection::of_pool(object, self.pooled.options.ends_when_lost).reopening_with(move || {
+                let pool = pool.clone();
+                // The new connection takes the old one's slot.
+                async move { timeout(pool.max_wait, pool.pooled.pool.manager().create()).await.ok()?.ok() }
+            }))
         })
     }
 

@@ -127,6 +127,8 @@ impl Drop for Transaction {
 /// Runs `work` in a transaction on a connection from `source`. Commits on success and rolls back on failure. If a role
 /// change interrupts [`Work::idempotent`] work, it is retried on the next server.
 ///
+/// During a switchover, work that has started may finish, and new work waits for the next primary.
+///
 /// Return `mysql_async::Error::Other` to abort with an application error.
 ///
 /// ```
@@ -196,7 +198,7 @@ where
     F: Future<Output = mysql_async::Result<T>>,
 {
     let at = connection.server().unwrap_or(UNNAMED).to_owned();
-    if let Err(error) = connection.query_drop(connection.begin_statement()).await {
+    if let Err(error) = connection.begin().await {
         let lost = !connection.is_good();
         return Err((Failure { error, started: false, lost, at }, Some(connection)));
     }

@@ -115,7 +115,7 @@ impl Search<'_> {
         let attempt = timeout(limit, open(server.address.clone()));
         let opened = tokio::select! {
             opened = self.suspect_if_slow(origin.source.member(), attempt) => opened,
-            () = origin.lost() => return Ok(None),
+            () = origin.unusable() => return Ok(None),
         };
         let error = match opened {
             Ok(Ok(opened)) => return Ok(origin.is_good().then_some((opened, origin))),

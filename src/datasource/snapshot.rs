@@ -43,7 +43,7 @@ pub struct LastTopology {
 }
 
 impl LastTopology {
-    /// Clears `closing` for use without ZooKeeper. A drain lasts milliseconds, and no update would end it.
+    /// Clears `closing` for use without ZooKeeper. No update would end the drain.
     pub(super) fn without_drain(mut self) -> Self {
         self.topology.closing = false;
         self
@@ -91,8 +91,8 @@ pub(super) struct Server {
     pub(super) state: DsState,
     /// The snapshot since which it has been continuously available.
     available_since: u64,
-    /// The snapshot since which it has been continuously writable.
-    writable_since: u64,
+    /// The snapshot since which it has been the primary. A drain does not interrupt that. `None` for other servers.
+    primary_since: Option<u64>,
 }
 
 impl Snapshot {
@@ -142,7 +142,8 @@ impl Snapshot {
             }
             change(name, same.map_or(DsState::Na, |it| it.state), state);
             let available = same.filter(|it| it.state.is_available());
-            let writable = same.filter(|it| it.state.is_writable());
+            let primary_since = same.filter(|_| stamp.epoch == self.epoch()).and_then(|it| it.primary_since);
+            let is_primary = DsState::from(member.state).is_writable();
             servers.insert(
                 name.clone(),
                 Server {
@@ -150,7 +151,7 @@ impl Snapshot {
                     uuid: member.server_uuid.clone(),
                     state,
                     available_since: available.map_or(number, |it| it.available_since),
-                    writable_since: writable.map_or(number, |it| it.writable_since),
+                    primary_since: is_primary.then_some(primary_since.unwrap_or(number)),
                 },
             );
         }
@@ -161,26 +162,31 @@ impl Snapshot {
     }
 
     /// Whether a connection to `name` from snapshot `opened` is still valid, for writing if `writes` is set. Any loss
-    /// in between invalidates it, because the server was fenced or dead.
-    pub(super) fn still_good(&self, name: &str, opened: u64, writes: bool) -> bool {
+    /// in between invalidates it, because the server was fenced or dead. It stays valid during a drain.
+    pub(super) fn still_valid(&self, name: &str, opened: u64, writes: bool) -> bool {
         self.servers.get(name).is_some_and(|server| {
             server.state.is_available()
                 && server.available_since <= opened
-                && (!writes || server.state.is_writable() && server.writable_since <= opened)
+                && (!writes || server.primary_since.is_some_and(|since| since <= opened))
         })
+    }
+
+    /// Whether that connection is valid and may start new work.
+    pub(super) fn still_good(&self, name: &str, opened: u64, writes: bool) -> bool {
+        self.still_valid(name, opened, writes) && !(writes && self.is_closing(name))
     }
 
     /// Whether `name` is the primary, a readable replica exists, and either is new since snapshot `opened`. If neither
     /// is new, the reader already passed over that replica, perhaps for lag or refused logins.
     pub(super) fn outgrown(&self, name: &str, opened: u64) -> bool {
-        let primary = self.servers.get(name).filter(|server| server.state.is_writable());
-        let mut replicas = self.servers.values().filter(|it| it.state.is_readable() && !it.state.is_writable());
-        primary.is_some_and(|primary| replicas.any(|it| primary.writable_since.max(it.available_since) > opened))
+        let primary = self.servers.get(name).and_then(|server| server.primary_since);
+        let mut replicas = self.servers.values().filter(|it| it.state.is_readable() && it.primary_since.is_none());
+        primary.is_some_and(|since| replicas.any(|it| since.max(it.available_since) > opened))
     }
 }
 
-/// Returns a member's state for clients. A draining primary counts as `Read`. It stays writable for a few milliseconds
-/// so that running work can finish, but new work would be rejected.
+/// Returns a member's state for clients. A draining primary counts as `Read`. It stays writable so that running work can
+/// finish, but new work might be rejected.
 fn state(topology: &Topology, name: &str, member: &Member) -> DsState {
     if is_closing(topology, name) { DsState::Read } else { DsState::from(member.state) }
 }
@@ -300,6 +306,17 @@ mod tests {
         let last = snapshot.last.clone().unwrap().without_drain();
         let (offline, _) = snapshot.next(last.stamp, &last.topology);
         assert_eq!((offline.state("db1"), offline.is_closing("db1")), (DsState::ReadWrite, false));
+    }
+
+    #[test]
+    fn drain_holds_new_work_but_keeps_connections() {
+        let mut topology = topology("db1=READ_WRITE db2=READ");
+        topology.primary = Some("db1".to_owned());
+        let (before, _) = Snapshot::default().next(stamp(1, 0, 1), &topology);
+        let (draining, _) = before.next(stamp(1, 1, 1), &Topology { closing: true, ..topology.clone() });
+        assert!(draining.still_valid("db1", 1, true) && !draining.still_good("db1", 1, true));
+        assert!(draining.next(stamp(1, 2, 1), &topology).0.still_good("db1", 1, true), "the drain was aborted");
+        assert!(!draining.next(stamp(1, 5, 2), &topology).0.still_valid("db1", 1, true), "it was rolled back later");
     }
 
     #[test]

@@ -124,7 +124,7 @@ pub trait StateDataSource: NamedDataSource {
         self.state().is_writable()
     }
 
-    /// Whether it is a primary that is draining for a switchover, which takes milliseconds. Its state is then
+    /// Whether it is a primary that is draining for a switchover. Its state is then
     /// [`DsState::Read`], but it is not a replica yet. Its sessions are killed when it is demoted.
     fn is_closing(&self) -> bool {
         false

@@ -39,13 +39,22 @@ pub(super) fn classify(statement: &[u8]) -> StatementClass {
     let end = text.iter().position(|byte| !byte.is_ascii_alphabetic()).unwrap_or(text.len());
     let keyword = std::str::from_utf8(&text[..end]).unwrap_or_default();
     let among = |keywords: &[&'static str]| keywords.iter().copied().find(|known| keyword.eq_ignore_ascii_case(known));
-    // An inner semicolon may separate statements or be part of a string. Leave that to the server.
-    let multiple = text.trim_ascii_end().strip_suffix(b";").unwrap_or(text).contains(&b';');
     match among(WRITES) {
         Some(keyword) => StatementClass::Write(keyword),
-        None if among(READS).is_some() && !multiple => StatementClass::Read,
+        None if among(READS).is_some() && !may_be_multiple(text) => StatementClass::Read,
         None => StatementClass::Hidden,
     }
+}
+
+/// Whether `statement` is a single statement that changes rows. If read-only rejects it, it has had no effect.
+pub(super) fn is_single_write(statement: &[u8]) -> bool {
+    let changes_rows = matches!(classify(statement), StatementClass::Write("INSERT" | "UPDATE" | "DELETE" | "REPLACE"));
+    changes_rows && !may_be_multiple(statement)
+}
+
+/// An inner semicolon may separate statements or be part of a string.
+fn may_be_multiple(text: &[u8]) -> bool {
+    text.trim_ascii_end().strip_suffix(b";").unwrap_or(text).contains(&b';')
 }
 
 /// Skips leading whitespace, parentheses and comments. `/*!` and `/*+` do not count as comments.
@@ -72,6 +81,14 @@ fn end_of(text: &[u8], marker: &[u8]) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_single_write_is_known_to_have_had_no_effect() {
+        assert!(is_single_write(b"/* order */ insert into t values (1);"));
+        for statement in ["INSERT INTO t VALUES (1); DELETE FROM t", "CALL p()", "COMMIT", "DROP TABLE a, b"] {
+            assert!(!is_single_write(statement.as_bytes()), "{statement}");
+        }
+    }
 
     #[test]
     fn classifies_statements_by_their_text() {

@@ -156,29 +156,62 @@ pub(crate) async fn work_is_not_retried_after_its_limit(manual: &ManualTopology)
     manual.publish(["READ_WRITE", "READ"]).await;
 }
 
-/// db1 rejects writes while `topology` still names it. Idempotent work is retried until it succeeds on db2. Other work
-/// runs once.
+/// Connections that were handed out before a switchover start their work on the next primary.
+pub(crate) async fn new_work_follows_a_switchover(manual: &ManualTopology) {
+    let group = manual.primary().await;
+    let pool = ConnectionPool::new(group.clone(), PoolOptions::default().max(1));
+    let [db1, db2] = &manual.cluster.hosts[..] else { panic!("expected two hosts") };
+    let mut announced = pool.get_connection().await.expect("db1 is writable");
+    let mut overtaking = group.get_connection().await.expect("db1 is writable");
+    let mut used = group.get_connection().await.expect("db1 is writable");
+    used.query_drop("SET @state = 1").await.expect("db1 answers");
+    db1.execute(&["SET GLOBAL super_read_only = ON"]).await;
+    db2.execute(&["SET GLOBAL read_only = OFF"]).await;
+    // These change no rows, so db2 gets no errant transaction.
+    const WRITE: &str = "DELETE FROM t WHERE id = 0";
+    let mut rejected = overtaking.query_drop(WRITE);
+    assert!((&mut rejected).now_or_never().is_none());
+    manual.publish(["READ", "READ_WRITE"]).await;
+    rejected.await.expect("the statement is sent again");
+    announced.exec_drop(WRITE, ()).await.expect("the statement is sent to db2");
+    assert_eq!((overtaking.server(), announced.server()), (Some("db2"), Some("db2")));
+    used.query_drop(WRITE).await.expect_err("a session with state stays on db1");
+    db2.execute(&["SET GLOBAL super_read_only = ON"]).await;
+    db1.execute(&["SET GLOBAL read_only = OFF"]).await;
+    manual.publish(["READ_WRITE", "READ"]).await;
+}
+
+/// db1 becomes read-only during the work, while `topology` still names it. Idempotent work is retried until it succeeds
+/// on db2. Other work runs once, and does not start on a read-only server.
 pub(crate) async fn retryable_transaction_survives_a_switchover(manual: &ManualTopology) {
     let pool = ConnectionPool::new(manual.primary().await, PoolOptions::default());
     let [db1, db2] = &manual.cluster.hosts[..] else { panic!("expected two hosts") };
-    db1.execute(&["SET GLOBAL super_read_only = ON"]).await;
     let insert = "INSERT INTO t (id) VALUES (300)";
     let mut attempts = 0;
-    let work = |mut transaction: Transaction| {
-        attempts += 1;
-        async move { transaction.query_drop(insert).await }
-    };
-    let once = run(&pool, Work::once(), work).await;
-    assert!(matches!(&once, Err(Error::Mysql { at, .. }) if at == "db1"), "{once:?}");
-    assert_eq!(attempts, 1);
+    for kind in [Work::once(), Work::once().within(Duration::from_millis(200))] {
+        let work = |mut transaction: Transaction| {
+            attempts += 1;
+            async move {
+                db1.execute(&["SET GLOBAL super_read_only = ON"]).await;
+                transaction.query_drop(insert).await
+            }
+        };
+        let once = run(&pool, kind, work).await;
+        assert!(matches!(&once, Err(Error::Mysql { at, .. }) if at == "db1"), "{once:?}");
+        assert_eq!(attempts, 1);
+    }
 
+    db1.execute(&["SET GLOBAL read_only = OFF"]).await;
+    let old = db1.clone();
     let (tell, mut begun) = tokio::sync::mpsc::unbounded_channel();
     // Run in a spawned task, as an application would.
     let working = tokio::spawn(async move {
         let work = |mut transaction: Transaction| {
             let sent = tell.send(transaction.server().map(str::to_owned));
+            let old = old.clone();
             async move {
                 sent.expect("the test listens");
+                old.execute(&["SET GLOBAL super_read_only = ON"]).await;
                 transaction.query_drop(insert).await
             }
         };
