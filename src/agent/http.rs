@@ -48,7 +48,8 @@ pub(crate) fn start(
     listen_at(&listen, config);
     // Reserve half of the file descriptors for the rest of the agent.
     let max_connections = (raise_open_files(2 * CONNECTIONS) / 2).min(CONNECTIONS);
-    let limits = Limits { connections: usize::try_from(max_connections).unwrap_or(1), timeout: REQUEST_TIMEOUT };
+    let limits =
+        Limits { connections: usize::try_from(max_connections).unwrap_or(1), streams: 0, timeout: REQUEST_TIMEOUT };
     let server_name = server_header(&config.cluster, &config.name);
     let thread = std::thread::Builder::new().name(HTTP_THREAD.to_owned()).spawn(move || {
         match tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build() {
@@ -99,7 +100,7 @@ fn handler(
             // Read the clock last, so that no cloned timestamp is in the future.
             now: now(),
         };
-        route(method, uri, &state)
+        route(method, uri, &state).into()
     })
 }
 

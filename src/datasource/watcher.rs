@@ -239,6 +239,20 @@ impl ZkWatcher {
         self.0.snapshot.clone()
     }
 
+    /// Calls `read` until it has seen a single `topology`. Also returns a future that completes at the next change.
+    #[cfg(feature = "agent")]
+    pub(crate) fn observe<T>(&self, read: impl Fn() -> T) -> (T, impl Future<Output = ()>) {
+        let mut snapshots = self.snapshot();
+        loop {
+            let number = snapshots.borrow_and_update().number;
+            let value = read();
+            if snapshots.borrow().number == number {
+                // Cannot fail while this watcher is alive.
+                return (value, async move { snapshots.changed().await.unwrap_or_default() });
+            }
+        }
+    }
+
     /// The names of all servers.
     pub(super) fn members(&self) -> Vec<String> {
         self.0.snapshot.borrow().servers.keys().cloned().collect()

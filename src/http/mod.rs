@@ -3,6 +3,7 @@
 //! Health decisions belong in [`crate::core::report::health_checks`]. Handlers must not change state or wait for MySQL
 //! or ZooKeeper. The rest of the agent never waits for this module.
 
+mod events;
 pub mod metrics;
 mod query;
 pub mod response;

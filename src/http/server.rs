@@ -10,12 +10,14 @@
 //! | a request body | never buffered; drained briefly so that the response arrives |
 //! | the client does not read | closed after the timeout |
 //! | more than [`Limits::connections`] | the oldest is closed; real clients need only milliseconds |
+//! | more than [`Limits::streams`] | 503; streams and other connections never displace each other |
+//! | a stream's client does not read | it skips states, and is closed once its window has been full for the timeout |
 //!
 //! [`crate::agent`] runs the server on its own thread and runtime, so a flood cannot delay the control loop.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hyper::header::{CACHE_CONTROL, HeaderValue, SERVER};
@@ -23,21 +25,40 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
+use rustix::net::sockopt;
 use tokio::io::{self, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::response::Response;
+use super::events::{Body, event_stream};
+use super::response::{Response, text};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Maximum number of open connections.
+    /// Maximum number of open connections, without streams.
     pub connections: usize,
-    /// Timeout for reading the headers, and separately for writing the response.
+    /// Maximum number of event streams.
+    pub streams: usize,
+    /// Timeout for reading the headers, and separately for writing the response. For a stream, it limits how long the
+    /// client may accept no data.
     pub timeout: Duration,
+}
+
+/// What a handler answers.
+#[derive(Debug)]
+pub enum Reply {
+    Page(Response),
+    /// Server-sent events: the current value at once, and then each change. A value is a single line.
+    Events(watch::Receiver<String>),
+}
+
+impl From<Response> for Reply {
+    fn from(response: Response) -> Self {
+        Self::Page(response)
+    }
 }
 
 /// Maximum size of the request line and headers. hyper accepts no lower limit.
@@ -47,19 +68,44 @@ const MAX_HEADERS: usize = 64;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Maps a request to a response. Must not block.
-pub type Handler = Arc<dyn Fn(&Method, &Uri) -> Response + Send + Sync>;
+/// Maps a request to a reply. Must not block.
+pub type Handler = Arc<dyn Fn(&Method, &Uri) -> Reply + Send + Sync>;
+
+/// What all connections share.
+struct Service {
+    handler: Handler,
+    name: HeaderValue,
+    limits: Limits,
+    /// Free slots for streams.
+    streams: Arc<Semaphore>,
+}
+
+impl Service {
+    fn respond(&self, method: &Method, uri: &Uri) -> hyper::Response<Body> {
+        let mut response = match (self.handler)(method, uri) {
+            Reply::Page(page) => page.map(Body::Page),
+            Reply::Events(values) => match self.streams.clone().try_acquire_owned() {
+                Ok(slot) => event_stream(values, slot),
+                Err(_) => {
+                    let why = format!("too many event streams: the limit is {}", self.limits.streams);
+                    text(StatusCode::SERVICE_UNAVAILABLE, why).map(Body::Page)
+                }
+            },
+        };
+        response.headers_mut().insert(SERVER, self.name.clone());
+        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        response
+    }
+}
+
+/// Set once a connection has become a stream.
+type Streaming = Arc<OnceLock<()>>;
 
 /// Serves on the address in `listen`, if any, and rebinds when it changes. Returns when the sender is dropped. `name`
 /// is the `Server` header, by which `check` recognizes an agent.
 pub async fn serve(mut listen: watch::Receiver<Option<String>>, name: String, limits: Limits, handler: Handler) {
     let name = HeaderValue::try_from(name).expect("invariant: configured names have no control characters");
-    let handler: Handler = Arc::new(move |method, uri| {
-        let mut response = handler(method, uri);
-        response.headers_mut().insert(SERVER, name.clone());
-        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        response
-    });
+    let service = Arc::new(Service { handler, name, limits, streams: Arc::new(Semaphore::new(limits.streams)) });
     let mut warned = None;
     loop {
         let address = listen.borrow_and_update().clone();
@@ -75,7 +121,7 @@ pub async fn serve(mut listen: watch::Receiver<Option<String>>, name: String, li
                 info!(event = "http", address, "listening for HTTP");
                 tokio::select! {
                     // The listener is dropped before the next bind, which may use the same port.
-                    () = accept(listener, limits, &handler) => {}
+                    () = accept(listener, &service) => {}
                     changed = listen.changed() => if changed.is_err() { return },
                 }
             }
@@ -99,19 +145,20 @@ pub async fn serve(mut listen: watch::Receiver<Option<String>>, name: String, li
     }
 }
 
-async fn accept(listener: TcpListener, limits: Limits, handler: &Handler) {
+async fn accept(listener: TcpListener, service: &Arc<Service>) {
     // Oldest first.
-    let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
+    let mut open: VecDeque<(JoinHandle<()>, Streaming)> = VecDeque::new();
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                open.retain(|task| !task.is_finished());
-                if open.len() >= limits.connections
-                    && let Some(oldest) = open.pop_front()
+                open.retain(|(task, streaming)| !task.is_finished() && streaming.get().is_none());
+                if open.len() >= service.limits.connections
+                    && let Some((oldest, _)) = open.pop_front()
                 {
                     oldest.abort();
                 }
-                open.push_back(tokio::spawn(serve_connection(stream, limits.timeout, handler.clone())));
+                let streaming = Streaming::default();
+                open.push_back((tokio::spawn(serve_connection(stream, service.clone(), streaming.clone())), streaming));
             }
             // Usually the process is out of file descriptors.
             Err(error) => {
@@ -122,11 +169,18 @@ async fn accept(listener: TcpListener, limits: Limits, handler: &Handler) {
     }
 }
 
-async fn serve_connection(mut stream: TcpStream, limit: Duration, handler: Handler) {
-    let received = Notify::new();
+async fn serve_connection(mut stream: TcpStream, service: Arc<Service>, streaming: Streaming) {
+    let (received, limit) = (Notify::new(), service.limits.timeout);
+    // Both are for streams: an event must not wait for an acknowledgement, and a dead client must free its slot.
+    let _ = stream.set_nodelay(true);
+    let _ = sockopt::set_tcp_user_timeout(&stream, u32::try_from(limit.as_millis()).unwrap_or(u32::MAX));
     let service = service_fn(|request| {
         received.notify_one();
-        std::future::ready(Ok::<_, Infallible>(handler(request.method(), request.uri())))
+        let response = service.respond(request.method(), request.uri());
+        if matches!(response.body(), Body::Events(_)) {
+            let _ = streaming.set(());
+        }
+        std::future::ready(Ok::<_, Infallible>(response))
     });
     let exchange = async {
         // hyper allocates 16 KB of buffers, which an idle client does not need.
@@ -146,6 +200,9 @@ async fn serve_connection(mut stream: TcpStream, limit: Duration, handler: Handl
     let deadline = async {
         timeout(limit, received.notified()).await?;
         sleep(limit).await;
+        if streaming.get().is_some() {
+            std::future::pending::<()>().await;
+        }
         Ok::<_, tokio::time::error::Elapsed>(())
     };
     // Connection errors are not logged: HAProxy ends every health check with a reset.

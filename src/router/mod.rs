@@ -9,14 +9,16 @@
 //! - Connections to a lost server (`NA`) are closed at once.
 //! - If only the router's network path fails, connections close after a minute: by TCP keepalive while awaiting a
 //!   response, and by the TCP user timeout while sending.
+//! - While a primary drains for a switchover, its connections stay open and new ones wait.
 //! - A demoted primary gets no new statements. Pending responses are delivered within `route.drain`.
-//! - Read connections to the primary are drained in the same way once a replica is available.
+//! - Read connections to the primary end in the same way, `route.drain` after a replica becomes available.
 //! - SIGHUP is ignored, because it may be meant for an agent on the same host.
 //! - A single active connection busy-polls for fast responses (`busy_poll`).
 //! - Without ZooKeeper, the last `topology` stays in use, even across a restart.
 
 mod balance;
 mod busy_poll;
+mod events;
 mod metrics;
 mod pages;
 mod port;

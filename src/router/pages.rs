@@ -1,22 +1,23 @@
-//! The router's `/status` and `/metrics` endpoints.
+//! The router's `/status`, `/metrics` and `/events` endpoints.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use hyper::{StatusCode, Uri};
+use hyper::{Method, StatusCode, Uri};
 use serde::Serialize;
 use tokio::sync::watch;
 
+use super::events;
 use super::port::Port;
-use crate::datasource::{DataSource, NamedDataSource, StateDataSource, ZkWatcher};
+use crate::datasource::{NamedDataSource, StateDataSource, ZkWatcher};
 use crate::http::response::{Response, json, read_only, text};
 use crate::http::scrape::Scrape;
-use crate::http::server::{Limits, serve};
+use crate::http::server::{Handler, Limits, Reply, serve};
 
 /// Low limits, so that HTTP clients cannot starve application connections.
-const LIMITS: Limits = Limits { connections: 50, timeout: Duration::from_secs(5) };
+pub(super) const LIMITS: Limits = Limits { connections: 50, streams: 250, timeout: Duration::from_secs(5) };
 
 /// The state that responses are computed from.
 pub(super) struct Pages {
@@ -54,14 +55,22 @@ impl Pages {
     pub(super) async fn serve(self, address: String) {
         let name = format!("mysql-ha-route/{} ({})", env!("CARGO_PKG_VERSION"), self.watcher.cluster());
         let (_sender, listen) = watch::channel(Some(address));
-        serve(listen, name, LIMITS, Arc::new(move |method, uri| read_only(method, || self.route(uri)))).await;
+        let (watcher, ports) = (self.watcher.clone(), self.ports.clone());
+        let (sender, states) = watch::channel(String::new());
+        let handler: Handler = Arc::new(move |method, uri| match (method, uri.path()) {
+            (&Method::GET, "/events") => Reply::Events(states.clone()),
+            _ => read_only(method, || self.route(uri)).into(),
+        });
+        // The first state is published before the first request is accepted.
+        tokio::join!(events::publish(&watcher, &ports, &sender), serve(listen, name, LIMITS, handler));
     }
 
     fn route(&self, uri: &Uri) -> Response {
         match uri.path() {
             "/status" => json(StatusCode::OK, &self.status()),
             "/metrics" => self.status().metrics(),
-            _ => text(StatusCode::NOT_FOUND, "no such path; valid paths: /status /metrics"),
+            "/events" => text(StatusCode::OK, "GET streams the router's state as server-sent events"),
+            _ => text(StatusCode::NOT_FOUND, "no such path; valid paths: /status /metrics /events"),
         }
     }
 
@@ -115,11 +124,10 @@ impl Status<'_> {
 impl PortStatus {
     fn new(port: &Port) -> Self {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let leads_to = port.group.servers().into_iter().map(|server| server.name().to_owned());
         let metrics = &port.metrics;
         Self {
             listen: port.listen.to_string(),
-            leads_to: leads_to.filter(|server| port.group.still_gives(server)).collect(),
+            leads_to: port.destinations(),
             open: metrics.open.read(),
             held: read(&metrics.waiting),
             led: read(&metrics.forwarded),

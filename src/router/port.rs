@@ -20,7 +20,7 @@ use super::refusal::{NO_SERVER, TOO_MANY, packet};
 use super::relay::relay;
 use super::socket::Socket;
 use crate::config::sections::Listen;
-use crate::datasource::{GroupDataSource, NamedDataSource};
+use crate::datasource::{DataSource, GroupDataSource, NamedDataSource};
 
 /// Timeout for sending an error packet to a rejected client.
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -106,6 +106,12 @@ pub(super) struct Port {
 }
 
 impl Port {
+    /// Returns the servers that may get new connections. If there are none, new connections wait.
+    pub(super) fn destinations(&self) -> Vec<String> {
+        let names = self.group.servers().into_iter().map(|server| server.name().to_owned());
+        names.filter(|name| self.group.still_gives(name)).collect()
+    }
+
     pub(super) async fn serve(self: Arc<Self>, listener: Listener) {
         loop {
             match listener.accept().await {

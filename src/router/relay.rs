@@ -4,7 +4,7 @@ use std::future::pending;
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::busy_poll::BusyPoll;
 use super::metrics::PortMetrics;
@@ -12,7 +12,7 @@ use super::socket::Socket;
 use crate::datasource::{Origin, StateDataSource};
 
 /// Forwards both ways until the server closes, the client aborts or the server is lost. A read connection to the
-/// primary also ends once a replica can serve it. Replication lag only affects new connections.
+/// primary also ends, `drain` after a replica can serve it. Replication lag only affects new connections.
 pub(super) async fn relay(client: &Socket, server: &Socket, origin: &Origin, drain: Duration, metrics: &PortMetrics) {
     // The drain below resumes this future. Dropping it would lose bytes that were read but not yet written.
     let mut responses = pin!(server.forward(client, &metrics.bytes_to_clients, || {}));
@@ -25,11 +25,16 @@ pub(super) async fn relay(client: &Socket, server: &Socket, origin: &Origin, dra
             pending::<()>().await;
         }
     };
+    // The connection still works, so a pool that follows `/events` gets time to replace it.
+    let outgrown = async {
+        origin.outgrown().await;
+        sleep(drain).await;
+    };
     tokio::select! {
         _ = &mut responses => return,
         () = requests => return,
         () = origin.lost() => {}
-        () = origin.outgrown() => {}
+        () = outgrown => {}
     }
     if origin.server().is_available() {
         // On EOF, mysqld answers the running statement and then ends the session.

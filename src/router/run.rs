@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::balance::{LeastConnections, OpenConnections};
 use super::metrics::PortMetrics;
-use super::pages::Pages;
+use super::pages::{LIMITS, Pages};
 use super::port::{Listener, Port, READS};
 use super::topology_cache::TopologyCache;
 use crate::config::Router;
@@ -117,7 +117,7 @@ fn replicas(watcher: &ZkWatcher, max_lag: Option<Duration>, open: &OpenConnectio
 
 /// Raises the open file limit. Each connection needs two descriptors.
 fn raise_file_limit(connections: usize) {
-    let wanted = (2 * connections + OTHER_FILES) as u64;
+    let wanted = (2 * connections + LIMITS.streams + OTHER_FILES) as u64;
     let allowed = raise_open_files(wanted);
     if allowed < wanted {
         warn!(

@@ -17,7 +17,8 @@ pub struct Router {
     /// The port for writes, on 127.0.0.1.
     pub port: u16,
     reads: PathBuf,
-    http: u16,
+    /// The HTTP port, on 127.0.0.1.
+    pub http: u16,
     /// Its `route.state_dir`.
     pub state: PathBuf,
 }

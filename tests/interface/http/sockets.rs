@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hyper::{Method, StatusCode, Uri};
 use mysql_ha_agent::http::response::{self, read_only};
-use mysql_ha_agent::http::server::{Limits, serve};
+use mysql_ha_agent::http::server::{Limits, Reply, serve};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -16,6 +16,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 struct Served {
     address: String,
     listen: watch::Sender<Option<String>>,
+    /// The value that `/events` streams.
+    state: watch::Sender<String>,
 }
 
 fn free_address() -> String {
@@ -26,14 +28,16 @@ fn free_address() -> String {
 async fn served(limits: Limits) -> Served {
     let address = free_address();
     let (listen, address_of) = watch::channel(Some(address.clone()));
-    let handler = Arc::new(|method: &Method, uri: &Uri| match uri.path() {
-        "/" => response::text(StatusCode::OK, format!("{method} {uri}")),
-        "/large" => response::text(StatusCode::OK, "x".repeat(4_000_000)),
-        _ => read_only(method, || response::text(StatusCode::SERVICE_UNAVAILABLE, "no")),
+    let (state, states) = watch::channel("first".to_owned());
+    let handler = Arc::new(move |method: &Method, uri: &Uri| match uri.path() {
+        "/" => response::text(StatusCode::OK, format!("{method} {uri}")).into(),
+        "/events" => Reply::Events(states.clone()),
+        "/large" => response::text(StatusCode::OK, "x".repeat(4_000_000)).into(),
+        _ => read_only(method, || response::text(StatusCode::SERVICE_UNAVAILABLE, "no")).into(),
     });
     tokio::spawn(serve(address_of, "agent (orders/db1)".to_owned(), limits, handler));
     listens(&address).await;
-    Served { address, listen }
+    Served { address, listen, state }
 }
 
 async fn listens(address: &str) {
@@ -46,7 +50,7 @@ async fn listens(address: &str) {
 }
 
 fn limits(connections: usize, timeout: Duration) -> Limits {
-    Limits { connections, timeout }
+    Limits { connections, streams: 2, timeout }
 }
 
 fn usual() -> Limits {
@@ -238,4 +242,59 @@ async fn gone(address: &str) {
         }
     };
     tokio::time::timeout(PATIENCE, refused).await.expect("the listener is closed");
+}
+
+/// Reads from an event stream until `expected` has arrived, and returns what was read.
+async fn read_until(stream: &mut TcpStream, expected: &str) -> String {
+    let mut text = String::new();
+    while !text.contains(expected) {
+        text.push(tokio::time::timeout(PATIENCE, stream.read_u8()).await.expect("data arrives").unwrap().into());
+    }
+    text
+}
+
+async fn subscribe(server: &Served) -> (TcpStream, String) {
+    let mut stream = TcpStream::connect(&server.address).await.unwrap();
+    stream.write_all(b"GET /events HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+    let head = read_until(&mut stream, "\r\n\r\n").await;
+    (stream, head)
+}
+
+#[tokio::test]
+async fn stream_sends_the_state_its_changes_and_keep_alives_beyond_the_timeout() {
+    let server = served(limits(64, Duration::from_millis(900))).await;
+    let (mut stream, head) = subscribe(&server).await;
+    assert!(head.contains("Content-Type: text/event-stream\r\n"), "{head}");
+    read_until(&mut stream, "data: first\n\n").await;
+    read_until(&mut stream, ": keep-alive\n\n").await;
+    server.state.send_replace("second".to_owned());
+    read_until(&mut stream, "data: second\n\n").await;
+}
+
+#[tokio::test]
+async fn streams_and_other_requests_do_not_displace_each_other() {
+    let server = served(limits(1, PATIENCE)).await;
+    let mut streams = [subscribe(&server).await.0, subscribe(&server).await.0];
+    assert!(subscribe(&server).await.1.starts_with("HTTP/1.1 503"));
+    assert_eq!(exchange(&server.address, b"GET / HTTP/1.0\r\n\r\n").await.0, 200);
+    server.state.send_replace("second".to_owned());
+    for stream in &mut streams {
+        read_until(stream, "data: second\n\n").await;
+    }
+}
+
+#[tokio::test]
+async fn client_that_closes_or_stops_reading_frees_its_stream() {
+    let server = served(limits(64, Duration::from_secs(1))).await;
+    let (_stalled, _) = subscribe(&server).await;
+    drop(subscribe(&server).await);
+    // Fills the stalled client's window. Each receiver but the handler's belongs to a stream.
+    let freed = async {
+        while server.state.receiver_count() > 1 {
+            server.state.send_replace("x".repeat(100_000));
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, freed).await.expect("both streams end");
+    assert!(subscribe(&server).await.1.starts_with("HTTP/1.1 200"));
 }

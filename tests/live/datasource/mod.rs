@@ -33,11 +33,13 @@ fn data_sources_follow_the_topology() {
         routes::a_member_that_was_removed_is_refused(&manual).await;
         routes::work_is_retried_when_its_session_is_killed(&manual).await;
         routes::running_work_finishes_before_a_switchover(&manual).await;
+        routes::new_work_follows_a_switchover(&manual).await;
         routes::work_is_not_retried_after_its_limit(&manual).await;
         router::forwards_to_the_right_server(&manual).await;
         router::readers_leave_a_server_that_has_become_the_primary(&manual).await;
         router::forwards_held_clients_that_are_still_connected(&manual).await;
         router::closes_lost_connections_and_holds_new_ones(&manual).await;
+        router::streams_a_drain_and_keeps_its_connections(&manual).await;
         router::waits_for_responses_only_until_the_timeout(&manual).await;
         router::passes_tls_through(&manual).await;
         router::idle_connections_use_little_memory(&manual).await;

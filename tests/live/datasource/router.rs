@@ -11,7 +11,7 @@ use mysql_async::{Conn, Error, SslOpts};
 use serde_json::{Value, json};
 use support::manual_topology::{LIMIT, ManualTopology, app, ensemble};
 use support::{Host, Kind, MYSQL_PORT, Router, free, repository, resident_kb, wait_for};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use super::states::{Requests, freeze, sessions};
@@ -166,6 +166,42 @@ pub(crate) async fn closes_lost_connections_and_holds_new_ones(manual: &ManualTo
     manual.publish(["READ_WRITE", "READ"]).await;
     let mut pending = pending.await.expect("db1 is writable");
     assert_eq!(name(&mut pending).await.expect("db1 answers"), "db1");
+}
+
+/// Reads an event stream until `expected` arrives.
+async fn wait_for_event(stream: &mut BufReader<TcpStream>, expected: Value) {
+    let (mut lines, mut seen) = (stream.lines(), Vec::new());
+    let arrived = async {
+        while seen.last() != Some(&expected) {
+            let line = lines.next_line().await.expect("the stream works").expect("the stream stays open");
+            seen.extend(line.strip_prefix("data: ").map(|data| serde_json::from_str::<Value>(data).expect("JSON")));
+        }
+    };
+    let arrived = tokio::time::timeout(LIMIT, arrived).await;
+    assert!(arrived.is_ok(), "expected {expected}, but got {seen:?}");
+}
+
+/// A transaction can commit during a drain, while new clients are held. An aborted drain closes nothing.
+pub(crate) async fn streams_a_drain_and_keeps_its_connections(manual: &ManualTopology) {
+    let epoch = manual.publish(["READ_WRITE", "READ"]).await;
+    let router = manual.cluster.start_router(json!({}));
+    let mut open = forwards_to(&router, "db1").await;
+    open.query_drop("BEGIN").await.expect("db1 answers");
+    shows(&router, "HTTP is served", &json!({"epoch": epoch})).await;
+    let mut events = BufReader::new(TcpStream::connect(("127.0.0.1", router.http)).await.expect("the router listens"));
+    events.write_all(b"GET /events HTTP/1.0\r\n\r\n").await.expect("the request is sent");
+    let steady = json!({"epoch": epoch, "draining": null, "writes": ["db1"], "reads": ["db2"]});
+    wait_for_event(&mut events, steady.clone()).await;
+    manual.start_draining().await;
+    wait_for_event(&mut events, json!({"epoch": epoch, "draining": "db1", "writes": [], "reads": ["db2"]})).await;
+    let mut held = router.writes().boxed();
+    assert!((&mut held).now_or_never().is_none());
+    shows(&router, "the new client is held", &json!({"ports": {"writes": {"held": 1}}})).await;
+    open.query_drop("COMMIT").await.expect("the connection stays open");
+    manual.publish_under(epoch, ["READ_WRITE", "READ"]).await;
+    wait_for_event(&mut events, steady).await;
+    held.await.expect("db1 is writable");
+    open.ping().await.expect("the connection stays open");
 }
 
 /// A connection is closed if its response takes longer than `route.drain`. The test uses a lock wait because, unlike
