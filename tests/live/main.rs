@@ -12,6 +12,7 @@ mod busy;
 mod channels;
 mod crashes;
 mod datasource;
+mod drains;
 mod durability;
 mod durability_settings;
 mod eligibility;

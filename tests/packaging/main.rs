@@ -67,7 +67,7 @@ const UNITS: [&str; 8] = [
 ];
 
 /// Files that the package provides for other programs, relative to `/usr/share`.
-const FOR_OTHERS: [&str; 12] = [
+const FOR_OTHERS: [&str; 14] = [
     "mysql-ha-agent/haproxy.cfg",
     "mysql-ha-agent/prometheus-rules.yml",
     "mysql-ha-agent/prometheus-rules.test.yml",
@@ -76,6 +76,8 @@ const FOR_OTHERS: [&str; 12] = [
     "mysql-ha-agent/hooks/dns-name",
     "mysql-ha-agent/examples/application.rs",
     "mysql-ha-agent/examples/follow.py",
+    "mysql-ha-agent/examples/java/ReadWriteDataSource.java",
+    "mysql-ha-agent/examples/java/RouterFollower.java",
     "bash-completion/completions/mysql-ha-agent",
     "zsh/vendor-completions/_mysql-ha-agent",
     "zsh/site-functions/_mysql-ha-agent",
