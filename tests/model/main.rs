@@ -8,6 +8,7 @@
 //! - `each_rule.rs`: searches with one rule disabled. `--nocapture` prints the counterexamples.
 //! - `unmanaged.rs`: a fourth, unmanaged semi-sync replica.
 //! - `failsafe.rs`: the failsafe and the conditions under which it is safe.
+//! - `takeover.rs`: fast takeover, in a separate model without time.
 //!
 //! `EXHAUSTIVE=full` selects larger bounds, which need several more minutes and a few GB. `cargo test --test model --
 //! --ignored --nocapture` prints the number of states and the time of each search.
@@ -60,6 +61,7 @@ mod search;
 mod step;
 mod symmetry;
 mod sync_set;
+mod takeover;
 mod time;
 mod unmanaged;
 mod whole;
