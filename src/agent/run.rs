@@ -135,6 +135,7 @@ fn configured(config: &Config, incarnation: ProcessIdentity) -> NodeConfig {
         heartbeat_timeout: config.heartbeat.timeout,
         replication_user: config.mysql.replication.user.clone(),
         failsafe: config.failover.failsafe,
+        fast_takeover: config.failover.fast_takeover,
         degrade: Policy {
             period: config.degrade.check_period.unwrap_or(config.heartbeat.interval * 2),
             // One interval to read the replica, one to publish, and a 50% margin for delivery.

@@ -318,6 +318,7 @@ mod tests {
             led_in: None,
             ineligible: Vec::new(),
             pre_promote_result: None,
+            suspects: None,
             unmanaged: None,
             failsafe_window: None,
             acknowledged_until: None,

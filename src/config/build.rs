@@ -159,6 +159,7 @@ fn failover(v: &Values) -> Failover {
         cooldown: v.duration("failover.cooldown"),
         catch_up_timeout: v.duration("failover.catch_up_timeout"),
         failsafe: v.flag("failover.failsafe"),
+        fast_takeover: v.flag("failover.fast_takeover"),
     }
 }
 

@@ -39,6 +39,21 @@ fn agent(reader: &mut Reader<'_>) {
     replication_password(reader);
     certificate(reader, "mysql.tls");
     timing(reader);
+    fast_takeover(reader);
+}
+
+/// In `async` mode, nothing but its lease stops an old primary from committing.
+fn fast_takeover(reader: &mut Reader<'_>) {
+    let value = |key: &str| reader.values.by_path.get(key);
+    if matches!(value("failover.fast_takeover"), Some(Value::Flag(true)))
+        && matches!(value("failover.durability"), Some(Value::Text(mode)) if mode == "async")
+    {
+        reader.error(
+            "failover.fast_takeover",
+            "conflicts with failover.durability: async, in which an old primary commits without its replicas",
+            "set failover.durability to lossless, or remove failover.fast_takeover",
+        );
+    }
 }
 
 /// Fills the required server keys with placeholders, so that clients can use the agent's configuration type. The values

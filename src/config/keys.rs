@@ -139,6 +139,8 @@ pub static KEYS: &[Key] = &[
         "how long a candidate may take to apply its relay log"),
     key("failover.failsafe", Flag, Fixed("true"), NeedsRestart,
         "stay writable during a ZooKeeper outage while replicas acknowledge"),
+    key("failover.fast_takeover", Flag, Fixed("false"), NeedsRestart,
+        "in lossless, replace an unreachable primary without waiting for its lease to expire"),
 
     key("switchover.drain_timeout", Duration(0, 5 * MINUTE), Fixed("1s"), Applied,
         "how long a switchover waits for open transactions; 0 does not wait"),

@@ -173,6 +173,8 @@ pub struct Failover {
     pub catch_up_timeout: Duration,
     /// Stay writable during a ZooKeeper outage while replicas acknowledge.
     pub failsafe: bool,
+    /// Replace an unreachable primary without waiting for its lease to expire.
+    pub fast_takeover: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

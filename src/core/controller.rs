@@ -235,6 +235,10 @@ impl Controller {
             ineligible: problems::local_problems(ctx, &self.local.eligibility),
             unmanaged: unmanaged::report(ctx),
             pre_promote_result: pre_promote::record(ctx),
+            suspects: match &self.state {
+                State::Replica(replica) => replica.checks.and_then(|checks| checks.suspects(ctx)),
+                _ => None,
+            },
             outcome,
         }
     }

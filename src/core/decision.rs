@@ -129,6 +129,8 @@ pub struct Decision {
     pub ineligible: Vec<Ineligibility>,
     /// The `pre_promote` result for a switchover, or `None` if the hook is not configured.
     pub pre_promote_result: Option<PrePromoteRecord>,
+    /// The pre-vote for a fast takeover: the `lease` version whose holder is unreachable.
+    pub suspects: Option<i32>,
     /// Connected semi-sync replicas outside the sync set, if any.
     pub unmanaged: Option<Report>,
     /// The failsafe window to record in the lease. `None` keeps the current value.
@@ -155,6 +157,8 @@ impl Decision {
                 // A replica starts acknowledging only after its record announces it.
                 || last.may_acknowledge != self.may_acknowledge
                 || last.unmanaged != self.unmanaged
+                // A fast takeover waits for our pre-vote.
+                || last.suspects != self.suspects
         });
         opened || awaited || (changed && !self.outcome.urgent)
     }

@@ -8,6 +8,7 @@ use super::controller::Controller;
 use super::decision::Decision;
 use super::local_state::DurableState;
 use super::policy::OpenedEpoch;
+use super::takeover;
 use crate::model::action::{Action, ActionId, AwaitedHook, Demotion, MysqlAction, Purpose, Write};
 use crate::model::reason::Reason;
 use crate::model::records::Mode;
@@ -162,12 +163,13 @@ impl Dispatcher {
             });
         }
         let last = self.last.replace(decision.clone());
+        let interval = if decision.outcome.urgent { BUSY_INTERVAL } else { IDLE_INTERVAL };
         Step {
             persist: self.changes(view),
             commands,
             write_deferred,
             renew: decision.needs_renewal(last.as_ref(), view.lease.as_ref()),
-            next_in: if decision.outcome.urgent { BUSY_INTERVAL } else { IDLE_INTERVAL },
+            next_in: takeover::overdue_in(&Context { view, now }).map_or(interval, |left| left.min(interval)),
             decision,
         }
     }

@@ -36,4 +36,5 @@ pub mod report;
 mod resume;
 mod safety;
 pub mod switchover;
+mod takeover;
 pub(crate) mod topology;

@@ -128,6 +128,7 @@ fn just_renewed(name: &str, epoch: u64, view: &View) -> Lease {
         sequence: 0,
         ttl_ms: milliseconds(view.config.fencing_budget * 4),
         proof_ms: 0,
+        overdue_ms: 0,
         opened: true,
         watermark: GtidSet::new(),
         released: false,

@@ -32,7 +32,13 @@ pub(super) fn next_lease(ctx: &Context<'_>) -> Option<Lease> {
     let (_, session_timeout) = ctx.connected()?;
     let lease = &ctx.lease_node()?.record;
     let ttl_ms = if lease.paused.is_some() { lease.ttl_ms } else { milliseconds(session_timeout) };
-    Some(Lease { sequence: lease.sequence + 1, ttl_ms, ..lease.clone() })
+    Some(Lease { sequence: lease.sequence + 1, ttl_ms, overdue_ms: overdue_ms(&ctx.view.config), ..lease.clone() })
+}
+
+/// Returns [`Lease::overdue_ms`]. The margin allows for an ordinary variation in ZooKeeper's latency.
+fn overdue_ms(config: &NodeConfig) -> u64 {
+    const MARGIN_MS: u64 = 50;
+    if config.fast_takeover { milliseconds(config.renew_interval) + MARGIN_MS } else { 0 }
 }
 
 /// Returns a new lease for this server. The watermark is our executed set, which later candidates must have.
@@ -44,6 +50,7 @@ pub(super) fn own_lease(ctx: &Context<'_>, epoch: u64, opened: bool) -> Option<L
         sequence: 0,
         ttl_ms: milliseconds(session_timeout),
         proof_ms: milliseconds(failsafe::window(ctx)),
+        overdue_ms: overdue_ms(&ctx.view.config),
         opened,
         watermark: ctx.facts()?.executed.clone(),
         released: false,

@@ -39,6 +39,7 @@ impl Default for Metrics {
             Reason::MysqlDown,
             Reason::MysqlSilent,
             Reason::AgentLost,
+            Reason::FastTakeover,
             Reason::LeaseLost,
             Reason::CannotOpen,
             Reason::PromotedByHand,

@@ -211,6 +211,9 @@ pub enum MysqlAction {
         address: String,
         /// The timeout.
         limit: Duration,
+        /// After a success, also log in from the background. MySQL counts a connection without a login towards
+        /// `max_connect_errors` and eventually blocks this host. A login resets that count.
+        log_in: bool,
     },
     /// Rotate the binary log if the current file is large, because each connecting replica scans it from the start.
     FlushBinaryLog,
@@ -469,6 +472,8 @@ pub enum Purpose {
     TakeOver,
     /// Recreate `master` in the same epoch, after staying writable without ZooKeeper.
     RecreateMaster,
+    /// Delete the `master` node of an unreachable primary, for a fast takeover.
+    Depose,
     /// Vote in the election.
     Vote,
     /// Delete this node's vote.
@@ -499,6 +504,7 @@ impl Purpose {
             Self::Adopt => "adopt cluster",
             Self::TakeOver => "take over lease",
             Self::RecreateMaster => "recreate master znode",
+            Self::Depose => "depose primary",
             Self::Vote => "vote",
             Self::Withdraw => "withdraw vote",
             Self::Claim => "claim primary role",

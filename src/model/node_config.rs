@@ -58,6 +58,8 @@ pub struct NodeConfig {
     pub replication_user: String,
     /// `failover.failsafe`.
     pub failsafe: bool,
+    /// `failover.fast_takeover`.
+    pub fast_takeover: bool,
     /// `degrade.*`.
     pub degrade: Policy,
     /// `rejoin.policy`.

@@ -74,6 +74,7 @@ pub fn phase_code(reason: Reason) -> u16 {
         Reason::Repaired => 65,
         Reason::CannotOpen => 66,
         Reason::HookFailed => 67,
+        Reason::FastTakeover => 68,
     }
 }
 

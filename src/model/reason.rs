@@ -48,6 +48,8 @@ reasons! {
     MysqlSilent = "mysql_silent",
     /// The primary's agent or host is lost: its node disappeared or its lease expired.
     AgentLost = "agent_lost",
+    /// The primary was unreachable, and is replaced without waiting for its lease (`failover.fast_takeover`).
+    FastTakeover = "fast_takeover",
     /// A switchover.
     Switchover = "switchover",
     /// A switchover was rolled back.

@@ -399,6 +399,10 @@ pub struct Lease {
     /// long after an acknowledged heartbeat. A successor waits as long after its quorum stopped replicating.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub proof_ms: u64,
+    /// How long after this version a renewal is overdue, in milliseconds. Above 0 only if the holder consents to being
+    /// replaced before its lease expires (`failover.fast_takeover`).
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub overdue_ms: u64,
     /// Whether the holder has made its server writable (or is about to).
     pub opened: bool,
     /// Transactions known to be executed *and* acknowledged. A candidate that lacks any has lost writes.
@@ -521,6 +525,9 @@ pub struct AgentRecord {
     /// The `pre_promote` hook's result for a switchover. None without that hook, and from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pre_promote: Option<PrePromoteRecord>,
+    /// The pre-vote for a fast takeover: the `lease` version whose holder this agent finds unreachable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suspects: Option<i32>,
     /// The server's state. None until it first responds.
     pub server: Option<ServerRecord>,
 }

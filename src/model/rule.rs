@@ -169,6 +169,10 @@ rules! {
     StartAsReplica = "F13",
     /// Replica, MySQL unavailable: wait.
     ReplicaUnavailable = "F2",
+    /// Fast takeover, enough members suspect the primary: depose it.
+    DeposePrimary = "F18",
+    /// Fast takeover, renewal overdue: check that the primary is reachable.
+    CheckOverduePrimary = "F17",
     /// Ageing lease: probe the primary, and stop the IO thread if unreachable.
     ProbePrimary = "F10",
     /// Rebuild requested: leave the sync set, then clone.

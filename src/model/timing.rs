@@ -277,6 +277,7 @@ mod tests {
             sequence: 1,
             ttl_ms: 3000,
             proof_ms: 0,
+            overdue_ms: 0,
             opened: true,
             watermark: Default::default(),
             released: false,

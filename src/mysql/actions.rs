@@ -11,7 +11,7 @@ use crate::model::action::MysqlAction;
 use crate::model::gtid::GtidSet;
 
 use super::blockers::{Session, end_sessions};
-use super::connect::{LazyConnection, STATEMENT_TIMEOUT, identifier};
+use super::connect::{Connection, LazyConnection, STATEMENT_TIMEOUT, identifier};
 use super::control::Control;
 use super::error::{MysqlError, code};
 use super::outcome::{ActionResult, ControlError, WithOperation};
@@ -68,7 +68,7 @@ impl Control {
             MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
                 close::fence_remote(self, address, server_uuid, *limit, *acknowledged).await
             }
-            MysqlAction::Reach { address, limit } => self.check_reachable(address, *limit).await,
+            MysqlAction::Reach { address, limit, log_in } => self.check_reachable(address, *limit, *log_in).await,
             MysqlAction::FlushBinaryLog => {
                 binlog::rotate(&mut self.conn, binlog::IDLE_ROTATE_BYTES).await.map(|()| ActionResult::Done)
             }
@@ -92,11 +92,22 @@ impl Control {
         clone::last_start_time(self).await
     }
 
-    /// Checks that `address` accepts TCP connections. Does not log in, because a hung login would be inconclusive.
-    async fn check_reachable(&mut self, address: &str, limit: Duration) -> Result<ActionResult, ControlError> {
-        let at = self.conn.target().at(address)?.location().to_string();
+    /// Checks that `address` accepts TCP connections. Does not wait for a login, because a hung login would be inconclusive.
+    async fn check_reachable(
+        &mut self,
+        address: &str,
+        limit: Duration,
+        log_in: bool,
+    ) -> Result<ActionResult, ControlError> {
+        let target = self.conn.target().at(address)?;
+        let at = target.location().to_string();
         let error = match tokio::time::timeout(limit, tokio::net::TcpStream::connect(address)).await {
-            Ok(Ok(_)) => return Ok(ActionResult::Done),
+            Ok(Ok(_)) => {
+                if log_in {
+                    tokio::spawn(async move { Connection::open(&target, STATEMENT_TIMEOUT).await.map(drop) });
+                }
+                return Ok(ActionResult::Done);
+            }
             Ok(Err(error)) => MysqlError::Refused { at, why: error.to_string() },
             Err(_) => MysqlError::Timeout { at, after: limit },
         };

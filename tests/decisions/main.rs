@@ -22,6 +22,7 @@ mod rejoin;
 mod repair;
 mod restart;
 mod scenarios;
+mod takeover;
 mod unmanaged;
 
 use std::collections::BTreeSet;

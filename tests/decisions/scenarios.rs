@@ -58,6 +58,7 @@ pub(crate) fn all() -> Vec<Scenario> {
     super::failsafe::scenarios(&mut case);
     super::fences::scenarios(&mut case);
     super::rejoin::scenarios(&mut case);
+    super::takeover::scenarios(&mut case);
     all
 }
 

@@ -45,6 +45,7 @@ mod security;
 mod state_files;
 mod storage;
 mod switchovers;
+mod takeover;
 mod units;
 mod unmanaged;
 mod zones;

@@ -132,6 +132,7 @@ impl Agent {
             heartbeat_timeout: ms(PROBE_LIMIT),
             replication_user: plan.account(id),
             failsafe: true,
+            fast_takeover: plan.fast_takeover.contains(&id),
             degrade: Policy { period: ms(400), report_age: ms(400), times: Some(5) },
             rejoin: Default::default(),
             service_unit: plan.service_unit.then(|| "mysql.service".into()),

@@ -211,7 +211,7 @@ impl World {
                     Done::NotYet
                 }
             }
-            MysqlAction::Reach { address, limit } => {
+            MysqlAction::Reach { address, limit, .. } => {
                 let other = host_of(address);
                 let answers = self.reaches(i, other) && self.servers[other].answers();
                 match (answers, over(*limit)) {

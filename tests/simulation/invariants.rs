@@ -3,6 +3,9 @@
 //! `promote --allow-data-loss` allows exactly two exceptions. Acknowledged writes that the promoted server lacks may be
 //! lost, including those that the old primary accepts until it learns of the promotion. If the old primary's lease was
 //! *paused*, it may also stay writable until then.
+//!
+//! After a fast takeover the old primary may be writable until its lease expires, if it and the winner have opted in.
+//! It must then acknowledge no commit that the winner lacked at its claim.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +15,7 @@ use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, Lease};
 
 use super::agent::BUDGET;
-use super::mysqld::Tx;
+use super::mysqld::{Tx, to_gtids};
 use super::world::{Transactions, World, host_of};
 
 /// The history that the checks need.
@@ -37,6 +40,10 @@ pub(crate) struct History {
     loss_allowed: bool,
     /// The primary that a forced promotion replaced, until it learns of that.
     deposed: Option<DeposedPrimary>,
+    /// Whether `topology` showed a deposed primary a tick ago.
+    taking_over: bool,
+    /// The primaries that a fast takeover replaced, each with the winner's GTIDs, until they hold `master` again.
+    revoked: BTreeMap<usize, GtidSet>,
 }
 
 #[derive(Clone, Copy)]
@@ -48,6 +55,9 @@ struct DeposedPrimary {
 
 impl History {
     pub(crate) fn acknowledged(&mut self, by: usize, tx: Tx) {
+        if let Some(kept) = self.revoked.get(&by) {
+            assert!(kept.contains(&to_gtids(&[tx].into())), "db{} acknowledged {tx:?} after a fast takeover", by + 1);
+        }
         // `async` does not protect writes that an old primary accepts after a promotion.
         let kept = self.recorded_mode.get(&by) != Some(&DurabilityMode::Async);
         if kept && self.deposed.is_none_or(|deposed| deposed.host != by) {
@@ -68,7 +78,8 @@ impl World {
         let writable: Vec<usize> = (0..self.plan.hosts)
             .filter(|i| self.servers[*i].accepts() && self.is_watched(*i) && exempt != Some(*i))
             .collect();
-        assert!(writable.len() < 2, "two servers take writes at once: {writable:?}");
+        let writers = writable.iter().filter(|i| !self.seen.revoked.contains_key(i));
+        assert!(writers.count() < 2, "two servers take writes at once: {writable:?}");
         self.assert_pause_is_respected();
         self.assert_no_proxy_is_forgotten();
         if self.calm {
@@ -145,10 +156,17 @@ impl World {
         let Some(topology) = self.topology() else { return };
         let (epoch, forced, floor) = (topology.epoch, topology.forced, topology.durability.floor.clone());
         assert!(epoch >= self.seen.began, "the epoch went back from {} to {epoch}", self.seen.began);
-        let lease = self.lease().cloned();
+        let taking_over = topology.primary.is_none() && topology.reason == Reason::FastTakeover;
+        let (lease, master) = (self.lease().cloned(), self.master());
         let seen = &mut self.seen;
         if epoch > seen.began {
             seen.began = epoch;
+            let opted_in = |host: &usize| self.plan.fast_takeover.contains(host);
+            let skipped_wait = lease.as_ref().is_some_and(|lease| lease.opened && opted_in(&host_of(&lease.name)));
+            let old = seen.lease.as_ref().map(|before| host_of(&before.name)).filter(opted_in);
+            if let Some(old) = old.filter(|_| seen.taking_over && skipped_wait) {
+                seen.revoked.insert(old, floor.clone());
+            }
             if let Some(before) = &seen.lease {
                 seen.expected.insert(epoch, before.watermark.union(&seen.floor));
             }
@@ -159,7 +177,8 @@ impl World {
                     before.map(|lease| DeposedPrimary { host: host_of(&lease.name), paused: lease.paused.is_some() });
             }
         }
-        (seen.lease, seen.floor) = (lease, floor);
+        seen.revoked.retain(|host, _| Some(*host) != master);
+        (seen.lease, seen.floor, seen.taking_over) = (lease, floor, taking_over);
     }
 
     /// Ends the exemption of a forcibly replaced primary once it is a replica or the primary again.

@@ -35,6 +35,7 @@ mod plan;
 mod power;
 mod scenarios;
 mod script;
+mod takeover;
 mod throughput;
 mod unit;
 mod world;

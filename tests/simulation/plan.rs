@@ -44,6 +44,8 @@ pub(crate) struct Plan {
     pub(crate) hook: Option<Hook>,
     /// `mysql.service_unit` is set, and only the agent starts a mysqld that a fence or a clone has ended.
     pub(crate) service_unit: bool,
+    /// The hosts with `failover.fast_takeover`.
+    pub(crate) fast_takeover: Vec<usize>,
 }
 
 /// How replication accounts are assigned.
@@ -83,6 +85,7 @@ impl Plan {
             speeds: Speeds::FAST,
             hook: None,
             service_unit: false,
+            fast_takeover: vec![],
         }
     }
 
@@ -144,12 +147,23 @@ impl Plan {
             speeds: Speeds::random(rng),
             hook: rng.percent(15).then(|| Hook { takes: rng.between(10, 1_500), vetoes: false }),
             service_unit: false,
+            fast_takeover: vec![],
         }
     }
 
     /// Like `mixed`, but always `lossless` and without forced promotions.
     pub(crate) fn lossless(rng: &mut Rng) -> Self {
         Self { durability: DurabilityMode::Lossless, force: false, ..Self::mixed(rng) }
+    }
+
+    /// Enables fast takeover in 40% of the seeds, sometimes on all hosts but one. Uses a separate generator, so that a
+    /// seed's faults are unaffected.
+    pub(crate) fn choose_fast_takeover(&mut self, seed: u64) {
+        let mut rng = Rng::new(seed ^ 0xFA57_7A4E);
+        if rng.percent(40) {
+            let without = rng.percent(25).then(|| below(&mut rng, self.hosts));
+            self.fast_takeover = (0..self.hosts).filter(|host| Some(*host) != without).collect();
+        }
     }
 
     /// How many acknowledgements a commit waits for.
@@ -165,7 +179,7 @@ impl Plan {
     pub(crate) fn text(&self) -> String {
         let manual = self.modes.iter().filter(|mode| **mode == Mode::Manual).count();
         format!(
-            "{} hosts, {:?}, k = {}, max_lag {:?}, cooldown {:?}, {manual} manual, guards: {}, --allow-data-loss: {}, more faults: {}, zones: {:?}, quiet: {}, accounts: {:?}, large transactions: {}, {:?}, hook: {:?}",
+            "{} hosts, {:?}, k = {}, max_lag {:?}, cooldown {:?}, {manual} manual, guards: {}, --allow-data-loss: {}, more faults: {}, zones: {:?}, quiet: {}, accounts: {:?}, large transactions: {}, {:?}, hook: {:?}, fast takeover: {:?}",
             self.hosts,
             self.durability,
             self.k,
@@ -179,7 +193,8 @@ impl Plan {
             self.accounts,
             self.large_transactions,
             self.speeds,
-            self.hook
+            self.hook,
+            self.fast_takeover
         )
     }
 }

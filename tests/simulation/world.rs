@@ -108,6 +108,10 @@ impl World {
         };
         let hosts: Vec<Host> = (0..plan.hosts).map(|_| Host::new(&mut rng, plan.hook)).collect();
         plan.cooldown = Duration::from_secs(if rng.percent(20) { 4 } else { 0 });
+        // `Calm` partitions the primary for long enough to depose it, yet allows no role change.
+        if scenario != FaultScenario::Calm {
+            plan.choose_fast_takeover(seed);
+        }
         Self::assemble(seed, scenario, plan, hosts, rng, more)
     }
 

@@ -262,6 +262,7 @@ fn lease(name: &str) -> Lease {
         sequence: 3,
         ttl_ms,
         proof_ms: 0,
+        overdue_ms: 0,
         opened: true,
         watermark: gtids(9),
         released: false,
@@ -296,6 +297,7 @@ fn own(name: &str) -> NodeConfig {
         heartbeat_timeout: Duration::from_secs(1),
         replication_user: account(name),
         failsafe: false,
+        fast_takeover: false,
         degrade: Policy { period: Duration::from_secs(2), report_age: Duration::from_secs(3), times: Some(3) },
         rejoin: mysql_ha_agent::model::rejoin::Policy::Auto,
         service_unit: None,
@@ -383,6 +385,7 @@ fn agent(name: &str) -> AgentRecord {
         guard: Some(true),
         rejoin: None,
         pre_promote: None,
+        suspects: None,
         server: Some(ServerRecord {
             unmanaged_semi_sync: None,
             server_uuid: uuid(name),

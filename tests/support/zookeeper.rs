@@ -268,6 +268,7 @@ pub fn lease(name: &str, epoch: u64, sequence: u64) -> Lease {
         sequence,
         ttl_ms: 20_000,
         proof_ms: 0,
+        overdue_ms: 0,
         opened: false,
         watermark: GtidSet::new(),
         released: false,
@@ -300,6 +301,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         guard: None,
         rejoin: None,
         pre_promote: None,
+        suspects: None,
         server: None,
     }
 }

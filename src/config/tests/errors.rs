@@ -169,6 +169,14 @@ fn cross_key_rules() {
 }
 
 #[test]
+fn fast_takeover_requires_lossless() {
+    let file = |durability: &str| minimal_with("lossless", &format!("{durability}\n  fast_takeover: true"));
+    assert!(read(&file("lossless")).unwrap().failover.fast_takeover);
+    let errors = read(&file("async")).unwrap_err().to_string();
+    assert!(errors.contains("failover.fast_takeover") && errors.contains("durability to lossless"), "{errors}");
+}
+
+#[test]
 fn the_timing_hint_warns_if_the_failsafe_does_not_fit() {
     let warns = |timeout: &str, durability: &str| {
         let file = minimal_with("hosts:", &format!("session_timeout: {timeout}\n  hosts:"));

@@ -16,7 +16,7 @@ use crate::core::message::incident;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{Durability, Role, Topology};
+use crate::model::records::{Durability, Role, ServerRecord, Topology};
 
 /// Initial delay before an unacknowledged marker is repeated. It doubles each time.
 const MARKER_DELAY: Duration = Duration::from_secs(3);
@@ -83,10 +83,11 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
 }
 
 /// Counts the other members that are not known to be down. A member without an agent counts as down, because nothing
-/// would change its source to this server.
+/// would change its source to this server. So does a deposed primary, whose last record stays until its session ends.
 fn running_replicas(ctx: &Context<'_>, topology: &Topology) -> usize {
+    let is_deposed = |server: &ServerRecord| topology.reason == Reason::FastTakeover && server.writable;
     let agents = topology.members.keys().filter(|name| *name != ctx.me()).filter_map(|name| ctx.agent(name));
-    agents.filter(|agent| agent.server.as_ref().is_none_or(|server| server.healthy)).count()
+    agents.filter(|agent| agent.server.as_ref().is_none_or(|server| server.healthy && !is_deposed(server))).count()
 }
 
 /// Commits a marker if commits are blocked and a member has since enabled semi-sync

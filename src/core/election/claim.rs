@@ -5,7 +5,7 @@ use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::ownership::{claim_lease, own_master, write_lease};
 use crate::core::quorum::{self, Lock};
-use crate::core::{failsafe, policy, topology};
+use crate::core::{failsafe, policy, takeover, topology};
 use crate::model::action::{Action, Op, Path, Purpose, Record};
 use crate::model::reason::Reason;
 use crate::model::records::{Progress, Role, SwitchoverRequest};
@@ -53,10 +53,12 @@ pub(super) fn claim_role(
     counted: &[Lock<'_>],
 ) -> Option<Outcome> {
     let topology = ctx.topology()?;
+    let revoked = takeover::is_revoked(ctx, counted);
+    let cause = if revoked && cause == Reason::AgentLost { Reason::FastTakeover } else { cause };
     let next = topology::claimed(&topology.record, ctx, cause);
     let epoch = next.epoch;
     // A forced promotion does not wait for a paused lease, which may never end. The operator was warned.
-    let (lease_over, wait_until) = match policy::paused_lease(ctx) {
+    let (lease_over, wait_until) = match revoked || policy::paused_lease(ctx) {
         true => (ctx.now, ctx.now),
         false => (ctx.lease_over_at(), ctx.lease_over_at().max(failsafe::window_end(ctx, counted))),
     };

@@ -7,6 +7,7 @@ use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::message::with_hint;
 use crate::core::policy::{self, OPEN_WITHIN};
+use crate::core::takeover;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::IoThread;
 use crate::model::reason::Reason;
@@ -69,6 +70,9 @@ pub(super) fn paused_primary(ctx: &Context<'_>, election: &mut Election) -> Opti
 /// Remotely fences an old primary that the failsafe may keep writable. This runs while we still acknowledge, so that
 /// in-flight commits can finish. It is tried once per election, with a timeout.
 pub(super) fn before_voting(ctx: &Context<'_>, election: &mut Election, cause: Reason) -> Option<Outcome> {
+    if takeover::is_deposed(ctx) {
+        return None;
+    }
     let lease = ctx.lease_node().filter(|lease| !lease.record.released && lease.record.proof_ms > 0)?;
     let receives = ctx.facts()?.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
     let old = ctx.last_writer().filter(|old| *old != ctx.me() && *old == lease.record.name)?;

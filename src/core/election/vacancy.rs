@@ -8,7 +8,7 @@ use crate::core::failsafe::Growth;
 use crate::core::local_state::LocalState;
 use crate::core::message::incident;
 use crate::core::ownership::master_of;
-use crate::core::{policy, quorum, topology};
+use crate::core::{policy, quorum, takeover, topology};
 use crate::model::action::{Op, Path, Purpose, Record};
 use crate::model::reason::Reason;
 use crate::model::records::Role;
@@ -71,7 +71,7 @@ pub(crate) fn await_renewal(ctx: &Context<'_>, growth: &Growth) -> Option<Outcom
     let (since, _) = ctx.connected()?;
     let released = ctx.lease_node().is_some_and(|lease| lease.record.released);
     let settled = ctx.now >= since + grace_period(ctx, growth, 1) || fell_silent_early(ctx, growth);
-    if released || settled || ctx.last_writer() == Some(ctx.me()) {
+    if released || settled || takeover::is_deposed(ctx) || ctx.last_writer() == Some(ctx.me()) {
         return None;
     }
     Some(

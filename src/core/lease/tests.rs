@@ -19,6 +19,7 @@ fn lease() -> Lease {
         sequence: 0,
         ttl_ms: 10_000,
         proof_ms: 4_000,
+        overdue_ms: 0,
         opened: true,
         watermark: GtidSet::new(),
         released: false,

@@ -177,6 +177,11 @@ fn await_old_lease(
     let waits = !lease.opened && ctx.now < promotion.wait_until && !proven;
     let for_proof = waits && ctx.now >= promotion.lease_over;
     let old = promotion.from.clone().filter(|name| name != ctx.me());
+    // A revoked primary is unreachable and cannot commit. It is fenced after writes are enabled.
+    if !waits && promotion.cause == Reason::FastTakeover {
+        local.unfenced = old;
+        return None;
+    }
     // Time out before the wait ends, so that the executor is free to enable writes.
     let remaining = promotion.wait_until.until(ctx.now);
     let limit = if waits { (remaining * 3 / 4).min(Duration::from_secs(1)) } else { FENCE_TIMEOUT };

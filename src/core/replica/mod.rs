@@ -17,6 +17,7 @@ use crate::core::local_state::LocalState;
 use crate::core::quorum;
 use crate::core::recovery::restart;
 use crate::core::replica::state::Replica;
+use crate::core::takeover;
 use crate::model::action::Purpose;
 use crate::model::records::Master;
 use crate::model::rule::Rule;
@@ -43,6 +44,9 @@ pub(super) fn step(
 fn replicate(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, primary: &Master) -> Option<Ruling> {
     try_rule!(Rule::StartAsReplica, restart::as_replica(ctx, &mut local.restart));
     try_rule!(Rule::ReplicaUnavailable, steady::unavailable(ctx));
+    if let Some(ruling) = takeover::step(ctx, &mut replica.checks, local) {
+        return Some(ruling);
+    }
     try_rule!(Rule::ProbePrimary, probe::check_primary(ctx, replica, local));
     try_rule!(Rule::StartClone, rejoining::start_clone(ctx, local));
     try_rule!(Rule::DisableAcks, acks::disable(ctx));

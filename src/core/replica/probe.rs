@@ -162,7 +162,7 @@ fn while_stopped(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalStat
 /// Adds a reachability check of this member's host to `outcome`.
 fn reach(ctx: &Context<'_>, name: &str, outcome: Outcome) -> Option<Outcome> {
     let address = ctx.topology()?.record.members.get(name)?.address.clone();
-    Some(outcome.mysql(MysqlAction::Reach { address, limit: CONNECT_TIMEOUT }))
+    Some(outcome.mysql(MysqlAction::Reach { address, limit: CONNECT_TIMEOUT, log_in: false }))
 }
 
 /// Reports a probe of the primary. With a short lease TTL, probing starts before the next renewal is even due, so it

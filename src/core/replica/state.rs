@@ -1,6 +1,7 @@
 //! A replica's state.
 
 use crate::core::backoff::Backoff;
+use crate::core::takeover::Checks;
 use crate::model::gtid::GtidSet;
 use crate::model::time::Moment;
 
@@ -17,6 +18,8 @@ pub struct Replica {
     pub(crate) rejoining: Option<Moment>,
     /// When this replica last tried to commit its no-ops on the primary.
     pub(super) reconciled_at: Option<Moment>,
+    /// The checks of a primary whose renewal is overdue, for a fast takeover.
+    pub(crate) checks: Option<Checks>,
 }
 
 /// An attempt to change the replication source.

@@ -41,6 +41,7 @@ pub fn agent_record(
         replication_user: Some(config.replication_user.clone()).filter(|user| !user.is_empty()),
         guard: None,
         pre_promote: decision.and_then(|decision| decision.pre_promote_result.clone()),
+        suspects: decision.and_then(|decision| decision.suspects),
         rejoin: rejoin_record(server, outcome),
         server: server.facts.as_ref().map(|(facts, at)| {
             let may_acknowledge = decision.is_some_and(|decision| decision.may_acknowledge);

@@ -485,7 +485,7 @@ async fn privileges_include_active_roles() {
 #[ignore = "needs servers"]
 async fn reachability_does_not_depend_on_a_login() {
     let server = Server::start().await;
-    let reach = |address: String| MysqlAction::Reach { address, limit: LONG };
+    let reach = |address: String| MysqlAction::Reach { address, limit: LONG, log_in: false };
     server.root_runs(&["ALTER USER agent ACCOUNT LOCK"]).await;
     assert_eq!(act(&server, reach(server.address())).await.unwrap(), ActionResult::Done);
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();

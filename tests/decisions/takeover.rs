@@ -1,0 +1,146 @@
+//! Tests the decisions of a fast takeover (`docs/fast-takeover.md`).
+
+use std::time::Duration;
+
+use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
+use mysql_ha_agent::model::facts::IoThread;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{DurabilityMode, Mode, Progress, Report, SwitchoverRequest};
+use mysql_ha_agent::model::snapshot::{Node, Session};
+use support::world::{NOW, T, VERSION, World, failure, promoted, replica, request, seen, success, voted, write};
+
+use super::scenarios::Add;
+
+fn opted_in(world: &mut World) {
+    world.view.config.fast_takeover = true;
+    world.lease().overdue_ms = 1000;
+}
+
+/// db2 saw the last renewal a second ago.
+fn overdue() -> World {
+    replica().with(opted_in)
+}
+
+/// Runs a step, and ends the connection check that it starts.
+fn check(world: &mut World, reachable: bool) {
+    world.step();
+    let asked = world.now;
+    world.now = asked + Duration::from_millis(100);
+    world.view.server.facts.as_mut().unwrap().1 = world.now;
+    let server = &mut world.view.server;
+    match reachable {
+        true => (server.success, server.failure) = (success(MysqlKind::Reach, asked), None),
+        false => server.failure = failure(MysqlKind::Reach, "timed out", asked, false),
+    }
+}
+
+/// Two checks by db2 have failed.
+fn suspected() -> World {
+    overdue().with(|w| (0..2).for_each(|_| check(w, false)))
+}
+
+/// db3 suspects db1 too.
+fn agreed() -> World {
+    suspected().with(|w| w.view.snapshot.agents.get_mut("db3").unwrap().record.suspects = Some(VERSION))
+}
+
+/// db1 was deposed with 9 s of its lease left, and both replicas have voted.
+fn deposed() -> World {
+    voted().with(opted_in).with(|w| {
+        (w.lease().released, w.lease().proof_ms) = (false, 5000);
+        w.topology().reason = Reason::FastTakeover;
+    })
+}
+
+pub(crate) fn scenarios(case: Add<'_>) {
+    case("F17", "following", "Reach", "the renewal is overdue", overdue());
+    case("F17", "following", "Reach", "one failed check proves nothing", overdue().with(|w| check(w, false)));
+    case("F18", "fast_takeover", "Depose", "a quorum suspects the primary", agreed());
+    let mut steady = |name, world| case("F7", "following", "", name, world);
+    steady("not overdue yet", overdue().with(|w| w.lease().overdue_ms = 1001));
+    steady("the primary has not opted in", overdue().with(|w| w.lease().overdue_ms = 0));
+    steady("this agent has not opted in", overdue().with(|w| w.view.config.fast_takeover = false));
+    steady("the primary is reachable", overdue().with(|w| check(w, true)));
+    steady("only this member suspects it", suspected());
+    steady("it still sends", agreed().with(|w| w.channel().read_position += 1));
+    steady("degraded", agreed().with(|w| w.topology().durability.degraded = true));
+    steady("paused", agreed().with(|w| w.lease().paused = Some("op".into())));
+    steady("manual mode", agreed().with(|w| w.view.config.mode = Mode::Manual));
+    steady("cooldown", {
+        agreed().with(|w| {
+            let opened = w.local().epochs.opened.as_mut().unwrap();
+            (opened.at, opened.failover) = (NOW - T, true);
+        })
+    });
+    steady("the vote of db3 would not count", agreed().with(|w| w.agent("db3").incarnation = Some("new".into())));
+    steady("an unmanaged replica can acknowledge alone", {
+        let report = Report { replicas: [("id".into(), "repl@host".into())].into(), protected: false };
+        agreed().with(|w| w.agent("db1").unmanaged_semi_sync = Some(report))
+    });
+    case("R7", "racing", "StopIo", "deposed: neither a grace period nor a remote fence", {
+        deposed().with(|w| {
+            w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 2 };
+            w.channel().io = IoThread::Yes;
+        })
+    });
+}
+
+#[test]
+fn pre_vote_ends_with_a_renewal_or_without_a_new_check() {
+    let mut world = suspected();
+    assert_eq!(world.step().suspects, Some(VERSION));
+    assert_eq!(world.clone().with(|w| w.now = w.now + Duration::from_secs(1)).step().suspects, None);
+    let Node::Present(lease) = &mut world.view.snapshot.lease else { unreachable!() };
+    lease.version += 1;
+    assert_eq!(world.step().suspects, None);
+}
+
+/// See `docs/hazards.md#23-needless-takeover`.
+#[test]
+fn deposition_checks_the_lease_and_the_topology() {
+    let decision = agreed().step();
+    let ops = &write(&decision).ops;
+    assert!(matches!(
+        ops[..3],
+        [Op::Check(Path::Lease, VERSION), Op::Set(Path::Topology, _, VERSION), Op::Delete(Path::Master, _)]
+    ));
+}
+
+/// Returns the reason in the claim, and whether it enables writes without a wait.
+fn claim(mut world: World) -> (Reason, bool) {
+    // The leader waits briefly for the votes of other candidates.
+    world.step();
+    world.now = NOW + Duration::from_secs(1);
+    let decision = world.step();
+    let opened = |op: &Op| matches!(op, Op::Set(_, Record::Lease(lease), _) if lease.opened);
+    (decision.outcome.reason, write(&decision).ops.iter().any(opened))
+}
+
+/// See `docs/hazards.md#21-unrevoked-primary`.
+#[test]
+fn winner_skips_the_wait_only_if_the_votes_revoke_the_lease() {
+    assert_eq!(claim(deposed()), (Reason::FastTakeover, true));
+    let changes: [fn(&mut World); 5] = [
+        |w| w.lease().overdue_ms = 0,
+        |w| w.view.config.fast_takeover = false,
+        |w| w.topology().durability.mode = DurabilityMode::Async,
+        |w| w.topology().reason = Reason::AgentLost,
+        |w| w.lease().opened = false,
+    ];
+    for change in changes {
+        assert_eq!(claim(deposed().with(change)), (Reason::AgentLost, false));
+    }
+    let forced = deposed().with(|w| {
+        w.view.snapshot.locks.remove(&2);
+        let request = SwitchoverRequest { after_loss: true, force: true, ..request(Progress::Requested) };
+        w.view.snapshot.switchover = Node::Present(seen(request, 0, Duration::ZERO));
+    });
+    assert_eq!(claim(forced), (Reason::Forced, false));
+}
+
+#[test]
+fn old_primary_is_fenced_after_writes_are_enabled() {
+    let mut world = promoted().with(World::not_released).with(|w| w.topology().reason = Reason::FastTakeover);
+    assert_eq!(world.step().rule, "P7");
+    assert_eq!(world.local().unfenced.as_deref(), Some("db3"));
+}
