@@ -52,6 +52,8 @@ pub(crate) enum Why {
     Thawed,
     /// The host's agent and guard were both down.
     Unwatched,
+    /// A fast takeover has replaced the host, whose lease may still run.
+    Deposed,
 }
 
 fn open<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -99,7 +101,7 @@ impl FaultState {
         }
     }
 
-    fn exempt_from_writer_check(&self, host: &Host, from: Instant, to: Instant, why: Why) {
+    pub(crate) fn exempt_from_writer_check(&self, host: &Host, from: Instant, to: Instant, why: Why) {
         open(&self.forgiven).push((host.name.clone(), Span { from, to }, why));
     }
 

@@ -35,15 +35,18 @@ struct Options {
     /// Runs only the workload, and fails on any role change, kill or failed write.
     #[arg(long)]
     no_faults: bool,
+    /// Sets `failover.fast_takeover`. A deposed primary may then be writable, but must lose no acknowledged write.
+    #[arg(long)]
+    fast_takeover: bool,
 }
 
 fn main() {
     let options = Options::parse();
-    let Options { minutes, seed, hosts, no_faults } = options;
+    let Options { minutes, seed, hosts, no_faults, fast_takeover } = options;
     let interrupt = Interrupt::listen();
     let (story, mut places) = (EventLog::default(), Vec::new());
     println!("chaos: seed {seed}, {hosts} hosts, {minutes} min");
-    let order = Order { length: Duration::from_secs(60 * minutes), seed, hosts, no_faults };
+    let order = Order { length: Duration::from_secs(60 * minutes), seed, hosts, no_faults, fast_takeover };
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         support::run_on_disk(&format!("chaos_{seed}"), async |stage| {
             places.extend([stage.folder().to_owned(), stage.sockets().to_owned()]);
@@ -68,7 +71,8 @@ fn main() {
         eprintln!("\nchaos failed. What was done until then:");
         story.lock().unwrap_or_else(PoisonError::into_inner).iter().for_each(|line| eprintln!("{line}"));
         let mode = if no_faults { " --no-faults" } else { "" };
-        eprintln!("\nRepeat it: tests/chaos --minutes {minutes} --seed {seed} --hosts {hosts}{mode}");
+        let takeover = if fast_takeover { " --fast-takeover" } else { "" };
+        eprintln!("\nRepeat it: tests/chaos --minutes {minutes} --seed {seed} --hosts {hosts}{mode}{takeover}");
         1
     }));
 }

@@ -17,6 +17,8 @@ pub(crate) struct Counters {
     pub(crate) failovers: u32,
     /// Failovers to a different server.
     pub(crate) taken_over: u32,
+    /// Failovers that did not wait for the lease.
+    pub(crate) fast: u32,
     /// Failovers in rounds whose faults should change no role. A stalled test machine also causes these.
     pub(crate) unprovoked: u32,
     /// Completed switchovers.
@@ -31,12 +33,14 @@ pub(crate) struct Counters {
     pub(crate) acknowledged: usize,
     /// Acknowledged writes that are missing.
     pub(crate) lost: usize,
-    /// Time with two writable servers, excluding the two allowed cases below.
+    /// Time with two writable servers, excluding the allowed cases below.
     pub(crate) two_writers: Duration,
     /// Overlap within one second after a suspended host resumed.
     pub(crate) thawed: Duration,
     /// Overlap while a host's agent and guard were both down.
     pub(crate) unwatched: Duration,
+    /// Overlap within the lease of a primary that a fast takeover replaced.
+    pub(crate) deposed: Duration,
     /// Servers rebuilt because of errant transactions or purged binary logs.
     pub(crate) rebuilt: u32,
     /// ZooKeeper leader restarts because the ensemble stalled.
@@ -63,10 +67,11 @@ impl fmt::Display for Counters {
         write!(
             out,
             "{} rounds, {} faults ({})\n\
-             {} failovers ({} to another server, {} without a matching fault)\n\
+             {} failovers ({} to another server, {} fast, {} without a matching fault)\n\
              {} switchovers ({} more refused or rolled back), {} pauses\n\
              {} sysbench transactions; {} acknowledged writes, {} lost\n\
-             {} ms with two writers (allowed: {} ms after a host resumed, {} ms without agent and guard)\n\
+             {} ms with two writers (allowed: {} ms after a host resumed, {} ms without agent and guard, \
+             {} ms after a fast takeover)\n\
              manual repairs: {} clones, {} ZooKeeper leader restarts, {} ZooKeeper servers wiped\n\
              longest recovery {:.1} s; {} rounds did not recover",
             self.rounds,
@@ -74,6 +79,7 @@ impl fmt::Display for Counters {
             kinds.join(", "),
             self.failovers,
             self.taken_over,
+            self.fast,
             self.unprovoked,
             self.switches,
             self.refused,
@@ -84,6 +90,7 @@ impl fmt::Display for Counters {
             ms(self.two_writers),
             ms(self.thawed),
             ms(self.unwatched),
+            ms(self.deposed),
             self.rebuilt,
             self.stood_still,
             self.other_data,

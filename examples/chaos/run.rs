@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use serde_json::Value;
 use support::test_bed::{at_rest, in_sync_set, lossless};
-use support::{Cluster, ClusterOptions, Host, Kind, Probed, ReadOnlyProbe, Sandbox, Writer, WriterOptions, missing};
+use support::{
+    Cluster, ClusterOptions, Follow, Host, Kind, Probed, ReadOnlyProbe, Sandbox, Writer, WriterOptions, missing,
+};
 
 use super::injection::{FaultState, Injection, Why, host_of, room, supervise};
 use super::plan::{Fault, FaultKind, Plan, Round, may_change_a_role};
@@ -21,6 +23,8 @@ use super::{ensemble, password};
 const HEALED: Duration = Duration::from_secs(90);
 /// The interval at which mysqld retries a write to a full disk.
 const ROOM: Duration = Duration::from_secs(60);
+/// The default lease TTL.
+const TTL: Duration = Duration::from_secs(10);
 /// Number of writers. Each has `WORKERS` connections and writes `RATE` rows per second.
 const WRITERS: usize = 3;
 const WORKERS: u32 = 2;
@@ -47,6 +51,8 @@ pub(crate) struct Order {
     pub(crate) hosts: u8,
     /// Whether only the workload runs.
     pub(crate) no_faults: bool,
+    /// `failover.fast_takeover`.
+    pub(crate) fast_takeover: bool,
 }
 
 /// The event log. It is shared so that it can be printed after a panic.
@@ -57,6 +63,7 @@ struct Run<'a> {
     struck: &'a FaultState,
     story: &'a EventLog,
     sysbench_paused: &'a AtomicBool,
+    fast_takeover: bool,
     figures: Counters,
     acknowledged: BTreeSet<u64>,
     epoch: u64,
@@ -83,6 +90,8 @@ pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Coun
     };
     // With five hosts the loss of one replica and the primary must leave a quorum: |S| - k + 1 = 3 of 4.
     let options = options.set("*", "failover.sync_replicas", if order.hosts > 3 { 2 } else { 1 });
+    // Older builds reject the key.
+    let options = if order.fast_takeover { options.set("*", "failover.fast_takeover", true) } else { options };
     let options = (1..=order.hosts)
         .map(|host| format!("db{host}"))
         .fold(options, |options, host| options.set(&host, "zone", room(&host, usize::from(order.hosts))));
@@ -99,6 +108,7 @@ pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Coun
         struck: &struck,
         story,
         sysbench_paused: &sysbench_paused,
+        fast_takeover: order.fast_takeover,
         figures: Counters::default(),
         acknowledged: BTreeSet::new(),
         epoch: 1,
@@ -125,6 +135,7 @@ pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Coun
         fault = disturbance(&cluster), if order.no_faults => panic!("{fault}"),
         fault = supervise(&cluster, &struck), if !order.no_faults => panic!("{fault}"),
         fault = epochs_grow(&cluster) => panic!("{fault}"),
+        () = exempt_deposed(&cluster, &struck), if order.fast_takeover => panic!("cannot watch the topology"),
     }
     run.figures
 }
@@ -162,6 +173,21 @@ async fn epochs_grow(cluster: &Cluster) -> String {
     }
 }
 
+/// Exempts each deposed primary from the single-writer check while its lease may run. The exemption starts earlier,
+/// because the driver may hear of the takeover late.
+async fn exempt_deposed(cluster: &Cluster, struck: &FaultState) {
+    let mut topology = cluster.tree.follow_topology();
+    let mut primary: Option<String> = None;
+    while topology.changed().await.is_ok() {
+        let Some(now) = topology.borrow_and_update().clone() else { continue };
+        if let Some(old) = primary.take_if(|old| now["reason"] == "fast_takeover" && now["primary"] != **old) {
+            let seen = Instant::now();
+            struck.exempt_from_writer_check(cluster.host(&old), seen - TTL, seen + TTL, Why::Deposed);
+        }
+        primary = now["primary"].as_str().map(str::to_owned).or(primary);
+    }
+}
+
 impl Run<'_> {
     fn tell(&self, line: String) {
         println!("{line}");
@@ -182,6 +208,12 @@ impl Run<'_> {
             ..WriterOptions::default()
         };
         let writers: Vec<Writer> = (0..WRITERS).map(|_| Writer::start(self.cluster, options.clone())).collect();
+        // This client ignores role changes, so it tests that a deposed primary acknowledges nothing.
+        let mut direct = None;
+        if self.fast_takeover {
+            let follow = Follow::Fixed(self.cluster.writable_host().await.name.clone());
+            direct = Some(Writer::start(self.cluster, WriterOptions { follow, ..options }));
+        }
         join_all(writers.iter().map(|writer| writer.wait_for_acknowledged(10))).await;
 
         let strikes = async {
@@ -202,7 +234,7 @@ impl Run<'_> {
         // Every client must make progress again.
         join_all(writers.iter().map(|writer| writer.wait_for_acknowledged(10))).await;
 
-        for written in join_all(writers.into_iter().map(Writer::stop)).await {
+        for written in join_all(writers.into_iter().chain(direct).map(Writer::stop)).await {
             let (_, failed, unknown) = written.counts();
             assert!(!faults.is_empty() || failed + unknown == 0, "{failed} writes failed, {unknown} had no answer");
             self.acknowledged.extend(written.acknowledged_ids());
@@ -363,9 +395,12 @@ impl Run<'_> {
         let probed = but_for(probed, Why::Thawed);
         let unthawed = probed.overlapping();
         let probed = but_for(probed, Why::Unwatched);
+        let watched = probed.overlapping();
+        let probed = but_for(probed, Why::Deposed);
         let left = probed.overlapping();
         self.figures.thawed += all.saturating_sub(unthawed);
-        self.figures.unwatched += unthawed.saturating_sub(left);
+        self.figures.unwatched += unthawed.saturating_sub(watched);
+        self.figures.deposed += watched.saturating_sub(left);
         self.figures.two_writers += left;
         if !left.is_zero() {
             self.tell(self.figures.to_string());
@@ -446,6 +481,7 @@ impl Run<'_> {
                     let another = history["to"].is_string() && history["to"] != history["from"];
                     self.figures.failovers += 1;
                     self.figures.taken_over += u32::from(another);
+                    self.figures.fast += u32::from(history["cause"] == "fast_takeover");
                     // Report but do not fail: a stalled test machine or disk looks the same.
                     if !may_change_a_role(faults) {
                         self.figures.unprovoked += 1;
