@@ -14,6 +14,7 @@ tests:
       - {series: 'mysql_ha_sync_replicas_connected{cluster="orders",instance="db1"}', values: '1x40'}
       - {series: 'mysql_ha_degraded{cluster="orders",instance="db1"}', values: '0x40'}
       - {series: 'mysql_ha_failover_ready{reason="ready",cluster="orders",instance="db1"}', values: '1x40'}
+      - {series: 'mysql_ha_estimated_failover_seconds{cluster="orders",instance="db1"}', values: '0x40'}
       - {series: 'mysql_ha_zookeeper_connected{cluster="orders",instance="db1"}', values: '1x40'}
       - {series: 'mysql_ha_guard_up{cluster="orders",instance="db1"}', values: '1x40'}
       - {series: 'mysql_ha_probe_age_seconds{cluster="orders",instance="db1"}', values: '1x40'}
@@ -172,6 +173,20 @@ tests:
               summary: Cluster orders cannot fail over.
               action: Run mysql-ha-agent status for the cause, and promote --dry-run for each candidate.
               runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#failover-is-not-ready
+
+  - name: a failover would be slow, or its time is unknown
+    interval: 15s
+    input_series:
+      - {series: 'mysql_ha_failover_ready{reason="ready",cluster="slow",instance="db1"}', values: '1x20'}
+      - {series: 'mysql_ha_estimated_failover_seconds{cluster="slow",instance="db1"}', values: '44x20'}
+      - {series: 'mysql_ha_failover_ready{reason="ready",cluster="unknown",instance="db2"}', values: '1x20'}
+      - {series: 'mysql_ha_failover_ready{reason="paused",cluster="paused",instance="db3"}', values: '0x20'}
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="MysqlHaFailoverSlow",alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{cluster="slow"}', value: 1}
+          - {labels: '{cluster="unknown"}', value: 1}
 
   - name: replicas
     interval: 15s

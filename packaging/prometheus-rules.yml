@@ -71,6 +71,15 @@ groups:
           summary: Cluster {{ $labels.cluster }} cannot fail over.
           action: Run mysql-ha-agent status for the cause, and promote --dry-run for each candidate.
           runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#failover-is-not-ready
+      - alert: MysqlHaFailoverSlow
+        # The second condition covers an unknown estimate.
+        expr: max by (cluster) (mysql_ha_estimated_failover_seconds) > 10 or (max by (cluster) (mysql_ha_failover_ready) == 1 unless on (cluster) mysql_ha_estimated_failover_seconds)
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: A failover of {{ $labels.cluster }} would take more than 10 s, or an unknown time.
+          action: Run mysql-ha-agent status for the estimate, and find out why the replicas have a backlog.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#replica-lags
       - alert: MysqlHaDegraded
         expr: max by (cluster) (mysql_ha_degraded) == 1
         for: 1m

@@ -135,6 +135,7 @@ impl DryRunReport {
         let has_primary = self.held_up_by.is_some() || self.not_asked.is_some();
         let label = if has_primary { format!("failover if {from} fails now") } else { "automatic failover".to_owned() };
         lines.push(format!("{label}: {verdict}: {}", self.failover.text));
+        lines.extend(self.failover.may_be_slow().then(|| self.failover.describe_estimate()));
         lines.join("\n") + "\n"
     }
 
@@ -195,7 +196,13 @@ mod tests {
 
     #[test]
     fn renders_the_dry_run_report() {
-        let failover = Forecast { ready: true, reason: "ready", text: "db2 would".into(), would_be_lost: Some(0) };
+        let failover = Forecast {
+            ready: true,
+            reason: "ready",
+            text: "db2 would".into(),
+            would_be_lost: Some(0),
+            estimated_ms: Some(0),
+        };
         let mut dry_run_report = DryRunReport {
             held_up_by: Some(vec!["session 7".into()]),
             not_asked: None,
@@ -221,7 +228,13 @@ mod tests {
 
     #[test]
     fn remaining_lease_is_shown_before_the_failover() {
-        let failover = Forecast { ready: true, reason: "ready", text: "db2 would".into(), would_be_lost: Some(0) };
+        let failover = Forecast {
+            ready: true,
+            reason: "ready",
+            text: "db2 would".into(),
+            would_be_lost: Some(0),
+            estimated_ms: Some(0),
+        };
         let expected_gap = Downtime::of(&[took(Reason::AgentLost, 148.0)], false);
         let gap = |lease_left_ms| {
             let failover = failover.clone();

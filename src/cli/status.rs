@@ -30,7 +30,9 @@ pub(super) fn text(status: &Status, colours: bool) -> String {
     if let Some(forecast) = &status.failover {
         let verdict = forecast.verdict();
         if forecast.ready {
-            page.add(Some(Colour::Green), &format!("{verdict}: {}", forecast.text));
+            let colour = Some(if forecast.may_be_slow() { Colour::Yellow } else { Colour::Green });
+            page.add(colour, &format!("{verdict}: {}", forecast.text));
+            page.add(colour, &forecast.describe_estimate());
         } else if !status.warnings.iter().any(|warning| warning.starts_with(&verdict)) {
             // Without a warning, the cause is among the problems.
             page.add(Some(Colour::Yellow), &verdict);
@@ -289,7 +291,13 @@ mod tests {
         agent.tags.insert("rack".into(), "7".into());
         let Node::Present(topology) = &mut snapshot.topology else { panic!() };
         topology.record.durability.sync = vec!["db1".into()];
-        let forecast = Forecast { ready: false, reason: "no_quorum", text: "too few".into(), would_be_lost: None };
+        let forecast = Forecast {
+            ready: false,
+            reason: "no_quorum",
+            text: "too few".into(),
+            would_be_lost: None,
+            estimated_ms: None,
+        };
         let status = status_with_max_age(&snapshot, 32, 30).with_failover(forecast);
         let plain = text(&status, false);
         insta::assert_snapshot!(plain, @r"
@@ -358,12 +366,14 @@ mod tests {
     #[test]
     fn healthy_status() {
         let outcome = "db1 would be promoted automatically".to_owned();
-        let forecast = Forecast { ready: true, reason: "ready", text: outcome, would_be_lost: Some(0) };
+        let forecast =
+            Forecast { ready: true, reason: "ready", text: outcome, would_be_lost: Some(0), estimated_ms: Some(0) };
         let status = status_at(&healthy_cluster(), 11).with_failover(forecast);
         assert!(status.healthy, "{status:?}");
         insta::assert_snapshot!(text(&status, false), @r"
         cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)
         failover ready: db1 would be promoted automatically
+        estimated failover time: under 1 s, plus failure detection
 
         server  address        role     state       sync  lag  unapplied  seen   version
         db1     10.0.0.1:3306  replica  READ        -     -    3          1.0 s  9.7.0
@@ -391,7 +401,8 @@ mod tests {
         (member.state, member.address) = (MemberState::Na, format!("{name}:3306"));
         topology.record.members.insert(name.into(), member);
         let outcome = "no replica is eligible for promotion".to_owned();
-        let forecast = Forecast { ready: false, reason: "no_candidate", text: outcome, would_be_lost: None };
+        let forecast =
+            Forecast { ready: false, reason: "no_candidate", text: outcome, would_be_lost: None, estimated_ms: None };
 
         let output = text(&status_at(&snapshot, 11).with_failover(forecast), false);
         assert!(output.lines().all(|line| line.chars().count() <= 100), "{output}");

@@ -11,10 +11,12 @@
 //! evicted once its agent has been gone for a session timeout (`durability::eviction`). Its vote is missed only if the
 //! primary fails within about that time.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::context::Context;
 use crate::model::action::{Op, Path};
+use crate::model::backlog::Backlog;
 use crate::model::gtid::GtidSet;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Topology, Vote};
 use crate::model::snapshot::Versioned;
@@ -131,8 +133,8 @@ fn not_counted(counted: &[Lock<'_>], durability: &Durability, last_writer: Optio
     ))
 }
 
-/// Returns how many candidates rank ahead of us by published received set, then priority, then name. Each rank delays
-/// the vote slightly, so that the best replica usually votes first and needs no fetch.
+/// Returns how many candidates rank ahead of us by published received set, then priority, time to catch up and name.
+/// Each rank delays the vote slightly, so that the best replica usually votes first and needs no fetch.
 pub(super) fn rank(me: &Ranking<'_>, others: &[Ranking<'_>]) -> u32 {
     let ahead = others.iter().filter(|other| other.is_ahead_of(me)).count();
     u32::try_from(ahead).unwrap_or(u32::MAX)
@@ -146,17 +148,22 @@ pub(crate) struct Ranking<'a> {
     pub priority: u32,
     /// The executed and retrieved GTIDs.
     pub received: GtidSet,
+    /// The unapplied part of the relay log.
+    pub backlog: Backlog,
 }
 
 impl<'a> Ranking<'a> {
     /// Returns an agent's ranking. `no_ops` are ignored, because they say nothing about who is ahead.
     pub(crate) fn of(agent: &'a AgentRecord, no_ops: &GtidSet) -> Option<Self> {
-        let received = agent.server.as_ref()?.received().subtract(no_ops);
-        Some(Self { name: &agent.name, priority: agent.priority, received })
+        let server = agent.server.as_ref()?;
+        let (received, backlog) = (server.received().subtract(no_ops), Backlog::of(server, &server.retrieved));
+        Some(Self { name: &agent.name, priority: agent.priority, received, backlog })
     }
 
     fn is_ahead_of(&self, other: &Ranking<'_>) -> bool {
-        let key = |ranking: &Ranking<'_>| (ranking.priority > 0, ranking.received.count(), ranking.priority);
+        let key = |ranking: &Ranking<'_>| {
+            (ranking.priority > 0, ranking.received.count(), ranking.priority, Reverse(ranking.backlog.order()))
+        };
         key(self).cmp(&key(other)).then_with(|| other.name.cmp(self.name)).is_gt()
     }
 }
@@ -285,7 +292,12 @@ mod tests {
 
     #[test]
     fn rank_orders_by_received_then_priority_then_name() {
-        let ranking = |name, priority, n| Ranking { name, priority, received: format!("{A}:1-{n}").parse().unwrap() };
+        let ranking = |name, priority, n| Ranking {
+            name,
+            priority,
+            received: format!("{A}:1-{n}").parse().unwrap(),
+            backlog: Backlog::default(),
+        };
         let me = ranking("b", 100, 5);
         assert_eq!(rank(&me, &[ranking("a", 100, 5), ranking("c", 200, 5), ranking("d", 1, 6), ranking("e", 0, 9)]), 3);
         assert_eq!(rank(&me, &[ranking("c", 100, 5)]), 0);

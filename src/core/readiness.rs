@@ -1,5 +1,5 @@
-//! Failover readiness: whether a failover would succeed now, and what it would lose. Used by the `failover_ready`
-//! metric, `status` and `promote --dry-run`.
+//! Failover readiness: whether a failover would succeed now, how long it would take and what it would lose. Used by
+//! the metrics, `status` and `promote --dry-run`.
 //!
 //! This is a forecast from the agents' published records. A real election uses votes.
 
@@ -11,12 +11,19 @@ use super::context::Context;
 use super::eligibility::{candidates, filters, no_ops, problems};
 use super::quorum::{self, Lock, Ranking};
 use super::{policy, topology};
+use crate::model::backlog::Backlog;
 use crate::model::reason::Reason;
 use crate::model::records::{
     AgentRecord, DurabilityMode, HistoryRecord, IneligibleKind, Limits, Mode, Report, Topology, Vote,
 };
 use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
-use crate::model::time::{Moment, Wall};
+use crate::model::time::{Moment, Wall, milliseconds};
+
+/// A failover that is estimated to take longer is reported as slow. The packaged alert has the same threshold.
+const SLOW_FAILOVER_MS: u64 = 10_000;
+
+/// A replica with less lag has received about as much as any other.
+const SMALL_LAG_MS: u64 = 5_000;
 
 /// The expected result of a failover. The codes are metric labels and must stay stable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,12 +107,35 @@ pub struct Forecast {
     /// The estimated number of acknowledged transactions that the next primary would lack. `None` if unknown, or if
     /// failover is not ready.
     pub would_be_lost: Option<u64>,
+    /// The estimated failover time in milliseconds, without the time to detect the failure. `None` if unknown, or if
+    /// failover is not ready.
+    pub estimated_ms: Option<u64>,
 }
 
 impl Forecast {
     /// Returns the readiness and its reason code, as `status` shows them.
     pub fn verdict(&self) -> String {
-        if self.ready { "failover ready".to_owned() } else { format!("failover NOT READY ({})", self.reason) }
+        match self.estimated_ms {
+            _ if !self.ready => format!("failover NOT READY ({})", self.reason),
+            _ if !self.may_be_slow() => "failover ready".to_owned(),
+            Some(_) => "failover ready but SLOW".to_owned(),
+            None => "failover ready but possibly SLOW".to_owned(),
+        }
+    }
+
+    /// Returns whether a failover would succeed, but after a long or unknown time.
+    pub fn may_be_slow(&self) -> bool {
+        self.ready && self.estimated_ms.is_none_or(|ms| ms > SLOW_FAILOVER_MS)
+    }
+
+    /// Describes [`Self::estimated_ms`] of a failover that is ready.
+    pub fn describe_estimate(&self) -> String {
+        let time = match self.estimated_ms {
+            Some(..1000) => "under 1 s, plus failure detection".to_owned(),
+            Some(ms) => format!("about {} s to apply the backlog, plus failure detection", ms / 1000),
+            None => "unknown, because every candidate has a backlog and no measurable apply rate".to_owned(),
+        };
+        format!("estimated failover time: {time}")
     }
 }
 
@@ -230,7 +260,22 @@ fn limits(ctx: &Context<'_>, agent: &AgentRecord) -> Limits {
     agent.limits.unwrap_or_else(|| ctx.view.config.limits())
 }
 
-/// Returns the result of [`failover`] with an explanation and the estimated loss.
+/// Estimates how long the fastest candidate would need to catch up if the primary failed now. A slower leader yields to
+/// it. `None` if no candidate's time is known.
+pub fn failover_time(ctx: &Context<'_>) -> Option<Duration> {
+    let topology = &ctx.topology()?.record;
+    let primary = topology.primary.as_deref()?;
+    let all = quorum::received(&ExpectedVotes::without(ctx, Some(primary)).locks());
+    let time = |agent: &AgentRecord| {
+        let server = agent.server.as_ref()?;
+        // Records are published at different times, so even a replica that keeps up seems to lack what others have.
+        let keeps_up = server.lag_ms.is_some_and(|lag| lag < SMALL_LAG_MS);
+        Backlog::of(server, if keeps_up { &server.retrieved } else { &all }).duration()
+    };
+    automatic_candidates(ctx, topology, primary).into_iter().filter_map(time).min()
+}
+
+/// Returns the result of [`failover`] with an explanation, and the estimated time and loss.
 pub fn forecast(ctx: &Context<'_>, cooling: bool) -> Forecast {
     let readiness = failover(ctx, cooling);
     let topology = ctx.topology().map(|seen| &seen.record);
@@ -240,6 +285,7 @@ pub fn forecast(ctx: &Context<'_>, cooling: bool) -> Forecast {
         reason: readiness.code(),
         text: describe(ctx, readiness, lost),
         would_be_lost: lost,
+        estimated_ms: failover_time(ctx).filter(|_| readiness == Readiness::Ready).map(milliseconds),
     }
 }
 

@@ -151,6 +151,9 @@ fn cluster_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
     let readiness = readiness::failover(&ctx, check.is_in_cooldown());
     let ready = scrape.gauge_vec("failover_ready", "Whether a failover would succeed now, and why not.", &["reason"]);
     ready.with_label_values(&[readiness.code()]).set(f64::from(readiness == Readiness::Ready));
+    let time = readiness::failover_time(&ctx).filter(|_| readiness == Readiness::Ready);
+    let help = "Time that the best candidate needs for its backlog; absent if unknown or failover is not ready.";
+    scrape.gauge("estimated_failover_seconds", help, time.map(|time| time.as_secs_f64()));
 }
 
 fn last_failover(history: &[HistoryRecord]) -> Option<f64> {

@@ -4,6 +4,7 @@
 
 #[doc(hidden)]
 pub mod action;
+pub mod backlog;
 #[doc(hidden)]
 pub mod duration;
 #[doc(hidden)]

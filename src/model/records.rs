@@ -555,6 +555,9 @@ pub struct ServerRecord {
     /// Age of the newest applied heartbeat, in milliseconds. Unknown lag is `None`, never zero.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag_ms: Option<u64>,
+    /// Transactions applied per second ([`super::backlog::ApplyRate::per_second`]). None from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub apply_rate: Option<u64>,
     /// UUIDs of the replicas connected to it.
     #[serde(default)]
     pub replicas: Vec<String>,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::action::{ActionId, AwaitedHook, MysqlAction, MysqlKind};
+use super::backlog::ApplyRate;
 use super::facts::ServerFacts;
 use super::filtered::FilteredData;
 use super::gtid::GtidSet;
@@ -24,6 +25,8 @@ pub struct Server {
     pub facts: Option<(ServerFacts, Moment)>,
     /// The server's GTID high-water mark.
     pub high_water: HighWaterMark,
+    /// The speed of its applier.
+    pub apply_rate: ApplyRate,
     /// Evidence that the server applied less than it received. `None` if never observed for this data.
     pub filtered: Option<FilteredData>,
     /// The errant GTIDs found by the last `Follow` or `Compare`.

@@ -427,7 +427,8 @@ fn waits_until_the_new_primary_responds() {
 #[test]
 fn server_about_to_be_replaced_is_not_started() {
     let rule = |ready| {
-        let forecast = Forecast { ready, reason: "", text: "db2 would take over".into(), would_be_lost: None };
+        let forecast =
+            Forecast { ready, reason: "", text: "db2 would take over".into(), would_be_lost: None, estimated_ms: None };
         expect_failover(NoRewind::nothing(RewindRule::NoSuccessor, "why"), &forecast).rule.id()
     };
     assert_eq!([rule(true), rule(false)], ["C10", "C3"]);

@@ -127,7 +127,12 @@ fn forbidden_code(layer: &str, name: &str, source: &str) -> Vec<String> {
             report(format!("only {WATCHDOG_LOOPS:?} may feed the watchdog"));
         }
         if PURE.contains(&layer) {
-            for token in NOT_IN_CORE.iter().filter(|token| code.contains(**token)) {
+            // `log::` must not match `backlog::`.
+            let uses = |token: &str| {
+                let is_suffix = |at: usize| token.ends_with("::") && code[..at].ends_with(char::is_alphanumeric);
+                code.match_indices(token).any(|(at, _)| !is_suffix(at))
+            };
+            for token in NOT_IN_CORE.iter().filter(|token| uses(token)) {
                 report(format!("{layer} may not use {token}"));
             }
             let import = code.trim_start().trim_start_matches("pub ").strip_prefix("use ");

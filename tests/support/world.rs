@@ -404,6 +404,7 @@ fn agent(name: &str) -> AgentRecord {
                 error: None,
             }),
             lag_ms: replicates.then_some(500),
+            apply_rate: None,
             replicas: vec![],
             blocked: None,
             acknowledges: Some(replicates),

@@ -159,9 +159,10 @@ pub(super) async fn failover_ready(config: &Config, report: &mut Report, tree: &
     let (Some(forecast), Some(_)) = (status.failover, status.primary) else { return };
     // Do not warn about a cooldown, which expires, or about a mode that the operator chose.
     let expected = [Readiness::Cooldown, Readiness::NotAutomatic].map(Readiness::code).contains(&forecast.reason);
-    let passed = forecast.ready || expected || config.failover.mode == Mode::Observe;
+    let passed = (forecast.ready && !forecast.may_be_slow()) || expected || config.failover.mode == Mode::Observe;
+    let text = if forecast.may_be_slow() { forecast.describe_estimate() } else { forecast.text };
     let hint = "see 'mysql-ha-agent status' and 'promote --dry-run'; if paused, run 'resume'";
-    report.should("failover-ready", passed, forecast.text, hint);
+    report.should("failover-ready", passed, text, hint);
 }
 
 /// Warns about semi-sync replicas outside the sync set. Fails while the primary's ack count does not cover them.

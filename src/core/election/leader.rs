@@ -6,14 +6,14 @@ use super::state::{self, Election, WAIT_SLICE};
 use super::{applier, voting};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
-use crate::core::eligibility::candidates::{self, FAR};
-use crate::core::eligibility::no_ops;
+use crate::core::eligibility::{candidates, no_ops};
 use crate::core::hooks::pre_promote::{self, HOOK_RETRY_INTERVAL, PrePromoteState};
 use crate::core::local_state::LocalState;
 use crate::core::message::plural;
 use crate::core::quorum::{self, Lock};
 use crate::core::{policy, topology};
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose};
+use crate::model::backlog::Backlog;
 use crate::model::reason::Reason;
 use crate::model::records::{DurabilityMode, Role, Vote};
 use crate::model::time::Moment;
@@ -109,7 +109,7 @@ pub(super) fn yield_if_behind(ctx: &Context<'_>, election: &mut Election, local:
     }
     let may_yield = !has_yielded(ctx, election, &counted) && !state::is_fetching(ctx, election);
     if let Some((name, behind)) = far_ahead(ctx, &counted).filter(|_| may_yield) {
-        let why = format!("this server has {behind} transactions to fetch or apply, and {name} has far fewer");
+        let why = format!("this server has {behind} transactions to fetch or apply, and {name} will finish sooner");
         return yield_once(ctx, election, local, Reason::CatchingUp, &why);
     }
     if facts.executed.contains(&facts.received()) {
@@ -162,7 +162,8 @@ fn next_superset<'a>(ctx: &Context<'_>, election: &mut Election, counted: &[Lock
     found
 }
 
-/// Returns a candidate with a much smaller backlog, and the size of ours. An operator's chosen target never yields.
+/// Returns a candidate that will catch up well before us, and the size of our backlog. One with a lower priority must
+/// also have a far smaller backlog. An operator's chosen target never yields.
 ///
 /// The rank delay is short, so a server that just returned can vote first. Its catch-up has extended outages by 40 s or
 /// more (repeated primary crashes at 500 writes/s). The other candidate must have all our transactions, or it would
@@ -170,14 +171,18 @@ fn next_superset<'a>(ctx: &Context<'_>, election: &mut Election, counted: &[Lock
 fn far_ahead(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Option<(String, u64)> {
     let facts = ctx.facts().filter(|_| policy::promotion_for_us(ctx).is_none())?;
     let all = quorum::received(counted).union(&facts.received());
-    let our_backlog = all.subtract(&facts.executed).count();
-    let backlog_of = |name: &str| Some(all.subtract(&ctx.server_of(name)?.executed).count());
-    // The published set is slightly stale, so it can only overstate the other's backlog.
+    let ours =
+        Backlog { transactions: all.subtract(&facts.executed).count(), rate: ctx.view.server.apply_rate.per_second() };
     let required = facts.received().subtract(&no_ops::known(ctx));
     let has_everything = |vote: &Vote| vote.received.contains(&required);
-    let is_far_ahead = |vote: &Vote| backlog_of(&vote.name).is_some_and(|backlog_of| backlog_of + FAR < our_backlog);
+    let is_far_ahead = |vote: &Vote| {
+        // The published set is slightly stale, so it can only overstate the other's backlog.
+        ctx.server_of(&vote.name).map(|server| Backlog::of(server, &all)).is_some_and(|theirs| {
+            theirs.ends_well_before(ours) && (vote.priority >= ctx.view.config.priority || theirs.is_far_smaller(ours))
+        })
+    };
     let other = rivals(ctx, counted).find(|vote| has_everything(vote) && is_far_ahead(vote))?;
-    Some((other.name.clone(), our_backlog))
+    Some((other.name.clone(), ours.transactions))
 }
 
 /// Yields after a failed fetch. Usually the source's binlogs are gone after a clone or purge, so retrying is futile.

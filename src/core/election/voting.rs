@@ -14,6 +14,7 @@ use crate::core::quorum::{self, Lock, Ranking};
 use crate::core::recovery::restart;
 use crate::core::{failsafe, policy, topology};
 use crate::model::action::{Action, MysqlAction, Op, Path, Purpose, Record};
+use crate::model::backlog::Backlog;
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
@@ -198,7 +199,8 @@ fn rank(ctx: &Context<'_>, facts: &ServerFacts) -> u32 {
     let published = ctx.server_of(ctx.me());
     // Compare published sets. Using a fresher local one would make every agent rank itself first.
     let received = published.map_or_else(|| facts.received(), ServerRecord::received).subtract(&no_ops);
-    quorum::rank(&Ranking { name: ctx.me(), priority: ctx.view.config.priority, received }, &others)
+    let backlog = published.map(|server| Backlog::of(server, &server.retrieved)).unwrap_or_default();
+    quorum::rank(&Ranking { name: ctx.me(), priority: ctx.view.config.priority, received, backlog }, &others)
 }
 
 /// Creates our lock, conditional on the records that the decision was based on. Otherwise a delayed vote could arrive

@@ -4,12 +4,9 @@
 use super::problems::{self, Eligibility};
 use crate::core::context::Context;
 use crate::core::message::describe_errant;
+use crate::model::backlog::FAR;
 use crate::model::records::{AgentRecord, MemberState, Mode, ServerRecord, Topology};
 use crate::model::snapshot::ClusterSnapshot;
-
-/// The number of transactions that can be fetched or applied in a second or two. A candidate yields if it is this far
-/// behind another, and never yields to one with this much backlog.
-pub(crate) const FAR: u64 = 500;
 
 /// Returns whether an agent's priority, mode and manual fence state allow it to be promoted.
 pub(crate) fn allows_promotion(agent: &AgentRecord) -> bool {

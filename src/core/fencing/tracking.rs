@@ -94,6 +94,7 @@ impl Server {
             return; // case 7
         }
         self.high_water.observe(&mut facts, asked, now);
+        self.apply_rate.observe(&facts, asked);
         if self.facts.as_ref().is_some_and(|(before, _)| !no_ops::proofs_survive(before, &facts)) {
             self.no_ops = Default::default();
         }

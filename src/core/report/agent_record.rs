@@ -106,6 +106,7 @@ fn server_record(server: &Server, facts: &ServerFacts, age: Duration, may_acknow
         retrieved: facts.channel.as_ref().map(|channel| channel.retrieved.clone()).unwrap_or_default(),
         source: facts.channel.as_ref().map(source_record),
         lag_ms: lag(facts, age),
+        apply_rate: server.apply_rate.per_second(),
         replicas: facts.replicas.clone(),
         blocked: match &server.health {
             Health::Slow { why } => Some(format!("the server is slow: {why}")),

@@ -36,7 +36,7 @@ pub struct Status {
     pub since: Option<String>,
     /// The reason code of that change.
     pub reason: Option<String>,
-    /// Failover readiness and expected data loss, if requested.
+    /// Failover readiness, time and expected data loss, if requested.
     pub failover: Option<Forecast>,
     /// The full `topology` record.
     pub topology: Option<Topology>,
@@ -404,6 +404,10 @@ impl Status {
     pub fn with_failover(mut self, forecast: Forecast) -> Self {
         if !forecast.ready && ALREADY_REPORTED.iter().all(|readiness| readiness.code() != forecast.reason) {
             self.warnings.insert(0, format!("{}: {}", forecast.verdict(), forecast.text));
+        }
+        if forecast.may_be_slow() {
+            let hint = "check the replicas for locks, large transactions or overload";
+            self.warnings.insert(0, with_hint("a failover would wait for the replicas to apply their backlog", hint));
         }
         self.failover = Some(forecast);
         self

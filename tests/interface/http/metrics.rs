@@ -17,7 +17,7 @@ use support::world::{NOW, World, gtids, primary, replica, request, seen, unadopt
 use super::{AgentFixture, tool};
 
 /// The stable metric names (`docs/reference/metrics.md`).
-const NAMES: [&str; 21] = [
+const NAMES: [&str; 22] = [
     "role",
     "phase_code",
     "epoch",
@@ -32,6 +32,7 @@ const NAMES: [&str; 21] = [
     "fences_total",
     "last_failover_timestamp_seconds",
     "failover_ready",
+    "estimated_failover_seconds",
     "sync_replicas_connected",
     "unmanaged_semi_sync_replicas",
     "guard_up",
@@ -133,6 +134,7 @@ fn values_of_a_primary() {
         ("zookeeper_connected", 1.0),
         ("sync_replicas_connected", 2.0),
         ("failover_ready{reason=\"ready\"}", 1.0),
+        ("estimated_failover_seconds", 0.0),
         ("degraded", 0.0),
         ("paused", 0.0),
         ("guard_up", 1.0),
