@@ -36,7 +36,9 @@ const RECONNECT_AFTER: u32 = 6;
 /// (`docs/benchmarks.md`).
 const SLOW: Duration = Duration::from_millis(200);
 /// Actions whose success is always logged at `info`.
-const LOGGED_AT_INFO: [MysqlKind; 6] = [
+const LOGGED_AT_INFO: [MysqlKind; 8] = [
+    MysqlKind::RelaxFlushing,
+    MysqlKind::RestoreFlushing,
     MysqlKind::FenceRemote,
     MysqlKind::RemoveSource,
     MysqlKind::FollowTarget,
@@ -157,6 +159,9 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long one attempt to enable writes waits for the `opened` state to be persisted.
 const PERSIST_OPENED: Duration = Duration::from_secs(1);
+
+/// How long relaxing log flushing waits for its state file. After that, the catch-up continues at normal speed.
+const PERSIST_RELAXED: Duration = Duration::from_secs(1);
 
 /// Executes actions on MySQL.
 #[derive(Debug, Clone)]
@@ -292,6 +297,10 @@ impl MysqlExecutor {
         match after {
             Some(Prerequisite::OpenedIncarnation) if !self.opened_file.recoverable_within(PERSIST_OPENED).await => {
                 let why = "cannot persist the `opened` state in state_dir or run_dir; hint: make state_dir writable";
+                Err(ControlError::NotInForce(why.to_owned()))
+            }
+            Some(Prerequisite::RelaxedIn) if !self.shared.server.relaxed_is_persisted(PERSIST_RELAXED).await => {
+                let why = "cannot persist the `relaxed` state in state_dir; hint: make state_dir writable";
                 Err(ControlError::NotInForce(why.to_owned()))
             }
             Some(Prerequisite::CloneRecord) => {

@@ -28,6 +28,7 @@ pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
     let high_water =
         read_or(store::high_water(config), unknown_high_water, "not counting its vote until it has caught up");
     let filtered = read_or(store::filtered(config), FilteredData::unknown(), "treating its data as filtered");
+    let relaxed_in = read_or(store::relaxed(&config.state_dir), "unknown".to_owned(), "distrusting its data");
     let clone_record =
         read_or(store::clone_state(&config.state_dir), CloneRecord::unknown(), "treating its data as incomplete");
     let termination = store::ended(config).read().filter(|end| end.is_from(boot_id));
@@ -44,6 +45,7 @@ pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
     let cell = ServerCell::new(fence, high_water.unwrap_or_default(), writers);
     cell.update(|server| {
         server.filtered = filtered;
+        server.relaxed_in = relaxed_in;
         server.termination = termination;
         server.manually_fenced = manually_fenced;
         server.clone_record = clone_record;

@@ -74,12 +74,15 @@ impl RejoinWatcher {
                 ),
                 None => info!(event = "rejoin", "the rejoin request has ended"),
             }
+            let boot_id = self.shared.config.borrow().boot_id.clone();
             self.shared.server.update(|server| {
                 // Do not wait for the request to end. That needs a primary, whose election may need this vote.
                 if pending.as_ref().is_some_and(|pending| pending.data_complete)
                     && let Some((facts, _)) = &server.facts
                 {
                     server.filtered = FilteredData::after_data_complete(facts);
+                    // Only restoring the settings clears it.
+                    server.relaxed_in = server.relaxed_in.take().and(Some(boot_id));
                 }
                 server.rejoin = pending;
             });
@@ -196,6 +199,7 @@ pub(crate) async fn persist_clone_done(state_dir: &Path, server: &ServerCell, op
         // The clone has replaced the data that was compared.
         server.errant = Default::default();
         server.filtered = None;
+        server.relaxed_in = None;
     });
     Ok(())
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::sync::{Mutex, Notify, watch};
 use tracing::{info, warn};
@@ -43,6 +44,7 @@ pub struct ServerWriters {
     high_water: Persisted<HighWaterMark>,
     termination: Persisted<Termination>,
     filtered: Persisted<FilteredData>,
+    relaxed: Persisted<String>,
 }
 
 impl ServerWriters {
@@ -53,6 +55,7 @@ impl ServerWriters {
             high_water: Persisted::start(store::high_water(config)),
             termination: Persisted::start(store::ended(config)),
             filtered: Persisted::start(store::filtered(config)),
+            relaxed: Persisted::start(store::relaxed(&config.state_dir)),
         }
     }
 }
@@ -94,6 +97,14 @@ impl ServerCell {
         }
     }
 
+    /// Waits until [`Server::relaxed_in`] is on disk. Returns false after `limit`.
+    pub async fn relaxed_is_persisted(&self, limit: Duration) -> bool {
+        match &self.writers {
+            Some(writers) => writers.relaxed.recoverable_within(limit).await,
+            None => false,
+        }
+    }
+
     /// Returns whether the manual fence marker existed at the last check.
     pub fn is_manually_fenced(&self) -> bool {
         self.sender.borrow().manually_fenced
@@ -126,6 +137,7 @@ impl ServerCell {
             writers.termination.settle().await;
             writers.high_water.settle().await;
             writers.filtered.settle().await;
+            writers.relaxed.settle().await;
         }
     }
 
@@ -141,6 +153,9 @@ impl ServerCell {
             }
             if let Some(writers) = self.writers.as_ref().filter(|_| server.termination != before.termination) {
                 writers.termination.set(server.termination.clone());
+            }
+            if let Some(writers) = self.writers.as_ref().filter(|_| server.relaxed_in != before.relaxed_in) {
+                writers.relaxed.set(server.relaxed_in.clone());
             }
             // Persist immediately, so that a restarted agent does not mistake this incarnation for the previous one.
             if server.high_water.losses() != before.high_water.losses() {

@@ -25,9 +25,8 @@ use crate::host::exit::{Exit, refused};
 use crate::local::target::own_target;
 use crate::model::records::Member;
 use crate::model::snapshot::ClusterSnapshot;
-use crate::mysql::accounts;
 use crate::mysql::connect::LazyConnection;
-use crate::mysql::leave;
+use crate::mysql::{accounts, flushing, leave};
 use crate::store::{self, StateDir, StoreError, cluster_mismatch};
 
 /// Timeout for one query or wait.
@@ -86,6 +85,10 @@ async fn try_leave(config: &Config) -> Result<String, Failure> {
             "this server is not a cluster member".to_owned()
         }
     };
+    // The agent was stopped during a catch-up.
+    if !matches!(store::relaxed(&config.state_dir).try_read(), Ok(None)) {
+        flushing::restore(&mut conn).await.map_err(mysql_error)?;
+    }
     leave::reset_persisted_variables(&mut conn).await.map_err(mysql_error)?;
     // A read-only server rejects account statements, so the operator must unlock these later.
     let locked = accounts::locked_for_members(&mut conn, QUERY_TIMEOUT).await.unwrap_or_default();

@@ -18,8 +18,8 @@ use super::rebuilding::Rebuilding;
 use super::recovery::preconditions;
 use super::replica::state::Replica;
 use super::replica::{self, probe, source};
-use super::{failsafe, observe, policy, resume, safety, switchover};
-use crate::model::action::{Action, AwaitedHook, MysqlAction};
+use super::{failsafe, flushing, observe, policy, resume, safety, switchover};
+use crate::model::action::{Action, AwaitedHook, MysqlAction, Purpose};
 use crate::model::reason::Reason;
 use crate::model::records::{Mode, Role, Topology};
 use crate::model::rule::Rule;
@@ -217,6 +217,7 @@ impl Controller {
             self.local.demotion_hooks.due(ctx, self.local.switchover.demotion(ctx.now)),
         ];
         outcome.actions.extend(hooks.into_iter().flatten().map(Action::RunHook));
+        outcome.actions.extend(flushing::restore(ctx, &outcome).map(Action::Mysql));
         failsafe::record_decision(ctx, &mut self.local.receiver, &outcome);
         let lease = ctx.view.lease.as_ref();
         Decision {
@@ -289,6 +290,10 @@ fn assert_safe(ctx: &Context<'_>, decision: &Decision) {
                 lease.opened && *not_after < lease.until,
                 "invariant: enabling writes requires a lease marked opened and a deadline before its expiry"
             );
+        }
+        let claims = matches!(action, Action::Write(write) if write.purpose == Purpose::Claim);
+        if claims || matches!(action, Action::Mysql(MysqlAction::Open { .. })) {
+            assert!(!flushing::is_relaxed(ctx), "invariant: a claim and enabling writes require restored log flushing");
         }
         if *action == Action::StartUnit {
             let server = &ctx.view.server;

@@ -56,6 +56,9 @@ pub enum Prerequisite {
     OpenedIncarnation,
     /// The record of this clone attempt. Without it, a restarted agent would trust incomplete data.
     CloneRecord,
+    /// `Server::relaxed_in`, synced to disk. Without it, a restarted agent would neither restore the settings nor
+    /// distrust the data after a reboot.
+    RelaxedIn,
 }
 
 /// Work for an executor. [`Action`] describes each kind.
@@ -196,6 +199,7 @@ impl Dispatcher {
 fn prerequisite(action: &MysqlAction) -> Option<Prerequisite> {
     match action {
         MysqlAction::Open { .. } => Some(Prerequisite::OpenedIncarnation),
+        MysqlAction::RelaxFlushing { .. } => Some(Prerequisite::RelaxedIn),
         MysqlAction::Clone(_) => Some(Prerequisite::CloneRecord),
         _ => None,
     }

@@ -39,6 +39,7 @@ impl Execution {
             MysqlAction::Open { not_after, .. } => server.opening = Some(not_after),
             // The statement can take effect after a timeout or an agent crash.
             MysqlAction::Close { .. } => server.fence_begins(now),
+            MysqlAction::RelaxFlushing { ref boot_id } => server.relaxed_in = Some(boot_id.clone()),
             _ if action.enables() => server.enabling = Enabling::UnderWay,
             _ => {}
         }
@@ -123,6 +124,7 @@ impl Execution {
             }
             (MysqlAction::Follow { .. } | MysqlAction::FollowTarget { .. }, _) => server.errant = GtidSet::new(),
             (MysqlAction::Drain { announced, .. }, ActionResult::Done) => server.drained = Some(*announced),
+            (MysqlAction::RestoreFlushing, _) => server.relaxed_in = None,
             (MysqlAction::StartApplier, _) => server.applier_started = Some(now),
             (MysqlAction::Evict { .. }, _) => server.accounts = account_change(),
             (MysqlAction::Readmit { member }, _) => {

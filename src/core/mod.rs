@@ -18,6 +18,7 @@ pub mod eligibility;
 pub mod execution;
 pub mod failsafe;
 pub mod fencing;
+pub(crate) mod flushing;
 pub mod health;
 pub mod hooks;
 pub mod lease;

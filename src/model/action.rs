@@ -87,6 +87,14 @@ pub enum MysqlAction {
         /// The timeout for one attempt.
         limit: Duration,
     },
+    /// Stop syncing the binary log and the redo log at each commit ([`crate::core::flushing`]). Changes only a variable
+    /// whose value is 1.
+    RelaxFlushing {
+        /// The host's boot id, which is recorded in `state_dir` first.
+        boot_id: String,
+    },
+    /// Undo [`MysqlAction::RelaxFlushing`], except for a variable that an operator has set since. Then sync both logs.
+    RestoreFlushing,
     /// Clear `SOURCE_DELAY` so that the relay log is applied at once. The relay log is preserved, and the IO thread is
     /// stopped.
     LiftDelay,
@@ -314,6 +322,8 @@ pub enum MysqlKind {
     StopIo,
     StartApplier,
     WaitApplied,
+    RelaxFlushing,
+    RestoreFlushing,
     LiftDelay,
     Fetch,
     Follow,
@@ -353,6 +363,8 @@ impl MysqlKind {
             Self::StopIo => "stop IO thread",
             Self::StartApplier => "start applier",
             Self::WaitApplied => "wait for applier",
+            Self::RelaxFlushing => "relax log flushing",
+            Self::RestoreFlushing => "restore log flushing",
             Self::LiftDelay => "clear SOURCE_DELAY",
             Self::Fetch => "fetch transactions",
             Self::Follow => "replicate from primary",
@@ -421,6 +433,8 @@ impl MysqlAction {
             Self::StopIo => MysqlKind::StopIo,
             Self::StartApplier => MysqlKind::StartApplier,
             Self::WaitApplied { .. } => MysqlKind::WaitApplied,
+            Self::RelaxFlushing { .. } => MysqlKind::RelaxFlushing,
+            Self::RestoreFlushing => MysqlKind::RestoreFlushing,
             Self::LiftDelay => MysqlKind::LiftDelay,
             Self::Fetch { .. } => MysqlKind::Fetch,
             Self::Follow { .. } => MysqlKind::Follow,

@@ -839,7 +839,7 @@ pub struct Pause {
 pub enum IneligibleKind {
     /// Replication has a `SOURCE_DELAY`.
     SourceDelay,
-    /// Replication or binary log filters may have dropped data.
+    /// Data may be missing, because of filters or a reboot with unflushed commits.
     Filters,
     /// The binary log is disabled, or omits replicated transactions or the heartbeat.
     BinaryLog,

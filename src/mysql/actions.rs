@@ -34,6 +34,8 @@ impl Control {
                 self.unblock_applier().await
             }
             MysqlAction::WaitApplied { set, limit } => self.wait_applied(set, *limit).await,
+            MysqlAction::RelaxFlushing { .. } => super::flushing::relax(&mut self.conn).await,
+            MysqlAction::RestoreFlushing => super::flushing::restore(&mut self.conn).await,
             MysqlAction::LiftDelay => delay::lift(self).await,
             MysqlAction::Fetch { from, set, limit } => follow::fetch(self, from, set, *limit).await,
             MysqlAction::Follow { address, server_uuid, acknowledge } => {

@@ -31,6 +31,7 @@ const GLOBALS: &str = "SELECT @@global.gtid_owned AS owned, @@global.gtid_execut
      @@version AS version, @@version_comment AS comment, @@global.read_only AS read_only, \
      @@global.super_read_only AND @@global.read_only AS super_read_only, @@global.offline_mode AS offline_mode, @@global.gtid_mode AS gtid_mode, \
      @@global.log_bin AS log_bin, @@global.log_replica_updates AS log_replica_updates, \
+     @@global.sync_binlog = 1 AND @@global.innodb_flush_log_at_trx_commit = 1 AS synced, \
      @@global.performance_schema AS performance_schema";
 
 /// Suffix of the incarnation when mysqld's process is unknown, as over TCP.
@@ -41,7 +42,6 @@ const UPTIME: &str =
 /// Settings that are cached because they cost about 5 ms of CPU, against 0.3 ms for the rest (9.7, `SHOW PROFILES`).
 const SETTINGS: &str = concat!(
     "SELECT @@global.relay_log_recovery AS relay_log_recovery, \
-     @@global.sync_binlog = 1 AND @@global.innodb_flush_log_at_trx_commit = 1 AS synced, \
      @@global.datadir AS datadir, @@global.log_bin_index AS log_index, @@global.relay_log_basename AS relay_log, \
      @@global.innodb_data_home_dir AS data_home, @@global.innodb_data_file_path AS data_path, \
      @@global.innodb_temp_data_file_path AS temp_path, @@global.log_bin_basename AS log_basename, \
@@ -73,7 +73,6 @@ struct Settings {
     persisted_read_only: bool,
     group_member: bool,
     relay_log_recovery: bool,
-    synced_commits: bool,
     files: Option<ServerFiles>,
     log_filters: Vec<String>,
     global_filters: Vec<String>,
@@ -207,7 +206,7 @@ impl Reader {
             dump_threads: super::dump_threads::read(connection, limit).await?,
             incarnation: incarnation.to_owned(),
             relay_log_recovery: settings.relay_log_recovery,
-            synced_commits: settings.synced_commits,
+            synced_commits: globals.is_on("synced"),
             files: settings.files.clone(),
             heartbeat_age: table.and_then(|table| table.age),
             heartbeat_table: table.is_some(),
@@ -302,7 +301,6 @@ async fn read_settings(
         persisted_read_only: row.is_on("restarts_closed"),
         group_member: number("group_members") > 0,
         relay_log_recovery: row.is_on("relay_log_recovery"),
-        synced_commits: row.is_on("synced"),
         files: files(&row),
         log_filters,
         global_filters: global_filters(connection, limit).await?,

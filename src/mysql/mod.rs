@@ -17,6 +17,7 @@
 //! | `relay_log` | recovers from damaged relay logs |
 //! | [`setup`] | reads settings that do not move with the primary role |
 //! | `delay` | removes `SOURCE_DELAY` for an election |
+//! | [`flushing`] | relaxes log flushing while an election leader catches up |
 //! | `dump_threads` | lists connected replicas and whether they use semi-sync |
 //! | [`no_ops`] | reads and reconciles errant transactions that change no data |
 //! | [`grants`] | the agent's privileges |
@@ -49,6 +50,7 @@ pub mod events;
 pub(crate) mod executed;
 pub mod facts;
 pub mod fence;
+pub(crate) mod flushing;
 mod follow;
 pub mod grants;
 mod heartbeats;

@@ -81,6 +81,11 @@ pub fn filtered(config: &Config) -> StateFile<FilteredData> {
     journaled(config, "left_out", Synced, FilteredData::text, FilteredData::parse)
 }
 
+/// The boot in which log flushing was relaxed ([`crate::core::flushing`]). A reboot would lose a journal.
+pub fn relaxed(state_dir: &Path) -> StateFile<String> {
+    StateFile::text(RawFile::in_state_dir(state_dir, "relaxed", Synced), String::clone, |text| Some(text.to_owned()))
+}
+
 /// Tells the guard and a restarted agent that the server is managed, even if ZooKeeper is unavailable.
 pub fn member(state_dir: &Path) -> StateFile<Member> {
     StateFile::json(RawFile::in_state_dir(state_dir, "member.json", Synced))
@@ -151,6 +156,7 @@ pub fn remove_all(config: &Config) -> Vec<StoreError> {
         unmanaged_replicas(config).into_raw(),
         high_water(config).into_raw(),
         filtered(config).into_raw(),
+        relaxed(state_dir).into_raw(),
         member(state_dir).into_raw(),
         manual_fence(state_dir).into_raw(),
         // A leftover rejoin request or clone state would make a future agent discard the data.

@@ -1,12 +1,15 @@
-//! The apply rate, the estimated failover time, and the choice between candidates with a backlog.
+//! The apply rate, the estimated failover time, the choice between candidates, and relaxed log flushing.
 
 use std::time::Duration;
 
 use mysql_ha_agent::core::context::Context;
 use mysql_ha_agent::core::readiness::{Forecast, best_candidate, forecast};
 use mysql_ha_agent::core::report::agent_record::agent_record;
+use mysql_ha_agent::model::action::{MysqlAction, MysqlKind};
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{DurabilityMode, IneligibleKind};
 use mysql_ha_agent::model::time::Wall;
-use support::world::{NOW, World, gtids, names, primary, replica, vacant};
+use support::world::{NOW, World, failure, gtids, handed_over, names, primary, promoted, replica, vacant, voted};
 
 const RECEIVED: u64 = 30_000;
 
@@ -90,4 +93,87 @@ fn forecast_and_election_prefer_the_candidate_that_finishes_first() {
         let yields = names(&world.step()) == ["Withdraw"];
         assert_eq!((best, yields), (db3_wins, db3_wins), "{backlog} {rate:?} {priority}");
     }
+}
+
+/// db2 leads, and both replicas have this backlog.
+fn leading(backlog: u64) -> World {
+    let mut world = vacant().lock(1, "db2", RECEIVED).lock(2, "db3", RECEIVED);
+    (world.facts().executed, world.channel().retrieved) = (gtids(RECEIVED - backlog), gtids(RECEIVED));
+    publish(&mut world, "db3", backlog, None);
+    world
+}
+
+fn relax(world: &mut World) {
+    world.start(MysqlAction::RelaxFlushing { boot_id: world.view.config.boot_id.clone() }, NOW);
+}
+
+fn reboot(world: &mut World) {
+    world.view.config.boot_id = "another".into();
+}
+
+#[test]
+fn flushing_is_relaxed_only_for_a_large_backlog_on_a_replaceable_leader() {
+    assert_eq!(names(&leading(20_000).step()), ["RelaxFlushing"]);
+    let alone = |w: &mut World| {
+        w.topology().durability.mode = DurabilityMode::Async;
+        w.view.snapshot.locks.remove(&2);
+        w.view.snapshot.agents.remove("db3");
+    };
+    let fast = |w: &mut World| assert!(read(w, &[(20_000, RECEIVED), (28_000, RECEIVED)]).is_some());
+    for (name, mut world) in [
+        ("small", leading(999)),
+        ("nearly done", leading(2_000).with(fast)),
+        ("already relaxed", leading(20_000).with(relax)),
+        ("tuned by the operator", leading(20_000).with(|w| w.facts().synced_commits = false)),
+        ("the only copy", leading(20_000).with(alone)),
+        ("the only recent copy", leading(20_000).with(|w| w.vote(2).received = gtids(RECEIVED - 500))),
+        ("the last writer", leading(20_000).with(|w| w.lease().name = "db2".into())),
+    ] {
+        assert_eq!(names(&world.step()), ["WaitApplied"], "{name}");
+    }
+}
+
+#[test]
+fn flushing_is_restored_before_the_claim_and_before_writes() {
+    let opening = promoted().with(|w| w.local_lease().opened = true);
+    for (world, next) in [(voted(), "Claim"), (handed_over("db2"), "Claim"), (opening, "Open")] {
+        let mut world = world.with(relax);
+        assert_eq!(names(&world.step()), ["RestoreFlushing"]);
+        let restore = world.start(MysqlAction::RestoreFlushing, NOW);
+        assert_eq!(names(&world.step()), ["RestoreFlushing"], "it has not returned");
+        world.succeed(restore, NOW);
+        assert_eq!(names(&world.step()), [next]);
+    }
+}
+
+#[test]
+fn flushing_is_restored_however_the_catch_up_ends() {
+    for (name, world) in [
+        ("another primary", replica()),
+        ("another leader", leading(20_000).lock(0, "db3", RECEIVED).with(|w| drop(w.view.snapshot.locks.remove(&2)))),
+        ("no quorum", leading(20_000).with(|w| drop(w.view.snapshot.locks.remove(&2)))),
+        ("no ZooKeeper", leading(20_000).with(|w| w.view.snapshot.complete = false)),
+    ] {
+        assert_eq!(names(&world.with(relax).step()), ["RestoreFlushing"], "{name}");
+    }
+}
+
+#[test]
+fn a_leader_that_cannot_flush_yields() {
+    let mut world = voted().with(relax);
+    world.view.server.failure = failure(MysqlKind::RestoreFlushing, "the disk is full", NOW, true);
+    assert_eq!(names(&world.step()), ["Withdraw"]);
+}
+
+/// See `docs/hazards.md#24-unflushed-catch-up`.
+#[test]
+fn a_reboot_with_relaxed_flushing_disqualifies_the_server() {
+    let decision = vacant().with(relax).with(reboot).step();
+    assert_eq!((decision.outcome.reason, names(&decision)), (Reason::NotTrusted, vec![]));
+    assert_eq!(decision.ineligible[0].fault, IneligibleKind::Filters);
+    assert!(names(&handed_over("db2").with(relax).with(reboot).step()).is_empty());
+
+    let last_writer = primary().with(relax).with(reboot).step();
+    assert!(last_writer.ineligible.is_empty(), "it flushed before its claim");
+    assert_eq!(names(&last_writer), ["RestoreFlushing"]);
 }

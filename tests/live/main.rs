@@ -4,6 +4,7 @@
 //! In `lossless` mode the agents enable semi-sync, and a test begins once every replica acknowledges.
 
 mod accounts;
+mod backlog;
 mod backups;
 mod balancers;
 mod binlogs;

@@ -122,7 +122,7 @@ impl World {
         (self.hosts[i].rejoin, self.hosts[i].clone_record) = (Some(request.clone()), None);
         let server = &mut self.agents[i].server;
         (server.rejoin, server.clone_record, server.cloning) = (Some(request), None, None);
-        (server.errant, server.filtered) = (GtidSet::new(), None);
+        (server.errant, server.filtered, server.relaxed_in) = (GtidSet::new(), None, None);
         Ok(())
     }
 

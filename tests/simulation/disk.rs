@@ -15,6 +15,7 @@ pub(crate) struct StateFiles {
     pub(crate) fenced: Option<Reason>,
     pub(crate) fence_begun: bool,
     pub(crate) managed: bool,
+    pub(crate) relaxed_in: Option<String>,
 }
 
 impl StateFiles {
@@ -56,9 +57,13 @@ impl Disk {
         self.lost_opened |= pending && self.state_dir.controller.opened_incarnation.is_none();
     }
 
-    /// Returns what a restarted agent reads. The managed-server marker has no journal.
+    /// Returns what a restarted agent reads. `managed` and `relaxed_in` have no journal.
     pub(crate) fn read(&self) -> StateFiles {
-        StateFiles { managed: self.state_dir.managed, ..self.journal.as_ref().unwrap_or(&self.state_dir).clone() }
+        StateFiles {
+            managed: self.state_dir.managed,
+            relaxed_in: self.state_dir.relaxed_in.clone(),
+            ..self.journal.as_ref().unwrap_or(&self.state_dir).clone()
+        }
     }
 }
 
@@ -101,6 +106,7 @@ impl World {
     pub(crate) fn write_state_files(&mut self, i: usize) {
         let (agent, disk) = (&mut self.agents[i], &mut self.hosts[i].disk);
         (agent.files.fenced, agent.files.fence_begun) = (agent.server.fenced, agent.server.fence_begun.is_some());
+        agent.files.relaxed_in.clone_from(&agent.server.relaxed_in);
         match disk.fault.filter(|(_, until)| self.t < *until) {
             None if disk.journal.is_some() || disk.state_dir != agent.files => {
                 (disk.state_dir, disk.journal) = (agent.files.clone(), None);

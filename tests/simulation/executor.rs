@@ -41,11 +41,16 @@ impl World {
         }
         let (action, started) = (action_in_progress.execution.action().clone(), action_in_progress.started);
         let opened = |files: &StateFiles| files.controller.opened_incarnation.clone();
-        let unpersisted = action_in_progress.after == Some(Prerequisite::OpenedIncarnation)
-            && opened(&self.hosts[i].disk.read()) != opened(&self.agents[i].files);
+        let unpersisted = match action_in_progress.after {
+            Some(Prerequisite::OpenedIncarnation) => {
+                opened(&self.hosts[i].disk.read()) != opened(&self.agents[i].files)
+            }
+            Some(Prerequisite::RelaxedIn) => self.hosts[i].disk.read().relaxed_in != self.agents[i].server.relaxed_in,
+            Some(Prerequisite::CloneRecord) | None => false,
+        };
         let done = match (self.servers[i].up, self.servers[i].frozen) {
             _ if unpersisted && self.t - started < STEP => Done::NotYet,
-            _ if unpersisted => Done::Failed("cannot persist the `opened` state".into()),
+            _ if unpersisted => Done::Failed("cannot persist a state file".into()),
             (false, _) => Done::Failed("connection refused".into()),
             (true, true) if self.t - started < STEP => Done::NotYet,
             (true, true) => Done::Failed(UNANSWERED.into()),
@@ -95,6 +100,19 @@ impl World {
             MysqlAction::WaitApplied { set, limit } => {
                 let applied = self.servers[i].executed.gtids().contains(set);
                 if applied || over(*limit) { Done::Yes } else { Done::NotYet }
+            }
+            MysqlAction::RelaxFlushing { .. } => {
+                self.servers[i].relaxed = true;
+                Done::Yes
+            }
+            MysqlAction::RestoreFlushing => {
+                self.servers[i].relaxed = false;
+                // The flush is a second statement.
+                if self.first_half(i, 10, 100) {
+                    return Done::NotYet;
+                }
+                self.servers[i].unflushed = false;
+                Done::Yes
             }
             // Delayed replicas are not simulated.
             MysqlAction::LiftDelay => Done::Yes,

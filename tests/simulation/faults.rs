@@ -217,6 +217,7 @@ impl World {
 
     pub(crate) fn host_dies(&mut self, i: usize, until: u64) {
         self.servers[i].kill();
+        self.servers[i].lacks_rows |= std::mem::take(&mut self.servers[i].unflushed);
         self.agents[i].alive = false;
         self.guards[i].alive = false;
         let host = &mut self.hosts[i];
@@ -290,6 +291,7 @@ impl World {
         agent.files = host.disk.read();
         agent.config.managed = agent.files.managed;
         agent.server.fenced = agent.files.fenced;
+        agent.server.relaxed_in = agent.files.relaxed_in.clone();
         if agent.files.fence_begun && agent.files.fenced.is_none() {
             agent.server.fence_begins(now);
         }

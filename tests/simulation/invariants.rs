@@ -80,6 +80,10 @@ impl World {
             .collect();
         let writers = writable.iter().filter(|i| !self.seen.revoked.contains_key(i));
         assert!(writers.count() < 2, "two servers take writes at once: {writable:?}");
+        for server in self.servers.iter().filter(|server| server.accepts()) {
+            assert!(!server.relaxed && !server.unflushed, "db{} is writable with relaxed flushing", server.id + 1);
+            assert!(!server.lacks_rows, "db{} is writable and lacks rows", server.id + 1);
+        }
         self.assert_pause_is_respected();
         self.assert_no_proxy_is_forgotten();
         if self.calm {
@@ -243,7 +247,8 @@ impl World {
             let channel = server.channel.as_ref();
             let runs = channel.is_some_and(|channel| channel.source == p && channel.connected && channel.sql);
             let caught_up = server.executed.all.len() + 5 >= self.servers[p].executed.all.len();
-            server.super_read_only && ((runs && caught_up && !named) || (named && extra()))
+            let flushes = !server.relaxed && !server.unflushed;
+            server.super_read_only && flushes && ((runs && caught_up && !named) || (named && extra()))
         };
         let healed = (0..self.plan.hosts).all(|i| (i == p || follows(i)) && self.hosts[i].proxy_drained.is_none());
         if healed {

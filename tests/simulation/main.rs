@@ -14,6 +14,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod agent;
+mod backlog;
 mod client;
 mod clone;
 mod disk;

@@ -129,6 +129,12 @@ pub(crate) struct Mysqld {
     pub(crate) slow: bool,
     /// The applier is stalled.
     pub(crate) stalled: bool,
+    /// Commits are not synced, which doubles the applier's commit rate.
+    pub(crate) relaxed: bool,
+    /// Some commits are only in the page cache.
+    pub(crate) unflushed: bool,
+    /// A power failure has lost such commits from InnoDB. The binary log, and so the GTID set, still has them.
+    pub(crate) lacks_rows: bool,
     pub(crate) newest: Option<u64>,
     pub(crate) speeds: Speeds,
     /// The disk's progress in the first commit that waits for it: its size to write it, and its size again to sync it.
@@ -178,6 +184,9 @@ impl Mysqld {
             next: 0,
             slow: false,
             stalled: false,
+            relaxed: false,
+            unflushed: false,
+            lacks_rows: false,
             newest: None,
             speeds,
             flushed: 0,
@@ -313,14 +322,14 @@ impl Mysqld {
         last
     }
 
-    /// Runs the applier for one tick. It commits at most two transactions, however small they are.
+    /// Runs the applier for one tick. It commits at most two synced transactions, however small they are.
     pub(crate) fn apply(&mut self) {
         if !self.answers() || !self.channel.as_ref().is_some_and(|channel| channel.sql) {
             return;
         }
         let full = per_tick(self.speeds.applier);
         let mut budget = full;
-        for _ in 0..2 {
+        for _ in 0..if self.relaxed { 4 } else { 2 } {
             let Some(&tx) = self.relay.front() else { break };
             if !self.executed.all.contains(&tx) {
                 if !advance(&mut self.applied, tx.bytes, &mut budget) {
@@ -328,6 +337,7 @@ impl Mysqld {
                 }
                 self.log.push(tx);
                 self.execute(tx);
+                self.unflushed |= self.relaxed;
             }
             self.relay.pop_front();
         }
@@ -337,6 +347,7 @@ impl Mysqld {
     pub(crate) fn kill(&mut self) {
         self.up = false;
         self.frozen = false;
+        self.relaxed = false;
         // Crash recovery rolls back what is not in the binary log, and its GTIDs are used again.
         if let Some(first) = self.waiting.iter().find(|waiting| waiting.at.is_none()) {
             self.next = first.tx.number - 1;
@@ -353,11 +364,13 @@ impl Mysqld {
         (self.log, self.executed, self.newest) = (vec![], Set::default(), None);
         (self.relay, self.retrieved, self.applied) = (VecDeque::new(), Set::default(), 0);
         (self.channel, self.replica_enabled, self.acknowledgements) = (None, false, 0);
+        (self.unflushed, self.lacks_rows) = (false, false);
     }
 
     /// Takes over a donor's executed transactions and its channel, for the next start.
     pub(crate) fn copy_data(&mut self, donor: &Self) {
         self.log = donor.log.iter().filter(|tx| donor.executed.all.contains(tx)).copied().collect();
+        self.lacks_rows = donor.lacks_rows;
         if let Some(channel) = &donor.channel {
             self.point_at(channel.source, &channel.user);
         }
@@ -469,7 +482,7 @@ impl Mysqld {
             replicas: vec![],
             incarnation: self.incarnation_id(boot),
             relay_log_recovery: false,
-            synced_commits: true,
+            synced_commits: !self.relaxed,
             files: None,
             heartbeat_age: self.newest.map(|newest| Duration::from_millis(now.saturating_sub(newest))),
             heartbeat_table: true,

@@ -101,7 +101,7 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     let why = if missed(name) {
         "is not acknowledging"
     } else if lacks_data(name) {
-        "has incomplete data because of replication filters"
+        "may have incomplete data"
     } else {
         "is in the primary's zone, and enough replicas in other zones acknowledge"
     };

@@ -5,7 +5,7 @@ use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::ownership::{claim_lease, own_master, write_lease};
 use crate::core::quorum::{self, Lock};
-use crate::core::{failsafe, policy, takeover, topology};
+use crate::core::{failsafe, flushing, policy, takeover, topology};
 use crate::model::action::{Action, Op, Path, Purpose, Record};
 use crate::model::reason::Reason;
 use crate::model::records::{Progress, Role, SwitchoverRequest};
@@ -52,6 +52,9 @@ pub(super) fn claim_role(
     cause: Reason,
     counted: &[Lock<'_>],
 ) -> Option<Outcome> {
+    if flushing::is_relaxed(ctx) {
+        return Some(Outcome::wait(Role::Replica, Reason::CatchingUp, "caught up; flushing the logs").urgent());
+    }
     let topology = ctx.topology()?;
     let revoked = takeover::is_revoked(ctx, counted);
     let cause = if revoked && cause == Reason::AgentLost { Reason::FastTakeover } else { cause };

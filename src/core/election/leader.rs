@@ -11,9 +11,10 @@ use crate::core::hooks::pre_promote::{self, HOOK_RETRY_INTERVAL, PrePromoteState
 use crate::core::local_state::LocalState;
 use crate::core::message::plural;
 use crate::core::quorum::{self, Lock};
-use crate::core::{policy, topology};
+use crate::core::{flushing, policy, topology};
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose};
 use crate::model::backlog::Backlog;
+use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{DurabilityMode, Role, Vote};
 use crate::model::time::Moment;
@@ -112,6 +113,12 @@ pub(super) fn yield_if_behind(ctx: &Context<'_>, election: &mut Election, local:
         let why = format!("this server has {behind} transactions to fetch or apply, and {name} will finish sooner");
         return yield_once(ctx, election, local, Reason::CatchingUp, &why);
     }
+    if let Some(failure) = ctx.view.server.failure_of(MysqlKind::RestoreFlushing)
+        && may_yield
+        && rivals(ctx, &counted).next().is_some()
+    {
+        return yield_once(ctx, election, local, Reason::CatchingUp, &failure.why);
+    }
     if facts.executed.contains(&facts.received()) {
         return cannot_fetch(ctx, election, local, &counted);
     }
@@ -171,8 +178,7 @@ fn next_superset<'a>(ctx: &Context<'_>, election: &mut Election, counted: &[Lock
 fn far_ahead(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Option<(String, u64)> {
     let facts = ctx.facts().filter(|_| policy::promotion_for_us(ctx).is_none())?;
     let all = quorum::received(counted).union(&facts.received());
-    let ours =
-        Backlog { transactions: all.subtract(&facts.executed).count(), rate: ctx.view.server.apply_rate.per_second() };
+    let ours = own_backlog(ctx, &all)?;
     let required = facts.received().subtract(&no_ops::known(ctx));
     let has_everything = |vote: &Vote| vote.received.contains(&required);
     let is_far_ahead = |vote: &Vote| {
@@ -207,6 +213,12 @@ fn cannot_fetch(
     let why = format!("cannot fetch missing transactions: {}", failure.why);
     let yield_lead = if whole { requeue } else { yield_once };
     yield_lead(ctx, election, local, Reason::Fetching, &why)
+}
+
+/// Returns the part of `required` that the local server has not executed.
+fn own_backlog(ctx: &Context<'_>, required: &GtidSet) -> Option<Backlog> {
+    let transactions = required.subtract(&ctx.facts()?.executed).count();
+    Some(Backlog { transactions, rate: ctx.view.server.apply_rate.per_second() })
 }
 
 fn own_lock(ctx: &Context<'_>) -> Option<i64> {
@@ -261,7 +273,8 @@ pub(super) fn catch_up(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome>
     if facts.executed.contains(&received) {
         return None;
     }
-    let left = plural(received.subtract(&facts.executed).count(), "transaction");
+    let (backlog, (counted, _)) = (own_backlog(ctx, &received)?, quorum::current_votes(ctx)?);
+    let left = plural(backlog.transactions, "transaction");
     let text = format!("applying the relay log ({left} left)");
     let outcome = Outcome::wait(Role::Replica, Reason::CatchingUp, text).urgent();
     Some(if facts.channel.as_ref().is_some_and(|channel| !channel.delay.is_zero()) {
@@ -269,6 +282,8 @@ pub(super) fn catch_up(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome>
         outcome.mysql(MysqlAction::LiftDelay)
     } else if applier::is_stalled(ctx, local) || facts.channel.as_ref().is_some_and(|channel| !channel.sql_running) {
         outcome.mysql(MysqlAction::StartApplier)
+    } else if let Some(relax) = flushing::relax(ctx, backlog, &counted) {
+        outcome.mysql(relax)
     } else {
         outcome.mysql(MysqlAction::WaitApplied { set: received, limit: WAIT_SLICE })
     })

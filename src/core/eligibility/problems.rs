@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use super::filters;
 use crate::core::context::Context;
+use crate::core::flushing;
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::records::{AgentRecord, DurabilityMode, Ineligibility, IneligibleKind};
 use crate::model::server::DiskSpace;
@@ -117,7 +118,7 @@ pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Ineligib
 pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Ineligibility> {
     let Some(facts) = ctx.facts() else { return Vec::new() };
     let mut problems = settings(facts, ctx.view.config.durability);
-    problems.extend(filters(ctx, facts));
+    problems.extend(missing_data(ctx, facts));
     if let Some((problem, fix)) = &facts.heartbeat_not_logged {
         problems.push(Ineligibility::new(IneligibleKind::BinaryLog, format!("{problem}; hint: {fix}")));
     }
@@ -141,6 +142,15 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
         Ineligibility::new(IneligibleKind::LoginRefused, why)
     }));
     problems
+}
+
+/// Reports that the server may lack data that its GTID set includes. Both causes are published as one kind, on which
+/// older agents act too.
+fn missing_data(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibility> {
+    let why = "data may be missing because the host restarted while it applied a backlog without flushing; \
+         hint: run 'mysql-ha-agent rejoin --clone' (without a primary, see docs/large-data.md#backlogs)";
+    let unflushed = flushing::was_interrupted(ctx).then(|| Ineligibility::new(IneligibleKind::Filters, why));
+    unflushed.or_else(|| filters(ctx, facts))
 }
 
 /// Reports filters that may have dropped data, including past replication filters ([`crate::model::filtered`]). Binary
@@ -262,16 +272,16 @@ fn nearly_full(disk_space: &DiskSpace) -> Option<Ineligibility> {
     })
 }
 
-/// Returns why this server must not vote: its filters may have dropped writes that it acknowledged.
+/// Returns why this server must not vote: it may lack writes that it acknowledged.
 pub(crate) fn cannot_vote(ctx: &Context<'_>) -> Option<String> {
     // The last writer's data is authoritative, whatever its filters are.
     if ctx.last_writer() == Some(ctx.me()) {
         return None;
     }
-    filters(ctx, ctx.facts()?).map(|problem| problem.why)
+    missing_data(ctx, ctx.facts()?).map(|problem| problem.why)
 }
 
-/// Returns whether an agent reports that filters may have dropped data.
+/// Returns whether an agent reports that its server may lack data that its GTID set includes.
 pub(crate) fn lacks_data(agent: &AgentRecord) -> bool {
     has(agent, IneligibleKind::Filters)
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
+use crate::core::flushing;
 use crate::core::local_state::LocalState;
 use crate::core::policy::{self, OPEN_WITHIN};
 use crate::model::action::{MysqlAction, MysqlKind};
@@ -24,12 +25,15 @@ pub(super) fn is_manually_read_only(topology: &Topology) -> bool {
 }
 
 /// Adds the write-enable action once a renewal has recorded `opened` (`Decision::want_opened`) and no retry delay runs.
+/// It also waits for log flushing to be restored, in case a restarted agent has found an outdated state file.
 pub(super) fn enable(ctx: &Context<'_>, local: &LocalState, topology: &Topology, outcome: Outcome) -> Outcome {
     let failed = ctx.view.server.failure_of(MysqlKind::Open);
     let backing_off = failed.is_some_and(|failure| ctx.now.since(failure.at) < RETRY_DELAY);
     let outcome = Outcome { opens_lease: true, ..outcome };
     match ctx.lease() {
-        Some(lease) if lease.opened && !backing_off => outcome.mysql(enable_action(ctx, local, lease, topology)),
+        Some(lease) if lease.opened && !backing_off && !flushing::is_relaxed(ctx) => {
+            outcome.mysql(enable_action(ctx, local, lease, topology))
+        }
         _ => outcome,
     }
 }

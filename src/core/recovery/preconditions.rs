@@ -225,7 +225,7 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
     }
     // A clone would inherit the gap but not the record of it. The last writer's data is authoritative.
     if problems::lacks_data(agent) && topology.last_writer.as_deref() != Some(name) {
-        return Err("data may be missing because of a replication filter");
+        return Err("data may be missing because of a replication filter or a reboot during a catch-up");
     }
     // CLONE works only within a release series. MySQL 8.0 itself enforces its stricter same-version rule.
     if ctx.facts().is_some_and(|facts| candidates::series(&facts.version) != candidates::series(&server.version)) {

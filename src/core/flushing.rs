@@ -1,0 +1,60 @@
+//! Lets an election leader apply a large backlog without an fsync per commit (`docs/large-data.md#backlogs`).
+//!
+//! [`Server::relaxed_in`](crate::model::server::Server::relaxed_in) is on disk before the settings change, and is
+//! cleared after they are restored and the logs are flushed. While it is set, the server neither claims the primary
+//! role nor becomes writable. If it outlives a reboot, the data cannot be trusted
+//! (`docs/hazards.md#24-unflushed-catch-up`).
+
+use std::time::Duration;
+
+use super::context::Context;
+use super::decision::Outcome;
+use super::quorum::Lock;
+use crate::model::action::{Action, MysqlAction, MysqlKind};
+use crate::model::backlog::{Backlog, FAR};
+
+/// A shorter backlog would gain little more than the final flush costs.
+const MIN_TRANSACTIONS: u64 = 2 * FAR;
+const MIN_DURATION: Duration = Duration::from_secs(1);
+
+/// Delay before a failed restore is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Returns the action that relaxes flushing on the leader, if that is worthwhile.
+pub(super) fn relax(ctx: &Context<'_>, backlog: Backlog, counted: &[Lock<'_>]) -> Option<MysqlAction> {
+    let is_large = backlog.transactions >= MIN_TRANSACTIONS && backlog.duration().is_none_or(|t| t >= MIN_DURATION);
+    // Never risk the only copy of the data, or the one that is trusted without comparison.
+    let (facts, mut votes) = (ctx.facts()?, counted.iter().map(|(_, lock)| &lock.record));
+    let received = facts.received();
+    let has_copy = votes.any(|vote| vote.name != ctx.me() && received.subtract(&vote.received).count() < FAR);
+    let is_replaceable = has_copy && ctx.last_writer() != Some(ctx.me());
+    // Any other values are an operator's tuning.
+    let is_strict = facts.synced_commits && !is_relaxed(ctx);
+    (is_large && is_replaceable && is_strict)
+        .then(|| MysqlAction::RelaxFlushing { boot_id: ctx.view.config.boot_id.clone() })
+}
+
+/// Returns the action that restores flushing, if `outcome` leaves the MySQL executor idle.
+///
+/// A leader that catches up keeps the executor busy. So this one rule covers every way in which that ends: with an
+/// empty relay log, a lost election, a lost session or a restarted agent.
+pub(super) fn restore(ctx: &Context<'_>, outcome: &Outcome) -> Option<MysqlAction> {
+    let is_idle = !outcome.actions.iter().any(|action| matches!(action, Action::Mysql(_)));
+    let failed = ctx.view.server.failure_of(MysqlKind::RestoreFlushing);
+    let is_due = failed.is_none_or(|failure| ctx.now.since(failure.at) >= RETRY_DELAY);
+    (is_relaxed(ctx) && !was_interrupted(ctx) && ctx.healthy() && is_idle && is_due)
+        .then_some(MysqlAction::RestoreFlushing)
+}
+
+/// Returns whether the settings may be relaxed, or commits may be unflushed.
+pub(super) fn is_relaxed(ctx: &Context<'_>) -> bool {
+    ctx.view.server.relaxed_in.is_some()
+}
+
+/// Returns whether the host has rebooted with unflushed commits.
+///
+/// The last writer flushed before its claim and has not relaxed since. Only the removal of its state file was lost.
+pub(super) fn was_interrupted(ctx: &Context<'_>) -> bool {
+    let relaxed_in = ctx.view.server.relaxed_in.as_ref();
+    relaxed_in.is_some_and(|boot_id| *boot_id != ctx.view.config.boot_id) && ctx.last_writer() != Some(ctx.me())
+}
