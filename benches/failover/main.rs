@@ -15,6 +15,7 @@
 //!
 //! Timings are not asserted. Each run reports lost acknowledged writes and overlapping writers. Both must be 0.
 
+mod backlog;
 mod cases;
 mod rest;
 mod table;
@@ -34,6 +35,9 @@ struct Options {
     only: Option<Case>,
     #[command(flatten)]
     setup: Setup,
+    /// Run only the crash with a large backlog, which has its own cluster on a real disk.
+    #[arg(long)]
+    backlog: bool,
     /// Given by cargo.
     #[arg(long, hide = true)]
     bench: bool,
@@ -41,6 +45,9 @@ struct Options {
 
 fn main() {
     let options = Options::parse();
+    if options.backlog {
+        return backlog::measure(options.runs);
+    }
     support::run("bench", async |sandbox| {
         let mut bench = Bench::start(&sandbox, options.setup).await;
         eprintln!("the agent is {}", support::binary().display());
