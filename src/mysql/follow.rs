@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use crate::model::backlog::FAR;
 use crate::model::facts::{Channel, IoThread};
 use crate::model::gtid::GtidSet;
 
@@ -339,6 +340,9 @@ async fn keep_relay_logs(control: &mut Control, by_position: bool, missing: Gtid
     // If the applier stops between the last check and the change, the relay log is purged. That is harmless once
     // everything is applied. A lagging replica accepts the risk instead of waiting for hours: it receives the lost
     // transactions again, and its vote does not count until then (`model::high_water_mark`).
+    if missing.count() > FAR {
+        return Ok(());
+    }
     control.wait_applied(&missing, APPLIER_WAIT).await.map(drop)
 }
 
