@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use support::statistics::percentile;
 use support::test_bed::{TestBed, lossless};
-use support::{Host, Kind, MYSQL_PORT, Sandbox, wait_for};
+use support::{Host, Kind, Sandbox, sysbench, wait_for};
 
 const TRANSACTIONS: u32 = 20_000;
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -32,24 +32,16 @@ async fn run(sandbox: &Sandbox) -> f64 {
     options.mysqld = ["--innodb-buffer-pool-size=128M", "--loose-innodb-redo-log-capacity=100M"].map(Into::into).into();
     let bed = TestBed::start(sandbox, options).await;
     let (primary, replicas) = bed.cluster.hosts.split_first().expect("there are hosts");
-    let sysbench = |command: &str| {
-        let line = format!(
-            "sysbench oltp_write_only --mysql-host={} --mysql-port={MYSQL_PORT} --mysql-user=app \
-             --mysql-password=app-secret --mysql-db=app --tables=2 --table-size=20000 --rand-type=uniform {command}",
-            primary.address
-        );
-        tokio::task::block_in_place(|| primary.run(&line.split_whitespace().collect::<Vec<_>>()));
-    };
     // This only shortens the setup.
     primary.execute(&["SET GLOBAL sync_binlog = 0, GLOBAL innodb_flush_log_at_trx_commit = 2"]).await;
-    sysbench("prepare");
+    sysbench::prepare(primary);
     let prepared: String = primary.value("SELECT @@global.gtid_executed").await;
     let mut locks = Vec::new();
     for replica in replicas {
         replica.execute(&[&format!("DO WAIT_FOR_EXECUTED_GTID_SET('{prepared}')")]).await;
         locks.push(replica.hold("LOCK TABLES app.sbtest1 READ, app.sbtest2 READ").await);
     }
-    sysbench(&format!("--threads=16 --time=0 --events={TRANSACTIONS} run"));
+    sysbench::run(primary, &format!("oltp_write_only --threads=16 --time=0 --events={TRANSACTIONS}"));
     // Unlike the backlog, the dirty pages that the setup leaves are not part of the case.
     primary.run(&["sync"]);
     lower_priority(bed.cluster.host("db3"));

@@ -14,7 +14,17 @@ fn connection(host: &Host) -> String {
 
 /// Creates and fills the tables.
 pub fn prepare(primary: &Host) {
-    primary.run(&["sh", "-c", &format!("sysbench oltp_read_write {} prepare", connection(primary))]);
+    execute(primary, "oltp_read_write", "prepare");
+}
+
+/// Runs a test to its end.
+pub fn run(primary: &Host, test: &str) {
+    execute(primary, test, "run");
+}
+
+fn execute(host: &Host, test: &str, command: &str) {
+    let line = format!("sysbench {test} {} {command}", connection(host));
+    tokio::task::block_in_place(|| host.run(&["sh", "-c", &line]));
 }
 
 /// Starts a test such as `oltp_read_write --threads=8`. sysbench exits when it loses a connection.
