@@ -36,7 +36,7 @@
 //!    acknowledgements. A remote fence therefore replaces the wait for P only if it started after the lease expired. It
 //!    leaves `offline_mode` on, which lets the agent tell it from an operator's read-only.
 //! 10. **A dead host must not cost T + P.** A replica stops its IO thread early if the lease is unchanged for T − P, it
-//!     receives nothing, and the primary accepts no connections (F10). Its vote says how long it has been stopped, so P
+//!     receives nothing, and the primary answers no connections (F10). Its vote says how long it has been stopped, so P
 //!     ends together with T. If the ZooKeeper leader died with that host, waiting for a session would add delay
 //!     (measured: 4.9 s instead of 3.1 s). Stopping is always safe, so until the lease expires replicas also stop
 //!     without a session (F11). After a false alarm, the next renewal restarts replication (F5). **Without a session no

@@ -120,7 +120,8 @@ fn check(ctx: &Context<'_>, checks: &mut Checks, primary: &str) -> Option<Outcom
     let address = ctx.topology()?.record.members.get(primary)?.address.clone();
     checks.asked.get_or_insert(ctx.now);
     let text = format!("the lease renewal of {primary} is overdue; checking that it is reachable");
-    let reach = MysqlAction::Reach { address, limit: CONNECT_TIMEOUT, log_in: true };
+    // A saturated server may be slow to greet, and must not be deposed.
+    let reach = MysqlAction::Reach { address, limit: CONNECT_TIMEOUT, greeting: false };
     Some(Outcome::wait(Role::Replica, Reason::Following, text).mysql(reach).urgent().routine())
 }
 

@@ -219,9 +219,8 @@ pub enum MysqlAction {
         address: String,
         /// The timeout.
         limit: Duration,
-        /// After a success, also log in from the background. MySQL counts a connection without a login towards
-        /// `max_connect_errors` and eventually blocks this host. A login resets that count.
-        log_in: bool,
+        /// Whether mysqld must also send its greeting. The kernel accepts connections for a frozen process.
+        greeting: bool,
     },
     /// Rotate the binary log if the current file is large, because each connecting replica scans it from the start.
     FlushBinaryLog,

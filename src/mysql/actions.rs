@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use crate::model::action::MysqlAction;
@@ -70,7 +71,7 @@ impl Control {
             MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
                 close::fence_remote(self, address, server_uuid, *limit, *acknowledged).await
             }
-            MysqlAction::Reach { address, limit, log_in } => self.check_reachable(address, *limit, *log_in).await,
+            MysqlAction::Reach { address, limit, greeting } => self.check_reachable(address, *limit, *greeting).await,
             MysqlAction::FlushBinaryLog => {
                 binlog::rotate(&mut self.conn, binlog::IDLE_ROTATE_BYTES).await.map(|()| ActionResult::Done)
             }
@@ -94,20 +95,24 @@ impl Control {
         clone::last_start_time(self).await
     }
 
-    /// Checks that `address` accepts TCP connections. Does not wait for a login, because a hung login would be inconclusive.
+    /// See `MysqlAction::Reach`. Does not wait for a login, because a hung login would be inconclusive.
     async fn check_reachable(
         &mut self,
         address: &str,
         limit: Duration,
-        log_in: bool,
+        greeting: bool,
     ) -> Result<ActionResult, ControlError> {
         let target = self.conn.target().at(address)?;
         let at = target.location().to_string();
-        let error = match tokio::time::timeout(limit, tokio::net::TcpStream::connect(address)).await {
-            Ok(Ok(_)) => {
-                if log_in {
-                    tokio::spawn(async move { Connection::open(&target, STATEMENT_TIMEOUT).await.map(drop) });
-                }
+        let connect = async {
+            let stream = TcpStream::connect(address).await?;
+            if greeting { stream.readable().await } else { Ok(()) }
+        };
+        let error = match tokio::time::timeout(limit, connect).await {
+            Ok(Ok(())) => {
+                // MySQL counts a connection without a login towards `max_connect_errors`, and eventually blocks this
+                // host. A login resets the count ("DNS Lookups and the Host Cache" in the manual).
+                tokio::spawn(async move { Connection::open(&target, STATEMENT_TIMEOUT).await.map(drop) });
                 return Ok(ActionResult::Done);
             }
             Ok(Err(error)) => MysqlError::Refused { at, why: error.to_string() },

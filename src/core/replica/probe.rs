@@ -162,15 +162,20 @@ fn while_stopped(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalStat
 /// Adds a reachability check of this member's host to `outcome`.
 fn reach(ctx: &Context<'_>, name: &str, outcome: Outcome) -> Option<Outcome> {
     let address = ctx.topology()?.record.members.get(name)?.address.clone();
-    Some(outcome.mysql(MysqlAction::Reach { address, limit: CONNECT_TIMEOUT, log_in: false }))
+    // A slow greeting alone may come from load. With a silent agent too, the whole host is probably frozen.
+    let greeting = would_have_seen_renewal(ctx) && is_overdue(ctx, ctx.lease_node()?);
+    Some(outcome.mysql(MysqlAction::Reach { address, limit: CONNECT_TIMEOUT, greeting }))
+}
+
+fn is_overdue(ctx: &Context<'_>, lease: &Versioned<Lease>) -> bool {
+    ctx.now.since(lease.first_seen) > ctx.view.config.renew_interval + ctx.view.config.op_timeout
 }
 
 /// Reports a probe of the primary. With a short lease TTL, probing starts before the next renewal is even due, so it
 /// also happens in a healthy cluster.
 fn probing(ctx: &Context<'_>, lease: &Versioned<Lease>) -> Outcome {
-    let (name, config) = (&lease.record.name, &ctx.view.config);
-    let overdue = ctx.now.since(lease.first_seen) > config.renew_interval + config.op_timeout;
-    if !overdue && !has_no_session(ctx) {
+    let name = &lease.record.name;
+    if !is_overdue(ctx, lease) && !has_no_session(ctx) {
         let text = format!("routine connectivity check of {name}");
         return Outcome::wait(Role::Replica, Reason::Following, text).urgent().routine();
     }

@@ -485,12 +485,23 @@ async fn privileges_include_active_roles() {
 #[ignore = "needs servers"]
 async fn reachability_does_not_depend_on_a_login() {
     let server = Server::start().await;
-    let reach = |address: String| MysqlAction::Reach { address, limit: LONG, log_in: false };
+    let reach = |address: String| MysqlAction::Reach { address, limit: LONG, greeting: true };
     server.root_runs(&["ALTER USER agent ACCOUNT LOCK"]).await;
     assert_eq!(act(&server, reach(server.address())).await.unwrap(), ActionResult::Done);
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let error = act(&server, reach(nobody.to_string())).await.unwrap_err();
     assert!(error.to_string().contains("primary's host"), "{error}");
+}
+
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn frozen_server_is_reachable_unless_a_greeting_is_required() {
+    let server = Server::start().await;
+    let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = frozen.local_addr().unwrap().to_string();
+    let reach = |greeting| MysqlAction::Reach { address: address.clone(), limit: Duration::from_secs(1), greeting };
+    assert_eq!(act(&server, reach(false)).await.unwrap(), ActionResult::Done);
+    act(&server, reach(true)).await.unwrap_err();
 }
 
 #[tokio::test]
