@@ -69,10 +69,12 @@ impl Checks {
         };
         let position = ctx.channel().filter(|_| ctx.facts_at() >= Some(asked)).map(|channel| channel.read_position);
         let is_first = self.position.is_none() && position.is_some();
+        // A rejected connection fails at once, which would leave no time to receive anything between two checks.
+        let due = if is_first { failed.max(asked + CONNECT_TIMEOUT) } else { failed + CHECK_INTERVAL };
         *self = Self {
             position,
             confirmed: (position.is_some() && position == self.position).then_some(failed),
-            ..Self::new(self.lease, if is_first { failed } else { failed + CHECK_INTERVAL })
+            ..Self::new(self.lease, due)
         };
     }
 }
@@ -139,8 +141,10 @@ fn depose(ctx: &Context<'_>, local: &LocalState, lease: &Versioned<Lease>) -> Op
         suspects && incarnation.is_some_and(|incarnation| durability.retains_all(name, incarnation))
     };
     let agreed: Vec<&str> = durability.sync.iter().filter(agrees).map(String::as_str).collect();
-    // If every member must acknowledge, one vote is a quorum. One member's bad link must still not be enough.
-    if agreed.len() < durability.votes_needed().max(durability.sync.len().min(2)) {
+    // One vote can be a quorum. Our own bad link must still not be enough, if there is another replica to ask.
+    let mut others = ctx.others().filter(|agent| agent.name != *primary);
+    let is_confirmed = topology.record.members.len() <= 2 || others.any(|agent| agent.suspects == Some(lease.version));
+    if agreed.len() < durability.votes_needed() || !is_confirmed {
         return None;
     }
     let may_lead = ctx.view.config.priority > 0

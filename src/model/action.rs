@@ -213,7 +213,8 @@ pub enum MysqlAction {
         acknowledged: bool,
     },
     /// Check that `address` accepts connections, and fail if it does not. This is not a health check: logins can hang
-    /// behind blocked commits on a live host (`docs/hazards.md#16-stuck-commits`).
+    /// behind blocked commits on a live host (`docs/hazards.md#16-stuck-commits`). A name that does not resolve in
+    /// time is no failure either.
     Reach {
         /// `host:port`.
         address: String,

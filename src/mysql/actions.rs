@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::time::Instant;
 
 use crate::model::action::MysqlAction;
@@ -104,8 +104,13 @@ impl Control {
     ) -> Result<ActionResult, ControlError> {
         let target = self.conn.target().at(address)?;
         let at = target.location().to_string();
+        // A resolver failure says nothing about the primary, and hits all replicas at once.
+        let Ok(Ok(resolved)) = tokio::time::timeout(limit, lookup_host(address)).await else {
+            return Ok(ActionResult::Done);
+        };
+        let resolved: Vec<_> = resolved.collect();
         let connect = async {
-            let stream = TcpStream::connect(address).await?;
+            let stream = TcpStream::connect(&resolved[..]).await?;
             if greeting { stream.readable().await } else { Ok(()) }
         };
         let error = match tokio::time::timeout(limit, connect).await {

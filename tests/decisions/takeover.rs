@@ -25,7 +25,7 @@ fn overdue() -> World {
 fn check(world: &mut World, reachable: bool) {
     world.step();
     let asked = world.now;
-    world.now = asked + Duration::from_millis(100);
+    world.now = asked + Duration::from_millis(125);
     world.view.server.facts.as_mut().unwrap().1 = world.now;
     let server = &mut world.view.server;
     match reachable {
@@ -62,6 +62,10 @@ pub(crate) fn scenarios(case: Add<'_>) {
     steady("this agent has not opted in", overdue().with(|w| w.view.config.fast_takeover = false));
     steady("the primary is reachable", overdue().with(|w| check(w, true)));
     steady("only this member suspects it", suspected());
+    steady(
+        "the only sync replica suspects it",
+        suspected().with(|w| w.topology().durability.sync = vec!["db2".into()]),
+    );
     steady("it still sends", agreed().with(|w| w.channel().read_position += 1));
     steady("degraded", agreed().with(|w| w.topology().durability.degraded = true));
     steady("paused", agreed().with(|w| w.lease().paused = Some("op".into())));
