@@ -3,7 +3,7 @@
 //! Each run starts a new cluster on a real disk, with default timing and MySQL's default buffer pool and redo log.
 //! Needs `sysbench`.
 //!
-//! db2 is the only candidate. db3 runs at the lowest CPU priority, because on its own host it would take no CPU time
+//! db2 is the preferred candidate. db3 runs at the lowest CPU priority, because on its own host it would take no CPU time
 //! from db2. They still share the disk.
 
 use std::process::Command;
@@ -28,7 +28,7 @@ pub(crate) fn measure(runs: u32) {
 
 /// Returns the gap in ms. Panics on a lost write or a second writer.
 async fn run(sandbox: &Sandbox) -> f64 {
-    let mut options = lossless().standalone().default_timing().set("db3", "failover.priority", 0);
+    let mut options = lossless().standalone().default_timing().set("db3", "failover.priority", 1);
     options.mysqld = ["--innodb-buffer-pool-size=128M", "--loose-innodb-redo-log-capacity=100M"].map(Into::into).into();
     let bed = TestBed::start(sandbox, options).await;
     let (primary, replicas) = bed.cluster.hosts.split_first().expect("there are hosts");

@@ -23,10 +23,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Returns the action that relaxes flushing on the leader, if that is worthwhile.
 pub(super) fn relax(ctx: &Context<'_>, backlog: Backlog, counted: &[Lock<'_>]) -> Option<MysqlAction> {
     let is_large = backlog.transactions >= MIN_TRANSACTIONS && backlog.duration().is_none_or(|t| t >= MIN_DURATION);
-    // Never risk the only copy of the data, or the one that is trusted without comparison.
+    // Never risk the only candidate with all the data, or the server that is trusted without comparison.
     let (facts, mut votes) = (ctx.facts()?, counted.iter().map(|(_, lock)| &lock.record));
     let received = facts.received();
-    let has_copy = votes.any(|vote| vote.name != ctx.me() && received.subtract(&vote.received).count() < FAR);
+    let has_copy = votes.any(|vote| vote.name != ctx.me() && vote.priority > 0 && vote.received.contains(&received));
     let is_replaceable = has_copy && ctx.last_writer() != Some(ctx.me());
     // Any other values are an operator's tuning.
     let is_strict = facts.synced_commits && !is_relaxed(ctx);

@@ -126,7 +126,8 @@ fn flushing_is_relaxed_only_for_a_large_backlog_on_a_replaceable_leader() {
         ("already relaxed", leading(20_000).with(relax)),
         ("tuned by the operator", leading(20_000).with(|w| w.facts().synced_commits = false)),
         ("the only copy", leading(20_000).with(alone)),
-        ("the only recent copy", leading(20_000).with(|w| w.vote(2).received = gtids(RECEIVED - 500))),
+        ("the only complete copy", leading(20_000).with(|w| w.vote(2).received = gtids(RECEIVED - 1))),
+        ("the only candidate", leading(20_000).with(|w| w.vote(2).priority = 0)),
         ("the last writer", leading(20_000).with(|w| w.lease().name = "db2".into())),
     ] {
         assert_eq!(names(&world.step()), ["WaitApplied"], "{name}");

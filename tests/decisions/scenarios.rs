@@ -1047,7 +1047,7 @@ fn election(case: Add<'_>) {
         w.agent("db3").executed = gtids(1900);
     };
     case("R11", "catching_up", "Withdraw", "far behind another candidate", voted().with(far_behind));
-    case("R12", "catching_up", "RelaxFlushing", "the same, and it lacks transactions that only this server has", {
+    case("R12", "catching_up", "WaitApplied", "the same, and it lacks transactions that only this server has", {
         voted().with(|w| {
             *w = w.clone().lock(2, "db3", 1990);
             w.agent("db3").executed = gtids(1990);

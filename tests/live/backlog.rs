@@ -25,12 +25,14 @@ fn state_file(host: &Host) -> PathBuf {
     host.state_directory().join("relaxed")
 }
 
-/// Kills the primary while db2, the only candidate, has a backlog. Kills db2's agent once it has relaxed flushing.
+/// Kills the primary while both replicas have a backlog. Kills the agent of the leader, db2, once it has relaxed
+/// flushing. Only db1 and db2 can be promoted from then on.
 async fn interrupt_catch_up(sandbox: &Sandbox) -> TestBed {
-    let bed = TestBed::start(sandbox, lossless().standalone().set("db3", "failover.priority", 0)).await;
-    let [db1, db2] = ["db1", "db2"].map(|name| bed.cluster.host(name));
+    let bed = TestBed::start(sandbox, lossless().standalone().set("db3", "failover.priority", 1)).await;
+    let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| bed.cluster.host(name));
     steady_state_published(&bed.cluster, "db1", &["db2", "db3"]).await;
     db2.execute(&[CLOSE_GATE]).await;
+    db3.execute(&[CLOSE_GATE]).await;
     let mut statements = vec![
         GATE,
         "CREATE TABLE app.u (id INT PRIMARY KEY, v INT)",
@@ -46,12 +48,14 @@ async fn interrupt_catch_up(sandbox: &Sandbox) -> TestBed {
     .await;
     db1.kill(Kind::Mysqld);
     wait_for_settings(db2, "0 2").await;
+    db3.reload_with("failover.priority", 0);
     db2.kill(Kind::Agent);
     assert!(state_file(db2).exists());
     bed
 }
 
 async fn resume_old_primary(cluster: &Cluster) {
+    cluster.host("db3").execute(&[OPEN_GATE]).await;
     cluster.start_mysqld("db1").await;
     steady_state_published(cluster, "db1", &["db3"]).await;
 }
@@ -68,10 +72,12 @@ fn flushing_is_restored_after_a_killed_agent_and_before_writes() {
         says(&bed.cluster, "db2", "no_quorum").await;
         wait_for_settings(db2, "1 1").await;
 
+        db3.configure("failover.priority", 1);
         db3.start(Kind::Agent);
         wait_for_settings(db2, "0 2").await;
         db2.execute(&[OPEN_GATE]).await;
         assert_eq!(bed.failed_over_from("db1").await, "db2");
+        db3.execute(&[OPEN_GATE]).await;
         assert_eq!(db2.value::<String>(&format!("SELECT {SETTINGS}")).await, "1 1");
         let last_set = "SELECT VARIABLE_NAME FROM performance_schema.variables_info WHERE VARIABLE_NAME IN \
                         ('sync_binlog', 'innodb_flush_log_at_trx_commit', 'read_only') ORDER BY SET_TIME DESC";
