@@ -65,7 +65,9 @@ async fn switch_over(config: &Config) -> Result<String, String> {
     let mut tree = opened.map_err(|(_, why)| why)?;
     // The primary needs an observation from the target made at least one heartbeat after the request. The target
     // publishes once per renewal interval.
-    let limit = config.heartbeat.interval + config.zookeeper.renew_interval + SWITCHOVER_TIME;
+    let observation = config.heartbeat.interval + config.zookeeper.renew_interval;
+    let hook = config.hooks.pre_demote.as_ref().map_or(Duration::ZERO, |_| config.hooks.timeout);
+    let limit = observation + hook + config.switchover.drain_timeout + SWITCHOVER_TIME;
     let switchover = promote::hand_over(config, &mut tree, limit, promote::asked_by(config, Some("prestop")));
     // Leave time to withdraw the request. Otherwise it could be executed while mysqld is being fenced.
     timeout(limit + REQUEST_TIME, switchover).await.map_err(timed_out)?
