@@ -391,7 +391,9 @@ pub(super) fn drain_clients(ctx: &Context<'_>, state: &mut Switchover) -> Option
         attempt.demotion = pre_demote::new_attempt(ctx, &switch.operation, &switch.to);
     }
     if attempt.demotion.as_ref().is_some_and(|demotion| !pre_demote::has_succeeded(ctx, demotion)) {
-        return Some(waiting("waiting for hooks.pre_demote"));
+        // An interrupted attempt may have left its announcement, which would hold clients while the hooks run.
+        let outcome = waiting("waiting for hooks.pre_demote");
+        return Some(if topology.record.closing { set_closing(outcome, topology, false) } else { outcome });
     }
     if !topology.record.closing {
         return Some(set_closing(waiting("telling clients to drain"), topology, true));
