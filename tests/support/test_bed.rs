@@ -187,8 +187,10 @@ pub async fn in_sync_set(cluster: &Cluster, primary: &str, topology: &Value) -> 
 }
 
 async fn acknowledges(host: &Host) -> Result<(), String> {
+    // The status is ON as soon as the IO thread starts, before it has connected.
     const STATUS: &str = "SELECT VARIABLE_VALUE FROM performance_schema.global_status \
-                          WHERE VARIABLE_NAME = 'Rpl_semi_sync_replica_status'";
+        WHERE VARIABLE_NAME = 'Rpl_semi_sync_replica_status' \
+        AND EXISTS (SELECT 1 FROM performance_schema.replication_connection_status WHERE SERVICE_STATE = 'ON')";
     match host.try_query::<(String,)>(STATUS).await?.first() {
         Some((status,)) if status == "ON" => Ok(()),
         other => Err(format!("{} is not acknowledging: {other:?}", host.name)),
