@@ -22,6 +22,10 @@ fn crash_with_backlog(w: &mut World) {
         (0..50).for_each(|_| assert!(w.servers[DB1].commit(w.t, true).is_some()));
         w.run_for(30);
     }
+    // A leader that is ahead of the other replica does not relax flushing.
+    w.run_until("no commit is in flight", |w| {
+        w.servers[1].received() == w.servers[2].received() && w.servers[DB1].waiting.is_empty()
+    });
     w.crash_mysqld(DB1);
     REPLICAS.into_iter().for_each(|i| w.servers[i].stalled = false);
 }
