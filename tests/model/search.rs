@@ -11,7 +11,7 @@ use crate::world::{Host, Mode, Server, World, bit};
 
 /// Caps the number of generated states, so that a search cannot exhaust memory.
 fn limit() -> usize {
-    if full() { 400_000_000 } else { 20_000_000 }
+    if full() { 400_000_000 } else { 40_000_000 }
 }
 
 fn full() -> bool {
