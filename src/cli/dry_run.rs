@@ -194,15 +194,19 @@ mod tests {
         assert_eq!(Downtime::of(&[], true), None);
     }
 
-    #[test]
-    fn renders_the_dry_run_report() {
-        let failover = Forecast {
+    fn ready_forecast() -> Forecast {
+        Forecast {
             ready: true,
             reason: "ready",
             text: "db2 would".into(),
             would_be_lost: Some(0),
             estimated_ms: Some(0),
-        };
+        }
+    }
+
+    #[test]
+    fn renders_the_dry_run_report() {
+        let failover = ready_forecast();
         let mut dry_run_report = DryRunReport {
             held_up_by: Some(vec!["session 7".into()]),
             not_asked: None,
@@ -228,13 +232,7 @@ mod tests {
 
     #[test]
     fn remaining_lease_is_shown_before_the_failover() {
-        let failover = Forecast {
-            ready: true,
-            reason: "ready",
-            text: "db2 would".into(),
-            would_be_lost: Some(0),
-            estimated_ms: Some(0),
-        };
+        let failover = ready_forecast();
         let expected_gap = Downtime::of(&[took(Reason::AgentLost, 148.0)], false);
         let gap = |lease_left_ms| {
             let failover = failover.clone();
