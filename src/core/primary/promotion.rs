@@ -244,7 +244,7 @@ fn enable_writes(
     }
     let now = ctx.now;
     complete_stage(promotion, Stage::Waited, now);
-    // A switchover target may have claimed with an older probe. Use the one taken after its IO thread stopped.
+    // A switchover target may have claimed with an older probe. Use the one taken after it caught up.
     if promotion.reached < Stage::Opened {
         promotion.heartbeat = newest_heartbeat(ctx);
     }
