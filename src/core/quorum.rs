@@ -204,6 +204,7 @@ mod tests {
             incarnation: "life".into(),
             frozen: true,
             frozen_ms: 0,
+            yielded: false,
         };
         Versioned { record, version: 0, owner: 1, created: 1, first_seen: Moment(0) }
     }

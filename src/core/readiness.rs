@@ -418,6 +418,7 @@ impl ExpectedVotes {
                 incarnation: server.incarnation.clone().unwrap_or_default(),
                 frozen: true,
                 frozen_ms: 0,
+                yielded: false,
             };
             Some(Versioned { record, version: 0, owner: 0, created: 0, first_seen: Moment(0) })
         };

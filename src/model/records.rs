@@ -463,6 +463,9 @@ pub struct Vote {
     /// How long the IO thread had been stopped when the vote was written, in milliseconds on the voter's clock.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub frozen_ms: u64,
+    /// The voter has led this election and could not finish, so its priority no longer earns it the lead.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub yielded: bool,
 }
 
 /// `agents/<name>`: an agent's latest observation of its server.

@@ -32,6 +32,17 @@ fn leader_yields_until_the_withdrawal_takes_effect() {
 }
 
 #[test]
+fn priority_breaks_a_tie_whichever_vote_came_first() {
+    let preferred = |received| vacant().lock(1, "db2", 9).lock(2, "db3", received).with(|w| w.vote(2).priority = 101);
+    let decision = preferred(9).step();
+    assert_eq!(names(&decision), ["Withdraw"]);
+    assert!(decision.outcome.detail.contains("db3 has a higher failover.priority"), "{decision:?}");
+    assert_eq!(names(&preferred(8).step()), ["Claim"], "it has less");
+    assert_eq!(names(&preferred(9).with(|w| w.vote(2).yielded = true).step()), ["Claim"], "it has had its turn");
+    assert_eq!(names(&preferred(9).after_both_yielded().step()), ["Claim"], "it declined");
+}
+
+#[test]
 fn fetch_from_a_voter_that_declined_is_not_interrupted() {
     let mut world = start_fetch(behind().after_both_yielded());
     world.vote(4).received = gtids(2000);

@@ -46,10 +46,21 @@ async fn interrupt_catch_up(sandbox: &Sandbox) -> TestBed {
         if status.contains("failover ready but possibly SLOW") { Ok(()) } else { Err(status) }
     })
     .await;
+    // The priority only breaks a tie, so no heartbeat may be in transit.
+    db1.pause(Kind::Agent);
+    wait_for("both replicas have received everything", LIMIT, async || {
+        let received = "SELECT GTID_SUBTRACT(CONCAT(@@global.gtid_executed, ',', RECEIVED_TRANSACTION_SET), '') \
+                        FROM performance_schema.replication_connection_status";
+        let sets = [db2.value::<String>(received).await, db3.value(received).await];
+        let written = db1.value::<String>("SELECT @@global.gtid_executed").await;
+        if sets.iter().all(|set| *set == written) { Ok(()) } else { Err(format!("{sets:?} of {written}")) }
+    })
+    .await;
     db1.kill(Kind::Mysqld);
+    db1.resume(Kind::Agent);
     wait_for_settings(db2, "0 2").await;
-    db3.reload_with("failover.priority", 0);
     db2.kill(Kind::Agent);
+    db3.reload_with("failover.priority", 0);
     assert!(state_file(db2).exists());
     bed
 }

@@ -524,6 +524,7 @@ impl World {
             incarnation: name.into(),
             frozen: true,
             frozen_ms: 0,
+            yielded: false,
         };
         self.view.snapshot.locks.insert(sequence, seen(vote, session(name), Duration::ZERO));
         self

@@ -105,8 +105,8 @@ pub(super) fn yield_if_behind(ctx: &Context<'_>, election: &mut Election, local:
     let last_received = local.receiver.growth.grew().unwrap_or(Moment(0));
     let facts = ctx.facts()?;
     let (counted, _) = quorum::current_votes(ctx)?;
-    if let Some(name) = next_superset(ctx, election, &counted) {
-        return requeue(ctx, election, local, Reason::CatchingUp, &format!("{name} has received more transactions"));
+    if let Some(why) = better_voter(ctx, election, &counted) {
+        return requeue(ctx, election, local, Reason::CatchingUp, &why);
     }
     let may_yield = !has_yielded(ctx, election, &counted) && !state::is_fetching(ctx, election);
     if let Some((name, behind)) = far_ahead(ctx, &counted).filter(|_| may_yield) {
@@ -147,11 +147,12 @@ pub(super) fn yield_if_behind(ctx: &Context<'_>, election: &mut Election, local:
     broken.then(|| Outcome::wait(Role::Replica, reason, format!("{why}; no other candidate can take over")).urgent())
 }
 
-/// Returns an eligible voter that has received a strict superset of our transactions, and records that we yield to it.
+/// Describes an eligible voter that has all our transactions, and either more of them or a higher priority. Records
+/// that we yield to it. The order of the votes cannot ensure this, because it rests on timing and on stale records.
 ///
 /// We decide once per voter, so that nothing interrupts the fetch that ends the election. If we lead again, that voter
 /// could not be promoted. One that becomes eligible later may be a delayed replica that lifted its delay for our fetch.
-fn next_superset<'a>(ctx: &Context<'_>, election: &mut Election, counted: &[Lock<'a>]) -> Option<&'a str> {
+fn better_voter(ctx: &Context<'_>, election: &mut Election, counted: &[Lock<'_>]) -> Option<String> {
     let received = ctx.facts().filter(|_| policy::promotion_for_us(ctx).is_none())?.received();
     let lock = own_lock(ctx)?;
     let mut found = None;
@@ -159,11 +160,18 @@ fn next_superset<'a>(ctx: &Context<'_>, election: &mut Election, counted: &[Lock
     let no_ops = no_ops::known(ctx);
     let (required, known) = (received.subtract(&no_ops), received.union(&no_ops));
     let votes = counted.iter().map(|(_, lock)| &lock.record).filter(|vote| vote.name != ctx.me());
-    for vote in votes.filter(|vote| vote.received.contains(&required) && !known.contains(&vote.received)) {
+    for vote in votes.filter(|vote| vote.received.contains(&required)) {
+        let advantage = if !known.contains(&vote.received) {
+            "received more transactions"
+        } else if vote.priority > ctx.view.config.priority && !vote.yielded {
+            "a higher failover.priority"
+        } else {
+            continue;
+        };
         let withdraw = (vote.priority > 0).then_some(lock);
         // While we still hold the recorded lock, the withdrawal has not taken effect.
         if *election.yielded_to.entry(vote.name.clone()).or_insert(withdraw) == Some(lock) {
-            found = found.or(Some(vote.name.as_str()));
+            found.get_or_insert_with(|| format!("{} has {advantage}", vote.name));
         }
     }
     found
@@ -259,7 +267,7 @@ fn requeue(
     reason: Reason,
     why: &str,
 ) -> Option<Outcome> {
-    let mut ops = voting::vote_ops(ctx, local)?;
+    let mut ops = voting::vote_ops(ctx, election, local)?;
     ops.extend(ctx.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
     election.led = None;
     let text = format!("yielding to the next candidate: {why}");

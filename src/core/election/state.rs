@@ -45,7 +45,7 @@ pub struct Election {
     pub requeued: Option<(i64, Moment)>,
     /// How many other members could have led at that time.
     pub(super) rivals: usize,
-    /// The voters with more transactions that we yielded to, each with the sequence of the lock we withdrew.
+    /// The better voters that we yielded to, each with the sequence of the lock we withdrew.
     /// `None` for a voter that was ahead but not eligible.
     pub(super) yielded_to: BTreeMap<String, Option<i64>>,
     /// When we requested the remote fence that precedes stopping the IO thread.

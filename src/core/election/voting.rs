@@ -158,7 +158,7 @@ pub(super) fn vote(ctx: &Context<'_>, election: &Election, local: &LocalState) -
         if own_locks.is_empty() {
             return Some(
                 Outcome::wait(Role::Replica, Reason::Racing, "voting in the election")
-                    .write(Purpose::Vote, vote_ops(ctx, local)?)
+                    .write(Purpose::Vote, vote_ops(ctx, election, local)?)
                     .urgent(),
             );
         }
@@ -177,15 +177,17 @@ fn is_ours(ctx: &Context<'_>, lock: &Versioned<Vote>) -> bool {
     matches!(ctx.view.snapshot.session, Session::Connected { id, .. } if id == lock.owner)
 }
 
-fn own_vote(ctx: &Context<'_>, local: &LocalState, facts: &ServerFacts, priority: u32) -> Option<Vote> {
+fn own_vote(ctx: &Context<'_>, election: &Election, local: &LocalState) -> Option<Vote> {
+    let facts = ctx.facts()?;
     Some(Vote {
         name: ctx.me().to_owned(),
         received: facts.received(),
-        priority,
+        priority: priority(ctx, local),
         topology_version: ctx.topology()?.version,
         incarnation: facts.data_incarnation(),
         frozen: true,
         frozen_ms: milliseconds(failsafe::io_stopped_for(ctx, &local.receiver)),
+        yielded: election.requeued.is_some(),
     })
 }
 
@@ -206,8 +208,8 @@ fn rank(ctx: &Context<'_>, facts: &ServerFacts) -> u32 {
 /// Creates our lock, conditional on the records that the decision was based on. Otherwise a delayed vote could arrive
 /// after the primary has renewed its lease and re-enabled writes. That does not rewrite `topology`, so the vote would
 /// count although this member has resumed acknowledging (`docs/hazards.md#3-stale-votes`).
-pub(super) fn vote_ops(ctx: &Context<'_>, local: &LocalState) -> Option<Vec<Op>> {
-    let vote = own_vote(ctx, local, ctx.facts()?, priority(ctx, local))?;
+pub(super) fn vote_ops(ctx: &Context<'_>, election: &Election, local: &LocalState) -> Option<Vec<Op>> {
+    let vote = own_vote(ctx, election, local)?;
     let mut ops = vec![Op::Check(Path::Topology, ctx.topology()?.version)];
     ops.extend(ctx.lease_node().map(|lease| Op::Check(Path::Lease, lease.version)));
     ops.push(Op::Create(Path::NewLock, Record::Vote(vote)));

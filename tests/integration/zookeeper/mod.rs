@@ -39,6 +39,7 @@ fn vote(name: &str) -> Record {
         incarnation: "i".into(),
         frozen: true,
         frozen_ms: 0,
+        yielded: false,
     })
 }
 
