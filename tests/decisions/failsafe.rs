@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mysql_ha_agent::core::failsafe::{Growth, IoStop};
-use mysql_ha_agent::model::action::{MysqlAction, MysqlKind, Op, Path, Record};
+use mysql_ha_agent::model::action::{Action, MysqlAction, MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::records::{DurabilityMode, Lease, Progress, SwitchoverRequest, Topology};
@@ -532,4 +532,21 @@ fn probing_the_primary_is_reported_only_when_its_renewal_is_overdue() {
         assert_eq!(names(&decision) == ["Reach"], rule == "F10", "{decision:?}");
         assert_eq!(decision.outcome.detail.contains("lease"), age > 2200, "{decision:?}");
     }
+}
+
+#[test]
+fn a_greeting_is_required_once_a_connected_agent_misses_a_renewal() {
+    let requires_greeting = |connected_for: u64| {
+        let mut world = unrenewed(ms(6000));
+        if let Session::Connected { since, .. } = &mut world.view.snapshot.session {
+            *since = NOW - ms(connected_for);
+        }
+        match world.step().outcome.actions[..] {
+            [Action::Mysql(MysqlAction::Reach { greeting, .. })] => greeting,
+            ref other => panic!("{other:?}"),
+        }
+    };
+    assert!(requires_greeting(7000));
+    assert!(requires_greeting(2201), "it has reconnected since the last renewal");
+    assert!(!requires_greeting(2200), "the primary's agent may still be reconnecting");
 }

@@ -163,12 +163,15 @@ fn while_stopped(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalStat
 fn reach(ctx: &Context<'_>, name: &str, outcome: Outcome) -> Option<Outcome> {
     let address = ctx.topology()?.record.members.get(name)?.address.clone();
     // A slow greeting alone may come from load. With a silent agent too, the whole host is probably frozen.
-    let greeting = would_have_seen_renewal(ctx) && is_overdue(ctx, ctx.lease_node()?);
+    let greeting = is_overdue(ctx, ctx.lease_node()?);
     Some(outcome.mysql(MysqlAction::Reach { address, limit: CONNECT_TIMEOUT, greeting }))
 }
 
+/// Returns true if we have been connected for long enough to see a renewal, and have seen none. We may have had to
+/// reconnect first, because our ZooKeeper server froze together with the primary.
 fn is_overdue(ctx: &Context<'_>, lease: &Versioned<Lease>) -> bool {
-    ctx.now.since(lease.first_seen) > ctx.view.config.renew_interval + ctx.view.config.op_timeout
+    let limit = ctx.view.config.renew_interval + ctx.view.config.op_timeout;
+    ctx.connected().is_some_and(|(since, _)| ctx.now.since(since.max(lease.first_seen)) > limit)
 }
 
 /// Reports a probe of the primary. With a short lease TTL, probing starts before the next renewal is even due, so it
