@@ -331,6 +331,7 @@ fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet
         // Without an agent, the server's state is unknown.
         member.state = match ctx.agent(name) {
             _ if unreported.contains(name) => member.state,
+            Some(agent) if is_unflushed(agent) => MemberState::Na,
             Some(agent) if follows(agent, &own_uuid) || (stays && is_readable(agent)) => MemberState::Read,
             _ => MemberState::Na,
         };
@@ -361,6 +362,10 @@ fn is_readable(agent: &AgentRecord) -> bool {
     agent.server.as_ref().is_some_and(|server| server.healthy && server.errant.is_empty() && !server.writable)
 }
 
+fn is_unflushed(agent: &AgentRecord) -> bool {
+    agent.server.as_ref().is_some_and(|server| server.unflushed)
+}
+
 /// Returns whether the IO thread of an agent's server is running.
 pub(crate) fn receives(agent: &AgentRecord) -> bool {
     agent.server.as_ref().and_then(|server| server.source.as_ref()).is_some_and(|source| source.io_running)
@@ -368,7 +373,7 @@ pub(crate) fn receives(agent: &AgentRecord) -> bool {
 
 fn replica_member(agent: &AgentRecord, primary_uuid: &str) -> Option<Member> {
     let server = agent.server.as_ref()?;
-    let state = if follows(agent, primary_uuid) { MemberState::Read } else { MemberState::Na };
+    let state = if follows(agent, primary_uuid) && !is_unflushed(agent) { MemberState::Read } else { MemberState::Na };
     Some(Member { address: agent.address.clone(), server_uuid: server.server_uuid.clone(), state })
 }
 

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use support::test_bed::{LIMIT, TestBed, lossless, says, steady_state_published};
-use support::{Cluster, Host, Kind, Sandbox, run, wait_for};
+use support::test_bed::{LIMIT, TestBed, lossless, renewed, says, steady_state_published};
+use support::{Cluster, Host, Kind, Sandbox, ask, run, wait_for};
 
 use super::large_data::wait_until;
 
@@ -129,6 +129,15 @@ fn a_server_that_rebooted_halfway_needs_an_operator() {
         resume_old_primary(cluster).await;
         let status = cluster.subcommand("db1", &["status", "--json"]).await.json();
         assert!(status["not_promoted"]["db2"].as_str().unwrap().contains("rejoin --clone"), "{status}");
+        wait_for("db2 replicates again", LIMIT, async || {
+            let agent = cluster.tree.get("agents/db2").await?.unwrap_or_default();
+            if agent["reason"] == "following" { Ok(()) } else { Err(agent.to_string()) }
+        })
+        .await;
+        renewed(cluster, 3).await;
+        assert_eq!(cluster.tree.get("topology").await.unwrap().unwrap()["members"]["db2"]["state"], "NA");
+        let answer = ask(db2, "/replica").await.unwrap();
+        assert!(answer.code == 503 && answer.body.contains("may lack rows"), "{}", answer.body);
 
         cluster.subcommand("db2", &["rejoin", "--data-complete"]).await.expect_code(0);
         wait_for_settings(db2, "1 1").await;

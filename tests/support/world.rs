@@ -415,6 +415,7 @@ fn agent(name: &str) -> AgentRecord {
             filters: vec![],
             log_filters: vec![],
             filtered: None,
+            unflushed: false,
             ineligible: Vec::new(),
             divergence: None,
             incarnation: Some(name.into()),
