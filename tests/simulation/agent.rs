@@ -119,7 +119,7 @@ impl Agent {
             agent_version: "1".into(),
             mode: plan.modes[id],
             cooldown: plan.cooldown,
-            priority: 100,
+            priority: plan.priorities.get(id).copied().unwrap_or(100),
             durability: plan.durability,
             sync_replicas: plan.k,
             max_lag: plan.max_lag,

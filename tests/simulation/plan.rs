@@ -46,6 +46,8 @@ pub(crate) struct Plan {
     pub(crate) service_unit: bool,
     /// The hosts with `failover.fast_takeover`.
     pub(crate) fast_takeover: Vec<usize>,
+    /// `failover.priority` by host. Empty for the default.
+    pub(crate) priorities: Vec<u32>,
 }
 
 /// How replication accounts are assigned.
@@ -86,6 +88,7 @@ impl Plan {
             hook: None,
             service_unit: false,
             fast_takeover: vec![],
+            priorities: vec![],
         }
     }
 
@@ -148,6 +151,7 @@ impl Plan {
             hook: rng.percent(15).then(|| Hook { takes: rng.between(10, 1_500), vetoes: false }),
             service_unit: false,
             fast_takeover: vec![],
+            priorities: vec![],
         }
     }
 
@@ -166,6 +170,14 @@ impl Plan {
         }
     }
 
+    /// Gives the hosts random priorities in 30% of the seeds, also from a separate generator.
+    pub(crate) fn choose_priorities(&mut self, seed: u64) {
+        let mut rng = Rng::new(seed ^ 0x9210_7177);
+        if rng.percent(30) {
+            self.priorities = (0..self.hosts).map(|_| [50, 100, 200][below(&mut rng, 3)]).collect();
+        }
+    }
+
     /// How many acknowledgements a commit waits for.
     pub(crate) fn acknowledgements(&self) -> u32 {
         if self.durability == DurabilityMode::Lossless { self.k } else { 0 }
@@ -179,7 +191,7 @@ impl Plan {
     pub(crate) fn text(&self) -> String {
         let manual = self.modes.iter().filter(|mode| **mode == Mode::Manual).count();
         format!(
-            "{} hosts, {:?}, k = {}, max_lag {:?}, cooldown {:?}, {manual} manual, guards: {}, --allow-data-loss: {}, more faults: {}, zones: {:?}, quiet: {}, accounts: {:?}, large transactions: {}, {:?}, hook: {:?}, fast takeover: {:?}",
+            "{} hosts, {:?}, k = {}, max_lag {:?}, cooldown {:?}, {manual} manual, guards: {}, --allow-data-loss: {}, more faults: {}, zones: {:?}, quiet: {}, accounts: {:?}, large transactions: {}, {:?}, hook: {:?}, fast takeover: {:?}, priorities: {:?}",
             self.hosts,
             self.durability,
             self.k,
@@ -194,7 +206,8 @@ impl Plan {
             self.large_transactions,
             self.speeds,
             self.hook,
-            self.fast_takeover
+            self.fast_takeover,
+            self.priorities
         )
     }
 }

@@ -111,6 +111,7 @@ impl World {
         // `Calm` partitions the primary for long enough to depose it, yet allows no role change.
         if scenario != FaultScenario::Calm {
             plan.choose_fast_takeover(seed);
+            plan.choose_priorities(seed);
         }
         Self::assemble(seed, scenario, plan, hosts, rng, more)
     }
