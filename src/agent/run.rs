@@ -136,6 +136,8 @@ fn configured(config: &Config, incarnation: ProcessIdentity) -> NodeConfig {
         replication_user: config.mysql.replication.user.clone(),
         failsafe: config.failover.failsafe,
         fast_takeover: config.failover.fast_takeover,
+        non_sync: !config.replica.sync,
+        replica_source: config.replica.source.clone(),
         degrade: Policy {
             period: config.degrade.check_period.unwrap_or(config.heartbeat.interval * 2),
             // One interval to read the replica, one to publish, and a 50% margin for delivery.
@@ -583,6 +585,8 @@ mod tests {
             "hooks: {pre_promote: /bin/true}",
             "hooks: {pre_demote: /bin/true}",
             "switchover: {drain_timeout: 7s}",
+            "replica: {sync: false}",
+            "replica: {sync: false, source: db2}",
         ] {
             let next = read(more);
             let applied = reconfigured(&running, &before.reloaded(&next));

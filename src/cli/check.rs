@@ -247,6 +247,7 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
         members::missing_source(report, &snapshot, facts);
     }
     members::replication_accounts(config, report, &snapshot);
+    members::replica_source(config, report, &snapshot);
     if let Some(topology) = snapshot.topology.record() {
         let durability_settings =
             DurabilitySettings { durability: config.failover.durability, sync_replicas: config.failover.sync_replicas };

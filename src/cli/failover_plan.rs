@@ -5,7 +5,8 @@ use std::time::Duration;
 use super::plan::{Candidate, Plan};
 use super::side_effects::Warning;
 use crate::core::context::Context;
-use crate::core::eligibility::candidates::why_not_promotable;
+use crate::core::eligibility::candidates::{why_not_chosen, why_not_promotable};
+use crate::core::non_sync;
 use crate::core::quorum::Lock;
 use crate::core::readiness::{Ages, ExpectedVotes};
 use crate::core::topology;
@@ -31,19 +32,23 @@ pub(super) fn silent_lease(snapshot: &ClusterSnapshot, ages: &Ages) -> Option<Du
     Some(if ended { Duration::ZERO } else { Duration::from_millis(lease.ttl_ms).saturating_sub(silence) })
 }
 
-/// Adds the candidates, the expected loss and any warnings to the plan.
-pub(super) fn describe(mut plan: Plan, ctx: &Context<'_>, topology: &Topology) -> Plan {
-    let ineligible = |name: &str| why_not_promotable(&ctx.view.snapshot, topology, name, plan.allow_newer);
+/// Adds the candidates, the expected loss and any warnings to the plan. `named` is the operator's target, if any.
+pub(super) fn describe(mut plan: Plan, ctx: &Context<'_>, topology: &Topology, named: Option<&str>) -> Plan {
+    let ineligible = |name: &str| {
+        let why_not = if named == Some(name) { why_not_promotable } else { why_not_chosen };
+        why_not(&ctx.view.snapshot, topology, name, plan.allow_newer)
+    };
     let old_primary = ctx.last_writer().map(str::to_owned);
     plan.from = Some(old_primary.clone().unwrap_or_else(|| "nobody".to_owned()));
     plan.candidates = topology.members.keys().map(|name| candidate(ctx, name, ineligible(name))).collect();
-    let votes = ExpectedVotes::without(ctx, None);
+    let votes = ExpectedVotes::for_promotion(ctx, named, plan.forced);
     if plan.forced || topology.durability.mode == DurabilityMode::Async {
         plan.would_be_lost = would_be_lost(ctx, topology, &votes.locks());
     }
     if plan.forced {
         plan.second_writer = second_writer(ctx, old_primary.as_deref());
-        let voters: Vec<&str> = votes.locks().into_iter().map(|(_, lock)| lock.record.name.as_str()).collect();
+        let mut voters: Vec<&str> = votes.locks().into_iter().map(|(_, lock)| lock.record.name.as_str()).collect();
+        voters.retain(|name| !non_sync::is_outside(&ctx.view.snapshot, name));
         plan.warnings.extend(no_replica_left(topology.durability.mode, &voters, plan.to.as_deref()));
     }
     plan

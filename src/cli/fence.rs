@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::session::{self, may_write_for};
 use crate::config::Config;
+use crate::core::eligibility::candidates;
 use crate::core::fencing::escalation::FenceStep;
 use crate::host::exit::Exit;
 use crate::local::mysqld::{self, MysqldWatch};
@@ -136,7 +137,7 @@ fn role_consequence(name: &str, lease: &str, snapshot: &ClusterSnapshot) -> Stri
     let other_primary = topology.and_then(|topology| topology.primary.as_deref()).filter(|primary| *primary != name);
     let others = || snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.name != name);
     let paused = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some());
-    let automatic = others().any(|agent| agent.mode == Mode::Automatic && agent.priority > 0 && !agent.manually_fenced);
+    let automatic = others().any(|agent| agent.mode == Mode::Automatic && candidates::allows_promotion(agent));
     let next = match other_primary {
         Some(primary) if lease == "given_up" => format!("{primary} has taken over"),
         Some(primary) => format!("{primary} is the primary"),

@@ -10,6 +10,7 @@ use super::session::{self, Tree};
 use crate::config::Config;
 use crate::core::admin::promote::{Options, can_switch_over, failover_target, switchover_target};
 use crate::core::context::Context;
+use crate::core::eligibility::candidates::only_by_name;
 use crate::core::hooks::pre_promote::held_until;
 use crate::core::switchover::{Obstacle, obstacle};
 use crate::core::{readiness, topology};
@@ -40,12 +41,16 @@ pub(super) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Optio
         Err(why) => plan.refused = Some(why),
     }
     if plan.after_loss {
-        return failover_plan::describe(plan, &ctx, topology);
+        return failover_plan::describe(plan, &ctx, topology, options.target);
     }
     plan.from = topology.primary.clone();
     plan.held_up = plan.from.as_ref().and_then(|name| ctx.agent(name)?.server.as_ref()?.blocked.clone());
     let replicas = topology.members.keys().filter(|name| topology.primary.as_ref() != Some(name));
-    plan.candidates = replicas.map(|name| candidate(&ctx, name, obstacle(&ctx, topology, name, allow_newer))).collect();
+    let obstacle = |name: &str| {
+        let unnamed = only_by_name(snapshot, name).filter(|_| options.target != Some(name));
+        unnamed.map(|why| Obstacle { why, transient: false }).or_else(|| obstacle(&ctx, topology, name, allow_newer))
+    };
+    plan.candidates = replicas.map(|name| candidate(&ctx, name, obstacle(name))).collect();
     plan
 }
 
@@ -245,7 +250,7 @@ async fn describe_old_primary(tree: &mut Tree, from: &str, to: &str) -> String {
 fn replicates_from(snapshot: &ClusterSnapshot, from: &str, to: &str) -> Option<()> {
     let primary = snapshot.topology.record()?.members.get(to)?;
     let agent = &snapshot.agents.get(from)?.record;
-    (topology::follows(agent, &primary.server_uuid) && topology::receives(agent)).then_some(())
+    (topology::is_attached(snapshot, agent, &primary.server_uuid) && topology::receives(agent)).then_some(())
 }
 
 /// Time allowed beyond the timeout for a switchover to complete or roll back.

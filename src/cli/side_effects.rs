@@ -60,7 +60,10 @@ pub(super) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target:
         warnings.member(name, setup, tls);
         if topology.primary.as_ref() == Some(name) {
             warnings.primary(name, setup, topology);
-        } else if target.map_or_else(|| agent(name).is_some_and(|agent| agent.priority > 0), |target| target == name) {
+        } else if target.map_or_else(
+            || agent(name).is_some_and(|agent| agent.priority > 0 && !agent.non_sync),
+            |target| target == name,
+        ) {
             warnings.candidate(name, setup, primary, needs_tls);
         }
     }

@@ -188,6 +188,7 @@ fn row(member: &MemberStatus) -> [String; 9] {
         match (member.in_sync_set, server.is_some_and(|server| server.acknowledging)) {
             (true, true) => "yes".to_owned(),
             (true, false) => "NO ACK".to_owned(),
+            (false, _) if member.non_sync => "never".to_owned(),
             (false, _) => dash(),
         },
         server.and_then(|server| server.lag_ms).map_or_else(dash, seconds),

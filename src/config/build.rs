@@ -30,6 +30,7 @@ pub(super) fn build(values: Values) -> Config {
             schema: v.text("heartbeat.schema"),
         },
         failover: failover(v),
+        replica: Replica { sync: v.flag("replica.sync"), source: v.optional_text("replica.source") },
         switchover: Switchover { drain_timeout: v.duration("switchover.drain_timeout") },
         degrade: Degrade {
             check_period: Some(v.duration("degrade.check_period")).filter(|period| !period.is_zero()),

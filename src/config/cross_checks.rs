@@ -40,6 +40,22 @@ fn agent(reader: &mut Reader<'_>) {
     certificate(reader, "mysql.tls");
     timing(reader);
     fast_takeover(reader);
+    replica_source(reader);
+}
+
+/// Longer cycles show only across hosts (`core::non_sync::invalid_source`).
+fn replica_source(reader: &mut Reader<'_>) {
+    let value = |key: &str| reader.values.by_path.get(key);
+    let Some(Value::Text(source)) = value("replica.source") else { return };
+    if matches!(value("name"), Some(Value::Text(name)) if name == source) {
+        reader.error("replica.source", "is this server's own name", "name another member, or remove replica.source");
+    } else if matches!(value("replica.sync"), Some(Value::Flag(true))) {
+        reader.error(
+            "replica.source",
+            "requires replica.sync: false, because only a direct replica can acknowledge the primary's commits",
+            "set replica.sync to false, or remove replica.source",
+        );
+    }
 }
 
 /// In `async` mode, nothing but its lease stops an old primary from committing.

@@ -142,6 +142,10 @@ pub static KEYS: &[Key] = &[
     key("failover.fast_takeover", Flag, Fixed("false"), NeedsRestart,
         "in lossless, replace an unreachable primary without waiting for its lease to expire"),
 
+    key("replica.sync", Flag, Fixed("true"), Applied,
+        "whether this server may acknowledge commits, vote and be promoted automatically"),
+    key("replica.source", Text(rule::name), Unset, Applied, "the member to replicate from instead of the primary"),
+
     key("switchover.drain_timeout", Duration(0, 5 * MINUTE), Fixed("1s"), Applied,
         "how long a switchover waits for open transactions; 0 does not wait"),
 

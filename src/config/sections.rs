@@ -24,6 +24,7 @@ pub struct Config {
     pub mysql: Mysql,
     pub heartbeat: Heartbeat,
     pub failover: Failover,
+    pub replica: Replica,
     pub switchover: Switchover,
     pub degrade: Degrade,
     pub fencing: Fencing,
@@ -207,6 +208,14 @@ pub struct Fencing {
     pub command: Option<CommandLine>,
     /// Identifies mysqld if its process cannot be found through the socket.
     pub mysqld_pid_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Replica {
+    /// Whether this server may acknowledge commits, vote and be promoted automatically.
+    pub sync: bool,
+    /// The member to replicate from instead of the primary. Requires `sync` to be false.
+    pub source: Option<String>,
 }
 
 pub(crate) use crate::model::rejoin::Policy as RejoinPolicy;

@@ -13,6 +13,7 @@
 
 use std::collections::BTreeMap;
 
+use super::non_sync;
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::reason::Reason;
 use crate::model::records::{
@@ -88,14 +89,18 @@ pub fn first(
         return Err(format!("this server replicates from {}, which is still running", channel.source));
     }
     let mut others = snapshot.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != candidate.name);
-    if let Some(why) = others.find_map(|agent| bootstrap_blocker(agent, facts)) {
+    if let Some(why) = others.find_map(|agent| bootstrap_blocker(snapshot, agent, facts)) {
         return Err(why);
     }
     if let Some(why) = left_behind(snapshot, facts) {
         return Err(why);
     }
-    let member =
-        Member { address: candidate.address.clone(), server_uuid: facts.server_uuid.clone(), state: MemberState::Read };
+    let member = Member {
+        address: candidate.address.clone(),
+        server_uuid: facts.server_uuid.clone(),
+        state: MemberState::Read,
+        non_sync: false,
+    };
     let members = BTreeMap::from([(candidate.name.clone(), member)]);
     // Never reuse an epoch if the cluster ran before. The claim increments it again.
     let epoch = snapshot.lease.record().map_or(0, |lease| lease.epoch + 1);
@@ -106,7 +111,7 @@ pub fn first(
 }
 
 /// Returns why another member prevents the bootstrap, if it does.
-fn bootstrap_blocker(agent: &AgentRecord, facts: &ServerFacts) -> Option<String> {
+fn bootstrap_blocker(snapshot: &ClusterSnapshot, agent: &AgentRecord, facts: &ServerFacts) -> Option<String> {
     let Some(server): Option<&ServerRecord> = agent.server.as_ref() else {
         return Some(format!(
             "the agent on {} has not reached its server yet; hint: wait, or stop that agent",
@@ -115,7 +120,10 @@ fn bootstrap_blocker(agent: &AgentRecord, facts: &ServerFacts) -> Option<String>
     };
     if let Some(source) = server.source.as_ref().filter(|source| source.io_running) {
         let ours = source.server_uuid.as_deref() == Some(facts.server_uuid.as_str());
-        if !ours {
+        // The agent of a cascade's source is checked too.
+        let cascades =
+            non_sync::source_uuid(snapshot, agent).is_some_and(|uuid| source.server_uuid.as_deref() == Some(uuid));
+        if !ours && !cascades {
             return Some(format!("{} replicates from {}, which is still running", agent.name, source.address));
         }
     }

@@ -18,7 +18,7 @@ use super::rebuilding::Rebuilding;
 use super::recovery::preconditions;
 use super::replica::state::Replica;
 use super::replica::{self, probe, source};
-use super::{failsafe, flushing, observe, policy, resume, safety, switchover};
+use super::{failsafe, flushing, non_sync, observe, policy, resume, safety, switchover};
 use crate::model::action::{Action, AwaitedHook, MysqlAction, Purpose};
 use crate::model::reason::Reason;
 use crate::model::records::{Mode, Role, Topology};
@@ -172,7 +172,9 @@ impl Controller {
         if !local.switchover.is_closing() {
             try_rule!(Rule::RaiseAckCount, unmanaged::raise_ack_count(ctx, &local.unmanaged));
         }
-        if let State::Replica(replica) = state {
+        if let State::Replica(replica) = state
+            && !non_sync::is_local_outside(ctx)
+        {
             try_rule!(Rule::ProbePrimaryWithoutSession, probe::without_session(ctx, replica, local));
         }
         try_rule!(Rule::AwaitZookeeper, safety::no_zookeeper(ctx, local));

@@ -122,7 +122,9 @@ impl Execution {
             (MysqlAction::Open { .. }, _) => {
                 (server.opened, server.opening, server.errant) = (Some(now), None, GtidSet::new());
             }
-            (MysqlAction::Follow { .. } | MysqlAction::FollowTarget { .. }, _) => server.errant = GtidSet::new(),
+            (MysqlAction::Follow { .. } | MysqlAction::FollowVia { .. } | MysqlAction::FollowTarget { .. }, _) => {
+                server.errant = GtidSet::new()
+            }
             (MysqlAction::Drain { announced, .. }, ActionResult::Done) => server.drained = Some(*announced),
             (MysqlAction::RestoreFlushing, _) => server.relaxed_in = None,
             (MysqlAction::StartApplier, _) => server.applier_started = Some(now),

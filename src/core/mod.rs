@@ -24,6 +24,7 @@ pub mod hooks;
 pub mod lease;
 pub mod local_state;
 mod message;
+pub(crate) mod non_sync;
 mod observe;
 mod ownership;
 pub mod policy;

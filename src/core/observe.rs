@@ -46,7 +46,9 @@ pub(super) fn report_only(mut decision: Decision) -> Decision {
 fn describe(action: &Action) -> String {
     match action {
         Action::Fence(_) => "make this server read-only".to_owned(),
-        Action::Mysql(MysqlAction::Follow { address, .. }) => format!("replicate from {address}"),
+        Action::Mysql(MysqlAction::Follow { address, .. } | MysqlAction::FollowVia { via: address, .. }) => {
+            format!("replicate from {address}")
+        }
         Action::Mysql(action) => action.kind().name().to_owned(),
         Action::Write(write) => write.purpose.name().to_owned(),
         Action::Rejoined(_) => "finish the rejoin".to_owned(),
@@ -154,14 +156,16 @@ fn adopted(
         let Some(server) = &agent.server else { continue };
         let state = match agent.name == primary.name {
             true => MemberState::ReadWrite,
-            false if topology::follows(agent, uuid) => MemberState::Read,
+            false if topology::is_attached(&view.snapshot, agent, uuid) => MemberState::Read,
             false => MemberState::Na,
         };
-        let member = Member { address: agent.address.clone(), server_uuid: server.server_uuid.clone(), state };
+        let non_sync = !topology::is_adopted_into_sync_set(agent, uuid);
+        let member =
+            Member { address: agent.address.clone(), server_uuid: server.server_uuid.clone(), state, non_sync };
         members.insert(agent.name.clone(), member);
     }
     let durability = Durability {
-        sync: members.keys().filter(|name| **name != primary.name).cloned().collect(),
+        sync: members.keys().filter(|name| **name != primary.name && !members[*name].non_sync).cloned().collect(),
         ..Durability::without_members(view.config.durability_settings())
     };
     // As in a real adoption, a primary needs at least one replica.

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::context::Context;
 use super::eligibility::{candidates, filters, no_ops, problems};
 use super::quorum::{self, Lock, Ranking};
-use super::{policy, topology};
+use super::{non_sync, policy, topology};
 use crate::model::backlog::Backlog;
 use crate::model::reason::Reason;
 use crate::model::records::{
@@ -359,7 +359,7 @@ fn candidates<'a>(ctx: &Context<'a>, topology: &'a Topology, primary: &str) -> V
     // An election judges them without a primary, so the old primary's MySQL version does not count.
     let vacant = Topology { primary: None, ..topology.clone() };
     let eligible = |name: &&String| {
-        *name != primary && candidates::why_not_promotable(&ctx.view.snapshot, &vacant, name, false).is_none()
+        *name != primary && candidates::why_not_chosen(&ctx.view.snapshot, &vacant, name, false).is_none()
     };
     topology.members.keys().filter(eligible).filter_map(|name| ctx.agent(name)).collect()
 }
@@ -377,15 +377,16 @@ fn automatic_candidates<'a>(ctx: &Context<'a>, topology: &'a Topology, primary: 
         all.retain(|agent| allows(agent, lag(agent)));
     } else {
         // A lagging leader fetches from the other voters before its lag is judged.
-        let least_lag = voters(ctx, Some(primary)).into_iter().filter_map(lag).min();
+        let least_lag = voters(ctx, Some(primary), false).into_iter().filter_map(lag).min();
         all.retain(|agent| allows(agent, least_lag));
     }
     all
 }
 
-/// Returns the members that can vote, except `lost`.
-fn voters<'a>(ctx: &Context<'a>, lost: Option<&str>) -> Vec<&'a AgentRecord> {
+/// Returns the members that would vote, except `lost`. `all` includes non-sync replicas.
+fn voters<'a>(ctx: &Context<'a>, lost: Option<&str>, all: bool) -> Vec<&'a AgentRecord> {
     let agents = ctx.view.snapshot.agents.values().map(|seen| &seen.record);
+    let agents = agents.filter(|agent| all || candidates::takes_part(ctx, agent));
     agents.filter(|agent| Some(agent.name.as_str()) != lost && candidates::can_vote(ctx, agent)).collect()
 }
 
@@ -406,8 +407,17 @@ fn would_be_lost(ctx: &Context<'_>, topology: &Topology) -> Option<u64> {
 pub struct ExpectedVotes(Vec<Versioned<Vote>>);
 
 impl ExpectedVotes {
-    /// Returns the votes of all members that can vote, except `lost`.
+    /// Returns the votes of all members that would vote, except `lost`.
     pub fn without(ctx: &Context<'_>, lost: Option<&str>) -> Self {
+        Self::of(voters(ctx, lost, false))
+    }
+
+    /// Returns the votes in a manual promotion. `force` is `--allow-data-loss`.
+    pub fn for_promotion(ctx: &Context<'_>, target: Option<&str>, force: bool) -> Self {
+        Self::of(voters(ctx, None, non_sync::all_vote(&ctx.view.snapshot, target.unwrap_or_default(), force)))
+    }
+
+    fn of(voters: Vec<&AgentRecord>) -> Self {
         let vote = |agent: &AgentRecord| {
             let server = agent.server.as_ref()?;
             let record = Vote {
@@ -422,7 +432,7 @@ impl ExpectedVotes {
             };
             Some(Versioned { record, version: 0, owner: 0, created: 0, first_seen: Moment(0) })
         };
-        Self(voters(ctx, lost).into_iter().filter_map(vote).collect())
+        Self(voters.into_iter().filter_map(vote).collect())
     }
 
     /// Returns the votes in the form in which an election counts them.
@@ -447,7 +457,7 @@ pub fn best_candidate<'a>(ctx: &Context<'a>, topology: &Topology, allow_newer: b
     let no_ops = no_ops::proven_by_peers(snapshot, "");
     let agents = snapshot.agents.values().map(|seen| &seen.record);
     let promotable =
-        agents.filter(|agent| candidates::why_not_promotable(snapshot, topology, &agent.name, allow_newer).is_none());
+        agents.filter(|agent| candidates::why_not_chosen(snapshot, topology, &agent.name, allow_newer).is_none());
     let all: Vec<Ranking<'a>> = promotable.filter_map(|agent| Ranking::of(agent, &no_ops)).collect();
     all.iter().find(|standing| quorum::rank(standing, &all) == 0).map(|standing| standing.name)
 }

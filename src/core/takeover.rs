@@ -17,7 +17,7 @@ use super::local_state::LocalState;
 use super::message::incident;
 use super::quorum::{self, Lock};
 use super::readiness::{self, Readiness};
-use super::{policy, topology};
+use super::{non_sync, policy, topology};
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose};
 use crate::model::reason::Reason;
 use crate::model::records::{DurabilityMode, Lease, Role};
@@ -143,7 +143,9 @@ fn depose(ctx: &Context<'_>, local: &LocalState, lease: &Versioned<Lease>) -> Op
     let agreed: Vec<&str> = durability.sync.iter().filter(agrees).map(String::as_str).collect();
     // One vote can be a quorum. Our own bad link must still not be enough, if there is another replica to ask.
     let mut others = ctx.others().filter(|agent| agent.name != *primary);
-    let is_confirmed = topology.record.members.len() <= 2 || others.any(|agent| agent.suspects == Some(lease.version));
+    let is_asked = |name: &&String| *name != primary && !non_sync::is_outside(&ctx.view.snapshot, name);
+    let is_confirmed = topology.record.members.keys().filter(is_asked).count() <= 1
+        || others.any(|agent| agent.suspects == Some(lease.version));
     if agreed.len() < durability.votes_needed() || !is_confirmed {
         return None;
     }

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use super::context::Context;
 use super::eligibility::{filters, no_ops, problems};
+use super::non_sync;
 use super::quorum::{self, Lock};
 use crate::model::action::{Op, Path, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Handover, Member, MemberState, Mode, Topology};
+use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
 
 /// Returns the first topology of a running replica set, with this server as the primary.
@@ -18,7 +20,7 @@ pub(super) fn adopted(ctx: &Context<'_>, reason: Reason) -> Option<Topology> {
     let facts = ctx.facts()?;
     let mut members: BTreeMap<String, Member> = ctx
         .others()
-        .filter_map(|agent| Some((agent.name.clone(), replica_member(agent, &facts.server_uuid)?)))
+        .filter_map(|agent| Some((agent.name.clone(), replica_member(ctx, agent, &facts.server_uuid)?)))
         .collect();
     members.insert(config.name.clone(), own_member(ctx, MemberState::ReadWrite)?);
     // If an earlier `topology` was deleted, continue from its lease. Epochs and `history` nodes must be unique.
@@ -34,10 +36,21 @@ pub(super) fn adopted(ctx: &Context<'_>, reason: Reason) -> Option<Topology> {
     topology.filters = filters::to_record(&topology, ctx);
     // An operator may have enabled semi-sync on any replica.
     if config.durability == DurabilityMode::Lossless {
-        topology.durability.sync = topology.members.keys().filter(|name| **name != config.name).cloned().collect();
+        let replicas = ctx.others().filter(|agent| topology.members.contains_key(&agent.name));
+        let sync = replicas.filter(|agent| is_adopted_into_sync_set(agent, &facts.server_uuid));
+        topology.durability.sync = sync.map(|agent| agent.name.clone()).collect();
         record_incarnations(&mut topology.durability, ctx);
     }
+    non_sync::record(&mut topology.members, &topology.durability.sync, ctx);
     Some(topology)
+}
+
+/// Returns whether a replica starts in the sync set. A non-sync one does only if it may be acknowledging the primary.
+pub(super) fn is_adopted_into_sync_set(agent: &AgentRecord, primary_uuid: &str) -> bool {
+    let Some(server) = agent.server.as_ref().filter(|_| agent.non_sync) else { return true };
+    let source =
+        server.source.as_ref().filter(|source| source.io_running).and_then(|source| source.server_uuid.as_ref());
+    server.acknowledges != Some(false) && source.is_none_or(|uuid| uuid == primary_uuid)
 }
 
 /// Returns the topology after the primary fails or steps down. Keeps the sync set, floor and last writer.
@@ -65,9 +78,10 @@ pub(super) fn handed_over(topology: &Topology, ctx: &Context<'_>, handover: Hand
     }
     // Join the sync set if the target would otherwise have too few replicas to acknowledge. This is safe for the
     // quorum, because the target takes over with the whole final set.
+    let may_join = !ctx.member().is_some_and(|member| member.non_sync);
     let durability = &mut next.durability;
     let others = durability.sync.iter().filter(|name| **name != handover.to).count();
-    if durability.mode == DurabilityMode::Lossless && !durability.is_enough(others) {
+    if durability.mode == DurabilityMode::Lossless && !durability.is_enough(others) && may_join {
         durability.sync.push(ctx.me().to_owned());
         durability.floor = handover.final_set.clone();
     }
@@ -129,7 +143,7 @@ fn evicted_by_others(topology: &Topology, ctx: &Context<'_>) -> Vec<String> {
         server.is_some_and(|server| server.acknowledges == Some(false))
     };
     let counts = |name: &&String| {
-        topology.members.contains_key(*name)
+        topology.members.get(*name).is_some_and(|member| !member.non_sync)
             && *name != ctx.me()
             && !durability.sync.contains(name)
             && !confirmed_off(name)
@@ -284,7 +298,8 @@ pub(super) fn members_changed(
             let receives = ctx.agent(name).is_some_and(receives);
             let excluded_by_zone = enough_remote && ctx.in_our_zone(name);
             let has_all_data = !ctx.agent(name).is_some_and(problems::lacks_data);
-            let eligible = reports_acks && receives && has_all_data && !excluded_by_zone;
+            let is_non_sync = non_sync::is_configured(&ctx.view.snapshot, name);
+            let eligible = reports_acks && receives && has_all_data && !excluded_by_zone && !is_non_sync;
             // Right after a claim, a member can be readable without replicating from us yet.
             let follows =
                 ctx.agent(name).zip(own_uuid.as_ref()).is_some_and(|(agent, own_uuid)| follows(agent, own_uuid));
@@ -332,12 +347,14 @@ fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet
         member.state = match ctx.agent(name) {
             _ if unreported.contains(name) => member.state,
             Some(agent) if is_unflushed(agent) => MemberState::Na,
-            Some(agent) if follows(agent, &own_uuid) || (stays && is_readable(agent)) => MemberState::Read,
+            Some(agent) if is_attached(&ctx.view.snapshot, agent, &own_uuid) || (stays && is_readable(agent)) => {
+                MemberState::Read
+            }
             _ => MemberState::Na,
         };
     }
-    for agent in ctx.others().filter(|agent| follows(agent, &own_uuid)) {
-        let Some(member) = replica_member(agent, &own_uuid) else { continue };
+    for agent in ctx.others().filter(|agent| is_attached(&ctx.view.snapshot, agent, &own_uuid)) {
+        let Some(member) = replica_member(ctx, agent, &own_uuid) else { continue };
         // Rule S2 refuses an agent with a duplicate server UUID, so never record one. Its entry would lock out the real
         // member, and every election would wait for it.
         let is_duplicate =
@@ -347,6 +364,7 @@ fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet
         }
     }
     members.insert(ctx.me().to_owned(), primary);
+    non_sync::record(&mut members, &topology.durability.sync, ctx);
     members
 }
 
@@ -355,6 +373,11 @@ pub(crate) fn follows(agent: &AgentRecord, primary_uuid: &str) -> bool {
     let source = agent.server.as_ref().and_then(|server| server.source.as_ref());
     is_readable(agent)
         && source.is_some_and(|source| source.server_uuid.as_deref() == Some(primary_uuid) && source.sql_running)
+}
+
+/// Like [`follows`], but also accepts replication through the agent's `replica.source`.
+pub(crate) fn is_attached(snapshot: &ClusterSnapshot, agent: &AgentRecord, primary_uuid: &str) -> bool {
+    follows(agent, primary_uuid) || non_sync::source_uuid(snapshot, agent).is_some_and(|uuid| follows(agent, uuid))
 }
 
 /// Returns whether the server is healthy, read-only and free of errant transactions.
@@ -371,13 +394,19 @@ pub(crate) fn receives(agent: &AgentRecord) -> bool {
     agent.server.as_ref().and_then(|server| server.source.as_ref()).is_some_and(|source| source.io_running)
 }
 
-fn replica_member(agent: &AgentRecord, primary_uuid: &str) -> Option<Member> {
+fn replica_member(ctx: &Context<'_>, agent: &AgentRecord, primary_uuid: &str) -> Option<Member> {
     let server = agent.server.as_ref()?;
-    let state = if follows(agent, primary_uuid) && !is_unflushed(agent) { MemberState::Read } else { MemberState::Na };
-    Some(Member { address: agent.address.clone(), server_uuid: server.server_uuid.clone(), state })
+    let serves_reads = is_attached(&ctx.view.snapshot, agent, primary_uuid) && !is_unflushed(agent);
+    let state = if serves_reads { MemberState::Read } else { MemberState::Na };
+    Some(Member { address: agent.address.clone(), server_uuid: server.server_uuid.clone(), state, non_sync: false })
 }
 
 fn own_member(ctx: &Context<'_>, state: MemberState) -> Option<Member> {
     let facts = ctx.facts()?;
-    Some(Member { address: ctx.view.config.address.clone(), server_uuid: facts.server_uuid.clone(), state })
+    Some(Member {
+        address: ctx.view.config.address.clone(),
+        server_uuid: facts.server_uuid.clone(),
+        state,
+        non_sync: false,
+    })
 }

@@ -118,6 +118,15 @@ pub enum MysqlAction {
         /// Whether to enable or disable replica-side semi-sync.
         acknowledge: bool,
     },
+    /// Like `Follow`, but replicate through another replica, without semi-sync. It shares the kind of `Follow`.
+    FollowVia {
+        /// `host:port` of the primary, with which the GTIDs are compared.
+        address: String,
+        /// The primary's UUID. Any other server at that address is refused.
+        server_uuid: String,
+        /// `host:port` of the replica that becomes the source.
+        via: String,
+    },
     /// Check for errant transactions, reading the local GTID set before the primary's. Changes nothing.
     Compare {
         /// `host:port` of the primary.
@@ -416,6 +425,7 @@ impl MysqlAction {
         match self {
             Self::Fetch { from, .. } => Some(from),
             Self::Follow { address, .. }
+            | Self::FollowVia { address, .. }
             | Self::Compare { address, .. }
             | Self::FollowTarget { address, .. }
             | Self::ReconcileHeartbeats { address, .. }
@@ -437,7 +447,7 @@ impl MysqlAction {
             Self::RestoreFlushing => MysqlKind::RestoreFlushing,
             Self::LiftDelay => MysqlKind::LiftDelay,
             Self::Fetch { .. } => MysqlKind::Fetch,
-            Self::Follow { .. } => MysqlKind::Follow,
+            Self::Follow { .. } | Self::FollowVia { .. } => MysqlKind::Follow,
             Self::Compare { .. } => MysqlKind::Compare,
             Self::FollowTarget { .. } => MysqlKind::FollowTarget,
             Self::ReconcileHeartbeats { .. } => MysqlKind::ReconcileHeartbeats,

@@ -60,6 +60,10 @@ pub struct NodeConfig {
     pub failsafe: bool,
     /// `failover.fast_takeover`.
     pub fast_takeover: bool,
+    /// `replica.sync` is false.
+    pub non_sync: bool,
+    /// `replica.source`. Set only together with `non_sync`.
+    pub replica_source: Option<String>,
     /// `degrade.*`.
     pub degrade: Policy,
     /// `rejoin.policy`.

@@ -112,7 +112,7 @@ reasons! {
     CatchingUp = "catching_up",
     /// Election: the lag exceeds `failover.max_lag`.
     TooFarBehind = "too_far_behind",
-    /// Election: this server is never promoted (`failover.priority: 0`).
+    /// Election: this server is not promoted (`failover.priority: 0` or `replica.sync: false`).
     NeverPromoted = "never_promoted",
     /// Election: the applier stopped with an error.
     ApplierBroken = "applier_broken",

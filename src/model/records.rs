@@ -47,6 +47,10 @@ pub struct Member {
     pub server_uuid: String,
     /// What clients may do with it.
     pub state: MemberState,
+    /// It has `replica.sync: false`, is outside the sync set and has confirmed that it does not acknowledge. Older
+    /// agents drop this field.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub non_sync: bool,
 }
 
 /// The durability the operator asked for (`failover.durability`).
@@ -531,6 +535,12 @@ pub struct AgentRecord {
     /// The pre-vote for a fast takeover: the `lease` version whose holder this agent finds unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspects: Option<i32>,
+    /// `replica.sync` is false.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub non_sync: bool,
+    /// `replica.source`. [`ServerRecord::source`] is the source in use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica_source: Option<String>,
     /// The server's state. None until it first responds.
     pub server: Option<ServerRecord>,
 }

@@ -199,6 +199,10 @@ rules! {
     ReconcileAcks = "F9",
     /// Replication is broken: report the error.
     ReplicationBroken = "F6",
+    /// Replica with an invalid `replica.source`: replicate from the primary.
+    RefuseSource = "F19",
+    /// Replica whose `replica.source` is unusable: replicate from the primary.
+    BypassSource = "F20",
     /// Replica: steady.
     SteadyReplica = "F7",
     /// Roles are changing: wait.

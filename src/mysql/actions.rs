@@ -40,11 +40,14 @@ impl Control {
             MysqlAction::LiftDelay => delay::lift(self).await,
             MysqlAction::Fetch { from, set, limit } => follow::fetch(self, from, set, *limit).await,
             MysqlAction::Follow { address, server_uuid, acknowledge } => {
-                follow::follow(self, address, server_uuid, &GtidSet::new(), *acknowledge).await
+                follow::follow(self, address, server_uuid, address, &GtidSet::new(), *acknowledge).await
+            }
+            MysqlAction::FollowVia { address, server_uuid, via } => {
+                follow::follow(self, address, server_uuid, via, &GtidSet::new(), false).await
             }
             MysqlAction::Compare { address, server_uuid } => follow::compare(self, address, server_uuid).await,
             MysqlAction::FollowTarget { address, server_uuid, final_set, acknowledge } => {
-                follow::follow(self, address, server_uuid, final_set, *acknowledge).await
+                follow::follow(self, address, server_uuid, address, final_set, *acknowledge).await
             }
             MysqlAction::ReconcileHeartbeats { address, server_uuid, set } => {
                 heartbeats::commit_on_primary(self, address, server_uuid, set).await

@@ -41,12 +41,13 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the primary to commit a transaction that this server has already received, in seconds.
 const COMMIT_WAIT_SECONDS: f64 = 1.0;
 
-/// See `MysqlAction::Follow` and `FollowTarget`. Keeps the current source if this server has
-/// errant transactions. GTIDs in `assumed` count as present on the new source.
+/// See `MysqlAction::Follow`, `FollowVia` and `FollowTarget`. Changes the source to `source`, unless this server has
+/// transactions that the primary at `address` lacks. GTIDs in `assumed` count as present there.
 pub(crate) async fn follow(
     control: &mut Control,
     address: &str,
     server_uuid: &str,
+    source: &str,
     assumed: &GtidSet,
     acknowledge: bool,
 ) -> Result<ActionResult, ControlError> {
@@ -71,7 +72,7 @@ pub(crate) async fn follow(
         }
     }
     let was_source = super::semisync::check_no_waiting_commits(&mut control.conn).await?;
-    ensure_source(control, address, &replication_account(control)).await?;
+    ensure_source(control, source, &replication_account(control)).await?;
     super::semisync::set_replica(&mut control.conn, acknowledge).await?;
     if was_source {
         // The applier is still running if the role moves back within a second. It would block on semi-sync.

@@ -15,6 +15,7 @@ mod failsafe;
 mod fences;
 mod hooks;
 mod large_transactions;
+mod non_sync;
 mod operator;
 mod plugins;
 mod prestart;

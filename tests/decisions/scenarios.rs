@@ -59,6 +59,7 @@ pub(crate) fn all() -> Vec<Scenario> {
     super::fences::scenarios(&mut case);
     super::rejoin::scenarios(&mut case);
     super::takeover::scenarios(&mut case);
+    super::non_sync::scenarios(&mut case);
     all
 }
 

@@ -31,6 +31,7 @@ mod leaving;
 mod losses;
 mod misconfiguration;
 mod networks;
+mod non_sync;
 mod operator;
 mod outages;
 mod partitions;

@@ -25,6 +25,7 @@ use super::ensemble::GRANTED;
 use super::fence::Fencing;
 use super::lease::{QueuedRenewal, Running};
 use super::mysqld::{Tx, address};
+use super::non_sync::ReplicaKeys;
 use super::plan::Plan;
 use super::world::World;
 
@@ -133,6 +134,8 @@ impl Agent {
             replication_user: plan.account(id),
             failsafe: true,
             fast_takeover: plan.fast_takeover.contains(&id),
+            non_sync: plan.keys(id) != ReplicaKeys::Sync,
+            replica_source: plan.keys(id).source().map(|source| format!("db{}", source + 1)),
             degrade: Policy { period: ms(400), report_age: ms(400), times: Some(5) },
             rejoin: Default::default(),
             service_unit: plan.service_unit.then(|| "mysql.service".into()),

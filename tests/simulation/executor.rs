@@ -7,7 +7,7 @@ use mysql_ha_agent::model::action::{ActionError, ActionResult, MysqlAction, Mysq
 use mysql_ha_agent::model::gtid::GtidSet;
 
 use super::disk::StateFiles;
-use super::mysqld::{Replication, address, uuid};
+use super::mysqld::{Replication, address, to_gtids, uuid};
 use super::world::World;
 
 /// The statement timeout, in milliseconds.
@@ -141,7 +141,10 @@ impl World {
                 Done::NotYet
             }
             MysqlAction::Follow { address, server_uuid, acknowledge } => {
-                self.follow(i, host_of(address), server_uuid, &GtidSet::new(), *acknowledge)
+                self.follow(i, [host_of(address); 2], server_uuid, &GtidSet::new(), *acknowledge)
+            }
+            MysqlAction::FollowVia { address, server_uuid, via } => {
+                self.follow(i, [host_of(address), host_of(via)], server_uuid, &GtidSet::new(), false)
             }
             MysqlAction::Compare { address, server_uuid } => {
                 let primary = host_of(address);
@@ -152,7 +155,7 @@ impl World {
                 if extra.is_empty() { Done::Yes } else { Done::Diverged(extra) }
             }
             MysqlAction::FollowTarget { address, server_uuid, final_set, acknowledge } => {
-                self.follow(i, host_of(address), server_uuid, final_set, *acknowledge)
+                self.follow(i, [host_of(address); 2], server_uuid, final_set, *acknowledge)
             }
             MysqlAction::Acknowledge { on } => {
                 let server = &mut self.servers[i];
@@ -326,6 +329,10 @@ impl World {
         if self.servers[i].channel.as_ref().is_some_and(|channel| channel.source == primary) {
             own = own.subtract(&format!("{server_uuid}:1-9999999").parse().unwrap());
         }
+        if !self.plan.replicas.is_empty() {
+            // A cascade can receive a commit that still waits for its acknowledgement.
+            own = own.subtract(&to_gtids(&self.servers[primary].awaiting_acknowledgement().collect()));
+        }
         own.subtract(&self.servers[primary].executed.gtids())
     }
 
@@ -340,13 +347,20 @@ impl World {
         true
     }
 
-    fn follow(&mut self, i: usize, primary: usize, server_uuid: &str, final_set: &GtidSet, acknowledge: bool) -> Done {
+    fn follow(
+        &mut self,
+        i: usize,
+        [primary, source]: [usize; 2],
+        server_uuid: &str,
+        final_set: &GtidSet,
+        acknowledge: bool,
+    ) -> Done {
         assert_eq!(uuid(primary), server_uuid);
         if self.agents[i].action_in_progress.as_ref().unwrap().half_way {
             let server = &mut self.servers[i];
             server.replica_enabled = acknowledge;
             let user = server.user.clone();
-            server.point_at(primary, &user);
+            server.point_at(source, &user);
             return Done::Yes;
         }
         if !self.reaches(i, primary) || !self.servers[primary].answers() {
@@ -371,7 +385,7 @@ impl World {
         let server = &mut self.servers[i];
         server.replica_enabled = acknowledge;
         let user = server.user.clone();
-        server.point_at(primary, &user);
+        server.point_at(source, &user);
         Done::Yes
     }
 }

@@ -46,6 +46,7 @@ impl World {
             self.next_other_fault = self.t + self.more.between(1_000, 8_000);
             self.other_fault();
         }
+        self.edit_replica_keys();
         self.inject_disk_fault();
         self.power_fails();
     }

@@ -17,6 +17,7 @@ use mysql_ha_agent::model::view::View;
 use support::rng::Rng;
 
 use super::ensemble::{GRANTED, T};
+use super::non_sync::ReplicaKeys;
 use super::number;
 use super::plan::{Accounts, Plan, below};
 use super::world::{World, host_of};
@@ -230,6 +231,22 @@ fn lagging_candidate_is_not_ready_without_a_recent_voter() {
         w.check_forecast(Failure::Mysqld)
     });
     assert_eq!(reason, Some("too_far_behind"));
+}
+
+#[test]
+fn non_sync_replica_is_neither_a_candidate_nor_a_required_voter() {
+    for durability in [DurabilityMode::Lossless, DurabilityMode::Async] {
+        let forecast = |down: usize| {
+            let replicas = vec![ReplicaKeys::Sync, ReplicaKeys::Sync, ReplicaKeys::NonSync];
+            traced(0, Plan { replicas, ..Plan::three_hosts(durability) }, |w| {
+                w.start_cluster();
+                w.impair(down, Impairment::HostDown);
+                w.check_forecast(Failure::Mysqld)
+            })
+        };
+        assert_eq!(forecast(2), Some("ready"));
+        assert!(matches!(forecast(1), Some("no_candidate" | "degraded")));
+    }
 }
 
 /// Its agent keeps the role when mysqld fails. The loss of the whole host would still cause a failover.

@@ -85,6 +85,7 @@ impl World {
             assert!(!server.lacks_rows, "db{} is writable and lacks rows", server.id + 1);
         }
         self.assert_pause_is_respected();
+        self.assert_non_sync_members_are_outside();
         self.assert_no_proxy_is_forgotten();
         if self.calm {
             self.assert_undisturbed();
@@ -233,7 +234,8 @@ impl World {
         self.seen.paused = (carries && !over && epoch == began).then_some(epoch);
     }
 
-    /// Returns whether there is one primary, and every server without errant transactions replicates from it.
+    /// Returns whether there is one primary, and every server without errant transactions replicates from it, or
+    /// from its `replica.source`.
     pub(crate) fn healed(&mut self) -> bool {
         let Some(p) = self.primary().filter(|p| self.servers[*p].accepts()) else { return false };
         let follows = |i: usize| {
@@ -245,7 +247,8 @@ impl World {
                 held.any(|tx| !self.servers[p].executed.all.contains(tx))
             };
             let channel = server.channel.as_ref();
-            let runs = channel.is_some_and(|channel| channel.source == p && channel.connected && channel.sql);
+            let source = self.expected_source(i, p);
+            let runs = channel.is_some_and(|channel| channel.source == source && channel.connected && channel.sql);
             let caught_up = server.executed.all.len() + 5 >= self.servers[p].executed.all.len();
             let flushes = !server.relaxed && !server.unflushed;
             server.super_read_only && flushes && ((runs && caught_up && !named) || (named && extra()))

@@ -4,7 +4,7 @@
 //! modes, whether guards run, and transaction sizes and speeds (`throughput.rs`). It also selects the faults
 //! (`faults.rs`) and operator commands, including `promote --allow-data-loss`. The invariants are in `invariants.rs`.
 //!
-//! By default each test runs a small sample. `SIM_SEEDS=standard` runs 3,700 seeds in total.
+//! By default each test runs a small sample. `SIM_SEEDS=standard` runs 4,200 seeds in total.
 //!
 //! `SIM_SEEDS=N` runs N seeds, starting at `SIM_FIRST` (default 0). `SIM_SEED=S` runs one seed and prints its trace.
 //!
@@ -30,6 +30,7 @@ mod host;
 mod invariants;
 mod lease;
 mod mysqld;
+mod non_sync;
 mod operator;
 mod outage;
 mod plan;
@@ -53,6 +54,7 @@ const POWER: u64 = 500;
 const CALM: u64 = 300;
 const ZONES: u64 = 300;
 const ABSENT: u64 = 600;
+const NON_SYNC: u64 = 500;
 
 /// Divides the standard counts when `SIM_SEEDS` is not set, to keep an unoptimised `cargo test` short.
 const SAMPLE_DIVISOR: u64 = 50;
@@ -79,7 +81,7 @@ impl Run {
                     FaultScenario::Calm => world.outages.count,
                     FaultScenario::Zones => world.zones.kept,
                     FaultScenario::Absent => world.evicted * 4,
-                    FaultScenario::Mixed | FaultScenario::Power => world.promotions,
+                    FaultScenario::Mixed | FaultScenario::Power | FaultScenario::NonSync => world.promotions,
                 };
                 Ok((happened, trace))
             }
@@ -173,4 +175,11 @@ fn another_zone_takes_over_from_a_lost_zone() {
 #[test]
 fn hosts_lose_what_was_not_synced() {
     run_all(FaultScenario::Power, POWER);
+}
+
+/// Some members are non-sync or cascade, and their settings change at run time (`docs/non-sync-replicas.md`). Every
+/// cascade ends up on its source.
+#[test]
+fn invariants_hold_with_non_sync_replicas() {
+    run_all(FaultScenario::NonSync, NON_SYNC);
 }

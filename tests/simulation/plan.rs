@@ -6,6 +6,7 @@ use mysql_ha_agent::model::records::{DurabilityMode, Mode};
 use support::rng::Rng;
 
 use super::hooks::Hook;
+use super::non_sync::ReplicaKeys;
 use super::throughput::Speeds;
 use super::zones::ZONES;
 
@@ -48,6 +49,8 @@ pub(crate) struct Plan {
     pub(crate) fast_takeover: Vec<usize>,
     /// `failover.priority` by host. Empty for the default.
     pub(crate) priorities: Vec<u32>,
+    /// Each host's `replica` keys. Empty if no host uses them.
+    pub(crate) replicas: Vec<ReplicaKeys>,
 }
 
 /// How replication accounts are assigned.
@@ -89,6 +92,7 @@ impl Plan {
             service_unit: false,
             fast_takeover: vec![],
             priorities: vec![],
+            replicas: vec![],
         }
     }
 
@@ -152,6 +156,7 @@ impl Plan {
             service_unit: false,
             fast_takeover: vec![],
             priorities: vec![],
+            replicas: vec![],
         }
     }
 
@@ -191,7 +196,7 @@ impl Plan {
     pub(crate) fn text(&self) -> String {
         let manual = self.modes.iter().filter(|mode| **mode == Mode::Manual).count();
         format!(
-            "{} hosts, {:?}, k = {}, max_lag {:?}, cooldown {:?}, {manual} manual, guards: {}, --allow-data-loss: {}, more faults: {}, zones: {:?}, quiet: {}, accounts: {:?}, large transactions: {}, {:?}, hook: {:?}, fast takeover: {:?}, priorities: {:?}",
+            "{} hosts, {:?}, k = {}, max_lag {:?}, cooldown {:?}, {manual} manual, guards: {}, --allow-data-loss: {}, more faults: {}, zones: {:?}, quiet: {}, accounts: {:?}, large transactions: {}, {:?}, hook: {:?}, fast takeover: {:?}, priorities: {:?}, replicas: {:?}",
             self.hosts,
             self.durability,
             self.k,
@@ -207,7 +212,8 @@ impl Plan {
             self.speeds,
             self.hook,
             self.fast_takeover,
-            self.priorities
+            self.priorities,
+            self.replicas
         )
     }
 }

@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use mysql_ha_agent::model::action::{ActionId, MysqlAction, Path, Purpose, Record, Write};
 use mysql_ha_agent::model::records::Progress;
 
+use super::non_sync::ReplicaKeys;
 use super::plan::Plan;
 use super::world::{World, host_of};
 
@@ -35,7 +36,8 @@ pub(crate) fn run(plan: impl Fn() -> Plan, script: impl Fn(&mut World)) {
 
 impl World {
     fn is_adopted(&self) -> bool {
-        let members = if self.plan.acknowledgements() > 0 { self.plan.hosts - 1 } else { 0 };
+        let sync = (1..self.plan.hosts).filter(|i| self.plan.keys(*i) == ReplicaKeys::Sync).count();
+        let members = if self.plan.acknowledgements() > 0 { sync } else { 0 };
         self.primary() == Some(0)
             && self.topology().is_some_and(|topology| {
                 let durability = &topology.durability;

@@ -44,6 +44,8 @@ pub(crate) enum FaultScenario {
     Power,
     /// Like [`FaultScenario::Mixed`], plus long outages of hosts or agents.
     Absent,
+    /// Like `Mixed` or `Absent`, with non-sync and cascading replicas.
+    NonSync,
 }
 
 pub(crate) struct World {
@@ -105,6 +107,7 @@ impl World {
             FaultScenario::Zones => Plan::zones(&mut more),
             FaultScenario::Power => Plan::lossless(&mut more),
             FaultScenario::Absent => Plan::absences(&mut more),
+            FaultScenario::NonSync => Plan::non_sync(&mut more),
         };
         let hosts: Vec<Host> = (0..plan.hosts).map(|_| Host::new(&mut rng, plan.hook)).collect();
         plan.cooldown = Duration::from_secs(if rng.percent(20) { 4 } else { 0 });
@@ -163,6 +166,7 @@ impl World {
             plan,
         };
         world.trace.push(world.plan.text());
+        world.set_up_non_sync_replicas(seed);
         world
     }
 

@@ -171,12 +171,14 @@ pub async fn steady_state_published(cluster: &Cluster, primary: &str, replicas: 
     renewed(cluster, 2).await;
 }
 
-/// Returns the expected sync set in recorded order. It excludes the primary's zone if enough replicas are elsewhere.
+/// Returns the expected sync set in recorded order. It excludes non-sync replicas, and the primary's zone if enough
+/// replicas are elsewhere.
 pub async fn in_sync_set(cluster: &Cluster, primary: &str, topology: &Value) -> Result<Vec<String>, String> {
     let agents = cluster.tree.children("agents").await?;
     let zone = |name: &str| agents.get(name).map_or(Value::Null, |agent| agent["zone"].clone());
+    let is_sync = |name: &str| agents.get(name).is_none_or(|agent| agent["non_sync"] != true);
     let replicas: Vec<String> =
-        cluster.hosts.iter().map(|host| host.name.clone()).filter(|name| name != primary).collect();
+        cluster.hosts.iter().map(|host| host.name.clone()).filter(|name| name != primary && is_sync(name)).collect();
     let elsewhere: Vec<String> = replicas.iter().filter(|name| zone(name) != zone(primary)).cloned().collect();
     let k = topology["durability"]["sync_replicas"].as_u64().unwrap_or(1);
     let mut expected = if elsewhere.len() as u64 >= k { elsewhere } else { replicas };

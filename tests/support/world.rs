@@ -213,6 +213,7 @@ fn topology() -> Topology {
         address: address(name),
         server_uuid: uuid(name),
         state: if name == "db1" { MemberState::ReadWrite } else { MemberState::Read },
+        non_sync: false,
     };
     Topology {
         format: Topology::FORMAT,
@@ -298,6 +299,8 @@ fn own(name: &str) -> NodeConfig {
         replication_user: account(name),
         failsafe: false,
         fast_takeover: false,
+        non_sync: false,
+        replica_source: None,
         degrade: Policy { period: Duration::from_secs(2), report_age: Duration::from_secs(3), times: Some(3) },
         rejoin: mysql_ha_agent::model::rejoin::Policy::Auto,
         service_unit: None,
@@ -386,6 +389,8 @@ fn agent(name: &str) -> AgentRecord {
         rejoin: None,
         pre_promote: None,
         suspects: None,
+        non_sync: false,
+        replica_source: None,
         server: Some(ServerRecord {
             unmanaged_semi_sync: None,
             server_uuid: uuid(name),

@@ -302,6 +302,8 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         rejoin: None,
         pre_promote: None,
         suspects: None,
+        non_sync: false,
+        replica_source: None,
         server: None,
     }
 }

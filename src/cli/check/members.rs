@@ -4,6 +4,7 @@ use super::report::{QUERY_TIMEOUT, Report, Verdict};
 use crate::cli::session::{self, Tree};
 use crate::config::Config;
 use crate::core::durability::unmanaged;
+use crate::core::non_sync;
 use crate::core::readiness::{self, Readiness};
 use crate::core::report::status;
 use crate::local::target::own_target;
@@ -228,8 +229,8 @@ fn unfollowed_primary<'a>(snapshot: &'a ClusterSnapshot, facts: &ServerFacts) ->
     (primary.server_uuid != facts.server_uuid).then_some((name.as_str(), primary.address.as_str()))
 }
 
-/// Checks a replica for errant transactions relative to its source, or to the primary if it has none. `facts` were read
-/// first, so new commits do not look errant.
+/// Checks a replica for errant transactions relative to its source, or to the primary if it has none or cascades.
+/// `facts` were read first, so new commits do not look errant.
 pub(super) async fn errant_transactions(
     config: &Config,
     report: &mut Report,
@@ -238,6 +239,10 @@ pub(super) async fn errant_transactions(
 ) {
     const RULE: &str = "own-transactions";
     let source = facts.channel.as_ref().filter(|_| !facts.writable()).map(|channel| channel.source.as_str());
+    // A cascade can be ahead of its source, or share its errant transactions.
+    let topology = snapshot.and_then(|snapshot| snapshot.topology.record()).filter(|_| config.replica.source.is_some());
+    let primary = topology.and_then(|topology| topology.members.get(topology.primary.as_ref()?));
+    let source = source.map(|source| primary.map_or(source, |primary| primary.address.as_str()));
     let Some(source) = source.or_else(|| Some(unfollowed_primary(snapshot?, facts)?.1)) else { return };
     let Ok(target) = own_target(config).at(source) else { return };
     let remote = match executed::read(&target, QUERY_TIMEOUT).await {
@@ -262,6 +267,17 @@ pub(super) async fn errant_transactions(
     let hint = "run 'mysql-ha-agent rejoin --clone'; only if no rows changed, you can instead inject each GTID on \
         the primary: SET GTID_NEXT='UUID:NUMBER'; BEGIN; COMMIT; SET GTID_NEXT='AUTOMATIC'";
     report.should(RULE, errant.is_empty(), message, hint);
+}
+
+/// Checks that `replica.source` names a member and closes no cycle.
+pub(super) fn replica_source(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
+    let Some(source) = &config.replica.source else { return };
+    let problem = non_sync::invalid_source(snapshot, &config.name, source);
+    let (message, hint) = match &problem {
+        Some(problem) => problem.split_once("; hint: ").unwrap_or((problem, "")),
+        None => ("replica.source is valid", ""),
+    };
+    report.must("replica-source", problem.is_none(), message, hint);
 }
 
 /// In `lossless` mode, eviction needs a separate replication account for each host.

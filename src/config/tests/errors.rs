@@ -177,6 +177,17 @@ fn fast_takeover_requires_lossless() {
 }
 
 #[test]
+fn replica_source_must_be_another_member_of_a_non_sync_replica() {
+    let file = |keys: &str| minimal_with("failover:", &format!("replica: {{{keys}}}\nfailover:"));
+    let config = read(&file("sync: false, source: other")).unwrap();
+    assert_eq!((config.replica.sync, config.replica.source.as_deref()), (false, Some("other")));
+    let errors = read(&file("source: other")).unwrap_err().to_string();
+    assert!(errors.contains("requires replica.sync: false"), "{errors}");
+    let errors = read(&file(&format!("sync: false, source: '{}'", config.name))).unwrap_err().to_string();
+    assert!(errors.contains("replica.source") && errors.contains("own name"), "{errors}");
+}
+
+#[test]
 fn the_timing_hint_warns_if_the_failsafe_does_not_fit() {
     let warns = |timeout: &str, durability: &str| {
         let file = minimal_with("hosts:", &format!("session_timeout: {timeout}\n  hosts:"));

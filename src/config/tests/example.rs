@@ -55,6 +55,8 @@ fn example_is_valid_as_shipped_and_fully_uncommented() {
     assert_eq!(plain.cluster, "orders");
     // The example's password file does not exist here.
     let all = uncommented(false).replace("password_file: /etc/mysql-ha-agent/zookeeper.password", "password_env: SET");
+    // `replica.source` conflicts with the default of `replica.sync`.
+    let all = all.replace("  sync: true", "  sync: false");
     let all = read(&all).unwrap_or_else(|errors| panic!("{errors}"));
     assert_eq!(all.zookeeper.auth.unwrap().user, "mysql-ha");
     assert_eq!(all.tags["rack"], "12");

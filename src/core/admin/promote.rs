@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use crate::core::context::Context;
-use crate::core::eligibility::candidates::why_not_promotable;
+use crate::core::eligibility::candidates::{only_by_name, why_not_promotable};
 use crate::core::readiness::{ExpectedVotes, best_candidate};
 use crate::core::{policy, switchover};
 use crate::model::records::Topology;
@@ -44,7 +44,7 @@ pub(crate) fn switchover_target(
         return must_wait(name).map(|_| name.to_owned());
     }
     let rank = |name: &String| {
-        let agent = ctx.agent(name)?;
+        let agent = ctx.agent(name).filter(|_| only_by_name(&ctx.view.snapshot, name).is_none())?;
         let lag = agent.server.as_ref()?.lag_ms.map_or(Duration::MAX, Duration::from_millis);
         // The heartbeat age and received set of a caught-up replica only reflect when it last published.
         let lag = if lag <= switchover::max_target_lag(ctx) { Duration::ZERO } else { lag };
@@ -60,7 +60,7 @@ pub(crate) fn failover_target(ctx: &Context<'_>, topology: &Topology, options: O
     if let Some(why) = target.and_then(|name| why_not_promotable(&ctx.view.snapshot, topology, name, allow_newer)) {
         return Err(why);
     }
-    match ExpectedVotes::without(ctx, None).obstacle(ctx, topology) {
+    match ExpectedVotes::for_promotion(ctx, target, false).obstacle(ctx, topology) {
         Some(why) if !force => Err(format!(
             "promotion could lose acknowledged writes: {why}; \
              hint: bring the missing members back, or see 'mysql-ha-agent promote --allow-data-loss --dry-run'"

@@ -5,6 +5,7 @@ use super::members::retry_is_due;
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::problems;
+use crate::core::non_sync;
 use crate::core::recovery::preconditions;
 use crate::model::action::MysqlAction;
 use crate::model::facts::IoThread;
@@ -38,7 +39,10 @@ fn required_change(ctx: &Context<'_>) -> Option<bool> {
     let facts = ctx.facts()?;
     let channel = facts.channel.as_ref()?;
     let replica = facts.semi_sync.replica?;
-    if master.record.epoch != topology.epoch || channel.source != master.record.address || !ctx.healthy() {
+    // Any other replica's semi-sync is set when its source changes to the primary. A cascade may never do that.
+    let is_outside = non_sync::is_local_outside(ctx);
+    let has_source = is_outside || channel.source == master.record.address;
+    if master.record.epoch != topology.epoch || !has_source || !ctx.healthy() {
         return None;
     }
     let lossless = topology.durability.mode == DurabilityMode::Lossless;
@@ -52,8 +56,8 @@ fn required_change(ctx: &Context<'_>) -> Option<bool> {
         true => channel.io != IoThread::Yes || (replica.enabled && replica.active),
         false => !replica.enabled && !replica.active,
     };
-    // In `async` mode no commit waits, so the setting is left to the operator.
-    (!is_correct && lossless && retry_is_due(ctx)).then_some(on)
+    // In `async` mode no commit waits, so the setting is left to the operator, except on a non-sync replica.
+    (!is_correct && (lossless || is_outside) && retry_is_due(ctx)).then_some(on)
 }
 
 /// Whether `topology` lets this server acknowledge.

@@ -13,6 +13,7 @@ use super::{ack_count, settings};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::message::incident;
+use crate::core::non_sync;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
@@ -82,11 +83,13 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
     Some(record_durability(topology, next, vec![incident_op], text))
 }
 
-/// Counts the other members that are not known to be down. A member without an agent counts as down, because nothing
-/// would change its source to this server. So does a deposed primary, whose last record stays until its session ends.
+/// Counts the other members that may acknowledge and are not known to be down. A member without an agent counts as
+/// down, because nothing would change its source to this server. So does a deposed primary, whose last record stays
+/// until its session ends.
 fn running_replicas(ctx: &Context<'_>, topology: &Topology) -> usize {
     let is_deposed = |server: &ServerRecord| topology.reason == Reason::FastTakeover && server.writable;
-    let agents = topology.members.keys().filter(|name| *name != ctx.me()).filter_map(|name| ctx.agent(name));
+    let may_acknowledge = |name: &&String| *name != ctx.me() && !non_sync::is_outside(&ctx.view.snapshot, name);
+    let agents = topology.members.keys().filter(may_acknowledge).filter_map(|name| ctx.agent(name));
     agents.filter(|agent| agent.server.as_ref().is_none_or(|server| server.healthy && !is_deposed(server))).count()
 }
 

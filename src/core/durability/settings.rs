@@ -12,7 +12,8 @@
 //! - Changing to `async` invalidates the quorum. Record `degraded`, disable semi-sync in a separate action, then record
 //!   `async` with an empty sync set. After a crash, the next agent finds `degraded` and follows its own configuration.
 //! - On changing to `lossless`, commits do not wait yet. Record `degraded`, then restore as usual. Every member starts
-//!   in the sync set, since any of them may already have semi-sync enabled.
+//!   in the sync set, since any of them may already have semi-sync enabled. Non-sync members have confirmed
+//!   that they do not.
 //! - A new primary may have a stale `async` configuration. `lossless` stays while any running agent is configured for
 //!   it. The primary alone decides other changes, which give up no guarantee.
 //! - While degraded, no quorum applies, so a lower count is recorded at once. A higher one waits, because it would
@@ -68,7 +69,8 @@ fn why_not_lossless(ctx: &Context<'_>) -> Option<String> {
         );
     }
     let configured = Durability { sync_replicas: ctx.view.config.sync_replicas, ..topology.durability.clone() };
-    let replicating = topology.members.keys().filter(|name| replica_record(ctx, name).is_some()).count();
+    let replicating =
+        topology.members.keys().filter(|name| replica_record(ctx, name).is_some_and(|agent| !agent.non_sync)).count();
     (!configured.is_enough(replicating))
         .then(|| format!("only {replicating} of {} required replicas are replicating", configured.ack_count()))
 }
@@ -84,10 +86,11 @@ pub(crate) fn change_mode(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &
         (DurabilityMode::Async, DurabilityMode::Lossless) if why_not_lossless(ctx).is_none() => {
             state.degrade = Counters::never_failed();
             state.setting = None;
+            let members = &topology.record.members;
             let mut next = Durability {
                 mode: DurabilityMode::Lossless,
                 degraded: true,
-                sync: topology.record.members.keys().filter(|name| *name != ctx.me()).cloned().collect(),
+                sync: members.keys().filter(|name| *name != ctx.me() && !members[*name].non_sync).cloned().collect(),
                 sync_replicas: ctx.view.config.sync_replicas,
                 retiring: Vec::new(),
                 incarnations: BTreeMap::new(),

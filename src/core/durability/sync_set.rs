@@ -41,14 +41,15 @@ use super::zones;
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::problems;
-use crate::core::topology;
+use crate::core::{non_sync, topology};
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path};
 use crate::model::facts::ack_senders;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 
 /// Marks a member as `retiring` if enough others remain, and unmarks it if it recovers. A member retires if it has not
-/// acknowledged for a lease TTL, lacks filtered data, or is in our zone ([`crate::core::durability::zones`]).
+/// acknowledged for a lease TTL, lacks filtered data, is non-sync, or is in our zone
+/// ([`crate::core::durability::zones`]).
 pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
@@ -63,8 +64,13 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     // A filtered replica cannot supply all that it acknowledged (`eligibility`). Others may return even while degraded,
     // since restoring semi-sync needs them.
     let lacks_data = |name: &str| ctx.agent(name).is_some_and(problems::lacks_data);
+    let is_non_sync = |name: &str| non_sync::is_configured(&ctx.view.snapshot, name);
     let has_recovered = |name: &&String| {
-        receives(name) && !excluded_by_zone(name) && !lacks_data(name) && topology::has_no_errant(ctx, name)
+        receives(name)
+            && !excluded_by_zone(name)
+            && !lacks_data(name)
+            && !is_non_sync(name)
+            && topology::has_no_errant(ctx, name)
     };
     if let Some(recovered) = durability.retiring.iter().find(has_recovered) {
         let mut next = durability.clone();
@@ -88,13 +94,16 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
         }
     }
     state.missed.retain(|name, _| durability.sync.contains(name));
-    let acknowledging_without =
-        |leaving: &String| acknowledging_members(ctx, durability).filter(|name| *name != leaving).count();
+    let acknowledging_without = |leaving: &String| {
+        // Two non-sync members must not each count on the other.
+        let stays = |name: &&String| *name != leaving && !(is_non_sync(leaving) && is_non_sync(name));
+        acknowledging_members(ctx, durability).filter(stays).count()
+    };
     let settled = zones::has_settled(ctx, &mut state.remote_since, enough_remote, session_timeout);
     let missed = |name: &str| state.missed.get(name).is_some_and(|since| ctx.now.since(*since) > session_timeout);
     let leaving = durability.sync.iter().find(|name| {
         !durability.retiring.contains(name)
-            && (missed(name) || lacks_data(name) || (settled && ctx.in_our_zone(name)))
+            && (missed(name) || lacks_data(name) || is_non_sync(name) || (settled && ctx.in_our_zone(name)))
             && durability.is_enough(acknowledging_without(name))
     });
     let name = leaving?;
@@ -102,6 +111,8 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
         "is not acknowledging"
     } else if lacks_data(name) {
         "may have incomplete data"
+    } else if is_non_sync(name) {
+        "has replica.sync: false"
     } else {
         "is in the primary's zone, and enough replicas in other zones acknowledge"
     };

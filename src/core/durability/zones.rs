@@ -16,6 +16,7 @@ use std::time::Duration;
 use super::counters::Counters;
 use super::members::{acknowledging_members, as_lossless_primary};
 use crate::core::context::Context;
+use crate::core::non_sync;
 use crate::model::time::Moment;
 
 /// Returns true if enough sync set members in other zones acknowledge and the last check missed no acknowledgement.
@@ -24,6 +25,8 @@ pub(crate) fn enough_in_other_zones(ctx: &Context<'_>, counters: &Counters) -> b
     let durability = &topology.record.durability;
     let remote = acknowledging_members(ctx, durability)
         .filter(|name| ctx.in_another_zone(name) && !durability.retiring.contains(name))
+        // A non-sync member can leave only after its replacements have joined.
+        .filter(|name| !non_sync::is_configured(&ctx.view.snapshot, name))
         .count();
     // Members needed for a higher ack count must join before it can be raised.
     let ack_count = durability.ack_count().max(ctx.view.config.sync_replicas);

@@ -12,7 +12,7 @@ use crate::core::local_state::LocalState;
 use crate::core::message::describe_errant;
 use crate::core::quorum::{self, Lock, Ranking};
 use crate::core::recovery::restart;
-use crate::core::{failsafe, policy, topology};
+use crate::core::{failsafe, non_sync, policy, topology};
 use crate::model::action::{Action, MysqlAction, Op, Path, Purpose, Record};
 use crate::model::backlog::Backlog;
 use crate::model::facts::{IoThread, ServerFacts};
@@ -44,10 +44,12 @@ fn priority(ctx: &Context<'_>, local: &LocalState) -> u32 {
     }
 }
 
-/// Keeps this server out of the election if it is not a member, is unhealthy, has diverged or cannot be trusted.
+/// Keeps this server out of the election if it is not a member, is non-sync, unhealthy, diverged or untrusted.
 pub(super) fn abstain(ctx: &Context<'_>) -> Option<Outcome> {
     let (reason, text) = if ctx.member().is_none() {
         (Reason::NotMember, "not voting: this server is not a cluster member".to_owned())
+    } else if ctx.view.config.non_sync && !non_sync::vote_is_wanted(ctx, ctx.me()) {
+        (Reason::NeverPromoted, "not voting: replica.sync is false".to_owned())
     } else if ctx.exited() {
         (Reason::Unhealthy, format!("not voting: {}", restart::describe_exit(ctx)))
     } else if !ctx.healthy() {

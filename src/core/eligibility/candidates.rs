@@ -4,19 +4,41 @@
 use super::problems::{self, Eligibility};
 use crate::core::context::Context;
 use crate::core::message::describe_errant;
+use crate::core::non_sync;
 use crate::model::backlog::FAR;
 use crate::model::records::{AgentRecord, MemberState, Mode, ServerRecord, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 
-/// Returns whether an agent's priority, mode and manual fence state allow it to be promoted.
+/// Returns whether an agent's configuration and manual fence state allow it to be promoted without being named.
 pub(crate) fn allows_promotion(agent: &AgentRecord) -> bool {
-    agent.priority > 0 && agent.mode != Mode::Observe && !agent.manually_fenced
+    agent.priority > 0 && !agent.non_sync && agent.mode != Mode::Observe && !agent.manually_fenced
 }
 
 /// Returns true if this agent is likely to vote. `topology` marks a lost primary `NA` before its own record changes.
 pub(crate) fn is_likely_voter(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
     let member = ctx.topology().and_then(|topology| topology.record.members.get(&agent.name));
-    member.is_some_and(|member| member.state != MemberState::Na) && can_vote(ctx, agent)
+    member.is_some_and(|member| member.state != MemberState::Na) && takes_part(ctx, agent) && can_vote(ctx, agent)
+}
+
+/// Returns whether an election expects this agent's vote, provided that it [can vote](can_vote).
+pub(crate) fn takes_part(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
+    !agent.non_sync || non_sync::vote_is_wanted(ctx, &agent.name)
+}
+
+/// Returns why `to` is not promoted unless an operator names it.
+pub(crate) fn only_by_name(snapshot: &ClusterSnapshot, to: &str) -> Option<String> {
+    non_sync::is_configured(snapshot, to)
+        .then(|| format!("{to} has replica.sync: false and is promoted only by 'promote {to}'"))
+}
+
+/// Like [`why_not_promotable`], for a promotion that does not name its target.
+pub(crate) fn why_not_chosen(
+    snapshot: &ClusterSnapshot,
+    topology: &Topology,
+    to: &str,
+    allow_newer: bool,
+) -> Option<String> {
+    why_not_promotable(snapshot, topology, to, allow_newer).or_else(|| only_by_name(snapshot, to))
 }
 
 /// Returns why `to` cannot lead an election. This does not require a primary.
@@ -91,6 +113,9 @@ pub(crate) fn deprioritized(ctx: &Context<'_>, state: &Eligibility) -> Option<St
     if ctx.last_writer() == Some(ctx.me()) && problems::write_enable_failed(ctx, state).is_none() {
         return None;
     }
+    if ctx.view.config.non_sync {
+        return Some("replica.sync is false".to_owned());
+    }
     let topology = &ctx.topology()?.record;
     let problems = problems::local_problems(ctx, state);
     if let Some(problem) = problems.iter().find(|problem| !problem.is_last_resort()) {
@@ -126,7 +151,7 @@ fn catches_up(server: &ServerRecord) -> bool {
 }
 
 /// Describes the members whose MySQL release series is older than that of `to`. MySQL does not support replicating from
-/// a newer series. The failed primary `failed_primary` is ignored, so that it cannot block a failover.
+/// a newer series. A failover ignores `failed_primary` and non-sync replicas, so that they cannot block it.
 pub(crate) fn too_new(
     snapshot: &ClusterSnapshot,
     topology: &Topology,
@@ -138,8 +163,8 @@ pub(crate) fn too_new(
         Some((series(&server.version)?, server.version.as_str()))
     };
     let (target_series, text) = version(to)?;
-    let is_replica =
-        |name: &&String| *name != to && !(topology.primary.is_none() && failed_primary == Some(name.as_str()));
+    let is_exempt = |name: &str| failed_primary == Some(name) || non_sync::is_configured(snapshot, name);
+    let is_replica = |name: &&String| *name != to && !(topology.primary.is_none() && is_exempt(name));
     let older: Vec<String> = topology
         .members
         .keys()

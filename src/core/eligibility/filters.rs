@@ -4,6 +4,7 @@
 //! replicates, so they disqualify nobody. The primary records them in `topology`, where they outlive its host.
 
 use crate::core::context::Context;
+use crate::core::non_sync;
 use crate::model::facts::ServerFacts;
 use crate::model::filtered::FilteredData;
 use crate::model::records::Topology;
@@ -12,11 +13,14 @@ use crate::model::records::Topology;
 ///
 /// Filters become shared once all members have them. They stay shared while the primary has them, and under an
 /// unfiltered primary while any member may have them: promoting that server must not disqualify all the others.
+/// Non-sync replicas have no say.
 pub(crate) fn to_record(topology: &Topology, ctx: &Context<'_>) -> Vec<String> {
     let Some(local) = ctx.facts().map(ServerFacts::replication_filters) else { return topology.filters.clone() };
     let agrees = |name: &String| {
         let server = ctx.server_of(name);
-        name == ctx.me() || server.is_some_and(|server| server.filters == local)
+        name == ctx.me()
+            || non_sync::is_outside(&ctx.view.snapshot, name)
+            || server.is_some_and(|server| server.filters == local)
     };
     if topology.members.keys().all(agrees) {
         local.to_vec()
@@ -33,7 +37,11 @@ pub(crate) fn shared<'a>(ctx: &Context<'a>) -> &'a [String] {
         return &topology.record.filters;
     }
     let local = ctx.facts().map(ServerFacts::replication_filters).unwrap_or_default();
-    let identical = ctx.others().filter_map(|agent| agent.server.as_ref()).all(|server| server.filters == local);
+    let identical = ctx
+        .others()
+        .filter(|agent| !agent.non_sync)
+        .filter_map(|agent| agent.server.as_ref())
+        .all(|server| server.filters == local);
     if identical { local } else { &[] }
 }
 

@@ -165,7 +165,7 @@ fn filters(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibility> {
     let members = ctx.topology().map(|topology| &topology.record.members);
     let differs = |agent: &AgentRecord| {
         let member = members.is_some_and(|members| members.contains_key(&agent.name));
-        member && agent.server.as_ref().is_some_and(|server| server.log_filters != facts.log_filters)
+        member && !agent.non_sync && agent.server.as_ref().is_some_and(|server| server.log_filters != facts.log_filters)
     };
     let log: &[String] = if ctx.others().any(differs) { &facts.log_filters } else { &[] };
     let active: BTreeSet<&str> = replication.iter().chain(log).map(String::as_str).collect();

@@ -66,7 +66,11 @@ pub(crate) fn pending_clone<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
         let from = request.from.as_deref();
         return request.clone.then_some(PendingClone { operation: &request.operation, from, manual: true });
     }
-    let purged = || ctx.channel().is_some_and(Channel::is_purged);
+    // The primary may still have the logs that `replica.source` has purged.
+    let is_relayed = |channel: &Channel| {
+        ctx.view.config.non_sync && ctx.other_primary().is_none_or(|primary| primary.address != channel.source)
+    };
+    let purged = || ctx.channel().is_some_and(|channel| channel.is_purged() && !is_relayed(channel));
     // Errant heartbeats do not justify a clone, and the primary may need this server's acknowledgements.
     let needs_clone = (!server.errant.is_empty() && !errant::are_only_heartbeats(ctx)) || purged();
     (ctx.view.config.rejoin == Policy::Clone && needs_clone && ctx.member().is_some()).then_some(PendingClone {
@@ -181,7 +185,8 @@ pub(crate) fn holds_other_data(server: &Server, record: &CloneRecord) -> bool {
         && !facts.executed.is_empty()
 }
 
-/// Chooses a clone donor. Prefers a healthy replica to the primary, and uses `avoid` only as a last resort.
+/// Chooses a clone donor: `replica.source`, else a replica, the primary, or a non-sync replica, which may be remote.
+/// Uses `avoid` only as a last resort.
 ///
 /// # Errors
 /// No member qualifies. The message gives the reason for each.
@@ -201,7 +206,9 @@ pub(crate) fn donor<'a>(ctx: &Context<'a>, from: Option<&str>, avoid: Option<&st
     }
     let key = |agent: &&AgentRecord| {
         let lag = agent.server.as_ref().and_then(|server| server.lag_ms).unwrap_or(0);
-        (avoid == Some(agent.name.as_str()), topology.primary.as_ref() == Some(&agent.name), lag, agent.name.clone())
+        let is_source = ctx.view.config.replica_source.as_ref() == Some(&agent.name);
+        let is_primary = topology.primary.as_ref() == Some(&agent.name);
+        (avoid == Some(agent.name.as_str()), !is_source, agent.non_sync, is_primary, lag, agent.name.clone())
     };
     eligible.into_iter().min_by_key(key).ok_or_else(|| match from {
         Some(from) if rejections.is_empty() => format!("{from} is not another member of the cluster"),

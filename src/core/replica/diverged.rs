@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::cascade::Upstream;
 use super::source;
 use super::state::{Comparison, Replica};
 use crate::core::context::Context;
@@ -12,7 +13,7 @@ use crate::core::recovery::{errant, preconditions};
 use crate::core::topology;
 use crate::model::action::{MysqlAction, MysqlKind, Purpose};
 use crate::model::reason::Reason;
-use crate::model::records::{Master, Role};
+use crate::model::records::Role;
 use crate::model::rejoin::Policy;
 
 /// How often a diverged server is compared again.
@@ -23,7 +24,7 @@ pub(super) fn report(
     ctx: &Context<'_>,
     replica: &mut Replica,
     local: &mut LocalState,
-    primary: &Master,
+    upstream: &Upstream<'_>,
 ) -> Option<Outcome> {
     let errant = &ctx.view.server.errant;
     if errant.is_empty() {
@@ -31,7 +32,7 @@ pub(super) fn report(
     }
     let examined = ctx.view.server.examined.as_ref().filter(|examined| examined.extra == *errant);
     let scan_result = examined.map(|examined| format!("; {}", examined.text())).unwrap_or_default();
-    let summary = format!("{} not on {}{scan_result}", describe_errant(errant), primary.name);
+    let summary = format!("{} not on {}{scan_result}", describe_errant(errant), upstream.primary.name);
     let blocker = preconditions::pending_clone(ctx)
         .filter(|pending| !pending.manual)
         .and_then(|pending| preconditions::clone_blocker(ctx, &pending));
@@ -44,9 +45,9 @@ pub(super) fn report(
         &format!("run 'mysql-ha-agent rejoin --clone' on {0}, which deletes all data on {0}", ctx.me()),
     );
     let manual = ctx.view.config.rejoin == Policy::Manual;
-    let due = !manual && source::last_attempt_age(ctx, replica, primary).is_none_or(|age| age > COMPARE_INTERVAL);
+    let due = !manual && source::last_attempt_age(ctx, replica, upstream).is_none_or(|age| age > COMPARE_INTERVAL);
     let outcome = if due {
-        source::change(ctx, replica, primary, Reason::Diverged, text)
+        source::change(ctx, replica, upstream, Reason::Diverged, text)
     } else {
         Outcome::wait(Role::Replica, Reason::Diverged, text)
     };
@@ -61,9 +62,9 @@ pub(super) fn report(
 ///
 /// This precedes enabling semi-sync, since a diverged member cannot vote. The published set may be stale, for example
 /// after an operator injects an empty transaction, so we query the primary directly.
-pub(super) fn compare(ctx: &Context<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
+pub(super) fn compare(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
     // Changing the source includes its own comparison.
-    let replicates = ctx.facts().is_some_and(|facts| ctx.healthy() && !source::needs_change(facts, primary));
+    let replicates = ctx.facts().is_some_and(|facts| ctx.healthy() && !source::needs_change(facts, upstream));
     let extra = topology::unpublished_gtids(ctx).filter(|extra| replicates && !extra.is_empty());
     let Some(extra) = extra else {
         replica.compared = None;
@@ -75,6 +76,7 @@ pub(super) fn compare(ctx: &Context<'_>, replica: &mut Replica, primary: &Master
     let result = || ctx.view.server.result_of(MysqlKind::Compare, known.asked);
     known.ended = known.ended.or_else(|| Some(result()?.unwrap_or_else(|failure| failure.at)));
     let ended = replica.compared.insert(known).ended;
+    let primary = upstream.primary;
     let text = format!("checking whether {} also has {extra}", primary.name);
     let compare = MysqlAction::Compare { address: primary.address.clone(), server_uuid: primary.server_uuid.clone() };
     ended.is_none().then(|| Outcome::wait(Role::Replica, Reason::Following, text).mysql(compare))

@@ -2,32 +2,33 @@
 
 use std::time::Duration;
 
+use super::cascade::Upstream;
 use super::source;
 use super::state::Replica;
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::model::facts::{Channel, IoThread, has_data_conflict};
 use crate::model::reason::Reason;
-use crate::model::records::{Master, Role};
+use crate::model::records::Role;
 
 /// How often a rejected replica retries with the configured password.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Reports broken replication from the correct source. Retries after a purged binlog or a rejected login, since the
 /// configuration may have a newer password than the channel.
-pub(super) fn report(ctx: &Context<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
+pub(super) fn report(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
     let channel = ctx.channel()?;
-    let mut text = describe(channel)?;
+    let mut text = describe(channel, upstream)?;
     let durability = &ctx.topology()?.record.durability;
-    if channel.io != IoThread::Yes && durability.is_locked_at(ctx.me(), &primary.name) {
+    if channel.io != IoThread::Yes && durability.is_locked_at(ctx.me(), upstream.name) {
         text = format!(
             "this replica was evicted while its agent was down; waiting for {} to unlock its account: {text}",
-            primary.name
+            upstream.name
         );
     }
-    let retry_due = source::last_attempt_age(ctx, replica, primary).is_none_or(|age| age > RETRY_DELAY);
+    let retry_due = source::last_attempt_age(ctx, replica, upstream).is_none_or(|age| age > RETRY_DELAY);
     if channel.sql_running && (is_refused(channel) || channel.is_purged()) && retry_due {
-        return Some(source::change(ctx, replica, primary, Reason::ReplicationBroken, text));
+        return Some(source::change(ctx, replica, upstream, Reason::ReplicationBroken, text));
     }
     Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text))
 }
@@ -38,7 +39,7 @@ fn is_refused(channel: &Channel) -> bool {
 }
 
 /// Describes a data conflict, purged binlog or connection error on this channel.
-pub(super) fn describe(channel: &Channel) -> Option<String> {
+pub(super) fn describe(channel: &Channel, upstream: &Upstream<'_>) -> Option<String> {
     if has_data_conflict(channel) {
         return Some(format!(
             "the applier stopped because the data differs from the primary's: {}; \
@@ -56,7 +57,8 @@ pub(super) fn describe(channel: &Channel) -> Option<String> {
         } else {
             ""
         };
-        return Some(format!("cannot connect to the primary: {}{hint}", channel.io_error));
+        let source = if upstream.is_direct() { "the primary" } else { upstream.name };
+        return Some(format!("cannot connect to {source}: {}{hint}", channel.io_error));
     }
     None
 }

@@ -1,5 +1,6 @@
 //! The replica role: replicates from the primary, or reports why not.
 
+mod cascade;
 mod diverged;
 mod errors;
 mod heartbeats;
@@ -14,10 +15,11 @@ use crate::core::context::Context;
 use crate::core::decision::{Ruling, try_rule};
 use crate::core::durability::acks;
 use crate::core::local_state::LocalState;
-use crate::core::quorum;
 use crate::core::recovery::restart;
+use crate::core::replica::cascade::Bypass;
 use crate::core::replica::state::Replica;
 use crate::core::takeover;
+use crate::core::{non_sync, quorum};
 use crate::model::action::Purpose;
 use crate::model::records::Master;
 use crate::model::rule::Rule;
@@ -44,22 +46,31 @@ pub(super) fn step(
 fn replicate(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, primary: &Master) -> Option<Ruling> {
     try_rule!(Rule::StartAsReplica, restart::as_replica(ctx, &mut local.restart));
     try_rule!(Rule::ReplicaUnavailable, steady::unavailable(ctx));
-    if let Some(ruling) = takeover::step(ctx, &mut replica.checks, local) {
-        return Some(ruling);
+    // Only a voter prepares for an election.
+    if !non_sync::is_local_outside(ctx) {
+        if let Some(ruling) = takeover::step(ctx, &mut replica.checks, local) {
+            return Some(ruling);
+        }
+        try_rule!(Rule::ProbePrimary, probe::check_primary(ctx, replica, local));
     }
-    try_rule!(Rule::ProbePrimary, probe::check_primary(ctx, replica, local));
+    let upstream = &cascade::choose(ctx, &mut replica.cascade, primary);
     try_rule!(Rule::StartClone, rejoining::start_clone(ctx, local));
     try_rule!(Rule::DisableAcks, acks::disable(ctx));
     try_rule!(Rule::CopyHeartbeats, heartbeats::copy_to_primary(ctx, local, primary));
-    try_rule!(Rule::Rejoin, rejoining::on_request(ctx, replica, local, primary));
-    try_rule!(Rule::NonMember, rejoining::non_member(ctx, primary));
-    try_rule!(Rule::Diverged, diverged::report(ctx, replica, local, primary));
-    try_rule!(Rule::CompareGtids, diverged::compare(ctx, replica, primary));
-    try_rule!(Rule::AwaitRejoin, rejoining::await_request(ctx, replica, local, primary));
-    try_rule!(Rule::RepairReplication, repair::repair_replication(ctx, replica, local, primary));
-    try_rule!(Rule::ChangeSource, source::change_if_needed(ctx, replica, local, primary));
+    try_rule!(Rule::Rejoin, rejoining::on_request(ctx, replica, local, upstream));
+    try_rule!(Rule::NonMember, rejoining::non_member(ctx, upstream));
+    try_rule!(Rule::Diverged, diverged::report(ctx, replica, local, upstream));
+    try_rule!(Rule::CompareGtids, diverged::compare(ctx, replica, upstream));
+    try_rule!(Rule::AwaitRejoin, rejoining::await_request(ctx, replica, local, upstream));
+    try_rule!(Rule::RepairReplication, repair::repair_replication(ctx, replica, local, upstream));
+    try_rule!(Rule::ChangeSource, source::change_if_needed(ctx, replica, local, upstream));
     try_rule!(Rule::ReconcileAcks, acks::reconcile(ctx));
-    try_rule!(Rule::ReplicationBroken, errors::report(ctx, replica, primary));
-    try_rule!(Rule::SteadyReplica, steady::maintain(ctx, replica, local, primary));
+    try_rule!(Rule::ReplicationBroken, errors::report(ctx, replica, upstream));
+    let steady = match upstream.bypass {
+        None => Rule::SteadyReplica,
+        Some(Bypass::Refused(_)) => Rule::RefuseSource,
+        Some(Bypass::Fallback(_)) => Rule::BypassSource,
+    };
+    try_rule!(steady, steady::maintain(ctx, replica, local, upstream));
     None
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::cascade::Upstream;
 use super::source;
 use super::state::Replica;
 use crate::core::context::Context;
@@ -200,7 +201,7 @@ fn resume(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState) -> O
     let primary = &ctx.others_master()?.record;
     local.receiver.reachability = None;
     let text = format!("{} is reachable again; resuming replication", primary.name);
-    Some(source::change(ctx, replica, primary, Reason::Following, text))
+    Some(source::change(ctx, replica, &Upstream::direct(primary), Reason::Following, text))
 }
 
 /// Returns the primary's lease if little more than the failsafe window remains of it and this agent could vote.

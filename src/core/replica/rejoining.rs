@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::cascade::Upstream;
 use super::state::Replica;
 use super::{errors, source};
 use crate::core::context::Context;
@@ -13,7 +14,7 @@ use crate::core::recovery::{clone, preconditions};
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::{Channel, IoThread};
 use crate::model::reason::Reason;
-use crate::model::records::{Master, Role};
+use crate::model::records::Role;
 use crate::model::rejoin::Policy;
 use crate::model::server::Enabling;
 
@@ -75,7 +76,7 @@ pub(super) fn on_request(
     ctx: &Context<'_>,
     replica: &mut Replica,
     local: &LocalState,
-    primary: &Master,
+    upstream: &Upstream<'_>,
 ) -> Option<Outcome> {
     let request = ctx.view.server.rejoin.as_ref().filter(|request| !request.clone)?;
     if let Some(outcome) = cancel_if_stale(ctx, ctx.topology()?.record.epoch) {
@@ -87,7 +88,7 @@ pub(super) fn on_request(
     }
     let asked = *replica.rejoining.get_or_insert(ctx.now);
     let errant = &ctx.view.server.errant;
-    let channel = facts.channel.as_ref().filter(|channel| channel.source == primary.address);
+    let channel = facts.channel.as_ref().filter(|channel| channel.source == upstream.address);
     let end = |done: bool, detail: String| {
         let reason = if done { Reason::Following } else { Reason::Diverged };
         Some(Outcome::wait(Role::Replica, reason, detail.clone()).act(clone::finish(&request.operation, done, detail)))
@@ -111,7 +112,7 @@ pub(super) fn on_request(
     let result = ctx.view.server.result_of(MysqlKind::Follow, asked);
     if let Some(Ok(_)) = result {
         if !errant.is_empty() {
-            let (errant, name) = (describe_errant(errant), &primary.name);
+            let (errant, name) = (describe_errant(errant), &upstream.primary.name);
             return end(
                 false,
                 format!(
@@ -121,26 +122,26 @@ pub(super) fn on_request(
             );
         }
         if channel.is_some_and(|channel| channel.io == IoThread::Yes && channel.sql_running) {
-            return end(true, format!("replicating from {}", primary.name));
+            return end(true, format!("replicating from {}", upstream.name));
         }
     }
     // Thread errors from before the change refer to the previous source.
     let error = match result {
         Some(Err(failure)) => Some(failure.why.clone()),
-        Some(Ok(_)) => channel.and_then(errors::describe),
+        Some(Ok(_)) => channel.and_then(|channel| errors::describe(channel, upstream)),
         None => None,
     };
     if result.is_some() && ctx.now.since(asked) > CONNECT_TIMEOUT {
         let why = error.unwrap_or_else(|| "replication is not running, and MySQL reports no error".to_owned());
-        let detail = format!("not replicating from {} after {} s: {why}", primary.name, CONNECT_TIMEOUT.as_secs());
+        let detail = format!("not replicating from {} after {} s: {why}", upstream.name, CONNECT_TIMEOUT.as_secs());
         let outcome = Outcome::wait(Role::Replica, Reason::ReplicationBroken, detail.clone());
         return Some(outcome.act(clone::finish(&request.operation, false, detail)));
     }
     let why = error.map(|why| format!(": {why}")).unwrap_or_default();
-    let text = format!("changing the replication source to {}{why}", primary.name);
-    let due = result.is_none() || source::retry_is_due(ctx, replica, primary);
+    let text = format!("changing the replication source to {}{why}", upstream.name);
+    let due = result.is_none() || source::retry_is_due(ctx, replica, upstream);
     Some(match due {
-        true => source::change(ctx, replica, primary, Reason::Repointing, text),
+        true => source::change(ctx, replica, upstream, Reason::Repointing, text),
         false => Outcome::wait(Role::Replica, Reason::Repointing, text),
     })
 }
@@ -151,10 +152,10 @@ pub(super) fn await_request(
     ctx: &Context<'_>,
     replica: &Replica,
     local: &LocalState,
-    primary: &Master,
+    upstream: &Upstream<'_>,
 ) -> Option<Outcome> {
     let facts = ctx.facts()?;
-    if ctx.view.config.rejoin != Policy::Manual || !source::needs_change(facts, primary) || local.may_still_commit(ctx)
+    if ctx.view.config.rejoin != Policy::Manual || !source::needs_change(facts, upstream) || local.may_still_commit(ctx)
     {
         return None;
     }
@@ -166,31 +167,32 @@ pub(super) fn await_request(
     }
     let text = format!(
         "replication is stopped and rejoin.policy is manual; hint: run 'mysql-ha-agent rejoin' to replicate from {}",
-        primary.name
+        upstream.name
     );
     Some(Outcome::wait(Role::Replica, Reason::WaitingForRejoin, text))
 }
 
 /// Leaves a server that is not a member unchanged, and reports how it can join.
-pub(super) fn non_member(ctx: &Context<'_>, primary: &Master) -> Option<Outcome> {
+pub(super) fn non_member(ctx: &Context<'_>, upstream: &Upstream<'_>) -> Option<Outcome> {
     if ctx.member().is_some() {
         return None;
     }
-    let receives = |channel: &Channel| channel.source == primary.address && channel.io != IoThread::No;
+    let receives = |channel: &Channel| channel.source == upstream.address && channel.io != IoThread::No;
     let recorded = ctx.topology()?.record.members.contains_key(ctx.me());
     let problem = match recorded {
         true => "this server's server_uuid has changed (new data directory or lost auto.cnf)",
         false => "this server is not a cluster member",
     };
     let text = if ctx.facts()?.channel.as_ref().is_some_and(receives) {
-        format!("{problem}; waiting for its source {} to add it", primary.name)
+        let role = if upstream.is_direct() { "its source" } else { "the primary" };
+        format!("{problem}; waiting for {role} {} to add it", upstream.primary.name)
     } else {
         format!(
             "{problem}; hint: run 'mysql-ha-agent rejoin' on {} to replicate from {} ({}), or 'rejoin --clone' \
              if data is missing",
             ctx.me(),
-            primary.name,
-            primary.address
+            upstream.name,
+            upstream.address
         )
     };
     Some(Outcome::wait(Role::Replica, Reason::NotMember, text))

@@ -17,6 +17,7 @@
 
 use std::time::Duration;
 
+use super::cascade::Upstream;
 use super::source;
 use super::state::{Repair, Replica, ReplicationFault};
 use crate::core::backoff::{Backoff, TRIES};
@@ -28,7 +29,7 @@ use crate::core::policy;
 use crate::model::action::Purpose;
 use crate::model::facts::{IoThread, has_data_conflict};
 use crate::model::reason::Reason;
-use crate::model::records::{Master, Role};
+use crate::model::records::Role;
 
 /// How long an applier that has stopped without an error is left alone.
 pub const MANUAL_STOP_DELAY: Duration = Duration::from_secs(30);
@@ -41,18 +42,18 @@ fn diagnose(
     ctx: &Context<'_>,
     replica: &Replica,
     local: &LocalState,
-    primary: &Master,
+    upstream: &Upstream<'_>,
 ) -> Option<(ReplicationFault, String)> {
     let facts = ctx.facts()?;
-    let ran = replica.follow.as_ref().is_some_and(|attempt| attempt.ran_from(&primary.address, &facts.incarnation));
+    let ran = replica.follow.as_ref().is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation));
     let Some(channel) = facts.channel.as_ref() else {
         return ran.then(|| (ReplicationFault::Source, "replication was reset".to_owned()));
     };
-    if channel.source != primary.address {
+    if channel.source != upstream.address {
         return ran.then(|| {
             (
                 ReplicationFault::Source,
-                format!("the replication source is {} instead of {}", channel.source, primary.address),
+                format!("the replication source is {} instead of {}", channel.source, upstream.address),
             )
         });
     }
@@ -90,9 +91,9 @@ pub(super) fn repair_replication(
     ctx: &Context<'_>,
     replica: &mut Replica,
     local: &LocalState,
-    primary: &Master,
+    upstream: &Upstream<'_>,
 ) -> Option<Outcome> {
-    let Some((kind, description)) = diagnose(ctx, replica, local, primary) else {
+    let Some((kind, description)) = diagnose(ctx, replica, local, upstream) else {
         replica.repair = replica.repair.take().filter(|repair| !repair.backoff.is_over(ctx.now));
         return None;
     };
@@ -113,11 +114,11 @@ pub(super) fn repair_replication(
     }
     let tries = repair.backoff.count(ctx.now, delay);
     let (repairing, given_up) = (
-        format!("{description}; {}", describe_repair(kind, primary)),
+        format!("{description}; {}", describe_repair(kind, upstream)),
         format!("{description}; {}", describe_failure(kind)),
     );
     let text = if tries > TRIES { given_up.clone() } else { repairing.clone() };
-    let outcome = source::change(ctx, replica, primary, Reason::ReplicationBroken, text);
+    let outcome = source::change(ctx, replica, upstream, Reason::ReplicationBroken, text);
     // Otherwise replication would look as if it had never run, and be restarted without backoff.
     if let Some(attempt) = &mut replica.follow {
         attempt.ran = true;
@@ -142,10 +143,10 @@ fn describe_wait(description: &str, repair: &Repair, left: Duration) -> String {
     )
 }
 
-fn describe_repair(kind: ReplicationFault, primary: &Master) -> String {
+fn describe_repair(kind: ReplicationFault, upstream: &Upstream<'_>) -> String {
     match kind {
         ReplicationFault::Receiver | ReplicationFault::Applier => "restarting replication".to_owned(),
-        ReplicationFault::Source => format!("changing the source to {} ({})", primary.name, primary.address),
+        ReplicationFault::Source => format!("changing the source to {} ({})", upstream.name, upstream.address),
     }
 }
 

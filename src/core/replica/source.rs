@@ -1,18 +1,20 @@
-//! Changes the replication source to the primary, or to the target of a switchover.
+//! Changes the replication source to the primary, to `replica.source`, or to the target of a switchover.
 
 use std::time::Duration;
 
+use super::cascade::Upstream;
 use super::state::{Replica, SourceChange};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::durability::acks;
 use crate::core::hooks::pre_promote;
 use crate::core::local_state::LocalState;
+use crate::core::non_sync;
 use crate::core::switchover::Switchover;
 use crate::model::action::{Action, MysqlAction, MysqlKind};
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::reason::Reason;
-use crate::model::records::{Handover, Master, Member, MemberState, Role};
+use crate::model::records::{Handover, Member, MemberState, Role};
 
 /// Delay before a failed attempt is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -20,15 +22,15 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long the old primary in a switchover waits for its record to be published before it connects without semi-sync.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Changes the source to the primary and starts replication, if needed.
+/// Changes the source to `upstream` and starts replication, if needed.
 pub(super) fn change_if_needed(
     ctx: &Context<'_>,
     replica: &mut Replica,
     local: &LocalState,
-    primary: &Master,
+    upstream: &Upstream<'_>,
 ) -> Option<Outcome> {
     let facts = ctx.facts()?;
-    if !needs_change(facts, primary) {
+    if !needs_change(facts, upstream) {
         return None;
     }
     // If the previous agent process died while fencing, its statement waits forever for unacknowledged commits. A new
@@ -39,34 +41,34 @@ pub(super) fn change_if_needed(
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).act(fence).urgent());
     }
     let is_old_primary = local.switchover.is_handing_over(ctx.now);
-    if is_old_primary && ctx.topology()?.record.primary.is_none() && enough_others(ctx, &primary.name) {
-        let text = format!("switchover: waiting for {} to become writable", primary.name);
+    if is_old_primary && ctx.topology()?.record.primary.is_none() && enough_others(ctx, &upstream.primary.name) {
+        let text = format!("switchover: waiting for {} to become writable", upstream.primary.name);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
     }
     if is_old_primary && is_announcing_acks(ctx) {
-        let text = format!("switchover: preparing to replicate with semi-sync from {}", primary.name);
+        let text = format!("switchover: preparing to replicate with semi-sync from {}", upstream.name);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
     }
     let failed = ctx.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
     let text = match failed {
         Some(failure) => {
-            format!("changing the replication source to {}; the last attempt failed: {}", primary.name, failure.why)
+            format!("changing the replication source to {}; the last attempt failed: {}", upstream.name, failure.why)
         }
-        None => format!("changing the replication source to {}", primary.name),
+        None => format!("changing the replication source to {}", upstream.name),
     };
-    if let Some(resubmit) = must_resubmit(ctx, replica, &primary.address, MysqlKind::Follow) {
+    if let Some(resubmit) = must_resubmit(ctx, replica, upstream.address, MysqlKind::Follow) {
         let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
-        return Some(if resubmit { outcome.mysql(change_action(ctx, primary)) } else { outcome });
+        return Some(if resubmit { outcome.mysql(change_action(ctx, upstream)) } else { outcome });
     }
-    Some(change(ctx, replica, primary, Reason::Repointing, text))
+    Some(change(ctx, replica, upstream, Reason::Repointing, text))
 }
 
-pub(super) fn needs_change(facts: &ServerFacts, primary: &Master) -> bool {
+pub(super) fn needs_change(facts: &ServerFacts, upstream: &Upstream<'_>) -> bool {
     if facts.offline_mode {
         return true; // lift our fence now that the role is known
     }
     let Some(channel) = &facts.channel else { return true };
-    if channel.source != primary.address || !channel.auto_position {
+    if channel.source != upstream.address || !channel.auto_position {
         return true;
     }
     // Rule F12 handles threads that failed in this incarnation. A running applier's last error is obsolete.
@@ -74,24 +76,25 @@ pub(super) fn needs_change(facts: &ServerFacts, primary: &Master) -> bool {
     channel.io == IoThread::No && !broken
 }
 
-/// Starts replication from `primary`, with semi-sync if this member may acknowledge.
+/// Starts replication from `upstream`, with semi-sync if this member may acknowledge.
 pub(super) fn change(
     ctx: &Context<'_>,
     replica: &mut Replica,
-    primary: &Master,
+    upstream: &Upstream<'_>,
     reason: Reason,
     text: String,
 ) -> Outcome {
     let incarnation = ctx.facts().map_or("", |facts| &facts.incarnation);
-    replica.follow = Some(SourceChange::new(&primary.address, incarnation, ctx.now));
-    Outcome::wait(Role::Replica, reason, text).mysql(change_action(ctx, primary)).urgent()
+    replica.follow = Some(SourceChange::new(upstream.address, incarnation, ctx.now));
+    Outcome::wait(Role::Replica, reason, text).mysql(change_action(ctx, upstream)).urgent()
 }
 
-fn change_action(ctx: &Context<'_>, primary: &Master) -> MysqlAction {
-    MysqlAction::Follow {
-        address: primary.address.clone(),
-        server_uuid: primary.server_uuid.clone(),
-        acknowledge: acks::allowed(ctx) && acks::announced(ctx),
+fn change_action(ctx: &Context<'_>, upstream: &Upstream<'_>) -> MysqlAction {
+    let (address, server_uuid) = (upstream.primary.address.clone(), upstream.primary.server_uuid.clone());
+    if upstream.is_direct() {
+        MysqlAction::Follow { address, server_uuid, acknowledge: acks::allowed(ctx) && acks::announced(ctx) }
+    } else {
+        MysqlAction::FollowVia { address, server_uuid, via: upstream.address.to_owned() }
     }
 }
 
@@ -103,12 +106,12 @@ fn must_resubmit(ctx: &Context<'_>, replica: &Replica, source: &str, kind: Mysql
 }
 
 /// Returns true if the next attempt to start replication is due.
-pub(super) fn retry_is_due(ctx: &Context<'_>, replica: &Replica, primary: &Master) -> bool {
-    last_attempt_age(ctx, replica, primary).is_none_or(|age| age > RETRY_DELAY)
+pub(super) fn retry_is_due(ctx: &Context<'_>, replica: &Replica, upstream: &Upstream<'_>) -> bool {
+    last_attempt_age(ctx, replica, upstream).is_none_or(|age| age > RETRY_DELAY)
 }
 
-pub(super) fn last_attempt_age(ctx: &Context<'_>, replica: &Replica, primary: &Master) -> Option<Duration> {
-    let attempt = replica.follow.as_ref().filter(|attempt| attempt.source == primary.address)?;
+pub(super) fn last_attempt_age(ctx: &Context<'_>, replica: &Replica, upstream: &Upstream<'_>) -> Option<Duration> {
+    let attempt = replica.follow.as_ref().filter(|attempt| attempt.source == upstream.address)?;
     Some(ctx.now.since(attempt.at))
 }
 
@@ -154,7 +157,8 @@ fn connect_to_target(
     local: &LocalState,
     handover: &Handover,
 ) -> Option<MysqlAction> {
-    let target = ctx.topology()?.record.members.get(&handover.to)?;
+    // No commit waits for a non-sync replica, and a cascade keeps its source.
+    let target = ctx.topology()?.record.members.get(&handover.to).filter(|_| !non_sync::is_local_outside(ctx))?;
     let facts = ctx.facts().filter(|_| ctx.healthy() && ctx.view.server.errant.is_empty())?;
     let is_old_primary = local.switchover.source_of(handover).is_some();
     if is_old_primary && enough_others(ctx, &handover.to) {
@@ -196,7 +200,11 @@ fn is_announcing_acks(ctx: &Context<'_>) -> bool {
 fn enough_others(ctx: &Context<'_>, primary: &str) -> bool {
     let Some(topology) = ctx.topology() else { return false };
     let readable = |(name, member): (&String, &Member)| {
-        member.state == MemberState::Read && name != primary && name != ctx.me() && ctx.agent(name).is_some()
+        member.state == MemberState::Read
+            && name != primary
+            && name != ctx.me()
+            && ctx.agent(name).is_some()
+            && !non_sync::is_outside(&ctx.view.snapshot, name)
     };
     topology.record.durability.is_enough(topology.record.members.iter().filter(|member| readable(*member)).count())
 }

@@ -1,5 +1,6 @@
 //! A replica's state.
 
+use super::cascade::Cascade;
 use crate::core::backoff::Backoff;
 use crate::core::takeover::Checks;
 use crate::model::gtid::GtidSet;
@@ -20,6 +21,8 @@ pub struct Replica {
     pub(super) reconciled_at: Option<Moment>,
     /// The checks of a primary whose renewal is overdue, for a fast takeover.
     pub(crate) checks: Option<Checks>,
+    /// Recent faults of `replica.source`.
+    pub(super) cascade: Cascade,
 }
 
 /// An attempt to change the replication source.

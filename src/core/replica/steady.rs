@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::cascade::{Bypass, Upstream};
 use super::diverged::COMPARE_INTERVAL;
 use super::source;
 use super::state::{Replica, SourceChange};
@@ -16,7 +17,7 @@ use crate::core::switchover::Switchover;
 use crate::model::action::{MysqlAction, MysqlKind, Purpose};
 use crate::model::facts::IoThread;
 use crate::model::reason::Reason;
-use crate::model::records::{Master, Progress, Role};
+use crate::model::records::{Progress, Role};
 use crate::model::server::Health;
 
 /// Delay before a failed change of replication account is retried.
@@ -62,20 +63,24 @@ pub(super) fn maintain(
     ctx: &Context<'_>,
     replica: &mut Replica,
     local: &mut LocalState,
-    primary: &Master,
+    upstream: &Upstream<'_>,
 ) -> Option<Outcome> {
     let facts = ctx.facts()?;
-    if !replica.follow.as_ref().is_some_and(|attempt| attempt.ran_from(&primary.address, &facts.incarnation)) {
+    if !replica.follow.as_ref().is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation)) {
         // Replication has run, so a later stop of both threads in this incarnation is deliberate.
         replica.follow =
-            Some(SourceChange { ran: true, ..SourceChange::new(&primary.address, &facts.incarnation, ctx.now) });
+            Some(SourceChange { ran: true, ..SourceChange::new(upstream.address, &facts.incarnation, ctx.now) });
     }
-    if let Some(outcome) = change_account(ctx, replica, primary) {
+    if let Some(outcome) = change_account(ctx, replica, upstream) {
         return Some(outcome);
     }
     // It no longer matters that this incarnation was once writable.
     local.opened_incarnation = None;
-    let outcome = Outcome::wait(Role::Replica, Reason::Following, format!("replicating from {}", primary.name));
+    let text = match &upstream.bypass {
+        Some(Bypass::Refused(why) | Bypass::Fallback(why)) => format!("replicating from {}; {why}", upstream.name),
+        None => format!("replicating from {}", upstream.name),
+    };
+    let outcome = Outcome::wait(Role::Replica, Reason::Following, text);
     // Load the plugins first, so that the persisted settings include theirs.
     if let Some(load) = plugins::load(ctx, &mut local.loading, &local.eligibility.progress, true) {
         return Some(outcome.mysql(load));
@@ -84,7 +89,7 @@ pub(super) fn maintain(
     if !facts.persisted_read_only && retry {
         return Some(outcome.mysql(MysqlAction::PersistReadOnly));
     }
-    if let Some(reconcile) = no_ops::reconcile(ctx, &mut replica.reconciled_at, primary) {
+    if let Some(reconcile) = no_ops::reconcile(ctx, &mut replica.reconciled_at, upstream.primary) {
         return Some(outcome.mysql(reconcile));
     }
     Some(if is_switchover_target(ctx) { outcome.mysql(MysqlAction::FlushBinaryLog) } else { outcome })
@@ -92,7 +97,7 @@ pub(super) fn maintain(
 
 /// Switches the channel to the configured replication account. A sync set member acknowledges only once the account is
 /// recorded ([`crate::core::durability::eviction`]). If the new login fails, the channel is left unchanged.
-fn change_account(ctx: &Context<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
+fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
     let channel = ctx.channel()?;
     let configured_user = &ctx.view.config.replication_user;
     let failed = ctx.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
@@ -105,14 +110,14 @@ fn change_account(ctx: &Context<'_>, replica: &mut Replica, primary: &Master) ->
         return None;
     }
     let text = match failed {
-        Some(failure) => format!("replicating from {}, still as '{}': {}", primary.name, channel.user, failure.why),
-        None => format!("replicating from {}, switching to account '{configured_user}'", primary.name),
+        Some(failure) => format!("replicating from {}, still as '{}': {}", upstream.name, channel.user, failure.why),
+        None => format!("replicating from {}, switching to account '{configured_user}'", upstream.name),
     };
     // Keep the executor free during a switchover to this server.
     if !retry_due || is_switchover_target(ctx) {
         return failed.is_some().then(|| Outcome::wait(Role::Replica, Reason::Following, text));
     }
-    Some(source::change(ctx, replica, primary, Reason::Following, text))
+    Some(source::change(ctx, replica, upstream, Reason::Following, text))
 }
 
 /// Returns true if a pending switchover targets this server and it has not prepared yet. Preparing while the primary is

@@ -42,6 +42,8 @@ pub fn agent_record(
         guard: None,
         pre_promote: decision.and_then(|decision| decision.pre_promote_result.clone()),
         suspects: decision.and_then(|decision| decision.suspects),
+        non_sync: config.non_sync,
+        replica_source: config.replica_source.clone(),
         rejoin: rejoin_record(server, outcome),
         server: server.facts.as_ref().map(|(facts, at)| {
             let may_acknowledge = decision.is_some_and(|decision| decision.may_acknowledge);

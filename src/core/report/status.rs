@@ -9,12 +9,12 @@ use crate::core::durability::eviction;
 use crate::core::durability::unmanaged::HINT;
 use crate::core::eligibility::candidates;
 use crate::core::message::with_hint;
-use crate::core::policy;
 use crate::core::readiness::{Ages, Forecast, Readiness};
+use crate::core::{non_sync, policy};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{
-    AgentRecord, DurabilityMode, HistoryRecord, Lease, MemberState, Mode, Progress, Role, Topology,
+    AgentRecord, DurabilityMode, HistoryRecord, Lease, MemberState, Mode, Progress, Role, ServerRecord, Topology,
 };
 use crate::model::snapshot::{ClusterSnapshot, Node};
 
@@ -59,6 +59,10 @@ pub struct MemberStatus {
     pub wanted: Option<Role>,
     /// Whether it is in the sync set.
     pub in_sync_set: bool,
+    /// Whether it has `replica.sync: false`.
+    pub non_sync: bool,
+    /// The member that it replicates from, if that is known.
+    pub source: Option<String>,
     /// Its agent's observation; none when no agent is present.
     pub agent: Option<AgentRecord>,
     /// The age of `agent` in milliseconds. For display only, since it compares two hosts' wall clocks. `None` without
@@ -113,6 +117,7 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
         .into_iter()
         .chain(rejoining)
         .chain(warnings(&members))
+        .chain(members.iter().filter_map(|member| unapplied_replica_keys(snapshot, member)))
         .chain(unmanaged_replicas(snapshot).into_iter().map(|line| format!("{line}; hint: {}", HINT)))
         .chain(eligibility_warnings(topology, snapshot))
         .collect();
@@ -149,11 +154,20 @@ fn member(name: &str, snapshot: &ClusterSnapshot) -> MemberStatus {
             .topology
             .record()
             .is_some_and(|topology| topology.durability.sync.iter().any(|member| member == name)),
+        non_sync: non_sync::is_configured(snapshot, name),
+        source: server.and_then(|server| source_name(snapshot, server)),
         unapplied: server.map(|server| server.retrieved.subtract(&server.executed).count()),
         agent,
         age_ms: None,
         last_word_ms: None,
     }
+}
+
+fn source_name(snapshot: &ClusterSnapshot, server: &ServerRecord) -> Option<String> {
+    // A primary's channel is a leftover.
+    let source = server.source.as_ref().filter(|_| !server.writable)?;
+    let mut members = snapshot.topology.record()?.members.iter();
+    members.find(|(_, member)| member.address == source.address).map(|(name, _)| name.clone())
 }
 
 /// Returns a member's intended role. A switchover in progress overrides `topology`.
@@ -215,6 +229,7 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
     problems.extend(paused(snapshot));
     problems.extend(mixed_modes(snapshot));
     problems.extend(mismatched_settings(snapshot));
+    problems.extend(members.iter().filter_map(|member| invalid_source(snapshot, member)));
     let evictions = snapshot.topology.record().map(|topology| eviction::describe_members(topology, &snapshot.agents));
     let evictions = evictions.unwrap_or_default();
     for member in members {
@@ -314,6 +329,23 @@ fn warnings(members: &[MemberStatus]) -> Vec<String> {
         .collect()
 }
 
+fn invalid_source(snapshot: &ClusterSnapshot, member: &MemberStatus) -> Option<String> {
+    let source = member.agent.as_ref()?.replica_source.as_ref()?;
+    non_sync::invalid_source(snapshot, &member.name, source).map(|why| format!("{}: {why}", member.name))
+}
+
+/// Warns about a replica whose `replica.sync` or `replica.source` is not in effect.
+fn unapplied_replica_keys(snapshot: &ClusterSnapshot, member: &MemberStatus) -> Option<String> {
+    let name = &member.name;
+    if member.non_sync && member.in_sync_set {
+        let hint = "it leaves once enough other replicas acknowledge and the primary's agent supports the setting";
+        return Some(with_hint(&format!("{name} has replica.sync: false, but is still in the sync set"), hint));
+    }
+    let agent = member.agent.as_ref().filter(|agent| agent.reason == Reason::Following)?;
+    let is_bypassed = agent.replica_source.is_some() && agent.replica_source != member.source;
+    (is_bypassed && invalid_source(snapshot, member).is_none()).then(|| format!("{name}: {}", member.message()))
+}
+
 /// Returns one line for each server that has unmanaged semi-sync replicas.
 pub fn unmanaged_replicas(snapshot: &ClusterSnapshot) -> Vec<String> {
     let lines = snapshot.agents.iter().filter_map(|(name, agent)| {
@@ -328,7 +360,7 @@ fn not_promoted(topology: Option<&Topology>, snapshot: &ClusterSnapshot) -> BTre
     let Some(topology) = topology else { return BTreeMap::new() };
     let others = topology.members.keys().filter(|name| topology.primary.as_ref() != Some(*name));
     others
-        .filter_map(|name| Some((name.clone(), candidates::why_not_promotable(snapshot, topology, name, false)?)))
+        .filter_map(|name| Some((name.clone(), candidates::why_not_chosen(snapshot, topology, name, false)?)))
         .collect()
 }
 
