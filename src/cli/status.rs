@@ -1,15 +1,14 @@
-//! Text output and exit codes of `status` and `history`. [`crate::core::report::status`] computes the content.
+//! Text output and exit codes of `status` and `history`. [`crate::core::report`] computes the content.
 
 use std::iter::once;
 
 use comfy_table::{Table, presets};
 
 use super::wrap::{INDENT, WIDTH, wrap};
+use crate::core::report::display::{self, COLUMNS, Level, Messages, RoleChange};
 use crate::core::report::status::{MemberStatus, Status};
 use crate::host::exit::Exit;
-use crate::host::hint;
-use crate::model::reason::Reason;
-use crate::model::records::{HistoryRecord, MemberState, Phases};
+use crate::model::records::HistoryRecord;
 
 /// Returns exit code 0 if the cluster is healthy, otherwise 1.
 pub(super) fn exit(status: &Status) -> Exit {
@@ -18,24 +17,23 @@ pub(super) fn exit(status: &Status) -> Exit {
 
 /// Renders problems and warnings, a summary, the members, and any details that were not shown above.
 pub(super) fn text(status: &Status, colours: bool) -> String {
-    let mut page = Page { colours, members: &status.members, ..Page::default() };
-    page.add_once(Some(Colour::Red), "!  ", &status.problems);
-    page.add_once(Some(Colour::Yellow), "~  ", &status.warnings);
+    let mut page = Page { colours, messages: Messages::new(&status.members), text: String::new() };
+    page.add_once(Level::Problem, "!  ", &status.problems);
+    page.add_once(Level::Warning, "~  ", &status.warnings);
     let primary = status.primary.as_deref().unwrap_or("none");
     let mut head = format!("cluster {}   epoch {}   primary {primary}", status.cluster, status.epoch);
     if let (Some(since), Some(reason)) = (&status.since, &status.reason) {
         head.push_str(&format!("   since {since} ({reason})"));
     }
-    page.add(None, &head);
+    page.add(Level::Normal, &head);
     if let Some(forecast) = &status.failover {
-        let verdict = forecast.verdict();
+        let (level, verdict) = (Level::of_forecast(forecast), forecast.verdict());
         if forecast.ready {
-            let colour = Some(if forecast.may_be_slow() { Colour::Yellow } else { Colour::Green });
-            page.add(colour, &format!("{verdict}: {}", forecast.text));
-            page.add(colour, &forecast.describe_estimate());
+            page.add(level, &format!("{verdict}: {}", forecast.text));
+            page.add(level, &forecast.describe_estimate());
         } else if !status.warnings.iter().any(|warning| warning.starts_with(&verdict)) {
             // Without a warning, the cause is among the problems.
-            page.add(Some(Colour::Yellow), &verdict);
+            page.add(level, &verdict);
         }
     }
     page.text.push('\n');
@@ -46,106 +44,41 @@ pub(super) fn text(status: &Status, colours: bool) -> String {
 }
 
 /// Wrapped and optionally coloured output.
-#[derive(Default)]
 struct Page<'a> {
     colours: bool,
-    members: &'a [MemberStatus],
+    messages: Messages<'a>,
     text: String,
-    /// The messages that `add_once` has printed.
-    shown: Vec<String>,
 }
 
 impl Page<'_> {
-    fn add(&mut self, colour: Option<Colour>, message: &str) {
-        let colour = colour.filter(|_| self.colours);
+    fn add(&mut self, level: Level, message: &str) {
         for line in wrap(message) {
-            self.text.push_str(&colour.map(|colour| colour.on(&line)).unwrap_or(line));
+            self.text.push_str(&paint(self.colours, level, line));
             self.text.push('\n');
         }
     }
 
-    /// Adds the messages that say something new. Members with the same message share one line.
-    fn add_once(&mut self, colour: Option<Colour>, prefix: &str, messages: &[String]) {
-        let mut groups: Vec<(Vec<&str>, String)> = Vec::new();
-        for message in messages {
-            if self.has_shown(message) {
-                continue;
-            }
-            self.shown.push(message.clone());
-            let Some((name, template)) = self.members.iter().find_map(|member| template(&member.name, message)) else {
-                groups.push((Vec::new(), message.clone()));
-                continue;
-            };
-            match groups.iter_mut().find(|(_, other)| *other == template) {
-                Some((names, _)) => names.push(name),
-                None => groups.push((vec![name], template)),
-            }
-        }
-        for (names, template) in groups {
-            let template = match template.strip_prefix(&format!("{NAMES} has ")) {
-                Some(rest) if names.len() > 1 => format!("{NAMES} have {rest}"),
-                _ => template,
-            };
-            self.add(colour, &format!("{prefix}{}", template.replace(NAMES, &names.join(", "))));
+    /// Adds the messages that say something new.
+    fn add_once(&mut self, level: Level, prefix: &str, messages: &[String]) {
+        for message in self.messages.condense(messages) {
+            self.add(level, &format!("{prefix}{message}"));
         }
     }
-
-    /// Returns whether an earlier message gave the same cause for the same subject as `subject ...: cause`.
-    fn has_shown(&self, message: &str) -> bool {
-        fn subject(message: &str) -> Option<&str> {
-            message.split([' ', ':']).next()
-        }
-        let (problem, hints) = hint::split(message);
-        let cause = problem.split_once(": ").map_or(problem, |(_, cause)| cause);
-        let covers = |shown: &String| shown.contains(cause) && shown.contains(hints);
-        self.shown.iter().any(|shown| subject(shown) == subject(message) && covers(shown))
-    }
 }
 
-/// The placeholder for member names in a template.
-const NAMES: &str = "\0";
-
-/// If `message` is about the member `name`, replaces the name with [`NAMES`] as the subject and in a final `on NAME`.
-/// Other mentions stay, because they may be arguments of a command.
-fn template<'a>(name: &'a str, message: &str) -> Option<(&'a str, String)> {
-    let rest = message.strip_prefix(name).filter(|rest| rest.starts_with(": ") || rest.starts_with(" has "))?;
-    Some(match rest.strip_suffix(&format!(" on {name}")) {
-        Some(rest) => (name, format!("{NAMES}{rest} on {NAMES}")),
-        None => (name, format!("{NAMES}{rest}")),
-    })
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Colour {
-    Red,
-    Yellow,
-    Green,
-}
-
-impl Colour {
-    fn on(self, text: &str) -> String {
-        let code = match self {
-            Colour::Red => 31,
-            Colour::Yellow => 33,
-            Colour::Green => 32,
-        };
-        format!("\x1b[{code}m{text}\x1b[0m")
-    }
-}
-
-/// Red: unavailable, or no recent agent report. Yellow: not in its desired role. Green: writable.
-fn colour_of(member: &MemberStatus) -> Option<Colour> {
-    let role = member.agent.as_ref().filter(|_| member.last_word_ms.is_none()).map(|agent| agent.role);
-    match (member.state, role) {
-        (Some(MemberState::Na) | None, _) | (_, None) => Some(Colour::Red),
-        (_, role) if role != member.wanted => Some(Colour::Yellow),
-        (Some(MemberState::ReadWrite | MemberState::Write), _) => Some(Colour::Green),
-        (Some(MemberState::Read), _) => None,
-    }
+/// Makes a line red, yellow or green if `colours` is set.
+pub(super) fn paint(colours: bool, level: Level, line: String) -> String {
+    let code = match level {
+        Level::Problem if colours => 31,
+        Level::Warning if colours => 33,
+        Level::Good if colours => 32,
+        _ => return line,
+    };
+    format!("\x1b[{code}m{line}\x1b[0m")
 }
 
 /// Returns one line per row, with aligned columns.
-fn aligned<'a>(rows: impl Iterator<Item = &'a [String]>) -> Vec<String> {
+pub(super) fn aligned<'a>(rows: impl Iterator<Item = &'a [String]>) -> Vec<String> {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     for row in rows {
@@ -159,72 +92,34 @@ fn aligned<'a>(rows: impl Iterator<Item = &'a [String]>) -> Vec<String> {
 
 /// Adds the member table. If it is too wide, each name and address gets a line above the other columns.
 fn add_table(page: &mut Page<'_>, members: &[MemberStatus]) {
-    let header = ["server", "address", "role", "state", "sync", "lag", "unapplied", "seen", "version"];
-    let rows: Vec<_> = once(header.map(str::to_owned)).chain(members.iter().map(row)).collect();
+    let rows: Vec<_> = once(COLUMNS.map(str::to_owned)).chain(members.iter().map(display::row)).collect();
     let mut lines = aligned(rows.iter().map(|row| &row[..]));
     if lines.iter().any(|line| line.chars().count() > WIDTH) {
         let rest = aligned(rows.iter().map(|row| &row[2..]));
         lines = rows.iter().zip(rest).map(|(row, rest)| format!("{} ({})\n{rest}", row[0], row[1])).collect();
     }
-    for (line, colour) in lines.iter().zip(once(None).chain(members.iter().map(colour_of))) {
-        page.add(colour, line);
+    for (line, level) in lines.iter().zip(once(Level::Normal).chain(members.iter().map(Level::of_member))) {
+        page.add(level, line);
     }
-}
-
-fn row(member: &MemberStatus) -> [String; 9] {
-    let agent = member.agent.as_ref();
-    let server = agent.and_then(|agent| agent.server.as_ref());
-    let dash = || "-".to_owned();
-    let seconds = |ms: u64| format!("{:.1} s", ms as f64 / 1000.0);
-    [
-        member.name.clone(),
-        member.address.clone(),
-        match (agent, member.wanted) {
-            (None, _) => "no agent".to_owned(),
-            (Some(agent), Some(wanted)) if agent.role != wanted => format!("{} -> {wanted}", agent.role),
-            (Some(agent), _) => agent.role.to_string(),
-        },
-        member.state.map_or_else(dash, |state| state.to_string()),
-        match (member.in_sync_set, server.is_some_and(|server| server.acknowledging)) {
-            (true, true) => "yes".to_owned(),
-            (true, false) => "NO ACK".to_owned(),
-            (false, _) if member.non_sync => "never".to_owned(),
-            (false, _) => dash(),
-        },
-        server.and_then(|server| server.lag_ms).map_or_else(dash, seconds),
-        member.unapplied.map_or_else(dash, |count| count.to_string()),
-        member.age_ms.map_or_else(dash, seconds),
-        server.and_then(|server| server.version.split('-').next()).map_or_else(dash, str::to_owned),
-    ]
 }
 
 /// Adds each agent's latest decision and tags, and the members that cannot be promoted.
 fn add_details(page: &mut Page<'_>, status: &Status) {
     let reporting = status.members.iter().filter(|member| member.agent.is_some());
     let decisions: Vec<_> = reporting.map(|member| format!("{}: {}", member.name, member.message())).collect();
-    page.add_once(None, "", &decisions);
+    page.add_once(Level::Normal, "", &decisions);
     for member in &status.members {
-        let Some(agent) = &member.agent else { continue };
-        if !agent.tags.is_empty() {
-            let tags: Vec<_> = agent.tags.iter().map(|(name, value)| format!("{name}={value}")).collect();
-            page.add(None, &format!("{} tags: {}", member.name, tags.join(" ")));
+        let tags = display::tags(member);
+        if !tags.is_empty() {
+            page.add(Level::Normal, &format!("{} tags: {}", member.name, tags.join(" ")));
         }
     }
     if !status.not_promoted.is_empty() {
         let names: Vec<_> = status.not_promoted.keys().map(String::as_str).collect();
-        page.add(None, &format!("not eligible for promotion: {}", names.join(", ")));
+        page.add(Level::Normal, &format!("not eligible for promotion: {}", names.join(", ")));
     }
-    let unexplained = status.members.iter().filter(|member| !has_disqualifying_problem(member));
-    let reasons: Vec<_> = unexplained.filter_map(|member| status.not_promoted.get(&member.name)).cloned().collect();
-    page.add_once(None, INDENT, &reasons);
-}
-
-/// Returns whether the list of problems already shows why this member cannot be promoted.
-fn has_disqualifying_problem(member: &MemberStatus) -> bool {
-    member.agent.as_ref().is_none_or(|agent| {
-        let diverged = agent.reason == Reason::Diverged;
-        diverged || agent.manually_fenced || agent.server.as_ref().is_none_or(|server| !server.healthy)
-    })
+    let reasons = status.members.iter().filter_map(|member| display::why_not_promoted(status, member));
+    page.add_once(Level::Normal, INDENT, &reasons.cloned().collect::<Vec<_>>());
 }
 
 /// Renders one paragraph per role change, newest last.
@@ -236,21 +131,15 @@ pub(super) fn history_text(records: &[HistoryRecord]) -> String {
 }
 
 fn history_entry(record: &HistoryRecord) -> String {
-    let from = record.from.as_ref().filter(|from| **from != record.to);
-    let from = from.map(|from| format!("{from} -> ")).unwrap_or_default();
-    let Phases { elected, caught_up, claimed, waited, promoted, published } = &record.phases;
-    let downtime = record.writes_stopped_ms.map(|ms| format!("   write downtime: ≤ {ms:.0} ms")).unwrap_or_default();
-    let lost = if record.lost.is_empty() { "none known".to_owned() } else { record.lost.to_string() };
+    let RoleChange { epoch, at, cause, servers, phases, total, impact, notes, .. } = RoleChange::of(record);
+    let phases = phases.map(|(name, ms)| format!("{name} {ms:.1}"));
     let mut lines = vec![
-        format!("epoch {}   {}   {}   {from}{}", record.epoch, record.at.0, record.cause, record.to),
-        format!("phases (ms): election {elected:.1}, catch-up {caught_up:.1}, lease acquisition {claimed:.1},"),
-        format!("lease wait {waited:.1}, promotion {promoted:.1}, publication {published:.1}"),
-        format!("total: {:.1} ms{downtime}   lost transactions: {lost}", record.phases.total()),
+        format!("epoch {epoch}   {at}   {cause}   {servers}"),
+        format!("phases (ms): {},", phases[..3].join(", ")),
+        phases[3..].join(", "),
+        format!("total: {total}   {}", impact.join("   ")),
     ];
-    lines.extend(record.drain.map(|drain| {
-        format!("drain before the switchover: {} ms{}", drain.ms, if drain.timed_out { " (timed out)" } else { "" })
-    }));
-    lines.extend(record.asked_by.as_ref().map(|user| format!("requested by: {user}")));
+    lines.extend(notes);
     wrap(&lines.join("\n")).join("\n") + "\n"
 }
 
@@ -264,7 +153,8 @@ mod tests {
     use crate::core::readiness::Forecast;
     use crate::core::report::status::status;
     use crate::host::clock;
-    use crate::model::records::Role;
+    use crate::model::reason::Reason;
+    use crate::model::records::{MemberState, Role};
     use crate::model::snapshot::{ClusterSnapshot, Node};
 
     fn status_with_max_age(snapshot: &ClusterSnapshot, second: u32, max_age: u64) -> Status {

@@ -14,7 +14,12 @@ pub(super) fn incident(ctx: &Context<'_>, kind: Reason, subject: &str, detail: S
 }
 
 /// Separates the problem from the fix in a message.
-const HINT: &str = "; hint: ";
+pub(crate) const HINT: &str = "; hint: ";
+
+/// Splits a message before its first hint. The second part is empty or starts with [`HINT`].
+pub(crate) fn split_hints(message: &str) -> (&str, &str) {
+    message.split_at(message.find(HINT).unwrap_or(message.len()))
+}
 
 /// Adds a hint to a message, after any hint that it already has.
 pub(super) fn with_hint(message: &str, hint: &str) -> String {

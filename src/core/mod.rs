@@ -23,7 +23,7 @@ pub mod health;
 pub mod hooks;
 pub mod lease;
 pub mod local_state;
-mod message;
+pub(crate) mod message;
 pub(crate) mod non_sync;
 mod observe;
 mod ownership;

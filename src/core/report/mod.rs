@@ -1,5 +1,6 @@
 //! What the agent tells operators, load balancers and other agents.
 
 pub mod agent_record;
+pub(crate) mod display;
 pub mod health_checks;
 pub mod status;

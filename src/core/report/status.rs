@@ -198,10 +198,29 @@ fn is_rejoining(member: &MemberStatus) -> bool {
 pub const UNREADABLE_TOPOLOGY: &str =
     "restore the znode, or delete it while the primary is writable to adopt the cluster again";
 
+/// Returns whether no agent runs, and no pause keeps the primary writable without one.
+pub(super) fn lacks_agents(snapshot: &ClusterSnapshot) -> bool {
+    snapshot.agents.is_empty() && paused(snapshot).is_none()
+}
+
+/// Returns the worst problem that `topology` alone shows.
+pub(super) fn topology_problem(topology: &Topology) -> Option<String> {
+    if topology.primary.is_none() {
+        let last = topology.last_writer.as_ref().map(|name| format!("; the last primary was {name}"));
+        return Some(format!("no server is writable ({}){}", topology.reason, last.unwrap_or_default()));
+    }
+    topology.durability.degraded.then(|| {
+        "durability is degraded: commits do not wait for replicas, and automatic failover is disabled; hint: \
+         semi-sync resumes once enough replicas have been healthy for degrade.check_period × \
+         degrade.allow_times (20 s by default)"
+            .to_owned()
+    })
+}
+
 fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String> {
     let mut problems = Vec::new();
     let leaderless = snapshot.topology.record().is_some_and(|topology| topology.primary.is_none());
-    let no_agents = snapshot.agents.is_empty() && !leaderless && paused(snapshot).is_none();
+    let no_agents = lacks_agents(snapshot) && !leaderless;
     match &snapshot.topology {
         Node::Absent => problems.push("no topology yet: the replica set has not been adopted".to_owned()),
         Node::Unreadable { why, .. } => {
@@ -209,22 +228,12 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
                 "role changes are blocked: cannot read the topology znode: {why}; hint: {UNREADABLE_TOPOLOGY}"
             ));
         }
-        Node::Present(topology) if topology.record.primary.is_none() => {
-            let last = topology.record.last_writer.as_ref().map(|name| format!("; the last primary was {name}"));
-            problems.push(format!("no server is writable ({}){}", topology.record.reason, last.unwrap_or_default()));
-        }
         // `topology.primary` is stale: without an agent, the server is fenced when its lease expires.
         Node::Present(_) if no_agents => {
             let hint = "run 'systemctl start mysql-ha-agent' on each host";
             problems.push(format!("no agent is running, so no server is writable; hint: {hint}"));
         }
-        Node::Present(topology) if topology.record.durability.degraded => problems.push(
-            "durability is degraded: commits do not wait for replicas, and automatic failover is disabled; hint: \
-             semi-sync resumes once enough replicas have been healthy for degrade.check_period × \
-             degrade.allow_times (20 s by default)"
-                .to_owned(),
-        ),
-        Node::Present(_) => {}
+        Node::Present(topology) => problems.extend(topology_problem(&topology.record)),
     }
     problems.extend(paused(snapshot));
     problems.extend(mixed_modes(snapshot));
@@ -426,6 +435,12 @@ fn mismatched_settings(snapshot: &ClusterSnapshot) -> Option<String> {
     })
 }
 
+/// Describes a ZooKeeper outage that began `ago`, if that is known.
+pub(crate) fn outage(ago: Option<Duration>) -> String {
+    let since = ago.map(|ago| format!(" for {:.0} s", ago.as_secs_f64())).unwrap_or_default();
+    format!("ZooKeeper unavailable{since}")
+}
+
 /// Failover obstacles that are already reported as problems.
 const ALREADY_REPORTED: [Readiness; 5] =
     [Readiness::NoZookeeper, Readiness::NotAdopted, Readiness::NoPrimary, Readiness::Paused, Readiness::Degraded];
@@ -448,8 +463,7 @@ impl Status {
     /// Marks the status as stale because ZooKeeper is unavailable. `ago` is the length of the outage, if known.
     #[must_use]
     pub fn mark_stale(mut self, ago: Option<Duration>) -> Self {
-        let since = ago.map(|ago| format!(" for {:.0} s", ago.as_secs_f64())).unwrap_or_default();
-        self.problems.insert(0, format!("ZooKeeper unavailable{since}: showing the last known state"));
+        self.problems.insert(0, format!("{}: showing the last known state", outage(ago)));
         self.healthy = false;
         self
     }
