@@ -59,6 +59,15 @@ pub fn open_tree(config: &Config, keep_session: bool) -> (Viewer, Writer) {
 }
 
 fn open_session(config: &Config, keep_session: bool) -> (SessionHandle, Viewer, Writer) {
+    let session_handle = connect(config, keep_session);
+    let tree = Tree::new(&config.zookeeper.root, &config.cluster);
+    let viewer = Viewer::start(&session_handle, tree.clone(), clock::now);
+    let writer = Writer::new(&session_handle, tree);
+    (session_handle, viewer, writer)
+}
+
+/// Starts connecting to the configured ensemble in the background.
+pub(crate) fn connect(config: &Config, keep_session: bool) -> SessionHandle {
     let zookeeper = &config.zookeeper;
     let readers = match &zookeeper.readers {
         Readers::World => session::Readers::World,
@@ -69,7 +78,7 @@ fn open_session(config: &Config, keep_session: bool) -> (SessionHandle, Viewer, 
         password: auth.password.reveal().to_owned(),
         readers: readers.clone(),
     });
-    let session_handle = SessionHandle::open(
+    SessionHandle::open(
         session::Options {
             hosts: zookeeper.hosts.iter().map(ToString::to_string).collect(),
             session_timeout: zookeeper.session_timeout,
@@ -79,11 +88,7 @@ fn open_session(config: &Config, keep_session: bool) -> (SessionHandle, Viewer, 
             keep_session,
         },
         clock::now,
-    );
-    let tree = Tree::new(&zookeeper.root, &config.cluster);
-    let viewer = Viewer::start(&session_handle, tree.clone(), clock::now);
-    let writer = Writer::new(&session_handle, tree);
-    (session_handle, viewer, writer)
+    )
 }
 
 /// Identity and policy for the core.

@@ -219,6 +219,12 @@ pub struct StatusArgs {
     /// Refresh until Ctrl-C
     #[arg(long)]
     pub watch: bool,
+
+    /// List every cluster under zookeeper.root, worst first
+    ///
+    /// Exits with code 1 if any cluster has a problem, or else with 6 if any could not be read in full.
+    #[arg(long, conflicts_with = "watch")]
+    pub all: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]

@@ -8,6 +8,7 @@ mod documents;
 mod dry_run;
 mod failover_plan;
 mod fence;
+mod fleet;
 mod handover;
 mod leave;
 mod listener;
@@ -129,6 +130,11 @@ async fn run_subcommand(cli: Cli, config: Config) -> Result<ExitCode, ExitMessag
             let report = check::check(&config, &cli.config).await;
             show(json, &report, || report.text(args.verbose));
             report.exit().into()
+        }
+        CliCommand::Status(args) if args.all => {
+            let clusters = fleet::summaries(&config).await?;
+            show(json, &clusters, || fleet::text(&clusters, Screen::of_stdout(false).colours));
+            fleet::exit(&clusters).into()
         }
         CliCommand::Status(args) => status_command(&config, json, args.watch).await?,
         CliCommand::History(args) => history_command(&config, json, args.last.get()).await?,

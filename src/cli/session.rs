@@ -16,6 +16,7 @@ use crate::host::exit::Exit;
 use crate::host::lease_file::{self, LeaseFile, LeaseState};
 use crate::model::action::{Op, Purpose, Write};
 use crate::model::node_config::NodeConfig;
+use crate::model::records::HistoryRecord;
 use crate::model::server::Server;
 use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::model::view::View;
@@ -166,15 +167,25 @@ pub(super) async fn status(tree: &mut Tree, node: &NodeConfig, ages: &Ages) -> S
     // A misspelled `cluster` looks like a replica set that has not been adopted yet.
     let unknown = matches!(snapshot.topology, Node::Absent) && snapshot.agents.is_empty() && snapshot.is_usable();
     let misnamed = if unknown { tree.writer.misnamed().await } else { None };
-    let view = view(node, &snapshot);
-    let ctx = Context { view: &view, now: clock::now() };
-    let mut status = status::status(&node.cluster, &snapshot, ages)
-        .with_history(newest.last())
-        .with_failover(readiness::forecast(&ctx, readiness::cooldown_active(&ctx, ages, newest.last())));
+    let mut status = status_of(node, &snapshot, newest.last(), ages);
     if let Some(why) = misnamed {
         status.problems = vec![why];
     }
-    if snapshot.is_usable() { status } else { status.mark_stale(snapshot.lost_for(ctx.now)) }
+    if snapshot.is_usable() { status } else { status.mark_stale(snapshot.lost_for(clock::now())) }
+}
+
+/// Computes the status of `node.cluster` from its records. `newest` is its last role change.
+pub(super) fn status_of(
+    node: &NodeConfig,
+    snapshot: &ClusterSnapshot,
+    newest: Option<&HistoryRecord>,
+    ages: &Ages,
+) -> Status {
+    let view = view(node, snapshot);
+    let ctx = Context { view: &view, now: clock::now() };
+    status::status(&node.cluster, snapshot, ages)
+        .with_history(newest)
+        .with_failover(readiness::forecast(&ctx, readiness::cooldown_active(&ctx, ages, newest)))
 }
 
 /// Returns the current time and the threshold for judging the age of records.

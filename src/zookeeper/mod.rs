@@ -16,6 +16,8 @@ mod acl_repair;
 pub mod archive;
 mod contents;
 mod engine;
+#[cfg(feature = "agent")]
+pub(crate) mod fleet;
 pub mod lease_keeper;
 mod reads;
 pub mod registration;

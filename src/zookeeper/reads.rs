@@ -69,12 +69,7 @@ impl<'a> Reads<'a> {
         let request = reader.commit();
         self.enqueue(async move {
             added?;
-            let one = |result| match result {
-                MultiReadResult::Data { data, stat } => answer(Ok((data, stat))),
-                MultiReadResult::Error { err } => answer(Err(err)),
-                _ => Err(Error::UnexpectedError("no data in the read response".to_owned())),
-            };
-            let answers: Result<Vec<Answer>, Error> = request.await?.into_iter().map(one).collect();
+            let answers: Result<Vec<Answer>, Error> = request.await?.into_iter().map(multi_answer).collect();
             Ok(Answered::Nodes(ROLES.into_iter().zip(answers?).collect()))
         });
     }
@@ -166,7 +161,15 @@ impl<'a> Reads<'a> {
     }
 }
 
-fn answer(read: Result<(Vec<u8>, Stat), Error>) -> Result<Answer, Error> {
+pub(super) fn multi_answer(result: MultiReadResult) -> Result<Answer, Error> {
+    match result {
+        MultiReadResult::Data { data, stat } => answer(Ok((data, stat))),
+        MultiReadResult::Error { err } => answer(Err(err)),
+        _ => Err(Error::UnexpectedError("no data in the read response".to_owned())),
+    }
+}
+
+pub(super) fn answer(read: Result<(Vec<u8>, Stat), Error>) -> Result<Answer, Error> {
     match read {
         Ok((bytes, stat)) => Ok(Answer::Data(bytes, stat)),
         Err(Error::NoNode) => Ok(Answer::Absent),

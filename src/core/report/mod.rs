@@ -2,5 +2,6 @@
 
 pub mod agent_record;
 pub(crate) mod display;
+pub(crate) mod fleet;
 pub mod health_checks;
 pub mod status;
