@@ -10,3 +10,4 @@ pub mod response;
 pub mod routes;
 pub(crate) mod scrape;
 pub mod server;
+mod ui;

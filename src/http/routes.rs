@@ -5,14 +5,18 @@ use hyper::{Method, StatusCode, Uri};
 use super::metrics::Metrics;
 use super::query::replica_filter;
 use super::response::{Response, json, read_only, text};
+use super::ui;
 use crate::core::readiness::{self, Ages};
+use crate::core::report::dashboard::Dashboard;
 use crate::core::report::health_checks::{HealthCheck, LoopSnapshot, ReplicaFilter, Verdict};
-use crate::core::report::status;
+use crate::core::report::status::{self, Status};
 use crate::model::records::HistoryRecord;
 use crate::model::server::Server;
 use crate::model::time::Moment;
 
 const STARTING: &str = "the agent is starting";
+const NOT_FOUND: &str = "no such path; valid paths: / /primary /read-write /replica /read-only /health /liveness \
+                         /readiness /status /topology /history /metrics /ui";
 
 /// The state that responses are computed from.
 #[derive(Debug, Clone, Copy)]
@@ -54,11 +58,8 @@ pub fn route(method: &Method, uri: &Uri, state: &AgentState<'_>) -> Response {
             None => unavailable("the history has not been read from ZooKeeper yet"),
         },
         "/metrics" => state.metrics.render(state.health_input(), state.guard, state.history),
-        _ => text(
-            StatusCode::NOT_FOUND,
-            "no such path; valid paths: / /primary /read-write /replica /read-only /health /liveness /readiness \
-             /status /topology /history /metrics",
-        ),
+        "/ui/state" => dashboard(state),
+        path => ui::file(path).unwrap_or_else(|| text(StatusCode::NOT_FOUND, NOT_FOUND)),
     })
 }
 
@@ -85,14 +86,25 @@ fn filtered_check(
 /// Returns the same JSON as `status --json`. Without ZooKeeper, returns the last known state with 503.
 fn cluster_status(state: &AgentState<'_>) -> Response {
     let Some(health) = state.health_input() else { return unavailable(STARTING) };
+    let usable = health.last_cycle.view.snapshot.is_usable();
+    json(if usable { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, &status_of(state, &health))
+}
+
+fn status_of(state: &AgentState<'_>, health: &HealthCheck<'_>) -> Status {
     let view = &health.last_cycle.view;
     let status = status::status(&view.config.cluster, &view.snapshot, state.ages)
         .with_history(state.history.and_then(<[_]>::last))
         .with_failover(readiness::forecast(&health.context(), health.is_in_cooldown()));
-    if view.snapshot.is_usable() {
-        return json(StatusCode::OK, &status);
-    }
-    json(StatusCode::SERVICE_UNAVAILABLE, &status.mark_stale(view.snapshot.lost_for(state.now)))
+    if view.snapshot.is_usable() { status } else { status.mark_stale(view.snapshot.lost_for(state.now)) }
+}
+
+/// Returns the dashboard's content. Stale content has status 200 too, because a proxy may replace the body of a 503.
+fn dashboard(state: &AgentState<'_>) -> Response {
+    let Some(health) = state.health_input() else { return unavailable(STARTING) };
+    let view = &health.last_cycle.view;
+    let outage = (!view.snapshot.is_usable()).then(|| status::outage(view.snapshot.lost_for(state.now)));
+    let stale = health.loop_is_running().err().or(outage);
+    json(StatusCode::OK, &Dashboard::new(&status_of(state, &health), state.history, &view.config.name, stale))
 }
 
 /// Returns the current `topology`. Never serves a stale copy during an outage, because clients would route by it.

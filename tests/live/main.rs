@@ -12,6 +12,7 @@ mod blocked_appliers;
 mod busy;
 mod channels;
 mod crashes;
+mod dashboard;
 mod datasource;
 mod drains;
 mod durability;

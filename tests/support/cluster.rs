@@ -25,7 +25,7 @@ const START: Duration = Duration::from_secs(60);
 
 /// Serializes cluster startup. One startup saturates two cores for seconds, and more load could expire the sessions of
 /// a running cluster.
-static STARTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+pub(super) static STARTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// A running cluster. Its processes are killed on drop, unless it was started under `run_kept`.
 pub struct Cluster {

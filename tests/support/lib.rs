@@ -11,6 +11,7 @@
 
 pub mod applications;
 mod balancer;
+mod browser;
 pub mod certificates;
 mod checks;
 mod cluster;
@@ -49,6 +50,7 @@ mod writer_connection;
 pub mod zookeeper;
 
 pub use balancer::Balancer;
+pub use browser::Browser;
 pub use checks::{assert_nothing_lost, missing, next_heartbeat, wait_for};
 pub use cluster::Cluster;
 pub use host::{ALONE_PORT, Host, Kind};

@@ -2,6 +2,7 @@
 //! packaged files that use them.
 
 mod answers;
+mod dashboard;
 mod metrics;
 mod packaging;
 mod schema;
