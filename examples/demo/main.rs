@@ -3,6 +3,7 @@
 //! Exits with 0 if all guarantees held, 1 if not, 2 on a usage error, and the conventional code after a signal.
 //! `MYSQL_HA_AGENT` overrides the agent binary (default: the one in the same Cargo profile).
 
+mod dashboard;
 mod live;
 mod report;
 mod saved;
@@ -10,6 +11,7 @@ mod screen;
 mod story;
 
 use std::io::IsTerminal as _;
+use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -47,8 +49,9 @@ fn main() {
 fn perform(interrupt: &Interrupt, screen: Screen, staying: Option<Arc<AtomicBool>>) -> i32 {
     report_panics(interrupt.clone(), screen.clone());
     let mut places = Vec::new();
+    let staying = staying.as_deref().map(|staying| (staying, dashboard::listen()));
     let outcome = catch_unwind(AssertUnwindSafe(|| {
-        let (places, screen, staying) = (&mut places, &screen, staying.as_deref());
+        let (places, screen) = (&mut places, &screen);
         support::run("demo", async move |stage: Sandbox| {
             places.extend([stage.folder().to_owned(), stage.sockets().to_owned()]);
             tokio::select! {
@@ -67,7 +70,7 @@ fn perform(interrupt: &Interrupt, screen: Screen, staying: Option<Arc<AtomicBool
     outcome.unwrap_or(1)
 }
 
-async fn demo(screen: &Screen, stage: &Sandbox, staying: Option<&AtomicBool>) -> i32 {
+async fn demo(screen: &Screen, stage: &Sandbox, staying: Option<(&AtomicBool, TcpListener)>) -> i32 {
     screen.print(INTRODUCTION);
     let cluster: Cluster = story::set_up(screen, stage).await;
     let verdicts = story::play(screen, &cluster).await;
@@ -76,9 +79,9 @@ async fn demo(screen: &Screen, stage: &Sandbox, staying: Option<&AtomicBool>) ->
         screen.print("Some checks failed: see above.\n");
         return 1;
     }
-    if let Some(staying) = staying {
+    if let Some((staying, listener)) = staying {
         staying.store(true, Ordering::SeqCst);
-        saved::stay(screen, &cluster, stage).await;
+        saved::stay(screen, &cluster, stage, &dashboard::serve(listener, &cluster)).await;
     }
     0
 }

@@ -89,13 +89,13 @@ pub(crate) fn end_with_front(interrupt: &Interrupt) -> std::sync::Arc<std::sync:
     staying
 }
 
-/// Prints example commands and releases the front. Then restarts killed processes until interrupted.
-pub(crate) async fn stay(screen: &Screen, cluster: &Cluster, stage: &Sandbox) {
+/// Starts the guards, prints example commands and releases the front. Then restarts killed processes until interrupted.
+pub(crate) async fn stay(screen: &Screen, cluster: &Cluster, stage: &Sandbox, dashboard: &str) {
+    cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
     write_commands(cluster, stage.folder());
-    screen.print(&commands(stage.folder()));
+    screen.print(&commands(stage.folder(), dashboard));
     screen.print(KEPT);
-    let kinds = [Kind::Zookeeper, Kind::Mysqld, Kind::Agent];
-    let watched = cluster.hosts.iter().flat_map(|host| kinds.map(|kind| (host, kind)));
+    let watched = cluster.hosts.iter().flat_map(|host| Kind::ALL.map(|kind| (host, kind)));
     let each = watched.map(|(host, kind)| async move {
         let mut looks = tokio::time::interval(Duration::from_millis(200));
         loop {
@@ -127,12 +127,16 @@ fn write_script(path: &Path, line: &str) {
     written.unwrap_or_else(|error| panic!("cannot write {}: {error}", path.display()));
 }
 
-fn commands(folder: &Path) -> String {
+fn commands(folder: &Path, dashboard: &str) -> String {
     let folder = std::env::current_dir().ok().and_then(|here| folder.strip_prefix(here).ok()).unwrap_or(folder);
     let at = folder.display();
     format!(
         "
-The cluster is still running. Each host has a wrapper script that runs mysql-ha-agent there:
+The cluster is still running. Watch it in your browser:
+
+  {dashboard}
+
+Each host has a wrapper script that runs mysql-ha-agent there:
 
   {at}/db1 status                      show roles and problems
   {at}/db1 status --watch              refresh until Ctrl-C

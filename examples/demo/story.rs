@@ -51,6 +51,7 @@ pub(crate) async fn set_up(screen: &Screen, stage: &Sandbox) -> Cluster {
     let kind = if stage.can_partition() { "network namespaces" } else { "loopback addresses" };
     screen.say(&format!("starting three hosts ({kind}), each with mysqld and a ZooKeeper server"));
     let options = ClusterOptions { name: "demo".into(), ..ClusterOptions::default() };
+    let options = options.set("db1", "zone", "a").set("db2", "zone", "b").set("db3", "zone", "c");
     let cluster = Cluster::start(stage, options.set("*", "failover.durability", "lossless")).await;
     for host in &cluster.hosts {
         let role = if host.name == "db1" { "primary" } else { "replica of db1" };
