@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tokio::signal::ctrl_c;
+
 use super::dry_run::{self, Downtime, DryRunReport};
 use super::failover_plan;
 use super::handover;
@@ -160,11 +162,15 @@ pub(super) async fn promote(tree: &mut Tree, plan: &Plan, timeout: Duration, by:
             Progress::Requested => {
                 (Exit::No, "another server was promoted first; hint: mysql-ha-agent status\n".to_owned())
             }
+            Progress::Refused if current.detail == CANCELLED => (Exit::No, format!("{CANCELLED}\n")),
             Progress::Refused if plan.after_loss => (Exit::No, format!("not promoted: {}\n", current.detail)),
             Progress::Refused => (Exit::Refused, format!("refused, nothing was changed: {}\n", current.detail)),
             _ => (Exit::No, format!("switchover rolled back: {}\n", current.detail)),
         },
-        None => (Exit::Unknown, "outcome unknown: the request timed out; hint: mysql-ha-agent status\n".to_owned()),
+        None => (
+            Exit::Unknown,
+            "outcome unknown: the request timed out or was interrupted; hint: mysql-ha-agent status\n".to_owned(),
+        ),
     }
 }
 
@@ -215,7 +221,7 @@ pub(super) async fn hand_over(config: &Config, tree: &mut Tree, limit: Duration,
     match result.await {
         Some(result) => result,
         None => {
-            withdraw(tree, &request).await;
+            withdraw(tree, &request, describe_timeout(tree, &request)).await;
             Err(format!("{} was not promoted within {limit:?}", request.to))
         }
     }
@@ -288,8 +294,11 @@ fn describe_wait(snapshot: &ClusterSnapshot, request: &SwitchoverRequest) -> Str
     format!("waiting for the agent on {} to start the switchover ({renewed}) ...", request.from)
 }
 
-/// Waits for the result, and withdraws a request that has not started in time. A claim updates the request in the same
-/// transaction, so a withdrawn request cannot be executed.
+/// The answer to a request that was withdrawn with Ctrl-C.
+const CANCELLED: &str = "the promotion was cancelled";
+
+/// Waits for the result, and withdraws a request that has not started in time, or on Ctrl-C. A release or a claim
+/// updates the request in the same transaction, so a withdrawn request cannot be executed.
 async fn await_result(tree: &mut Tree, request: &SwitchoverRequest, limit: Duration) -> Option<SwitchoverRequest> {
     let finished = |snapshot: &ClusterSnapshot| {
         let current = snapshot.switchover.record()?;
@@ -301,25 +310,45 @@ async fn await_result(tree: &mut Tree, request: &SwitchoverRequest, limit: Durat
         (current.operation != request.operation || !open).then(|| current.clone())
     };
     let first_wait = if request.after_loss { limit.saturating_sub(WITHDRAW_MARGIN) } else { limit + GRACE };
-    if let Some(result) = tree.wait(PROGRESS_DELAY.min(first_wait), finished).await {
-        return Some(result);
+    let answer = async {
+        if let Some(result) = tree.wait(PROGRESS_DELAY.min(first_wait), finished).await {
+            return Some(result);
+        }
+        super::screen::print_stderr(&describe_wait(&tree.now(), request));
+        tree.wait(first_wait.saturating_sub(PROGRESS_DELAY), finished).await
+    };
+    let why = tokio::select! {
+        result = answer => match result {
+            Some(result) => return Some(result),
+            None => describe_timeout(tree, request),
+        },
+        Ok(()) = ctrl_c() => {
+            super::screen::print_stderr("cancelling, unless the role has already been released ...");
+            CANCELLED.to_owned()
+        }
+    };
+    let last_answer = async {
+        withdraw(tree, request, why).await;
+        tree.wait(GRACE, finished).await
+    };
+    tokio::select! {
+        result = last_answer => result,
+        Ok(()) = ctrl_c() => None,
     }
-    super::screen::print_stderr(&describe_wait(&tree.now(), request));
-    if let Some(result) = tree.wait(first_wait.saturating_sub(PROGRESS_DELAY), finished).await {
-        return Some(result);
-    }
-    withdraw(tree, request).await;
-    tree.wait(GRACE, finished).await
 }
 
-async fn withdraw(tree: &Tree, request: &SwitchoverRequest) {
+fn describe_timeout(tree: &Tree, request: &SwitchoverRequest) -> String {
+    let snapshot = tree.now();
+    let detail = snapshot.agents.get(&request.to).map_or("the agent is not running", |agent| &agent.record.detail);
+    format!("the request timed out and was withdrawn; {}: {detail}", request.to)
+}
+
+async fn withdraw(tree: &Tree, request: &SwitchoverRequest, detail: String) {
     let snapshot = tree.now();
     let Some(current) = snapshot.switchover.present() else { return };
     if current.record.operation != request.operation || current.record.progress != Progress::Requested {
         return;
     }
-    let detail = snapshot.agents.get(&request.to).map_or("the agent is not running", |agent| &agent.record.detail);
-    let detail = format!("the request timed out and was withdrawn; {}: {detail}", request.to);
     let record = SwitchoverRequest { progress: Progress::Refused, detail, ..current.record.clone() };
     // A rejection means that execution has started, and a result will follow.
     let _ = tree.write(Op::Set(Path::Switchover, Record::Switchover(record), current.version)).await;

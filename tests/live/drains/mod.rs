@@ -2,6 +2,7 @@
 
 mod java;
 
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,10 +11,12 @@ use mysql_async::prelude::Queryable;
 use mysql_ha_agent::datasource::{
     self, ActiveDsSelector, ConnectionPool, DataSource, GroupDataSource, PoolOptions, Work, ZkWatcher,
 };
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use support::manual_topology::{app, options};
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
 use support::{Cluster, Kind, Sandbox, run, wait_for};
+use tokio::process::Command;
 use tokio::task::JoinSet;
 
 /// Starts a cluster without clients.
@@ -158,6 +161,30 @@ fn switchover_waits_for_an_open_transaction_until_the_timeout() {
         assert!(promoted.stdout.contains("the drain timed out"), "{}", promoted.stdout);
         assert_eq!(last_drain(cluster).await["timed_out"], true);
         switch_over(cluster, "100 autocommit writes/s that ignore the announcement", 3, 20).await;
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn interrupt_cancels_a_draining_switchover() {
+    run("drain_cancelled", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("db1", "switchover.drain_timeout", "1m")).await;
+        let cluster = &bed.cluster;
+        let mut open = cluster.host("db1").hold("BEGIN").await;
+        let line = cluster.subcommand_line("db3", &["promote", "db2", "--timeout", "50s"]);
+        let promote =
+            Command::new(&line[0]).args(&line[1..]).stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+        wait_for_announcement(cluster).await;
+        let pid = Pid::from_raw(promote.id().unwrap().try_into().unwrap()).unwrap();
+        kill_process(pid, Signal::INT).unwrap();
+        let output = promote.wait_with_output().await.unwrap();
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(1) && text.contains("was cancelled"), "{}: {text}", output.status);
+
+        cluster.wait_for_topology("the announcement is withdrawn", LIMIT, |topology| topology["closing"] != true).await;
+        open.query_drop("INSERT INTO app.t (id) VALUES (0); COMMIT").await.expect("db1 is still writable");
+        at_rest(cluster, "db1").await;
         bed.end().await;
     });
 }
