@@ -129,7 +129,9 @@ impl DryRunReport {
             }
             DrainForecast::Unknown(why) => format!("drain: cannot list open transactions on {from}: {why}"),
         }));
-        lines.push(format!("expected downtime: {}", self.describe_gap(from)));
+        let drain =
+            if matches!(self.drain, Some(DrainForecast::OpenTransactions(1..))) { ", plus the drain" } else { "" };
+        lines.push(format!("expected downtime: {}{drain}", self.describe_gap(from)));
         let verdict = if self.failover.ready { "ready" } else { "NOT READY" };
         // Sessions are queried only on a healthy primary.
         let has_primary = self.held_up_by.is_some() || self.not_asked.is_some();
@@ -218,7 +220,7 @@ mod tests {
         let text = dry_run_report.text(Some("db1"));
         let expected = "would block super_read_only on db1: session 7\n\
                         drain: would wait up to switchover.drain_timeout for 2 open transaction(s) on db1\n\
-                        expected downtime: unknown (no comparable role change in the history)\n\
+                        expected downtime: unknown (no comparable role change in the history), plus the drain\n\
                         failover if db1 fails now: ready: db2 would\n";
         assert_eq!(text, expected);
         dry_run_report.held_up_by = Some(Vec::new());

@@ -149,7 +149,8 @@ pub(super) async fn promote(tree: &mut Tree, plan: &Plan, timeout: Duration, by:
                 let timed_out = current.drain.filter(|drain| drain.timed_out && drain.ms > 0).map(|drain| {
                     format!(
                         "warning: the drain timed out after {} ms, so open transactions may have failed; \
-                         hint: raise switchover.drain_timeout\n",
+                         hint: end forgotten transactions first (see 'promote --dry-run'), or raise \
+                         switchover.drain_timeout\n",
                         drain.ms
                     )
                 });

@@ -230,13 +230,14 @@ mod tests {
            phases (ms): election 8.0, catch-up 1.0, lease acquisition 2.0,
            lease wait 0.0, promotion 3.0, publication 2.5
            total: 16.5 ms   write downtime: ≤ 412 ms   lost transactions: none known
-           drain before the switchover: 1000 ms (timed out)
+           drain before the switchover: 1000 ms (timed out), in addition to the downtime
            requested by: ann on db3
         ");
         // Older agents do not write these fields.
         (record.writes_stopped_ms, record.asked_by, record.drain) = (None, None, None);
         let expected = full.replace("   requested by: ann on db3\n", "").replace("   write downtime: ≤ 412 ms", "");
-        let expected = expected.replace("   drain before the switchover: 1000 ms (timed out)\n", "");
+        let expected =
+            expected.replace("   drain before the switchover: 1000 ms (timed out), in addition to the downtime\n", "");
         assert_eq!(history_text(std::slice::from_ref(&record)), expected);
         record.from = Some(record.to.clone());
         assert_eq!(history_text(&[record]), expected.replace("db1 -> ", ""));

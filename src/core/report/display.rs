@@ -170,7 +170,7 @@ impl RoleChange {
         let lost = if record.lost.is_empty() { "none known".to_owned() } else { record.lost.to_string() };
         let drain = record.drain.map(|drain| {
             let timed_out = if drain.timed_out { " (timed out)" } else { "" };
-            format!("drain before the switchover: {} ms{timed_out}", drain.ms)
+            format!("drain before the switchover: {} ms{timed_out}, in addition to the downtime", drain.ms)
         });
         Self {
             epoch: record.epoch,
