@@ -21,17 +21,27 @@ const MIN_DURATION: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the action that relaxes flushing on the leader, if that is worthwhile.
-pub(super) fn relax(ctx: &Context<'_>, backlog: Backlog, counted: &[Lock<'_>]) -> Option<MysqlAction> {
+///
+/// # Errors
+/// Why it would be worthwhile, but is not safe.
+pub(super) fn relax(
+    ctx: &Context<'_>,
+    backlog: Backlog,
+    counted: &[Lock<'_>],
+) -> Result<Option<MysqlAction>, &'static str> {
     let is_large = backlog.transactions >= MIN_TRANSACTIONS && backlog.duration().is_none_or(|t| t >= MIN_DURATION);
-    // Never risk the only candidate with all the data, or the server that is trusted without comparison.
-    let (facts, mut votes) = (ctx.facts()?, counted.iter().map(|(_, lock)| &lock.record));
-    let received = facts.received();
-    let has_copy = votes.any(|vote| vote.name != ctx.me() && vote.priority > 0 && vote.received.contains(&received));
-    let is_replaceable = has_copy && ctx.last_writer() != Some(ctx.me());
     // Any other values are an operator's tuning.
-    let is_strict = facts.synced_commits && !is_relaxed(ctx);
-    (is_large && is_replaceable && is_strict)
-        .then(|| MysqlAction::RelaxFlushing { boot_id: ctx.view.config.boot_id.clone() })
+    let strict = ctx.facts().filter(|facts| facts.synced_commits && !is_relaxed(ctx));
+    let Some(facts) = strict.filter(|_| is_large) else { return Ok(None) };
+    // Never risk the only candidate with all the data, or the server that is trusted without comparison.
+    let (received, mut votes) = (facts.received(), counted.iter().map(|(_, lock)| &lock.record));
+    if !votes.any(|vote| vote.name != ctx.me() && vote.priority > 0 && vote.received.contains(&received)) {
+        return Err("no other candidate has all of them");
+    }
+    if ctx.last_writer() == Some(ctx.me()) {
+        return Err("this server was the last primary");
+    }
+    Ok(Some(MysqlAction::RelaxFlushing { boot_id: ctx.view.config.boot_id.clone() }))
 }
 
 /// Returns the action that restores flushing, if `outcome` leaves the MySQL executor idle.

@@ -283,14 +283,16 @@ pub(super) fn catch_up(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome>
     }
     let (backlog, (counted, _)) = (own_backlog(ctx, &received)?, quorum::current_votes(ctx)?);
     let left = plural(backlog.transactions, "transaction");
-    let text = format!("applying the relay log ({left} left)");
+    let relax = flushing::relax(ctx, backlog, &counted);
+    let slow = relax.as_ref().err().map(|why| format!(" with strict flushing, because {why}")).unwrap_or_default();
+    let text = format!("applying the relay log ({left} left){slow}");
     let outcome = Outcome::wait(Role::Replica, Reason::CatchingUp, text).urgent();
     Some(if facts.channel.as_ref().is_some_and(|channel| !channel.delay.is_zero()) {
         // An operator chose this replica despite its delay.
         outcome.mysql(MysqlAction::LiftDelay)
     } else if applier::is_stalled(ctx, local) || facts.channel.as_ref().is_some_and(|channel| !channel.sql_running) {
         outcome.mysql(MysqlAction::StartApplier)
-    } else if let Some(relax) = flushing::relax(ctx, backlog, &counted) {
+    } else if let Ok(Some(relax)) = relax {
         outcome.mysql(relax)
     } else {
         outcome.mysql(MysqlAction::WaitApplied { set: received, limit: WAIT_SLICE })
