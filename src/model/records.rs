@@ -532,6 +532,9 @@ pub struct AgentRecord {
     /// The `pre_promote` hook's result for a switchover. None without that hook, and from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pre_promote: Option<PrePromoteRecord>,
+    /// `failover.fast_takeover`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fast_takeover: bool,
     /// The pre-vote for a fast takeover: the `lease` version whose holder this agent finds unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspects: Option<i32>,

@@ -2,12 +2,17 @@
 
 use std::time::Duration;
 
+use mysql_ha_agent::core::readiness::Ages;
+use mysql_ha_agent::core::report::status::status;
 use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, Mode, Progress, Report, SwitchoverRequest};
 use mysql_ha_agent::model::snapshot::{Node, Session};
-use support::world::{NOW, T, VERSION, World, failure, promoted, replica, request, seen, success, voted, write};
+use mysql_ha_agent::model::time::Wall;
+use support::world::{
+    NOW, T, VERSION, World, failure, primary, promoted, replica, request, seen, success, voted, write,
+};
 
 use super::scenarios::Add;
 
@@ -147,4 +152,19 @@ fn old_primary_is_fenced_after_writes_are_enabled() {
     let mut world = promoted().with(World::not_released).with(|w| w.topology().reason = Reason::FastTakeover);
     assert_eq!(world.step().rule, "P7");
     assert_eq!(world.local().unfenced.as_deref(), Some("db3"));
+}
+
+#[test]
+fn status_warns_while_only_some_members_have_the_setting() {
+    let warning = |hosts: &[&str]| {
+        let mut snapshot = primary().view.snapshot;
+        snapshot
+            .agents
+            .iter_mut()
+            .for_each(|(name, agent)| agent.record.fast_takeover = hosts.contains(&name.as_str()));
+        let ages = Ages { now: Wall::default(), between: |_, _| None, fresh_within: Duration::MAX };
+        status("orders", &snapshot, &ages).warnings.into_iter().find(|warning| warning.contains("fast_takeover"))
+    };
+    assert_eq!((warning(&[]), warning(&["db1", "db2", "db3"])), (None, None));
+    assert!(warning(&["db1", "db2"]).is_some_and(|warning| warning.contains("off on db3,")));
 }

@@ -388,6 +388,7 @@ fn agent(name: &str) -> AgentRecord {
         guard: Some(true),
         rejoin: None,
         pre_promote: None,
+        fast_takeover: false,
         suspects: None,
         non_sync: false,
         replica_source: None,

@@ -301,6 +301,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         guard: None,
         rejoin: None,
         pre_promote: None,
+        fast_takeover: false,
         suspects: None,
         non_sync: false,
         replica_source: None,

@@ -41,6 +41,7 @@ pub fn agent_record(
         replication_user: Some(config.replication_user.clone()).filter(|user| !user.is_empty()),
         guard: None,
         pre_promote: decision.and_then(|decision| decision.pre_promote_result.clone()),
+        fast_takeover: config.fast_takeover,
         suspects: decision.and_then(|decision| decision.suspects),
         non_sync: config.non_sync,
         replica_source: config.replica_source.clone(),

@@ -117,6 +117,7 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
         .into_iter()
         .chain(rejoining)
         .chain(warnings(&members))
+        .chain(partial_fast_takeover(&members))
         .chain(members.iter().filter_map(|member| unapplied_replica_keys(snapshot, member)))
         .chain(unmanaged_replicas(snapshot).into_iter().map(|line| format!("{line}; hint: {}", HINT)))
         .chain(eligibility_warnings(topology, snapshot))
@@ -409,6 +410,18 @@ fn mixed_modes(snapshot: &ClusterSnapshot) -> Option<String> {
     let differs = snapshot.agents.keys().any(|name| mode(name) != snapshot.agents.keys().next().and_then(mode));
     let list = || snapshot.agents.iter().map(|(name, node)| format!("{name} {:?}", node.record.mode).to_lowercase());
     differs.then(|| format!("failover.mode differs between the agents: {}", list().collect::<Vec<_>>().join(", ")))
+}
+
+/// Reports members without `failover.fast_takeover` if others have it. That would otherwise show only in an outage.
+fn partial_fast_takeover(members: &[MemberStatus]) -> Option<String> {
+    let agents = members.iter().filter(|member| !member.non_sync).filter_map(|member| member.agent.as_ref());
+    let without: Vec<&str> =
+        agents.clone().filter(|agent| !agent.fast_takeover).map(|agent| agent.name.as_str()).collect();
+    (!without.is_empty() && without.len() < agents.count()).then(|| {
+        let problem =
+            format!("failover.fast_takeover is off on {}, so a failover may wait for the lease", without.join(", "));
+        with_hint(&problem, "use the same setting on every host, and restart those agents")
+    })
 }
 
 /// Reports hosts with different durability settings, which would otherwise go unnoticed until one became primary.
