@@ -361,7 +361,9 @@ fn candidates<'a>(ctx: &Context<'a>, topology: &'a Topology, primary: &str) -> V
     let eligible = |name: &&String| {
         *name != primary && candidates::why_not_chosen(&ctx.view.snapshot, &vacant, name, false).is_none()
     };
-    topology.members.keys().filter(eligible).filter_map(|name| ctx.agent(name)).collect()
+    // A deposed primary's last record remains until its session expires.
+    let is_read_only = |agent: &&AgentRecord| agent.server.as_ref().is_some_and(|server| !server.writable);
+    topology.members.keys().filter(eligible).filter_map(|name| ctx.agent(name)).filter(is_read_only).collect()
 }
 
 /// Returns the candidates that could be promoted automatically.

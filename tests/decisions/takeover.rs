@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::readiness::Ages;
+use mysql_ha_agent::core::context::Context;
+use mysql_ha_agent::core::readiness::{Ages, forecast};
 use mysql_ha_agent::core::report::status::status;
 use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::facts::IoThread;
@@ -167,4 +168,11 @@ fn status_warns_while_only_some_members_have_the_setting() {
     };
     assert_eq!((warning(&[]), warning(&["db1", "db2", "db3"])), (None, None));
     assert!(warning(&["db1", "db2"]).is_some_and(|warning| warning.contains("off on db3,")));
+}
+
+#[test]
+fn a_deposed_primary_is_no_candidate() {
+    let world = primary().with(|w| w.agent("db3").writable = true);
+    let text = forecast(&Context { view: &world.view, now: world.now }, false).text;
+    assert!(text.contains("would be promoted") && !text.contains("db3"), "{text}");
 }
