@@ -298,3 +298,10 @@ fn status_shows_the_source_a_fallback_and_a_cycle() {
     let cyclic = status_of(&direct().with(cycle));
     assert!(cyclic.problems[0].contains("cycle (db2 -> db3 -> db2)") && cyclic.warnings.is_empty(), "{cyclic:?}");
 }
+
+#[test]
+fn a_cascade_avoids_a_source_with_other_filters() {
+    let filters = vec!["REPLICATE_IGNORE_DB: x".to_owned()];
+    let mut world = cascade().with(|w| w.agent("db3").filters = filters);
+    assert_eq!(next_source(&mut world), Some(address("db1")));
+}

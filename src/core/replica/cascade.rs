@@ -90,6 +90,9 @@ fn obstacle(ctx: &Context<'_>, topology: &Topology, source: &str) -> Option<Stri
         is_pending && !request.after_loss && request.to == ctx.me()
     });
     let has = |kind| ctx.agent(source).is_some_and(|agent| problems::has(agent, kind));
+    // Filters that the sync members share are no eligibility problem, but this server may be meant to have everything.
+    let filters = ctx.server_of(source).map(|server| server.filters.as_slice()).unwrap_or_default();
+    let has_other_filters = !filters.is_empty() && ctx.facts().is_some_and(|own| own.replication_filters() != filters);
     let why = if !non_sync::is_local_outside(ctx) {
         "this server is still in the sync set"
     } else if is_switchover_target {
@@ -99,6 +102,8 @@ fn obstacle(ctx: &Context<'_>, topology: &Topology, source: &str) -> Option<Stri
         "it is unavailable"
     } else if has(IneligibleKind::Filters) || has(IneligibleKind::BinaryLog) {
         "its binary log may be incomplete"
+    } else if has_other_filters {
+        "its replication filters differ from this server's"
     } else if has(IneligibleKind::SourceDelay) {
         "it is a delayed replica"
     } else if topology.durability.is_locked_at(ctx.me(), source) {
