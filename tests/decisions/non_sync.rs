@@ -305,3 +305,13 @@ fn a_cascade_avoids_a_source_with_other_filters() {
     let mut world = cascade().with(|w| w.agent("db3").filters = filters);
     assert_eq!(next_source(&mut world), Some(address("db1")));
 }
+
+#[test]
+fn a_forced_promotion_waits_for_the_vote_of_a_non_sync_replica() {
+    let mut world = vacant().lock(1, "db2", 9).with(|w| leave(w, "db3"));
+    world.step();
+    world.now = NOW + Duration::from_secs(1);
+    promote(&mut world, "db2", true);
+    let decision = world.step();
+    assert!(decision.outcome.detail.contains("waiting briefly for the vote of db3"), "{decision:?}");
+}

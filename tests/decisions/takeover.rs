@@ -143,7 +143,7 @@ fn winner_skips_the_wait_only_if_the_votes_revoke_the_lease() {
     let forced = deposed().with(|w| {
         w.view.snapshot.locks.remove(&2);
         let request = SwitchoverRequest { after_loss: true, force: true, ..request(Progress::Requested) };
-        w.view.snapshot.switchover = Node::Present(seen(request, 0, Duration::ZERO));
+        w.view.snapshot.switchover = Node::Present(seen(request, 0, Duration::from_secs(3)));
     });
     assert_eq!(claim(forced), (Reason::Forced, false));
 }

@@ -22,6 +22,9 @@ use crate::model::time::Moment;
 /// How long the leader waits for votes beyond the quorum, to find the most advanced candidate.
 const VOTE_WAIT: Duration = Duration::from_millis(500);
 
+/// The same after an operator's request. Members then vote anew, and non-sync replicas must first stop replicating.
+const REQUESTED_VOTE_WAIT: Duration = Duration::from_secs(3);
+
 /// Makes the leader wait until it has a quorum and the votes cover all acknowledged transactions.
 pub(super) fn await_quorum(ctx: &Context<'_>, election: &mut Election) -> Option<Outcome> {
     let (counted, topology) = quorum::current_votes(ctx)?;
@@ -36,8 +39,11 @@ pub(super) fn await_quorum(ctx: &Context<'_>, election: &mut Election) -> Option
     }
     let voted = |name: &str| counted.iter().any(|(_, lock)| lock.record.name == name);
     let awaited = ctx.others().find(|agent| !voted(&agent.name) && candidates::is_likely_voter(ctx, agent));
+    let after_request = policy::promotion_for_us(ctx).map(|request| {
+        request.first_seen + REQUESTED_VOTE_WAIT.min(Duration::from_millis(request.record.timeout_ms) / 2)
+    });
     if let Some(agent) = awaited
-        && ctx.now < election.noticed + VOTE_WAIT
+        && (ctx.now < election.noticed + VOTE_WAIT || after_request.is_some_and(|until| ctx.now < until))
     {
         let text = format!("leading the election, waiting briefly for the vote of {}", agent.name);
         return Some(Outcome::wait(Role::Replica, Reason::Racing, text).urgent());
