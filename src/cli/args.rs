@@ -53,12 +53,17 @@ Examples:
   mysql-ha-agent promote db2 --dry-run
   mysql-ha-agent pause --for 1h --reason 'disk swap'";
 
+const INIT_EXAMPLES: &str = "\
+Examples:
+  mysql-ha-agent init --cluster orders --zookeeper zk1,zk2,zk3 --replicas db2,db3 --tls
+  mysql-ha-agent init --join agent.secrets";
+
 /// The headings of the top-level help and man page, each with its subcommands.
 pub(super) const HELP_GROUPS: [(&str, &[&str]); 3] = [
     ("Cluster commands (on any host that reaches ZooKeeper)", &["status", "history", "promote", "pause", "resume"]),
     (
         "Host commands (as root on a database host)",
-        &["check", "config", "bootstrap", "rejoin", "handover", "fence", "unfence", "leave", "remove"],
+        &["init", "check", "config", "bootstrap", "rejoin", "handover", "fence", "unfence", "leave", "remove"],
     ),
     ("Commands for systemd and the package manager", &["run", "guard", "route", "prestart", "prestop", "preremove"]),
 ];
@@ -88,6 +93,13 @@ pub enum CliCommand {
 
     /// Run the guard, which fences this server if the agent stops renewing its lease
     Guard,
+
+    /// Set up this host: configuration, MySQL settings, accounts and services
+    ///
+    /// Run it on the primary first, then with --join on the other hosts. It never prompts and never changes a file that
+    /// you wrote. A second run changes nothing. Only --clone discards data or restarts mysqld.
+    #[command(after_help = INIT_EXAMPLES)]
+    Init(InitArgs),
 
     /// Check this host's configuration, MySQL, replication and ZooKeeper access
     ///
@@ -159,6 +171,55 @@ pub enum CliCommand {
     /// Generate man pages and shell completions for packaging
     #[command(hide = true)]
     Documents(DocumentsArgs),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct InitArgs {
+    /// Name of the new cluster
+    #[arg(long, value_name = "NAME", help_heading = "First host")]
+    pub cluster: Option<String>,
+
+    /// ZooKeeper servers, separated by commas; the default port is 2181
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',', help_heading = "First host")]
+    pub zookeeper: Vec<String>,
+
+    /// Host names of the other members, separated by commas; each gets a replication account
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = "First host")]
+    pub replicas: Vec<String>,
+
+    /// Create a CA, and replace each mysqld's auto-generated TLS certificate
+    ///
+    /// Members then verify each other. Clients that verify the old certificate need the new CA.
+    #[arg(long, help_heading = "First host")]
+    pub tls: bool,
+
+    /// Start a new cluster from a server without replicas; briefly interrupts its writes
+    #[arg(long, help_heading = "First host")]
+    pub bootstrap: bool,
+
+    /// Join a cluster, with a copy of the first host's secrets file
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["cluster", "zookeeper", "tls"], help_heading = "Other hosts")]
+    pub join: Option<PathBuf>,
+
+    /// If this server does not replicate yet, REPLACE ALL ITS DATA with a clone and restart mysqld
+    #[arg(long, conflicts_with = "bootstrap", help_heading = "Other hosts")]
+    pub clone: bool,
+
+    /// Member to clone from [default: the primary]
+    #[arg(long, value_name = "NAME", requires = "clone", help_heading = "Other hosts")]
+    pub from: Option<String>,
+
+    /// Set a key in the new agent.yaml, such as zone=a or mysql.advertise=10.0.0.1:3306; repeatable
+    #[arg(long, value_name = "KEY=VALUE", value_parser = assignment)]
+    pub set: Vec<(String, String)>,
+
+    /// Option file with a MySQL administrator's login [default: ~/.my.cnf, or root without a password]
+    #[arg(long, value_name = "PATH")]
+    pub defaults_file: Option<PathBuf>,
+
+    /// Show the plan; change nothing
+    #[arg(long)]
+    pub dry_run: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
@@ -314,6 +375,20 @@ fn nonzero_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+fn assignment(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as zone=a")?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+/// Parses the options of `init`.
+#[cfg(test)]
+pub(super) fn init_args(options: &str) -> InitArgs {
+    match Cli::parse_from(["mysql-ha-agent", "init"].into_iter().chain(options.split_whitespace())).subcommand {
+        CliCommand::Init(args) => args,
+        other => panic!("{other:?}"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -349,6 +424,7 @@ mod tests {
           resume     Resume automatic failover after a pause
 
         Host commands (as root on a database host):
+          init       Set up this host: configuration, MySQL settings, accounts and services
           check      Check this host's configuration, MySQL, replication and ZooKeeper access
           config     Show or test the configuration
           bootstrap  Make this server the first primary of a new cluster
@@ -395,6 +471,8 @@ mod tests {
         for (args, name) in [
             ("run", "run"),
             ("guard", "guard"),
+            ("init --cluster orders --zookeeper zk1,zk2 --replicas db2,db3 --tls --bootstrap --dry-run", "init"),
+            ("init --join file --clone --from db2 --set zone=a --defaults-file my.cnf", "init"),
             ("check", "check"),
             ("check --nagios", "check"),
             ("check --brief", "check"),
@@ -478,6 +556,8 @@ mod tests {
             "config",
             "status --dry-run",
             "rejoin --from db2",
+            "init --join file --cluster orders",
+            "init --set zone",
         ] {
             let error = parse(args).expect_err(args);
             assert_eq!(error.exit_code(), 2, "{args}: {error}");

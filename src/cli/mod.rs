@@ -10,6 +10,7 @@ mod failover_plan;
 mod fence;
 mod fleet;
 mod handover;
+mod init;
 mod leave;
 mod listener;
 mod pause;
@@ -30,7 +31,7 @@ mod wrap;
 
 use std::process::ExitCode;
 
-use args::{Cli, CliCommand, ConfigCommand, PromoteArgs};
+use args::{Cli, CliCommand, ConfigCommand, InitArgs, PromoteArgs};
 use check::monitor;
 use clap::Parser;
 use screen::{Screen, print_stderr};
@@ -56,6 +57,11 @@ pub fn main() -> ExitCode {
     };
     if let CliCommand::Documents(args) = &cli.subcommand {
         return print_result(cli.json, documents::documents(&args.folder));
+    }
+    if let CliCommand::Init(args) = &cli.subcommand {
+        return block_on(&cli, Builder::new_multi_thread(), async {
+            init_command(&cli, args).await.unwrap_or_else(fail)
+        });
     }
     if cli.subcommand == CliCommand::Route {
         return match config::load_router(&cli.config) {
@@ -176,7 +182,9 @@ async fn run_subcommand(cli: Cli, config: Config) -> Result<ExitCode, ExitMessag
         CliCommand::Remove(args) => print_result(json, remove::remove(&config, &args.names).await),
         CliCommand::Handover => promote_command(&config, json, &PromoteArgs::for_best_candidate(), true).await?,
         CliCommand::Rejoin(args) => print_result(json, rejoin::rejoin(&config, &args).await),
-        CliCommand::Route | CliCommand::Documents(_) => unreachable!("handled before the full configuration is loaded"),
+        CliCommand::Init(_) | CliCommand::Route | CliCommand::Documents(_) => {
+            unreachable!("handled before the full configuration is loaded")
+        }
     })
 }
 
@@ -231,6 +239,17 @@ fn print_result(json: bool, (exit, text): ExitMessage) -> ExitCode {
 fn fail((exit, text): ExitMessage) -> ExitCode {
     print_stderr(&text);
     exit.into()
+}
+
+async fn init_command(cli: &Cli, args: &InitArgs) -> Result<ExitCode, ExitMessage> {
+    let progress = |text: &str| {
+        if !cli.json {
+            let _ = Screen::default().show(text);
+        }
+    };
+    let outcome = init::init(args, &cli.config, &progress).await?;
+    show(cli.json, &outcome, || outcome.text());
+    Ok(outcome.exit().into())
 }
 
 async fn status_command(config: &Config, json: bool, watch: bool) -> Result<ExitCode, ExitMessage> {

@@ -177,12 +177,7 @@ impl Config {
                 None => path.as_str() == key.path,
             });
             for (path, value) in entries {
-                // Tag names can contain dots.
-                let parts: Vec<&str> = match path.strip_prefix("tags.") {
-                    Some(tag) => vec!["tags", tag],
-                    None => path.split('.').collect(),
-                };
-                insert(&mut root, &parts, value.to_yaml());
+                insert(&mut root, &nesting(path), value.to_yaml());
             }
         }
         root
@@ -229,8 +224,13 @@ impl Config {
     }
 }
 
+/// Splits a dotted key into the names of its nested maps. Tag names can contain dots.
+pub(crate) fn nesting(key: &str) -> Vec<&str> {
+    key.strip_prefix("tags.").map_or_else(|| key.split('.').collect(), |tag| vec!["tags", tag])
+}
+
 /// Puts `value` at a path of nested maps.
-fn insert(map: &mut serde_yaml::Mapping, path: &[&str], value: serde_yaml::Value) {
+pub(crate) fn insert(map: &mut serde_yaml::Mapping, path: &[&str], value: serde_yaml::Value) {
     let Some((first, rest)) = path.split_first() else { return };
     if rest.is_empty() {
         map.insert((*first).into(), value);

@@ -72,6 +72,20 @@ impl Systemctl {
         Ok(Settings { load, restart: value("Restart").unwrap_or_default(), prestop, prestart })
     }
 
+    /// Returns one property of the unit, or `None` if systemd does not answer.
+    pub(crate) async fn property(&self, unit: &str, name: &str) -> Option<String> {
+        let text = self.output(&["show", "-p", name, unit], QUERY_TIMEOUT).await.ok()?;
+        property(&text, name).map(str::to_owned)
+    }
+
+    /// Runs a command that changes units, such as `enable`.
+    ///
+    /// # Errors
+    /// systemd's message.
+    pub(crate) async fn run(&self, arguments: &[&str]) -> Result<(), String> {
+        self.output(arguments, START_TIMEOUT).await.map(drop)
+    }
+
     /// Runs `systemctl` and returns its output.
     async fn output(&self, arguments: &[&str], limit: Duration) -> Result<String, String> {
         let argv: Vec<String> = [self.0.as_str()].iter().chain(arguments).map(ToString::to_string).collect();

@@ -21,6 +21,7 @@
 //! | `dump_threads` | lists connected replicas and whether they use semi-sync |
 //! | [`no_ops`] | reads and reconciles errant transactions that change no data |
 //! | [`grants`] | the agent's privileges |
+//! | [`provision`] | inspects a server and creates the accounts, for `init` |
 //! | [`leave`] | reverts the agent's settings |
 //! | `drain`, `xa` | wait for open transactions in a switchover |
 //! | `semisync`, `plugins` | both sides of semi-synchronous replication; loading their plugins |
@@ -63,6 +64,7 @@ mod partial_transaction;
 mod peer;
 mod plugins;
 pub mod probe;
+pub(crate) mod provision;
 mod relay_log;
 mod semisync;
 pub mod setup;

@@ -9,20 +9,18 @@ type RunBy = Result<(&'static str, &'static str), &'static str>;
 
 const BARE: RunBy = Ok(("live/readme", "bare_servers_are_bootstrapped_and_hosts_change_as_documented"));
 const RUNNING: RunBy = Ok(("live/readme", "running_replica_set_is_adopted_and_operated_as_documented"));
+const ADOPTED: RunBy = Ok(("live/init", "running_replica_set_is_adopted_without_a_restart_or_a_failed_write"));
 const PACKAGES: RunBy = Ok(("packaging/main", "installed_upgraded_under_writes_and_removed"));
 
 /// Each documented block's language, the substrings that identify it, and its test.
 const PRINTED: &[(&str, &[&str], RunBy)] = &[
     ("sh", &["tests/demo"], Err("tests/run runs tests/demo, and this")),
     ("sh", &["packaging/build"], PACKAGES),
-    ("sh", &["server-id.cnf"], PACKAGES),
-    ("sh", &["agent.yaml <<END"], BARE),
-    ("sh", &["> accounts.sql"], BARE),
-    ("sh", &["sql_log_bin=0"], BARE),
-    ("sh", &["mysql-ha-agent bootstrap"], BARE),
-    ("sh", &["mysql < accounts.sql"], RUNNING),
-    ("sh", &["mysql-ha-agent check", "systemctl enable --now", "mysql-ha-agent status"], RUNNING),
-    ("sh", &["mysql-ha-$what.conf"], PACKAGES),
+    ("sh", &["zoo.cfg"], Err("it installs a Java runtime from the network")),
+    ("sh", &["# on the primary, db1"], ADOPTED),
+    ("sh", &["# On each replica:"], Ok(("packaging/init", "running_replica_set_is_adopted"))),
+    ("sh", &["--bootstrap"], Ok(("packaging/init", "new_cluster_is_started"))),
+    ("sh", &["promote db2", "mysql-ha-agent history"], Ok(("packaging/init", "new_cluster_is_started"))),
     ("sh", &["check --nagios"], RUNNING),
     ("sh", &["promote --dry-run"], RUNNING),
     ("sh", &["mysql-ha-agent pause"], RUNNING),

@@ -26,6 +26,7 @@ mod harness;
 mod hooks;
 mod hosts;
 mod http;
+mod init;
 mod large_data;
 mod leaders;
 mod leaving;

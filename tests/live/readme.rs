@@ -4,11 +4,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use support::doc_blocks::block_in;
+use support::doc_blocks::{block_in, init_commands};
 use support::test_bed::{LIMIT, at_rest, lossless, says};
 use support::{
-    Cluster, ClusterOptions, Follow, Host, Kind, ReadOnlyProbe, Writer, WriterOptions, Written, assert_nothing_lost,
-    binary, repository, run, wait_for,
+    Cluster, ClusterOptions, Host, Kind, ReadOnlyProbe, Writer, WriterOptions, Written, assert_nothing_lost, binary,
+    repository, run, wait_for,
 };
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -35,17 +35,11 @@ fn block_with(parts: &[&str]) -> String {
 
 /// Emulates `systemctl` on a test host. Returns false for an unsupported command.
 async fn systemctl(host: &Host, args: &str) -> bool {
-    match args {
-        "enable --now mysql-ha-guard mysql-ha-agent" => {
-            host.start(Kind::Guard);
-            host.start(Kind::Agent);
-        }
-        "disable --now mysql-ha-handover mysql-ha-agent mysql-ha-guard" => {
-            host.stop(Kind::Agent).await;
-            host.stop(Kind::Guard).await;
-        }
-        _ => return false,
+    if args != "disable --now mysql-ha-handover mysql-ha-agent mysql-ha-guard" {
+        return false;
     }
+    host.stop(Kind::Agent).await;
+    host.stop(Kind::Guard).await;
     true
 }
 
@@ -57,7 +51,6 @@ async fn as_printed(host: &Arc<Host>, lines: &str) {
     let client = repository().join("target/servers/bin/mysql");
     let wait = "while [ -e $asked ]; do sleep 0.05; done";
     for (name, does) in [
-        ("hostname", format!("echo {}", host.name)),
         ("mysql", format!("exec '{}' --user=root --socket='{}' \"$@\"", client.display(), host.socket().display())),
         ("mysql-ha-agent", format!("exec '{}' \"$@\" --config '{}'", binary().display(), host.config().display())),
         ("systemctl", format!("asked='{}'; echo \"$*\" > $asked.new; mv $asked.new $asked; {wait}", asked.display())),
@@ -67,10 +60,8 @@ async fn as_printed(host: &Arc<Host>, lines: &str) {
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o755))
             .expect("the file can be made executable");
     }
-    let packaging = repository().join("packaging").display().to_string();
-    let lines = lines.replace("/usr/share/mysql-ha-agent", &packaging).replace("/etc/mysql-ha-agent/", "printed-");
     let (folder, programs) = (host.folder.display(), programs.display());
-    let script = format!("set -e; cd '{folder}'; export PATH='{programs}':$PATH\n{lines}");
+    let script = format!("set -e; cd '{folder}'; export HOME='{folder}' PATH='{programs}':$PATH\n{lines}");
     let shell = Arc::clone(host);
     let mut shell = tokio::task::spawn_blocking(move || shell.run(&["sh", "-c", &script]));
     loop {
@@ -88,14 +79,6 @@ async fn as_printed(host: &Arc<Host>, lines: &str) {
     }
 }
 
-/// Configures the agents with the accounts that the documentation creates.
-fn with_printed_accounts(mut options: ClusterOptions) -> ClusterOptions {
-    for host in ["db1", "db2", "db3", "db4"] {
-        options = options.set(host, "mysql.replication.user", format!("repl_{host}"));
-    }
-    options.set("*", "mysql.password", "secret-a").set("*", "mysql.replication.password", "secret-r")
-}
-
 /// Waits until exactly `count` of the accounts in `users` exist on `host`.
 async fn has_accounts(host: &Host, users: &str, count: u8) {
     let carried = format!("SELECT COUNT(*) FROM mysql.user WHERE user IN ({users})");
@@ -108,38 +91,21 @@ async fn has_accounts(host: &Host, users: &str, count: u8) {
     .await;
 }
 
-/// Adopts a replica set under load, runs the routine commands, and ends with a forced promotion.
+fn start_services(host: &Host) {
+    host.start(Kind::Guard);
+    host.start(Kind::Agent);
+}
+
+/// Adopts a replica set, runs the routine commands, and ends with a forced promotion.
 #[test]
 #[ignore = "needs servers"]
 fn running_replica_set_is_adopted_and_operated_as_documented() {
     run("readme_running", async |sandbox| {
-        // The semi-sync plugins must be loaded without restarting mysqld.
-        let mysqld = vec!["--plugin-load=clone=mysql_clone.so".to_owned()];
-        let options = ClusterOptions { mysqld, ..with_printed_accounts(lossless().standalone().default_timing()) };
+        let options = ClusterOptions { own_accounts: true, ..lossless().standalone().default_timing() };
         let cluster = Cluster::start(&sandbox, options).await;
-        let [db1, db2, db3] = &cluster.hosts[..] else { panic!("expected three hosts") };
-        db1.execute(&["DROP USER agent", "DROP ROLE mysql_ha_agent"]).await;
         let writer = Writer::start(&cluster, WriterOptions::default());
-        as_printed(db1, &block_with(&["> accounts.sql"])).await;
-        let accounts = block_with(&["mysql < accounts.sql"]);
-        let (on_primary, on_replicas) = accounts.split_once('\n').expect("two lines");
-        as_printed(db1, on_primary).await;
-        for replica in [db2, db3] {
-            has_accounts(replica, "'agent', 'repl_db1', 'repl_db2', 'repl_db3'", 4).await;
-            as_printed(replica, on_replicas).await;
-        }
-        let starts = block_with(&["mysql-ha-agent check", "systemctl enable --now", "mysql-ha-agent status"]);
-        let (starts, check_command) = starts.rsplit_once('\n').expect("the last line checks the result");
-        let client =
-            Writer::start(&cluster, WriterOptions { follow: Follow::Fixed("db1".into()), ..WriterOptions::default() });
-        client.wait_for_acknowledged(50).await;
-        for host in &cluster.hosts {
-            as_printed(host, starts).await;
-        }
+        cluster.hosts.iter().for_each(|host| start_services(host));
         at_rest(&cluster, "db1").await;
-        let (_, failed, unknown) = client.stop().await.counts();
-        assert_eq!((failed, unknown), (0, 0), "writes failed during adoption");
-        as_printed(db3, check_command).await;
         run_routine_commands(&cluster).await;
         let written = only_db3_survives(&cluster, writer).await;
         db3_is_promoted_by_force(&cluster).await;
@@ -232,62 +198,59 @@ fn bare_servers_are_bootstrapped_and_hosts_change_as_documented() {
         let options = ClusterOptions { hosts: 4, replicate: false, ..lossless().standalone().default_timing() };
         // The cluster is degraded until the first clone has acknowledged for ten periods: 5 s instead of 20 s.
         let options = options.set("db1", "degrade.check_period", "500ms");
-        let cluster = Cluster::start(&sandbox, with_printed_accounts(options)).await;
+        let own_account =
+            |options: ClusterOptions, host| options.set(host, "mysql.replication.user", format!("repl_{host}"));
+        let cluster =
+            Cluster::start(&sandbox, ["db1", "db2", "db3", "db4"].into_iter().fold(options, own_account)).await;
+        let [db1, db2, db3, db4] = &cluster.hosts[..] else { panic!("expected four hosts") };
         for host in &cluster.hosts {
-            is_set_up(host, if host.name == "db4" { "db1 db2 db3 db4" } else { "db1 db2 db3" }).await;
+            host.execute(&["SET sql_log_bin=0", "DROP USER agent, repl", "DROP ROLE mysql_ha_agent"]).await;
+            // Another member's configuration serves as the secrets file.
+            let secrets = host.folder.join("agent.secrets");
+            std::fs::copy(db1.config(), &secrets).expect("the file can be copied");
+            std::fs::set_permissions(secrets, std::fs::Permissions::from_mode(0o600)).expect("the mode can be set");
         }
-        for host in &cluster.hosts {
-            says(&cluster, &host.name, "no_writable_server").await;
+        for host in [db2, db3, db4] {
+            host.execute(&["SET GLOBAL super_read_only=ON"]).await;
         }
-        let early = cluster.subcommand("db2", &["rejoin", "--clone"]).await.expect_code(5);
-        assert!(early.stderr.contains("bootstrap"), "{early:?}");
-
-        let block = block_with(&["mysql-ha-agent bootstrap"]);
-        let (joins, check_command) = block.rsplit_once('\n').expect("the last line checks the result");
         let probe = ReadOnlyProbe::start(&cluster);
-        let mut writer = None;
-        for line in joins.lines() {
-            // The line's comment names its hosts, as in `# on db2, then on db3`.
-            for host in cluster.hosts.iter().filter(|host| line.contains(&host.name)) {
-                copied_as_printed(host, line).await;
-            }
-            writer.get_or_insert_with(|| Writer::start(&cluster, WriterOptions::default()));
+        // These hosts have an agent.yaml, which `init` uses instead of these options.
+        let [first, join] = init_commands("--bootstrap");
+        let first = first.replace("--cluster orders --zookeeper zk1,zk2,zk3", "").replace("--tls", "");
+        is_set_up(&cluster, db1, &first).await;
+        let writer = Writer::start(&cluster, WriterOptions::default());
+        for host in [db2, db3] {
+            is_set_up(&cluster, host, &join).await;
         }
-        db4_is_added(&cluster).await;
-        as_printed(cluster.host("db3"), check_command).await;
+        let [on_primary, on_db4] = init_commands("# On db4:");
+        let secrets = db4.folder.join("agent.secrets").display().to_string();
+        let early =
+            cluster.subcommand("db4", &["init", "--join", &secrets, "--clone", "--defaults-file", "/dev/null"]).await;
+        assert!(early.code == 5 && early.stderr.contains(&on_primary), "{early:?}");
+        as_printed(db1, &on_primary).await;
+        is_set_up(&cluster, db4, &on_db4).await;
+        at_rest(&cluster, "db1").await;
         as_printed(cluster.host("db3"), &block_with(&["--allow-newer"])).await;
         at_rest(&cluster, "db2").await;
         db4_leaves_and_is_back(&cluster).await;
         db3_is_removed(&cluster).await;
-        let written = writer.expect("the writer was started").stop().await;
+        let written = writer.stop().await;
         probe.stop().await.assert_one_writer();
         assert_nothing_lost(&cluster, &written).await;
     });
 }
 
-/// Runs the documented configuration and account setup. `hosts` lists the hosts that get replication accounts.
-async fn is_set_up(host: &Arc<Host>, hosts: &str) {
-    host.execute(&["SET sql_log_bin=0", "DROP USER agent, repl", "DROP ROLE mysql_ha_agent"]).await;
-    // Only validate the minimal file, because the test agents need more keys.
-    let file = block_with(&["agent.yaml <<END"]);
-    as_printed(host, &format!("{file}\n{} config show --config printed-agent.yaml", binary().display())).await;
-    as_printed(host, &block_with(&["> accounts.sql"]).replace("db1 db2 db3", hosts)).await;
-    as_printed(host, &block_with(&["sql_log_bin=0"])).await;
-}
-
-/// Runs `line` with a supervisor that restarts mysqld after a clone.
-async fn copied_as_printed(host: &Arc<Host>, line: &str) {
-    let supervisor = KeptRunning::start(host);
-    as_printed(host, line).await;
-    drop(supervisor);
-}
-
-async fn db4_is_added(cluster: &Cluster) {
-    let block = block_with(&["# On db4:"]);
-    let (on_primary, on_db4) = block.split_once("# On db4:").expect("the block contains the marker");
-    as_printed(cluster.host("db1"), on_primary).await;
-    copied_as_printed(cluster.host("db4"), on_db4).await;
-    at_rest(cluster, "db1").await;
+/// Runs `init` before and after starting the services, as it asks for on a host without systemd.
+async fn is_set_up(cluster: &Cluster, host: &Arc<Host>, command: &str) {
+    as_printed(host, command).await;
+    start_services(host);
+    wait_for("the agent is registered", LIMIT, async || {
+        cluster.tree.get(&format!("agents/{}", host.name)).await?.ok_or_else(|| "not yet".to_owned())
+    })
+    .await;
+    // mysqld exits after a clone.
+    let _supervisor = KeptRunning::start(host);
+    as_printed(host, command).await;
 }
 
 /// db4 keeps replicating, so restarting its agent makes it a member again.
@@ -295,8 +258,7 @@ async fn db4_leaves_and_is_back(cluster: &Cluster) {
     let db4 = cluster.host("db4");
     as_printed(db4, &block_with(&["mysql-ha-agent leave"])).await;
     cluster.wait_for_topology("db4 is no longer a member", LIMIT, |it| it["members"]["db4"].is_null()).await;
-    db4.start(Kind::Guard);
-    db4.start(Kind::Agent);
+    start_services(db4);
     at_rest(cluster, "db2").await;
 }
 

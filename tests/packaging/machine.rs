@@ -9,6 +9,11 @@ use support::repository;
 /// A generous timeout. These tests do not assert on durations.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Returns `target/servers`, which a container sees at the same path. Symbolic links would not resolve there.
+pub(crate) fn servers() -> PathBuf {
+    repository().join("target/servers").canonicalize().expect("tests/servers has run")
+}
+
 /// Runs a command and returns its stdout and stderr. Panics if it fails.
 pub(crate) fn must(command: &mut Command) -> String {
     let output = command.stdin(Stdio::null()).output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
@@ -38,8 +43,8 @@ pub(crate) struct Machine {
 impl Machine {
     /// Must be called on the test's thread: the parent-death signal kills the container when that thread exits.
     pub(crate) fn boot() -> Self {
-        let servers = repository().join("target/servers");
         must(Command::new(repository().join("tests/servers")).arg("debian"));
+        let servers = servers();
         let folder = tempfile::tempdir_in(repository().join("target")).expect("a directory");
         let root = folder.path().join("root");
         must(Command::new("cp").args(["-a", "--reflink=auto"]).arg(servers.join("debian")).arg(&root));

@@ -4,17 +4,20 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod init;
 mod machine;
 mod mysqld;
 
+use std::path::Path;
 use std::process::Command;
+use std::sync::Mutex;
 
 use serde_json::json;
 use support::dns::Bind;
 use support::doc_blocks::block_in;
 use support::{repository, zookeeper};
 
-use machine::{Machine, must, wait_for};
+use machine::{Machine, must, servers, wait_for};
 use mysqld::{Mysqld, Writer};
 
 /// The commands of a package manager.
@@ -48,11 +51,6 @@ impl Manager {
         let rpm = rpm.replace("rpm --upgrade", "rpm --force-debian --nodeps --upgrade");
         format!("cd /root/{version} && {}", if self.ending == DPKG.ending { deb } else { rpm.as_str() })
     }
-}
-
-/// Runs the documented shell block that contains `part`.
-fn as_printed(machine: &Machine, part: &str) {
-    machine.shell(&format!("set -e\n{}", block_in("sh", &[part])));
 }
 
 const UNITS: [&str; 8] = [
@@ -92,7 +90,8 @@ async fn installed_upgraded_under_writes_and_removed() {
     let machine = Machine::boot();
     let zookeeper = zookeeper::Server::start().await;
     let mysql = Mysqld::install(&machine, "mysql", "", "");
-    build(&machine);
+    copy_packages(&machine, 1);
+    copy_packages(&machine, 2);
     for manager in [DPKG, RPM] {
         installed(&machine, &manager);
         if manager.ending == DPKG.ending {
@@ -116,17 +115,20 @@ async fn installed_upgraded_under_writes_and_removed() {
     }
 }
 
-/// Builds two versions of each package from the binary under test.
-fn build(machine: &Machine) {
-    let program = env!("CARGO_BIN_EXE_mysql-ha-agent");
-    for version in ["1", "2"] {
-        let made = must(Command::new(repository().join("packaging/build")).args([program, version]));
-        let folder = machine.path(&format!("/root/{version}"));
-        std::fs::create_dir(&folder).unwrap();
-        for file in made.lines().filter_map(|line| line.strip_prefix("target/packages/")) {
-            std::fs::copy(repository().join("target/packages").join(file), folder.join(file)).unwrap();
-        }
+/// Puts both packages of the binary under test in `/root/VERSION`. Each version is built once.
+fn copy_packages(machine: &Machine, version: u8) {
+    static BUILT: Mutex<Vec<u8>> = Mutex::new(Vec::new());
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("packages-{version}"));
+    let mut built = BUILT.lock().unwrap();
+    if !built.contains(&version) {
+        let mut build = Command::new(repository().join("packaging/build"));
+        build.args([env!("CARGO_BIN_EXE_mysql-ha-agent"), &version.to_string()]);
+        must(build.env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
+        let _ = std::fs::remove_dir_all(&folder);
+        must(Command::new("cp").arg("-a").arg(repository().join("target/packages")).arg(&folder));
+        built.push(version);
     }
+    must(Command::new("cp").arg("-a").arg(folder).arg(machine.path(&format!("/root/{version}"))));
 }
 
 fn installed(machine: &Machine, manager: &Manager) {
@@ -137,7 +139,7 @@ fn installed(machine: &Machine, manager: &Manager) {
             machine.try_shell(&format!("systemctl is-enabled mysql-ha-{unit}; systemctl is-active mysql-ha-{unit}"));
         assert_eq!(output, "disabled\ninactive\n", "{unit}");
     }
-    // The operator installs the drop-ins for mysqld's unit.
+    // Only `init` installs the drop-ins for mysqld's unit.
     assert!(!machine.shell("systemctl cat mysql").contains("mysql-ha-agent"));
     let modes =
         machine.shell("stat -c '%a %U %G' /etc/mysql-ha-agent /etc/mysql-ha-agent/agent.yaml /var/lib/mysql-ha-agent");
@@ -166,7 +168,7 @@ fn installed(machine: &Machine, manager: &Manager) {
 
 /// Both semi-sync plugins must be loaded but disabled. The agent enables them.
 fn mysqld_gets_its_settings(machine: &Machine, mysql: &Mysqld) {
-    as_printed(machine, "server-id.cnf");
+    machine.shell("install -m 0644 /usr/share/mysql-ha-agent/mysql-ha.cnf /etc/mysql/conf.d/ && systemctl start mysql");
     let sql = "SELECT @@gtid_mode, @@server_id, @@rpl_semi_sync_source_enabled, @@rpl_semi_sync_replica_enabled";
     assert_eq!(wait_for("mysqld answers", || mysql.ask(machine, sql)), "ON\t1\t0\t0");
 }
@@ -297,7 +299,7 @@ fn works_in_its_sandbox(machine: &Machine) {
 /// The `virtual-ip` hook works in the sandbox only with its drop-in. The test unit inherits the sandbox through its
 /// name prefix, and has a private network.
 fn moves_an_address(machine: &Machine) {
-    let tools = repository().join("target/servers/tools");
+    let tools = servers().join("tools");
     for program in ["ip", "arping"] {
         let wrapper = format!(
             "#!/bin/sh\nexec {0}/loader/arping --library-path $(echo {0}/usr/lib/*-linux-gnu) {0}/usr/bin/{program} \"$@\"\n",
@@ -332,7 +334,7 @@ fn changes_a_dns_name(machine: &Machine) {
         "[Service]\nType=oneshot\nEnvironment=PATH={}:/usr/bin:/bin MYSQL_HA_EVENT=post_promote\n\
          Environment=MYSQL_HA_NEW_PRIMARY_ADDRESS=192.0.2.1:3306\n\
          ExecStart=/usr/share/mysql-ha-agent/hooks/dns-name db.example.org 127.0.0.1 {key} 5 {}\n",
-        repository().join("target/servers/bin").display(),
+        servers().join("bin").display(),
         bind.port
     );
     std::fs::write(machine.path(unit), text).unwrap();
@@ -355,7 +357,7 @@ const AGENT: &str = "agent=$(systemctl show --property MainPID --value mysql-ha-
 fn routes(machine: &Machine, zookeeper: u16) {
     const HOSTS: &str = "zk1:2181, zk2:2181, zk3:2181";
     machine.shell("systemctl start mysql-ha-route");
-    let client = repository().join("target/servers/bin/mysql");
+    let client = servers().join("bin/mysql");
     let account = "--user=app --password=app-secret --host=127.0.0.1 --port=6446";
     let ask = format!("{} {account} --execute='REPLACE INTO app.t (id) VALUES (0)'", client.display());
     wait_for("the router forwards to the primary", || machine.attempt(&ask));
@@ -427,7 +429,7 @@ fn removed(machine: &Machine, manager: &Manager) {
 
 /// `prestop` and `prestart` run when mysqld restarts. Their drop-ins use the binary, so remove them before the package.
 fn prestop_and_prestart_run(machine: &Machine, mysql: &Mysqld) {
-    as_printed(machine, "mysql-ha-$what.conf");
+    machine.shell("mysql-ha-agent init");
     machine.shell("systemctl restart mysql");
     for expected in ["mysqld can be stopped", "nothing was changed: "] {
         wait_for(&format!("the journal has the subcommand's output: {expected}"), || {

@@ -7,9 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, OptsBuilder};
-use support::repository;
 
-use crate::machine::{Machine, must};
+use crate::machine::{Machine, must, servers};
 
 /// A MySQL server in the container.
 pub(crate) struct Mysqld {
@@ -22,7 +21,7 @@ impl Mysqld {
     /// Installs a server without starting it. `suffix` is appended to its directory names, `more` to its command line.
     pub(crate) fn install(machine: &Machine, unit: &'static str, suffix: &str, more: &str) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let servers = repository().join("target/servers");
+        let servers = servers();
         let (data, socket) = (format!("/var/lib/mysql{suffix}"), format!("/run/mysqld{suffix}/mysqld.sock"));
         must(Command::new("cp").arg("-a").arg(servers.join("data-template")).arg(machine.path(&data)));
         std::fs::create_dir_all(machine.path("/etc/mysql/conf.d")).unwrap();
@@ -41,7 +40,7 @@ impl Mysqld {
 
     /// Runs a statement as root and returns the tab-separated result.
     pub(crate) fn ask(&self, machine: &Machine, sql: &str) -> Result<String, String> {
-        let client = repository().join("target/servers/bin/mysql");
+        let client = servers().join("bin/mysql");
         let options = format!("--user=root --socket={} --batch --skip-column-names", self.socket);
         machine.attempt(&format!("{} {options} --execute='{sql}'", client.display()))
     }

@@ -23,6 +23,14 @@ pub fn blocks(language: &str) -> Vec<String> {
     blocks.map(|(block, _)| block.to_owned()).collect()
 }
 
+/// The two `init` commands in the only shell block that contains `part`: for the primary, and for another host.
+pub fn init_commands(part: &str) -> [String; 2] {
+    let block = block_in("sh", &[part]);
+    let lines = block.lines().filter(|line| line.starts_with("mysql-ha-agent init"));
+    let commands: Vec<String> = lines.map(|line| line.split('#').next().unwrap_or(line).trim().to_owned()).collect();
+    commands.try_into().expect("the block has two commands")
+}
+
 /// The only block that contains all of `parts`.
 pub fn block_in(language: &str, parts: &[&str]) -> String {
     let mut found = blocks(language);

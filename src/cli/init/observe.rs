@@ -1,0 +1,132 @@
+//! Inspects the local server, its host and the primary. Changes nothing.
+
+use std::collections::BTreeMap;
+use std::io::{ErrorKind, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{MemfdFlags, memfd_create};
+
+use super::layout;
+use super::plan::{Account, Systemd};
+use super::settings::Settings;
+use crate::config::{Config, Secret};
+use crate::host::systemctl::Systemctl;
+use crate::local::target::{account, own_target};
+use crate::model::records::AgentRecord;
+use crate::mysql::connect::{LazyConnection, Location, STATEMENT_TIMEOUT};
+use crate::mysql::error::MysqlError;
+use crate::mysql::grants;
+use crate::mysql::provision::{self, Server};
+use crate::tls::files::Files;
+
+fn read_optional(path: &Path) -> Result<Option<String>, String> {
+    match std::fs::read_to_string(path) {
+        Ok(text) => Ok(Some(text)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(format!("cannot read {}: {error}; hint: run this command as root", path.display())),
+    }
+}
+
+fn not_found(path: &Path) -> String {
+    format!("{} does not exist; hint: check the path", path.display())
+}
+
+/// Reads a configuration or secrets file, if it exists.
+pub(super) fn settings(path: &Path) -> Result<Option<Settings>, String> {
+    let parse = |text: String| Settings::parse(&text).map_err(|why| format!("{}: {why}", path.display()));
+    read_optional(path)?.map(parse).transpose()
+}
+
+/// Reads the file of `--join`, which may be a pipe.
+pub(super) fn secrets(path: &Path) -> Result<Settings, String> {
+    if std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o004 != 0) {
+        return Err(format!("{0} is readable by all users; hint: chmod 600 {0}", path.display()));
+    }
+    settings(path)?.ok_or_else(|| not_found(path))
+}
+
+/// Returns the administrator's client options, from `defaults_file` or `~/.my.cnf`.
+pub(super) fn login(defaults_file: Option<&Path>) -> Result<BTreeMap<String, String>, String> {
+    let text = match defaults_file {
+        Some(path) => read_optional(path)?.ok_or_else(|| not_found(path))?,
+        None => read_optional(&std::env::home_dir().unwrap_or_default().join(".my.cnf"))?.unwrap_or_default(),
+    };
+    Ok(provision::client_options(&text))
+}
+
+/// Logs in to the local server with each of the `wanted` accounts that exists.
+pub(super) async fn accounts(
+    config: &Config,
+    server: &Server,
+    wanted: &[(String, &Secret)],
+) -> Result<BTreeMap<String, Account>, MysqlError> {
+    let mut accounts = BTreeMap::new();
+    for (user, password) in wanted.iter().filter(|(user, _)| server.accounts.iter().any(|(name, _)| name == user)) {
+        let target = account(config, own_target(config).location().clone(), user, password);
+        // `grants.sql` gives both kinds of account this privilege, at the end.
+        let state = match grants::of_session(&mut LazyConnection::new(target), STATEMENT_TIMEOUT).await {
+            Ok(grants) if grants.has("REPLICATION SLAVE") => Account::Ready,
+            Ok(_) => Account::Incomplete,
+            Err(MysqlError::AccessDenied { .. }) => Account::Foreign,
+            Err(error) => return Err(error),
+        };
+        accounts.insert(user.clone(), state);
+    }
+    Ok(accounts)
+}
+
+/// Tests this host's replication account on the primary. `ca` is the cluster's CA, which may not be on disk yet.
+pub(super) async fn replication_login(config: &Config, primary: &AgentRecord, ca: Option<&str>) -> Result<(), String> {
+    let (name, replication) = (&primary.name, &config.mysql.replication);
+    let location = Location::tcp(&primary.address).map_err(|error| error.to_string())?;
+    let mut target = account(config, location, &replication.user, &replication.password);
+    let ca = ca.map(in_memory).transpose().map_err(|error| format!("cannot load the CA: {error}"))?;
+    if let Some(file) = &ca {
+        target = target.with_tls(Files::new("mysql.tls", format!("/proc/self/fd/{}", file.as_raw_fd()).into(), None));
+    }
+    target.try_login(STATEMENT_TIMEOUT).await.map_err(|error| match error {
+        MysqlError::AccessDenied { .. } => format!(
+            "the primary denies access to the account {}; hint: run 'mysql-ha-agent init --replicas {}' on {name}",
+            replication.user, config.name
+        ),
+        error => {
+            format!("cannot reach the primary at {error}; hint: check the firewall, and mysql.advertise on {name}")
+        }
+    })
+}
+
+fn in_memory(text: &str) -> std::io::Result<std::fs::File> {
+    let mut file = std::fs::File::from(memfd_create("ca", MemfdFlags::CLOEXEC)?);
+    file.write_all(text.as_bytes())?;
+    Ok(file)
+}
+
+/// Returns the `--defaults-file` of the process `pid`.
+pub(super) fn defaults_file(pid: i32) -> Option<PathBuf> {
+    let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+    line.split('\0').find_map(|argument| argument.strip_prefix("--defaults-file=")).map(PathBuf::from)
+}
+
+/// Returns the service whose main process is `pid`.
+pub(super) async fn unit_of(pid: i32) -> Option<String> {
+    let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let unit = groups.lines().filter_map(|line| line.rsplit('/').next()).find(|name| name.ends_with(".service"))?;
+    (Systemctl::default().property(unit, "MainPID").await? == pid.to_string()).then(|| unit.to_owned())
+}
+
+/// Reads the state of mysqld's `unit`, and of the units for the configuration at `path`.
+pub(super) async fn systemd(unit: String, path: &Path) -> Systemd {
+    let has = async |unit: &str, name: &str, value: &str| {
+        Systemctl::default().property(unit, name).await.is_some_and(|found| found == value)
+    };
+    let units = layout::units(path);
+    let (mut installed, mut started) = (true, true);
+    for own in units.iter().flatten() {
+        installed &= has(own, "LoadState", "loaded").await;
+        started &= has(own, "UnitFileState", "enabled").await && has(own, "ActiveState", "active").await;
+    }
+    let needs_reload = has(&unit, "NeedDaemonReload", "yes").await;
+    Systemd { unit, needs_reload, units: units.filter(|_| installed), started }
+}

@@ -1,0 +1,141 @@
+//! `init` on hosts without systemd. `tests/packaging/init.rs` covers the rest.
+
+use std::os::unix::fs::PermissionsExt;
+use std::sync::Arc;
+
+use serde_json::json;
+use support::doc_blocks::init_commands;
+use support::test_bed::{LIMIT, at_rest, lossless, says};
+use support::{
+    Cluster, ClusterOptions, CommandOutput, Follow, Host, Kind, Tree, Writer, WriterOptions, assert_nothing_lost, run,
+    wait_for,
+};
+
+/// Runs a documented command, with the options that place a host in the sandbox.
+async fn init(cluster: &Cluster, host: &Host, command: &str, more: &str) -> CommandOutput {
+    let (name, folder) = (&host.name, host.folder.display());
+    let login = format!("[client]\nuser=dba\npassword=\"dba#secret\"\nsocket={}\n", host.socket().display());
+    std::fs::write(host.folder.join("my.cnf"), login).expect("the file is writable");
+    let secrets = cluster.host("db1").folder.join("agent.secrets");
+    let command = command
+        .replace("orders", &cluster.options.name)
+        .replace("zk1,zk2,zk3", &cluster.ensemble().join(","))
+        .replace("agent.secrets", &secrets.display().to_string());
+    let line = format!(
+        "{command} {more} --defaults-file {folder}/my.cnf --set name={name} --set state_dir={folder}/state \
+         --set run_dir={folder}/run --set http.listen={}:8008",
+        host.address
+    );
+    cluster.subcommand(name, &line.split_whitespace().skip(1).collect::<Vec<_>>()).await
+}
+
+/// Leaves the replica set as an operator would have it, with a strict password policy.
+async fn is_unprepared(cluster: &Cluster) {
+    for host in &cluster.hosts {
+        std::fs::remove_file(host.config()).expect("the file exists");
+    }
+    let statements = [
+        "DROP ROLE mysql_ha_agent",
+        "CREATE USER dba@localhost IDENTIFIED BY 'dba#secret'",
+        "GRANT ALL ON *.* TO dba@localhost WITH GRANT OPTION",
+        "INSTALL COMPONENT 'file://component_validate_password'",
+        "SET GLOBAL validate_password.policy=STRONG, GLOBAL validate_password.length=20",
+    ];
+    cluster.host("db1").execute(&statements).await;
+    cluster.host("db3").execute(&["SET GLOBAL read_only=OFF"]).await;
+    for host in &cluster.hosts {
+        wait_for("the administrator's account has replicated", LIMIT, async || {
+            let sql = "SELECT 1 FROM mysql.user WHERE User = 'dba' AND Grant_priv = 'Y'";
+            host.try_query::<(u8,)>(sql).await?.pop().ok_or_else(|| "not yet".to_owned())
+        })
+        .await;
+    }
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn running_replica_set_is_adopted_without_a_restart_or_a_failed_write() {
+    run("init_adopts", async |sandbox| {
+        let mysqld = ["--plugin-load=", "--sync-binlog=0"].map(str::to_owned).into();
+        let mut cluster = Cluster::start(&sandbox, ClusterOptions { mysqld, ..lossless().standalone() }).await;
+        let hosts = cluster.hosts.clone();
+        let [db1, db2, db3] = &hosts[..] else { panic!("expected three hosts") };
+        is_unprepared(&cluster).await;
+        let client =
+            Writer::start(&cluster, WriterOptions { follow: Follow::Fixed("db1".into()), ..WriterOptions::default() });
+        client.wait_for_acknowledged(50).await;
+
+        let [first, join] = init_commands("# on the primary, db1");
+        let early = init(&cluster, db2, &first, "").await.expect_code(5);
+        assert!(early.stderr.contains("on the primary first"), "{early:?}");
+        // The test servers already have an account named `agent`.
+        let taken = init(&cluster, db1, &first, "").await.expect_code(5);
+        assert!(taken.stderr.contains("--set mysql.user=NAME"), "{taken:?}");
+        let first = format!("{first} --set mysql.user=ha");
+        let planned = init(&cluster, db1, &first, "--dry-run --json").await.expect_code(0).json();
+        assert_eq!(planned["changed"], true);
+        for host in [db1, db2] {
+            assert!(!host.config().exists() && !host.folder.join("agent.secrets").exists(), "{}", host.name);
+        }
+
+        let commands = [(db1, &first), (db2, &join), (db3, &join)];
+        let mut printed = String::new();
+        for (host, command) in commands {
+            let output = init(&cluster, host, command, "").await.expect_code(0);
+            printed += &(output.stdout + &output.stderr);
+            host.start(Kind::Guard);
+            host.start(Kind::Agent);
+            if host.name == "db1" {
+                use_the_generated_password(&mut cluster);
+                says(&cluster, "db1", "nothing_follows").await;
+            }
+        }
+        println!("{printed}");
+        at_rest(&cluster, "db1").await;
+        secrets_are_private(db1, &printed);
+        for (host, command) in commands {
+            changes_nothing(&cluster, host, command).await;
+        }
+        let written = client.stop().await;
+        let (_, failed, unknown) = written.counts();
+        assert_eq!((failed, unknown), (0, 0), "writes failed during adoption");
+        for host in &hosts {
+            // Nothing in the sandbox starts a mysqld that has exited.
+            assert!(host.is_running(Kind::Mysqld), "mysqld on {} was stopped", host.name);
+            let own: bool = host.value("SELECT LOCATE(@@server_uuid, @@global.gtid_executed) > 0").await;
+            assert_eq!(own, host.name == "db1", "only the primary may log transactions: {}", host.name);
+        }
+
+        cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
+        at_rest(&cluster, "db2").await;
+        for (host, command) in commands {
+            changes_nothing(&cluster, host, command).await;
+        }
+        assert_nothing_lost(&cluster, &written).await;
+    });
+}
+
+/// Lets the test read the tree, which only the agents' ZooKeeper user may.
+fn use_the_generated_password(cluster: &mut Cluster) {
+    let config = mysql_ha_agent::config::load(&cluster.host("db1").config()).expect("the file is valid");
+    let auth = config.zookeeper.auth.map(|auth| (auth.user, auth.password.reveal().to_owned()));
+    cluster.tree = Arc::new(Tree::new(cluster.ensemble().join(","), cluster.options.node(), auth));
+}
+
+fn secrets_are_private(host: &Host, printed: &str) {
+    let file = host.folder.join("agent.secrets");
+    assert_eq!(std::fs::metadata(&file).expect("the file exists").permissions().mode() & 0o777, 0o600);
+    let text = std::fs::read_to_string(file).expect("the file is readable");
+    let passwords: Vec<&str> = text.lines().filter_map(|line| line.trim().strip_prefix("password: ")).collect();
+    assert!(passwords.len() == 3 && passwords.iter().all(|password| !printed.contains(password)));
+}
+
+/// Repeats `command`, and also asserts that `check` finds the cluster secured.
+async fn changes_nothing(cluster: &Cluster, host: &Host, command: &str) {
+    let again = init(cluster, host, command, "--json").await.expect_code(0).json();
+    assert_eq!(json!([again["changed"], again["steps"], again["role"]]), json!([false, [], "member"]), "{again}");
+    let findings = again["check"]["findings"].as_array().expect("a list of findings");
+    for rule in ["secrets", "zookeeper-auth", "zookeeper-acl", "mysql-peers", "replication-tls"] {
+        assert!(findings.iter().any(|it| it["rule"] == rule && it["verdict"] == "pass"), "{rule}: {again}");
+    }
+}

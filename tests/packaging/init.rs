@@ -1,0 +1,159 @@
+//! Follows Getting started, with one container for each host.
+
+use std::net::TcpListener;
+
+use support::doc_blocks::{block_in, init_commands};
+use support::zookeeper;
+
+use crate::machine::{Machine, wait_for};
+use crate::mysqld::{Mysqld, Writer};
+use crate::{DPKG, RPM, copy_packages};
+
+struct Host {
+    machine: Machine,
+    mysql: Mysqld,
+}
+
+impl Host {
+    /// Boots a host with Debian's layout and root login, the .deb and a running mysqld. `more` is appended to its command line.
+    fn debian(name: &str, more: &str) -> Self {
+        let machine = Machine::boot();
+        let mysql = Mysqld::install(&machine, "mysql", "", more);
+        let host = Self { machine, mysql }.start(name, &DPKG.install(1));
+        host.ask(
+            "SET sql_log_bin=0; INSTALL PLUGIN auth_socket SONAME \"auth_socket.so\"; \
+             ALTER USER root@localhost IDENTIFIED WITH auth_socket",
+        );
+        host
+    }
+
+    /// Like `debian`, with the unit, option file and socket of Red Hat's packages, and the .rpm.
+    fn red_hat(name: &str, more: &str) -> Self {
+        let (machine, socket) = (Machine::boot(), "/var/lib/mysql/mysql.sock".to_owned());
+        let mysql = Mysqld::install(&machine, "mysqld", "", &format!("--socket={socket} {more}"));
+        machine.shell(
+            "rm -r /etc/mysql && mkdir /etc/my.cnf.d && echo '!includedir /etc/my.cnf.d' > /etc/my.cnf && \
+             sed -i s,/etc/mysql/my.cnf,/etc/my.cnf, /etc/systemd/system/mysqld.service && systemctl daemon-reload",
+        );
+        Self { machine, mysql: Mysqld { socket, ..mysql } }.start(name, &RPM.install(1))
+    }
+
+    fn start(self, name: &str, install: &str) -> Self {
+        let Self { machine, mysql } = &self;
+        // The containers share one network, and the servers differ in their ports.
+        machine.shell(&format!("hostname {name} && echo '127.0.0.1 localhost db1 db2 db3' > /etc/hosts"));
+        machine
+            .shell("printf '[auto]\\nserver-uuid=%s\\n' $(cat /proc/sys/kernel/random/uuid) > /var/lib/mysql/auto.cnf");
+        machine.shell(&format!("chown mysql /var/lib/mysql/auto.cnf && systemctl start {}", mysql.unit));
+        copy_packages(machine, 1);
+        machine.shell(install);
+        wait_for("mysqld answers", || {
+            mysql.ask(machine, "SET sql_log_bin=0; DROP USER agent; DROP ROLE mysql_ha_agent")
+        });
+        self
+    }
+
+    fn ask(&self, sql: &str) -> String {
+        self.mysql.ask(&self.machine, sql).unwrap()
+    }
+
+    fn mysqld_pid(&self) -> String {
+        self.machine.shell(&format!("systemctl show --property MainPID --value {}", self.mysql.unit))
+    }
+
+    /// Runs a documented `init` command twice. The second run must change nothing.
+    fn init(&self, command: &str, zookeeper: &zookeeper::Server) {
+        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let command = command.replace("zk1,zk2,zk3", &format!("127.0.0.1:{}", zookeeper.port));
+        let command = format!("cd /root && umask 077 && {command}");
+        println!("{}", self.machine.shell(&format!("{command} --set http.listen=127.0.0.1:{port}")));
+        wait_for("the handover unit has started", || self.machine.attempt("systemctl is-active mysql-ha-handover"));
+        let (_, again) = self.machine.try_shell(&format!("{command} --json"));
+        assert!(again.contains("\"changed\": false"), "{again}");
+    }
+
+    fn join(&self, first: &Self, command: &str, zookeeper: &zookeeper::Server) {
+        std::fs::copy(
+            first.machine.path("/etc/mysql-ha-agent/agent.secrets"),
+            self.machine.path("/root/agent.secrets"),
+        )
+        .unwrap();
+        self.init(command, zookeeper);
+    }
+
+    /// Waits until `check` warns about exactly these rules.
+    fn warns_about(&self, rules: &[&str]) {
+        wait_for(&format!("check warns only about {rules:?}"), || {
+            let output = self.machine.attempt("mysql-ha-agent check")?;
+            let warnings = output.lines().filter_map(|line| line.strip_prefix("WARN")?.split_whitespace().next());
+            if warnings.eq(rules.iter().copied()) { Ok(()) } else { Err(output) }
+        });
+    }
+
+    fn switches_over(&self) {
+        wait_for("failover is ready", || self.machine.attempt("mysql-ha-agent status | grep 'failover ready'"));
+        self.machine.shell(&format!("set -e\n{}", block_in("sh", &["promote db2", "mysql-ha-agent history"])));
+    }
+}
+
+// Multi-threaded, so that the client keeps writing while the test blocks on a command.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn running_replica_set_is_adopted() {
+    let zookeeper = zookeeper::Server::start().await;
+    let options = |id: u8| format!("--server-id={id} --gtid-mode=ON --enforce-gtid-consistency=ON");
+    let hosts = [1, 2, 3].map(|id| Host::debian(&format!("db{id}"), &options(id)));
+    let [db1, replicas @ ..] = &hosts;
+    for replica in replicas {
+        replica.ask(&format!(
+            "CHANGE REPLICATION SOURCE TO SOURCE_HOST=\"127.0.0.1\", SOURCE_PORT={}, SOURCE_USER=\"repl\", \
+             SOURCE_PASSWORD=\"repl-secret\", SOURCE_AUTO_POSITION=1, GET_SOURCE_PUBLIC_KEY=1; START REPLICA",
+            db1.mysql.port
+        ));
+    }
+    wait_for("both replicas are connected", || match db1.ask("SHOW REPLICAS") {
+        rows if rows.lines().count() == 2 => Ok(()),
+        rows => Err(rows),
+    });
+    let before = hosts.each_ref().map(Host::mysqld_pid);
+    let writer = Writer::start(db1.mysql.port).await;
+
+    let [first, join] = init_commands("# On each replica:");
+    db1.init(&first, &zookeeper);
+    for replica in replicas {
+        replica.join(db1, &join, &zookeeper);
+    }
+    for host in &hosts {
+        // `skip_name_resolve` takes effect at the next restart.
+        host.warns_about(&["name-resolution"]);
+    }
+    println!("{} writes during the adoption, none refused", writer.stop().await);
+    assert_eq!(hosts.each_ref().map(Host::mysqld_pid), before);
+    let modes = "cd /etc/mysql-ha-agent && stat -c '%a %U:%G' agent.secrets agent.yaml /etc/mysql/conf.d/mysql-ha.cnf";
+    assert_eq!(db1.machine.shell(modes), "600 root:mysql-ha\n640 root:mysql-ha\n644 root:root");
+    db1.switches_over();
+    db1.machine.shell("systemctl restart mysql");
+    db1.warns_about(&[]);
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn new_cluster_is_started() {
+    let zookeeper = zookeeper::Server::start().await;
+    let (db1, db2) = (Host::debian("db1", ""), Host::red_hat("db2", ""));
+    for host in [&db1, &db2] {
+        // The default before MySQL 9.5.
+        for mode in ["ON_PERMISSIVE", "OFF_PERMISSIVE", "OFF"] {
+            host.ask(&format!("SET GLOBAL gtid_mode=IF(@@gtid_mode = \"OFF\", \"OFF\", \"{mode}\")"));
+        }
+    }
+    db1.ask("INSERT INTO app.t (id) VALUES (1)");
+
+    let [first, join] = init_commands("--bootstrap");
+    db1.init(&first, &zookeeper);
+    db2.join(&db1, &join, &zookeeper);
+    db2.machine.shell("test -s /etc/my.cnf.d/mysql-ha.cnf");
+    db2.warns_about(&[]);
+    db2.switches_over();
+    assert_eq!(db2.ask("INSERT INTO app.t (id) VALUES (2); SELECT COUNT(*) FROM app.t"), "2");
+}
