@@ -153,7 +153,8 @@ async fn new_cluster_is_started() {
     db1.init(&first, &zookeeper);
     db2.join(&db1, &join, &zookeeper);
     db2.machine.shell("test -s /etc/my.cnf.d/mysql-ha.cnf");
-    db2.warns_about(&[]);
+    // `init` cannot know whether the cloned accounts need host names.
+    db2.warns_about(&["name-resolution"]);
     db2.switches_over();
     assert_eq!(db2.ask("INSERT INTO app.t (id) VALUES (2); SELECT COUNT(*) FROM app.t"), "2");
 }

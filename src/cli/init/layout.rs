@@ -32,13 +32,14 @@ pub(super) fn option_file(defaults_file: Option<&Path>, read: Read<'_>) -> Optio
 }
 
 /// Returns `packaging/mysql-ha.cnf`, without the settings that would harm this server at its next start.
-pub(super) fn options(server: &Server, lossless: bool) -> String {
+/// `is_cloned` means that a clone will replace its accounts.
+pub(super) fn options(server: &Server, lossless: bool, is_cloned: bool) -> String {
     let old_plugins = server.has_old_semi_sync();
     let omitted = |line: &str| match line.split_whitespace().next()? {
         "log_bin" => Some("the binary log keeps its name"),
-        "skip_name_resolve" if !server.is_on("skip_name_resolve") && needs_host_names(server) => {
-            Some("some accounts are defined by host name")
-        }
+        "skip_name_resolve" if server.is_on("skip_name_resolve") => None,
+        "skip_name_resolve" if is_cloned => Some("the cloned accounts may be defined by host name"),
+        "skip_name_resolve" if needs_host_names(server) => Some("some accounts are defined by host name"),
         "sync_binlog" | "innodb_flush_log_at_trx_commit" | "relay_log_recovery" if !lossless => {
             Some("failover.durability is async")
         }
@@ -119,13 +120,17 @@ mod tests {
     fn options_leave_out_what_would_harm_the_server() {
         let omitted = |accounts: &[(&str, &str)], plugin: &str, lossless| {
             let accounts = accounts.iter().map(|(user, host)| ((*user).to_owned(), (*host).to_owned())).collect();
-            let text =
-                options(&Server { accounts, plugins: [plugin.to_owned()].into(), ..Server::default() }, lossless);
+            let text = options(
+                &Server { accounts, plugins: [plugin.to_owned()].into(), ..Server::default() },
+                lossless,
+                false,
+            );
             let lines = text.lines().filter(|line| line.contains("# not set"));
             lines.filter_map(|line| line[1..].split(' ').next()).collect::<Vec<_>>().join(" ")
         };
         let by_address = [("root", "localhost"), ("mysql.sys", "localhost"), ("app", "10.0.%"), ("app", "fe80::1")];
         assert_eq!(omitted(&by_address, "clone", true), "log_bin");
+        assert!(options(&Server::default(), true, true).contains("#skip_name_resolve"));
         assert_eq!(omitted(&[("app", "web1")], "clone", true), "log_bin skip_name_resolve");
         assert_eq!(omitted(&[("app", "localhost")], "clone", true), "log_bin skip_name_resolve");
         assert_eq!(omitted(&[], "rpl_semi_sync_slave", true), "log_bin plugin-load-add plugin-load-add");

@@ -316,13 +316,18 @@ impl Plan {
         if let (Some(tls), Some(files)) = (&input.tls, &input.config.mysql.tls) {
             self.create(input, "the cluster's CA", (files.ca_file.clone(), tls.ca.clone()));
         }
-        match layout::option_file(input.defaults_file.as_deref(), input.read) {
+        // The other instances on this host read the same global files.
+        let is_instance = layout::instance(input.path).is_some()
+            || input.systemd.as_ref().is_some_and(|systemd| systemd.unit.contains('@'));
+        let is_shared = is_instance && input.defaults_file.is_none();
+        match layout::option_file(input.defaults_file.as_deref(), input.read).filter(|_| !is_shared) {
             Some(path) => {
-                let options = layout::options(input.server, is_lossless(input.config));
+                let is_cloned = self.role == Role::New && input.args.clone;
+                let options = layout::options(input.server, is_lossless(input.config), is_cloned);
                 self.create(input, "for mysqld's next start", (path, options));
             }
             None => self.next.push(
-                "mysqld's option file has no !includedir. Make sure that it has the settings of \
+                "This mysqld has no !includedir of its own. Make sure that its option file has the settings of \
                  /usr/share/mysql-ha-agent/mysql-ha.cnf."
                     .to_owned(),
             ),
