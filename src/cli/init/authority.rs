@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_RSA_SHA256};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
@@ -25,9 +25,14 @@ fn authority(cluster: &str) -> CertificateParams {
     params
 }
 
+/// RSA, like mysqld's own keys. Clients and `ssl_cipher` may allow nothing else.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_RSA_SHA256)
+}
+
 /// Creates a self-signed CA.
 pub(super) fn create(cluster: &str) -> Result<Identity, rcgen::Error> {
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     Ok(Identity { certificate: authority(cluster).self_signed(&key)?.pem(), key: key.serialize_pem() })
 }
 
@@ -37,7 +42,7 @@ pub(super) fn issue(cluster: &str, ca: &Identity, host: &str) -> Result<Identity
     let mut params = CertificateParams::new([host.to_owned()])?;
     params.distinguished_name.push(DnType::CommonName, format!("{host:.64}"));
     params.use_authority_key_identifier_extension = true;
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     Ok(Identity { certificate: params.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
 }
 

@@ -381,13 +381,27 @@ impl Plan {
         let (Some(tls), server) = (&input.tls, input.server) else { return Ok(()) };
         let path = |name: &str| Path::new(server.variable("datadir")).join(format!("mysql-ha-{name}.pem"));
         let is_ours = Path::new(&server.certificate) == path("cert");
-        if is_ours && (input.read)(&path("cert")).is_some() && (input.read)(&path("ca")).as_ref() == Some(&tls.ca) {
+        let is_trusted = |ca_file: &Path| (input.read)(ca_file).is_none_or(|ca| ca == tls.ca);
+        if !input.config.mysql.tls.as_ref().is_some_and(|files| is_trusted(&files.ca_file)) {
+            return Err("the CA in the secrets file is not this host's mysql.tls.ca_file; hint: use the secrets file \
+                 with which this host was set up"
+                .to_owned());
+        }
+        // On a new host, the files came with a copy of another member's data directory.
+        let is_issued = is_ours && input.agent_yaml.is_none() && (input.read)(&path("cert")).is_some();
+        if is_issued && (input.read)(&path("ca")).as_ref() == Some(&tls.ca) {
             return Ok(());
         }
         if !is_ours && (tls.has_certificate || server.verifies_clients) {
-            return Err("--tls would replace certificates that this server's clients may rely on; hint: use those \
-                 instead of --tls, with --set mysql.tls.ca_file=PATH --set mysql.replication.tls=true"
-                .to_owned());
+            let hint = match input.args.join {
+                Some(_) => "this cluster uses --tls, so return this server to the certificate that mysqld generated",
+                None => {
+                    "use those instead of --tls, with --set mysql.tls.ca_file=PATH --set mysql.replication.tls=true"
+                }
+            };
+            return Err(format!(
+                "--tls would replace certificates that this server's clients may rely on; hint: {hint}"
+            ));
         }
         let (host, Identity { certificate, key }) = (&input.config.mysql.advertise.host, tls.identity.clone());
         self.write("mysqld's private key", path("key"), key, 0o600);

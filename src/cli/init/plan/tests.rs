@@ -18,6 +18,8 @@ struct Host {
     login_error: Option<String>,
     /// With `--tls`: whether the server has its own certificate.
     has_certificate: Option<bool>,
+    /// The CA in the secrets file.
+    ca: &'static str,
     has_systemd: bool,
     /// Whether `init` has written its files and started the units.
     is_done: bool,
@@ -52,6 +54,7 @@ impl Host {
             cluster: ClusterSnapshot::default(),
             login_error: None,
             has_certificate: None,
+            ca: "CA",
             has_systemd: true,
             is_done: false,
         }
@@ -108,9 +111,10 @@ impl Host {
 
     fn plan(&self, options: &str) -> Result<Plan, String> {
         let Self { name, failover, .. } = self;
+        let tls = if self.has_certificate.is_some() { "tls: {ca_file: /etc/ca.pem}, " } else { "" };
         let text = format!(
             "cluster: orders\nname: {name}\nzookeeper: {{hosts: ['zk1:2181']}}\nfailover: {{{failover}}}\n\
-             mysql: {{socket: /s, user: agent, password: secret-a, advertise: '{name}:3306', \
+             mysql: {{{tls}socket: /s, user: agent, password: secret-a, advertise: '{name}:3306', \
              replication: {{user: repl_{name}, password: secret-r}}}}\n"
         );
         let (args, path) = (init_args(options), Path::new(DEFAULT_PATH));
@@ -126,7 +130,7 @@ impl Host {
             path,
             agent_yaml: (!self.is_done).then(|| text.clone()),
             secrets: (!self.is_done && args.join.is_none()).then(|| text.clone()),
-            tls: self.has_certificate.map(|has_certificate| Tls { ca: "CA".to_owned(), identity, has_certificate }),
+            tls: self.has_certificate.map(|has_certificate| Tls { ca: self.ca.to_owned(), identity, has_certificate }),
             server: &self.server,
             accounts: self.accounts.clone(),
             cluster: &self.cluster,
@@ -160,6 +164,7 @@ fn a_running_primary_stays_writable() {
     insta::assert_snapshot!(host.steps("--replicas db1,db2,db3.example.org --bootstrap"), @r"
     write /etc/mysql-ha-agent/agent.secrets (new secrets, for the other hosts)
     write /etc/mysql-ha-agent/agent.yaml (the agent's configuration)
+    write /etc/ca.pem (the cluster's CA)
     write /etc/mysql/conf.d/mysql-ha.cnf (for mysqld's next start)
     SET PERSIST sync_binlog=1
     SET PERSIST replica_net_timeout=5
@@ -283,6 +288,7 @@ fn refusals_name_the_fix() {
         (Host::primary(), "--replicas db.east,db.west", "share the account repl_db"),
         (startup, "", "set relay_log_recovery=OFF, set bind_address"),
         (changed(Host::primary(), |host| host.has_certificate = Some(true)), "", "mysql.tls.ca_file"),
+        (Host { has_certificate: Some(false), ca: "other", is_done: true, ..Host::replica() }, "--join f", "the CA in"),
         (Host::replica(), "", "already exists in ZooKeeper"),
         (Host::replica().with_agent("db2", "other"), "--join f", "--set name=NAME"),
         (Host::replica().with_agent("db3", "db2"), "--join f", "delete auto.cnf"),
