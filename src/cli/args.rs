@@ -198,7 +198,7 @@ pub struct InitArgs {
     pub bootstrap: bool,
 
     /// Join a cluster, with a copy of the first host's secrets file
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["cluster", "zookeeper", "tls"], help_heading = "Other hosts")]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["cluster", "zookeeper", "tls", "bootstrap"], help_heading = "Other hosts")]
     pub join: Option<PathBuf>,
 
     /// If this server does not replicate yet, REPLACE ALL ITS DATA with a clone and restart mysqld

@@ -188,10 +188,10 @@ fn role(input: &Input<'_>) -> Result<Role, String> {
                 "this server replicates from {source}, which has no agent; hint: run 'mysql-ha-agent init' on the \
                  primary first, then use --join here; hint: if this is the primary, run RESET REPLICA ALL"
             )),
-            None if is_adoptable(server) || args.bootstrap => Ok(Role::Primary),
             None if args.join.is_some() => {
                 Err("the primary's agent is not running; hint: run 'mysql-ha-agent init' there first".to_owned())
             }
+            None if is_adoptable(server) || args.bootstrap => Ok(Role::Primary),
             None => Err("this server has no connected replicas, or is read-only; hint: add --bootstrap to start a \
                  new cluster from it; this briefly interrupts its writes"
                 .to_owned()),
@@ -245,8 +245,21 @@ fn joining_role(input: &Input<'_>, primary: &AgentRecord) -> Result<Role, String
             "{name} is waiting for its replicas; hint: run 'init --join' on one of them first, or \
              'mysql-ha-agent bootstrap' on {name}"
         )),
-        // A restored backup has the account and some of the cluster's transactions.
-        [] if input.args.clone || (has_account && !server.variable("gtid_executed").is_empty()) => Ok(Role::New),
+        [] if input.args.clone => {
+            match input.args.from.as_ref().filter(|from| !input.cluster.agents.contains_key(*from)) {
+                Some(from) => Err(format!("{from} has no agent in this cluster; hint: correct --from")),
+                None => Ok(Role::New),
+            }
+        }
+        // A restored backup has the account and some of the cluster's transactions. So has a former member that now
+        // serves another application.
+        [] if has_account && !server.variable("gtid_executed").is_empty() => match server.is_on("read_only") {
+            true => Ok(Role::New),
+            false => Err(format!(
+                "this server is writable and does not replicate; hint: if it is a restored backup of {name}, run \
+                 SET PERSIST super_read_only=ON and repeat the command"
+            )),
+        },
         [] => Err(format!(
             "this server does not replicate from {name}; hint: add --clone to REPLACE ALL ITS DATA and restart \
              mysqld, or restore a backup of {name}"
@@ -428,14 +441,19 @@ impl Plan {
             self.steps[first..].rotate_right(1);
         }
         if lifted || (matches!(self.role, Role::Replica | Role::New) && !server.is_on("read_only")) {
-            self.statement("SET PERSIST super_read_only=ON".to_owned());
+            // Another tool may promote an observed server, and no agent would make it writable after a restart.
+            let scope = if input.config.failover.mode == Mode::Observe { "GLOBAL" } else { "PERSIST" };
+            self.statement(format!("SET {scope} super_read_only=ON"));
         }
         Ok(())
     }
 
     fn accounts(&mut self, input: &Input<'_>) -> Result<(), String> {
         let wanted = accounts(input.args, input.config);
-        let is_primary = self.role == Role::Primary || (self.role == Role::Member && !input.server.is_on("read_only"));
+        let is_named =
+            input.cluster.topology.record().is_some_and(|it| it.primary.as_ref() == Some(&input.config.name));
+        let is_primary =
+            self.role == Role::Primary || (self.role == Role::Member && is_named && !input.server.is_on("read_only"));
         let mut users = Vec::new();
         let mut statements = Vec::new();
         for (index, (user, password)) in wanted.iter().enumerate() {

@@ -219,7 +219,8 @@ fn an_empty_server_is_cloned_and_logs_nothing() {
 #[test]
 fn a_restored_backup_needs_no_clone() {
     let host = Host::empty().with_account("agent", Account::Ready).with("gtid_executed", "db1:1-9");
-    assert!(host.steps("--join f").ends_with("replicate from db1\n"));
+    assert!(host.plan("--join f").is_err_and(|refusal| refusal.contains("is writable")));
+    assert!(host.with("read_only", "ON").steps("--join f").ends_with("replicate from db1\n"));
 }
 
 #[test]
@@ -230,7 +231,8 @@ fn a_second_run_has_no_steps_in_any_role() {
         host.accounts = ["agent", "repl_db1", "repl_db2"].map(|user| (user.to_owned(), Account::Ready)).into();
         host.server.certificate = "/var/lib/mysql/mysql-ha-cert.pem".to_owned();
         (host.is_done, host.has_certificate) = (true, Some(true));
-        for options in ["--replicas db2 --bootstrap", "--join f --clone"] {
+        let may_join = host.name != "db1" || host.cluster.topology.record().is_some();
+        for options in ["--replicas db2 --bootstrap"].into_iter().chain(may_join.then_some("--join f --clone")) {
             assert_eq!(host.steps(options), "", "{} {options}", host.name);
         }
     }
@@ -265,6 +267,8 @@ fn a_bootstrap_waits_for_the_agent_without_systemd() {
 fn observe_mode_leaves_mysqlds_unit_alone() {
     let host = Host { failover: "durability: lossless, mode: observe", ..Host::primary() };
     assert!(!host.steps("").contains("mysql.service.d"));
+    let replica = Host { failover: host.failover, ..Host::replica() };
+    assert_eq!(replica.sql("--join f"), [("SET GLOBAL super_read_only=ON".to_owned(), false)]);
 }
 
 #[test]
@@ -297,6 +301,9 @@ fn refusals_name_the_fix() {
         (changed(Host::replica(), |host| host.server.sources[0].1.clear()), "--join f", "source to db1:3306"),
         (changed(Host::replica(), |host| host.login_error = Some("denied".into())), "--join f", "denied"),
         (Host::new("db2"), "--join f --clone", "there first"),
+        (Host::primary(), "--join f", "there first"),
+        (Host::new("db2").with_topology(&["db1", "db2"]), "--join f", "run this command on the primary"),
+        (Host::empty(), "--join f --clone --from db9", "correct --from"),
         (Host::empty(), "--join f", "add --clone"),
         (changed(Host::empty(), |host| host.server.replicas = 1), "--join f --clone", "replicas of its own"),
         (changed(Host::empty(), |host| host.cluster.agents.clear()), "--join f --clone", "no writable primary"),
