@@ -146,9 +146,12 @@ fn unreachable(error: MysqlError) -> ExitMessage {
     (Exit::MysqlUnreachable, error.to_string())
 }
 
-/// A file that cannot be read counts as empty, so that it is never replaced.
+/// A file that cannot be read counts as empty, so that it is never replaced. So does a FIFO, a device or a huge file,
+/// which the mysql user may have put in the data directory.
 fn read_file(path: &Path) -> Option<String> {
-    path.symlink_metadata().ok().map(|_| std::fs::read_to_string(path).unwrap_or_default())
+    path.symlink_metadata().ok()?;
+    let is_plain = path.metadata().is_ok_and(|file| file.is_file() && file.len() < 1 << 20);
+    Some(if is_plain { std::fs::read_to_string(path).unwrap_or_default() } else { String::new() })
 }
 
 /// The local server, and the configuration for it.

@@ -129,6 +129,12 @@ pub(super) struct Plan {
 pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
     let mut plan = Plan { role: role(input)?, steps: Vec::new(), next: Vec::new() };
     check_startup_options(input)?;
+    // mysqld is not trusted, and the path goes into a unit that runs as root.
+    if input.server.variable("datadir").contains(|it: char| it.is_control() || "\"\\%".contains(it)) {
+        return Err(
+            "the data directory's path has a quote, backslash, % or control character; hint: rename it".to_owned()
+        );
+    }
     // The passwords must be on disk before any account uses them.
     plan.files(input);
     plan.variables(input)?;

@@ -290,6 +290,7 @@ fn refusals_name_the_fix() {
         (Host::primary().with("gtid_mode", "OFF"), "", "enable GTIDs on the whole replica set"),
         (Host::primary().with_account("agent", Account::Foreign), "", "--set mysql.user=NAME"),
         (Host::primary(), "--replicas db.east,db.west", "share the account repl_db"),
+        (Host::primary().with("datadir", "/x\"\nExecStartPre=+/tmp/p\n#"), "", "control character"),
         (startup, "", "set relay_log_recovery=OFF, set bind_address"),
         (changed(Host::primary(), |host| host.has_certificate = Some(true)), "", "mysql.tls.ca_file"),
         (Host { has_certificate: Some(false), ca: "other", is_done: true, ..Host::replica() }, "--join f", "the CA in"),
