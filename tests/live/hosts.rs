@@ -26,6 +26,8 @@ fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
         }
         let elsewhere = cluster.subcommand("db2", &["bootstrap"]).await.expect_code(5);
         assert!(elsewhere.stderr.contains("db1 is writable"), "{elsewhere:?}");
+        let early = cluster.subcommand("db2", &["rejoin", "--clone"]).await.expect_code(5);
+        assert!(early.stderr.contains("bootstrap"), "{early:?}");
         assert_eq!(cluster.tree.get("topology").await, Ok(None), "a refused subcommand changed something");
         let done = cluster.subcommand("db1", &["bootstrap"]).await.expect_code(0);
         assert!(done.stdout.contains("db1 is the primary"), "{done:?}");
