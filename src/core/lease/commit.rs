@@ -96,14 +96,18 @@ impl Operation for Commit {
     }
 }
 
-/// Sets the send time of the lease write in `ops`. While we hold the lease, also sets its version and sequence number,
-/// because renewals have continued since the controller's snapshot. Returns the record and its resulting version.
+/// Sets the send time of the lease write in `ops`. While we hold the lease, also updates its version, sequence number
+/// and watermark, because renewals have continued since the controller's snapshot. Returns the record and its resulting
+/// version.
 fn complete_lease_write(ops: &mut [Op], keeper: &Keeper, now: Moment) -> Option<(Lease, i32)> {
     ops.iter_mut().find_map(|op| match op {
         Op::Set(Path::Lease, Record::Lease(lease), version) => {
             if let Some(last) = keeper.confirmed() {
                 *version = last.version;
                 lease.sequence = lease.sequence.max(last.record.sequence + 1);
+                if lease.epoch == last.record.epoch {
+                    lease.watermark = lease.watermark.union(&last.record.watermark);
+                }
             }
             lease.sent = keeper.stamp(now);
             Some((lease.clone(), *version + 1))

@@ -131,6 +131,17 @@ fn release_suspends_the_lease_until_it_is_known_to_have_failed() {
     assert_eq!(until(&keeper), Some(at(9_800)));
 }
 
+/// The controller builds a release from its snapshot, which may predate the last renewal.
+#[test]
+fn release_keeps_the_watermark_of_the_last_renewal() {
+    let (mut keeper, _) = holder();
+    let acknowledged: GtidSet = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-201".parse().unwrap();
+    let renewal = Renew::start(&mut keeper, CONNECTION, Wanted::default(), acknowledged.clone(), None, at(100));
+    expect_done(expect_write(renewal).0.on_write(&mut keeper, applied(), at(110)));
+    let (_, node) = expect_write(commit(&mut keeper, Lease { released: true, ..lease() }, at(111)));
+    assert_eq!(node.record.unwrap().watermark, acknowledged);
+}
+
 #[test]
 fn abandoned_claim_is_picked_up_and_voids_the_next_transaction() {
     let mut keeper = new_keeper();
