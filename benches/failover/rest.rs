@@ -2,13 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use support::{Cluster, Kind, resident_kb};
+use support::{Cluster, Kind, cpu_time, resident_kb};
 
 /// The measurement period.
-const LENGTH: Duration = Duration::from_secs(20);
-
-/// `USER_HZ`: 100 on every Linux that Rust runs on.
-const TICKS_PER_SECOND: f64 = 100.0;
+const LENGTH: Duration = Duration::from_secs(60);
 
 /// The measurements for the cluster.
 pub(crate) struct Rest {
@@ -42,8 +39,7 @@ pub(crate) async fn measure(cluster: &Cluster) -> Rest {
     let after = snapshot(cluster).await;
     let length = started.elapsed();
     let agents = cluster.hosts.iter().zip(before.agents.iter().zip(&after.agents)).map(|(host, (before, after))| {
-        let ticks = after.0 - before.0;
-        let cpu = f64::from(u32::try_from(ticks).unwrap_or(u32::MAX)) / TICKS_PER_SECOND / length.as_secs_f64();
+        let cpu = (after.0 - before.0).as_secs_f64() / length.as_secs_f64();
         let guard = host.pid(Kind::Guard).expect("the guard runs");
         AgentAtRest {
             name: host.name.clone(),
@@ -58,8 +54,8 @@ pub(crate) async fn measure(cluster: &Cluster) -> Rest {
 
 struct Snapshot {
     zxid: u64,
-    /// Processor time in ticks, and the version of the agent's node.
-    agents: Vec<(u64, u64)>,
+    /// Processor time, and the version of the agent's node.
+    agents: Vec<(Duration, u64)>,
 }
 
 async fn snapshot(cluster: &Cluster) -> Snapshot {
@@ -73,20 +69,11 @@ async fn snapshot(cluster: &Cluster) -> Snapshot {
         let node = format!("{}/agents/{}", cluster.options.node(), host.name);
         let stat = client.check_stat(&node).await.unwrap_or_else(|error| panic!("{node}: {error}"));
         let version = stat.unwrap_or_else(|| panic!("there is no {node}")).version;
-        agents.push((cpu_ticks(pid(host)), u64::try_from(version).unwrap_or(0)));
+        agents.push((cpu_time(pid(host)), u64::try_from(version).unwrap_or(0)));
     }
     Snapshot { zxid: u64::from_str_radix(zxid.trim(), 16).expect("a zxid is hexadecimal"), agents }
 }
 
 fn pid(host: &support::Host) -> u32 {
     host.pid(Kind::Agent).expect("the agent runs")
-}
-
-/// `utime + stime`.
-fn cpu_ticks(pid: u32) -> u64 {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("the agent runs");
-    // The name, in brackets, may contain anything.
-    let (_, fields) = text.rsplit_once(')').expect("the name is in brackets");
-    let mut numbers = fields.split_whitespace().skip(11).map(|field| field.parse::<u64>().expect("a number"));
-    numbers.next().expect("utime") + numbers.next().expect("stime")
 }

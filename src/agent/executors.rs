@@ -49,7 +49,7 @@ const LOGGED_AT_INFO: [MysqlKind; 8] = [
 
 /// Writes to ZooKeeper.
 #[derive(Debug, Clone)]
-pub(super) struct ZookeeperExecutor {
+pub struct ZookeeperExecutor {
     /// Allows one write at a time.
     pub busy: BusyFlag,
     /// Commits writes, holding the lease mutex for those that affect the lease.
@@ -71,7 +71,7 @@ fn pause_after(refused: u32) -> Duration {
 
 impl ZookeeperExecutor {
     /// Starts a write. The executor must be idle.
-    pub(super) fn start(&self, write: Write) {
+    pub fn start(&self, write: Write) {
         tokio::spawn(self.clone().run(write, self.busy.take()));
     }
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
-use tracing::{debug, error};
+use tracing::error;
 
+use super::coordination::History;
 use super::shared::{Shared, now};
 use crate::config::Config;
 use crate::core::report::health_checks::LoopSnapshot;
@@ -14,10 +14,6 @@ use crate::host::clock;
 use crate::host::limits::raise_open_files;
 use crate::http::routes::{AgentState, route};
 use crate::http::server::{Handler, Limits, serve};
-use crate::model::records::HistoryRecord;
-use crate::model::snapshot::ClusterSnapshot;
-use crate::zookeeper::viewer::Viewer;
-use crate::zookeeper::writer::Writer;
 
 /// The thread's name. A panic in this thread does not trigger fencing ([`super::fencer::on_panic`]).
 pub(crate) const HTTP_THREAD: &str = "http";
@@ -25,12 +21,6 @@ pub(crate) const HTTP_THREAD: &str = "http";
 const CONNECTIONS: u64 = 1100;
 /// Timeout for receiving a request and for sending the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of role changes served, as in `history`.
-const HISTORY: usize = 20;
-/// History refresh interval when nothing has changed.
-const HISTORY_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-
-type History = watch::Receiver<Option<Arc<Vec<HistoryRecord>>>>;
 
 /// Starts the HTTP server. Returns the channel through which a reload changes the listen address.
 pub(crate) fn start(
@@ -38,11 +28,8 @@ pub(crate) fn start(
     shared: &Shared,
     last_cycle: watch::Receiver<Option<Arc<LoopSnapshot>>>,
     guard: watch::Receiver<Option<bool>>,
-    viewer: &Viewer,
-    writer: &Writer,
+    history: History,
 ) -> watch::Sender<Option<String>> {
-    let (history_sender, history) = watch::channel(None);
-    tokio::spawn(cache_history(writer.clone(), viewer.view(), history_sender));
     let handler = handler(shared.clone(), last_cycle, guard, history);
     let (listen, address) = watch::channel(None);
     listen_at(&listen, config);
@@ -102,36 +89,4 @@ fn handler(
         };
         route(method, uri, &state).into()
     })
-}
-
-/// Caches the latest role changes. Refreshes after each promotion and periodically.
-async fn cache_history(
-    writer: Writer,
-    mut snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
-    history_sender: watch::Sender<Option<Arc<Vec<HistoryRecord>>>>,
-) {
-    let primary_epoch = |snapshot: &ClusterSnapshot| {
-        let topology = snapshot.topology.record().filter(|topology| topology.primary.is_some())?;
-        Some(topology.epoch)
-    };
-    loop {
-        let epoch = primary_epoch(&snapshot.borrow_and_update());
-        match writer.history(HISTORY).await {
-            Ok(records) => drop(history_sender.send_replace(Some(Arc::new(records)))),
-            Err(why) => debug!(why, "cannot read the history"),
-        }
-        // The history record is written shortly after the role change becomes visible.
-        sleep(Duration::from_secs(1)).await;
-        let newest = history_sender.borrow().as_ref().and_then(|records| records.last().map(|record| record.epoch));
-        let stale = history_sender.borrow().is_none() || (epoch.is_some_and(|epoch| epoch > 1) && newest != epoch);
-        let delay = if stale { Duration::from_secs(1) } else { HISTORY_REFRESH_INTERVAL };
-        let changes = async {
-            while primary_epoch(&snapshot.borrow_and_update()) == epoch {
-                if snapshot.changed().await.is_err() {
-                    return std::future::pending().await;
-                }
-            }
-        };
-        let _ = timeout(delay, changes).await;
-    }
 }

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`run`] | startup, task setup and shutdown |
 //! | [`control_loop`] | the control loop: builds a view, steps the core, dispatches actions |
+//! | [`coordination`] | starts the ZooKeeper session and its tasks |
 //! | [`executors`] | executors for MySQL, ZooKeeper and background records |
 //! | [`renewal`] | renews the lease and publishes the observation |
 //! | [`watcher`] | probes the local server |
@@ -30,6 +31,7 @@
 mod acl;
 mod auth_cache;
 mod control_loop;
+pub mod coordination;
 mod decision_log;
 mod disk_space;
 pub mod diverged;

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinError;
-use tokio::time::sleep;
-use tracing::{debug, error, info, warn};
+use tracing::{error, info, warn};
 
 use super::auth_cache::warm_auth_caches;
 use super::control_loop::ControlLoop;
+use super::coordination::Coordination;
 use super::disk_space::watch_disk_space;
 use super::diverged::ErrantExaminer;
 use super::events::record_disabled_events;
-use super::executors::{MysqlExecutor, ZookeeperExecutor, write_archive_records};
+use super::executors::MysqlExecutor;
 use super::fencer::{Fencer, on_panic};
 use super::hooks;
 use super::http;
@@ -22,12 +22,12 @@ use super::login::watch_login;
 use super::no_ops::watch_no_ops;
 use super::persistence::{ControllerFiles, persist_high_water_mark, restore_server, watch_fence_marker};
 use super::rejoin::RejoinWatcher;
-use super::renewal::{RenewalTask, mirror, watch_guard};
+use super::renewal::{mirror, watch_guard};
 use super::shared::{BusyFlag, Deadline, GuardFile, Shared, now};
 use super::unit::UnitWatcher;
 use super::watcher::{ServerHandle, Watcher};
 use crate::config::Config;
-use crate::config::sections::{Hooks, Readers};
+use crate::config::sections::Hooks;
 use crate::core::dispatcher::Dispatcher;
 use crate::host::clock;
 use crate::host::exit::{Exit, ExitMessage};
@@ -45,51 +45,6 @@ use crate::model::node_config::{NodeConfig, Policy};
 use crate::model::records::{Mode, Role};
 use crate::model::view::LocalLease;
 use crate::store::{self, ExitRecord, StateDir, StoreError};
-use crate::zookeeper::lease_keeper::LeaseKeeper;
-use crate::zookeeper::registration::Registration;
-use crate::zookeeper::session::{self, Auth, SessionHandle};
-use crate::zookeeper::tree::Tree;
-use crate::zookeeper::viewer::Viewer;
-use crate::zookeeper::writer::Writer;
-
-/// Connects to the cluster's ZooKeeper tree. Set `keep_session` if the session must outlive the process.
-pub fn open_tree(config: &Config, keep_session: bool) -> (Viewer, Writer) {
-    let (_, viewer, writer) = open_session(config, keep_session);
-    (viewer, writer)
-}
-
-fn open_session(config: &Config, keep_session: bool) -> (SessionHandle, Viewer, Writer) {
-    let session_handle = connect(config, keep_session);
-    let tree = Tree::new(&config.zookeeper.root, &config.cluster);
-    let viewer = Viewer::start(&session_handle, tree.clone(), clock::now);
-    let writer = Writer::new(&session_handle, tree);
-    (session_handle, viewer, writer)
-}
-
-/// Starts connecting to the configured ensemble in the background.
-pub(crate) fn connect(config: &Config, keep_session: bool) -> SessionHandle {
-    let zookeeper = &config.zookeeper;
-    let readers = match &zookeeper.readers {
-        Readers::World => session::Readers::World,
-        Readers::Digests(digests) => session::Readers::Digest(digests.clone()),
-    };
-    let auth = zookeeper.auth.as_ref().map(|auth| Auth {
-        user: auth.user.clone(),
-        password: auth.password.reveal().to_owned(),
-        readers: readers.clone(),
-    });
-    SessionHandle::open(
-        session::Options {
-            hosts: zookeeper.hosts.iter().map(ToString::to_string).collect(),
-            session_timeout: zookeeper.session_timeout,
-            op_timeout: zookeeper.op_timeout,
-            auth,
-            tls: zookeeper.tls.as_ref().map(|tls| files("zookeeper.tls", tls)),
-            keep_session,
-        },
-        clock::now,
-    )
-}
 
 /// Identity and policy for the core.
 ///
@@ -241,7 +196,6 @@ impl Startup {
 
     async fn run(self, panic: super::fencer::PanicFlag, path: &std::path::Path) -> ExitMessage {
         let Startup { config, node, lease_file, inherited, predecessor } = self;
-        let (session_handle, viewer, writer) = open_session(&config, true);
         let (own_sender, own_receiver) = watch::channel(Arc::new(node));
         let (decisions, decision) = watch::channel(None);
         let (watermarks, watermark) = watch::channel(GtidSet::new());
@@ -255,16 +209,14 @@ impl Startup {
         let guard = GuardFile::new(guard_path.clone(), &boot_id);
         let metrics = Arc::default();
         let shared = Shared { config: own_receiver, server, decision, watermark, guard, metrics };
-        let name = Arc::new(Registration::new(writer.clone(), config.name.clone(), clock::now).after(predecessor));
-        let instance = shared.config.borrow().instance.clone();
-        let keeper = LeaseKeeper::new(writer.clone(), name.clone(), config.name.clone(), instance, clock::now);
-        let keeper = Arc::new(keeper);
-
-        let (renew, hurried) = mpsc::channel(1);
-        let (orders, ordered) = mpsc::channel(4);
-        let (archive, archive_queue) = mpsc::channel(64);
         let (fatal, mut ended) = mpsc::channel::<ExitMessage>(4);
+        let (guards, guard) = watch::channel(None);
+        tokio::spawn(watch_guard(guard_path, guards));
+        let Coordination { executor: zookeeper, archive, renew, history } =
+            Coordination::start(&config, &shared, predecessor, guard.clone(), fatal.clone());
+        let (keeper, viewer) = (&zookeeper.keeper, &zookeeper.viewer);
 
+        let (orders, ordered) = mpsc::channel(4);
         let (snapshots, last_cycle) = watch::channel(None);
         let (in_force, hooks_in_force) = watch::channel(config.hooks.clone());
         let (files, persisted) = ControllerFiles::open(&config, &boot_id);
@@ -286,30 +238,8 @@ impl Startup {
         let (mirrored, lease) = watch::channel(None);
         let (acknowledged, acknowledgements) = watch::channel(None);
         tokio::spawn(mirror(keeper.lease(), acknowledgements, lease_file, mirrored));
-        let (guards, guard) = watch::channel(None);
-        tokio::spawn(watch_guard(guard_path, guards));
-        if persists_state {
-            tokio::spawn(prune(session_handle.clone(), writer.clone()));
-            if config.zookeeper.auth.is_some() {
-                tokio::spawn(super::acl::maintain(config.name.clone(), writer.clone(), viewer.view()));
-            }
-        }
-        tokio::spawn(watch_timing(session_handle, config.clone(), fatal.clone()));
         tokio::spawn(watch_socket(config.clone(), fatal.clone()));
-        let renewals = RenewalTask {
-            shared: shared.clone(),
-            keeper: keeper.clone(),
-            name,
-            writer: writer.clone(),
-            snapshot: viewer.view(),
-            session: 0,
-            registration_error: None,
-            missing_since: None,
-            guard,
-            publish_now: hurried,
-            fatal: fatal.clone(),
-        };
-        let listen = http::start(&config, &shared, last_cycle, renewals.guard.clone(), &viewer, &writer);
+        let listen = http::start(&config, &shared, last_cycle, guard, history);
         if let Err(error) = crate::host::memory::lock() {
             warn!(
                 event = "memory", %error,
@@ -317,12 +247,10 @@ impl Startup {
                  hint: set LimitMEMLOCK=infinity; in a container, also raise its memlock limit"
             );
         }
-        tokio::spawn(renewals.run());
         if config.failover.mode != Mode::Observe {
             tokio::spawn(warm_auth_caches(config.clone(), viewer.view()));
             tokio::spawn(record_disabled_events(shared.clone(), own_target(&config), config.heartbeat.schema.clone()));
         }
-        tokio::spawn(write_archive_records(writer.clone(), archive_queue));
         tokio::spawn(watch_disk_space(shared.server.clone()));
         tokio::spawn(watch_login(shared.server.clone(), own_target(&config), replication_target(&config)));
         if persists_state {
@@ -374,7 +302,7 @@ impl Startup {
             acknowledged,
             decisions,
             snapshots,
-            zookeeper: ZookeeperExecutor { busy: BusyFlag::default(), keeper, viewer, writer, refused: Arc::default() },
+            zookeeper,
             mysql,
             archive,
             starts,
@@ -457,59 +385,6 @@ fn predecessor(path: &std::path::Path, boot_id: &str) -> Option<String> {
     // Take the lock instead of querying it: a file system without locks always looks unlocked.
     let file = std::fs::OpenOptions::new().read(true).write(true).open(path).ok()?;
     presence::lock(&file).unwrap_or(false).then_some(state.instance)
-}
-
-/// Interval for pruning `history` and `incidents`.
-const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
-/// The interval while more may remain. Each pass removes a limited batch.
-const PRUNE_BATCH_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Keeps `history` and `incidents` bounded. Every agent runs this, since an idle pass costs only two listings.
-async fn prune(session_handle: SessionHandle, writer: Writer) {
-    loop {
-        let pruned = match session_handle.connected(PRUNE_INTERVAL).await {
-            Ok(_) => writer.prune().await,
-            Err(why) => Err(why),
-        };
-        debug!(event = "pruned", ?pruned, "removed the oldest incidents and role changes");
-        sleep(if pruned == Ok(0) { PRUNE_INTERVAL } else { PRUNE_BATCH_INTERVAL }).await;
-    }
-}
-
-/// Checks the lease timing against the granted session timeout, at startup and after each reconnection.
-async fn watch_timing(session_handle: SessionHandle, config: Config, fatal: mpsc::Sender<ExitMessage>) {
-    let mut changes = session_handle.changes();
-    let mut first = true;
-    loop {
-        let live = session_handle.live();
-        if let Ok(live) = live {
-            let granted = live.granted;
-            let timing = config.timing(granted);
-            match timing.check() {
-                // The connection's log line already showed the timeout.
-                Ok(()) => {
-                    debug!(
-                        event = "timing",
-                        granted_ms = granted.as_millis(),
-                        "the granted session timeout is sufficient"
-                    )
-                }
-                Err(fault) if first => {
-                    let text =
-                        format!("ZooKeeper granted a session timeout of {:.1} s: {fault}", granted.as_secs_f64());
-                    let _ = fatal.send((Exit::Usage, text)).await;
-                    return;
-                }
-                Err(fault) => {
-                    error!(event = "timing", error = %fault, "ZooKeeper now grants a session timeout that is too short")
-                }
-            }
-            first = false;
-        }
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
 }
 
 fn stopped(shared: &Shared) -> ExitMessage {

@@ -39,7 +39,7 @@ pub(super) async fn summaries(config: &Config) -> Result<Vec<ClusterSummary>, Ex
 
 async fn read(config: &Config) -> Result<Vec<ClusterRecords>, ExitMessage> {
     let (root, limit) = (&config.zookeeper.root, session::connect_timeout(config));
-    let session = crate::agent::run::connect(config, false);
+    let session = crate::agent::coordination::connect(config, false);
     let unreachable = |why| (Exit::ZooKeeperUnreachable, format!("cannot read the clusters under {root}: {why}"));
     session.connected(limit).await.map_err(unreachable)?;
     // One slow ZooKeeper server is not an outage. Give the session time to move to another.

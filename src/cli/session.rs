@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::agent::coordination;
 use crate::config::Config;
 use crate::core::context::Context;
 use crate::core::readiness::{self, Ages};
@@ -40,7 +41,7 @@ pub(super) struct Tree {
 /// # Errors
 /// Exit code 3 and a message, if ZooKeeper is unreachable.
 pub(super) async fn open(config: &Config) -> Result<Tree, (Exit, String)> {
-    let (viewer, writer) = crate::agent::run::open_tree(config, false);
+    let (viewer, writer) = coordination::open_tree(config, &coordination::connect(config, false));
     let mut view = viewer.view();
     let limit = connect_timeout(config);
     let complete = timeout(limit, view.wait_for(|snapshot| snapshot.complete)).await.is_ok_and(|result| result.is_ok());

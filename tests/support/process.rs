@@ -135,6 +135,17 @@ pub fn resident_kb(pid: u32) -> u64 {
     line.trim().trim_end_matches(" kB").parse().expect("a size is a number")
 }
 
+/// Returns the processor time that a process has used, in steps of 10 ms.
+pub fn cpu_time(pid: u32) -> Duration {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("the process is running");
+    // The name, in brackets, may contain anything.
+    let (_, fields) = text.rsplit_once(')').expect("the name is in brackets");
+    let user_and_system = fields.split_whitespace().skip(11).take(2);
+    let ticks: u64 = user_and_system.map(|field| field.parse::<u64>().expect("a number")).sum();
+    // `USER_HZ` is 100 on every Linux that Rust runs on.
+    Duration::from_millis(ticks * 10)
+}
+
 /// Runs a command and returns its stdout. Panics if it fails.
 pub(crate) fn command(args: &[&str]) -> String {
     let output = Command::new(args[0])
