@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -61,21 +62,19 @@ fn read_or<T>(file: StateFile<T>, worst_case: T, effect: &str) -> Option<T> {
     })
 }
 
-/// Polling interval for the manual fence marker. `fence` makes the server read-only itself. Within this time the agent
-/// learns that it must keep it so and release the lease.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Polls the manual fence marker. This is a separate task, so that a stalled `state_dir` cannot block decisions. They
-/// use the last known value meanwhile.
-pub async fn watch_fence_marker(state_dir: PathBuf, server: ServerCell) {
+/// Tracks the manual fence marker. `fence` makes the server read-only itself. The marker tells the agent to keep it so
+/// and to release the lease.
+///
+/// This is a separate task, so that a stalled `state_dir` cannot block decisions. They use the last known value
+/// meanwhile.
+pub(super) async fn watch_fence_marker(state_dir: PathBuf, mut changes: watch::Receiver<()>, server: ServerCell) {
     let marker = store::manual_fence(&state_dir).path().to_owned();
     let mut warned = false;
-    loop {
+    while changes.changed().await.is_ok() {
         match tokio::fs::try_exists(&marker).await {
             Ok(exists) => {
                 warned = false;
-                // Compare with the view, so that each poll corrects a wrong value. Update only on a difference, because
-                // an update clones the view twice.
+                // Compare with the view, so that each check corrects a wrong value.
                 if server.is_manually_fenced() != exists {
                     info!(event = "fence_marker", fenced = exists, "the manual fence was set or cleared");
                     server.update(|server| server.manually_fenced = exists);
@@ -90,7 +89,6 @@ pub async fn watch_fence_marker(state_dir: PathBuf, server: ServerCell) {
             }
             Err(_) => {}
         }
-        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -21,16 +21,18 @@ use crate::mysql::clone;
 use crate::mysql::connect::{LazyConnection, Target};
 use crate::store::{self, with_timeout};
 
-/// Polling interval for the request and the clone's progress.
+/// Polling interval for the clone's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for one query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for disk I/O. A clone does not start after a timeout.
 const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The task that polls the rejoin request and the clone.
+/// The task that tracks the rejoin request and the clone.
 pub(crate) struct RejoinWatcher {
     pub state_dir: PathBuf,
+    /// Signals changes in `state_dir`.
+    pub state_changes: watch::Receiver<()>,
     /// Receives the results.
     pub shared: Shared,
     pub target: Target,
@@ -43,9 +45,15 @@ impl RejoinWatcher {
     /// Runs until the program ends.
     pub(crate) async fn run(mut self) {
         let mut conn = LazyConnection::new(self.target.clone());
+        let mut server = self.shared.server.changes();
         loop {
+            let clone_poll_due = async {
+                let _ = server.wait_for(|server| server.clone_record.is_some()).await.map(drop);
+                sleep(POLL_INTERVAL).await;
+            };
             tokio::select! {
-                () = sleep(POLL_INTERVAL) => {}
+                Ok(()) = self.state_changes.changed() => {}
+                () = clone_poll_due => {}
                 Some(result) = self.results.recv() => self.end(result).await,
             }
             self.poll_request().await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinError;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 use super::auth_cache::warm_auth_caches;
 use super::control_loop::ControlLoop;
@@ -29,17 +29,17 @@ use super::watcher::{ServerHandle, Watcher};
 use crate::config::Config;
 use crate::config::sections::Hooks;
 use crate::core::dispatcher::Dispatcher;
-use crate::host::clock;
 use crate::host::exit::{Exit, ExitMessage};
 use crate::host::lease_file::{self, LeaseFile};
 use crate::host::notify;
 use crate::host::presence::{self, StopFile};
 use crate::host::process::is_dying;
 use crate::host::systemctl::Systemctl;
+use crate::host::{clock, directory};
 use crate::local::directories::trusted_directories;
 use crate::local::mysqld::{self, MysqldWatch};
 use crate::local::reload::reloads;
-use crate::local::target::{files, own_target, replication_target};
+use crate::local::target::{own_target, replication_target};
 use crate::model::gtid::GtidSet;
 use crate::model::node_config::{NodeConfig, Policy};
 use crate::model::records::{Mode, Role};
@@ -204,7 +204,8 @@ impl Startup {
         let boot_id = own_receiver.borrow().boot_id.clone();
         let server = restore_server(&config, &boot_id);
         tokio::spawn(persist_high_water_mark(server.clone()));
-        tokio::spawn(watch_fence_marker(config.state_dir.clone(), server.clone()));
+        let state_changes = directory::changes(config.state_dir.clone());
+        tokio::spawn(watch_fence_marker(config.state_dir.clone(), state_changes.clone(), server.clone()));
         let guard_path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
         let guard = GuardFile::new(guard_path.clone(), &boot_id);
         let metrics = Arc::default();
@@ -280,6 +281,7 @@ impl Startup {
         if persists_state {
             let rejoins = RejoinWatcher {
                 state_dir: config.state_dir.clone(),
+                state_changes,
                 shared: shared.clone(),
                 target: own_target(&config),
                 mysqld: mysqld.clone(),

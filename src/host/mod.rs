@@ -5,6 +5,7 @@
 //! - Binlog files: [`datadir`], [`decrypted`], [`rewind`] and [`diverged`].
 //! - Files that are written in place: [`lease_file`] and [`presence`]. [`private`] checks permissions.
 //! - Non-blocking I/O: [`background_io`] for files, [`queue`] for messages, [`notify`] for systemd.
+//!   [`directory`] reports changes to files.
 //! - Child processes: [`command`] and [`hook`].
 //! - This process: its [`exit`] code.
 //!
@@ -17,6 +18,7 @@ pub mod clock;
 pub(crate) mod command;
 pub mod datadir;
 pub mod decrypted;
+pub(crate) mod directory;
 pub(crate) mod diverged;
 pub(crate) mod exit;
 pub(crate) mod hint;
