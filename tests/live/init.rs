@@ -115,6 +115,29 @@ fn running_replica_set_is_adopted_without_a_restart_or_a_failed_write() {
     });
 }
 
+#[test]
+#[ignore = "needs servers"]
+fn failed_tls_reload_leaves_the_settings_unchanged() {
+    run("init_tls_fails", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
+        let db1 = cluster.host("db1");
+        is_unprepared(&cluster).await;
+        let command = "mysql-ha-agent init --cluster orders --zookeeper zk1,zk2,zk3 --tls --set mysql.user=ha";
+        let settings = "SELECT CONCAT_WS(' ', @@ssl_ca, @@ssl_cert, @@ssl_key)";
+        let persisted = "SELECT COUNT(*) FROM performance_schema.persisted_variables WHERE VARIABLE_NAME LIKE 'ssl%'";
+        let before: String = db1.value(settings).await;
+
+        db1.execute(&["SET GLOBAL ssl_crl='/nowhere'"]).await;
+        let failed = init(&cluster, db1, command, "").await.expect_code(1);
+        assert!(failed.stderr.contains("owns the data directory"), "{failed:?}");
+        assert_eq!((db1.value::<String>(settings).await, db1.value::<u8>(persisted).await), (before, 0));
+
+        db1.execute(&["SET GLOBAL ssl_crl=NULL"]).await;
+        init(&cluster, db1, command, "").await.expect_code(0);
+        assert_eq!(db1.value::<u8>(persisted).await, 3);
+    });
+}
+
 /// Lets the test read the tree, which only the agents' ZooKeeper user may.
 fn use_the_generated_password(cluster: &mut Cluster) {
     let config = mysql_ha_agent::config::load(&cluster.host("db1").config()).expect("the file is valid");

@@ -22,6 +22,8 @@ use crate::mysql::error::MysqlError;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// `ER_NOT_VALID_PASSWORD`.
 const PASSWORD_POLICY: u16 = 1819;
+/// `ER_DA_SSL_LIBRARY_ERROR`.
+const TLS_SETUP: u16 = 3888;
 
 pub(super) struct Executor<'a> {
     pub config: &'a Config,
@@ -38,12 +40,17 @@ impl Executor<'_> {
         let systemctl = Systemctl::default();
         match action {
             Action::Write { path, text, mode } => write(path, text, *mode).map_err(|error| error.to_string()),
-            Action::Sql { statements, logged } => {
-                let logging = format!("SET SESSION sql_log_bin={}", u8::from(*logged));
-                for sql in std::iter::once(&logging).chain(statements) {
-                    self.admin.run(sql, TIMEOUT).await.map_err(|error| self.describe(&error))?;
+            Action::Sql { statements, logged } => self.sql(statements, *logged).await,
+            Action::UseCertificate { new, old } => {
+                // Persist last, so that mysqld never starts with files that it cannot load.
+                let statements =
+                    [format!("SET GLOBAL {new}"), "ALTER INSTANCE RELOAD TLS".to_owned(), format!("SET PERSIST {new}")];
+                let result = self.sql(&statements, false).await;
+                if result.is_err() {
+                    // If this fails too, the next restart restores them.
+                    let _ = self.sql(&[format!("SET GLOBAL {old}")], false).await;
                 }
-                Ok(())
+                result
             }
             Action::ReloadSystemd => systemctl.run(&["daemon-reload"]).await,
             Action::Start([guard, agent, handover]) => {
@@ -67,9 +74,18 @@ impl Executor<'_> {
         }
     }
 
+    async fn sql(&mut self, statements: &[String], logged: bool) -> Result<(), String> {
+        let logging = format!("SET SESSION sql_log_bin={}", u8::from(logged));
+        for sql in std::iter::once(&logging).chain(statements) {
+            self.admin.run(sql, TIMEOUT).await.map_err(|error| self.describe(&error))?;
+        }
+        Ok(())
+    }
+
     fn describe(&self, error: &MysqlError) -> String {
         let hint = match error.code() {
             Some(PASSWORD_POLICY) => "; hint: relax validate_password until init is done; passwords have 32 characters",
+            Some(TLS_SETUP) => "; hint: check that mysqld's user owns the data directory, and read mysqld's error log",
             _ if error.is_denied() => "; hint: use --defaults-file with an account that has ALL WITH GRANT OPTION",
             _ => "",
         };

@@ -99,6 +99,11 @@ pub(super) enum Action {
         statements: Vec<String>,
         logged: bool,
     },
+    /// Loads the TLS files of the variable assignments `new` and persists them, or restores `old`.
+    UseCertificate {
+        new: String,
+        old: String,
+    },
     ReloadSystemd,
     /// Enables and starts the guard, agent and handover units.
     Start([String; 3]),
@@ -408,7 +413,9 @@ impl Plan {
         }
         // On a new host, the files came with a copy of another member's data directory.
         let is_issued = is_ours && input.agent_yaml.is_none() && (input.read)(&path("cert")).is_some();
-        if is_issued && (input.read)(&path("ca")).as_ref() == Some(&tls.ca) {
+        let persisted = (input.read)(&Path::new(server.variable("datadir")).join("mysqld-auto.cnf"));
+        let is_persisted = persisted.is_some_and(|text| text.contains("mysql-ha-cert.pem"));
+        if is_issued && is_persisted && (input.read)(&path("ca")).as_ref() == Some(&tls.ca) {
             return Ok(());
         }
         if !is_ours && (tls.has_certificate || server.verifies_clients) {
@@ -426,9 +433,14 @@ impl Plan {
         self.write("mysqld's private key", path("key"), key, 0o600);
         self.write(&format!("a certificate for {host}"), path("cert"), certificate, 0o644);
         self.write("the cluster's CA", path("ca"), tls.ca.clone(), 0o644);
-        let values = ["ca", "cert", "key"].map(|name| format!("ssl_{name}={}", literal(&path(name).to_string_lossy())));
-        let statements = vec![format!("SET PERSIST {}", values.join(", ")), "ALTER INSTANCE RELOAD TLS".to_owned()];
-        self.local_sql("use that certificate for new TLS connections", statements);
+        let assign = |name: &str, value: &str| match value {
+            "" => format!("ssl_{name}=NULL"),
+            value => format!("ssl_{name}={}", literal(value)),
+        };
+        let names = ["ca", "cert", "key"];
+        let new = names.map(|name| assign(name, &path(name).to_string_lossy())).join(", ");
+        let old = names.map(|name| assign(name, server.variable(&format!("ssl_{name}")))).join(", ");
+        self.add("use that certificate for new TLS connections", Action::UseCertificate { new, old });
         Ok(())
     }
 

@@ -20,6 +20,8 @@ struct Host {
     has_certificate: Option<bool>,
     /// The CA in the secrets file.
     ca: &'static str,
+    /// The content of `mysqld-auto.cnf`.
+    persisted: &'static str,
     has_systemd: bool,
     /// Whether `init` has written its files and started the units.
     is_done: bool,
@@ -55,6 +57,7 @@ impl Host {
             login_error: None,
             has_certificate: None,
             ca: "CA",
+            persisted: r#"{"ssl_cert": {"Value": "/var/lib/mysql/mysql-ha-cert.pem"}}"#,
             has_systemd: true,
             is_done: false,
         }
@@ -120,6 +123,7 @@ impl Host {
         let (args, path) = (init_args(options), Path::new(DEFAULT_PATH));
         let read = |path: &Path| match path == Path::new("/etc/mysql/my.cnf") {
             true => Some("!includedir /etc/mysql/conf.d/".to_owned()),
+            false if path.ends_with("mysqld-auto.cnf") => Some(self.persisted.to_owned()),
             false => self.is_done.then(|| "CA".to_owned()),
         };
         let identity = Identity { certificate: "certificate".to_owned(), key: "secret-k".to_owned() };
@@ -242,6 +246,13 @@ fn a_second_run_has_no_steps_in_any_role() {
 fn an_interrupted_run_completes_its_accounts() {
     let host = Host::primary().with_account("agent", Account::Ready).with_account("repl_db1", Account::Incomplete);
     assert!(host.steps("").contains("create the MySQL accounts repl_db1 (replicated)"));
+}
+
+#[test]
+fn an_interrupted_run_persists_its_certificate() {
+    let mut host = Host { is_done: true, has_certificate: Some(true), persisted: "{}", ..Host::primary() };
+    host.server.certificate = "/var/lib/mysql/mysql-ha-cert.pem".to_owned();
+    assert!(host.steps("").contains("use that certificate"));
 }
 
 #[test]
