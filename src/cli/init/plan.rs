@@ -133,6 +133,7 @@ pub(super) struct Plan {
 /// Why `init` must not run here, with a hint.
 pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
     let mut plan = Plan { role: role(input)?, steps: Vec::new(), next: Vec::new() };
+    check_role_change(input, plan.role)?;
     check_startup_options(input)?;
     // mysqld is not trusted, and the path goes into a unit that runs as root.
     if input.server.variable("datadir").contains(|it: char| it.is_control() || "\"\\%".contains(it)) {
@@ -276,6 +277,25 @@ fn joining_role(input: &Input<'_>, primary: &AgentRecord) -> Result<Role, String
              mysqld, or restore a backup of {name}"
         )),
     }
+}
+
+/// Rejects a `bootstrap` or `rejoin` that the configuration forbids. It would fail after all the other steps.
+fn check_role_change(input: &Input<'_>, role: Role) -> Result<(), String> {
+    let failover = &input.config.failover;
+    let bootstraps = role == Role::Primary && !is_adoptable(input.server);
+    if failover.mode == Mode::Observe && (bootstraps || role == Role::New) {
+        return Err(
+            "failover.mode is observe, so the agent cannot promote, attach or clone this server; hint: set up \
+             replication yourself first, or use another failover.mode"
+                .to_owned(),
+        );
+    }
+    if bootstraps && failover.priority == 0 {
+        return Err("failover.priority is 0, so this server cannot be the first primary; hint: raise it, or use \
+             --bootstrap on another host"
+            .to_owned());
+    }
+    Ok(())
 }
 
 /// Lists all the settings that need a restart of mysqld at once.

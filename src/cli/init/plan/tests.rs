@@ -295,7 +295,11 @@ fn refusals_name_the_fix() {
         host
     };
     let startup = Host::primary().with("bind_address", "127.0.0.1").with("relay_log_recovery", "ON");
+    let observe = "durability: lossless, mode: observe";
     for (host, options, expected) in [
+        (Host { failover: observe, ..Host::new("db1") }, "--bootstrap", "another failover.mode"),
+        (Host { failover: observe, ..Host::empty() }, "--join f --clone", "another failover.mode"),
+        (Host { failover: "durability: async, priority: 0", ..Host::new("db1") }, "--bootstrap", "priority is 0"),
         (Host::new("db1"), "", "add --bootstrap"),
         (Host::primary().with("read_only", "ON"), "", "add --bootstrap"),
         (Host::primary().with("gtid_mode", "OFF"), "", "enable GTIDs on the whole replica set"),
