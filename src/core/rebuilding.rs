@@ -100,8 +100,9 @@ fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>
     match current_phase {
         Phase::Beginning => clone::waiting(format!("starting to clone from {donor}")),
         Phase::Unknown if ctx.exited() => {
-            let agent_may_start = ctx.view.config.service_unit.is_some() && ctx.member().is_some();
-            let when = if agent_may_start { " only if it stays down" } else { "; the agent will not start it" };
+            // The agent starts a member's unit, and `init` that of a new server.
+            let has_unit = ctx.view.config.service_unit.is_some();
+            let when = if has_unit { " only if it stays down" } else { "; the agent will not start it" };
             clone::waiting(format!(
                 "cloning from {donor}: mysqld has exited, which is normal at the end of a clone; \
                  hint: start mysqld on {}{when}",

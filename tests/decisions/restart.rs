@@ -169,6 +169,8 @@ fn clone_hint_says_whether_the_agent_may_start_mysqld() {
     let exited = || down(replica().with(cloning), Terminator::Clone).with(|w| w.view.server.termination = None);
     let detail = exited().step().outcome.detail;
     assert!(detail.ends_with("start mysqld on db2 only if it stays down"), "{detail}");
+    let detail = exited().with(|w| drop(w.topology().members.remove("db2"))).step().outcome.detail;
+    assert!(detail.ends_with("start mysqld on db2 only if it stays down"), "{detail}");
     let detail = exited().with(|w| w.view.config.service_unit = None).step().outcome.detail;
     assert!(detail.ends_with("the agent will not start it"), "{detail}");
 }
