@@ -29,13 +29,14 @@ GRANT RELOAD, PROCESS, SHUTDOWN, REPLICATION CLIENT, REPLICATION SLAVE, EVENT ON
 -- PERSIST_RO_VARIABLES_ADMIN: persist skip_replica_start.
 -- SESSION_VARIABLES_ADMIN: sql_log_bin=0 for the local write probe, and gtid_next to reconcile errant GTIDs.
 -- CONNECTION_ADMIN: kill sessions, work under offline_mode and read_only, and use the reserved connection.
--- SET_ANY_DEFINER (SET_USER_ID before 8.2): enable events without changing their definer.
+-- SET_ANY_DEFINER (SUPER before 8.2): enable events without changing their definer.
 -- SYSTEM_USER: kill root sessions, such as a backup that holds a global read lock.
 -- BACKUP_ADMIN, CLONE_ADMIN: act as clone donor and recipient.
 GRANT REPLICATION_SLAVE_ADMIN, SYSTEM_VARIABLES_ADMIN, PERSIST_RO_VARIABLES_ADMIN, SESSION_VARIABLES_ADMIN,
       CONNECTION_ADMIN, SYSTEM_USER, BACKUP_ADMIN, CLONE_ADMIN ON *.* TO 'mysql_ha_agent';
--- One unknown privilege name fails the whole GRANT, so choose it by version.
-SET @definer = IF(VERSION() REGEXP '^8[.][01][.]', 'SET_USER_ID', 'SET_ANY_DEFINER');
+-- One unknown privilege name fails the whole GRANT, so choose it by version. SET_USER_ID would suffice on 8.0, but
+-- 8.4 has removed it, and the replicated GRANT would stop the applier of a replica that is already upgraded.
+SET @definer = IF(VERSION() REGEXP '^8[.][01][.]', 'SUPER', 'SET_ANY_DEFINER');
 SET @grant = CONCAT('GRANT ', @definer, ' ON *.* TO ''mysql_ha_agent''');
 PREPARE mysql_ha_grant FROM @grant;
 EXECUTE mysql_ha_grant;

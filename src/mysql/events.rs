@@ -2,7 +2,7 @@
 //!
 //! `ALTER EVENT` overwrites the event's definer and character sets with the session's. Both are preserved explicitly,
 //! or the event's behaviour and privileges would change. MySQL keeps its `sql_mode` and time zone. Naming another
-//! definer needs `SET_ANY_DEFINER` (before 8.2: `SET_USER_ID`).
+//! definer needs `SET_ANY_DEFINER` (before 8.2: `SET_USER_ID`) or `SUPER`.
 //!
 //! **Manually disabled events stay disabled.** A replica shows every event as replica-side disabled, whatever its
 //! status on the primary (observed on 9.7, documented for 8.0 and 8.4). The primary's agent therefore records disabled

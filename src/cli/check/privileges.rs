@@ -35,8 +35,8 @@ const GLOBAL: &[Privilege] = &[
     must(&["SESSION_VARIABLES_ADMIN", "SYSTEM_VARIABLES_ADMIN"], "distinguish a full disk from a semi-sync wait"),
     should(&["SYSTEM_USER"], "kill privileged sessions instead of mysqld when fencing"),
     should(&["EVENT"], "enable replicated events on a new primary"),
-    // SET_USER_ID before 8.2.
-    should(&["SET_ANY_DEFINER", "SET_USER_ID"], "enable events of other definers on a new primary"),
+    // Before 8.2, `grants.sql` gives SUPER. Its earlier versions gave SET_USER_ID.
+    should(&["SET_ANY_DEFINER", "SET_USER_ID", "SUPER"], "enable events of other definers on a new primary"),
     should(&["SHUTDOWN"], "restart mysqld after a clone"),
     should(&["BACKUP_ADMIN"], "use this server as a clone donor"),
     should(&["CLONE_ADMIN"], "rebuild this server with a clone"),
@@ -122,6 +122,8 @@ mod tests {
     #[test]
     fn missing_safety_privileges_fail_and_others_warn() {
         assert_eq!(missing(&Grants::of(all()), "ha"), (Verdict::Pass, vec![]));
+        let with_super = all().into_iter().map(|line| line.replace("SET_USER_ID", "SUPER"));
+        assert_eq!(missing(&Grants::of(with_super), "ha"), (Verdict::Pass, vec![]));
         let without =
             |name: &str| missing(&Grants::of(all().into_iter().map(|line| line.replace(name, "USAGE"))), "ha");
         for (name, verdict) in [("EVENT", Verdict::Warn), ("SYSTEM_USER", Verdict::Warn), ("PROCESS", Verdict::Fail)] {
