@@ -17,6 +17,7 @@ async fn init(cluster: &Cluster, host: &Host, command: &str, more: &str) -> Comm
     let login = format!("[client]\nuser=dba\npassword=\"dba#secret\"\nsocket={}\n", host.socket().display());
     std::fs::write(host.folder.join("my.cnf"), login).expect("the file is writable");
     let secrets = cluster.host("db1").folder.join("agent.secrets");
+    let input = command.contains("/dev/stdin").then(|| std::fs::read(&secrets).unwrap_or_default());
     let command = command
         .replace("orders", &cluster.options.name)
         .replace("zk1,zk2,zk3", &cluster.ensemble().join(","))
@@ -26,7 +27,8 @@ async fn init(cluster: &Cluster, host: &Host, command: &str, more: &str) -> Comm
          --set run_dir={folder}/run --set http.listen={}:8008",
         host.address
     );
-    cluster.subcommand(name, &line.split_whitespace().skip(1).collect::<Vec<_>>()).await
+    let args: Vec<&str> = line.split_whitespace().skip(1).collect();
+    cluster.subcommand_with_input(name, &args, input.as_deref()).await
 }
 
 /// Leaves the replica set as an operator would have it, with a strict password policy.
@@ -66,6 +68,9 @@ fn running_replica_set_is_adopted_without_a_restart_or_a_failed_write() {
         client.wait_for_acknowledged(50).await;
 
         let [first, join] = init_commands("# on the primary, db1");
+        let piped = join.replace("agent.secrets", "/dev/stdin");
+        let empty = init(&cluster, db3, &piped, "").await.expect_code(2);
+        assert!(empty.stderr.contains("/dev/stdin is empty"), "{empty:?}");
         let early = init(&cluster, db2, &first, "").await.expect_code(5);
         assert!(early.stderr.contains("on the primary first"), "{early:?}");
         // The test servers already have an account named `agent`.
@@ -78,7 +83,7 @@ fn running_replica_set_is_adopted_without_a_restart_or_a_failed_write() {
             assert!(!host.config().exists() && !host.folder.join("agent.secrets").exists(), "{}", host.name);
         }
 
-        let commands = [(db1, &first), (db2, &join), (db3, &join)];
+        let commands = [(db1, &first), (db2, &join), (db3, &piped)];
         let mut printed = String::new();
         for (host, command) in commands {
             let output = init(&cluster, host, command, "").await.expect_code(0);

@@ -1,5 +1,6 @@
 //! Runs subcommands of the binary under test on a host.
 
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -72,10 +73,20 @@ impl Cluster {
 
     /// Runs a subcommand on a host with its configuration. Panics if it takes more than a minute.
     pub async fn subcommand(&self, host: &str, args: &[&str]) -> CommandOutput {
+        self.subcommand_with_input(host, args, None).await
+    }
+
+    /// Like [`Self::subcommand`], with `input` in a pipe on stdin. It must fit the pipe's buffer.
+    pub async fn subcommand_with_input(&self, host: &str, args: &[&str], input: Option<&[u8]>) -> CommandOutput {
+        let stdin = input.map_or_else(Stdio::null, |input| {
+            let (reader, mut writer) = std::io::pipe().expect("a pipe can be created");
+            writer.write_all(input).expect("the pipe is open");
+            reader.into()
+        });
         let line = self.subcommand_line(host, args);
         let mut command = tokio::process::Command::new(&line[0]);
         command.envs(self.host(host).environment.iter().cloned());
-        command.args(&line[1..]).stdin(Stdio::null()).kill_on_drop(true);
+        command.args(&line[1..]).stdin(stdin).kill_on_drop(true);
         let output = tokio::time::timeout(Duration::from_secs(60), command.output()).await;
         let output = output
             .unwrap_or_else(|_| panic!("`{}` did not exit within a minute", line.join(" ")))

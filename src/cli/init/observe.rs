@@ -1,7 +1,7 @@
 //! Inspects the local server, its host and the primary. Changes nothing.
 
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -35,8 +35,11 @@ fn not_found(path: &Path) -> String {
 
 /// Reads a configuration or secrets file, if it exists.
 pub(super) fn settings(path: &Path) -> Result<Option<Settings>, String> {
-    let parse = |text: String| Settings::parse(&text).map_err(|why| format!("{}: {why}", path.display()));
-    read_optional(path)?.map(parse).transpose()
+    read_optional(path)?.map(|text| parse(path, &text)).transpose()
+}
+
+fn parse(path: &Path, text: &str) -> Result<Settings, String> {
+    Settings::parse(text).map_err(|why| format!("{}: {why}", path.display()))
 }
 
 /// Reads the file of `--join`, which may be a pipe.
@@ -44,7 +47,27 @@ pub(super) fn secrets(path: &Path) -> Result<Settings, String> {
     if std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o004 != 0) {
         return Err(format!("{0} is readable by all users; hint: chmod 600 {0}", path.display()));
     }
-    settings(path)?.ok_or_else(|| not_found(path))
+    // /dev/stdin cannot be opened if it is a socket, or another user's pipe.
+    let text = match path == Path::new("/dev/stdin") {
+        true => read_stdin()?,
+        false => read_optional(path)?.ok_or_else(|| not_found(path))?,
+    };
+    let secrets = parse(path, &text)?;
+    if secrets.text("cluster").is_none() {
+        return Err(format!(
+            "{} is empty or is not a secrets file; hint: check the command that copies agent.secrets from the first \
+             host, where only root can read it",
+            path.display()
+        ));
+    }
+    Ok(secrets)
+}
+
+fn read_stdin() -> Result<String, String> {
+    if std::io::stdin().is_terminal() {
+        return Err("/dev/stdin is a terminal; hint: pipe the secrets file into this command".to_owned());
+    }
+    std::io::read_to_string(std::io::stdin()).map_err(|error| format!("cannot read /dev/stdin: {error}"))
 }
 
 /// Returns the administrator's client options, from `defaults_file` or `~/.my.cnf`.
