@@ -241,7 +241,9 @@ fn joining_role(input: &Input<'_>, primary: &AgentRecord) -> Result<Role, String
     let has_account = input.accounts.get(&input.config.mysql.user) == Some(&Account::Ready);
     match &server.sources[..] {
         [(source, uuid)] if primary.server.as_ref().is_none_or(|server| server.server_uuid != *uuid) => Err(format!(
-            "this server replicates from {source} instead of the primary, {name}; hint: change its source to {}",
+            "this server replicates from {source} instead of the primary, {name}; hint: change its source to {} \
+             (CHANGE REPLICATION SOURCE TO, with SOURCE_AUTO_POSITION=1) and repeat the command; hint: to have the \
+             agent restore a cascade, also add --set replica.sync=false --set replica.source=MEMBER",
             primary.address
         )),
         [_] if has_account => Ok(Role::Replica),

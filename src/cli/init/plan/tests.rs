@@ -315,6 +315,7 @@ fn refusals_name_the_fix() {
         (changed(Host::replica(), |host| host.cluster.agents.clear()), "--join f", "on the primary first"),
         (changed(Host::replica(), |host| host.accounts.clear()), "--join f", "has not arrived"),
         (changed(Host::replica(), |host| host.server.sources[0].1.clear()), "--join f", "source to db1:3306"),
+        (changed(Host::replica(), |host| host.server.sources[0].1 = "db3".into()), "--join f", "replica.source="),
         (changed(Host::replica(), |host| host.login_error = Some("denied".into())), "--join f", "denied"),
         (Host::new("db2"), "--join f --clone", "there first"),
         (Host::primary(), "--join f", "there first"),
