@@ -155,6 +155,9 @@ impl Report {
 /// Rewinds the binlog if that is safe, and reports whether mysqld may start.
 pub(super) async fn prestart(config: &Config, dry_run: bool) -> Report {
     let start = Instant::now();
+    if config.failover.mode == Mode::Observe {
+        return Report::not_rewound(NoRewind::nothing(RewindRule::Disabled, "failover.mode is observe"), dry_run);
+    }
     if !config.rejoin.rewind {
         return Report::not_rewound(NoRewind::nothing(RewindRule::Disabled, "rejoin.rewind is false"), dry_run);
     }

@@ -24,7 +24,7 @@ use crate::host::exit::Exit;
 use crate::host::process::{FindError, Mysqld};
 use crate::host::{clock, presence};
 use crate::local::mysqld;
-use crate::model::records::DurabilityMode;
+use crate::model::records::{DurabilityMode, Mode};
 use crate::mysql::stop::Stop;
 
 /// Timeout for reading the cluster state, allowing for one failed ZooKeeper member.
@@ -38,6 +38,10 @@ const BUDGET: Duration = Duration::from_secs(5);
 
 /// Prepares the local server for a shutdown.
 pub(super) async fn prestop(config: &Config) -> (Exit, String) {
+    // An agent that holds a lease was started in another mode, and its commits still need the fence.
+    if config.failover.mode == Mode::Observe && session::may_write_for(config).is_none() {
+        return (Exit::Done, "nothing was changed: failover.mode is observe\n".to_owned());
+    }
     // Record the stop before the switchover too. If a fence kills mysqld meanwhile, it must not be restarted.
     if find_and_record_stop(config).is_err() {
         return (Exit::Done, "mysqld is not running\n".to_owned());

@@ -212,7 +212,7 @@ rules! {
 rules! {
     /// A reason for `prestart` not to rewind (`docs/rewind.md`).
     RewindRule:
-    /// `rejoin.rewind` is false.
+    /// `rejoin.rewind` is false, or `failover.mode` is `observe`.
     Disabled = "L1",
     /// The agent has no usable record of this server.
     NoStateFile = "L2",

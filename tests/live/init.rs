@@ -143,6 +143,22 @@ fn failed_tls_reload_leaves_the_settings_unchanged() {
     });
 }
 
+/// The drop-ins may be left from another mode, or installed manually.
+#[test]
+#[ignore = "needs servers"]
+fn prestop_and_prestart_leave_an_observed_server_alone() {
+    run("init_observes", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
+        let db1 = cluster.host("db1");
+        db1.configure("failover.mode", "observe");
+        for subcommand in ["prestop", "prestart"] {
+            let output = cluster.subcommand("db1", &[subcommand]).await.expect_code(0);
+            assert!(output.stdout.contains("failover.mode is observe"), "{output:?}");
+        }
+        assert_eq!(db1.value::<u8>("SELECT @@offline_mode OR @@read_only").await, 0);
+    });
+}
+
 /// Lets the test read the tree, which only the agents' ZooKeeper user may.
 fn use_the_generated_password(cluster: &mut Cluster) {
     let config = mysql_ha_agent::config::load(&cluster.host("db1").config()).expect("the file is valid");
