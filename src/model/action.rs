@@ -119,6 +119,7 @@ pub enum MysqlAction {
         acknowledge: bool,
     },
     /// Like `Follow`, but replicate through another replica, without semi-sync. It shares the kind of `Follow`.
+    /// Leaves the current source only if `via` accepts connections.
     FollowVia {
         /// `host:port` of the primary, with which the GTIDs are compared.
         address: String,

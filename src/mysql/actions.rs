@@ -99,7 +99,7 @@ impl Control {
     }
 
     /// See `MysqlAction::Reach`. Does not wait for a login, because a hung login would be inconclusive.
-    async fn check_reachable(
+    pub(super) async fn check_reachable(
         &mut self,
         address: &str,
         limit: Duration,
@@ -126,7 +126,7 @@ impl Control {
             Ok(Err(error)) => MysqlError::Refused { at, why: error.to_string() },
             Err(_) => MysqlError::Timeout { at, after: limit },
         };
-        Err(error).doing("checking that the primary's host is reachable")
+        Err(error).doing("checking that the host is reachable")
     }
 
     /// Disables semi-sync and stops the IO thread, killing sessions that prevent it.

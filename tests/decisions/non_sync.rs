@@ -6,8 +6,9 @@ use mysql_ha_agent::core::context::Context;
 use mysql_ha_agent::core::primary::Primary;
 use mysql_ha_agent::core::readiness::{Ages, ExpectedVotes, best_candidate, forecast};
 use mysql_ha_agent::core::report::status::{Status, status};
-use mysql_ha_agent::model::action::{Action, MysqlAction, Op, Record};
+use mysql_ha_agent::model::action::{Action, MysqlAction, MysqlKind, Op, Record};
 use mysql_ha_agent::model::facts::{IoThread, SemiSyncReplica};
+use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{
     AgentRecord, DurabilityMode, Ineligibility, IneligibleKind, MemberState, Progress, SwitchoverRequest, Topology,
 };
@@ -15,7 +16,8 @@ use mysql_ha_agent::model::rejoin::Policy;
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
 use support::world::{
-    NOW, T, World, address, handed_over, primary, replica, request, seen, unadopted, uuid, vacant, write,
+    NOW, T, World, address, failure, handed_over, primary, replica, request, seen, unadopted, uuid, vacant,
+    write,
 };
 
 use super::scenarios::Add;
@@ -201,6 +203,25 @@ fn cascade_waits_before_it_leaves_a_failing_source_and_before_it_returns() {
         wait(&mut world, 1);
         assert_eq!(next_source(&mut world), Some(address("db3")));
     }
+}
+
+/// `FollowVia` fails without touching the channel if the source cannot be reached.
+#[test]
+fn cascade_stays_on_the_primary_if_the_change_of_source_fails() {
+    let mut world = direct();
+    for _ in 0..3 {
+        assert_eq!(next_source(&mut world), Some(address("db3")));
+        world.view.server.failure = failure(MysqlKind::Follow, "no route to db3", world.now, false);
+        for seconds in [1, 29] {
+            wait(&mut world, seconds);
+            let outcome = world.step().outcome;
+            assert_eq!(outcome.detail, "replicating from db1; not using replica.source db3: no route to db3");
+            assert_eq!(outcome.actions, []);
+        }
+        wait(&mut world, 1);
+    }
+    record(&mut world, "db2").reason = Reason::Repointing;
+    assert_eq!(status_of(&world).warnings.len(), 1, "the warning lasts through each attempt");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless, says};
-use support::{Cluster, ClusterOptions, Kind, run, wait_for};
+use support::{Cluster, ClusterOptions, Direction, Kind, run, wait_for};
 
 fn with_non_sync(hosts: u8, names: &[&str]) -> ClusterOptions {
     let options = ClusterOptions { hosts, ..lossless() }.standalone();
@@ -77,6 +77,22 @@ fn cascade_falls_back_to_the_primary_and_returns() {
         cluster.wait_for_replica("db4", "db2").await;
         at_rest(cluster, "db2").await;
         bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn cascade_does_not_leave_the_primary_for_a_source_behind_a_firewall() {
+    run("cascade_firewall", async |sandbox| {
+        sandbox.require_namespaces();
+        let cluster = Cluster::start(&sandbox, with_non_sync(3, &["db3"])).await;
+        cluster.start_agents();
+        at_rest(&cluster, "db1").await;
+        cluster.cut_mysql("db3", "db2", &Direction::BOTH);
+        cluster.host("db3").reload_with("replica.source", "db2");
+        let why = "not using replica.source db2: checking that the host is reachable";
+        let warns = |status: &Value| status["healthy"] == true && status["warnings"].to_string().contains(why);
+        status_shows(&cluster, "db3 stays on the primary, and says why", warns).await;
     });
 }
 

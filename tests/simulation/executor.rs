@@ -376,6 +376,9 @@ impl World {
         if !extra.is_empty() {
             return Done::Diverged(extra);
         }
+        if self.servers[i].channel.as_ref().is_none_or(|channel| channel.source != source) && !self.reaches(i, source) {
+            return Done::Failed("cannot reach the source".into());
+        }
         self.servers[i].acknowledgements = 0;
         // The IO thread is stopped for CHANGE REPLICATION SOURCE. START REPLICA comes last.
         if self.first_half(i, 10, 100) {

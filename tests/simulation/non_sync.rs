@@ -194,6 +194,18 @@ fn cascade_falls_back_and_returns() {
     });
 }
 
+#[test]
+fn cascade_does_not_return_to_a_source_that_it_cannot_reach() {
+    run(remote_site, |w| {
+        w.partition(3, 4);
+        w.run_until("db5 falls back", |w| w.source(4) == Some(0));
+        w.assert_for(70_000, "db5 stays on the primary", |w| w.source(4) == Some(0));
+        w.apart = None;
+        w.run_for(31_000);
+        assert_eq!(w.source(4), Some(3), "the next attempt succeeds");
+    });
+}
+
 /// See `docs/hazards.md#26-replica-ahead-of-the-winner` and `docs/hazards.md#27-unsound-cascade`.
 #[test]
 fn replicas_that_are_ahead_of_the_winner_are_reported() {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::core::context::Context;
 use crate::core::eligibility::problems;
 use crate::core::{non_sync, topology};
+use crate::model::action::MysqlKind;
 use crate::model::facts::{Channel, IoThread};
 use crate::model::records::{IneligibleKind, Master, MemberState, Progress, Topology};
 use crate::model::time::Moment;
@@ -58,12 +59,15 @@ impl<'a> Upstream<'a> {
 pub(super) struct Cascade {
     /// Since when the connected source has been failing.
     failing_since: Option<Moment>,
+    /// Since when the replica has been changing to the source.
+    returning_since: Option<Moment>,
     /// Until when the source is not tried again, and why.
     avoided: Option<(Moment, String)>,
 }
 
 /// Returns the server to replicate from.
 pub(super) fn choose<'a>(ctx: &Context<'a>, state: &mut Cascade, primary: &'a Master) -> Upstream<'a> {
+    let returning_since = state.returning_since.take();
     let direct = |bypass| Upstream { bypass, ..Upstream::direct(primary) };
     let Some((name, topology)) = ctx.view.config.replica_source.as_deref().zip(ctx.topology()) else {
         return direct(None);
@@ -75,7 +79,7 @@ pub(super) fn choose<'a>(ctx: &Context<'a>, state: &mut Cascade, primary: &'a Ma
     let channel = ctx.channel().filter(|channel| channel.source == member.address);
     let obstacle = obstacle(ctx, &topology.record, name).or_else(|| match channel {
         Some(channel) => state.why_leave(ctx, name, channel),
-        None => state.why_not_return(ctx, name),
+        None => state.why_not_return(ctx, name, returning_since),
     });
     match obstacle {
         Some(why) => direct(Some(Bypass::Fallback(format!("not using replica.source {name}: {why}")))),
@@ -136,10 +140,16 @@ impl Cascade {
         Some(why)
     }
 
-    /// Returns why not to change to the source now.
-    fn why_not_return(&mut self, ctx: &Context<'_>, source: &str) -> Option<String> {
+    /// Returns why not to change to the source now. `since` is when a change in progress began.
+    fn why_not_return(&mut self, ctx: &Context<'_>, source: &str, since: Option<Moment>) -> Option<String> {
         self.failing_since = None;
-        self.why_avoided(ctx).or_else(|| is_behind(ctx, source, RETURN_LAG))
+        // The change fails without interrupting replication if the source cannot be reached.
+        if let Some(Err(failure)) = since.and_then(|since| ctx.view.server.result_of(MysqlKind::Follow, since)) {
+            self.avoided = Some((ctx.now + RETRY_DELAY, failure.why.clone()));
+        }
+        let why = self.why_avoided(ctx).or_else(|| is_behind(ctx, source, RETURN_LAG));
+        self.returning_since = why.is_none().then(|| since.unwrap_or(ctx.now));
+        why
     }
 
     fn why_avoided(&self, ctx: &Context<'_>) -> Option<String> {

@@ -351,7 +351,8 @@ fn unapplied_replica_keys(snapshot: &ClusterSnapshot, member: &MemberStatus) -> 
         let hint = "it leaves once enough other replicas acknowledge and the primary's agent supports the setting";
         return Some(with_hint(&format!("{name} has replica.sync: false, but is still in the sync set"), hint));
     }
-    let agent = member.agent.as_ref().filter(|agent| agent.reason == Reason::Following)?;
+    // The warning must not clear during each attempt to return to the source.
+    let agent = member.agent.as_ref().filter(|agent| matches!(agent.reason, Reason::Following | Reason::Repointing))?;
     let is_bypassed = agent.replica_source.is_some() && agent.replica_source != member.source;
     (is_bypassed && invalid_source(snapshot, member).is_none()).then(|| format!("{name}: {}", member.message()))
 }
