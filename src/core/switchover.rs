@@ -213,8 +213,18 @@ fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_ne
     if let Some(ineligible) = server.ineligible.first() {
         return Some(format!("{to} cannot be promoted: {}", ineligible.why));
     }
-    let error = server.source.as_ref()?.error.as_ref()?;
+    let error = server.source.as_ref()?.error.as_ref().filter(|_| !is_cascading(ctx, topology, to))?;
     Some(format!("replication on {to} has failed: {error}"))
+}
+
+/// Returns whether `to` applies from a `replica.source` other than the primary. A connection error is then no reason to
+/// refuse, because the request makes it change its source to the primary.
+fn is_cascading(ctx: &Context<'_>, topology: &Topology, to: &str) -> bool {
+    let configured = ctx.agent(to).and_then(|agent| agent.replica_source.as_ref());
+    let member =
+        configured.filter(|name| topology.primary.as_ref() != Some(*name)).and_then(|name| topology.members.get(name));
+    let source = ctx.server_of(to).and_then(|server| server.source.as_ref());
+    member.zip(source).is_some_and(|(member, source)| source.address == member.address && source.sql_running)
 }
 
 /// Returns an obstacle if the target is not replicating, which is transient after a restart or role change. This uses
@@ -224,8 +234,10 @@ fn not_replicating(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<O
     if topology::follows(agent, &primary.server_uuid) && topology::receives(agent) {
         return None;
     }
-    let needs_operator =
-        matches!(agent.reason, Reason::ReplicationBroken | Reason::WaitingForRejoin | Reason::Rebuilding);
+    let needs_operator = match agent.reason {
+        Reason::ReplicationBroken => !is_cascading(ctx, topology, to),
+        reason => matches!(reason, Reason::WaitingForRejoin | Reason::Rebuilding),
+    };
     // Quote its agent, since it may be receiving but not applying.
     let why = match needs_operator {
         true => format!("{to}: {}", agent.detail),

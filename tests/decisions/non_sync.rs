@@ -16,7 +16,7 @@ use mysql_ha_agent::model::rejoin::Policy;
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
 use support::world::{
-    NOW, T, World, address, failure, handed_over, primary, replica, request, seen, unadopted, uuid, vacant,
+    NOW, T, World, address, asked, failure, handed_over, primary, replica, request, seen, unadopted, uuid, vacant,
     write,
 };
 
@@ -222,6 +222,36 @@ fn cascade_stays_on_the_primary_if_the_change_of_source_fails() {
     }
     record(&mut world, "db2").reason = Reason::Repointing;
     assert_eq!(status_of(&world).warnings.len(), 1, "the warning lasts through each attempt");
+}
+
+/// Publishes that `name` cannot connect to its current source.
+fn cannot_connect(world: &mut World, name: &str) {
+    record(world, name).reason = Reason::ReplicationBroken;
+    let channel = world.agent(name).source.as_mut().unwrap();
+    (channel.io_running, channel.error) = (false, Some("Can't connect to MySQL server".into()));
+}
+
+/// Returns the reason of the primary's next step, which has a request for a switchover to db2.
+fn switchover_reason(change: impl FnOnce(&mut World)) -> Reason {
+    asked().with(change).step().outcome.reason
+}
+
+#[test]
+fn unreachable_source_does_not_refuse_a_switchover() {
+    let cut_off = |w: &mut World, name, source| {
+        leave(w, name);
+        publish_cascade(w, name, source);
+        cannot_connect(w, name);
+    };
+    assert_eq!(asked().with(|w| cut_off(w, "db3", "db2")).step().outcome, asked().step().outcome);
+    // The request makes the target change its source to the primary.
+    assert_eq!(switchover_reason(|w| cut_off(w, "db2", "db3")), Reason::Switchover);
+    assert_eq!(switchover_reason(|w| cut_off(w, "db2", "db1")), Reason::SwitchoverRefused);
+    let applier_failed = |w: &mut World| {
+        cut_off(w, "db2", "db3");
+        w.agent("db2").source.as_mut().unwrap().sql_running = false;
+    };
+    assert_eq!(switchover_reason(applier_failed), Reason::SwitchoverRefused);
 }
 
 #[test]
