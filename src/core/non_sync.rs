@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::context::Context;
 use super::policy;
-use crate::model::records::{AgentRecord, Member};
+use crate::model::records::{AgentRecord, DurabilityMode, Member, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 
 /// Returns whether a member has `replica.sync: false`. Without an agent, `topology` decides.
@@ -46,6 +46,25 @@ pub(crate) fn vote_is_wanted(ctx: &Context<'_>, name: &str) -> bool {
 /// Returns whether non-sync replicas vote in a manual promotion of `target`. They may have the only remaining copy.
 pub(crate) fn all_vote(snapshot: &ClusterSnapshot, target: &str, force: bool) -> bool {
     force || is_configured(snapshot, target)
+}
+
+/// Returns why commits would block indefinitely after a switchover to `to`, with a hint. An old primary usually takes
+/// the target's place in the sync set, but a non-sync one does not.
+pub(crate) fn why_commits_would_block(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<String> {
+    let (snapshot, durability) = (&ctx.view.snapshot, &topology.durability);
+    let primary = topology.primary.as_deref().filter(|primary| is_outside(snapshot, primary))?;
+    let waits = durability.mode == DurabilityMode::Lossless && !durability.degraded && ctx.agent(to)?.never_degrades;
+    let may_acknowledge = |name: &&String| {
+        *name != to && !is_outside(snapshot, name) && ctx.server_of(name).is_some_and(|server| server.healthy)
+    };
+    let replicas = topology.members.keys().filter(may_acknowledge).count();
+    (waits && !durability.is_enough(replicas)).then(|| {
+        format!(
+            "commits on {to} would block: {replicas} of {} required replicas could acknowledge; \
+             hint: set replica.sync: true on {primary}, or degrade.allow_times above 0 on {to}, and reload",
+            durability.ack_count()
+        )
+    })
 }
 
 /// Updates [`Member::non_sync`]. It is set only once the member is known not to acknowledge, because an absent member

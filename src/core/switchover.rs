@@ -19,7 +19,7 @@ use super::eligibility::candidates;
 use super::hooks::pre_demote;
 use super::message::describe_errant;
 use super::ownership::released_lease;
-use super::topology;
+use super::{non_sync, topology};
 use crate::model::action::{Demotion, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::model::facts::ServerFacts;
 use crate::model::reason::Reason;
@@ -212,6 +212,9 @@ fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_ne
     let server = ctx.server_of(to)?;
     if let Some(ineligible) = server.ineligible.first() {
         return Some(format!("{to} cannot be promoted: {}", ineligible.why));
+    }
+    if let Some(why) = non_sync::why_commits_would_block(ctx, topology, to) {
+        return Some(why);
     }
     let error = server.source.as_ref()?.error.as_ref().filter(|_| !is_cascading(ctx, topology, to))?;
     Some(format!("replication on {to} has failed: {error}"))

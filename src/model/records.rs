@@ -544,6 +544,9 @@ pub struct AgentRecord {
     /// `replica.source`. [`ServerRecord::source`] is the source in use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_source: Option<String>,
+    /// `degrade.allow_times` is 0.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub never_degrades: bool,
     /// The server's state. None until it first responds.
     pub server: Option<ServerRecord>,
 }

@@ -366,3 +366,41 @@ fn a_forced_promotion_waits_for_the_vote_of_a_non_sync_replica() {
     let decision = world.step();
     assert!(decision.outcome.detail.contains("waiting briefly for the vote of db3"), "{decision:?}");
 }
+
+#[test]
+fn cluster_without_a_sync_replica_is_adopted_as_degraded() {
+    let mut world = unadopted("db1").with(|w| {
+        w.view.config.degrade.times = None;
+        w.facts().semi_sync.source.as_mut().unwrap().on = false;
+        for name in ["db2", "db3"] {
+            configure(w, name);
+            w.agent(name).acknowledges = Some(false);
+        }
+    });
+    let durability = next_topology(&mut world).durability;
+    assert!(durability.degraded && durability.sync.is_empty(), "{durability:?}");
+}
+
+#[test]
+fn non_sync_primary_refuses_a_switchover_that_would_block_commits() {
+    let reason = |change: fn(&mut World)| {
+        switchover_reason(|w| {
+            ["db1", "db3"].into_iter().for_each(|name| leave(w, name));
+            record(w, "db2").never_degrades = true;
+            change(w);
+        })
+    };
+    assert_eq!(reason(|_| {}), Reason::SwitchoverRefused);
+    let remedies: [fn(&mut World); 5] = [
+        |w| record(w, "db2").never_degrades = false,
+        |w| record(w, "db1").non_sync = false,
+        |w| record(w, "db3").non_sync = false,
+        |w| w.topology().durability.degraded = true,
+        |w| w.topology().durability.mode = DurabilityMode::Async,
+    ];
+    for (index, remedy) in remedies.into_iter().enumerate() {
+        assert_eq!(reason(remedy), Reason::Switchover, "remedy {index}");
+    }
+    let only_replica_is_down = |w: &mut World| (record(w, "db3").non_sync, w.agent("db3").healthy) = (false, false);
+    assert_eq!(reason(only_replica_is_down), Reason::SwitchoverRefused);
+}

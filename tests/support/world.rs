@@ -392,6 +392,7 @@ fn agent(name: &str) -> AgentRecord {
         suspects: None,
         non_sync: false,
         replica_source: None,
+        never_degrades: false,
         server: Some(ServerRecord {
             unmanaged_semi_sync: None,
             server_uuid: uuid(name),

@@ -305,6 +305,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         suspects: None,
         non_sync: false,
         replica_source: None,
+        never_degrades: false,
         server: None,
     }
 }

@@ -45,6 +45,7 @@ pub fn agent_record(
         suspects: decision.and_then(|decision| decision.suspects),
         non_sync: config.non_sync,
         replica_source: config.replica_source.clone(),
+        never_degrades: config.degrade.times.is_none(),
         rejoin: rejoin_record(server, outcome),
         server: server.facts.as_ref().map(|(facts, at)| {
             let may_acknowledge = decision.is_some_and(|decision| decision.may_acknowledge);
