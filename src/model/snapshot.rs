@@ -21,6 +21,8 @@ pub struct ClusterSnapshot {
     pub lease: Node<Lease>,
     /// `agents/*` by name.
     pub agents: BTreeMap<String, Versioned<AgentRecord>>,
+    /// The `agents/*` that hold no valid record, with the reason. Decisions treat these agents as absent.
+    pub unreadable_agents: BTreeMap<String, String>,
     /// `election/lock-*` by sequence.
     pub locks: BTreeMap<i64, Versioned<Vote>>,
     /// `control/switchover`.

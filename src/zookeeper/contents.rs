@@ -35,13 +35,18 @@ pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, an
         Path::Pause => update_node(&mut snapshot.pause, answer, now, decode),
         Path::Agent(name) => {
             let previous = snapshot.agents.remove(name);
-            snapshot
-                .agents
-                .extend(decode_child(previous, path, answer, now).map(|versioned| (name.clone(), versioned)));
+            snapshot.unreadable_agents.remove(name);
+            match decode_child(previous, path, answer, now) {
+                Node::Present(agent) => drop(snapshot.agents.insert(name.clone(), agent)),
+                Node::Unreadable { why, .. } => drop(snapshot.unreadable_agents.insert(name.clone(), why)),
+                Node::Absent => {}
+            }
         }
         Path::Lock(sequence) => {
             let previous = snapshot.locks.remove(sequence);
-            snapshot.locks.extend(decode_child(previous, path, answer, now).map(|versioned| (*sequence, versioned)));
+            if let Node::Present(lock) = decode_child(previous, path, answer, now) {
+                snapshot.locks.insert(*sequence, lock);
+            }
         }
         // No decision depends on these.
         Path::NewLock | Path::NewIncident | Path::History(_) => {}
@@ -73,21 +78,17 @@ fn decode_child<T: DeserializeOwned>(
     path: &Path,
     answer: &Answer,
     now: Moment,
-) -> Option<Versioned<T>> {
-    match answer {
-        Answer::Data(bytes, stat) => match decode(bytes) {
-            Ok(record) => Some(versioned(previous, record, stat, now)),
-            Err(why) => {
-                warn!(event = "unreadable", %path, why, "ignoring an unreadable record");
-                None
-            }
-        },
-        Answer::Absent => None,
-        Answer::Denied => {
+) -> Node<T> {
+    let mut node = previous.map_or(Node::Absent, Node::Present);
+    update_node(&mut node, answer, now, decode);
+    match (&node, answer) {
+        (_, Answer::Denied) => {
             warn!(event = "not_allowed", %path, "ignoring a record: permission denied; hint: check zookeeper.auth");
-            None
         }
+        (Node::Unreadable { why, .. }, _) => warn!(event = "unreadable", %path, why, "ignoring an unreadable record"),
+        _ => {}
     }
+    node
 }
 
 /// Keeps `first_seen` while the node and its version are unchanged. The wait for a lease starts at that time, and a
@@ -187,5 +188,9 @@ mod tests {
         assert_eq!(snapshot.locks.keys().copied().collect::<Vec<_>>(), [3]);
         apply(&mut snapshot, &tree, &Path::Lock(3), &Answer::Absent, Moment(2));
         assert!(snapshot.locks.is_empty());
+        apply(&mut snapshot, &tree, &Path::Agent("db1".into()), &data("?", 1, 0), Moment(2));
+        assert!(snapshot.agents.is_empty() && snapshot.unreadable_agents["db1"].starts_with("not JSON"));
+        apply(&mut snapshot, &tree, &Path::Agent("db1".into()), &Answer::Absent, Moment(3));
+        assert!(snapshot.unreadable_agents.is_empty());
     }
 }

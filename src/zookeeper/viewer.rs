@@ -229,6 +229,7 @@ impl Task {
             }
             Answered::Agents(names) => {
                 self.snapshot.agents.retain(|name, _| names.contains(name));
+                self.snapshot.unreadable_agents.retain(|name, _| names.contains(name));
                 names.into_iter().for_each(|name| reads.node(Path::Agent(name)));
             }
             Answered::Locks(sequences, reply) => {

@@ -578,3 +578,16 @@ fn status_reports_a_primary_that_stopped_renewing() {
     let cut_off = primary().with(|w| w.view.snapshot.session = Session::Lost { since: NOW });
     assert_eq!(first(cut_off, 4), None, "no renewal is possible without ZooKeeper");
 }
+
+#[test]
+fn status_reports_an_unreadable_agent_record() {
+    let ages = Ages { now: Wall::default(), between: |_, _| None, fresh_within: T };
+    let mut snapshot = primary().view.snapshot;
+    snapshot.agents.clear();
+    snapshot.unreadable_agents = ["db1", "db2", "db3", "db4"].map(|name| (name.into(), "not JSON".into())).into();
+    let status = status("orders", &snapshot, &ages);
+    assert_eq!(status.problems.len(), 4, "{status:?}");
+    for text in status.problems.iter().chain(status.not_promoted.values()) {
+        assert!(text.contains("cannot read") && text.contains("not JSON"), "{text}");
+    }
+}

@@ -55,7 +55,10 @@ pub fn why_not_promotable(
         ));
     };
     let Some(agent) = snapshot.agents.get(to).map(|node| &node.record) else {
-        return Some(format!("the agent on {to} is not running"));
+        return Some(match snapshot.unreadable_agents.get(to) {
+            Some(why) => format!("cannot read the record of the agent on {to}: {why}"),
+            None => format!("the agent on {to} is not running"),
+        });
     };
     let Some(server) = agent.server.as_ref() else {
         return Some(format!("the agent on {to} has not reached MySQL yet"));

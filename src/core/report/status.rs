@@ -93,7 +93,7 @@ const REJOIN_GRACE: Duration = Duration::from_secs(10);
 pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status {
     let topology = snapshot.topology.record();
     let mut names: Vec<&String> = topology.map(|topology| topology.members.keys().collect()).unwrap_or_default();
-    names.extend(snapshot.agents.keys());
+    names.extend(snapshot.agents.keys().chain(snapshot.unreadable_agents.keys()));
     names.sort_unstable();
     names.dedup();
     let mut members: Vec<MemberStatus> = names.into_iter().map(|name| member(name, snapshot)).collect();
@@ -201,7 +201,7 @@ pub const UNREADABLE_TOPOLOGY: &str =
 
 /// Returns whether no agent runs, and no pause keeps the primary writable without one.
 pub(super) fn lacks_agents(snapshot: &ClusterSnapshot) -> bool {
-    snapshot.agents.is_empty() && paused(snapshot).is_none()
+    snapshot.agents.is_empty() && snapshot.unreadable_agents.is_empty() && paused(snapshot).is_none()
 }
 
 /// Returns the worst problem that `topology` alone shows.
@@ -247,8 +247,17 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
             (None, _) if no_agents && !evictions.contains_key(&member.name) => {}
             (None, _) => {
                 let eviction = evictions.get(&member.name).map(|text| format!("; {text}")).unwrap_or_default();
-                let hint = format!("run 'systemctl start mysql-ha-agent' on {}", member.name);
-                problems.push(with_hint(&format!("{}: the agent is not running{eviction}", member.name), &hint));
+                let name = &member.name;
+                problems.push(match snapshot.unreadable_agents.get(name) {
+                    Some(why) => with_hint(
+                        &format!("{name}: cannot read the agent's record: {why}{eviction}"),
+                        &format!("check the agent's version on {name}, and what else writes the znode agents/{name}"),
+                    ),
+                    None => with_hint(
+                        &format!("{name}: the agent is not running{eviction}"),
+                        &format!("run 'systemctl start mysql-ha-agent' on {name}"),
+                    ),
+                });
             }
             (Some(agent), _)
                 if matches!(
