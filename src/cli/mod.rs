@@ -73,9 +73,10 @@ pub fn main() -> ExitCode {
             }
         };
     }
-    let loaded = match cli.subcommand.needs_only_zookeeper() {
-        true => config::load_client(&cli.config),
-        false => config::load(&cli.config),
+    let loaded = match &cli.subcommand {
+        CliCommand::Status(args) if args.all => config::load_fleet(&cli.config),
+        subcommand if subcommand.needs_only_zookeeper() => config::load_client(&cli.config),
+        _ => config::load(&cli.config),
     };
     let config = match loaded {
         Ok(config) => config,

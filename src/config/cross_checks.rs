@@ -21,7 +21,7 @@ pub(super) fn check(reader: &mut Reader<'_>) {
     name(reader);
     match reader.program {
         Program::Agent => agent(reader),
-        Program::Client => without_server(reader),
+        Program::Client | Program::Fleet => without_server(reader),
         Program::Router => router(reader),
     }
     let authenticated = reader.contains("zookeeper.auth.user");
@@ -79,6 +79,7 @@ fn without_server(reader: &mut Reader<'_>) {
     let secret = || Value::Secret(Secret::new(String::new(), SecretOrigin::Inline));
     let nowhere = HostPort { host: "nowhere.invalid".to_owned(), port: 1 };
     for (path, placeholder) in [
+        ("cluster", text("")),
         ("mysql.socket", text("")),
         ("mysql.user", text("")),
         ("mysql.password", secret()),

@@ -60,6 +60,14 @@ pub fn load_client(path: &Path) -> Result<Config, ConfigErrors> {
     open(path, parse_client)
 }
 
+/// Like [`load_client`] for `status --all`, which does not need `cluster`.
+///
+/// # Errors
+/// See [`load`].
+pub fn load_fleet(path: &Path) -> Result<Config, ConfigErrors> {
+    open(path, |text, file_name, env| read(text, file_name, env, Program::Fleet).map(build::build))
+}
+
 /// Reads the file at `path` for the router.
 ///
 /// # Errors

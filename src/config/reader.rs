@@ -17,6 +17,8 @@ pub(super) enum Program {
     Agent,
     /// A subcommand that only needs ZooKeeper. A file with a `mysql` section is still validated as an agent's.
     Client,
+    /// `status --all`: a client that needs no `cluster`.
+    Fleet,
     /// The router.
     Router,
 }
@@ -51,11 +53,15 @@ impl<'d> Reader<'d> {
         if let Node::Map(entries) = &document.root {
             reader.section("", entries, &[]);
         }
-        if program == Program::Client && reader.contains("mysql") {
+        if matches!(program, Program::Client | Program::Fleet) && reader.contains("mysql") {
             reader.program = Program::Agent;
         }
         for key in KEYS {
-            let is_needed = reader.program == Program::Agent || ["cluster", "zookeeper.hosts"].contains(&key.path);
+            let is_needed = match reader.program {
+                Program::Agent => true,
+                Program::Client | Program::Router => ["cluster", "zookeeper.hosts"].contains(&key.path),
+                Program::Fleet => key.path == "zookeeper.hosts",
+            };
             reader.fill_in(key, is_needed);
         }
         reader

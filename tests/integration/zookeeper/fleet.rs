@@ -62,8 +62,7 @@ impl Ensemble {
     async fn status(&self, root: &str, more: &str, options: &[&str]) -> CommandOutput {
         let (file, port) = (self.server.folder().join("agent.yaml"), self.server.port);
         let timing = "op_timeout: 10s, session_timeout: 60s";
-        let config =
-            format!("cluster: any\nzookeeper: {{hosts: ['127.0.0.1:{port}'], root: {root}, {timing}{more}}}\n");
+        let config = format!("zookeeper: {{hosts: ['127.0.0.1:{port}'], root: {root}, {timing}{more}}}\n");
         std::fs::write(&file, config).unwrap();
         let mut command = tokio::process::Command::new(support::binary());
         let output = command.args(["status", "--all", "--config"]).arg(file).args(options).output().await.unwrap();
