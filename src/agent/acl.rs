@@ -10,8 +10,10 @@ use tracing::{info, warn};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::zookeeper::writer::Writer;
 
-/// Interval between audits while the ACLs are correct.
+/// The shortest interval between audits while the ACLs are correct.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(30);
+/// An audit reads every node's ACL, and an old cluster has 700 nodes. This keeps it to one request per second.
+const INTERVAL_PER_NODE: Duration = Duration::from_secs(1);
 /// Interval between attempts otherwise.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -27,13 +29,18 @@ pub(super) async fn maintain(name: String, writer: Writer, view: watch::Receiver
         }
         let result = repair(&name, &writer, &view).await;
         match &result {
-            Ok(0) => sleep(AUDIT_INTERVAL - RETRY_INTERVAL).await,
+            Ok(0) => sleep(audit_interval(&writer).await - RETRY_INTERVAL).await,
             Ok(nodes) => info!(event = "acl_repaired", nodes, "repaired ZooKeeper ACLs"),
             Err(why) if last_problem.as_ref() == Some(why) => {}
             Err(why) => warn!(event = "acl_not_repaired", why, "cannot repair ZooKeeper ACLs yet"),
         }
         last_problem = result.err();
     }
+}
+
+async fn audit_interval(writer: &Writer) -> Duration {
+    let nodes = writer.nodes().await.ok().and_then(|nodes| u32::try_from(nodes.len()).ok());
+    AUDIT_INTERVAL.max(INTERVAL_PER_NODE * nodes.unwrap_or(0))
 }
 
 async fn repair(name: &str, writer: &Writer, view: &ClusterSnapshot) -> Result<usize, String> {

@@ -46,11 +46,11 @@ impl Writer {
         Ok(acl.iter().find(|entry| entry.scheme() == "digest").map(|entry| entry.id().to_owned()))
     }
 
-    /// Returns the nodes whose ACL for `world` or for readers differs from the configuration, `agents` first.
+    /// Returns the paths of all nodes of the cluster.
     ///
     /// # Errors
     /// ZooKeeper cannot be read.
-    pub async fn wrong_acls(&self) -> Result<Vec<String>, String> {
+    pub async fn nodes(&self) -> Result<Vec<String>, String> {
         let live = self.session_handle.live()?;
         let mut nodes = BTreeSet::from([self.tree.base().to_owned()]);
         for parent in self.tree.parents() {
@@ -58,8 +58,17 @@ impl Writer {
                 nodes.extend(children(&live, &parent).await?.iter().map(|name| format!("{parent}/{name}")));
             }
         }
+        Ok(Vec::from_iter(nodes))
+    }
+
+    /// Returns the nodes whose ACL for `world` or for readers differs from the configuration, `agents` first.
+    ///
+    /// # Errors
+    /// ZooKeeper cannot be read.
+    pub async fn wrong_acls(&self) -> Result<Vec<String>, String> {
+        let live = self.session_handle.live()?;
         let mut wrong = Vec::new();
-        for batch in Vec::from_iter(nodes).chunks(BATCH) {
+        for batch in self.nodes().await?.chunks(BATCH) {
             let reads: Vec<_> = batch.iter().map(|node| (node, read_acl(&live, node))).collect();
             for (node, read) in reads {
                 let Some(actual) = read.await? else { continue };
