@@ -188,6 +188,7 @@ async fn cache_history(
         let topology = snapshot.topology.record().filter(|topology| topology.primary.is_some())?;
         Some(topology.epoch)
     };
+    let mut retry_delay = Duration::ZERO;
     loop {
         let epoch = primary_epoch(&snapshot.borrow_and_update());
         match writer.history(HISTORY).await {
@@ -198,7 +199,10 @@ async fn cache_history(
         sleep(Duration::from_secs(1)).await;
         let newest = history_sender.borrow().as_ref().and_then(|records| records.last().map(|record| record.epoch));
         let stale = history_sender.borrow().is_none() || (epoch.is_some_and(|epoch| epoch > 1) && newest != epoch);
-        let delay = if stale { Duration::from_secs(1) } else { HISTORY_REFRESH_INTERVAL };
+        // Back off, because a record that the primary could not write never appears.
+        retry_delay = if stale { retry_delay * 2 + Duration::from_secs(1) } else { Duration::ZERO };
+        retry_delay = retry_delay.min(HISTORY_REFRESH_INTERVAL);
+        let delay = if stale { retry_delay } else { HISTORY_REFRESH_INTERVAL };
         let changes = async {
             while primary_epoch(&snapshot.borrow_and_update()) == epoch {
                 if snapshot.changed().await.is_err() {
@@ -206,6 +210,8 @@ async fn cache_history(
                 }
             }
         };
-        let _ = timeout(delay, changes).await;
+        if timeout(delay, changes).await.is_ok() {
+            retry_delay = Duration::ZERO;
+        }
     }
 }
