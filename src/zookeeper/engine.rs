@@ -9,6 +9,7 @@
 //! shutting down its runtime can stop a client that is connecting.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
@@ -127,8 +128,11 @@ impl Avoided {
 /// Probes all servers concurrently. Returns those that accept within `limit`, fastest first and avoided ones last.
 /// Skips names that do not resolve.
 pub(super) async fn accepting(servers: &[String], avoided: &Avoided, limit: Duration) -> Vec<String> {
+    // Among equally near servers the order of the probes decides. Shuffle it, or a whole fleet would choose one server.
+    let (mut servers, random) = (servers.to_vec(), RandomState::new());
+    servers.sort_by_key(|server| random.hash_one(server));
     let mut probes = JoinSet::new();
-    for server in servers.iter().cloned() {
+    for server in servers {
         probes.spawn(async move {
             let accepted = timeout(limit, TcpStream::connect(server.as_str())).await.is_ok_and(|it| it.is_ok());
             accepted.then_some(server)
