@@ -82,6 +82,16 @@ pub(super) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
     let Local { config, mut admin, mut server, pid, unit } = inspect(args, path, &mut draft).await?;
     let mut tree = session::open(&config).await?;
     let cluster = tree.now();
+    if tree.writer.root_is_closed().await {
+        let (root, name) = (&config.zookeeper.root, &config.cluster);
+        let text = format!(
+            "cannot create {root}/{name} in ZooKeeper: {root} belongs to another ZooKeeper password; \
+             hint: put the other clusters' zookeeper.auth.password in a file on each host, and add \
+             --set zookeeper.auth.password_file=FILE; \
+             hint: to keep the clusters apart, add --set zookeeper.root={root}-{name} instead"
+        );
+        return Err((Exit::Refused, text));
+    }
 
     let primary = plan::primary(&cluster, &config.name);
     let ca = draft.authority.as_ref().map(|ca| ca.certificate.as_str());

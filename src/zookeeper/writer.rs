@@ -1,7 +1,7 @@
 //! Executes the core's [`Write`] as one ZooKeeper transaction.
 
 use tracing::{debug, warn};
-use zookeeper_client::{CreateMode, Error, MultiWriteError, MultiWriteResult, MultiWriter};
+use zookeeper_client::{Acls, CreateMode, Error, MultiWriteError, MultiWriteResult, MultiWriter};
 
 use super::acl::Policy;
 use super::session::{CallError, LiveSession, SessionHandle};
@@ -60,6 +60,22 @@ impl Writer {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the ACL of `zookeeper.root` keeps us from creating the missing cluster. Changes nothing.
+    pub async fn root_is_closed(&self) -> bool {
+        let (Ok(live), base) = (self.session_handle.live(), self.tree.base()) else { return false };
+        if !matches!(live.limited(live.client.check_stat(base)).await, Ok(None)) {
+            return false;
+        }
+        // A new node has version 0, so this transaction always fails. The error shows how far it got.
+        let mut trial = live.client.new_multi_writer();
+        let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
+        if trial.add_create(base, b"", &options).and_then(|()| trial.add_check_version(base, 1)).is_err() {
+            return false;
+        }
+        let result = live.limited(async { Ok(trial.commit().await) }).await;
+        matches!(result, Ok(Err(MultiWriteError::OperationFailed { index: 0, source: Error::NoAuth })))
     }
 
     /// See [`SessionHandle::report_inconsistency`].

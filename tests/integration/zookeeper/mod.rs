@@ -17,7 +17,7 @@ use mysql_ha_agent::model::time::{Moment, Wall};
 use mysql_ha_agent::model::timing::lease_length;
 use mysql_ha_agent::zookeeper::archive::MAX_INCIDENTS;
 use mysql_ha_agent::zookeeper::registration::{Registration, RegistrationError};
-use mysql_ha_agent::zookeeper::session::{SessionHandle, State};
+use mysql_ha_agent::zookeeper::session::{Options, SessionHandle, State};
 use mysql_ha_agent::zookeeper::tree::Tree;
 use mysql_ha_agent::zookeeper::writer::{Outcome, Refusal, Writer};
 use support::zookeeper::*;
@@ -588,6 +588,13 @@ async fn with_authentication_others_can_only_read_topology() {
     assert_eq!(misspelt.misnamed().await.as_deref(), Some("no cluster 'order' under /mysql-ha (found: orders)"));
     let closed = misspelt.prepare().await.unwrap_err();
     assert!(closed.starts_with("creating /mysql-ha/order: permission denied"), "{closed}");
+    assert!(misspelt.root_is_closed().await);
+    assert!(!outsider.writer.root_is_closed().await, "this cluster exists");
+    let session_handle = SessionHandle::open(Options { auth: Some(auth()), ..server.options() }, clock);
+    session_handle.connected(PATIENCE).await.unwrap();
+    let same_password = Writer::new(&session_handle, Tree::new("/mysql-ha", "billing"));
+    assert!(!same_password.root_is_closed().await);
+    assert!(same_password.misnamed().await.is_some(), "the trial created the cluster");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
