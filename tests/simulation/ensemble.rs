@@ -75,6 +75,10 @@ impl Zookeeper {
             Op::Check(path, version) => drop(at(nodes, path, *version)?),
             Op::Set(path, record, version) => {
                 let old = at(nodes, path, *version)?;
+                if let (Record::Lease(before), Record::Lease(after)) = (&old.record, record) {
+                    let kept = before.epoch != after.epoch || after.watermark.contains(&before.watermark);
+                    assert!(kept, "the watermark went back from {} to {}", before.watermark, after.watermark);
+                }
                 let new = ZNode { record: record.clone(), version: old.version + 1, ..(*old).clone() };
                 nodes.insert(path.clone(), Rc::new(new));
             }
