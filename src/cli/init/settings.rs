@@ -177,12 +177,12 @@ impl Draft {
                 let path = path.display();
                 return Err(format!("{path} has a password from the example; hint: change it, or delete the file"));
             }
-            agree(&options, &existing, path)?;
+            agree(&options, &existing, path, "and restart the agent and the guard")?;
             return Ok(Self { settings: existing, exists: true, secrets: None, authority });
         }
         let mut settings = secrets.as_ref().map(Settings::shared).unwrap_or_default();
         if secrets.is_some() && args.join.is_none() {
-            agree(&options.shared(), &settings, &secrets_path(path))?;
+            agree(&options.shared(), &settings, &secrets_path(path), "but keep its passwords and keys")?;
         }
         settings.0.extend(options.0);
         let Some(cluster) = settings.text("cluster").filter(|_| settings.0.contains_key("zookeeper.hosts")) else {
@@ -211,11 +211,12 @@ impl Draft {
     }
 }
 
-fn agree(options: &Settings, file: &Settings, path: &Path) -> Result<(), String> {
+/// Never suggests deleting the file, which may hold the only copy of the cluster's secrets.
+fn agree(options: &Settings, file: &Settings, path: &Path, after_editing: &str) -> Result<(), String> {
     match options.differences(file).join(", ").as_str() {
         "" => Ok(()),
         keys => Err(format!(
-            "{} exists and differs in {keys}; hint: edit the file, or delete it to have it written again",
+            "{} exists and differs in {keys}; hint: correct the command, or edit the file {after_editing}",
             path.display()
         )),
     }
@@ -322,7 +323,8 @@ mod tests {
         let first = draft(FIRST, None, None).unwrap();
         let again = draft(FIRST, None, first.secrets.as_deref()).unwrap();
         assert_eq!((again.agent_yaml(), again.secrets), (first.agent_yaml(), None));
-        assert!(error("--tls", None, first.secrets.as_deref()).contains("agent.secrets exists and differs in mysql."));
+        let refused = error("--tls", None, first.secrets.as_deref());
+        assert!(refused.contains("agent.secrets exists and differs in mysql.") && !refused.contains("delete"));
     }
 
     #[test]
