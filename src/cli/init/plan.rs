@@ -241,10 +241,11 @@ fn joining_role(input: &Input<'_>, primary: &AgentRecord) -> Result<Role, String
     let has_account = input.accounts.get(&input.config.mysql.user) == Some(&Account::Ready);
     match &server.sources[..] {
         [(source, uuid)] if primary.server.as_ref().is_none_or(|server| server.server_uuid != *uuid) => Err(format!(
-            "this server replicates from {source} instead of the primary, {name}; hint: change its source to {} \
-             (CHANGE REPLICATION SOURCE TO, with SOURCE_AUTO_POSITION=1) and repeat the command; hint: to have the \
-             agent restore a cascade, also add --set replica.sync=false --set replica.source=MEMBER",
-            primary.address
+            "this server replicates from {source} instead of {name}, the primary of the cluster '{}'; hint: check that \
+             this is the right cluster's secrets file; hint: if it is, change the source to {} (CHANGE REPLICATION \
+             SOURCE TO, with SOURCE_AUTO_POSITION=1) and repeat the command; hint: to have the agent restore a \
+             cascade, also add --set replica.sync=false --set replica.source=MEMBER",
+            input.config.cluster, primary.address
         )),
         [_] if has_account => Ok(Role::Replica),
         [_] => Err(format!(
