@@ -80,15 +80,18 @@ pub(super) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
     let mut draft =
         Draft::new(args, path, observe::settings(path).map_err(usage)?, secrets.map_err(usage)?).map_err(usage)?;
     let Local { config, mut admin, mut server, pid, unit } = inspect(args, path, &mut draft).await?;
+    if !draft.exists {
+        observe::resolve_zookeeper(&config).await.map_err(usage)?;
+    }
     let mut tree = session::open(&config).await?;
     let cluster = tree.now();
     if tree.writer.root_is_closed().await {
         let (root, name) = (&config.zookeeper.root, &config.cluster);
         let text = format!(
             "cannot create {root}/{name} in ZooKeeper: {root} belongs to another ZooKeeper password; \
-             hint: put the other clusters' zookeeper.auth.password in a file on each host, and add \
+             hint: copy zookeeper.auth.password from another cluster's agent.yaml into a file on each host, and add \
              --set zookeeper.auth.password_file=FILE; \
-             hint: to keep the clusters apart, add --set zookeeper.root={root}-{name} instead"
+             hint: or add --set zookeeper.root={root}-{name}; 'status --all' lists only one root"
         );
         return Err((Exit::Refused, text));
     }

@@ -79,6 +79,16 @@ pub(super) fn login(defaults_file: Option<&Path>) -> Result<BTreeMap<String, Str
     Ok(provision::client_options(&text))
 }
 
+/// Fails if a name in `zookeeper.hosts` does not resolve. The other servers would hide the typo until one of them fails.
+pub(super) async fn resolve_zookeeper(config: &Config) -> Result<(), String> {
+    for host in config.zookeeper.hosts.iter().map(ToString::to_string) {
+        if let Err(error) = tokio::net::lookup_host(&host).await {
+            return Err(format!("cannot resolve the ZooKeeper server {host}: {error}; hint: check the name and DNS"));
+        }
+    }
+    Ok(())
+}
+
 /// Logs in to the local server with each of the `wanted` accounts that exists.
 pub(super) async fn accounts(
     config: &Config,
