@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use support::{Cluster, Kind, cpu_time, resident_kb};
 
 /// The measurement period.
-const LENGTH: Duration = Duration::from_secs(60);
+const LENGTH: Duration = Duration::from_secs(20);
 
 /// The measurements for the cluster.
 pub(crate) struct Rest {

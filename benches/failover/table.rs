@@ -45,7 +45,7 @@ pub(crate) fn print_rest(rest: &Rest) {
     }
     let renewals: u64 = rest.agents.iter().map(|agent| agent.renewals).sum();
     println!(
-        "\nZooKeeper transactions: {} for {renewals} renewals. Wanted: ≤ 20 MB, < 1 %, ≤ 1 transaction each; the guard ≤ 5 MB.",
+        "\nZooKeeper transactions: {} for {renewals} renewals. Wanted: ≤ 15 MB, ≤ 0.3 %, ≤ 1 transaction each; the guard ≤ 5 MB.",
         rest.transactions
     );
 }

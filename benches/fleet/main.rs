@@ -1,7 +1,7 @@
 //! Measures a fleet of clusters on one ZooKeeper ensemble: `cargo bench --bench fleet -- --help`.
 //!
 //! ZooKeeper is real. The agents run the production decision core and ZooKeeper tasks, each with its own session, in
-//! this process. **MySQL is simulated.** All timeouts are the defaults, and the agents authenticate with one password.
+//! this process. **MySQL is simulated.** The lease lasts 10 s, and the agents authenticate with one password.
 //!
 //! After measuring the idle fleet, it crashes mysqld on a third of the primaries, kills the hosts of another third, and
 //! kills the ZooKeeper leader. The output is Markdown. Timings are not asserted. The number of other role changes and
