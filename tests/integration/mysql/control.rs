@@ -490,7 +490,7 @@ async fn reachability_does_not_depend_on_a_login() {
     assert_eq!(act(&server, reach(server.address())).await.unwrap(), ActionResult::Done);
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let error = act(&server, reach(nobody.to_string())).await.unwrap_err();
-    assert!(error.to_string().contains("primary's host"), "{error}");
+    assert!(error.to_string().contains("checking that the host is reachable"), "{error}");
     // The empty label makes the lookup fail without a DNS query.
     assert_eq!(act(&server, reach("db1..invalid:3306".into())).await.unwrap(), ActionResult::Done);
 }
