@@ -14,8 +14,9 @@ use tokio::time::{sleep, timeout};
 
 /// The longest time between notifications. inotify misses a mount over the directory, and writes from other hosts.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The time between notifications while the directory is missing or inotify is unavailable.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The time from a change to its notification. It merges bursts, and lets a subcommand finish what it does after writing
+/// its file. It is also the polling interval while the directory is missing or inotify is unavailable.
+const DELAY: Duration = Duration::from_millis(100);
 
 /// Returns a channel that signals whenever a file in `directory` may have been written, renamed or removed. It never
 /// closes. Must run within tokio.
@@ -29,10 +30,10 @@ pub(crate) fn changes(directory: PathBuf) -> watch::Receiver<()> {
             // Watch before notifying, so that no change after a receiver's read is missed.
             let watching = add_watch(events.as_ref(), &directory).await;
             sender.send_replace(());
-            match watching {
-                Some(events) => drop(timeout(RECHECK_INTERVAL, next_events(events)).await),
-                None => sleep(POLL_INTERVAL).await,
+            if let Some(events) = watching {
+                let _ = timeout(RECHECK_INTERVAL, next_events(events)).await;
             }
+            sleep(DELAY).await;
         }
     });
     receiver
@@ -62,7 +63,7 @@ mod tests {
     /// Waits until the notifications for earlier changes have ended.
     async fn settle(changes: &mut watch::Receiver<()>) {
         changes.changed().await.unwrap();
-        while timeout(POLL_INTERVAL * 3, changes.changed()).await.is_ok() {}
+        while timeout(DELAY * 3, changes.changed()).await.is_ok() {}
     }
 
     #[tokio::test]
