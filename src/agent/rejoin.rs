@@ -70,7 +70,9 @@ impl RejoinWatcher {
             // Keep the last known value.
             Err(why) => return tracing::debug!(%why, "cannot read the rejoin request"),
         };
-        if self.shared.server.inspect(|server| server.rejoin != pending) {
+        // `data_complete` needs a reading of the server. Without one, a later check picks the request up.
+        let needs_facts = pending.as_ref().is_some_and(|pending| pending.data_complete);
+        if self.shared.server.inspect(|server| server.rejoin != pending && (server.facts.is_some() || !needs_facts)) {
             match &pending {
                 Some(pending) => info!(
                     event = "rejoin",
