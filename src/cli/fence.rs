@@ -1,7 +1,7 @@
 //! `fence` and `unfence`. Both act locally and need neither ZooKeeper nor a running agent.
 //!
 //! `fence` writes its marker first, so that the agent does not enable writes again. It then fences the server, even if
-//! that write failed. A running agent sees the marker within 100 ms, verifies read-only, runs `hooks.fenced` and
+//! that write failed. A running agent sees the marker after 100 ms, verifies read-only, runs `hooks.fenced` and
 //! releases the lease. Without an agent, the lease expires.
 
 use std::time::Duration;
