@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::config::Config;
 use crate::local::target::own_target;
+use crate::model::facts::DumpThread;
 use crate::model::records::Topology;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::setup::{self, Setup};
@@ -107,11 +108,11 @@ impl Warnings {
     }
 
     fn primary(&mut self, name: &str, setup: &Setup, topology: &Topology) {
-        for (account, uuid) in &setup.binlog_clients {
-            let client = match uuid {
-                Some(uuid) if topology.members.values().any(|member| member.server_uuid == *uuid) => continue,
-                Some(uuid) => format!("unmanaged replica {account} (server_uuid {uuid})"),
-                None => format!("binary log client {account}"),
+        for DumpThread { client: account, replica, .. } in &setup.binlog_clients {
+            let client = match replica {
+                name if name.starts_with(account) => format!("binary log client {account}"),
+                uuid if topology.members.values().any(|member| member.server_uuid == *uuid) => continue,
+                uuid => format!("unmanaged replica {account} (server_uuid {uuid})"),
             };
             self.add(
                 format!("{client} stays on {name} after a promotion and receives nothing while {name} is down"),

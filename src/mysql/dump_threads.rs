@@ -8,15 +8,30 @@ use super::error::MysqlError;
 use super::outcome::{ActionResult, ControlError, WithOperation};
 use crate::model::facts::DumpThread;
 
+/// SQL that tests whether the thread `t` of `performance_schema.threads` sends the binary log.
+///
+/// The command proves nothing: MySQL shows what a client has asked for, also while it sends the denial. These states
+/// ("Replication Source Thread States" in the manual) are entered only after the privilege check.
+macro_rules! is_dump_thread {
+    () => {
+        "(t.PROCESSLIST_STATE LIKE 'Sending binlog event to %' OR t.PROCESSLIST_STATE LIKE '% has sent all binlog to %' \
+         OR t.PROCESSLIST_STATE LIKE 'Finished reading one binlog%')"
+    };
+}
+pub(super) use is_dump_thread;
+
 /// A replica identifies itself and requests semi-sync through user variables. Servers before 8.0.26 and the old plugin
 /// use the `slave` names. The join is by thread id, so the variables of client sessions are not read.
-const QUERY: &str = "SELECT t.PROCESSLIST_ID AS id, t.PROCESSLIST_USER AS user, t.PROCESSLIST_HOST AS host, \
+const QUERY: &str = concat!(
+    "SELECT t.PROCESSLIST_ID AS id, t.PROCESSLIST_USER AS user, t.PROCESSLIST_HOST AS host, \
      (SELECT MAX(LEFT(v.VARIABLE_VALUE, 36)) FROM performance_schema.user_variables_by_thread v \
       WHERE v.THREAD_ID = t.THREAD_ID AND LOWER(v.VARIABLE_NAME) IN ('replica_uuid', 'slave_uuid')) AS uuid, \
      (SELECT COUNT(*) > 0 FROM performance_schema.user_variables_by_thread v \
       WHERE v.THREAD_ID = t.THREAD_ID AND v.VARIABLE_VALUE <> '0' \
       AND LOWER(v.VARIABLE_NAME) IN ('rpl_semi_sync_replica', 'rpl_semi_sync_slave')) AS semi_sync \
-     FROM performance_schema.threads t WHERE t.PROCESSLIST_COMMAND LIKE 'Binlog Dump%'";
+     FROM performance_schema.threads t WHERE ",
+    is_dump_thread!()
+);
 
 /// Returns the dump threads, or none if the account may not see them (`check` reports the missing privilege).
 pub(super) async fn read(connection: &mut Connection, limit: Duration) -> Result<Vec<DumpThread>, MysqlError> {

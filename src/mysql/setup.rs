@@ -7,6 +7,7 @@ use super::channel;
 use super::channel_options::{ChannelOptions, offers_tls, parse_account};
 use super::connect::{Connection, Row, Target, within};
 use super::error::MysqlError;
+use crate::model::facts::DumpThread;
 
 /// Global variables that change what applications or binary log clients see.
 const VARIABLES: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('sql_mode', 'time_zone', 'collation_server', \
@@ -20,11 +21,6 @@ const SUMMARY: &str = "SELECT @@global.event_scheduler AS scheduler, \
 
 const FILTERS: &str = "SELECT CHANNEL_NAME AS channel, CONCAT(FILTER_NAME, '=', FILTER_RULE) AS rule \
      FROM performance_schema.replication_applier_filters WHERE CONFIGURED_BY LIKE '%FOR_CHANNEL' AND FILTER_RULE <> ''";
-
-const BINLOG_CLIENTS: &str = "SELECT CONCAT(t.PROCESSLIST_USER, '@', t.PROCESSLIST_HOST) AS account, \
-     (SELECT v.VARIABLE_VALUE FROM performance_schema.user_variables_by_thread v WHERE v.THREAD_ID = t.THREAD_ID \
-      AND v.VARIABLE_NAME IN ('replica_uuid', 'slave_uuid') LIMIT 1) AS uuid \
-     FROM performance_schema.threads t WHERE t.PROCESSLIST_COMMAND LIKE 'Binlog Dump%'";
 
 #[derive(Debug, Clone, Default)]
 pub struct Setup {
@@ -47,8 +43,8 @@ pub struct Setup {
     pub channel_filters: Vec<String>,
     /// The names of the channels that the agent does not manage.
     pub extra_channels: Vec<String>,
-    /// Each client that streams the binary log: `user@host`, and its `server_uuid` if it is a replica.
-    pub binlog_clients: Vec<(String, Option<String>)>,
+    /// The clients that stream the binary log.
+    pub binlog_clients: Vec<DumpThread>,
     /// Global variables that should be equal on all members.
     pub variables: BTreeMap<String, String>,
 }
@@ -73,7 +69,6 @@ async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result
     let summary = server.row(SUMMARY, limit).await?;
     let mut filters = server.rows(FILTERS, limit).await?;
     filters.retain(|row| row.text("channel") == name);
-    let clients = server.rows(BINLOG_CLIENTS, limit).await?;
     let variables = server.rows(VARIABLES, limit).await?;
     let accounts = server.rows("SELECT CONCAT(User, '@', Host) FROM mysql.user", limit).await.ok();
     let applier = options.get("PRIVILEGE_CHECKS_USER").and_then(parse_account);
@@ -88,7 +83,7 @@ async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result
         accounts: accounts.map(|rows| rows.iter().filter_map(Row::first_text).collect()),
         channel_filters: filters.iter().map(|row| row.text_or_empty("rule")).collect(),
         extra_channels: channels.extra,
-        binlog_clients: clients.iter().map(|row| (row.text_or_empty("account"), row.text("uuid"))).collect(),
+        binlog_clients: super::dump_threads::read(server, limit).await?,
         variables: variables.iter().filter_map(|row| row.text("Variable_name").zip(row.text("Value"))).collect(),
     })
 }
