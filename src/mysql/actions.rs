@@ -224,13 +224,7 @@ impl Control {
     async fn commit_marker(&mut self) -> Result<ActionResult, ControlError> {
         const ROWS: u32 = 64;
         self.markers = self.markers.wrapping_add(1);
-        let sql = format!(
-            "REPLACE INTO {}.heartbeat (server_uuid, name, epoch, sequence, written_at) \
-             VALUES ('marker-{}', 'marker', 0, {}, UTC_TIMESTAMP(6))",
-            identifier(&self.settings.schema),
-            self.markers % ROWS,
-            self.markers
-        );
+        let sql = heartbeats::marker(&self.settings.schema, self.markers % ROWS, self.markers);
         let mut conn = LazyConnection::without_lock_timeout(self.conn.target().clone());
         heartbeats::open(&mut conn, STATEMENT_TIMEOUT, STATEMENT_TIMEOUT)
             .await

@@ -150,6 +150,11 @@ impl MysqlError {
         matches!(self.code(), Some(1044 | 1142 | 1143 | 1227 | 1370))
     }
 
+    /// Whether the statement gave up on a lock that another session holds.
+    pub(crate) fn is_lock_wait(&self) -> bool {
+        matches!(self.code(), Some(code::LOCK_WAIT_TIMEOUT | code::DEADLOCK))
+    }
+
     /// Whether the connection cannot be used any more.
     pub fn is_connection_broken(&self) -> bool {
         matches!(self, Self::Lost { .. } | Self::Timeout { .. } | Self::Refused { .. } | Self::Tls { .. })

@@ -4,6 +4,10 @@
 //! or the event's behaviour and privileges would change. MySQL keeps its `sql_mode` and time zone. Naming another
 //! definer needs `SET_ANY_DEFINER` (before 8.2: `SET_USER_ID`) or `SUPER`.
 //!
+//! **Events are listed and altered under the backup lock,** which blocks the DDL of all other sessions ("LOCK INSTANCE
+//! FOR BACKUP" in the manual). Otherwise a client could replace an event in between, and its code would get the listed
+//! definer's privileges.
+//!
 //! **Manually disabled events stay disabled.** A replica shows every event as replica-side disabled, whatever its
 //! status on the primary (observed on 9.7, documented for 8.0 and 8.4). The primary's agent therefore records disabled
 //! events in the replicated heartbeat table. If such a write is in flight during a crash, it is handled like any
@@ -14,10 +18,13 @@
 //! - A switchover updates the records before it disables writes, to include recent changes.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::connect::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, UTF8, identifier, literal};
 use super::error::{MysqlError, code};
+
+/// The backup lock is released after this time, so that many events delay neither DDL nor an eviction for long.
+const BATCH_TIME: Duration = Duration::from_millis(500);
 
 /// Lists the events from other servers that a new primary takes over. Older versions say `SLAVESIDE_DISABLED`, and
 /// newer ones `REPLICA_SIDE_DISABLED`. A local event with that status was disabled manually and is excluded.
@@ -116,17 +123,21 @@ fn changes(
     replica_disabled: &BTreeSet<String>,
     records: &[EventRecord],
 ) -> Vec<EventRecord> {
-    let is_disabled = |event: &String| records.iter().any(|record| record.is_disabled && record.event == *event);
+    let recorded = disabled_in(records);
     let cleared = records.iter().filter(|record| {
         record.is_disabled && !disabled.contains(&record.event) && !replica_disabled.contains(&record.event)
     });
     let cleared = cleared.map(|record| EventRecord { is_disabled: false, ..record.clone() });
     let used: BTreeSet<u64> = records.iter().filter(|record| record.is_disabled).map(|record| record.number).collect();
     let free = (1..).filter(|number| !used.contains(number));
-    let added = disabled.iter().filter(|event| !is_disabled(event)).zip(free);
+    let added = disabled.difference(&recorded).zip(free);
     cleared
         .chain(added.map(|(event, number)| EventRecord { number, event: event.clone(), is_disabled: true }))
         .collect()
+}
+
+fn disabled_in(records: &[EventRecord]) -> BTreeSet<String> {
+    records.iter().filter(|record| record.is_disabled).map(|record| record.event.clone()).collect()
 }
 
 /// Enables all events except those disabled on the old primary, and logs any that need manual action. Uses a separate
@@ -134,46 +145,68 @@ fn changes(
 ///
 /// Returns whether `agent::events` should retry, for example because a commit timed out waiting for semi-sync.
 pub async fn enable(target: Target, schema: String) -> bool {
-    let query = async {
-        let mut connection = Connection::open(&target, STATEMENT_TIMEOUT).await?;
-        let events = connection.rows(INHERITED_EVENTS, STATEMENT_TIMEOUT).await?;
-        let records = event_records(&mut connection, &schema, STATEMENT_TIMEOUT).await?;
-        Ok::<_, MysqlError>((connection, events, records))
-    };
-    let (mut connection, events, records) = match query.await {
-        Ok(query) => query,
-        Err(error) => {
-            tracing::warn!(event = "scheduled_events", %error, "cannot list replica-side disabled events");
-            return true;
+    let work = async {
+        let mut conn = LazyConnection::new(target);
+        let connection = super::heartbeats::open(&mut conn, STATEMENT_TIMEOUT, STATEMENT_TIMEOUT).await?;
+        let disabled = disabled_in(&event_records(connection, &schema, STATEMENT_TIMEOUT).await?);
+        let mut tried = BTreeSet::new();
+        while !untried(connection, &tried).await?.is_empty() {
+            await_acknowledgement(connection, &schema).await?;
+            connection.run("LOCK INSTANCE FOR BACKUP", STATEMENT_TIMEOUT).await?;
+            let events = untried(connection, &tried).await?;
+            let started = Instant::now();
+            for row in events.iter().take_while(|_| started.elapsed() < BATCH_TIME) {
+                take_over(connection, row, disabled.contains(&qualified_name(row))).await?;
+                tried.insert(qualified_name(row));
+            }
+            connection.run("UNLOCK INSTANCE", STATEMENT_TIMEOUT).await?;
         }
+        Ok::<(), MysqlError>(())
     };
-    for row in &events {
-        let (db, event) = (row.text_or_empty("db"), row.text_or_empty("name"));
-        let is_disabled = records.iter().any(|record| record.is_disabled && record.event == qualified_name(row));
-        match alter(&mut connection, row, if is_disabled { "DISABLE" } else { "ENABLE" }).await {
-            Ok(false) => tracing::warn!(event = "scheduled_events", %db, scheduled = %event,
-                "event not enabled: its name or definer cannot be quoted in its character set; \
-                 hint: recreate the event in utf8mb4"
-            ),
-            Ok(true) if is_disabled => {
-                tracing::info!(event = "scheduled_events", %db, scheduled = %event,
-                    "event left disabled, as it was on the old primary")
-            }
-            Ok(true) => {
-                tracing::info!(event = "scheduled_events", %db, scheduled = %event, "event enabled on this primary")
-            }
-            Err(error @ MysqlError::Server { .. }) => tracing::warn!(event = "scheduled_events",
-                %db, scheduled = %event, %error,
-                "event not enabled; hint: run ALTER DEFINER=… EVENT … ENABLE, and grant the agent SET_ANY_DEFINER"
-            ),
-            Err(error) => {
-                tracing::warn!(event = "scheduled_events", %db, scheduled = %event, %error,
-                    "event not enabled yet; will retry the remaining events");
-                return true;
-            }
-        }
+    let Err(error) = work.await else { return false };
+    tracing::warn!(event = "scheduled_events", %error,
+        "events not enabled yet, will retry; hint: look for running DDL or a backup, and grant the agent BACKUP_ADMIN");
+    true
+}
+
+/// Proves that commits complete. One that waited under the backup lock would keep us from unlocking the account of the
+/// replica that it waits for.
+async fn await_acknowledgement(connection: &mut Connection, schema: &str) -> Result<(), MysqlError> {
+    let marker = super::heartbeats::marker(schema, "events", 0);
+    match connection.run(&marker, STATEMENT_TIMEOUT).await {
+        Err(MysqlError::Server { code: code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. }) => Ok(()),
+        result => result,
     }
-    false
+}
+
+async fn untried(connection: &mut Connection, tried: &BTreeSet<String>) -> Result<Vec<Row>, MysqlError> {
+    let mut events = connection.rows(INHERITED_EVENTS, STATEMENT_TIMEOUT).await?;
+    events.retain(|row| !tried.contains(&qualified_name(row)));
+    Ok(events)
+}
+
+/// Alters one event and logs the result. Fails only if a retry may succeed.
+async fn take_over(connection: &mut Connection, row: &Row, is_disabled: bool) -> Result<(), MysqlError> {
+    let (db, event) = (row.text_or_empty("db"), row.text_or_empty("name"));
+    match alter(connection, row, if is_disabled { "DISABLE" } else { "ENABLE" }).await {
+        Ok(false) => tracing::warn!(event = "scheduled_events", %db, scheduled = %event,
+            "event not enabled: its name or definer cannot be quoted in its character set; \
+             hint: recreate the event in utf8mb4"
+        ),
+        Ok(true) if is_disabled => {
+            tracing::info!(event = "scheduled_events", %db, scheduled = %event,
+                "event left disabled, as it was on the old primary")
+        }
+        Ok(true) => {
+            tracing::info!(event = "scheduled_events", %db, scheduled = %event, "event enabled on this primary")
+        }
+        Err(error @ MysqlError::Server { .. }) if !error.is_lock_wait() => tracing::warn!(event = "scheduled_events",
+            %db, scheduled = %event, %error,
+            "event not enabled; hint: run ALTER DEFINER=… EVENT … ENABLE, and grant the agent SET_ANY_DEFINER"
+        ),
+        Err(error) => return Err(error),
+    }
+    Ok(())
 }
 
 /// Sets the event's state. Returns false, without a change, if no safe statement exists.

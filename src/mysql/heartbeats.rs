@@ -36,6 +36,16 @@ pub(super) async fn open(
     Ok(connection)
 }
 
+/// Returns a statement that commits a marker, to get an acknowledgement. Markers with different `row`s do not wait for
+/// each other's row lock.
+pub(super) fn marker(schema: &str, row: impl std::fmt::Display, sequence: u32) -> String {
+    format!(
+        "REPLACE INTO {}.heartbeat (server_uuid, name, epoch, sequence, written_at) \
+         VALUES ('marker-{row}', 'marker', 0, {sequence}, UTC_TIMESTAMP(6))",
+        identifier(schema)
+    )
+}
+
 /// See `MysqlAction::ReconcileHeartbeats`. A read-only primary rejects the write, and a retry skips
 /// committed GTIDs. Only the first transaction writes the rows, because it may hold their locks while it waits for
 /// semi-sync.

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::connect::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target, identifier, literal, within};
+use super::connect::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target, literal, within};
 use super::control::Control;
 use super::dialect::Version;
 use super::error::MysqlError;
@@ -203,11 +203,7 @@ async fn commit_with_markers(
     markers: &mut Connection,
     schema: &str,
 ) -> Result<(), MysqlError> {
-    let marker = format!(
-        "REPLACE INTO {}.heartbeat (server_uuid, name, epoch, sequence, written_at) \
-         VALUES ('marker-no-op', 'marker', 0, 0, UTC_TIMESTAMP(6))",
-        identifier(schema)
-    );
+    let marker = super::heartbeats::marker(schema, "no-op", 0);
     let mut commit = std::pin::pin!(primary.run("COMMIT", STATEMENT_TIMEOUT));
     loop {
         match tokio::time::timeout(MARKER_DELAY, &mut commit).await {

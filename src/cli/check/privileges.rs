@@ -38,7 +38,7 @@ const GLOBAL: &[Privilege] = &[
     // Before 8.2, `grants.sql` gives SUPER. Its earlier versions gave SET_USER_ID.
     should(&["SET_ANY_DEFINER", "SET_USER_ID", "SUPER"], "enable events of other definers on a new primary"),
     should(&["SHUTDOWN"], "restart mysqld after a clone"),
-    should(&["BACKUP_ADMIN"], "use this server as a clone donor"),
+    should(&["BACKUP_ADMIN"], "enable events on a new primary, and use this server as a clone donor"),
     should(&["CLONE_ADMIN"], "rebuild this server with a clone"),
 ];
 
