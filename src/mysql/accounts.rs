@@ -20,11 +20,15 @@ use super::control::Control;
 use super::error::{MysqlError, code};
 use super::outcome::{ActionResult, ControlError, WithOperation};
 
-/// Named lock that serializes account changes. Without it, an unlock sent by a dead agent could complete after a later
-/// eviction was verified.
-const MUTEX: &str = "mysql_ha_agent.accounts";
-/// Timeout for the named lock, in seconds.
-const MUTEX_WAIT: u32 = 2;
+/// Lists the sessions of our account that change accounts. They announce that in a user variable. A named lock would be
+/// simpler, but any client can take one.
+const ACCOUNT_SESSIONS: &str = "SELECT 1 FROM performance_schema.threads t \
+     WHERE t.PROCESSLIST_USER = (SELECT PROCESSLIST_USER FROM performance_schema.threads \
+      WHERE PROCESSLIST_ID = CONNECTION_ID()) \
+     AND (SELECT COUNT(*) FROM performance_schema.user_variables_by_thread v \
+      WHERE v.THREAD_ID = t.THREAD_ID AND v.VARIABLE_NAME = 'mysql_ha_changes_accounts') > 0";
+/// How long to wait for another account change to end.
+const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for killed connections to disappear.
 const KILL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -45,15 +49,19 @@ struct Account {
     locked: bool,
 }
 
-/// Opens a session with `sql_log_bin=0` that holds the named lock until it is closed.
+/// Opens a session with `sql_log_bin=0`, and waits until it is the only one that changes accounts. Otherwise an unlock
+/// sent by a dead agent could complete after a later eviction was verified.
 async fn session(control: &Control) -> Result<Connection, ControlError> {
     const DOING: &str = "preparing to change accounts";
     let mut session = Connection::open(control.conn.target(), STATEMENT_TIMEOUT).await.doing(DOING)?;
-    let sql = format!("SELECT GET_LOCK({}, {MUTEX_WAIT}) AS got", literal(MUTEX));
-    if !session.row(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?.is_on("got") {
-        return Err(ControlError::NotInForce("another account change is in progress on this server".into()));
+    session.run("SET SESSION sql_log_bin=0, @mysql_ha_changes_accounts=1", STATEMENT_TIMEOUT).await.doing(DOING)?;
+    let deadline = Instant::now() + TURN_TIMEOUT;
+    while session.rows(ACCOUNT_SESSIONS, STATEMENT_TIMEOUT).await.doing(DOING)?.len() > 1 {
+        if Instant::now() >= deadline {
+            return Err(ControlError::NotInForce("another account change is in progress on this server".into()));
+        }
+        sleep(POLL).await;
     }
-    session.run("SET SESSION sql_log_bin=0", STATEMENT_TIMEOUT).await.doing(DOING)?;
     Ok(session)
 }
 

@@ -146,13 +146,13 @@ async fn unverifiable_eviction_fails() {
 async fn eviction_waits_for_logins_in_progress() {
     let server = Server::start().await;
     // An account change that a dead agent left pending must not be overtaken.
-    let mut other = Connection::open(&server.root(), LONG).await.unwrap();
-    other.row("SELECT GET_LOCK('mysql_ha_agent.accounts', 0) AS got", LONG).await.unwrap();
+    let mut other = Connection::open(&server.agent(), LONG).await.unwrap();
+    other.run("SET @mysql_ha_changes_accounts = 1", LONG).await.unwrap();
     assert!(evicted(&server, &["repl"]).await.is_err());
     assert_eq!(server.value(LOCKED).await, "0");
-    other.row("SELECT RELEASE_LOCK('mysql_ha_agent.accounts') AS released", LONG).await.unwrap();
+    drop(other);
     evicted(&server, &["repl"]).await.unwrap();
-    // Each action releases the lock by closing its session.
+    // Each action ends its turn by closing its session.
     readmit(&server, "db3").await;
 
     // An unauthenticated connection may still log in as the replica, so it is killed after a grace period.
