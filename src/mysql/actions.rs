@@ -244,9 +244,8 @@ impl Control {
         // The server counts as a replica as soon as it is read-only, so newer sessions are readers and may stay. After
         // an agent restart the cutoff is unknown, and they are killed too.
         let is_newer = |session: &Session| self.newest_at_close.is_some_and(|newest| session.id > newest);
-        sessions.retain(|session| !is_exempt(session) && !is_newer(session) && !session.is_system());
-        let (idle, busy): (Vec<Session>, Vec<Session>) =
-            sessions.into_iter().partition(|session| session.command == "Sleep");
+        sessions.retain(|session| !is_exempt(session) && !is_newer(session) && !session.is_system);
+        let (idle, busy): (Vec<Session>, Vec<Session>) = sessions.into_iter().partition(Session::is_idle);
         let [mut idle, busy] =
             [idle, busy].map(|sessions| sessions.iter().map(|session| session.id).collect::<Vec<_>>());
         let more_idle = idle.split_off(idle.len().min(MAX_INLINE_KILLS));

@@ -1,25 +1,32 @@
 //! Finds and describes the sessions that block a statement.
+//!
+//! A client chooses its command and its statement's text, so neither earns it any trust. The text may also contain
+//! application data, and descriptions are published. It therefore does not leave this module.
 
 use std::time::Duration;
 
 use super::connect::{LazyConnection, Row, STATEMENT_TIMEOUT};
+use super::dump_threads::is_dump_thread;
 use super::error::{MysqlError, code};
 
 /// A session as the process list shows it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Session {
     /// For `KILL`.
     pub id: u64,
     /// Account name; `system user` and `event_scheduler` for the server's own threads.
     pub user: String,
-    /// `Query`, `Sleep`, `Binlog Dump GTID`, …
-    pub command: String,
+    /// A server thread, a dump thread or an unfinished login. These never count as blockers.
+    pub is_system: bool,
+    /// What the server does for it. Empty while it is idle.
     pub state: String,
     /// Holds a `GLOBAL` or `COMMIT` metadata lock, which can block read-only. Write statements, `LOCK TABLES … WRITE`
     /// and `FLUSH TABLES WITH READ LOCK` take these.
     pub holds_lock: bool,
-    /// The beginning of its statement.
-    pub statement: String,
+    /// The beginning of its statement, if the session is the agent's. Empty otherwise.
+    pub agent_statement: String,
+    /// It appears to run an account statement. Only messages may depend on this.
+    pub changes_accounts: bool,
     /// The `TIME` column. The server rounds it, so only 2 or more guarantees that a full second has passed.
     pub seconds: u64,
 }
@@ -62,32 +69,24 @@ pub fn benign_explanation(state: &str) -> Option<&'static str> {
 
 pub fn describe_ack_wait(sessions: &[Session]) -> String {
     // Match the statement. Behind another blocked commit, its state is just `waiting for handler commit`.
-    match sessions.iter().any(Session::changes_accounts) {
+    match sessions.iter().any(|session| session.changes_accounts) {
         true => format!("{NO_ACKNOWLEDGEMENT}; {LOGINS_BLOCKED}"),
         false => NO_ACKNOWLEDGEMENT.to_owned(),
     }
 }
 
 impl Session {
-    /// Whether this is an account statement. Never print its text, which may contain a password.
-    fn changes_accounts(&self) -> bool {
-        let statement = self.statement.to_ascii_uppercase();
-        self.command == "Query" && ACCOUNT_STATEMENTS.iter().any(|prefix| statement.starts_with(prefix))
-    }
-
     pub fn waits_for_ack(&self) -> bool {
         self.state.starts_with(BENIGN_STATES[0].0)
     }
 
-    /// Whether this is a server thread, a dump thread or an unfinished login. These never count as blockers.
-    pub fn is_system(&self) -> bool {
-        matches!(self.user.as_str(), "system user" | "event_scheduler" | "unauthenticated user")
-            || matches!(self.command.as_str(), "Daemon" | "Binlog Dump" | "Binlog Dump GTID" | "Register Replica")
+    pub fn is_idle(&self) -> bool {
+        self.state.is_empty()
     }
 
     /// Whether this session has held a lock that blocks read-only for over a second. Ordinary statements finish sooner.
     pub fn is_long_blocker(&self) -> bool {
-        self.holds_lock && !self.is_system() && self.seconds >= 2
+        self.holds_lock && !self.is_system && self.seconds >= 2
     }
 
     pub fn describe_with_duration(&self) -> String {
@@ -95,12 +94,7 @@ impl Session {
     }
 
     fn describe(&self) -> String {
-        let activity = match (self.state.as_str(), self.statement.as_str()) {
-            ("", "") => "idle in a transaction or holding locks".to_owned(),
-            (state, "") => state.to_owned(),
-            _ if self.changes_accounts() => "an account statement".to_owned(),
-            (_, statement) => statement.to_owned(),
-        };
+        let activity = if self.is_idle() { "idle in a transaction or holding locks" } else { &self.state };
         format!("session {} of {}: {activity}", self.id, self.user)
     }
 }
@@ -108,12 +102,17 @@ impl Session {
 /// Lists all other sessions. Reads only `performance_schema`, so their locks cannot block it.
 pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Session>, MysqlError> {
     // Each index lookup in performance_schema scans the table, which is quadratic in a join. A hash join is linear.
-    let sql = "SELECT p.ID = CONNECTION_ID() AS own, p.ID AS id, p.USER AS user, p.COMMAND AS command, p.STATE AS state, \
+    let sql = concat!(
+        "SELECT p.ID = CONNECTION_ID() AS own, p.ID AS id, p.USER AS user, p.STATE AS state, \
          p.TIME AS seconds, LEFT(p.INFO, 120) AS statement, \
          t.THREAD_ID IN (SELECT l.OWNER_THREAD_ID FROM performance_schema.metadata_locks l USE INDEX () \
-         WHERE l.LOCK_STATUS = 'GRANTED' AND l.OBJECT_TYPE IN ('GLOBAL', 'COMMIT')) AS holds_lock \
-         FROM performance_schema.processlist p USE INDEX () \
-         JOIN performance_schema.threads t USE INDEX () ON t.PROCESSLIST_ID = p.ID";
+         WHERE l.LOCK_STATUS = 'GRANTED' AND l.OBJECT_TYPE IN ('GLOBAL', 'COMMIT')) AS holds_lock, \
+         p.USER IN ('system user', 'event_scheduler', 'unauthenticated user') \
+         OR (p.COMMAND = 'Daemon' AND t.CONNECTION_TYPE IS NULL) OR ",
+        is_dump_thread!(),
+        " AS is_system FROM performance_schema.processlist p USE INDEX () \
+         JOIN performance_schema.threads t USE INDEX () ON t.PROCESSLIST_ID = p.ID"
+    );
     let (own, others): (Vec<Row>, Vec<Row>) =
         conn.rows(sql, limit).await?.into_iter().partition(|row| row.is_on("own"));
     // Mistaking this for an empty list could let unacknowledged commits return OK (`docs/hazards.md#8-clean-shutdown`,
@@ -121,7 +120,7 @@ pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<
     if own.is_empty() {
         return Err(MysqlError::NoProcessList { at: conn.target().location().to_string() });
     }
-    Ok(others.iter().map(session).collect())
+    Ok(others.iter().map(|row| session(row, conn.target().user())).collect())
 }
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
@@ -140,22 +139,26 @@ pub async fn long_blockers(conn: &mut LazyConnection, limit: Duration) -> Result
     Ok(second)
 }
 
-fn session(row: &Row) -> Session {
+fn session(row: &Row, agent_user: &str) -> Session {
+    let user = row.text_or_empty("user");
+    let statement = row.text_or_empty("statement").split_whitespace().collect::<Vec<_>>().join(" ");
+    let upper_case = statement.to_ascii_uppercase();
     Session {
         id: row.number("id").unwrap_or(0),
-        user: row.text_or_empty("user"),
-        command: row.text_or_empty("command"),
+        is_system: row.is_on("is_system"),
         state: row.text_or_empty("state"),
         holds_lock: row.is_on("holds_lock"),
         seconds: row.number("seconds").unwrap_or(0),
-        statement: row.text_or_empty("statement").split_whitespace().collect::<Vec<_>>().join(" "),
+        changes_accounts: ACCOUNT_STATEMENTS.iter().any(|prefix| upper_case.starts_with(prefix)),
+        agent_statement: if user == agent_user { statement } else { String::new() },
+        user,
     }
 }
 
 /// Describes up to three lock holders that are not waiting themselves. Empty if there are none.
 pub fn describe_holders(sessions: &[Session]) -> String {
     let is_holder =
-        |session: &&Session| session.holds_lock && !session.is_system() && !session.state.starts_with("Waiting for");
+        |session: &&Session| session.holds_lock && !session.is_system && !session.state.starts_with("Waiting for");
     sessions.iter().filter(is_holder).take(3).map(Session::describe).collect::<Vec<_>>().join("; ")
 }
 
@@ -165,7 +168,7 @@ pub fn describe(sessions: &[Session]) -> String {
     if !waits.is_empty() {
         return format!("{} commit(s) waiting for a semi-sync acknowledgement", waits.len());
     }
-    let busy = |session: &&Session| !session.is_system() && (session.holds_lock || session.command == "Query");
+    let busy = |session: &&Session| !session.is_system && (session.holds_lock || !session.is_idle());
     let names: Vec<_> = sessions.iter().filter(busy).take(5).map(Session::describe).collect();
     if names.is_empty() { "no blocking session found".into() } else { names.join("; ") }
 }
@@ -194,68 +197,37 @@ mod tests {
         }
     }
 
+    fn session(state: &str, seconds: u64) -> Session {
+        Session { id: 7, user: "app".into(), state: state.into(), holds_lock: true, seconds, ..Session::default() }
+    }
+
     #[test]
-    fn waiting_account_statement_is_described_without_its_text() {
-        let session = |state: &str, statement: &str| Session {
-            id: 1,
-            user: "root".into(),
-            command: "Query".into(),
-            state: state.into(),
-            holds_lock: true,
-            seconds: 0,
-            statement: statement.into(),
-        };
-        let account = session("waiting for handler commit", "create user late IDENTIFIED BY 'secret'");
-        let commit = session("Waiting for semi-sync ACK from replica", "INSERT INTO grants VALUES (1)");
-        let message = describe_ack_wait(&[commit.clone(), account.clone()]);
-        assert!(
-            message.starts_with(NO_ACKNOWLEDGEMENT) && message.contains("logins") && !message.contains("secret"),
-            "{message}"
-        );
+    fn waiting_account_statement_adds_a_hint() {
+        let account = Session { changes_accounts: true, ..session("waiting for handler commit", 0) };
+        let commit = session("Waiting for semi-sync ACK from replica", 0);
+        let message = describe_ack_wait(&[commit.clone(), account]);
+        assert!(message.starts_with(NO_ACKNOWLEDGEMENT) && message.contains("logins"), "{message}");
         assert_eq!(describe_ack_wait(&[commit]), NO_ACKNOWLEDGEMENT);
-        assert_eq!(describe(&[account]), "session 1 of root: an account statement");
     }
 
     #[test]
     fn system_threads_are_never_reported() {
-        let session = |user: &str, command: &str| Session {
-            id: 1,
-            user: user.into(),
-            command: command.into(),
-            state: String::new(),
-            holds_lock: true,
-            statement: "SELECT 1".into(),
-            seconds: 0,
-        };
-        let all = [session("repl", "Binlog Dump GTID"), session("event_scheduler", "Daemon"), session("app", "Sleep")];
-        assert_eq!(describe(&all), "session 1 of app: SELECT 1");
+        let system = Session { is_system: true, ..session("Waiting on empty queue", 60) };
+        assert!(!system.is_long_blocker());
+        assert_eq!(describe(&[system, session("executing", 0)]), "session 7 of app: executing");
     }
 
     #[test]
     fn distinguishes_long_lock_holders_from_short_writes() {
-        let session = |command: &str, state: &str, seconds| Session {
-            id: 7,
-            user: "app".into(),
-            command: command.into(),
-            state: state.into(),
-            holds_lock: true,
-            statement: String::new(),
-            seconds,
-        };
-        assert!(
-            session("Sleep", "", 2).is_long_blocker() && session("Query", "copy to tmp table", 60).is_long_blocker()
-        );
+        assert!(session("", 2).is_long_blocker() && session("copy to tmp table", 60).is_long_blocker());
         // A TIME of 1 can mean anything from 0 to 2 seconds.
-        assert!(
-            !session("Query", "updating", 1).is_long_blocker()
-                && !session("Binlog Dump GTID", "", 60).is_long_blocker()
-        );
-        assert!(!Session { holds_lock: false, ..session("Sleep", "", 60) }.is_long_blocker());
+        assert!(!session("updating", 1).is_long_blocker());
+        assert!(!Session { holds_lock: false, ..session("", 60) }.is_long_blocker());
         assert_eq!(
-            session("Sleep", "", 60).describe_with_duration(),
+            session("", 60).describe_with_duration(),
             "session 7 of app: idle in a transaction or holding locks (for 60 s)"
         );
-        let all = [session("Query", "Waiting for global read lock", 60), session("Sleep", "", 3)];
+        let all = [session("Waiting for global read lock", 60), session("", 3)];
         assert_eq!(describe_holders(&all), "session 7 of app: idle in a transaction or holding locks");
     }
 }

@@ -467,8 +467,8 @@ async fn kill_blockers(
 /// Returns whether to kill a session. Spared users and the agent are killed only if they block read-only, as a
 /// heartbeat does while it waits for an acknowledgement.
 fn should_kill(session: &Session, user: &str, spare_users: &[String]) -> bool {
-    let is_read_only_statement = session.user == user && session.statement.starts_with(READ_ONLY);
-    !session.is_system() && !is_read_only_statement && (session.holds_lock || !is_exempt(session, user, spare_users))
+    let is_read_only_statement = session.agent_statement.starts_with(READ_ONLY);
+    !session.is_system && !is_read_only_statement && (session.holds_lock || !is_exempt(session, user, spare_users))
 }
 
 fn record_problem(report: &mut Report, text: String) {
@@ -482,15 +482,8 @@ mod tests {
     use super::*;
 
     fn session(user: &str, holds_lock: bool, statement: &str) -> Session {
-        Session {
-            id: 1,
-            user: user.into(),
-            command: "Query".into(),
-            state: String::new(),
-            holds_lock,
-            statement: statement.into(),
-            seconds: 0,
-        }
+        let is_system = user == "system user";
+        Session { user: user.into(), is_system, holds_lock, agent_statement: statement.into(), ..Session::default() }
     }
 
     #[test]

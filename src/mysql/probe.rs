@@ -421,7 +421,7 @@ enum Cause {
 
 fn cause(sessions: &[Session], prefix: &str) -> Cause {
     let waits = sessions.iter().any(Session::waits_for_ack);
-    let own_session = sessions.iter().find(|session| session.statement.starts_with(prefix));
+    let own_session = sessions.iter().find(|session| session.agent_statement.starts_with(prefix));
     let own_lock_wait =
         own_session.filter(|session| !session.waits_for_ack()).and_then(|session| benign_explanation(&session.state));
     match (own_lock_wait, waits) {
@@ -495,15 +495,7 @@ mod tests {
     const HEARTBEAT_SQL: &str = "REPLACE INTO `mysql_ha`.heartbeat";
 
     fn session(statement: &str, state: &str) -> Session {
-        Session {
-            id: 1,
-            user: "agent".into(),
-            command: "Query".into(),
-            state: state.into(),
-            holds_lock: false,
-            statement: statement.into(),
-            seconds: 0,
-        }
+        Session { state: state.into(), agent_statement: statement.into(), ..Session::default() }
     }
 
     #[test]

@@ -50,7 +50,7 @@ impl DisconnectPolicy {
             if self == Self::ExceptSpareUsers {
                 let sessions = blockers::sessions(conn, end.saturating_duration_since(Instant::now())).await?;
                 let clients =
-                    sessions.iter().filter(|session| !session.is_system() && !is_exempt(session, user, spare_users));
+                    sessions.iter().filter(|session| !session.is_system && !is_exempt(session, user, spare_users));
                 let ids: Vec<u64> = clients.map(|session| session.id).collect();
                 end_sessions(conn, ids).await?;
             }
