@@ -42,6 +42,9 @@ pub(super) async fn read(conn: &mut LazyConnection, diagnose: bool, limit: Durat
         return Ok(Activity { logs, diagnosis: None });
     }
     let disk_full = conn.rows(DISK_FULL, limit).await.is_ok_and(|rows| !rows.is_empty());
-    let sessions = blockers::sessions(conn, limit).await;
+    let sessions = match blockers::sessions(conn, limit).await {
+        Err(error) if error.is_lock_wait() => return Err(error),
+        sessions => sessions,
+    };
     Ok(Activity { logs, diagnosis: Some(Diagnosis { sessions, disk_full }) })
 }

@@ -40,6 +40,9 @@ const PING: &str = "DO 1";
 /// The explanation for a lock wait timeout or deadlock.
 const ROW_LOCK: &str = "a lock on the heartbeat row or table";
 
+/// The explanation while a lock hides the process list. A stored program can lock tables that its definer may not use.
+const MONITOR_LOCK: &str = "a client's lock on performance_schema; hint: see docs/security.md#database-accounts";
+
 /// A row of the heartbeat table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Beat {
@@ -85,6 +88,8 @@ pub struct Prober {
     facts: Option<(ServerFacts, Moment)>,
     /// Received during the current probe.
     diagnosis: Option<Diagnosis>,
+    /// A lock kept the monitor from reading during the current probe.
+    monitor_is_locked: bool,
     progress: WriteProgress,
     /// The heartbeat in flight, with the ack count that was in force when it was sent.
     in_flight: Heartbeat,
@@ -162,6 +167,7 @@ impl Prober {
             local: Job::new(LazyConnection::without_lock_timeout(target.clone())),
             facts: None,
             diagnosis: None,
+            monitor_is_locked: false,
             progress: WriteProgress::default(),
             in_flight: Heartbeat {
                 sent: Moment(0),
@@ -207,6 +213,7 @@ impl Prober {
         let writing = self.heartbeat.is_pending();
         let (outcome, heartbeat) = if writing { self.await_heartbeat(limit).await } else { (Outcome::Success, None) };
         let outcome = match (outcome, error) {
+            (Outcome::Stalled { .. }, _) if self.monitor_is_locked => Outcome::Blocked { by: MONITOR_LOCK.to_owned() },
             (Outcome::Success, Some(error)) => self.without_facts(&error, writing),
             (outcome, _) => outcome,
         };
@@ -225,7 +232,7 @@ impl Prober {
     /// Runs the three reads and returns the facts. The outer error means that none of them was answered.
     async fn read(&mut self, limit: Duration) -> Result<Result<(Reading, Moment), MysqlError>, MysqlError> {
         let incarnation = self.incarnation.clone();
-        self.diagnosis = None;
+        (self.diagnosis, self.monitor_is_locked) = (None, false);
         self.reader.start(move |mut reader| async move { reader.read(&incarnation, limit).await });
         self.liveness.start(move |mut conn| async move {
             conn.open(limit * LOGIN_PROBES).await?.run(PING, READ_LIMIT.max(limit)).await
@@ -234,8 +241,8 @@ impl Prober {
         let (ping, reading, activity) =
             tokio::join!(self.liveness.result(limit), self.reader.result(limit), self.monitor.result(limit));
         let alive = is_answer(ping.as_ref()) || is_answer(reading.as_ref()) || is_answer(activity.as_ref());
-        if let Some(Ok(activity)) = activity {
-            self.record(activity);
+        if let Some(activity) = activity {
+            let _ = self.record(activity);
         }
         match reading
             .unwrap_or_else(|| Err(MysqlError::Timeout { at: self.target.location().to_string(), after: limit }))
@@ -252,9 +259,11 @@ impl Prober {
         });
     }
 
-    fn record(&mut self, activity: Activity) {
+    fn record(&mut self, activity: Result<Activity, MysqlError>) -> Result<(), MysqlError> {
+        let activity = activity.inspect_err(|error| self.monitor_is_locked |= error.is_lock_wait())?;
         self.progress.record_logs(activity.logs, clock::now());
         self.diagnosis = activity.diagnosis;
+        Ok(())
     }
 
     /// Returns the outcome for a server whose only problem is that its facts are missing.
@@ -355,7 +364,7 @@ impl Prober {
     async fn sessions(&mut self, limit: Duration) -> Result<Vec<Session>, MysqlError> {
         self.start_monitor(true, limit);
         if let Some(activity) = self.monitor.result(limit).await {
-            self.record(activity?);
+            self.record(activity)?;
         }
         match &self.diagnosis {
             Some(diagnosis) => diagnosis.sessions.clone(),
@@ -480,9 +489,7 @@ fn write_error_outcome(error: &MysqlError) -> Outcome {
         MysqlError::Server { code: code::INTERRUPTED | code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. } => {
             Outcome::Success
         }
-        MysqlError::Server { code: code::LOCK_WAIT_TIMEOUT | code::DEADLOCK, .. } => {
-            Outcome::Blocked { by: ROW_LOCK.to_owned() }
-        }
+        _ if error.is_lock_wait() => Outcome::Blocked { by: ROW_LOCK.to_owned() },
         _ if is_storage_error(error) => Outcome::Failure { why },
         _ => refusal(error).unwrap_or(Outcome::Stalled { why }),
     }

@@ -86,7 +86,7 @@ async fn memory_tables(conn: &mut LazyConnection, report: &mut Report) -> Result
 
 async fn replication_settings(conn: &mut LazyConnection, report: &mut Report) -> Result<(), MysqlError> {
     const SQL: &str = "SELECT @@global.binlog_format AS format, @@global.replica_skip_errors AS skip, \
-                       @@global.replica_exec_mode AS mode";
+                       @@global.replica_exec_mode AS mode, @@global.log_bin_trust_function_creators AS trust";
     let row = conn.row(SQL, QUERY_TIMEOUT).await?;
     let [format, skip, mode] = ["format", "skip", "mode"].map(|column| row.text_or_empty(column));
     report.should(
@@ -100,6 +100,13 @@ async fn replication_settings(conn: &mut LazyConnection, report: &mut Report) ->
         matches!(skip.as_str(), "" | "OFF") && mode == "STRICT",
         format!("replica_skip_errors={skip}, replica_exec_mode={mode}"),
         "remove both from my.cnf: a replica that skips errors can be promoted without acknowledged writes",
+    );
+    report.should(
+        "stored-programs",
+        !row.is_on("trust"),
+        format!("log_bin_trust_function_creators={}", row.text_or_empty("trust")),
+        "turn it off unless you trust every account that can create triggers or functions: \
+         these can lock any table, and so suspend failover (docs/security.md#database-accounts)",
     );
     Ok(())
 }
