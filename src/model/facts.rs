@@ -137,7 +137,7 @@ pub struct Channel {
     pub filters: Vec<String>,
     /// `Last_IO_Error`, empty for none.
     pub io_error: String,
-    /// `Last_SQL_Error`, empty for none.
+    /// `Last_SQL_Error` without the rows and statements that it quotes. Empty for none.
     pub sql_error: String,
     /// `Last_SQL_Errno`, 0 for none. With several workers, the first worker's error.
     pub sql_errno: u32,

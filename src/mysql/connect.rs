@@ -233,6 +233,11 @@ impl Row {
         self.text(column).unwrap_or_default()
     }
 
+    /// Like [`Row::text_or_empty`], for a column that quotes a client's bytes, which need not be UTF-8.
+    pub(super) fn lossy_text(&self, column: &str) -> String {
+        String::from_utf8_lossy(&self.bytes(column).unwrap_or_default()).into_owned()
+    }
+
     /// Returns the column as a number, or `None` if it is NULL, missing or not numeric.
     pub fn number(&self, column: &str) -> Option<u64> {
         self.value(column)

@@ -34,6 +34,12 @@ const GLOBALS: &str = "SELECT @@global.gtid_owned AS owned, @@global.gtid_execut
      @@global.sync_binlog = 1 AND @@global.innodb_flush_log_at_trx_commit = 1 AS synced, \
      @@global.performance_schema AS performance_schema";
 
+/// ER_REPLICA_RELAY_LOG_READ_FAILURE and ER_REPLICA_AM_INIT_REPOSITORY, as client and as error log codes, and
+/// [`FATAL_ERROR`]. They concern files and threads, not a transaction.
+pub(super) const RELAY_LOG_ERRORS: [u32; 5] = [1594, 1872, 13121, 13124, FATAL_ERROR];
+/// ER_REPLICA_FATAL_ERROR, which has other causes too.
+pub(super) const FATAL_ERROR: u32 = 13117;
+
 /// Suffix of the incarnation when mysqld's process is unknown, as over TCP.
 pub(crate) const UNKNOWN: &str = "/unknown";
 const UPTIME: &str =
@@ -386,27 +392,26 @@ async fn log_filters(connection: &mut Connection, limit: Duration) -> Result<Vec
     Ok(rows.first().map(|row| filters_in(row, &["Binlog_Do_DB", "Binlog_Ignore_DB"])).unwrap_or_default())
 }
 
-/// Replaces the coordinator's generic error with the failed worker's, which names the table and cause.
+/// Replaces the coordinator's generic error with the failed worker's, which names the table.
 async fn worker_error(
     connection: &mut Connection,
     channel: &mut Channel,
     name: &str,
     limit: Duration,
 ) -> Result<(), MysqlError> {
-    if !channel.sql_error.contains("replication_applier_status_by_worker") {
+    if channel.sql_errno == 0 {
         return Ok(());
     }
     let sql = format!(
-        "SELECT LAST_ERROR_MESSAGE AS error_message FROM performance_schema.replication_applier_status_by_worker \
-         WHERE CHANNEL_NAME = {} AND LAST_ERROR_NUMBER <> 0 ORDER BY LAST_ERROR_TIMESTAMP DESC LIMIT 1",
-        literal(name)
+        "SELECT LAST_ERROR_MESSAGE AS message FROM performance_schema.replication_applier_status_by_worker \
+         WHERE CHANNEL_NAME = {} AND LAST_ERROR_NUMBER = {} ORDER BY LAST_ERROR_TIMESTAMP DESC LIMIT 1",
+        literal(name),
+        channel.sql_errno
     );
     match connection.rows(&sql, limit).await {
         Ok(rows) => {
-            if let Some(message) =
-                rows.first().and_then(|row| row.text("error_message")).filter(|message| !message.is_empty())
-            {
-                channel.sql_error = message;
+            if let Some(row) = rows.first() {
+                channel.sql_error = applier_error(channel.sql_errno, &row.lossy_text("message"));
             }
             Ok(())
         }
@@ -416,8 +421,20 @@ async fn worker_error(
     }
 }
 
+/// Returns [`Channel::sql_error`]. MySQL's message starts with the transaction and the table, and goes on to quote rows
+/// or the statement. Only those first parts are kept.
+fn applier_error(code: u32, message: &str) -> String {
+    if message.is_empty() || RELAY_LOG_ERRORS.contains(&code) {
+        return message.to_owned();
+    }
+    let locates = |part: &&str| part.starts_with("Worker ") || part.starts_with("Could not execute ");
+    let location: String = message.split("; ").take(2).take_while(locates).map(|part| format!(": {part}")).collect();
+    format!("error {code}{location} (SHOW REPLICA STATUS on that server has the details)")
+}
+
 /// Parses a row of `SHOW REPLICA STATUS`.
 pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, MysqlError> {
+    let sql_errno = row.number("Last_SQL_Errno").and_then(|code| u32::try_from(code).ok()).unwrap_or(0);
     Ok(Channel {
         // Formatted for comparison with `mysql.advertise`, with IPv6 addresses in brackets.
         source: Location::Tcp {
@@ -440,8 +457,8 @@ pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, MysqlError> {
         delay: Duration::from_secs(row.number("SQL_Delay").unwrap_or(0)),
         filters: filters_in(row, &FILTERS),
         io_error: row.text_or_empty("Last_IO_Error"),
-        sql_error: row.text_or_empty("Last_SQL_Error"),
-        sql_errno: row.number("Last_SQL_Errno").and_then(|code| u32::try_from(code).ok()).unwrap_or(0),
+        sql_error: applier_error(sql_errno, &row.lossy_text("Last_SQL_Error")),
+        sql_errno,
     })
 }
 
@@ -536,7 +553,24 @@ async fn heartbeat(
 
 #[cfg(test)]
 mod tests {
-    use super::owned;
+    use super::{applier_error, owned};
+
+    #[test]
+    fn applier_errors_quote_no_data() {
+        let worker = "Worker 1 failed executing transaction 'u:5' at source log binlog.000001, end_log_pos 9";
+        let table = "Could not execute Write_rows event on table app.t";
+        let cases = [
+            (format!("{worker}; {table}; Duplicate entry 'a; Worker secret'"), format!("{worker}: {table} (")),
+            (format!("{table}; Duplicate entry 'a; Worker secret' for key 't.k'"), format!("{table} (")),
+            (format!("{worker}; Error 'x' on query. Query: 'a; Could not execute secret'"), format!("{worker} (")),
+            ("Error 'secret' on query".to_owned(), "error 1062 (".to_owned()),
+        ];
+        for (message, kept) in cases {
+            let error = applier_error(1062, &message);
+            assert!(error.contains(&kept) && !error.contains("secret"), "{error}");
+        }
+        assert_eq!(applier_error(0, ""), "");
+    }
 
     #[test]
     fn parses_gtid_owned() {

@@ -2,6 +2,7 @@
 
 use super::connect::STATEMENT_TIMEOUT;
 use super::control::Control;
+use super::facts::{FATAL_ERROR, RELAY_LOG_ERRORS};
 use super::outcome::ControlError;
 use super::peer::{connect_to, remote_gtids};
 use crate::model::facts::Channel;
@@ -9,12 +10,10 @@ use crate::model::gtid::GtidSet;
 
 /// Returns whether the applier stopped because it cannot open or read the relay log.
 fn is_damaged(channel: &Channel) -> bool {
-    // ER_REPLICA_RELAY_LOG_READ_FAILURE and ER_REPLICA_AM_INIT_REPOSITORY, as client and as error log codes.
-    const UNREADABLE: [u32; 4] = [1594, 1872, 13121, 13124];
-    // ER_REPLICA_FATAL_ERROR, which has other causes too.
-    const FATAL: u32 = 13117;
     let names_log = ["binary log", "relay log", "log file"].iter().any(|text| channel.sql_error.contains(text));
-    !channel.sql_running && (UNREADABLE.contains(&channel.sql_errno) || (channel.sql_errno == FATAL && names_log))
+    !channel.sql_running
+        && RELAY_LOG_ERRORS.contains(&channel.sql_errno)
+        && (channel.sql_errno != FATAL_ERROR || names_log)
 }
 
 /// Discards damaged relay logs, provided that the primary at `address` has everything this server received.
