@@ -27,6 +27,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::records::Topology;
 use crate::model::server::{Examined, Server, Verdict};
 use crate::model::snapshot::ClusterSnapshot;
+use crate::mysql::connect::Target;
 use crate::store;
 
 /// Maximum number of transactions in one copy.
@@ -43,8 +44,8 @@ pub struct ErrantExaminer {
     pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
     /// `heartbeat.schema`.
     pub schema: String,
-    /// Option file contents with which `mysqlbinlog` logs in to the local server.
-    pub login: String,
+    /// The local server, for `mysqlbinlog`.
+    pub target: Target,
 }
 
 impl ErrantExaminer {
@@ -86,8 +87,11 @@ impl ErrantExaminer {
 
     async fn examine(&self, request: ExamineRequest) {
         let topology = self.snapshot.borrow().topology.record().cloned();
-        let (state_dir, extra, login) = (self.state_dir.clone(), request.extra.clone(), self.login.clone());
+        let (state_dir, extra, target) = (self.state_dir.clone(), request.extra.clone(), self.target.clone());
         let examined = spawn_blocking(move || {
+            // Only encrypted logs need the login. Without it, the tool fails and its error is reported.
+            let verified = target.verified();
+            let login = verified.as_ref().map(|(target, _socket)| target.option_file()).unwrap_or_default();
             let client = Client { tool: TOOL.as_ref(), login: &login };
             examine(&state_dir, &request, topology.as_ref(), client)
         });
@@ -448,8 +452,8 @@ mod tests {
             metrics: Arc::default(),
         };
         let (state_dir, snapshot) = (dir.path().to_owned(), watch::channel(Arc::new(ClusterSnapshot::default())).1);
-        let (schema, login) = (String::new(), String::new());
-        tokio::spawn(ErrantExaminer { state_dir, shared, snapshot, schema, login }.run());
+        let (schema, target) = (String::new(), crate::local::target::own_target(&config));
+        tokio::spawn(ErrantExaminer { state_dir, shared, snapshot, schema, target }.run());
         let gone = async {
             while leftover.exists() {
                 sleep(Duration::from_millis(1)).await;

@@ -262,9 +262,9 @@ impl Startup {
             );
             tokio::spawn(watch_no_ops(shared.server.clone(), viewer.view(), own_target(&config)));
             let (state_dir, schema) = (config.state_dir.clone(), config.heartbeat.schema.clone());
-            let login = own_target(&config).option_file();
+            let target = own_target(&config);
             tokio::spawn(
-                ErrantExaminer { state_dir, shared: shared.clone(), snapshot: viewer.view(), schema, login }.run(),
+                ErrantExaminer { state_dir, shared: shared.clone(), snapshot: viewer.view(), schema, target }.run(),
             );
         }
         let handle = ServerHandle::new(&config, &boot_id, mysqld.clone(), viewer.view());

@@ -1,7 +1,7 @@
 //! Access to the local host.
 //!
 //! - Time: [`clock`].
-//! - mysqld: [`process`] finds, watches and kills it. [`systemctl`] controls its unit.
+//! - mysqld: [`process`] finds, watches and kills it. [`socket`] verifies its socket. [`systemctl`] controls its unit.
 //! - Binlog files: [`datadir`], [`decrypted`], [`rewind`] and [`diverged`].
 //! - Files that are written in place: [`lease_file`] and [`presence`]. [`private`] checks permissions.
 //! - Non-blocking I/O: [`background_io`] for files, [`queue`] for messages, [`notify`] for systemd.
@@ -33,5 +33,6 @@ pub mod process;
 pub(crate) mod queue;
 pub(crate) mod rewind;
 pub mod shutdown;
+pub(crate) mod socket;
 pub(crate) mod systemctl;
 mod untrusted;

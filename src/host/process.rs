@@ -23,6 +23,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::task::spawn_blocking;
 
+use super::socket::TrustedSocket;
 use super::untrusted::RegularFile;
 
 /// Size limit of a pid file. Unit: bytes.
@@ -33,7 +34,7 @@ const PIDFD_THREAD: PidfdFlags = PidfdFlags::from_bits_retain(OFlags::EXCL.bits(
 
 #[derive(Debug, thiserror::Error)]
 pub enum FindError {
-    /// The socket is missing or has no listener.
+    /// The socket is missing, has no listener, or is another user's.
     #[error(
         "cannot connect to {socket}: {source}; hint: check that mysqld is running and mysql.socket is correct",
         socket = socket.display()
@@ -265,12 +266,14 @@ fn open_pidfd(pid: Pid, flags: PidfdFlags) -> io::Result<AsyncFd<OwnedFd>> {
 
 /// Returns the pid that called `listen()` on the socket, if this PID namespace can see it.
 fn listener(socket: &Path) -> Result<Option<Pid>, FindError> {
-    let no_listener = |error: Errno| FindError::NoListener { socket: socket.to_owned(), source: error.into() };
+    let missing = |source: io::Error| FindError::NoListener { socket: socket.to_owned(), source };
+    let no_listener = |error: Errno| missing(error.into());
+    let trusted = TrustedSocket::open(socket).map_err(missing)?;
     // A frozen server's backlog fills up. A blocking connect would then hang the guard's only thread.
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let stream = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None).map_err(no_listener)?;
     // mysqld counts this as an aborted connect. That is harmless: max_connect_errors does not apply to unix sockets.
-    match SocketAddrUnix::new(socket).and_then(|address| connect(&stream, &address)) {
+    match SocketAddrUnix::new(trusted.path().map_err(missing)?).and_then(|address| connect(&stream, &address)) {
         Ok(()) => {}
         Err(Errno::AGAIN) => {
             return Err(FindError::Transient { socket: socket.to_owned(), why: "the listen backlog is full" });

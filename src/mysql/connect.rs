@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::error::{MysqlError, code};
 use crate::driver;
+use crate::host::socket::TrustedSocket;
 use crate::tls::files::{Files, Material};
 
 /// Default statement timeout. The slowest statements, which start and stop replication, take about 10 ms on an idle
@@ -112,6 +113,22 @@ impl Target {
         &self.password
     }
 
+    /// Verifies a unix socket's owner. The returned target leads to that socket for as long as the handle lives.
+    ///
+    /// # Errors
+    /// [`MysqlError::Refused`] if the socket is missing or another user's.
+    pub(crate) fn verified(&self) -> Result<(Self, Option<TrustedSocket>), MysqlError> {
+        let Location::Socket(path) = &self.location else { return Ok((self.clone(), None)) };
+        let verified = TrustedSocket::open(path)
+            .and_then(|socket| Ok((Self { location: Location::Socket(socket.path()?), ..self.clone() }, Some(socket))));
+        verified.map_err(|error| self.classify(error.into()))
+    }
+
+    async fn connect(&self) -> Result<Conn, MysqlError> {
+        let (target, _socket) = self.verified()?;
+        driver::connect(target.opts().await?).await.map_err(|error| self.classify(error))
+    }
+
     /// Returns an option file (`--defaults-file`) for MySQL's client tools. It contains the password.
     pub fn option_file(&self) -> String {
         // Quoting follows "Using Option Files" in the MySQL manual.
@@ -138,7 +155,7 @@ impl Target {
         let at = self.location.to_string();
         let login = async move {
             let exchange = async {
-                let conn = driver::connect(self.opts().await?).await.map_err(|error| self.classify(error))?;
+                let conn = self.connect().await?;
                 driver::contained(conn.disconnect()).await.map_err(|error| self.classify(error))
             };
             within(limit, &self.location.to_string(), exchange).await
@@ -305,8 +322,7 @@ impl Connection {
     pub async fn open_waiting(target: &Target, limit: Duration, lock_wait: u64) -> Result<Self, MysqlError> {
         let at = target.location.to_string();
         let opening = async {
-            let conn = driver::connect(target.opts().await?).await.map_err(|error| target.classify(error))?;
-            let mut conn = InFlight(Some(conn));
+            let mut conn = InFlight(Some(target.connect().await?));
             conn.query(session(lock_wait).as_bytes()).await.map_err(|error| target.classify(error))?;
             Ok(conn.finish())
         };

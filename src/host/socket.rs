@@ -1,0 +1,101 @@
+//! Verifies who created mysqld's unix socket, because a login sends the password there in clear text.
+//!
+//! In a shared directory such as `/tmp`, any user can listen at the path while mysqld is down. A socket file belongs to
+//! the user who bound it, and can never be bound again. Its owner therefore identifies the listener, provided that the
+//! connection goes to the file that was checked and not to its path.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags};
+
+/// A socket file with a trusted owner, held open.
+#[derive(Debug)]
+pub(crate) struct TrustedSocket(File);
+
+impl TrustedSocket {
+    /// Opens the file at `path`, following symbolic links.
+    ///
+    /// # Errors
+    /// It cannot be opened. An untrusted owner gives `ConnectionRefused`, because mysqld is not listening there.
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        let file = File::from(rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?);
+        let owners = [fs::symlink_metadata(path)?.uid(), file.metadata()?.uid()];
+        let Some(uid) = owners.into_iter().find(|uid| !is_trusted(*uid, path)) else { return Ok(Self(file)) };
+        let why = format!(
+            "the socket belongs to uid {uid}, which is not known to be mysqld's user (see docs/security.md#local-users)"
+        );
+        Err(io::Error::new(io::ErrorKind::ConnectionRefused, why))
+    }
+
+    /// Returns a path that leads to this file for as long as `self` lives, also in a child process.
+    pub(crate) fn path(&self) -> io::Result<PathBuf> {
+        Ok(fs::canonicalize("/proc/self")?.join("fd").join(self.0.as_raw_fd().to_string()))
+    }
+}
+
+/// Trusts root, our own user, the user `mysql`, and a user to whom one of the first two gave the socket's directory.
+fn is_trusted(uid: u32, socket: &Path) -> bool {
+    let is_admin = |uid| uid == 0 || uid == rustix::process::geteuid().as_raw();
+    let was_given_directory = || {
+        let mut directories = socket.ancestors().skip(1).map_while(|directory| fs::metadata(directory).ok());
+        directories.next().is_some_and(|parent| parent.uid() == uid)
+            && directories
+                .find(|above| above.uid() != uid)
+                .is_some_and(|above| is_admin(above.uid()) && above.mode() & 0o002 == 0)
+    };
+    is_admin(uid) || was_given_directory() || mysql_uid() == Some(uid)
+}
+
+fn mysql_uid() -> Option<u32> {
+    let users = fs::read_to_string("/etc/passwd").ok()?;
+    users.lines().find_map(|line| line.strip_prefix("mysql:")?.split(':').nth(1)?.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt, lchown, symlink};
+    use std::os::unix::net::{UnixListener, UnixStream};
+
+    use super::*;
+
+    const OTHER: Option<u32> = Some(12_345);
+
+    #[test]
+    fn connects_to_the_file_that_was_checked() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("s");
+        let first = UnixListener::bind(&path).unwrap();
+        let socket = TrustedSocket::open(&path).unwrap();
+        UnixStream::connect(socket.path().unwrap()).unwrap();
+        drop(first);
+        fs::remove_file(&path).unwrap();
+        let _second = UnixListener::bind(&path).unwrap();
+        assert!(UnixStream::connect(socket.path().unwrap()).is_err());
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn another_user_is_trusted_only_in_a_directory_that_it_was_given() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        let is_refused = |name: &str| TrustedSocket::open(&at(name)).is_err_and(|e| e.to_string().contains("12345"));
+        for directory in ["given", "shared", "shared/made"] {
+            fs::create_dir(at(directory)).unwrap();
+            drop(UnixListener::bind(at(directory).join("s")).unwrap());
+            lchown(at(directory).join("s"), OTHER, None).unwrap();
+        }
+        fs::set_permissions(at("shared"), PermissionsExt::from_mode(0o1777)).unwrap();
+        symlink(at("given/s"), at("link")).unwrap();
+        symlink(at("shared/s"), at("given/link")).unwrap();
+        for directory in ["given", "shared/made"] {
+            lchown(at(directory), OTHER, None).unwrap();
+        }
+        assert!(is_refused("shared/s") && is_refused("shared/made/s") && is_refused("link"));
+        TrustedSocket::open(&at("given/s")).unwrap();
+        TrustedSocket::open(&at("given/link")).unwrap();
+    }
+}
