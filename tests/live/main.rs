@@ -24,6 +24,7 @@ mod frozen;
 mod guard;
 mod harness;
 mod hooks;
+mod hostile_clients;
 mod hosts;
 mod http;
 mod init;

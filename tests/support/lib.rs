@@ -35,6 +35,7 @@ pub mod rng;
 mod router;
 mod sandbox;
 mod sql;
+pub mod stalled_client;
 pub mod statistics;
 mod subcommands;
 pub mod sysbench;

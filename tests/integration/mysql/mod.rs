@@ -11,6 +11,7 @@ mod drain;
 mod eviction;
 mod fence;
 mod fence_budget;
+mod hostile_clients;
 mod interleavings;
 mod large_data;
 mod panic;

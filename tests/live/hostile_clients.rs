@@ -1,0 +1,130 @@
+//! Database accounts and local users cannot harm the cluster, or learn its secrets. See `docs/security.md`.
+
+use std::os::unix::fs::lchown;
+use std::os::unix::net::UnixListener;
+
+use mysql_async::prelude::Queryable;
+use support::stalled_client::{BINLOG_DUMP, stall};
+use support::test_bed::{LIMIT, TestBed, epoch, lossless, nothing_happened, renewed, says};
+use support::{Cluster, ClusterOptions, Kind, ask, run, wait_for};
+
+use super::large_data::wait_until;
+
+/// Returns all that ZooKeeper and the HTTP ports show.
+async fn published(cluster: &Cluster) -> String {
+    let mut all = cluster.tree.everything().await.unwrap();
+    for host in &cluster.hosts {
+        for path in ["/status", "/health", "/primary", "/replica", "/history", "/metrics"] {
+            all += &ask(host, path).await.unwrap().body;
+        }
+    }
+    all
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn denied_dump_requests_are_not_counted_as_replicas() {
+    run("denied_dumps", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let (db1, before) = (bed.cluster.host("db1"), epoch(&bed.cluster).await);
+        db1.execute(&["CREATE USER nobody"]).await;
+        let _clients = [(); 30].map(|()| stall(db1.socket(), "nobody", &["SET @rpl_semi_sync_replica=1"], BINLOG_DUMP));
+        wait_until(
+            db1,
+            "(SELECT COUNT(*) FROM performance_schema.threads WHERE PROCESSLIST_COMMAND = 'Binlog Dump') = 30",
+        )
+        .await;
+        renewed(&bed.cluster, 10).await;
+        assert_eq!(db1.value::<u32>("SELECT @@global.rpl_semi_sync_source_wait_for_replica_count").await, 1);
+        bed.cluster.subcommand("db2", &["status"]).await.expect_code(0);
+        nothing_happened(bed, before).await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn a_client_cannot_block_an_eviction() {
+    run("eviction_lock", async |sandbox| {
+        let options = ClusterOptions { own_accounts: true, ..lossless().standalone() };
+        let bed = TestBed::start(&sandbox, options).await;
+        let cluster = &bed.cluster;
+        let mut app = cluster.host("db1").connect(true).await.unwrap();
+        app.query_drop("SET @mysql_ha_changes_accounts = GET_LOCK('mysql_ha_agent.accounts', 1)").await.unwrap();
+        cluster.host("db3").kill(Kind::Agent);
+        cluster.host("db3").kill(Kind::Mysqld);
+        let only_db2 = |topology: &serde_json::Value| topology["durability"]["sync"] == serde_json::json!(["db2"]);
+        cluster.wait_for_topology("db3 is evicted", LIMIT, only_db2).await;
+        cluster.host("db1").kill(Kind::Mysqld);
+        wait_for("db2 is promoted", LIMIT, async || match cluster.host("db2").is_writable().await? {
+            true => Ok(()),
+            false => Err("read-only".into()),
+        })
+        .await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn statements_and_rows_are_not_published() {
+    run("no_data_published", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let (cluster, db1, db2) = (&bed.cluster, bed.cluster.host("db1"), bed.cluster.host("db2"));
+        db1.execute(&["CREATE TABLE app.cards (number VARCHAR(20) PRIMARY KEY)"]).await;
+
+        // The backup's lock waits for the statement, and the heartbeat waits for the backup.
+        let mut app = db1.connect(true).await.unwrap();
+        let session = app.id();
+        tokio::spawn(
+            async move { app.query_drop("INSERT INTO app.cards SELECT 'confidential' WHERE SLEEP(60)").await },
+        );
+        wait_until(db1, "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE STATE = 'User sleep')").await;
+        let mut backup = db1.hold("DO 0").await;
+        let backup = tokio::spawn(async move { backup.query_drop("FLUSH TABLES WITH READ LOCK").await });
+        let all = wait_for("the blocker is named", LIMIT, async || {
+            let all = published(cluster).await;
+            if all.contains(&format!("session {session} of app")) { Ok(all) } else { Err(all) }
+        })
+        .await;
+        assert!(!all.contains("confidential"), "{all}");
+        db1.execute(&[&format!("KILL {session}")]).await;
+        backup.await.unwrap().unwrap();
+
+        let insert = "INSERT INTO app.cards VALUES ('confidential')";
+        db2.execute(&[
+            "SET GLOBAL super_read_only=OFF, SESSION sql_log_bin=0",
+            insert,
+            "SET GLOBAL super_read_only=ON",
+        ])
+        .await;
+        db1.execute(&[insert]).await;
+        says(cluster, "db2", "replication_broken").await;
+        let all = published(cluster).await;
+        assert!(all.contains("1062") && all.contains("app.cards") && !all.contains("confidential"), "{all}");
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn another_users_socket_gets_no_login() {
+    run("foreign_socket", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let db1 = bed.cluster.host("db1");
+        db1.start(Kind::Guard);
+        let forged = db1.socket().with_extension("new");
+        let listener = UnixListener::bind(&forged).unwrap();
+        lchown(&forged, Some(65_534), None).unwrap();
+        db1.kill(Kind::Mysqld);
+        std::fs::rename(forged, db1.socket()).unwrap();
+        bed.cluster.wait_for_topology("the failover", LIMIT, |topology| topology["epoch"] == 2).await;
+        let check = bed.cluster.subcommand("db1", &["check"]).await;
+        assert!(check.stdout.contains("uid 65534"), "{check:?}");
+        renewed(&bed.cluster, 3).await;
+        listener.set_nonblocking(true).unwrap();
+        // The test's own probe connects too.
+        let own = i32::try_from(std::process::id()).unwrap();
+        while let Ok((stream, _)) = listener.accept() {
+            let pid = rustix::net::sockopt::socket_peercred(&stream).unwrap().pid.as_raw_nonzero().get();
+            assert_eq!(pid, own, "a process has connected to the forged socket");
+        }
+    });
+}
