@@ -27,7 +27,7 @@ pub(super) async fn maintain(name: String, writer: Writer, view: watch::Receiver
         if !view.is_usable() || view.topology.record().and_then(|topology| topology.primary.as_ref()) != Some(&name) {
             continue;
         }
-        let result = repair(&name, &writer, &view).await;
+        let result = repair(&writer, &view).await;
         match &result {
             Ok(0) => sleep(audit_interval(&writer).await - RETRY_INTERVAL).await,
             Ok(nodes) => info!(event = "acl_repaired", nodes, "repaired ZooKeeper ACLs"),
@@ -43,8 +43,8 @@ async fn audit_interval(writer: &Writer) -> Duration {
     AUDIT_INTERVAL.max(INTERVAL_PER_NODE * nodes.unwrap_or(0))
 }
 
-async fn repair(name: &str, writer: &Writer, view: &ClusterSnapshot) -> Result<usize, String> {
-    let blockers = writer.acl_blockers(name, view).await?;
+async fn repair(writer: &Writer, view: &ClusterSnapshot) -> Result<usize, String> {
+    let blockers = writer.acl_blockers(view).await?;
     if !blockers.is_empty() {
         return Err(format!("waiting for {} to run with the same zookeeper.auth", blockers.join(", ")));
     }

@@ -1,5 +1,7 @@
 //! ACLs of new nodes, and the transition of a tree that was created without `zookeeper.auth`.
 //!
+//! ACLs name our digest identity. The `auth` scheme would add our TLS certificate, which other clients may share.
+//!
 //! Authentication is enabled one agent at a time, and agents without it must keep working meanwhile:
 //!
 //! 1. While the `agents` directory is world-writable, authenticated clients create *transitional* nodes. These grant
@@ -9,61 +11,115 @@
 //!
 //! Nodes above `<root>/<cluster>` are never changed, because other clusters may share them.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use zookeeper_client::{Acl, Acls, AuthId, Error, Permission};
+use aws_lc_rs::digest::{self, Algorithm, SHA1_FOR_LEGACY_USE_ONLY, SHA3_256, SHA256, SHA512};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Error, MultiWriteError, Permission};
 
-use super::session::{CallError, LiveSession, Options, Readers};
+use super::session::{Auth, CallError, LiveSession, Options, Readers};
 use super::tree::{AGENTS, HISTORY, Tree};
 use crate::model::action::Path;
+
+/// Values of the server's `DigestAuthenticationProvider.digestAlg`, the default first.
+const ALGORITHMS: [&Algorithm; 4] = [&SHA1_FOR_LEGACY_USE_ONLY, &SHA256, &SHA3_256, &SHA512];
+
+/// A version that no node has.
+const WRONG_VERSION: i32 = -2;
+
+/// Who may write new nodes.
+#[derive(Debug)]
+pub(super) enum Writers {
+    /// `zookeeper.auth` is not set.
+    Anyone,
+    /// We have this identity, while other agents may not authenticate yet.
+    Transitional(AuthId),
+    Only(AuthId),
+}
 
 /// The ACLs that the configuration asks for.
 #[derive(Debug)]
 pub(super) struct Policy {
-    /// For the nodes that applications read. `None` without `zookeeper.auth`.
-    published: Option<Vec<Acl>>,
-    transitional: [Acl; 2],
+    auth: Option<Auth>,
+    identity: OnceLock<AuthId>,
     /// Set once the tree was seen restricted. Saves a round trip for each later create.
     restricted: AtomicBool,
 }
 
 impl Policy {
     pub(super) fn new(options: &Options) -> Self {
-        let creator = || Acl::new(Permission::ALL, AuthId::authed());
-        let published = options.auth.as_ref().map(|auth| {
-            let readers = match &auth.readers {
-                Readers::World => vec![AuthId::anyone()],
-                Readers::Digest(users) => users.iter().map(|user| AuthId::new("digest", user)).collect(),
-            };
-            std::iter::once(creator()).chain(readers.into_iter().map(|id| Acl::new(Permission::READ, id))).collect()
-        });
-        let shared = Permission::READ | Permission::WRITE | Permission::CREATE | Permission::DELETE;
-        Self { published, transitional: [creator(), Acl::new(shared, AuthId::anyone())], restricted: false.into() }
+        Self { auth: options.auth.clone(), identity: OnceLock::new(), restricted: false.into() }
     }
 
     /// Returns the ACL for `node`.
-    pub(super) fn acl(&self, node: &str, tree: &Tree, in_transition: bool) -> Acls<'_> {
+    pub(super) fn acl(&self, node: &str, tree: &Tree, writers: &Writers) -> Vec<Acl> {
         let is_published = tree.base().starts_with(node)
             || node == tree.directory(HISTORY)
             || matches!(tree.path(node), Some(Path::Topology | Path::History(_)));
-        match &self.published {
-            None => Acls::anyone_all(),
-            Some(_) if in_transition => Acls::new(&self.transitional),
-            Some(published) if is_published => Acls::new(published),
-            Some(_) => Acls::creator_all(),
+        let readers = match self.auth.as_ref().filter(|_| is_published).map(|auth| &auth.readers) {
+            None => Vec::new(),
+            Some(Readers::World) => vec![AuthId::anyone()],
+            Some(Readers::Digest(users)) => users.iter().map(|user| AuthId::new("digest", user)).collect(),
+        };
+        let owner = |id: &AuthId| Acl::new(Permission::ALL, id.clone());
+        let shared = Permission::READ | Permission::WRITE | Permission::CREATE | Permission::DELETE;
+        match writers {
+            Writers::Anyone => vec![owner(&AuthId::anyone())],
+            Writers::Transitional(id) => vec![owner(id), Acl::new(shared, AuthId::anyone())],
+            Writers::Only(id) => {
+                [owner(id)].into_iter().chain(readers.into_iter().map(|id| Acl::new(Permission::READ, id))).collect()
+            }
         }
     }
 
-    /// Returns whether we authenticate while other agents may not do so yet.
-    pub(super) async fn in_transition(&self, live: &LiveSession, tree: &Tree) -> Result<bool, String> {
-        if self.published.is_none() || self.restricted.load(Ordering::Relaxed) {
-            return Ok(false);
+    pub(super) async fn writers(&self, live: &LiveSession, tree: &Tree) -> Result<Writers, String> {
+        let Some(id) = self.identity(live, tree).await? else { return Ok(Writers::Anyone) };
+        if !self.restricted.load(Ordering::Relaxed)
+            && let Some(acl) = read_acl(live, &tree.directory(AGENTS)).await?
+        {
+            if acl.iter().any(|entry| entry.scheme() == "world" && entry.permission().has(Permission::CREATE)) {
+                return Ok(Writers::Transitional(id));
+            }
+            self.restricted.store(true, Ordering::Relaxed);
         }
-        let Some(acl) = read_acl(live, &tree.directory(AGENTS)).await? else { return Ok(false) };
-        let world_writable =
-            acl.iter().any(|entry| entry.scheme() == "world" && entry.permission().has(Permission::CREATE));
-        self.restricted.fetch_or(!world_writable, Ordering::Relaxed);
-        Ok(world_writable)
+        Ok(Writers::Only(id))
+    }
+
+    /// Returns our digest identity, or `None` without `zookeeper.auth`. A wrong one would lock us out, so the server
+    /// must confirm it. If it confirms none, this returns the `auth` scheme.
+    pub(super) async fn identity(&self, live: &LiveSession, tree: &Tree) -> Result<Option<AuthId>, String> {
+        let (Some(auth), None) = (&self.auth, self.identity.get()) else { return Ok(self.identity.get().cloned()) };
+        let credentials = format!("{}:{}", auth.user, auth.password);
+        let user = credentials.split(':').next().unwrap_or_default();
+        // The trial needs a parent in which we may create nodes. The last one is `/`.
+        for parent in tree.parents().iter().rev().chain([&String::new()]) {
+            for algorithm in ALGORITHMS {
+                let hash = BASE64_STANDARD.encode(digest::digest(algorithm, credentials.as_bytes()));
+                let id = AuthId::new("digest", &format!("{user}:{hash}"));
+                match live.limited(try_identity(live, &format!("{parent}/identity-trial"), &id)).await {
+                    Ok(Error::BadVersion) => return Ok(Some(self.identity.get_or_init(|| id).clone())),
+                    Ok(Error::NoAuth) => {}
+                    Ok(_) => break,
+                    Err(error) => return Err(format!("verifying the digest of zookeeper.auth: {error}")),
+                }
+            }
+        }
+        Ok(Some(AuthId::authed()))
+    }
+}
+
+/// Creates `node` for `id` and writes to it, in a transaction that always fails. Returns the write's error, which is
+/// `BadVersion` only if we are `id`, or `NoNode` if the node cannot be created.
+async fn try_identity(live: &LiveSession, node: &str, id: &AuthId) -> Result<Error, Error> {
+    let mut trial = live.client.new_multi_writer();
+    let acl = [Acl::new(Permission::ALL, id.clone())];
+    trial.add_create(node, b"", &CreateMode::Persistent.with_acls(Acls::new(&acl)))?;
+    trial.add_set_data(node, b"", Some(WRONG_VERSION))?;
+    match trial.commit().await {
+        Err(MultiWriteError::RequestFailed { source }) => Err(source),
+        Err(MultiWriteError::OperationFailed { index: 1, source }) => Ok(source),
+        _ => Ok(Error::NoNode),
     }
 }
 

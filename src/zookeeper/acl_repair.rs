@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use zookeeper_client::{Acl, Error, Permission};
 
-use super::acl::read_acl;
+use super::acl::{Writers, read_acl};
 use super::removal::children;
 use super::session::{CallError, LiveSession};
 use super::tree::AGENTS;
@@ -16,34 +16,38 @@ use crate::model::snapshot::ClusterSnapshot;
 const BATCH: usize = 50;
 
 impl Writer {
-    /// Returns the members that restricting the tree could lock out: those without a running agent that has the same
-    /// credentials as the agent `own`. Empty if the tree is restricted already.
+    /// Returns the members that restricting the tree could lock out: those without a running agent that has our
+    /// credentials. Empty if the tree is restricted already.
     ///
     /// # Errors
     /// ZooKeeper cannot be read.
-    pub async fn acl_blockers(&self, own: &str, view: &ClusterSnapshot) -> Result<Vec<String>, String> {
+    pub async fn acl_blockers(&self, view: &ClusterSnapshot) -> Result<Vec<String>, String> {
         let live = self.session_handle.live()?;
-        if !self.policy.in_transition(&live, &self.tree).await? {
-            return Ok(Vec::new());
-        }
+        let Writers::Transitional(own) = self.policy.writers(&live, &self.tree).await? else { return Ok(Vec::new()) };
         let mut names = BTreeSet::from_iter(children(&live, &self.tree.directory(AGENTS)).await?);
         if let Some(topology) = view.topology.record() {
             names.extend(topology.members.keys().cloned());
         }
-        let own_identity = self.identity(&live, own).await?;
         let mut blockers = Vec::new();
         for name in names {
-            if own_identity.is_none() || self.identity(&live, &name).await? != own_identity {
+            let acl = read_acl(&live, &self.tree.node(&Path::Agent(name.clone()))).await?.unwrap_or_default();
+            if !acl.iter().any(|entry| *entry.auth_id() == own) {
                 blockers.push(name);
             }
         }
         Ok(blockers)
     }
 
-    /// Returns the digest identity that created `agents/<name>`. ZooKeeper masks all but our own as `user:x`.
-    async fn identity(&self, live: &LiveSession, name: &str) -> Result<Option<String>, String> {
-        let acl = read_acl(live, &self.tree.node(&Path::Agent(name.to_owned()))).await?.unwrap_or_default();
-        Ok(acl.iter().find(|entry| entry.scheme() == "digest").map(|entry| entry.id().to_owned()))
+    /// Returns who may write a restricted tree.
+    async fn restricted(&self, live: &LiveSession) -> Result<Writers, String> {
+        match self.policy.identity(live, &self.tree).await? {
+            Some(id) if id.scheme() == "digest" => Ok(Writers::Only(id)),
+            _ => {
+                Err("ZooKeeper does not confirm the digest of zookeeper.auth; hint: allow this user to create nodes, \
+                      use an ASCII password, and SHA1, SHA-256, SHA-512 or SHA3-256 as ZooKeeper's digestAlg"
+                    .to_owned())
+            }
+        }
     }
 
     /// Returns the paths of all nodes of the cluster.
@@ -67,12 +71,13 @@ impl Writer {
     /// ZooKeeper cannot be read.
     pub async fn wrong_acls(&self) -> Result<Vec<String>, String> {
         let live = self.session_handle.live()?;
+        let writers = self.restricted(&live).await?;
         let mut wrong = Vec::new();
         for batch in self.nodes().await?.chunks(BATCH) {
             let reads: Vec<_> = batch.iter().map(|node| (node, read_acl(&live, node))).collect();
             for (node, read) in reads {
                 let Some(actual) = read.await? else { continue };
-                let wanted = self.policy.acl(node, &self.tree, false);
+                let wanted = self.policy.acl(node, &self.tree, &writers);
                 if !covers(&actual, &wanted) || !covers(&wanted, &actual) {
                     wrong.push(node.clone());
                 }
@@ -90,9 +95,10 @@ impl Writer {
     pub async fn repair_acls(&self) -> Result<usize, String> {
         let live = self.session_handle.live()?;
         let nodes = self.wrong_acls().await?;
+        let writers = self.restricted(&live).await?;
         let mut result = Ok(nodes.len());
         for node in &nodes {
-            match live.limited(live.client.set_acl(node, &self.policy.acl(node, &self.tree, false), None)).await {
+            match live.limited(live.client.set_acl(node, &self.policy.acl(node, &self.tree, &writers), None)).await {
                 Ok(_) | Err(CallError::Zookeeper(Error::NoNode)) => {}
                 Err(CallError::Zookeeper(Error::NoAuth)) => {
                     result =

@@ -3,7 +3,7 @@
 use tracing::{debug, warn};
 use zookeeper_client::{Acls, CreateMode, Error, MultiWriteError, MultiWriteResult, MultiWriter};
 
-use super::acl::Policy;
+use super::acl::{Policy, Writers};
 use super::session::{CallError, LiveSession, SessionHandle};
 use super::tree::{Tree, encode};
 pub use crate::core::lease::{Outcome, Refusal};
@@ -35,14 +35,11 @@ impl Writer {
     pub async fn prepare(&self) -> Result<(), String> {
         let live = self.session_handle.live()?;
         let nodes = self.tree.parents();
-        let in_transition = self.policy.in_transition(&live, &self.tree).await?;
+        let writers = self.policy.writers(&live, &self.tree).await?;
+        let acls: Vec<_> = nodes.iter().map(|node| self.policy.acl(node, &self.tree, &writers)).collect();
         // Pipelining is safe, because a session's calls execute in order.
-        let calls: Vec<_> = nodes
-            .iter()
-            .map(|node| {
-                let acls = self.policy.acl(node, &self.tree, in_transition);
-                live.client.create(node, b"", &CreateMode::Persistent.with_acls(acls))
-            })
+        let calls: Vec<_> = (nodes.iter().zip(&acls))
+            .map(|(node, acl)| live.client.create(node, b"", &CreateMode::Persistent.with_acls(Acls::new(acl))))
             .collect();
         for (node, call) in nodes.iter().zip(calls) {
             match live.limited(call).await {
@@ -96,17 +93,18 @@ impl Writer {
 
     /// Executes `ops` in the session of `live`.
     pub(super) async fn transact(&self, live: &LiveSession, ops: &[Op]) -> Outcome {
-        let mut in_transition = false;
+        // Only a create needs an ACL.
+        let mut writers = Writers::Anyone;
         if ops.iter().any(|op| matches!(op, Op::Create(..))) {
-            match self.policy.in_transition(live, &self.tree).await {
-                Ok(found) => in_transition = found,
+            match self.policy.writers(live, &self.tree).await {
+                Ok(found) => writers = found,
                 Err(why) => return Outcome::NotDone { why },
             }
         }
         // Use a transaction even for one operation, to keep a single code path.
         let mut transaction = live.client.new_multi_writer();
         for op in ops {
-            if let Err(error) = self.add(&mut transaction, op, in_transition) {
+            if let Err(error) = self.add(&mut transaction, op, &writers) {
                 return Outcome::NotDone { why: format!("{}: {error}", self.tree.node(op.path())) };
             }
         }
@@ -118,15 +116,15 @@ impl Writer {
         }
     }
 
-    fn add(&self, transaction: &mut MultiWriter<'_>, op: &Op, in_transition: bool) -> Result<(), Error> {
+    fn add(&self, transaction: &mut MultiWriter<'_>, op: &Op, writers: &Writers) -> Result<(), Error> {
         let node = self.tree.node(op.path());
         match op {
             Op::Check(_, version) => transaction.add_check_version(&node, *version),
             Op::Set(_, record, version) => transaction.add_set_data(&node, &encode(record), Some(*version)),
             Op::Delete(_, version) => transaction.add_delete(&node, Some(*version)),
             Op::Create(path, record) => {
-                let options = mode(path).with_acls(self.policy.acl(&node, &self.tree, in_transition));
-                transaction.add_create(&node, &encode(record), &options)
+                let acl = self.policy.acl(&node, &self.tree, writers);
+                transaction.add_create(&node, &encode(record), &mode(path).with_acls(Acls::new(&acl)))
             }
         }
     }

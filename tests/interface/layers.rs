@@ -90,6 +90,8 @@ const CORE_CRATES: &[&str] = &["std", "serde", "thiserror", "proptest", "crate",
 
 /// The dependencies of the `datasource` feature. Crates that only the agent needs must not appear here.
 const CLIENT_CRATES: &[&str] = &[
+    "aws-lc-rs",
+    "base64",
     "deadpool",
     "jiff",
     "mysql_async",

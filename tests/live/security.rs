@@ -221,8 +221,7 @@ fn secrets_are_never_exposed() {
     });
 }
 
-/// The log and `check` both report a wrong ZooKeeper password. TLS is off, because a client certificate would also
-/// grant write access.
+/// The log and `check` both report a wrong ZooKeeper password.
 #[test]
 #[ignore = "needs servers"]
 fn wrong_zookeeper_password_is_reported() {

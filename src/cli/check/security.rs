@@ -165,7 +165,7 @@ pub(super) async fn acls(config: &Config, tree: &Tree, report: &mut Report) {
     let Some(example) = wrong.iter().find(|node| node.ends_with("/topology")).or(wrong.first()) else {
         return report.should(RULE, true, "the ACLs match zookeeper.auth", "");
     };
-    let blockers = tree.writer.acl_blockers(&config.name, &tree.now()).await.unwrap_or_default();
+    let blockers = tree.writer.acl_blockers(&tree.now()).await.unwrap_or_default();
     let hint = match blockers.join(", ").as_str() {
         "" => "the primary's agent repairs ACLs within 30 s; otherwise check its zookeeper.auth and its log".to_owned(),
         names => format!("run the agent with the same zookeeper.auth on {names}, or 'remove' members that are gone"),

@@ -1,5 +1,6 @@
 //! Tests `src/zookeeper` on a real ZooKeeper 3.8: watches, writes with unknown outcomes, and lease ownership.
 
+mod acl;
 mod fleet;
 mod timing;
 mod tls;

@@ -11,8 +11,9 @@ use support::certificates::{Authority, Signed, write};
 use support::ports;
 use support::zookeeper::*;
 use tokio::time::timeout;
-use zookeeper_client::{Client, Error};
+use zookeeper_client::{Client, Error, TlsOptions};
 
+use super::acl::{TOPOLOGY, primary};
 use super::{OPENED, assert_done, assert_renewed};
 
 /// A server whose secure port requires client certificates.
@@ -161,4 +162,21 @@ async fn each_tls_error_has_a_hint() {
         &["does not match", "zk1.example.org", "subject alternative name"],
     )
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
+async fn a_client_certificate_grants_nothing() {
+    let (folder, authority) = (tempfile::tempdir().unwrap(), Authority::new("ca"));
+    let secure = Secure::start(&authority, &authority.sign(&["127.0.0.1"])).await;
+    let certificate = authority.sign(&["db1"]);
+    let options = secure.options(Some(files(folder.path(), &authority, Some(&certificate))));
+    let _agent = primary(options.clone()).await;
+
+    let pem = certificate.together();
+    let tls = TlsOptions::new().with_pem_ca(&authority.pem).unwrap().with_pem_identity(&pem, &pem).unwrap();
+    let connector = Client::connector().with_session_timeout(PATIENCE).with_tls(tls);
+    let without_password = connector.clone().secure_connect(&options.hosts[0]).await.unwrap();
+    assert_eq!(without_password.delete(TOPOLOGY, None).await, Err(Error::NoAuth));
+    assert_eq!(without_password.set_data(TOPOLOGY, b"", None).await, Err(Error::NoAuth));
 }
