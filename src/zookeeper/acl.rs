@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use aws_lc_rs::digest::{self, Algorithm, SHA1_FOR_LEGACY_USE_ONLY, SHA3_256, SHA256, SHA512};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Error, MultiWriteError, Permission};
+use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Error, MultiWriteError, Permission, Stat};
 
 use super::session::{Auth, CallError, LiveSession, Options, Readers};
 use super::tree::{AGENTS, HISTORY, Tree};
@@ -26,7 +26,7 @@ use crate::model::action::Path;
 const ALGORITHMS: [&Algorithm; 4] = [&SHA1_FOR_LEGACY_USE_ONLY, &SHA256, &SHA3_256, &SHA512];
 
 /// A version that no node has.
-const WRONG_VERSION: i32 = -2;
+pub(super) const WRONG_VERSION: i32 = -2;
 
 /// Who may write new nodes.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl Policy {
     pub(super) async fn writers(&self, live: &LiveSession, tree: &Tree) -> Result<Writers, String> {
         let Some(id) = self.identity(live, tree).await? else { return Ok(Writers::Anyone) };
         if !self.restricted.load(Ordering::Relaxed)
-            && let Some(acl) = read_acl(live, &tree.directory(AGENTS)).await?
+            && let NodeAcl::Visible(acl, _) = read_acl(live, &tree.directory(AGENTS)).await?
         {
             if acl.iter().any(|entry| entry.scheme() == "world" && entry.permission().has(Permission::CREATE)) {
                 return Ok(Writers::Transitional(id));
@@ -123,13 +123,22 @@ async fn try_identity(live: &LiveSession, node: &str, id: &AuthId) -> Result<Err
     }
 }
 
-/// Sends the request immediately. Returns `None` if the node is missing or hidden from us.
-pub(super) fn read_acl(live: &LiveSession, node: &str) -> impl Future<Output = Result<Option<Vec<Acl>>, String>> {
+/// The result of reading a node's ACL.
+pub(super) enum NodeAcl {
+    Missing,
+    /// We have neither READ nor ADMIN.
+    Hidden,
+    Visible(Vec<Acl>, Stat),
+}
+
+/// Sends the request immediately.
+pub(super) fn read_acl(live: &LiveSession, node: &str) -> impl Future<Output = Result<NodeAcl, String>> {
     let request = live.client.get_acl(node);
     async move {
         match live.limited(request).await {
-            Ok((acl, _)) => Ok(Some(acl)),
-            Err(CallError::Zookeeper(Error::NoNode | Error::NoAuth)) => Ok(None),
+            Ok((acl, stat)) => Ok(NodeAcl::Visible(acl, stat)),
+            Err(CallError::Zookeeper(Error::NoNode)) => Ok(NodeAcl::Missing),
+            Err(CallError::Zookeeper(Error::NoAuth)) => Ok(NodeAcl::Hidden),
             Err(error) => Err(format!("reading the ACL of {node}: {error}")),
         }
     }

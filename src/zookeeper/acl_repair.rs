@@ -1,10 +1,10 @@
-//! Restricts a tree that was created without `zookeeper.auth`. [`super::acl`] describes the transition.
+//! Compares the ACLs of a tree with `zookeeper.auth`, and repairs them. [`super::acl`] describes the transition.
 
 use std::collections::BTreeSet;
 
-use zookeeper_client::{Acl, Error, Permission};
+use zookeeper_client::{Acl, AuthId, Error, Permission};
 
-use super::acl::{Writers, read_acl};
+use super::acl::{NodeAcl, WRONG_VERSION, Writers, read_acl};
 use super::removal::children;
 use super::session::{CallError, LiveSession};
 use super::tree::AGENTS;
@@ -14,6 +14,24 @@ use crate::model::snapshot::ClusterSnapshot;
 
 /// ACL reads in flight at once. Lease renewals queue behind them.
 const BATCH: usize = 50;
+
+/// A node whose ACL differs from the configuration.
+#[derive(Debug)]
+pub struct WrongAcl {
+    pub node: String,
+    /// The first difference, such as `grants ALL to ip:10.0.0.0/8`.
+    pub difference: String,
+    wanted: Vec<Acl>,
+}
+
+/// The result of comparing every ACL of the cluster.
+#[derive(Debug, Default)]
+pub struct Audit {
+    /// The number of nodes.
+    pub nodes: u32,
+    /// `agents` is first.
+    pub wrong: Vec<WrongAcl>,
+}
 
 impl Writer {
     /// Returns the members that restricting the tree could lock out: those without a running agent that has our
@@ -30,18 +48,18 @@ impl Writer {
         }
         let mut blockers = Vec::new();
         for name in names {
-            let acl = read_acl(&live, &self.tree.node(&Path::Agent(name.clone()))).await?.unwrap_or_default();
-            if !acl.iter().any(|entry| *entry.auth_id() == own) {
+            let acl = read_acl(&live, &self.tree.node(&Path::Agent(name.clone()))).await?;
+            if !matches!(acl, NodeAcl::Visible(acl, _) if acl.iter().any(|entry| *entry.auth_id() == own)) {
                 blockers.push(name);
             }
         }
         Ok(blockers)
     }
 
-    /// Returns who may write a restricted tree.
-    async fn restricted(&self, live: &LiveSession) -> Result<Writers, String> {
+    /// Returns our digest identity, without which no ACL can be compared.
+    async fn digest(&self, live: &LiveSession) -> Result<AuthId, String> {
         match self.policy.identity(live, &self.tree).await? {
-            Some(id) if id.scheme() == "digest" => Ok(Writers::Only(id)),
+            Some(id) if id.scheme() == "digest" => Ok(id),
             _ => {
                 Err("ZooKeeper does not confirm the digest of zookeeper.auth; hint: allow this user to create nodes, \
                       use an ASCII password, and SHA1, SHA-256, SHA-512 or SHA3-256 as ZooKeeper's digestAlg"
@@ -50,70 +68,115 @@ impl Writer {
         }
     }
 
-    /// Returns the paths of all nodes of the cluster.
+    /// Compares the whole ACL of `<root>/<cluster>` and of every node below it with the configuration.
     ///
     /// # Errors
     /// ZooKeeper cannot be read.
-    pub async fn nodes(&self) -> Result<Vec<String>, String> {
+    pub async fn audit_acls(&self) -> Result<Audit, String> {
         let live = self.session_handle.live()?;
-        let mut nodes = BTreeSet::from([self.tree.base().to_owned()]);
-        for parent in self.tree.parents() {
-            if parent.starts_with(self.tree.base()) {
-                nodes.extend(children(&live, &parent).await?.iter().map(|name| format!("{parent}/{name}")));
-            }
-        }
-        Ok(Vec::from_iter(nodes))
-    }
-
-    /// Returns the nodes whose ACL for `world` or for readers differs from the configuration, `agents` first.
-    ///
-    /// # Errors
-    /// ZooKeeper cannot be read.
-    pub async fn wrong_acls(&self) -> Result<Vec<String>, String> {
-        let live = self.session_handle.live()?;
-        let writers = self.restricted(&live).await?;
-        let mut wrong = Vec::new();
-        for batch in self.nodes().await?.chunks(BATCH) {
+        let writers = Writers::Only(self.digest(&live).await?);
+        let (mut audit, mut queue) = (Audit::default(), vec![self.tree.base().to_owned()]);
+        while !queue.is_empty() {
+            let batch: Vec<_> = queue.drain(..queue.len().min(BATCH)).collect();
             let reads: Vec<_> = batch.iter().map(|node| (node, read_acl(&live, node))).collect();
             for (node, read) in reads {
-                let Some(actual) = read.await? else { continue };
                 let wanted = self.policy.acl(node, &self.tree, &writers);
-                if !covers(&actual, &wanted) || !covers(&wanted, &actual) {
-                    wrong.push(node.clone());
+                let (difference, has_children) = match read.await? {
+                    NodeAcl::Missing => continue,
+                    NodeAcl::Hidden => (Some("denies us access".to_owned()), false),
+                    NodeAcl::Visible(actual, stat) => (difference(&actual, &wanted), stat.num_children > 0),
+                };
+                audit.nodes += 1;
+                if has_children {
+                    match children(&live, node).await {
+                        Ok(names) => queue.extend(names.iter().map(|name| format!("{node}/{name}"))),
+                        // The ACL may lack READ. The audit after the repair finds the children.
+                        Err(_) if difference.is_some() => {}
+                        Err(why) => return Err(why),
+                    }
                 }
+                audit.wrong.extend(difference.map(|difference| WrongAcl { node: node.clone(), difference, wanted }));
             }
         }
         let agents = self.tree.directory(AGENTS);
-        wrong.sort_by_key(|node| *node != agents);
-        Ok(wrong)
+        audit.wrong.sort_by_key(|wrong| wrong.node != agents);
+        Ok(audit)
     }
 
-    /// Applies the configured ACLs and returns the number of changed nodes. Check [`Writer::acl_blockers`] first.
+    /// Applies the configured ACLs, and returns the nodes on which we lack ADMIN. Check [`Writer::acl_blockers`]
+    /// first. A `dry_run` tries only some nodes, with a wrong version. ZooKeeper checks the permission before that.
     ///
     /// # Errors
-    /// ZooKeeper does not answer, or we lack ADMIN on a node. In the second case all other nodes are repaired.
-    pub async fn repair_acls(&self) -> Result<usize, String> {
-        let live = self.session_handle.live()?;
-        let nodes = self.wrong_acls().await?;
-        let writers = self.restricted(&live).await?;
-        let mut result = Ok(nodes.len());
-        for node in &nodes {
-            match live.limited(live.client.set_acl(node, &self.policy.acl(node, &self.tree, &writers), None)).await {
-                Ok(_) | Err(CallError::Zookeeper(Error::NoNode)) => {}
-                Err(CallError::Zookeeper(Error::NoAuth)) => {
-                    result =
-                        Err(format!("no ADMIN permission on {node}; hint: reset its ACL as ZooKeeper's super user"));
-                }
-                Err(error) => return Err(format!("setting the ACL of {node}: {error}")),
+    /// ZooKeeper does not answer.
+    pub async fn repair_acls<'a>(&self, wrong: &'a [WrongAcl], dry_run: bool) -> Result<Vec<&'a WrongAcl>, String> {
+        let (live, version) = (self.session_handle.live()?, dry_run.then_some(WRONG_VERSION));
+        let mut denied = Vec::new();
+        for each in wrong.iter().take(if dry_run { BATCH } else { usize::MAX }) {
+            match live.limited(live.client.set_acl(&each.node, &each.wanted, version)).await {
+                Ok(_) | Err(CallError::Zookeeper(Error::NoNode | Error::BadVersion)) => {}
+                Err(CallError::Zookeeper(Error::NoAuth)) => denied.push(each),
+                Err(error) => return Err(format!("setting the ACL of {}: {error}", each.node)),
             }
         }
-        result
+        Ok(denied)
+    }
+
+    /// Describes an ancestor whose ACL lets others create or replace `<root>/<cluster>`. ZooKeeper checks CREATE and
+    /// DELETE on the parent only, and deletes only empty nodes. No ancestor can therefore harm a cluster in use.
+    ///
+    /// # Errors
+    /// ZooKeeper cannot be read.
+    pub async fn open_ancestor(&self) -> Result<Option<String>, String> {
+        let live = self.session_handle.live()?;
+        let own = self.digest(&live).await?;
+        // The permission with which others could replace the previous node.
+        let mut needed = None;
+        for node in std::path::Path::new(self.tree.base()).ancestors().filter_map(|node| node.to_str()) {
+            let (acl, stat) = match read_acl(&live, node).await? {
+                NodeAcl::Missing => {
+                    needed = Some(Permission::CREATE);
+                    continue;
+                }
+                NodeAcl::Hidden => break,
+                NodeAcl::Visible(acl, stat) => (acl, stat),
+            };
+            let suffices = |entry: &Acl| {
+                needed.is_some_and(|needed| entry.permission() & (needed | Permission::ADMIN) != Permission::NONE)
+            };
+            if let Some(entry) = acl.iter().find(|entry| *entry.auth_id() != own && suffices(entry)) {
+                return Ok(Some(format!("{node} grants {}", describe(entry))));
+            }
+            if stat.num_children > 0 {
+                break;
+            }
+            needed = Some(Permission::DELETE);
+        }
+        Ok(None)
     }
 }
 
-/// Returns whether `acl` has every `world` and read-only entry of `other`. Authenticated writers are not compared:
-/// ZooKeeper expands `auth` to all identities of the creator, including its host's TLS certificate.
-fn covers(acl: &[Acl], other: &[Acl]) -> bool {
-    let compared = |entry: &&Acl| entry.scheme() == "world" || entry.permission() == Permission::READ;
-    other.iter().filter(compared).all(|entry| acl.contains(entry))
+impl WrongAcl {
+    /// Returns how to give the agents ADMIN on the node.
+    pub fn admin_hint(&self) -> String {
+        format!(
+            "check zookeeper.auth; if it is right, log in to zkCli as ZooKeeper's super user or the node's owner, and \
+             run 'addauth digest USER:PASSWORD' with its credentials, then 'setAcl {} auth::cdrwa'",
+            self.node
+        )
+    }
+}
+
+fn difference(actual: &[Acl], wanted: &[Acl]) -> Option<String> {
+    let first_absent = |from: &[Acl], acl: &[Acl]| acl.iter().find(|entry| !from.contains(entry)).map(describe);
+    // Without ADMIN our own digest is masked, so prefer an entry that is certainly foreign.
+    let mut actual = actual.to_vec();
+    actual.sort_by_key(|entry| entry.scheme() == "digest");
+    (first_absent(wanted, &actual).map(|entry| format!("grants {entry}")))
+        .or_else(|| first_absent(&actual, wanted).map(|entry| format!("does not grant {entry}")))
+}
+
+/// Omits a digest's hash, from which the password could be guessed.
+fn describe(entry: &Acl) -> String {
+    let id = entry.id().split_once(':').filter(|_| entry.scheme() == "digest").map_or(entry.id(), |(user, _)| user);
+    format!("{} to {}:{}", entry.permission(), entry.scheme(), id.escape_debug())
 }

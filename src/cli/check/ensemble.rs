@@ -47,8 +47,7 @@ impl fmt::Display for EphemeralNodes {
 }
 
 /// Tests write access by deleting a lock that cannot exist. ZooKeeper checks the ACL first.
-async fn write_access(config: &Config, report: &mut Report) {
-    let Ok(tree) = session::open(config).await else { return };
+async fn write_access(tree: &session::Tree, report: &mut Report) {
     // Without nodes there are no ACLs to test.
     if matches!(tree.now().topology, Node::Absent) {
         return;
@@ -66,14 +65,14 @@ async fn write_access(config: &Config, report: &mut Report) {
         message,
         "use the same zookeeper.auth.user and password as the other agents",
     );
-    if !denied {
-        super::security::acls(config, &tree, report).await;
-    }
 }
 
 /// Queries each ZooKeeper member separately. A lone member is skipped, since it was already reached.
 pub(super) async fn members(config: &Config, report: &mut Report) {
-    write_access(config, report).await;
+    if let Ok(tree) = session::open(config).await {
+        write_access(&tree, report).await;
+        super::security::acls(config, &tree, report).await;
+    }
     if config.zookeeper.hosts.len() < 2 {
         return;
     }

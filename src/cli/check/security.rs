@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
+use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use crate::cli::session::Tree;
 use crate::config::{Config, SecretOrigin};
 use crate::host::private::foreign_parent;
@@ -154,22 +154,39 @@ pub(super) fn peers(config: &Config, report: &mut Report) {
 
 /// Compares the ACLs in ZooKeeper with `zookeeper.auth`.
 pub(super) async fn acls(config: &Config, tree: &Tree, report: &mut Report) {
-    const RULE: &str = "zookeeper-acl";
     if config.zookeeper.auth.is_none() {
         return;
     }
-    let wrong = match tree.writer.wrong_acls().await {
-        Ok(wrong) => wrong,
-        Err(why) => return report.should(RULE, false, why, "check zookeeper.auth and the connection to ZooKeeper"),
+    let (verdict, message, hint) = acl_finding(tree)
+        .await
+        .unwrap_or_else(|why| (Verdict::Warn, why, "check zookeeper.auth and the connection to ZooKeeper".to_owned()));
+    report.add("zookeeper-acl", verdict == Verdict::Pass, verdict, message, hint);
+}
+
+/// Returns the verdict, the message and the hint. Fails only for an ACL that the agents cannot repair.
+async fn acl_finding(tree: &Tree) -> Result<(Verdict, String, String), String> {
+    let wrong = tree.writer.audit_acls().await?.wrong;
+    let Some(first) = wrong.first() else {
+        return Ok(match tree.writer.open_ancestor().await? {
+            None => (Verdict::Pass, "the ACLs match zookeeper.auth".to_owned(), String::new()),
+            Some(grant) => (
+                Verdict::Warn,
+                format!("others can create or replace the cluster's znode until an agent has started: {grant}"),
+                "start the agent, then run check again".to_owned(),
+            ),
+        });
     };
-    let Some(example) = wrong.iter().find(|node| node.ends_with("/topology")).or(wrong.first()) else {
-        return report.should(RULE, true, "the ACLs match zookeeper.auth", "");
+    let blockers = tree.writer.acl_blockers(&tree.now()).await?.join(", ");
+    let (verdict, example, hint) = if !blockers.is_empty() {
+        let hint =
+            format!("run the agent with the same zookeeper.auth on {blockers}, or 'remove' members that are gone");
+        (Verdict::Warn, first, hint)
+    } else if let Some(denied) = tree.writer.repair_acls(&wrong, true).await?.first() {
+        (Verdict::Fail, *denied, denied.admin_hint())
+    } else {
+        let hint = "the primary's agent repairs ACLs at its next audit; otherwise check its zookeeper.auth and its log";
+        (Verdict::Warn, first, hint.to_owned())
     };
-    let blockers = tree.writer.acl_blockers(&tree.now()).await.unwrap_or_default();
-    let hint = match blockers.join(", ").as_str() {
-        "" => "the primary's agent repairs ACLs within 30 s; otherwise check its zookeeper.auth and its log".to_owned(),
-        names => format!("run the agent with the same zookeeper.auth on {names}, or 'remove' members that are gone"),
-    };
-    let message = format!("{} ACLs are open to everyone or have the wrong readers, such as on {example}", wrong.len());
-    report.should(RULE, false, message, hint);
+    let (count, node, difference) = (wrong.len(), &example.node, &example.difference);
+    Ok((verdict, format!("ACLs that differ from zookeeper.auth: {count}; for example, {node} {difference}"), hint))
 }

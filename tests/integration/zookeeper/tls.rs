@@ -11,9 +11,9 @@ use support::certificates::{Authority, Signed, write};
 use support::ports;
 use support::zookeeper::*;
 use tokio::time::timeout;
-use zookeeper_client::{Client, Error, TlsOptions};
+use zookeeper_client::{Acls, Client, Error, TlsOptions};
 
-use super::acl::{TOPOLOGY, primary};
+use super::acl::{TOPOLOGY, primary, repair};
 use super::{OPENED, assert_done, assert_renewed};
 
 /// A server whose secure port requires client certificates.
@@ -171,12 +171,19 @@ async fn a_client_certificate_grants_nothing() {
     let secure = Secure::start(&authority, &authority.sign(&["127.0.0.1"])).await;
     let certificate = authority.sign(&["db1"]);
     let options = secure.options(Some(files(folder.path(), &authority, Some(&certificate))));
-    let _agent = primary(options.clone()).await;
+    let agent = primary(options.clone()).await;
 
     let pem = certificate.together();
     let tls = TlsOptions::new().with_pem_ca(&authority.pem).unwrap().with_pem_identity(&pem, &pem).unwrap();
     let connector = Client::connector().with_session_timeout(PATIENCE).with_tls(tls);
     let without_password = connector.clone().secure_connect(&options.hosts[0]).await.unwrap();
     assert_eq!(without_password.delete(TOPOLOGY, None).await, Err(Error::NoAuth));
+    assert_eq!(without_password.set_data(TOPOLOGY, b"", None).await, Err(Error::NoAuth));
+
+    // Older agents wrote the `auth` scheme.
+    let older = connector.with_auth("digest", b"ha:secret").secure_connect(&options.hosts[0]).await.unwrap();
+    older.set_acl(TOPOLOGY, &Acls::creator_all(), None).await.unwrap();
+    without_password.set_data(TOPOLOGY, b"", None).await.unwrap();
+    assert_eq!(repair(&agent).await, Ok(1));
     assert_eq!(without_password.set_data(TOPOLOGY, b"", None).await, Err(Error::NoAuth));
 }
