@@ -84,7 +84,7 @@ pub static KEYS: &[Key] = &[
     key("zookeeper.auth.password_file", SecretFile, Unset, NeedsRestart, "a file that holds the password"),
     key("zookeeper.auth.password_env", SecretEnv, Unset, NeedsRestart,
         "an environment variable that holds the password"),
-    key("zookeeper.auth.readers", Readers, Fixed("world"), NeedsRestart, "who may read topology and history"),
+    key("zookeeper.auth.readers", Readers, Fixed("world"), NeedsRestart, "who may read topology, agents and history"),
     key("zookeeper.tls.ca_file", FILE, Unset, NeedsRestart, "the CA bundle; enables TLS"),
     key("zookeeper.tls.cert_file", FILE, Unset, NeedsRestart, "the agent's certificate"),
     key("zookeeper.tls.key_file", FILE, Unset, NeedsRestart, "the certificate's private key"),

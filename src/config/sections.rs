@@ -68,7 +68,7 @@ pub struct ZooKeeper {
     pub op_timeout: Duration,
     /// Digest authentication, if a user is set.
     pub auth: Option<Auth>,
-    /// Who may read `topology` and `history`.
+    /// Who may read `topology`, `agents` and `history`.
     pub readers: Readers,
     /// TLS settings, if configured.
     pub tls: Option<Tls>,

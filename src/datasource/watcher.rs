@@ -86,7 +86,7 @@ impl WatchOptions {
     }
 
     /// Also tracks replica lag, for selectors with a lag limit. This costs a few reads per second, because `agents`
-    /// changes with every heartbeat. With `zookeeper.auth`, only the agents' own user can read it.
+    /// changes with every heartbeat.
     #[must_use]
     pub fn with_lag(self) -> Self {
         Self { lag: true, ..self }
@@ -171,7 +171,7 @@ impl ZkWatcher {
     #[must_use]
     pub fn start(options: WatchOptions) -> Self {
         let session_handle = SessionHandle::open(options.session, now);
-        let follow = if options.lag { Viewer::start } else { Viewer::of_topology };
+        let follow = if options.lag { Viewer::of_published } else { Viewer::of_topology };
         let viewer = follow(&session_handle, options.tree.clone(), now);
         let (publish, snapshot) = watch::channel(Arc::default());
         let start = Some(now());

@@ -54,9 +54,10 @@ impl Policy {
 
     /// Returns the ACL for `node`.
     pub(super) fn acl(&self, node: &str, tree: &Tree, writers: &Writers) -> Vec<Acl> {
+        // Routers read the replication lag from `agents`.
         let is_published = tree.base().starts_with(node)
-            || node == tree.directory(HISTORY)
-            || matches!(tree.path(node), Some(Path::Topology | Path::History(_)));
+            || [AGENTS, HISTORY].iter().any(|name| node == tree.directory(name))
+            || matches!(tree.path(node), Some(Path::Topology | Path::Agent(_) | Path::History(_)));
         let readers = match self.auth.as_ref().filter(|_| is_published).map(|auth| &auth.readers) {
             None => Vec::new(),
             Some(Readers::World) => vec![AuthId::anyone()],

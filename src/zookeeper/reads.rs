@@ -109,8 +109,8 @@ impl<'a> Reads<'a> {
         async move {
             match request.await {
                 Ok((names, _)) => Ok(names),
-                // Clients in `zookeeper.auth.readers` cannot list these and need not. An agent with a wrong password is
-                // stopped by the unreadable `master` and `lease`.
+                // Clients in `zookeeper.auth.readers` cannot list locks and need not. An agent with a wrong password
+                // is stopped by the unreadable `master` and `lease`.
                 Err(Error::NoNode | Error::NoAuth) => Ok(Vec::new()),
                 Err(error) => Err(error),
             }

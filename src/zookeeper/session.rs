@@ -54,7 +54,7 @@ pub struct Options {
 pub struct Auth {
     pub user: String,
     pub password: String,
-    /// Who may read `topology` and `history`.
+    /// Who may read `topology`, `agents` and `history`.
     pub readers: Readers,
 }
 

@@ -31,6 +31,8 @@ pub struct Viewer {
 enum Extent {
     /// Everything that decisions need.
     All,
+    /// Like `All`, but ignores changes of the nodes that `zookeeper.auth.readers` cannot read.
+    Published,
     /// Only `topology`. A change also rereads the nodes that share its request.
     Topology,
 }
@@ -57,6 +59,11 @@ impl Viewer {
     /// stay empty, and the other nodes may be stale.
     pub fn of_topology(session_handle: &SessionHandle, tree: Tree, clock: Clock) -> Viewer {
         Self::watch_tree(session_handle, tree, clock, Extent::Topology)
+    }
+
+    /// Watches `topology` and `agents`. The other nodes may be stale.
+    pub fn of_published(session_handle: &SessionHandle, tree: Tree, clock: Clock) -> Viewer {
+        Self::watch_tree(session_handle, tree, clock, Extent::Published)
     }
 
     fn watch_tree(session_handle: &SessionHandle, tree: Tree, clock: Clock, extent: Extent) -> Viewer {
@@ -175,7 +182,7 @@ impl Task {
         let tree = self.tree.clone();
         // Send the watch request before the first read, so that no change is missed.
         let node = match self.extent {
-            Extent::All => tree.base().to_owned(),
+            Extent::All | Extent::Published => tree.base().to_owned(),
             Extent::Topology => tree.node(&Path::Topology),
         };
         let watching = live.watch(&node);
@@ -192,7 +199,7 @@ impl Task {
             tokio::select! {
                 biased;
                 changed = self.session_handle.changed() => return if changed.is_ok() { WatchEnd::SessionChanged } else { WatchEnd::Closed },
-                event = events.changed() => if !reads.event(&event) {
+                event = events.changed() => if !self.ignores(&event.path) && !reads.event(&event) {
                     // The session has ended, and the watcher must not be polled again.
                     return self.wait(None).await;
                 },
@@ -209,9 +216,14 @@ impl Task {
         }
     }
 
+    fn ignores(&self, node: &str) -> bool {
+        self.extent == Extent::Published
+            && self.tree.path(node).is_some_and(|path| !matches!(path, Path::Topology | Path::Agent(_)))
+    }
+
     fn read_all(&self, reads: &mut Reads<'_>, reply: Option<oneshot::Sender<()>>) {
         match self.extent {
-            Extent::All => reads.all(reply),
+            Extent::All | Extent::Published => reads.all(reply),
             Extent::Topology => reads.topology(reply),
         }
     }

@@ -1,8 +1,12 @@
 //! Tests the ACLs that agents write, their repair, and what `check` says about them.
 
-use mysql_ha_agent::zookeeper::session::{Auth, Options, SessionHandle};
+use std::time::Duration;
+
+use mysql_ha_agent::datasource::{StateDataSource, WatchOptions, ZkStateDataSource, ZkWatcher};
+use mysql_ha_agent::zookeeper::session::{Auth, Options, Readers, SessionHandle};
 use serde_json::{Value, json};
 use support::zookeeper::*;
+use support::{wait_for, world};
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Error, Permission};
 
 use super::assert_done;
@@ -162,4 +166,35 @@ async fn check_reports_ancestors_until_the_cluster_has_nodes() {
     assert_check(&server, "warn", &["/mysql-ha grants DELETE to ip:10.0.0.1"]).await;
     let _agent = primary(server.options()).await;
     assert_check(&server, "pass", &[]).await;
+}
+
+/// The router gets the lag for `route.max_lag` from the same watcher.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
+async fn readers_see_the_lag_but_not_the_control_nodes() {
+    let listed = Readers::Digest(vec!["reader:TwMYkJISsEPORbrSYGWeRLjeNEk=".into()]);
+    for (readers, credentials) in [(Readers::World, None), (listed, Some("reader:secret"))] {
+        let server = Server::start().await;
+        let _agent = primary(Options { auth: Some(Auth { readers, ..auth() }), ..server.options() }).await;
+        let options = WatchOptions::new("orders", &server.options().hosts[0]).with_lag();
+        let watcher = ZkWatcher::start(if credentials.is_some() { options.user("reader", "secret") } else { options });
+        let db1 = ZkStateDataSource::new(&watcher, "db1", mysql_async::OptsBuilder::default());
+        let (owner, node) = (client(&server, Some("ha:secret")).await, format!("{BASE}/agents/db1"));
+        let mut record = world::primary().view.snapshot.agents["db2"].record.clone();
+        for lag in [Duration::from_secs(1000), Duration::from_secs(2000)] {
+            record.server.as_mut().unwrap().lag_ms = Some(lag.as_millis() as u64);
+            owner.set_data(&node, &serde_json::to_vec(&record).unwrap(), None).await.unwrap();
+            wait_for("the reader sees the lag", PATIENCE, async || {
+                (db1.lag() >= Some(lag)).then_some(()).ok_or_else(|| format!("{:?}", db1.lag()))
+            })
+            .await;
+        }
+        let reader = client(&server, credentials).await;
+        assert_eq!(reader.list_children(&format!("{BASE}/agents")).await.unwrap(), ["db1"]);
+        assert_eq!(reader.set_data(&node, b"", None).await, Err(Error::NoAuth));
+        for closed in ["control", "election", "incidents", "lease", "master"] {
+            assert_eq!(reader.get_data(&format!("{BASE}/{closed}")).await, Err(Error::NoAuth), "{closed}");
+        }
+        assert_eq!(client(&server, None).await.get_data(&node).await.is_ok(), credentials.is_none());
+    }
 }

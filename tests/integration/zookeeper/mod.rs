@@ -558,7 +558,7 @@ async fn history_and_incidents_are_bounded() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn with_authentication_others_can_only_read_topology() {
+async fn with_authentication_others_can_only_read_published_nodes() {
     let server = Server::start().await;
     let mut options = server.options();
     options.auth = Some(auth());

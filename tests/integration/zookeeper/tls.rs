@@ -86,7 +86,8 @@ async fn a_lease_is_held_over_tls_with_authentication_and_a_renewed_certificate_
     // An unauthenticated client can read only the public nodes.
     let untrusted = Client::connector().connect(&secure.plain_port()[0]).await.unwrap();
     untrusted.get_data("/mysql-ha/orders/topology").await.unwrap();
-    for closed in ["lease", "master", "agents/db1"] {
+    untrusted.get_data("/mysql-ha/orders/agents/db1").await.unwrap();
+    for closed in ["lease", "master", "control"] {
         let refused = untrusted.get_data(&format!("/mysql-ha/orders/{closed}")).await;
         assert!(matches!(refused, Err(Error::NoAuth)), "{closed}: {refused:?}");
     }
