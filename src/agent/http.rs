@@ -13,7 +13,7 @@ use crate::core::report::health_checks::LoopSnapshot;
 use crate::host::clock;
 use crate::host::limits::raise_open_files;
 use crate::http::routes::{AgentState, route};
-use crate::http::server::{Handler, Limits, serve};
+use crate::http::server::{Endpoint, Handler, Limits, serve};
 
 /// The thread's name. A panic in this thread does not trigger fencing ([`super::fencer::on_panic`]).
 pub(crate) const HTTP_THREAD: &str = "http";
@@ -22,14 +22,14 @@ const CONNECTIONS: u64 = 1100;
 /// Timeout for receiving a request and for sending the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Starts the HTTP server. Returns the channel through which a reload changes the listen address.
+/// Starts the HTTP server. Returns the channel through which a reload changes the endpoint.
 pub(crate) fn start(
     config: &Config,
     shared: &Shared,
     last_cycle: watch::Receiver<Option<Arc<LoopSnapshot>>>,
     guard: watch::Receiver<Option<bool>>,
     history: History,
-) -> watch::Sender<Option<String>> {
+) -> watch::Sender<Option<Endpoint>> {
     let handler = handler(shared.clone(), last_cycle, guard, history);
     let (listen, address) = watch::channel(None);
     listen_at(&listen, config);
@@ -55,10 +55,12 @@ pub(crate) fn server_header(cluster: &str, name: &str) -> String {
     format!("mysql-ha-agent/{} ({cluster}/{name})", env!("CARGO_PKG_VERSION"))
 }
 
-/// Applies the configured listen address.
-pub(crate) fn listen_at(listen: &watch::Sender<Option<String>>, config: &Config) {
-    let address = config.http.listen.as_ref().map(ToString::to_string);
-    listen.send_if_modified(|before| std::mem::replace(before, address.clone()) != address);
+/// Applies the configured listen address and host names.
+pub(crate) fn listen_at(listen: &watch::Sender<Option<Endpoint>>, config: &Config) {
+    // The host's own name often resolves to a loopback address.
+    let hosts = [&config.http.allowed_hosts[..], &[config.name.clone(), config.mysql.advertise.host.clone()]].concat();
+    let endpoint = config.http.listen.as_ref().map(|address| Endpoint { address: address.to_string(), hosts });
+    listen.send_if_modified(|before| std::mem::replace(before, endpoint.clone()) != endpoint);
 }
 
 /// The handler clones the state, so that building a response never blocks a writer.

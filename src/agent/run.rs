@@ -36,6 +36,7 @@ use crate::host::presence::{self, StopFile};
 use crate::host::process::is_dying;
 use crate::host::systemctl::Systemctl;
 use crate::host::{clock, directory};
+use crate::http::server::Endpoint;
 use crate::local::directories::trusted_directories;
 use crate::local::mysqld::{self, MysqldWatch};
 use crate::local::reload::reloads;
@@ -408,8 +409,7 @@ fn stopped(shared: &Shared) -> ExitMessage {
 struct ReloadChannels {
     node: watch::Sender<Arc<NodeConfig>>,
     hooks: watch::Sender<Hooks>,
-    /// The HTTP listen address.
-    listen: watch::Sender<Option<String>>,
+    listen: watch::Sender<Option<Endpoint>>,
 }
 
 /// Applies each configuration reloaded on SIGHUP.

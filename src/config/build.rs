@@ -61,7 +61,7 @@ pub(super) fn build(values: Values) -> Config {
             failover_failed: v.command("hooks.failover_failed"),
             timeout: v.duration("hooks.timeout"),
         },
-        http: Http { listen: v.optional_address("http.listen") },
+        http: Http { listen: v.optional_address("http.listen"), allowed_hosts: allowed_hosts(v) },
         route: route(v),
         tags: tags(v),
         state_dir: v.text("state_dir").into(),
@@ -73,7 +73,18 @@ pub(super) fn build(values: Values) -> Config {
 
 /// Builds the router's configuration, which needs none of the server keys.
 pub(super) fn router(v: &Values) -> Router {
-    Router { cluster: v.text("cluster"), name: v.text("name"), zookeeper: zookeeper(v), route: route(v), log: log(v) }
+    Router {
+        cluster: v.text("cluster"),
+        name: v.text("name"),
+        zookeeper: zookeeper(v),
+        route: route(v),
+        allowed_hosts: allowed_hosts(v),
+        log: log(v),
+    }
+}
+
+fn allowed_hosts(v: &Values) -> Vec<String> {
+    v.optional_texts("http.allowed_hosts").unwrap_or_default()
 }
 
 fn log(v: &Values) -> Log {

@@ -180,6 +180,7 @@ pub static KEYS: &[Key] = &[
 
     key("http.listen", AddressOrOff, Fixed("127.0.0.1:8008"), Applied,
         "the address for health checks and metrics, or off"),
+    key("http.allowed_hosts", Texts, Unset, Applied, "further Host names that may read data over loopback"),
 
     key("route.writes", Listen, Fixed("127.0.0.1:6446"), NeedsRestart,
         "the listener for connections to the primary, or off"),

@@ -51,6 +51,8 @@ pub struct Router {
     pub name: String,
     pub zookeeper: ZooKeeper,
     pub route: Route,
+    /// `http.allowed_hosts`.
+    pub allowed_hosts: Vec<String>,
     pub log: Log,
 }
 
@@ -252,6 +254,8 @@ pub struct Hooks {
 pub struct Http {
     /// The listen address, or `None` for `off`.
     pub listen: Option<HostPort>,
+    /// Further `Host` names that may read data over loopback.
+    pub allowed_hosts: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,6 +4,7 @@
 //! or ZooKeeper. The rest of the agent never waits for this module.
 
 mod events;
+mod host;
 pub mod metrics;
 mod query;
 pub mod response;

@@ -2,6 +2,7 @@
 
 use hyper::{Method, StatusCode, Uri};
 
+use super::host::PublicStatus;
 use super::metrics::Metrics;
 use super::query::replica_filter;
 use super::response::{Response, json, read_only, text};
@@ -65,10 +66,12 @@ pub fn route(method: &Method, uri: &Uri, state: &AgentState<'_>) -> Response {
 
 /// Runs a health check and returns 200 or 503 with the reason.
 fn health_check(state: &AgentState<'_>, check: impl Fn(&HealthCheck<'_>) -> Verdict) -> Response {
-    match state.health_input().map_or_else(|| Err(STARTING.to_owned()), |health| check(&health)) {
+    let mut response = match state.health_input().map_or_else(|| Err(STARTING.to_owned()), |health| check(&health)) {
         Ok(reason) => text(StatusCode::OK, reason),
         Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
-    }
+    };
+    response.extensions_mut().insert(PublicStatus);
+    response
 }
 
 /// Like `health_check`, with a replica filter from the query string. Returns 400 if the query is invalid.

@@ -7,6 +7,7 @@
 //! | headers arrive too slowly | 408 |
 //! | headers are too large or too many | 431 |
 //! | not HTTP/1.0 or 1.1 | 400, or 505 for the HTTP/2 preface |
+//! | a foreign `Host` on loopback | 403, or only the status code of a health check ([`super::host`]) |
 //! | a request body | never buffered; drained briefly so that the response arrives |
 //! | the client does not read | closed after the timeout |
 //! | more than [`Limits::connections`] | the oldest is closed; real clients need only milliseconds |
@@ -20,7 +21,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use hyper::header::{CACHE_CONTROL, HeaderValue, SERVER};
+use hyper::header::{CACHE_CONTROL, HOST, HeaderValue, SERVER};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, StatusCode, Uri};
@@ -34,6 +35,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::events::{Body, event_stream};
+use super::host;
 use super::response::{Response, text};
 
 #[derive(Debug, Clone, Copy)]
@@ -45,6 +47,15 @@ pub struct Limits {
     /// Timeout for reading the headers, and separately for writing the response. For a stream, it limits how long the
     /// client may accept no data.
     pub timeout: Duration,
+}
+
+/// Where to listen.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Endpoint {
+    /// `host:port`.
+    pub address: String,
+    /// Further names that a request on loopback may have as its `Host`. The one in `address` is always allowed.
+    pub hosts: Vec<String>,
 }
 
 /// What a handler answers.
@@ -81,7 +92,7 @@ struct Service {
 }
 
 impl Service {
-    fn respond(&self, method: &Method, uri: &Uri) -> hyper::Response<Body> {
+    fn respond(&self, method: &Method, uri: &Uri, is_allowed: bool) -> hyper::Response<Body> {
         let mut response = match (self.handler)(method, uri) {
             Reply::Page(page) => page.map(Body::Page),
             Reply::Events(values) => match self.streams.clone().try_acquire_owned() {
@@ -92,7 +103,11 @@ impl Service {
                 }
             },
         };
-        response.headers_mut().insert(SERVER, self.name.clone());
+        if is_allowed {
+            response.headers_mut().insert(SERVER, self.name.clone());
+        } else {
+            response = host::refusal(&response).map(Body::Page);
+        }
         response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         response
     }
@@ -101,27 +116,28 @@ impl Service {
 /// Set once a connection has become a stream.
 type Streaming = Arc<OnceLock<()>>;
 
-/// Serves on the address in `listen`, if any, and rebinds when it changes. Returns when the sender is dropped. `name`
+/// Serves on the endpoint in `listen`, if any, and rebinds when it changes. Returns when the sender is dropped. `name`
 /// is the `Server` header, by which `check` recognizes an agent.
-pub async fn serve(mut listen: watch::Receiver<Option<String>>, name: String, limits: Limits, handler: Handler) {
+pub async fn serve(mut listen: watch::Receiver<Option<Endpoint>>, name: String, limits: Limits, handler: Handler) {
     let name = HeaderValue::try_from(name).expect("invariant: configured names have no control characters");
     let service = Arc::new(Service { handler, name, limits, streams: Arc::new(Semaphore::new(limits.streams)) });
     let mut warned = None;
     loop {
-        let address = listen.borrow_and_update().clone();
-        let Some(address) = address else {
+        let endpoint = listen.borrow_and_update().clone();
+        let Some(Endpoint { address, mut hosts }) = endpoint else {
             if listen.changed().await.is_err() {
                 return;
             }
             continue;
         };
+        hosts.push(address.clone());
         match TcpListener::bind(&address).await {
             Ok(listener) => {
                 warned = None;
                 info!(event = "http", address, "listening for HTTP");
                 tokio::select! {
                     // The listener is dropped before the next bind, which may use the same port.
-                    () = accept(listener, &service) => {}
+                    () = accept(listener, &service, hosts.into()) => {}
                     changed = listen.changed() => if changed.is_err() { return },
                 }
             }
@@ -145,7 +161,7 @@ pub async fn serve(mut listen: watch::Receiver<Option<String>>, name: String, li
     }
 }
 
-async fn accept(listener: TcpListener, service: &Arc<Service>) {
+async fn accept(listener: TcpListener, service: &Arc<Service>, hosts: Arc<[String]>) {
     // Oldest first.
     let mut open: VecDeque<(JoinHandle<()>, Streaming)> = VecDeque::new();
     loop {
@@ -158,7 +174,8 @@ async fn accept(listener: TcpListener, service: &Arc<Service>) {
                     oldest.abort();
                 }
                 let streaming = Streaming::default();
-                open.push_back((tokio::spawn(serve_connection(stream, service.clone(), streaming.clone())), streaming));
+                let connection = serve_connection(stream, service.clone(), hosts.clone(), streaming.clone());
+                open.push_back((tokio::spawn(connection), streaming));
             }
             // Usually the process is out of file descriptors.
             Err(error) => {
@@ -169,14 +186,17 @@ async fn accept(listener: TcpListener, service: &Arc<Service>) {
     }
 }
 
-async fn serve_connection(mut stream: TcpStream, service: Arc<Service>, streaming: Streaming) {
+async fn serve_connection(mut stream: TcpStream, service: Arc<Service>, hosts: Arc<[String]>, streaming: Streaming) {
     let (received, limit) = (Notify::new(), service.limits.timeout);
     // Both are for streams: an event must not wait for an acknowledgement, and a dead client must free its slot.
     let _ = stream.set_nodelay(true);
     let _ = sockopt::set_tcp_user_timeout(&stream, u32::try_from(limit.as_millis()).unwrap_or(u32::MAX));
+    // This is the connection's address, because a tunnel also reaches a wildcard listener on loopback.
+    let is_remote = stream.local_addr().is_ok_and(|local| !local.ip().to_canonical().is_loopback());
     let service = service_fn(|request| {
         received.notify_one();
-        let response = service.respond(request.method(), request.uri());
+        let is_allowed = is_remote || request.headers().get_all(HOST).iter().all(|name| host::is_allowed(name, &hosts));
+        let response = service.respond(request.method(), request.uri(), is_allowed);
         if matches!(response.body(), Body::Events(_)) {
             let _ = streaming.set(());
         }

@@ -14,7 +14,7 @@ use super::port::Port;
 use crate::datasource::{NamedDataSource, StateDataSource, ZkWatcher};
 use crate::http::response::{Response, json, read_only, text};
 use crate::http::scrape::Scrape;
-use crate::http::server::{Handler, Limits, Reply, serve};
+use crate::http::server::{Endpoint, Handler, Limits, Reply, serve};
 
 /// Low limits, so that HTTP clients cannot starve application connections.
 pub(super) const LIMITS: Limits = Limits { connections: 50, streams: 250, timeout: Duration::from_secs(5) };
@@ -51,10 +51,10 @@ struct PortStatus {
 }
 
 impl Pages {
-    /// Serves HTTP on `address` until the router exits.
-    pub(super) async fn serve(self, address: String) {
+    /// Serves HTTP on `endpoint` until the router exits.
+    pub(super) async fn serve(self, endpoint: Endpoint) {
         let name = format!("mysql-ha-route/{} ({})", env!("CARGO_PKG_VERSION"), self.watcher.cluster());
-        let (_sender, listen) = watch::channel(Some(address));
+        let (_sender, listen) = watch::channel(Some(endpoint));
         let (watcher, ports) = (self.watcher.clone(), self.ports.clone());
         let (sender, states) = watch::channel(String::new());
         let handler: Handler = Arc::new(move |method, uri| match (method, uri.path()) {

@@ -20,6 +20,7 @@ use crate::host::clock;
 use crate::host::exit::Exit;
 use crate::host::limits::raise_open_files;
 use crate::host::notify::{self, Notifier};
+use crate::http::server::Endpoint;
 
 /// File descriptors reserved for ZooKeeper, logging and the runtime.
 const OTHER_FILES: usize = 100;
@@ -74,7 +75,8 @@ pub(crate) async fn run(config: Router) -> (Exit, String) {
         tasks.spawn(cache.keep_updated(watcher.clone(), primary(&watcher)));
     }
     if let Some(address) = &route.http {
-        tasks.spawn(Pages { watcher, ports }.serve(address.to_string()));
+        let hosts = [&config.allowed_hosts[..], std::slice::from_ref(&config.name)].concat();
+        tasks.spawn(Pages { watcher, ports }.serve(Endpoint { address: address.to_string(), hosts }));
     }
     Notifier::default().cycle_completed(clock::now());
     notify::stop_signal().await;

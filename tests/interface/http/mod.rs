@@ -3,6 +3,7 @@
 
 mod answers;
 mod dashboard;
+mod hosts;
 mod metrics;
 mod packaging;
 mod schema;

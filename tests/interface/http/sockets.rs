@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hyper::{Method, StatusCode, Uri};
 use mysql_ha_agent::http::response::{self, read_only};
-use mysql_ha_agent::http::server::{Limits, Reply, serve};
+use mysql_ha_agent::http::server::{Endpoint, Limits, Reply, serve};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -15,19 +15,23 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// A test server that echoes requests for `/`.
 struct Served {
     address: String,
-    listen: watch::Sender<Option<String>>,
+    listen: watch::Sender<Option<Endpoint>>,
     /// The value that `/events` streams.
     state: watch::Sender<String>,
 }
 
-fn free_address() -> String {
+fn endpoint(address: &str) -> Option<Endpoint> {
+    Some(Endpoint { address: address.to_owned(), hosts: Vec::new() })
+}
+
+pub(super) fn free_address() -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.local_addr().unwrap().to_string()
 }
 
 async fn served(limits: Limits) -> Served {
     let address = free_address();
-    let (listen, address_of) = watch::channel(Some(address.clone()));
+    let (listen, address_of) = watch::channel(endpoint(&address));
     let (state, states) = watch::channel("first".to_owned());
     let handler = Arc::new(move |method: &Method, uri: &Uri| match uri.path() {
         "/" => response::text(StatusCode::OK, format!("{method} {uri}")).into(),
@@ -40,7 +44,7 @@ async fn served(limits: Limits) -> Served {
     Served { address, listen, state }
 }
 
-async fn listens(address: &str) {
+pub(super) async fn listens(address: &str) {
     let connected = async {
         while TcpStream::connect(address).await.is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -58,7 +62,7 @@ fn usual() -> Limits {
 }
 
 /// Sends `bytes` and returns the status code and the full response.
-async fn exchange(address: &str, bytes: &[u8]) -> (u16, String) {
+pub(super) async fn exchange(address: &str, bytes: &[u8]) -> (u16, String) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     // The server may respond and close before the request is fully sent.
     let _ = stream.write_all(bytes).await;
@@ -224,14 +228,14 @@ async fn rebinds_and_retries_a_busy_port() {
     let server = served(usual()).await;
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let wanted = taken.local_addr().unwrap().to_string();
-    server.listen.send_replace(Some(wanted.clone()));
+    server.listen.send_replace(endpoint(&wanted));
     gone(&server.address).await;
     drop(taken);
     listens(&wanted).await;
     assert_eq!(exchange(&wanted, b"GET / HTTP/1.1\r\n\r\n").await.0, 200);
     server.listen.send_replace(None);
     gone(&wanted).await;
-    server.listen.send_replace(Some(server.address.clone()));
+    server.listen.send_replace(endpoint(&server.address));
     listens(&server.address).await;
 }
 
