@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use super::connect::{LazyConnection, Row, STATEMENT_TIMEOUT};
-use super::dump_threads::is_dump_thread;
 use super::error::{MysqlError, code};
 
 /// A session as the process list shows it.
@@ -98,6 +97,18 @@ impl Session {
         format!("session {} of {}: {activity}", self.id, self.user)
     }
 }
+
+/// SQL that tests whether the thread `t` of `performance_schema.threads` sends the binary log.
+///
+/// The command proves nothing: MySQL shows what a client has asked for, also while it sends the denial. These states
+/// ("Replication Source Thread States" in the manual) are entered only after the privilege check.
+macro_rules! is_dump_thread {
+    () => {
+        "(t.PROCESSLIST_STATE LIKE 'Sending binlog event to %' OR t.PROCESSLIST_STATE LIKE '% has sent all binlog to %' \
+         OR t.PROCESSLIST_STATE LIKE 'Finished reading one binlog%')"
+    };
+}
+pub(super) use is_dump_thread;
 
 /// Lists all other sessions. Reads only `performance_schema`, so their locks cannot block it.
 pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Session>, MysqlError> {

@@ -3,22 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::blockers::{end_sessions, is_dump_thread};
 use super::connect::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT};
 use super::error::MysqlError;
 use super::outcome::{ActionResult, ControlError, WithOperation};
 use crate::model::facts::DumpThread;
-
-/// SQL that tests whether the thread `t` of `performance_schema.threads` sends the binary log.
-///
-/// The command proves nothing: MySQL shows what a client has asked for, also while it sends the denial. These states
-/// ("Replication Source Thread States" in the manual) are entered only after the privilege check.
-macro_rules! is_dump_thread {
-    () => {
-        "(t.PROCESSLIST_STATE LIKE 'Sending binlog event to %' OR t.PROCESSLIST_STATE LIKE '% has sent all binlog to %' \
-         OR t.PROCESSLIST_STATE LIKE 'Finished reading one binlog%')"
-    };
-}
-pub(super) use is_dump_thread;
 
 /// A replica identifies itself and requests semi-sync through user variables. Servers before 8.0.26 and the old plugin
 /// use the `slave` names. The join is by thread id, so the variables of client sessions are not read.
@@ -70,6 +59,6 @@ pub(super) async fn disconnect(
     let mut threads = parse(&conn.rows(QUERY, STATEMENT_TIMEOUT).await.doing("listing dump threads")?);
     threads.retain(|thread| thread.semi_sync && replicas.contains(&thread.replica));
     let ids = threads.iter().map(|thread| thread.connection).collect();
-    super::blockers::end_sessions(conn, ids).await.doing("disconnecting a semi-sync replica")?;
+    end_sessions(conn, ids).await.doing("disconnecting a semi-sync replica")?;
     Ok(ActionResult::Done)
 }
