@@ -139,7 +139,7 @@ pub struct Channel {
     pub io_error: String,
     /// `Last_SQL_Error` without the rows and statements that it quotes. Empty for none.
     pub sql_error: String,
-    /// `Last_SQL_Errno`, 0 for none. With several workers, the first worker's error.
+    /// `Last_SQL_Errno`, 0 for none. With several workers, the error that stopped them.
     pub sql_errno: u32,
 }
 

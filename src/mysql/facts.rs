@@ -399,18 +399,21 @@ async fn worker_error(
     name: &str,
     limit: Duration,
 ) -> Result<(), MysqlError> {
-    if channel.sql_errno == 0 {
+    // ER_REPLICA_WORKER_STOPPED_PREVIOUS_THD_ERROR. The coordinator may report it instead of the cause.
+    const STOPPED_AFTER_ANOTHER: u32 = 3030;
+    if channel.sql_errno == 0 || RELAY_LOG_ERRORS.contains(&channel.sql_errno) {
         return Ok(());
     }
     let sql = format!(
-        "SELECT LAST_ERROR_MESSAGE AS message FROM performance_schema.replication_applier_status_by_worker \
-         WHERE CHANNEL_NAME = {} AND LAST_ERROR_NUMBER = {} ORDER BY LAST_ERROR_TIMESTAMP DESC LIMIT 1",
-        literal(name),
-        channel.sql_errno
+        "SELECT LAST_ERROR_NUMBER AS code, LAST_ERROR_MESSAGE AS message \
+         FROM performance_schema.replication_applier_status_by_worker WHERE CHANNEL_NAME = {} \
+         AND LAST_ERROR_NUMBER NOT IN (0, {STOPPED_AFTER_ANOTHER}) ORDER BY LAST_ERROR_TIMESTAMP DESC LIMIT 1",
+        literal(name)
     );
     match connection.rows(&sql, limit).await {
         Ok(rows) => {
             if let Some(row) = rows.first() {
+                channel.sql_errno = row.number("code").and_then(|code| code.try_into().ok()).unwrap_or(0);
                 channel.sql_error = applier_error(channel.sql_errno, &row.lossy_text("message"));
             }
             Ok(())
