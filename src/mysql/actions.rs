@@ -26,6 +26,9 @@ const MAX_INLINE_KILLS: usize = 50;
 /// Grace period for running statements after a demotion. Equals the default of `route.drain`.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
 
+/// An applier that is blocked again within this time would not catch up by killing one session after another.
+const RELAPSE: Duration = Duration::from_secs(10);
+
 impl Control {
     pub async fn execute(&mut self, action: &MysqlAction) -> Result<ActionResult, ControlError> {
         match action {
@@ -145,7 +148,8 @@ impl Control {
         result
     }
 
-    /// Kills the client sessions that hold a metadata lock or row lock for which an applier waits.
+    /// Kills the client sessions that hold a metadata lock or row lock for which an applier waits. If that is needed
+    /// again, keeps all clients out until this server is promoted or follows a primary.
     async fn unblock_applier(&mut self) -> Result<ActionResult, ControlError> {
         let sql = "SELECT DISTINCT holder.PROCESSLIST_ID AS id, holder.PROCESSLIST_USER AS user FROM ( \
                SELECT waits.OWNER_THREAD_ID AS requesting, held.OWNER_THREAD_ID AS blocking \
@@ -159,7 +163,12 @@ impl Control {
              JOIN performance_schema.threads holder ON holder.THREAD_ID = lock_waits.blocking \
              WHERE (applier.NAME LIKE 'thread/sql/slave%' OR applier.NAME LIKE 'thread/sql/replica%') \
              AND holder.NAME = 'thread/sql/one_connection'";
-        for row in self.conn.rows(sql, STATEMENT_TIMEOUT).await.doing("finding sessions that block the applier")? {
+        let blockers = self.conn.rows(sql, STATEMENT_TIMEOUT).await.doing("finding sessions that block the applier")?;
+        if !blockers.is_empty() && self.unblocked_at.replace(Instant::now()).is_some_and(|at| at.elapsed() < RELAPSE) {
+            tracing::warn!(event = "applier_freed", "clients keep blocking the applier; enabling offline_mode");
+            self.run("SET GLOBAL offline_mode=ON", "disconnecting clients that block the applier").await?;
+        }
+        for row in blockers {
             let (id, user) = (row.number("id").unwrap_or(0), row.text_or_empty("user"));
             tracing::warn!(event = "applier_freed", id, user, "killing a session whose lock blocks the applier");
             end_sessions(&mut self.killer, vec![id]).await.doing("killing a session that blocks the applier")?;

@@ -66,6 +66,8 @@ pub struct Control {
     pub(crate) newest_at_close: Option<u64>,
     /// When the check before a switchover last passed.
     pub(super) checked_at: Option<Instant>,
+    /// When a session that blocked the applier was last killed.
+    pub(super) unblocked_at: Option<Instant>,
     /// The last drain.
     pub(super) draining: Option<Draining>,
 }
@@ -105,6 +107,7 @@ impl Control {
             markers: 0,
             newest_at_close: None,
             checked_at: None,
+            unblocked_at: None,
             draining: None,
         }
     }
