@@ -79,6 +79,11 @@ impl Session {
         self.state.starts_with(BENIGN_STATES[0].0)
     }
 
+    /// Whether it waits for an acknowledgement, or is queued behind a commit that may.
+    pub fn is_committing(&self) -> bool {
+        self.waits_for_ack() || self.state == "waiting for handler commit"
+    }
+
     pub fn is_idle(&self) -> bool {
         self.state.is_empty()
     }

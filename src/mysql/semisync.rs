@@ -5,6 +5,8 @@
 //! Disabling it while commits wait makes them return OK unacknowledged (`docs/hazards.md#10-released-commits`). The
 //! replica-side setting takes effect only when the IO thread starts (`docs/hazards.md#4-ack-after-vote`).
 
+use std::time::Duration;
+
 use super::blockers;
 use super::connect::{LazyConnection, Row, STATEMENT_TIMEOUT};
 use super::dialect::SemiSync;
@@ -106,8 +108,7 @@ pub(crate) async fn check_no_waiting_commits(conn: &mut LazyConnection) -> Resul
     if !query.await?.is_some_and(|(_, rows)| rows.first().is_some_and(|row| row.is_on("enabled"))) {
         return Ok(false);
     }
-    let sessions = blockers::sessions(conn, STATEMENT_TIMEOUT).await.doing("checking for waiting commits")?;
-    if sessions.iter().any(blockers::Session::waits_for_ack) {
+    if waiting_commits(conn, STATEMENT_TIMEOUT).await.doing("checking for waiting commits")? > 0 {
         return Err(ControlError::NotInForce(
             "commits are waiting for a semi-sync acknowledgement that cannot arrive; \
              hint: kill -9 mysqld and restart it (a clean shutdown would report them as committed)"
@@ -115,6 +116,23 @@ pub(crate) async fn check_no_waiting_commits(conn: &mut LazyConnection) -> Resul
         ));
     }
     Ok(true)
+}
+
+/// Counts the commits that would return OK if they were released without an acknowledgement.
+///
+/// `super_read_only` takes effect only after all commits have ended. What waits on a read-only server began later: a
+/// maintenance statement or an `XA COMMIT`. Such clients are disconnected instead of counted, or any of them could keep
+/// a former primary from rejoining.
+pub(super) async fn waiting_commits(conn: &mut LazyConnection, limit: Duration) -> Result<usize, MysqlError> {
+    let sql = "SELECT @@global.super_read_only AND @@global.read_only AS closed";
+    let is_read_only = conn.row(sql, limit).await?.is_on("closed");
+    let sessions = blockers::sessions(conn, limit).await?;
+    let waiting = sessions.iter().filter(|session| session.waits_for_ack()).count();
+    if waiting == 0 || !is_read_only {
+        return Ok(waiting);
+    }
+    let clients = sessions.iter().filter(|session| session.is_committing() && !session.is_system);
+    blockers::end_sessions(conn, clients.map(|session| session.id).collect()).await.map(|()| 0)
 }
 
 /// Sets replica-side semi-sync for the next start of the IO thread. Does nothing without the plugin, which is only

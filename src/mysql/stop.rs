@@ -21,9 +21,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::blockers;
 use super::error::MysqlError;
 use super::fence::{Fence, Fenced, Report, step_deadline};
+use super::semisync::waiting_commits;
 use crate::core::fencing::escalation::{FenceStep, escalation};
 
 const LIST_TIMEOUT: Duration = Duration::from_millis(500);
@@ -85,10 +85,9 @@ impl Fence {
 
     /// Counts the commits that wait for an acknowledgement. Retries once, in case the connection was killed.
     async fn count_waiting_commits(&mut self) -> Result<usize, MysqlError> {
-        let sessions = match blockers::sessions(&mut self.control_conn, LIST_TIMEOUT).await {
-            Ok(sessions) => sessions,
-            Err(_) => blockers::sessions(&mut self.control_conn, LIST_TIMEOUT).await?,
-        };
-        Ok(sessions.iter().filter(|session| session.waits_for_ack()).count())
+        match waiting_commits(&mut self.control_conn, LIST_TIMEOUT).await {
+            Err(_) => waiting_commits(&mut self.control_conn, LIST_TIMEOUT).await,
+            count => count,
+        }
     }
 }
