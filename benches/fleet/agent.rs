@@ -70,6 +70,7 @@ impl Agent {
             decision,
             watermark,
             metrics: Arc::default(),
+            classify: mpsc::channel(1).0,
         };
         let coordination = Coordination::start(config, &shared, None, watch::channel(Some(true)).1, mpsc::channel(1).0);
         let agent = Self {

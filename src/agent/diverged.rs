@@ -450,6 +450,7 @@ mod tests {
             watermark: watch::channel(GtidSet::new()).1,
             guard: GuardFile::new("/nowhere".into(), "boot"),
             metrics: Arc::default(),
+            classify: tokio::sync::mpsc::channel(1).0,
         };
         let (state_dir, snapshot) = (dir.path().to_owned(), watch::channel(Arc::new(ClusterSnapshot::default())).1);
         let (schema, target) = (String::new(), crate::local::target::own_target(&config));

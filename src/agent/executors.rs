@@ -12,6 +12,7 @@ use super::rejoin::{persist_clone_done, persist_clone_start};
 use super::shared::{BusyFlag, BusyGuard, Shared, now};
 use super::watcher::ServerHandle;
 use crate::core::dispatcher::Prerequisite;
+use crate::core::eligibility::no_ops;
 use crate::core::execution::{Execution, ReadBack};
 use crate::host::datadir;
 use crate::host::presence::StopFile;
@@ -201,7 +202,7 @@ impl MysqlExecutor {
     async fn run(self, execution: Execution, after: Option<Prerequisite>, taken: BusyGuard) {
         let (action, started) = (execution.action(), now());
         let mut handle = self.handle.lock().await;
-        handle.control().no_ops = self.shared.server.inspect(|server| server.no_ops.clone());
+        handle.control().no_ops = self.shared.server.inspect(no_ops::not_compared);
         let result = match self.prepare(&mut handle, action, after).await {
             Ok(true) => handle.control().execute(action).await,
             // The clone has already started. Its result is polled from the server.
@@ -233,7 +234,7 @@ impl MysqlExecutor {
         // A drain changes nothing, and clients are waiting for the action that follows it.
         let facts = if action.kind() == MysqlKind::Drain { None } else { handle.facts().await };
         drop(handle);
-        let read = ReadBack { sent, fence_report: self.shared.guard_fence_report(facts.as_ref()).await, facts };
+        let read = ReadBack { sent, fence_report: self.shared.prepare_reading(facts.as_ref()).await, facts };
         self.shared
             .server
             .update(|server| execution.finish(server, result.map_err(|error| (&error).into()), read, now()));

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
-use super::shared::ServerCell;
+use super::shared::{ServerCell, Unclassified};
 use crate::core::eligibility::no_ops::{candidates, proofs_survive, proven_by_peers};
 use crate::model::facts::ServerFacts;
 use crate::model::gtid::GtidSet;
@@ -15,13 +15,17 @@ use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connect::Target;
 use crate::mysql::no_ops::Scanner;
 
-/// More errant transactions than this are a diverged history, not maintenance. They are not scanned.
-const MAX_TRANSACTIONS: u64 = 10_000;
 /// Pause after a failed scan.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Classifies new errant transactions after each reading of the server. Runs until the program ends.
-pub(super) async fn watch_no_ops(server: ServerCell, snapshot: watch::Receiver<Arc<ClusterSnapshot>>, target: Target) {
+/// Classifies errant transactions after each reading of the server, and those in `requests` before. Runs until the
+/// program ends.
+pub(super) async fn watch_no_ops(
+    server: ServerCell,
+    snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
+    target: Target,
+    mut requests: mpsc::Receiver<Unclassified>,
+) {
     let mut changes = server.changes();
     let mut classifier = Classifier {
         scanner: Scanner::new(target),
@@ -29,9 +33,17 @@ pub(super) async fn watch_no_ops(server: ServerCell, snapshot: watch::Receiver<A
         scanned: GtidSet::new(),
         failed_at: None,
     };
-    while changes.changed().await.is_ok() {
+    loop {
+        // Dropping a request answers it.
+        let request = tokio::select! {
+            biased;
+            Some(request) = requests.recv() => Some(request),
+            Ok(()) = changes.changed() => None,
+            else => return,
+        };
         let snapshot = snapshot.borrow().clone();
-        classifier.update(&server, &snapshot).await;
+        let upcoming = request.as_ref().map(|request| request.gtids.clone()).unwrap_or_default();
+        classifier.update(&server, &snapshot, &upcoming).await;
     }
 }
 
@@ -45,7 +57,8 @@ struct Classifier {
 }
 
 impl Classifier {
-    async fn update(&mut self, cell: &ServerCell, snapshot: &ClusterSnapshot) {
+    /// `upcoming` are executed GTIDs that the next reading will show.
+    async fn update(&mut self, cell: &ServerCell, snapshot: &ClusterSnapshot, upcoming: &GtidSet) {
         let extract =
             |server: &Server| Some((candidates(server, snapshot)?, server.facts.clone()?.0, server.no_ops.clone()));
         let Some((candidates, facts, known)) = cell.inspect(extract) else { return };
@@ -54,11 +67,13 @@ impl Classifier {
             (self.scanned, self.failed_at) = (GtidSet::new(), None);
         }
         self.facts = facts;
-        self.scanned = intersection(&self.scanned, &candidates);
-        let mut proven = intersection(&candidates, &known.union(&proven_by_peers(snapshot, &self.facts.server_uuid)));
-        let wanted = intersection(&candidates, &self.facts.executed).subtract(&proven).subtract(&self.scanned);
-        let due = self.failed_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL);
-        let scans = due && (1..=MAX_TRANSACTIONS).contains(&wanted.count());
+        // Keep proofs that are ahead of the reading.
+        let ahead = known.subtract(&self.facts.received()).union(upcoming);
+        let (candidates, executed) = (candidates.union(&ahead), self.facts.executed.union(upcoming));
+        self.scanned = self.scanned.intersection(&candidates);
+        let mut proven = candidates.intersection(&known.union(&proven_by_peers(snapshot, &self.facts.server_uuid)));
+        let wanted = candidates.intersection(&executed).subtract(&proven).subtract(&self.scanned);
+        let scans = !wanted.is_empty() && self.failed_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL);
         if scans {
             cell.update(|server| server.scanning_no_ops = true);
             proven = proven.union(&self.scan(cell, snapshot, &wanted).await);
@@ -95,8 +110,4 @@ impl Classifier {
             }
         }
     }
-}
-
-fn intersection(left: &GtidSet, right: &GtidSet) -> GtidSet {
-    left.subtract(&left.subtract(right))
 }

@@ -210,7 +210,9 @@ impl Startup {
         let guard_path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
         let guard = GuardFile::new(guard_path.clone(), &boot_id);
         let metrics = Arc::default();
-        let shared = Shared { config: own_receiver, server, decision, watermark, guard, metrics };
+        let (classify, unclassified) = mpsc::channel(4);
+        let unclassified = persists_state.then_some(unclassified);
+        let shared = Shared { config: own_receiver, server, decision, watermark, guard, metrics, classify };
         let (fatal, mut ended) = mpsc::channel::<ExitMessage>(4);
         let (guards, guard) = watch::channel(None);
         tokio::spawn(watch_guard(guard_path, guards));
@@ -261,12 +263,14 @@ impl Startup {
             tokio::spawn(
                 LastSeenRecorder { state_dir, shared: shared.clone(), mysqld, endpoint, snapshot: viewer.view() }.run(),
             );
-            tokio::spawn(watch_no_ops(shared.server.clone(), viewer.view(), own_target(&config)));
             let (state_dir, schema) = (config.state_dir.clone(), config.heartbeat.schema.clone());
             let target = own_target(&config);
             tokio::spawn(
                 ErrantExaminer { state_dir, shared: shared.clone(), snapshot: viewer.view(), schema, target }.run(),
             );
+        }
+        if let Some(requests) = unclassified {
+            tokio::spawn(watch_no_ops(shared.server.clone(), viewer.view(), own_target(&config), requests));
         }
         let handle = ServerHandle::new(&config, &boot_id, mysqld.clone(), viewer.view());
         tokio::spawn(Watcher::new(&config, &shared, mysqld.clone(), watermarks).run());

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{Mutex, Notify, watch};
+use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
 use tracing::{info, warn};
 
 use crate::config::Config;
 use crate::core::decision::Decision;
+use crate::core::eligibility::no_ops;
 use crate::core::fencing::tracking::{FenceReport, GuardReport, Killed};
 use crate::host::background_io::BackgroundIo;
 use crate::host::{clock, presence};
@@ -208,7 +209,19 @@ pub struct Shared {
     pub guard: GuardFile,
     /// The counters for `/metrics`.
     pub metrics: Arc<Metrics>,
+    /// Asks `no_ops` for a classification. Closed in `observe` mode.
+    pub classify: mpsc::Sender<Unclassified>,
 }
+
+/// GTIDs of a reading that waits until this is dropped.
+#[derive(Debug)]
+pub struct Unclassified {
+    pub gtids: GtidSet,
+    _done: oneshot::Sender<()>,
+}
+
+/// How long a reading waits for its classification.
+const CLASSIFY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The time until which the server may be writable, readable without locks. It is the later of the lease deadline and
 /// the failsafe deadline. The failsafe has no effect without a lease.
@@ -270,10 +283,16 @@ impl GuardFile {
 }
 
 impl Shared {
-    /// Returns the guard's fence report if the server is read-only but the agent did not fence it. This reads a file,
-    /// so call it before locking the view.
-    pub async fn guard_fence_report(&self, facts: Option<&ServerFacts>) -> Option<FenceReport> {
-        let matters = facts.is_some_and(|facts| facts.super_read_only) && !self.server.is_fenced();
+    /// Does the I/O that must precede `Server::take_reading`. Classifies what a read-only server has logged, and returns
+    /// the guard's fence report if the agent did not fence it.
+    pub async fn prepare_reading(&self, facts: Option<&ServerFacts>) -> Option<FenceReport> {
+        let facts = facts?;
+        let gtids = self.server.inspect(|server| no_ops::newly_logged(server, facts));
+        let (_done, classified) = oneshot::channel();
+        if !gtids.is_empty() && self.classify.try_send(Unclassified { gtids, _done }).is_ok() {
+            let _ = tokio::time::timeout(CLASSIFY_TIMEOUT, classified).await;
+        }
+        let matters = facts.super_read_only && !self.server.is_fenced();
         if matters { self.guard.fence_report().await } else { None }
     }
 }

@@ -200,7 +200,7 @@ impl Watcher {
         }
         // The guard may have fenced while the agent was paused or cut off. Without its report, read-only would be
         // attributed to an operator and never lifted.
-        let fence_report = self.shared.guard_fence_report(probe.facts.as_ref().map(|(facts, _)| facts)).await;
+        let fence_report = self.shared.prepare_reading(probe.facts.as_ref().map(|(facts, _)| facts)).await;
         self.shared.server.update(|server| {
             server.unacknowledged = probe.unacknowledged;
             if let Some(heartbeat) = probe.heartbeat {
@@ -338,6 +338,7 @@ mod tests {
             watermark: watch::channel(GtidSet::new()).1,
             guard: GuardFile::new("/nowhere".into(), "boot"),
             metrics: Arc::default(),
+            classify: tokio::sync::mpsc::channel(1).0,
         };
         let started = Instant::now();
         let ended = started + Duration::from_secs(1);

@@ -68,6 +68,13 @@ impl GtidSet {
         Some(set)
     }
 
+    /// Returns all possible untagged GTIDs of `server_uuid`. Empty if that is not a UUID.
+    #[must_use]
+    pub fn all_of(server_uuid: &str) -> Self {
+        // The largest number of a GTID is 2^63 - 2.
+        format!("{server_uuid}:1-{}", i64::MAX - 1).parse().unwrap_or_default()
+    }
+
     /// Returns whether the set contains the untagged GTID `uuid:number`.
     #[must_use]
     pub fn includes(&self, uuid: &str, number: u64) -> bool {
@@ -130,6 +137,12 @@ impl GtidSet {
             }
         }
         rest
+    }
+
+    /// Returns the GTIDs that are in both sets.
+    #[must_use]
+    pub fn intersection(&self, other: &Self) -> Self {
+        self.subtract(&self.subtract(other))
     }
 
     /// Returns the set without this UUID's GTIDs, tagged or not.

@@ -174,8 +174,8 @@ impl Target {
             .pass(Some(self.password.clone()))
             // Otherwise a connection to another host would be swapped for one to a local socket of the same name.
             .prefer_socket(false)
-            // Setting these saves the driver a round trip.
-            .max_allowed_packet(Some(64 << 20))
+            // Setting these saves the driver a round trip. A binlog event can be as large as MySQL's maximum.
+            .max_allowed_packet(Some(1 << 30))
             .wait_timeout(Some(1 << 24))
             .stmt_cache_size(Some(0));
         let (host, port) = match &self.location {
@@ -281,8 +281,13 @@ impl Row {
 struct InFlight(Option<Conn>);
 
 impl InFlight {
-    async fn query(&mut self, sql: &[u8]) -> mysql_async::Result<Vec<mysql_async::Row>> {
-        driver::contained(self.0.as_mut().expect("the connection is present until finish()").query(sql)).await
+    async fn query<T: Send>(
+        &mut self,
+        sql: &[u8],
+        mut map: impl FnMut(Row) -> T + Send,
+    ) -> mysql_async::Result<Vec<T>> {
+        let conn = self.0.as_mut().expect("the connection is present until finish()");
+        driver::contained(conn.query_map(sql, |row| map(Row(row)))).await
     }
 
     fn finish(mut self) -> Conn {
@@ -323,7 +328,7 @@ impl Connection {
         let at = target.location.to_string();
         let opening = async {
             let mut conn = InFlight(Some(target.connect().await?));
-            conn.query(session(lock_wait).as_bytes()).await.map_err(|error| target.classify(error))?;
+            conn.query(session(lock_wait).as_bytes(), drop).await.map_err(|error| target.classify(error))?;
             Ok(conn.finish())
         };
         match timeout(limit, opening).await {
@@ -360,21 +365,26 @@ impl Connection {
     /// # Errors
     /// See [`MysqlError`]; after [`MysqlError::is_connection_broken`] the connection is closed.
     pub async fn rows(&mut self, sql: &str, limit: Duration) -> Result<Vec<Row>, MysqlError> {
-        self.query_encoded(sql.as_bytes(), limit).await
+        self.map_rows(sql.as_bytes(), limit, |row| row).await
     }
 
-    /// Executes a statement that is already encoded in the session's `character_set_client`.
-    pub(super) async fn query_encoded(&mut self, sql: &[u8], limit: Duration) -> Result<Vec<Row>, MysqlError> {
+    /// Executes a statement that is encoded in the session's `character_set_client`. Holds one row at a time.
+    pub(super) async fn map_rows<T: Send>(
+        &mut self,
+        sql: &[u8],
+        limit: Duration,
+        map: impl FnMut(Row) -> T + Send,
+    ) -> Result<Vec<T>, MysqlError> {
         let Some(conn) = self.conn.take() else {
             return Err(MysqlError::Lost { at: self.at.clone(), why: "closed after an earlier failure".into() });
         };
         // Put the connection back only after a response. Cancelling this future then closes it instead of leaving a
         // response pending.
         let mut conn = InFlight(Some(conn));
-        match timeout(limit, conn.query(sql)).await {
+        match timeout(limit, conn.query(sql, map)).await {
             Ok(Ok(rows)) => {
                 self.conn = Some(conn.finish());
-                Ok(rows.into_iter().map(Row).collect())
+                Ok(rows)
             }
             Ok(Err(error)) => {
                 let error = MysqlError::of(error, &self.at, false);

@@ -56,7 +56,7 @@ pub struct Control {
     pub(crate) settings: Settings,
     pub(super) reader: facts::Reader,
     pub(super) option_store: OptionStore,
-    /// Errant transactions that change no data. Comparisons with the primary ignore them.
+    /// The GTIDs that comparisons with the primary ignore ([`crate::core::eligibility::no_ops::not_compared`]).
     pub(crate) no_ops: GtidSet,
     /// Counts clones after which mysqld could not restart itself ([`Control::copied`]).
     pub(crate) copied: watch::Sender<u32>,

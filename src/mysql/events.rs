@@ -225,7 +225,7 @@ async fn alter(connection: &mut Connection, row: &Row, state: &str) -> Result<bo
         literal(&text("collation")),
     );
     connection.run(&session, STATEMENT_TIMEOUT).await?;
-    let altered = connection.query_encoded(&statement, STATEMENT_TIMEOUT).await;
+    let altered = connection.map_rows(&statement, STATEMENT_TIMEOUT, drop).await;
     // Reported as a lost connection so that the caller sends nothing more in the wrong character set.
     let restored = connection.run(&format!("SET {UTF8}"), STATEMENT_TIMEOUT).await;
     restored.map_err(|error| MysqlError::Lost { at: connection.at().to_owned(), why: error.to_string() })?;

@@ -17,7 +17,6 @@ use super::channel_options::{self, ChannelOptions};
 use super::connect::{Connection, Location, Row, STATEMENT_TIMEOUT, literal};
 use super::control::{Control, MAX_INTERVALS_IN_SQL, applier_error};
 use super::error::{MysqlError, code};
-use super::facts;
 use super::outcome::{ActionResult, ControlError, WithOperation};
 use super::peer::{connect_as, connect_to, remote_gtids};
 
@@ -122,13 +121,7 @@ async fn gtids_to_compare(
     }
     // The source sends a transaction before adding it to gtid_executed, and a missing acknowledgement prolongs that
     // gap. Its own GTIDs are therefore not errant.
-    Ok(local.subtract(&all_gtids_of(server_uuid)?))
-}
-
-/// Returns all possible untagged GTIDs of `server_uuid`.
-fn all_gtids_of(server_uuid: &str) -> Result<GtidSet, ControlError> {
-    // The largest number of a GTID is 2^63 - 2.
-    facts::set(&format!("{server_uuid}:1-{}", i64::MAX - 1), server_uuid).doing("reading the primary's UUID")
+    Ok(local.subtract(&GtidSet::all_of(server_uuid)))
 }
 
 /// Returns the GTIDs in `local` that the primary has not executed and is not committing.

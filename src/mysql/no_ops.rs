@@ -2,9 +2,10 @@
 //!
 //! The log is read with `SHOW BINLOG EVENTS`, which needs no file access and works with `binlog_encryption`.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::connect::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target, literal, within};
+use super::connect::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal, within};
 use super::control::Control;
 use super::dialect::Version;
 use super::error::MysqlError;
@@ -17,6 +18,8 @@ use crate::model::gtid::GtidSet;
 /// Events per query.
 const PAGE: usize = 500;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A scan ends after this many data changes. They are a diverged history, which may fill many files.
+const MAX_CHANGES: u32 = 10_000;
 /// Offset of the first event in a binary log file, in bytes.
 const FIRST_EVENT: u64 = 4;
 /// Time between two checkpoints. A new errant transaction is normally noticed sooner than this.
@@ -31,20 +34,21 @@ const BATCH_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Scanner {
     conn: LazyConnection,
-    /// Two recent ends of the log (file, offset), older first. They spare reading a 1 GiB file during a failover.
-    checkpoints: [Option<(String, u64)>; 2],
+    /// Two recent ends of the log (file, offset), older first, and where the last scan ended. They spare reading a
+    /// 1 GiB file during a failover.
+    checkpoints: [Option<(String, u64)>; 3],
     checkpointed_at: Option<Instant>,
 }
 
 impl Scanner {
     /// Creates a scanner. It connects on first use.
     pub(crate) fn new(target: Target) -> Self {
-        Self { conn: LazyConnection::new(target), checkpoints: [None, None], checkpointed_at: None }
+        Self { conn: LazyConnection::new(target), checkpoints: Default::default(), checkpointed_at: None }
     }
 
     /// Forgets all log positions. Call this when the binary log may have been replaced.
     pub(crate) fn clear_checkpoints(&mut self) {
-        (self.checkpoints, self.checkpointed_at) = ([None, None], None);
+        (self.checkpoints, self.checkpointed_at) = Default::default();
     }
 
     /// Records the end of the log if a checkpoint is due. A failure only makes the next scan longer.
@@ -54,7 +58,8 @@ impl Scanner {
         }
         let statement = Version::parse(version).unwrap_or(Version::OLDEST).binary_log_status();
         if let Ok(row) = self.conn.row(statement, STATEMENT_TIMEOUT).await {
-            self.checkpoints = [self.checkpoints[1].take(), row.text("File").zip(row.number("Position"))];
+            self.checkpoints[0] = self.checkpoints[1].take();
+            self.checkpoints[1] = row.text("File").zip(row.number("Position"));
         }
         self.checkpointed_at = Some(Instant::now());
     }
@@ -70,11 +75,14 @@ impl Scanner {
             let (file, size) = (log.text_or_empty("Log_name"), log.number("File_size").unwrap_or(0));
             search.wanted = remaining.subtract(&self.previous_gtids(&file).await?);
             remaining = remaining.subtract(&search.wanted);
-            let checkpoint = self.checkpoints.iter().flatten().find(|(name, _)| *name == file);
-            let split = checkpoint.map_or(FIRST_EVENT, |(_, offset)| *offset);
-            self.read(&file, split, size, &mut search).await?;
-            self.read(&file, FIRST_EVENT, split, &mut search).await?;
-            if remaining.is_empty() {
+            let checkpoints = self.checkpoints.iter().flatten().filter(|(name, _)| *name == file);
+            let starts: BTreeSet<u64> = checkpoints.map(|(_, offset)| *offset).chain([FIRST_EVENT]).collect();
+            let mut end = size;
+            for start in starts.into_iter().rev() {
+                self.read(&file, start, end, &mut search).await?;
+                end = start;
+            }
+            if remaining.is_empty() || search.changes >= MAX_CHANGES {
                 break;
             }
         }
@@ -91,13 +99,17 @@ impl Scanner {
     /// Feeds the events from `offset` to `end` into `search`, until it has found everything.
     async fn read(&mut self, file: &str, mut offset: u64, end: u64, search: &mut Search) -> Result<(), MysqlError> {
         search.current = None;
-        while offset < end && !search.wanted.is_empty() {
+        while offset < end && !search.wanted.is_empty() && search.changes < MAX_CHANGES {
             let sql = format!("SHOW BINLOG EVENTS IN {} FROM {offset} LIMIT {PAGE}", literal(file));
-            let events = self.conn.rows(&sql, PAGE_TIMEOUT).await?;
-            for event in &events {
-                search.feed(&event.text_or_empty("Event_type"), &event.text_or_empty("Info"));
-            }
-            match events.iter().filter_map(|event| event.number("End_log_pos")).max() {
+            let feed = |event: Row| {
+                let end = event.number("End_log_pos").unwrap_or(0);
+                if search.feed(&event.text_or_empty("Event_type"), &event.lossy_text("Info")) {
+                    self.checkpoints[2] = Some((file.to_owned(), end));
+                }
+                end
+            };
+            let ends = self.conn.open(STATEMENT_TIMEOUT).await?.map_rows(sql.as_bytes(), PAGE_TIMEOUT, feed).await?;
+            match ends.into_iter().max() {
                 Some(next) if next > offset => offset = next,
                 _ => break,
             }
@@ -114,50 +126,64 @@ struct Search {
     /// The wanted transaction being read, and whether its `BEGIN` was seen.
     current: Option<(GtidSet, bool)>,
     found: Scan,
+    /// How many wanted transactions change data.
+    changes: u32,
 }
 
 impl Search {
-    fn feed(&mut self, event_type: &str, info: &str) {
+    /// Returns whether the event was the whole of a wanted maintenance statement.
+    fn feed(&mut self, event_type: &str, info: &str) -> bool {
         if event_type.starts_with("Gtid") {
             // SET @@SESSION.GTID_NEXT= 'uuid:5'
             let gtid = info.split('\'').nth(1).and_then(|gtid| gtid.parse().ok());
             self.current = gtid.filter(|gtid| self.wanted.contains(gtid)).map(|gtid| (gtid, false));
-            return;
+            return false;
         }
-        let Some((gtid, in_body)) = self.current.take() else { return };
+        let Some((gtid, in_body)) = self.current.take() else { return false };
         match (event_type, in_body, without_use(info)) {
-            ("Query", false, "BEGIN") => return self.current = Some((gtid, true)),
+            ("Query", false, "BEGIN") => self.current = Some((gtid.clone(), true)),
             ("Query", true, "COMMIT") => self.found.empty = self.found.empty.union(&gtid),
             ("Query", false, sql) if is_maintenance(sql) => {
-                self.found.maintenance = self.found.maintenance.union(&gtid)
+                self.found.maintenance = self.found.maintenance.union(&gtid);
             }
-            _ => {}
+            _ => self.changes += 1,
         }
-        self.wanted = self.wanted.subtract(&gtid);
+        if self.current.is_none() {
+            self.wanted = self.wanted.subtract(&gtid);
+        }
+        self.found.maintenance.contains(&gtid)
     }
 }
 
 /// Removes the ``use `db`; `` prefix that MySQL adds for a session's default database.
 fn without_use(info: &str) -> &str {
-    let after_name = info.strip_prefix("use `").and_then(|rest| rest.split_once('`'));
-    after_name.and_then(|(_, rest)| rest.strip_prefix("; ")).unwrap_or(info)
+    let Some(mut rest) = info.strip_prefix("use ") else { return info };
+    // A doubled backtick in the name reads as two quoted parts.
+    while let Some((_, after)) = rest.strip_prefix('`').and_then(|quoted| quoted.split_once('`')) {
+        rest = after;
+    }
+    rest.strip_prefix("; ").unwrap_or(info)
 }
 
-/// Returns whether `sql` changes neither rows nor definitions. `REPAIR TABLE` is excluded: it can drop rows.
+/// Returns whether a logged statement is one of those that MySQL allows under `super_read_only` because they leave rows
+/// and definitions alone. `REPAIR TABLE` drops only rows that are unreadable already.
+///
+/// The statement was valid, so its first word outside comments is its keyword. MySQL has executed any `/*!` comment
+/// that is still in the log. It turns the others into plain comments without nested ones (seen on 8.0.33 and 9.7).
 fn is_maintenance(mut sql: &str) -> bool {
     loop {
-        sql = sql.trim_start();
-        let after_comment = if sql.starts_with("/*!") {
-            None // MySQL executes the content of such a comment.
+        sql = sql.trim_start_matches(|c: char| !c.is_ascii_alphabetic() && !"/*#-".contains(c));
+        let skipped = if sql.starts_with("/*!") || sql.starts_with("*/") {
+            sql.split_at_checked(2)
         } else if let Some(comment) = sql.strip_prefix("/*") {
-            comment.split_once("*/").filter(|(text, _)| !text.contains("/*"))
-        } else if sql.starts_with('#') || sql.starts_with("-- ") {
+            comment.split_once("*/")
+        } else if sql.starts_with('#') || sql.starts_with("--") {
             sql.split_once('\n')
         } else {
             let keyword = sql.split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
-            return ["FLUSH", "ANALYZE", "OPTIMIZE"].iter().any(|known| keyword.eq_ignore_ascii_case(known));
+            return ["FLUSH", "ANALYZE", "OPTIMIZE", "REPAIR"].iter().any(|known| keyword.eq_ignore_ascii_case(known));
         };
-        let Some((_, rest)) = after_comment else { return false };
+        let Some((_, rest)) = skipped else { return false };
         sql = rest;
     }
 }
@@ -221,13 +247,23 @@ mod tests {
         const GTID: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562:nightly:5";
         let mut search = Search { wanted: GTID.parse().unwrap(), ..Search::default() };
         search.feed("Gtid_tagged_log_event", &format!("SET @@SESSION.GTID_NEXT= '{GTID}'"));
-        events.iter().for_each(|(event_type, info)| search.feed(event_type, info));
+        for (event_type, info) in events {
+            search.feed(event_type, info);
+        }
         search.found != Scan::default()
     }
 
     #[test]
     fn maintenance_and_empty_transactions_are_no_ops() {
-        for sql in ["flush slow logs", "use `a; b`; /* cron */ ANALYZE TABLE t", "-- weekly\nOPTIMIZE\tTABLE t"] {
+        for sql in [
+            "flush slow logs",
+            "use `a; b`; /* cron */ ANALYZE TABLE t",
+            "-- weekly\nOPTIMIZE\tTABLE t",
+            "use `a``b`; REPAIR TABLE t",
+            "/*!50000REPAIR*/ TABLE t",
+            "/*!*//*+ x */--\n\u{fffd}REPAIR TABLE t",
+            "/* a /* b */ REPAIR TABLE t",
+        ] {
             assert!(is_no_op(&[("Query", sql)]), "{sql}");
         }
         assert!(is_no_op(&[("Query", "BEGIN"), ("Query", "COMMIT")]));
@@ -238,7 +274,9 @@ mod tests {
         for sql in [
             "",
             "BEGIN",
-            "REPAIR TABLE t",
+            "XA COMMIT X'61',X'',1",
+            "/* a /* b */ DROP TABLE t -- */ REPAIR TABLE t",
+            "/*!*//* REPAIR */ DROP TABLE t",
             "/* FLUSH */ TRUNCATE t",
             "/*!50000 DROP TABLE */ flush",
             "/*/ FLUSH */ DROP TABLE t",

@@ -7,6 +7,7 @@ use mysql_ha_agent::core::eligibility::no_ops::Scan;
 use mysql_ha_agent::core::readiness::{ExpectedVotes, best_candidate, forecast};
 use mysql_ha_agent::core::report::agent_record::agent_record;
 use mysql_ha_agent::model::action::{Op, Record};
+use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::filtered::FilteredData;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::reason::Reason;
@@ -55,6 +56,33 @@ fn no_ops_are_published_before_they_are_reconciled() {
     assert!(names(&world.clone().with(|w| w.topology().closing = true).step()).is_empty());
     assert_eq!(names(&world.step()), ["ReconcileNoOps"]);
     assert!(names(&world.step()).is_empty(), "attempts are spaced out");
+}
+
+/// The leader would have to fetch and run it.
+#[test]
+fn a_vote_omits_a_no_op_until_it_is_in_the_watermark() {
+    let offers_no_op = |mut world: World| {
+        let is_complete =
+            |op: &Op| matches!(op, Op::Create(_, Record::Vote(vote)) if vote.received.contains(&gtid("db2")));
+        write(&world.step()).ops.iter().any(is_complete)
+    };
+    let acknowledge = |world: &mut World| world.lease().watermark = gtids(9).union(&gtid("db2"));
+    assert!(!offers_no_op(vacant().with(flush)));
+    assert!(offers_no_op(vacant().with(flush).with(acknowledge)));
+    assert_eq!(names(&voted().with(flush).step()), ["Claim"]);
+    assert_eq!(names(&voted().with(flush).with(acknowledge).step()), ["Withdraw"]);
+}
+
+#[test]
+fn what_the_old_primary_logs_after_a_handover_must_be_proven() {
+    let mut world = handed_over("db2").with(|w| (w.channel().io, w.channel().retrieved) = (IoThread::Yes, gtids(10)));
+    assert_eq!(names(&world.step()), ["StopIo"]);
+    world.channel().io = IoThread::No;
+    assert_eq!(names(&world.step()), ["WaitApplied"]);
+    world.facts().executed = gtids(10);
+    assert_eq!(world.step().outcome.reason, Reason::Diverged);
+    world.view.server.no_ops = gtids(10).subtract(&gtids(9));
+    assert_eq!(names(&world.step()), ["Claim"]);
 }
 
 #[test]

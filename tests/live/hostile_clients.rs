@@ -2,11 +2,15 @@
 
 use std::os::unix::fs::lchown;
 use std::os::unix::net::UnixListener;
+use std::sync::Arc;
+use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
+use mysql_ha_agent::model::gtid::GtidSet;
 use support::stalled_client::{BINLOG_DUMP, stall};
-use support::test_bed::{LIMIT, TestBed, epoch, lossless, nothing_happened, renewed, says};
-use support::{Cluster, ClusterOptions, Kind, ask, run, wait_for};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed, says};
+use support::{Cluster, ClusterOptions, Host, Kind, ask, run, wait_for};
+use tokio::task::JoinSet;
 
 use super::large_data::wait_until;
 
@@ -38,6 +42,121 @@ fn denied_dump_requests_are_not_counted_as_replicas() {
         assert_eq!(db1.value::<u32>("SELECT @@global.rpl_semi_sync_source_wait_for_replica_count").await, 1);
         bed.cluster.subcommand("db2", &["status"]).await.expect_code(0);
         nothing_happened(bed, before).await;
+    });
+}
+
+/// What `super_read_only` lets an application log, in the forms that are hardest to recognize.
+const MAINTENANCE: [&[u8]; 6] = [
+    b"REPAIR TABLE app.other",
+    b"ANALYZE TABLE app.missing",
+    b"/*!50000 REPAIR */ TABLE app.other",
+    b"/*!99999 /* DROP */ x */--\n/* \xff */ REPAIR TABLE app.other",
+    b"CREATE TEMPORARY TABLE IF NOT EXISTS app.scratch (id INT)",
+    b"OPTIMIZE TABLE app.scratch",
+];
+
+async fn following_without_errant(cluster: &Cluster, name: &str) {
+    let executed: String = cluster.host(name).value("SELECT @@gtid_executed").await;
+    let executed: GtidSet = executed.parse().unwrap();
+    wait_for(&format!("{name} has classified all"), LIMIT, async || {
+        let agent = cluster.tree.get(&format!("agents/{name}")).await?.ok_or("no agent")?;
+        let set = |key: &str| agent["server"][key].as_str().unwrap_or_default().parse::<GtidSet>().unwrap();
+        let is_done = set("executed").contains(&executed) && set("errant").is_empty() && !set("no_ops").is_empty();
+        if is_done && agent["reason"] == "following" { Ok(()) } else { Err(agent.to_string()) }
+    })
+    .await;
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn many_and_large_maintenance_statements_leave_the_replicas_promotable() {
+    run("maintenance_backlog", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, lossless().standalone().default_timing()).await;
+        for name in ["db2", "db3"] {
+            let mut app = cluster.host(name).connect(true).await.unwrap();
+            let large = format!("/* {} */ REPAIR TABLE app.t", "x".repeat(1 << 20)).into_bytes();
+            for sql in MAINTENANCE.into_iter().chain([&large[..]]).chain([MAINTENANCE[0]; 10_001]) {
+                app.query_drop(sql).await.unwrap();
+            }
+        }
+        let bed = TestBed::of(cluster).await;
+        for name in ["db2", "db3"] {
+            following_without_errant(&bed.cluster, name).await;
+        }
+        bed.cluster.host("db1").kill(Kind::Mysqld);
+        bed.failed_over_from("db1").await;
+        bed.end().await;
+    });
+}
+
+/// Logs maintenance statements on `host` until the result is dropped, and reconnects whenever necessary.
+fn keep_logging(host: &Arc<Host>) -> JoinSet<()> {
+    let (host, mut tasks) = (host.clone(), JoinSet::new());
+    tasks.spawn(async move {
+        loop {
+            if let Ok(mut app) = host.connect(true).await {
+                for sql in MAINTENANCE.iter().cycle() {
+                    if app.query_drop(*sql).await.is_err() {
+                        break;
+                    }
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    });
+    tasks
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn continuous_maintenance_statements_block_no_role_change() {
+    run("maintenance_flood", async |sandbox| {
+        let options = lossless().standalone().default_timing().set("*", "degrade.allow_times", 0);
+        let bed = TestBed::start(&sandbox, options).await;
+        let cluster = &bed.cluster;
+        let clients: Vec<_> = cluster.hosts.iter().map(keep_logging).collect();
+        renewed(cluster, 5).await;
+        cluster.subcommand("db1", &["status"]).await.expect_code(0);
+        cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
+        at_rest(cluster, "db2").await;
+        cluster.host("db2").kill(Kind::Mysqld);
+        let primary = bed.failed_over_from("db2").await;
+        drop(clients);
+        let replica = if primary == "db1" { "db3" } else { "db1" };
+        cluster.wait_for_replica(replica, &primary).await;
+        assert_eq!(epoch(cluster).await, 3);
+        bed.end().await;
+    });
+}
+
+/// Killing the blocker is not enough: the client is back before the applier's next transaction.
+#[test]
+#[ignore = "needs servers"]
+fn a_client_that_keeps_blocking_the_appliers_does_not_prevent_a_failover() {
+    run("blocked_again", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().default_timing()).await;
+        let mut clients = JoinSet::new();
+        for host in ["db2", "db3"].repeat(4).into_iter().map(|name| bed.cluster.host(name).clone()) {
+            clients.spawn(async move {
+                loop {
+                    if let Ok(mut app) = host.connect(true).await {
+                        let _ = app.query_drop("LOCK TABLES app.t READ; DO SLEEP(600)").await;
+                    }
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            });
+        }
+        bed.writer.wait_for_acknowledged(500).await;
+        bed.cluster.host("db1").kill(Kind::Mysqld);
+        let new_epoch = bed.cluster.wait_for_topology("a claim", LIMIT, |topology| topology["epoch"] == 2).await;
+        drop(clients);
+        for name in ["db2", "db3"] {
+            bed.cluster.host(name).execute(&["SET GLOBAL offline_mode=ON", "SET GLOBAL offline_mode=OFF"]).await;
+        }
+        assert_eq!(new_epoch["durability"]["degraded"], false);
+        bed.failed_over_from("db1").await;
+        bed.end().await;
     });
 }
 

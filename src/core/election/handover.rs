@@ -9,6 +9,7 @@ use crate::core::hooks::pre_promote::{self, PrePromoteState};
 use crate::core::local_state::LocalState;
 use crate::core::message::describe_errant;
 use crate::model::action::MysqlAction;
+use crate::model::facts::IoThread;
 use crate::model::reason::Reason;
 use crate::model::records::{Progress, Role};
 
@@ -26,15 +27,24 @@ pub(super) fn accept(ctx: &Context<'_>, election: &mut Election, cause: Reason) 
     let now = ctx.now;
     election.led.get_or_insert(now);
     election.received = handover.final_set.clone();
-    // Anything outside the final set is errant, and a promotion would spread it to every member.
-    let errant = facts.received().subtract(&handover.final_set).subtract(&no_ops::known(ctx));
+    // The old primary still logs maintenance statements. They can be classified once they are applied.
+    let (received, writer) = (facts.received(), topology.record.members.get(ctx.last_writer()?)?);
+    let beyond = received.subtract(&handover.final_set);
+    let late = no_ops::originating_at(&beyond, &writer.server_uuid);
+    if !late.is_empty() && ctx.channel().is_some_and(|channel| channel.io != IoThread::No) {
+        let text = "switchover: the old primary is still logging statements; stopping the IO thread";
+        return Some(Outcome::wait(Role::Replica, Reason::CatchingUp, text).mysql(MysqlAction::StopIo).urgent());
+    }
+    // Anything else outside the final set is errant, and a promotion would spread it to every member.
+    let errant = beyond.subtract(&late.subtract(&facts.executed)).subtract(&no_ops::known(ctx));
     if !errant.is_empty() {
         let text = format!("switchover: this server cannot be promoted: {}", describe_errant(&errant));
         return Some(Outcome::wait(Role::Replica, Reason::Diverged, text).urgent());
     }
-    if !facts.executed.contains(&handover.final_set) {
+    let set = handover.final_set.union(&late);
+    if !facts.executed.contains(&set) {
         let text = "switchover: applying the old primary's last transactions";
-        let wait = MysqlAction::WaitApplied { set: handover.final_set.clone(), limit: WAIT_SLICE };
+        let wait = MysqlAction::WaitApplied { set, limit: WAIT_SLICE };
         return Some(Outcome::wait(Role::Replica, Reason::CatchingUp, text).mysql(wait).urgent());
     }
     // The hook has normally run already. An older primary does not wait for it, and reclaims the role on a refusal.

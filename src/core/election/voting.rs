@@ -143,7 +143,13 @@ pub(super) fn vote(ctx: &Context<'_>, election: &Election, local: &LocalState) -
         // The vote must reflect our current eligibility and incarnation. A new incarnation may have less data
         // (`docs/hazards.md#7-relay-log-loss`).
         let same_incarnation = ctx.facts().is_none_or(|facts| facts.data_incarnation() == vote.incarnation);
-        vote.topology_version == topology.version && vote.priority == priority && same_incarnation && is_ours(ctx, lock)
+        // A no-op that the vote omits may have entered the watermark since.
+        let complete = ctx.facts().is_none_or(|facts| {
+            let own = no_ops::originating_at(&facts.executed, &facts.server_uuid);
+            vote.received.contains(&own.intersection(&topology::acknowledged(&topology.record, ctx)))
+        });
+        let current = vote.topology_version == topology.version && vote.priority == priority;
+        current && same_incarnation && complete && is_ours(ctx, lock)
     };
     if own_locks.last().is_some_and(|(_, lock)| valid(lock)) {
         own_locks.pop();
@@ -183,7 +189,7 @@ fn own_vote(ctx: &Context<'_>, election: &Election, local: &LocalState) -> Optio
     let facts = ctx.facts()?;
     Some(Vote {
         name: ctx.me().to_owned(),
-        received: facts.received(),
+        received: no_ops::offered(&ctx.view.server, facts, &topology::acknowledged(&ctx.topology()?.record, ctx)),
         priority: priority(ctx, local),
         topology_version: ctx.topology()?.version,
         incarnation: facts.data_incarnation(),

@@ -1,8 +1,11 @@
 //! Errant transactions that change no data, such as `FLUSH SLOW LOGS` on a replica.
 //!
 //! Once the binary log proves that a transaction is a no-op, it stops counting as errant. The agent then commits an
-//! empty transaction with the same GTID on the primary. Votes still include these GTIDs, so an election leader fetches
-//! them like any other transaction. `docs/readiness.md` lists the hazards and the rule against each.
+//! empty transaction with the same GTID on the primary. A vote omits the voter's own no-ops, so that the leader
+//! does not run them. `docs/readiness.md` lists the hazards and the rule against each.
+//!
+//! An application's account can log such statements without pause. Each reading is therefore classified before it is
+//! used ([`newly_logged`]), or the server would be errant for a moment after each.
 
 use std::time::Duration;
 
@@ -21,7 +24,7 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 /// The transactions without data changes that a scan of the binary log found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Scan {
-    /// `FLUSH`, `ANALYZE TABLE` and `OPTIMIZE TABLE` statements.
+    /// `FLUSH`, `ANALYZE TABLE`, `OPTIMIZE TABLE` and `REPAIR TABLE` statements.
     pub maintenance: GtidSet,
     /// Transactions with nothing between `BEGIN` and `COMMIT`.
     pub empty: GtidSet,
@@ -45,7 +48,7 @@ impl Scan {
     }
 }
 
-fn originating_at(set: &GtidSet, server_uuid: &str) -> GtidSet {
+pub(crate) fn originating_at(set: &GtidSet, server_uuid: &str) -> GtidSet {
     set.subtract(&set.of_others(server_uuid))
 }
 
@@ -56,7 +59,8 @@ pub fn proofs_survive(before: &ServerFacts, now: &ServerFacts) -> bool {
 
 /// Returns the GTIDs on this server that the primary is not known to have, or `None` if that cannot be told now.
 ///
-/// GTIDs with the primary's own UUID are excluded: it may assign those numbers to clients at any time.
+/// GTIDs with the primary's own UUID are excluded, because it may assign those numbers to clients at any time. The
+/// exception is what it logs after a handover.
 pub fn candidates(server: &Server, snapshot: &ClusterSnapshot) -> Option<GtidSet> {
     let (facts, _) = server.facts.as_ref().filter(|_| snapshot.is_usable() && server.clone_record.is_none())?;
     let topology = snapshot.topology.record()?;
@@ -68,7 +72,35 @@ pub fn candidates(server: &Server, snapshot: &ClusterSnapshot) -> Option<GtidSet
     // Right after adoption the primary has published nothing, and the whole history would be a candidate.
     let unpublished =
         if on_primary.is_empty() { server.no_ops.clone() } else { facts.received().subtract(&on_primary) };
-    Some(unpublished.union(&server.errant).of_others(&writer.server_uuid))
+    let late = topology.handover.as_ref().map(|handover| facts.received().subtract(&handover.final_set));
+    Some(unpublished.union(&server.errant).of_others(&writer.server_uuid).union(&late.unwrap_or_default()))
+}
+
+/// Returns the GTIDs that a read-only server has assigned between the last reading and `next`.
+pub fn newly_logged(server: &Server, next: &ServerFacts) -> GtidSet {
+    match &server.facts {
+        Some((last, _)) if last.super_read_only && next.super_read_only && last.incarnation == next.incarnation => {
+            originating_at(&next.executed.subtract(&last.executed), &last.server_uuid)
+        }
+        _ => GtidSet::new(),
+    }
+}
+
+/// Returns the GTIDs that a comparison with the primary ignores. While no-ops are being logged, that includes those
+/// logged since the last reading, or no comparison would ever pass. The next reading classifies them.
+pub fn not_compared(server: &Server) -> GtidSet {
+    match &server.facts {
+        Some((facts, _)) if facts.super_read_only && !server.no_ops.is_empty() => {
+            server.no_ops.union(&GtidSet::all_of(&facts.server_uuid).subtract(&facts.executed))
+        }
+        _ => server.no_ops.clone(),
+    }
+}
+
+/// Returns the GTIDs that this server's vote offers. Its own no-ops are left out, unless they are in `acknowledged`,
+/// which the next primary must have.
+pub(crate) fn offered(server: &Server, facts: &ServerFacts, acknowledged: &GtidSet) -> GtidSet {
+    facts.received().subtract(&originating_at(&server.no_ops, &facts.server_uuid).subtract(acknowledged))
 }
 
 /// Returns the no-ops that other members have proven. A member is believed only about GTIDs with its own UUID.

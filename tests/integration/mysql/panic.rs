@@ -48,6 +48,7 @@ async fn fencing_task(
         watermark: watch::channel(GtidSet::new()).1,
         guard: GuardFile::new(folder.join("none"), "boot"),
         metrics: Arc::default(),
+        classify: tokio::sync::mpsc::channel(1).0,
     };
     let (orders, ordered) = mpsc::channel(1);
     let (hooks, reported) = mpsc::channel(1);
