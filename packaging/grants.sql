@@ -31,7 +31,7 @@ GRANT RELOAD, PROCESS, SHUTDOWN, REPLICATION CLIENT, REPLICATION SLAVE, EVENT ON
 -- CONNECTION_ADMIN: kill sessions, work under offline_mode and read_only, and use the reserved connection.
 -- SET_ANY_DEFINER (SUPER before 8.2): enable events without changing their definer.
 -- SYSTEM_USER: kill root sessions, such as a backup that holds a global read lock.
--- BACKUP_ADMIN, CLONE_ADMIN: act as clone donor and recipient.
+-- BACKUP_ADMIN, CLONE_ADMIN: act as clone donor and recipient. BACKUP_ADMIN also blocks DDL while events are enabled.
 GRANT REPLICATION_SLAVE_ADMIN, SYSTEM_VARIABLES_ADMIN, PERSIST_RO_VARIABLES_ADMIN, SESSION_VARIABLES_ADMIN,
       CONNECTION_ADMIN, SYSTEM_USER, BACKUP_ADMIN, CLONE_ADMIN ON *.* TO 'mysql_ha_agent';
 -- One unknown privilege name fails the whole GRANT, so choose it by version. SET_USER_ID would suffice on 8.0, but
