@@ -204,7 +204,7 @@ pub struct SemiSyncSource {
     pub on: bool,
     /// `wait_for_replica_count`.
     pub count: u32,
-    /// Commits wait before the engine commit, without a timeout, even if no replica is connected
+    /// Commits wait before the engine commit, without a timeout, even if no replica is connected or the binary log fails
     /// (`docs/hazards.md#9-semi-sync-fallback`).
     pub strict: bool,
 }

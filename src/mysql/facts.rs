@@ -260,7 +260,8 @@ async fn semi_sync(connection: &mut Connection, settings: &Settings, limit: Dura
                 .number("timeout")
                 .is_some_and(|timeout| timeout >= u64::from(super::semisync::INFINITE_TIMEOUT))
                 && row.is_on("wait_no_replica")
-                && row.text_or_empty("wait_point") == "AFTER_SYNC",
+                && row.text_or_empty("wait_point") == "AFTER_SYNC"
+                && row.text_or_empty("error_action") == "ABORT_SERVER",
         }),
         replica: replica
             .map(|_| SemiSyncReplica { enabled: row.is_on("replica_enabled"), active: row.is_on("replica_status") }),
@@ -272,7 +273,7 @@ fn source_columns(generation: Generation) -> String {
     format!(
         "@@global.{prefix}_enabled AS source_enabled, @@global.{prefix}_wait_for_{replica}_count AS count, \
          @@global.{prefix}_timeout AS timeout, @@global.{prefix}_wait_no_{replica} AS wait_no_replica, \
-         @@global.{prefix}_wait_point AS wait_point"
+         @@global.{prefix}_wait_point AS wait_point, @@global.binlog_error_action AS error_action"
     )
 }
 

@@ -79,11 +79,13 @@ pub(crate) async fn await_acknowledgements(
     }
 }
 
+/// With `IGNORE_ERROR`, a failure of the binary log stops logging, and commits then return without waiting.
 fn source_on(generation: SemiSync, count: u32) -> String {
     let (prefix, replica) = (generation.source(), generation.replica_term());
     format!(
         "SET GLOBAL {prefix}_timeout={INFINITE_TIMEOUT}, GLOBAL {prefix}_wait_no_{replica}=ON, \
-         GLOBAL {prefix}_wait_for_{replica}_count={count}, GLOBAL {prefix}_wait_point=AFTER_SYNC, GLOBAL {prefix}_enabled=ON"
+         GLOBAL {prefix}_wait_for_{replica}_count={count}, GLOBAL {prefix}_wait_point=AFTER_SYNC, \
+         GLOBAL binlog_error_action=ABORT_SERVER, GLOBAL {prefix}_enabled=ON"
     )
 }
 
@@ -165,7 +167,7 @@ mod tests {
             source_on(SemiSync::Old, 2),
             "SET GLOBAL rpl_semi_sync_master_timeout=4294967295, GLOBAL rpl_semi_sync_master_wait_no_slave=ON, \
              GLOBAL rpl_semi_sync_master_wait_for_slave_count=2, GLOBAL rpl_semi_sync_master_wait_point=AFTER_SYNC, \
-             GLOBAL rpl_semi_sync_master_enabled=ON"
+             GLOBAL binlog_error_action=ABORT_SERVER, GLOBAL rpl_semi_sync_master_enabled=ON"
         );
     }
 }

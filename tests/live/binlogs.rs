@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
-use support::{Cluster, Kind, run, wait_for};
+use support::{Cluster, ClusterOptions, Kind, run, wait_for};
 
 use super::rewinds::{dies_with_commits_in_flight, nothing_beyond};
 
@@ -55,5 +55,23 @@ fn a_full_binlog_with_compressed_transactions_is_rewound() {
         let obstacles =
             ["binlog_checksum", "sync_binlog", "default_storage_engine", "legacy.MYD", "hard links", "what db1 has"];
         expect_finding(&cluster, &primary, "warn", &obstacles).await;
+    });
+}
+
+/// With `IGNORE_ERROR`, mysqld would stop logging and go on to acknowledge writes that no replica receives.
+#[test]
+#[ignore = "needs servers"]
+fn a_failed_binary_log_loses_no_write() {
+    run("binlog_error", async |sandbox| {
+        let mysqld = vec!["--binlog-error-action=IGNORE_ERROR".to_owned()];
+        let bed = TestBed::start(&sandbox, ClusterOptions { mysqld, ..lossless().standalone() }).await;
+        let db1 = bed.cluster.host("db1");
+        // The next file's number would exceed the maximum.
+        db1.run(&["touch", &db1.data_directory().join("binlog.2147483647").display().to_string()]);
+        db1.try_query::<u8>("FLUSH BINARY LOGS").await.expect_err("the log cannot be rotated");
+        bed.writer.wait_for_acknowledged(50).await;
+        db1.kill(Kind::Mysqld);
+        bed.failed_over_from("db1").await;
+        bed.end().await;
     });
 }
