@@ -316,7 +316,7 @@ mod tests {
             pause: None,
             read_in: None,
             led_in: None,
-            unflushed: false,
+            lacks_rows: false,
             ineligible: Vec::new(),
             pre_promote_result: None,
             suspects: None,

@@ -236,7 +236,7 @@ impl Controller {
             failsafe_window: ctx.connected().map(|_| failsafe::window(ctx)),
             acknowledged_until: failsafe_deadline(ctx),
             ineligible: problems::local_problems(ctx, &self.local.eligibility),
-            unflushed: flushing::was_interrupted(ctx),
+            lacks_rows: problems::missing_rows(ctx).is_some(),
             unmanaged: unmanaged::report(ctx),
             pre_promote_result: pre_promote::record(ctx),
             suspects: match &self.state {

@@ -127,8 +127,8 @@ pub struct Decision {
     pub led_in: Option<u64>,
     /// The local server's eligibility problems.
     pub ineligible: Vec<Ineligibility>,
-    /// Whether the host rebooted with unflushed commits, so that its server must not be read from.
-    pub unflushed: bool,
+    /// Whether any table may lack rows, so that the server must not be read from.
+    pub lacks_rows: bool,
     /// The `pre_promote` result for a switchover, or `None` if the hook is not configured.
     pub pre_promote_result: Option<PrePromoteRecord>,
     /// The pre-vote for a fast takeover: the `lease` version whose holder is unreachable.

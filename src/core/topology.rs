@@ -346,7 +346,7 @@ fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet
         // Without an agent, the server's state is unknown.
         member.state = match ctx.agent(name) {
             _ if unreported.contains(name) => member.state,
-            Some(agent) if is_unflushed(agent) => MemberState::Na,
+            Some(agent) if lacks_rows(agent) => MemberState::Na,
             Some(agent) if is_attached(&ctx.view.snapshot, agent, &own_uuid) || (stays && is_readable(agent)) => {
                 MemberState::Read
             }
@@ -385,8 +385,8 @@ fn is_readable(agent: &AgentRecord) -> bool {
     agent.server.as_ref().is_some_and(|server| server.healthy && server.errant.is_empty() && !server.writable)
 }
 
-fn is_unflushed(agent: &AgentRecord) -> bool {
-    agent.server.as_ref().is_some_and(|server| server.unflushed)
+fn lacks_rows(agent: &AgentRecord) -> bool {
+    agent.server.as_ref().is_some_and(|server| server.lacks_rows)
 }
 
 /// Returns whether the IO thread of an agent's server is running.
@@ -396,7 +396,7 @@ pub(crate) fn receives(agent: &AgentRecord) -> bool {
 
 fn replica_member(ctx: &Context<'_>, agent: &AgentRecord, primary_uuid: &str) -> Option<Member> {
     let server = agent.server.as_ref()?;
-    let serves_reads = is_attached(&ctx.view.snapshot, agent, primary_uuid) && !is_unflushed(agent);
+    let serves_reads = is_attached(&ctx.view.snapshot, agent, primary_uuid) && !lacks_rows(agent);
     let state = if serves_reads { MemberState::Read } else { MemberState::Na };
     Some(Member { address: agent.address.clone(), server_uuid: server.server_uuid.clone(), state, non_sync: false })
 }

@@ -613,9 +613,9 @@ pub struct ServerRecord {
     /// claim. None from older agents.
     #[serde(rename = "left_out", default, skip_serializing_if = "Option::is_none")]
     pub filtered: Option<String>,
-    /// The host rebooted with unflushed commits, so any row may be missing (`docs/hazards.md#24-unflushed-catch-up`).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub unflushed: bool,
+    /// Any row may be missing: the host rebooted with unflushed commits, or replication has skipped transactions.
+    #[serde(rename = "unflushed", default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_rows: bool,
     /// Problems that affect its eligibility for promotion.
     #[serde(rename = "unfit", default, skip_serializing_if = "Vec::is_empty")]
     pub ineligible: Vec<Ineligibility>,

@@ -172,7 +172,7 @@ fn a_reboot_with_relaxed_flushing_disqualifies_the_server() {
     let decision = vacant().with(relax).with(reboot).step();
     assert_eq!((decision.outcome.reason, names(&decision)), (Reason::NotTrusted, vec![]));
     assert_eq!(decision.ineligible[0].fault, IneligibleKind::Filters);
-    assert!(decision.unflushed);
+    assert!(decision.lacks_rows);
     assert!(names(&handed_over("db2").with(relax).with(reboot).step()).is_empty());
 
     let last_writer = primary().with(relax).with(reboot).step();

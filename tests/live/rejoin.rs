@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
 use serde_json::Value;
-use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, says};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, says};
 use support::{Cluster, Host, Kind, next_heartbeat, run, wait_for};
 use tokio::task::JoinHandle;
 
@@ -247,5 +247,31 @@ fn manual_waits_for_rejoin() {
         cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
         bed.end().await;
+    });
+}
+
+/// The restored server keeps its `server_id`, so MySQL skips what that server wrote after the backup.
+#[test]
+#[ignore = "needs servers"]
+fn a_restored_server_that_skips_transactions_serves_no_reads() {
+    run("restored_with_gap", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
+        let (_, heartbeat): (String, String) = db1.query("SHOW CREATE TABLE mysql_ha.heartbeat").await.remove(0);
+        db1.kill(Kind::Mysqld);
+        let primary = bed.failed_over_from("db1").await;
+        db1.kill(Kind::Agent);
+        cluster.replace_host("db1").await;
+        let (open, close) = ("SET GLOBAL super_read_only=OFF", "SET GLOBAL super_read_only=ON");
+        db1.execute(&[open, "SET sql_log_bin=0", "CREATE SCHEMA mysql_ha", "USE mysql_ha", &heartbeat, close]).await;
+        db1.start(Kind::Agent);
+        says(cluster, "db1", "not_member").await;
+        let output = cluster.subcommand("db1", &["rejoin", "--data-complete"]).await;
+        assert!(output.code != 0 && output.stderr.contains("replication has skipped"), "{output:?}");
+        cluster.wait_for_replica("db1", &primary).await;
+        renewed(cluster, 3).await;
+        let topology = cluster.tree.get("topology").await.unwrap().unwrap();
+        assert_eq!(topology["members"]["db1"]["state"], "NA");
+        assert_eq!(support::ask(db1, "/replica").await.unwrap().code, 503);
     });
 }

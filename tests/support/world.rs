@@ -422,7 +422,7 @@ fn agent(name: &str) -> AgentRecord {
             filters: vec![],
             log_filters: vec![],
             filtered: None,
-            unflushed: false,
+            lacks_rows: false,
             ineligible: Vec::new(),
             divergence: None,
             incarnation: Some(name.into()),

@@ -18,8 +18,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::filters;
+use super::no_ops::originating_at;
 use crate::core::context::Context;
 use crate::core::flushing;
+use crate::core::message::plural;
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::records::{AgentRecord, DurabilityMode, Ineligibility, IneligibleKind};
 use crate::model::server::DiskSpace;
@@ -144,13 +146,37 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
     problems
 }
 
-/// Reports that the server may lack data that its GTID set includes. Both causes are published as one kind, on which
-/// older agents act too.
+/// Reports that the server may lack acknowledged writes. All causes are published as one kind, on which older agents act
+/// too.
 fn missing_data(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibility> {
-    let why = "data may be missing because the host restarted while it applied a backlog without flushing; \
+    missing_rows(ctx).map(|why| Ineligibility::new(IneligibleKind::Filters, why)).or_else(|| filters(ctx, facts))
+}
+
+/// Returns why any table may lack rows, so that the server must not be read from either.
+pub(crate) fn missing_rows(ctx: &Context<'_>) -> Option<String> {
+    let unflushed = "data may be missing because the host restarted while it applied a backlog without flushing; \
          hint: run 'mysql-ha-agent rejoin --clone' (without a primary, see docs/large-data.md#backlogs)";
-    let unflushed = flushing::was_interrupted(ctx).then(|| Ineligibility::new(IneligibleKind::Filters, why));
-    unflushed.or_else(|| filters(ctx, facts))
+    flushing::was_interrupted(ctx).then(|| unflushed.to_owned()).or_else(|| skipped_transactions(ctx))
+}
+
+/// Describes the transactions that this replica lacks although it has received later ones.
+///
+/// The primary had executed the floor and the watermark before it assigned any GTID outside them. A replica with such a
+/// GTID must therefore have them. MySQL does not check this: it silently skips events with the replica's `server_id`.
+pub(crate) fn skipped_transactions(ctx: &Context<'_>) -> Option<String> {
+    let (topology, lease) = (&ctx.topology()?.record, &ctx.lease_node()?.record);
+    let primary = topology.primary.as_ref().filter(|name| *name != ctx.me() && lease.epoch == topology.epoch)?;
+    let received = ctx.facts()?.received();
+    let from_primary = originating_at(&received, &topology.members.get(primary)?.server_uuid);
+    let passed = [&lease.watermark, &topology.durability.floor].into_iter();
+    let passed = passed.filter(|earlier| !earlier.is_empty() && !earlier.contains(&from_primary));
+    let gap = passed.map(|earlier| earlier.subtract(&received)).find(|gap| !gap.is_empty())?;
+    Some(format!(
+        "data is missing: replication has skipped {} ({}); hint: run 'mysql-ha-agent rejoin --clone', or restore a \
+         backup with a server_id that this cluster has never used",
+        plural(gap.count(), "transaction"),
+        gap.first_intervals(3)
+    ))
 }
 
 /// Reports filters that may have dropped data, including past replication filters ([`crate::model::filtered`]). Binary

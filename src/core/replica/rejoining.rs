@@ -7,7 +7,7 @@ use super::state::Replica;
 use super::{errors, source};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
-use crate::core::eligibility::filters;
+use crate::core::eligibility::{filters, problems};
 use crate::core::local_state::LocalState;
 use crate::core::message::describe_errant;
 use crate::core::recovery::{clone, preconditions};
@@ -20,6 +20,9 @@ use crate::model::server::Enabling;
 
 /// How long `rejoin` waits for replication to start before it reports failure. MySQL keeps retrying afterwards.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long `rejoin` waits for the transactions from before the last promotion.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a pending clone, after this server has left the sync set.
 pub(super) fn start_clone(ctx: &Context<'_>, local: &mut LocalState) -> Option<Outcome> {
@@ -121,7 +124,13 @@ pub(super) fn on_request(
                 ),
             );
         }
-        if channel.is_some_and(|channel| channel.io == IoThread::Yes && channel.sql_running) {
+        if let Some(why) = problems::skipped_transactions(ctx) {
+            return end(false, why);
+        }
+        // Running threads do not show whether they skip transactions. A long download is not awaited.
+        let is_proven =
+            facts.received().contains(&ctx.topology()?.record.durability.floor) || ctx.now.since(asked) > PROOF_TIMEOUT;
+        if is_proven && channel.is_some_and(|channel| channel.io == IoThread::Yes && channel.sql_running) {
             return end(true, format!("replicating from {}", upstream.name));
         }
     }

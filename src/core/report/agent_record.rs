@@ -52,7 +52,7 @@ pub fn agent_record(
             ServerRecord {
                 ineligible: decision.map(|decision| decision.ineligible.clone()).unwrap_or_default(),
                 unmanaged_semi_sync: decision.and_then(|decision| decision.unmanaged.clone()),
-                unflushed: decision.is_some_and(|decision| decision.unflushed),
+                lacks_rows: decision.is_some_and(|decision| decision.lacks_rows),
                 // The observation may be newer than the decision, but never older.
                 read_in: decision.and_then(|decision| decision.read_in),
                 led_in: decision.and_then(|decision| decision.led_in),
@@ -135,7 +135,7 @@ fn server_record(server: &Server, facts: &ServerFacts, age: Duration, may_acknow
         filters: facts.replication_filters().to_vec(),
         log_filters: facts.log_filters.clone(),
         filtered: server.filtered.as_ref().map(|filtered| filtered.filters.clone()),
-        unflushed: false,
+        lacks_rows: false,
         ineligible: Vec::new(),
         divergence: examined(server).map(Examined::record),
         incarnation: Some(facts.data_incarnation()),

@@ -156,8 +156,8 @@ impl<'a> HealthCheck<'a> {
         if !self.server.errant.is_empty() {
             return Err(format!("the server has errant transactions: {}", self.server.errant));
         }
-        if self.last_cycle.decision.unflushed {
-            return Err("the server may lack rows, because its host restarted with unflushed commits".to_owned());
+        if self.last_cycle.decision.lacks_rows {
+            return Err("the server may lack rows; hint: see 'mysql-ha-agent status'".to_owned());
         }
         let Some(channel) = &facts.channel else { return Err("replication is not configured".to_owned()) };
         if !channel.sql_running {
