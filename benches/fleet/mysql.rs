@@ -136,6 +136,7 @@ impl ReplicaSet {
                 row_operations: 0,
                 auto_position: true,
                 delay: Duration::ZERO,
+                until: false,
                 filters: Vec::new(),
                 io_error: String::new(),
                 sql_error: String::new(),

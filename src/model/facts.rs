@@ -133,6 +133,8 @@ pub struct Channel {
     pub auto_position: bool,
     /// `SQL_Delay` (`SOURCE_DELAY`).
     pub delay: Duration,
+    /// `Until_Condition`: an operator has told the applier where to stop. Any later start of the applier clears it.
+    pub until: bool,
     /// Descriptions of the channel's replication filters.
     pub filters: Vec<String>,
     /// `Last_IO_Error`, empty for none.

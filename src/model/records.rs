@@ -861,7 +861,9 @@ pub struct Pause {
 pub enum IneligibleKind {
     /// Replication has a `SOURCE_DELAY`.
     SourceDelay,
-    /// Data may be missing, because of filters or a reboot with unflushed commits.
+    /// The applier has an `UNTIL` condition.
+    ApplierUntil,
+    /// Data may be missing, because of filters, skipped transactions or a reboot with unflushed commits.
     Filters,
     /// The binary log is disabled, or omits replicated transactions or the heartbeat.
     BinaryLog,

@@ -459,6 +459,7 @@ pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, MysqlError> {
         row_operations: 0,
         auto_position: row.is_on("Auto_Position"),
         delay: Duration::from_secs(row.number("SQL_Delay").unwrap_or(0)),
+        until: row.text("Until_Condition").is_some_and(|condition| condition != "None"),
         filters: filters_in(row, &FILTERS),
         io_error: row.text_or_empty("Last_IO_Error"),
         sql_error: applier_error(sql_errno, &row.lossy_text("Last_SQL_Error")),

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use mysql_ha_agent::core::replica::repair::MANUAL_STOP_DELAY;
 use serde_json::Value;
-use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
-use support::{Cluster, run, wait_for};
+use support::test_bed::{LIMIT, TestBed, at_rest, lossless, renewed};
+use support::{Cluster, Kind, run, wait_for};
 
 use super::operator::status_reports;
 
@@ -87,6 +88,31 @@ fn manually_read_only_primary_stays_so_and_another_can_be_promoted() {
         cluster.wait_for_topology("db2 is the primary", LIMIT, promoted).await;
         cluster.comes_back("db1", "db2", LIMIT).await;
         at_rest(cluster, "db2").await;
+        bed.end().await;
+    });
+}
+
+/// db3 has the last copy of a table that was dropped by mistake.
+#[test]
+#[ignore = "needs servers"]
+fn an_until_condition_outlasts_repairs_and_a_failover() {
+    run("applier_until", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let (cluster, db1, db3) = (&bed.cluster, bed.cluster.host("db1"), bed.cluster.host("db3"));
+        let mistake = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1";
+        db1.execute(&["CREATE TABLE app.precious (id INT PRIMARY KEY)"]).await;
+        let until = format!("START REPLICA SQL_THREAD UNTIL SQL_BEFORE_GTIDS = '{mistake}'");
+        db3.execute(&["STOP REPLICA SQL_THREAD", &until]).await;
+        db1.execute(&[&format!("SET gtid_next = '{mistake}'"), "DROP TABLE app.precious"]).await;
+        tokio::time::sleep(MANUAL_STOP_DELAY + Duration::from_secs(5)).await;
+        let status = cluster.subcommand("db2", &["status"]).await.stdout;
+        assert!(status.contains("UNTIL"), "{status}");
+        db1.kill(Kind::Mysqld);
+        assert_eq!(bed.failed_over_from("db1").await, "db2");
+        renewed(cluster, 5).await;
+        assert_eq!(db3.value::<u64>("SELECT COUNT(*) FROM app.precious").await, 0);
+        db3.execute(&["START REPLICA SQL_THREAD"]).await;
+        cluster.wait_for_replica("db3", "db2").await;
         bed.end().await;
     });
 }

@@ -467,6 +467,7 @@ impl Mysqld {
                 row_operations: if self.relay.is_empty() { 0 } else { self.applied_bytes / ROW_BYTES },
                 auto_position: true,
                 delay: Duration::ZERO,
+                until: false,
                 filters: vec![],
                 io_error: String::new(),
                 sql_error: String::new(),

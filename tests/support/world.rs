@@ -336,6 +336,7 @@ fn facts(name: &str) -> ServerFacts {
             row_operations: 0,
             auto_position: true,
             delay: Duration::ZERO,
+            until: false,
             filters: vec![],
             io_error: String::new(),
             sql_error: String::new(),

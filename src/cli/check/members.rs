@@ -520,6 +520,7 @@ mod tests {
             row_operations: 0,
             auto_position: true,
             delay: Duration::ZERO,
+            until: false,
             filters: Vec::new(),
             io_error: String::new(),
             sql_error: String::new(),

@@ -12,12 +12,13 @@ use super::unmanaged::Tracker;
 use super::{ack_count, settings};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
+use crate::core::eligibility::problems;
 use crate::core::message::incident;
 use crate::core::non_sync;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{Durability, Role, ServerRecord, Topology};
+use crate::model::records::{Durability, IneligibleKind, Role, ServerRecord, Topology};
 
 /// Initial delay before an unacknowledged marker is repeated. It doubles each time.
 const MARKER_DELAY: Duration = Duration::from_secs(3);
@@ -84,12 +85,13 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
 }
 
 /// Counts the other members that may acknowledge and are not known to be down. A member without an agent counts as
-/// down, because nothing would change its source to this server. So does a deposed primary, whose last record stays
+/// down, because nothing would change its source to this server. So do one with an `UNTIL` condition, and a deposed primary, whose last record stays
 /// until its session ends.
 fn running_replicas(ctx: &Context<'_>, topology: &Topology) -> usize {
     let is_deposed = |server: &ServerRecord| topology.reason == Reason::FastTakeover && server.writable;
     let may_acknowledge = |name: &&String| *name != ctx.me() && !non_sync::is_outside(&ctx.view.snapshot, name);
     let agents = topology.members.keys().filter(may_acknowledge).filter_map(|name| ctx.agent(name));
+    let agents = agents.filter(|agent| !problems::has(agent, IneligibleKind::ApplierUntil));
     agents.filter(|agent| agent.server.as_ref().is_none_or(|server| server.healthy && !is_deposed(server))).count()
 }
 

@@ -34,13 +34,6 @@ pub(super) fn is_stalled(ctx: &Context<'_>, local: &LocalState) -> bool {
     local.eligibility.progress.is_stalled(STALL_TIME) && !started_since(ctx, ctx.now - STALL_TIME)
 }
 
-/// Returns true if this is a delayed replica with unapplied transactions that no other voter has. The leader's fetch,
-/// and so the outage, would last for the whole delay.
-pub(super) fn delays_unique_transactions(ctx: &Context<'_>, counted: &[Lock<'_>]) -> bool {
-    let channel = ctx.channel();
-    channel.is_some_and(|channel| !channel.delay.is_zero()) && has_unique_unapplied(ctx, counted)
-}
-
 /// Returns true if our relay log holds unapplied transactions that no other voter has received.
 pub(super) fn has_unique_unapplied(ctx: &Context<'_>, counted: &[Lock<'_>]) -> bool {
     let Some(facts) = ctx.facts() else { return false };

@@ -26,7 +26,7 @@ use crate::model::time::milliseconds;
 /// Voting delay per position in the ranking.
 const RANK_DELAY: Duration = Duration::from_millis(25);
 
-/// How long a delayed replica keeps its delay, in case another voter has the same transactions.
+/// How long a replica keeps its delay or `UNTIL`, in case another voter has the same transactions.
 const KEEP_DELAY_FOR: Duration = Duration::from_secs(2);
 
 /// Returns the priority for this agent's vote, or 0 if it must not lead now.
@@ -244,24 +244,25 @@ pub(super) fn await_leader(ctx: &Context<'_>, election: &Election, local: &Local
         let forced = policy::manual_promotion(ctx).is_some_and(|request| request.record.force);
         forced || quorum::votes_missing(ctx, &counted).is_none()
     };
+    // An operator's delay or `UNTIL` is overridden only for transactions that no other voter has.
+    let is_needed = || {
+        leader.is_some() && ctx.now >= election.noticed + KEEP_DELAY_FOR && applier::has_unique_unapplied(ctx, &counted)
+    };
     let reason = match leader {
         Some(_) => Reason::AnotherLeads,
         None if candidates::deprioritized(ctx, &local.eligibility).is_some() => Reason::NotTrusted,
         None => Reason::NeverPromoted,
     };
     let outcome = Outcome::wait(Role::Replica, reason, text).urgent();
-    Some(
-        if leader.is_some()
-            && ctx.now >= election.noticed + KEEP_DELAY_FOR
-            && applier::delays_unique_transactions(ctx, &counted)
-        {
-            outcome.mysql(MysqlAction::LiftDelay)
-        } else if applier::should_start(ctx)
-            || (applier::has_unapplied(ctx) && applier::is_stalled(ctx, local) && may_kill_blockers())
-        {
-            outcome.mysql(MysqlAction::StartApplier)
-        } else {
-            outcome
-        },
-    )
+    Some(if ctx.channel().is_some_and(|channel| !channel.delay.is_zero()) && is_needed() {
+        outcome.mysql(MysqlAction::LiftDelay)
+    } else if ctx.channel().is_some_and(|channel| channel.until) && !is_needed() {
+        outcome
+    } else if applier::should_start(ctx)
+        || (applier::has_unapplied(ctx) && applier::is_stalled(ctx, local) && may_kill_blockers())
+    {
+        outcome.mysql(MysqlAction::StartApplier)
+    } else {
+        outcome
+    })
 }

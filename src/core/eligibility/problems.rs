@@ -33,6 +33,10 @@ const WRITE_ENABLE_PENALTY: Duration = Duration::from_secs(60);
 /// How long a running replication thread may go without progress.
 const NO_PROGRESS: Duration = Duration::from_secs(30);
 
+/// Describes [`IneligibleKind::ApplierUntil`].
+pub(crate) const APPLIER_UNTIL: &str = "the applier has an UNTIL condition, so the agent leaves replication as it is; \
+     hint: when you are done, run STOP REPLICA SQL_THREAD; START REPLICA SQL_THREAD";
+
 /// What the eligibility of the local server depends on, besides its latest reading.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Eligibility {
@@ -134,6 +138,9 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
             delay.as_secs()
         );
         problems.push(Ineligibility::new(IneligibleKind::SourceDelay, why));
+    }
+    if facts.channel.as_ref().is_some_and(|channel| channel.until) {
+        problems.push(Ineligibility::new(IneligibleKind::ApplierUntil, APPLIER_UNTIL));
     }
     problems.extend(semi_sync_unavailable(ctx, facts));
     problems.extend(write_enable_failed(ctx, state));

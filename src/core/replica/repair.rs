@@ -23,6 +23,7 @@ use super::state::{Repair, Replica, ReplicationFault};
 use crate::core::backoff::{Backoff, TRIES};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
+use crate::core::eligibility::problems;
 use crate::core::local_state::LocalState;
 use crate::core::message::incident;
 use crate::core::policy;
@@ -84,6 +85,12 @@ fn initial_delay(ctx: &Context<'_>, replica: &Replica, local: &LocalState, kind:
     let interrupted_demotion =
         replica.follow.is_none() && local.opened_incarnation.as_ref() == Some(&facts.incarnation);
     if kind == ReplicationFault::Applier && clean && !interrupted_demotion { MANUAL_STOP_DELAY } else { INITIAL_DELAY }
+}
+
+/// Keeps the later rules from restarting an applier that an operator has stopped with `UNTIL`. This server may have the
+/// last copy of a dropped table. Changing the source would clear the condition too.
+pub(super) fn respect_until(ctx: &Context<'_>) -> Option<Outcome> {
+    ctx.channel()?.until.then(|| Outcome::wait(Role::Replica, Reason::ReplicationBroken, problems::APPLIER_UNTIL))
 }
 
 /// Repairs a replication fault, with backoff.

@@ -168,6 +168,7 @@ fn connect_to_target(
     // with more than the final set needs the regular errant transaction check.
     let may_connect = match &facts.channel {
         Some(channel) if channel.source == target.address && channel.io != IoThread::No => return None,
+        Some(channel) if channel.until => false,
         Some(channel) => is_old_primary || (channel.io != IoThread::No && channel.sql_running && channel.auto_position),
         None => is_old_primary,
     };
