@@ -1,19 +1,23 @@
 //! Background task that finds errant transactions without data changes and maintains `Server::no_ops`.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
+use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::shared::{ServerCell, Unclassified};
+use crate::binlog::statement::text_at;
 use crate::core::eligibility::no_ops::{candidates, proofs_survive, proven_by_peers};
-use crate::model::facts::ServerFacts;
+use crate::host::datadir;
+use crate::model::facts::{ServerFacts, ServerFiles};
 use crate::model::gtid::GtidSet;
 use crate::model::server::Server;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connect::Target;
-use crate::mysql::no_ops::Scanner;
+use crate::mysql::no_ops::{Scanner, Truncated, is_maintenance};
 
 /// Pause after a failed scan.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -95,7 +99,11 @@ impl Classifier {
     /// Returns the no-ops among `wanted`.
     async fn scan(&mut self, cell: &ServerCell, snapshot: &ClusterSnapshot, wanted: &GtidSet) -> GtidSet {
         match self.scanner.scan(wanted).await {
-            Ok(scan) => {
+            Ok((mut scan, truncated)) => {
+                if let Some(files) = self.facts.files.clone().filter(|_| !truncated.is_empty()) {
+                    let read = spawn_blocking(move || maintenance_among(&truncated, &files));
+                    scan.maintenance = scan.maintenance.union(&read.await.unwrap_or_default());
+                }
                 self.scanned = self.scanned.union(wanted);
                 let gtids = cell.inspect(|server| scan.proven(server, snapshot));
                 if !gtids.is_empty() {
@@ -110,4 +118,13 @@ impl Classifier {
             }
         }
     }
+}
+
+/// Reads the statements from the files. One that cannot be read counts as a data change.
+fn maintenance_among(truncated: &[Truncated], files: &ServerFiles) -> GtidSet {
+    let is_no_op = |statement: &&Truncated| {
+        let file = datadir::open_binary_log(files, &Path::new(&files.basename).with_file_name(&statement.file));
+        file.ok().and_then(|file| text_at(file, statement.at)).is_some_and(|text| is_maintenance(&text))
+    };
+    truncated.iter().filter(is_no_op).fold(GtidSet::new(), |all, statement| all.union(&statement.gtid))
 }

@@ -26,7 +26,7 @@ mod heartbeat;
 mod origin;
 mod payload;
 mod reader;
-mod statement;
+pub(crate) mod statement;
 pub mod tail;
 #[cfg(test)]
 mod tests;

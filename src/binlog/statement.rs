@@ -1,5 +1,9 @@
 //! Classifies query events and recognizes atomic DDL.
 
+use std::io::{Read, Seek, SeekFrom};
+
+use super::event::{HEADER, kind, read_u32};
+
 /// Size of the fixed fields: thread id, execution time, schema length, error code, status variables length.
 const FIXED: usize = 4 + 4 + 1 + 2 + 2;
 /// The status variable `Q_DDL_LOGGED_WITH_XID`.
@@ -119,6 +123,19 @@ impl<'a> Query<'a> {
         let touches_files = ["TABLESPACE", "MYISAM"].into_iter().any(|word| contains(self.text, word));
         (!known || touches_files).then(|| format!("a statement that may have non-transactional effects ('{name} …')"))
     }
+}
+
+/// Returns the statement of the query event at offset `at`, followed by its checksum. `None` if there is no such event,
+/// as in an encrypted file.
+pub(crate) fn text_at(mut file: impl Read + Seek, at: u64) -> Option<String> {
+    let (mut header, mut body) = ([0; HEADER], Vec::new());
+    file.seek(SeekFrom::Start(at)).and_then(|_| file.read_exact(&mut header)).ok()?;
+    let length = u64::from(read_u32(&header, 9));
+    if header[4] != kind::QUERY || u64::from(read_u32(&header, 13)) != at + length {
+        return None;
+    }
+    file.take(length.checked_sub(HEADER as u64)?).read_to_end(&mut body).ok()?;
+    Some(String::from_utf8_lossy(Query::read(&body)?.text).into_owned())
 }
 
 fn contains(text: &[u8], word: &str) -> bool {

@@ -1,6 +1,7 @@
 //! Finds transactions without data changes in the binary log, and commits their GTIDs on the primary.
 //!
-//! The log is read with `SHOW BINLOG EVENTS`, which needs no file access and works with `binlog_encryption`.
+//! The log is read with `SHOW BINLOG EVENTS`, which needs no file access and works with `binlog_encryption`. It cuts a
+//! statement off at a NUL byte, which a comment may contain. The caller must read such a statement from the file.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -29,6 +30,16 @@ const BATCH_TIME: Duration = Duration::from_millis(500);
 /// How long a commit may wait before a marker is written behind it.
 const MARKER_DELAY: Duration = Duration::from_millis(20);
 const BATCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A statement whose text ended before its keyword.
+#[derive(Debug)]
+pub(crate) struct Truncated {
+    pub(crate) gtid: GtidSet,
+    /// The binary log's name, without a directory.
+    pub(crate) file: String,
+    /// The event's offset in bytes.
+    pub(crate) at: u64,
+}
 
 /// Looks up transactions in the local binary log.
 #[derive(Debug)]
@@ -68,7 +79,7 @@ impl Scanner {
     ///
     /// # Errors
     /// A query failed or timed out.
-    pub(crate) async fn scan(&mut self, wanted: &GtidSet) -> Result<Scan, MysqlError> {
+    pub(crate) async fn scan(&mut self, wanted: &GtidSet) -> Result<(Scan, Vec<Truncated>), MysqlError> {
         let mut search = Search::default();
         let mut remaining = wanted.clone();
         for log in self.conn.rows("SHOW BINARY LOGS", STATEMENT_TIMEOUT).await?.iter().rev() {
@@ -86,7 +97,7 @@ impl Scanner {
                 break;
             }
         }
-        Ok(search.found)
+        Ok((search.found, search.truncated))
     }
 
     async fn previous_gtids(&mut self, file: &str) -> Result<GtidSet, MysqlError> {
@@ -103,7 +114,8 @@ impl Scanner {
             let sql = format!("SHOW BINLOG EVENTS IN {} FROM {offset} LIMIT {PAGE}", literal(file));
             let feed = |event: Row| {
                 let end = event.number("End_log_pos").unwrap_or(0);
-                if search.feed(&event.text_or_empty("Event_type"), &event.lossy_text("Info")) {
+                let position = (file, event.number("Pos").unwrap_or(0));
+                if search.feed(&event.text_or_empty("Event_type"), &event.lossy_text("Info"), position) {
                     self.checkpoints[2] = Some((file.to_owned(), end));
                 }
                 end
@@ -126,13 +138,14 @@ struct Search {
     /// The wanted transaction being read, and whether its `BEGIN` was seen.
     current: Option<(GtidSet, bool)>,
     found: Scan,
+    truncated: Vec<Truncated>,
     /// How many wanted transactions change data.
     changes: u32,
 }
 
 impl Search {
     /// Returns whether the event was the whole of a wanted maintenance statement.
-    fn feed(&mut self, event_type: &str, info: &str) -> bool {
+    fn feed(&mut self, event_type: &str, info: &str, (file, at): (&str, u64)) -> bool {
         if event_type.starts_with("Gtid") {
             // SET @@SESSION.GTID_NEXT= 'uuid:5'
             let gtid = info.split('\'').nth(1).and_then(|gtid| gtid.parse().ok());
@@ -145,6 +158,9 @@ impl Search {
             ("Query", true, "COMMIT") => self.found.empty = self.found.empty.union(&gtid),
             ("Query", false, sql) if is_maintenance(sql) => {
                 self.found.maintenance = self.found.maintenance.union(&gtid);
+            }
+            ("Query", false, sql) if keyword(sql).is_none() => {
+                self.truncated.push(Truncated { gtid: gtid.clone(), file: file.to_owned(), at });
             }
             _ => self.changes += 1,
         }
@@ -168,23 +184,27 @@ fn without_use(info: &str) -> &str {
 /// Returns whether a logged statement is one of those that MySQL allows under `super_read_only` because they leave rows
 /// and definitions alone. `REPAIR TABLE` drops only rows that are unreadable already.
 ///
-/// The statement was valid, so its first word outside comments is its keyword. MySQL has executed any `/*!` comment
-/// that is still in the log. It turns the others into plain comments without nested ones (seen on 8.0.33 and 9.7).
-fn is_maintenance(mut sql: &str) -> bool {
+/// MySQL logs a version comment that it skipped as a plain one, and turns a nested `/*` into `(*`. If a `/` follows, the
+/// comment now ends early, and a replica would run something else than this server did (seen on 9.7).
+pub(crate) fn is_maintenance(sql: &str) -> bool {
+    let is_known =
+        |word: &str| ["FLUSH", "ANALYZE", "OPTIMIZE", "REPAIR"].iter().any(|known| word.eq_ignore_ascii_case(known));
+    keyword(sql).is_some_and(is_known) && !sql.contains("(*/")
+}
+
+/// Returns the first word outside comments. MySQL has executed any `/*!` comment that is still in the log.
+fn keyword(mut sql: &str) -> Option<&str> {
     loop {
         sql = sql.trim_start_matches(|c: char| !c.is_ascii_alphabetic() && !"/*#-".contains(c));
-        let skipped = if sql.starts_with("/*!") || sql.starts_with("*/") {
-            sql.split_at_checked(2)
+        (_, sql) = if sql.starts_with("/*!") || sql.starts_with("*/") {
+            sql.split_at(2)
         } else if let Some(comment) = sql.strip_prefix("/*") {
-            comment.split_once("*/")
+            comment.split_once("*/")?
         } else if sql.starts_with('#') || sql.starts_with("--") {
-            sql.split_once('\n')
+            sql.split_once('\n')?
         } else {
-            let keyword = sql.split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
-            return ["FLUSH", "ANALYZE", "OPTIMIZE", "REPAIR"].iter().any(|known| keyword.eq_ignore_ascii_case(known));
+            return sql.split(|c: char| !c.is_ascii_alphabetic()).next().filter(|word| !word.is_empty());
         };
-        let Some((_, rest)) = skipped else { return false };
-        sql = rest;
     }
 }
 
@@ -246,9 +266,9 @@ mod tests {
     fn is_no_op(events: &[(&str, &str)]) -> bool {
         const GTID: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562:nightly:5";
         let mut search = Search { wanted: GTID.parse().unwrap(), ..Search::default() };
-        search.feed("Gtid_tagged_log_event", &format!("SET @@SESSION.GTID_NEXT= '{GTID}'"));
+        search.feed("Gtid_tagged_log_event", &format!("SET @@SESSION.GTID_NEXT= '{GTID}'"), ("", 0));
         for (event_type, info) in events {
-            search.feed(event_type, info);
+            search.feed(event_type, info, ("", 0));
         }
         search.found != Scan::default()
     }
@@ -276,6 +296,7 @@ mod tests {
             "BEGIN",
             "XA COMMIT X'61',X'',1",
             "/* a /* b */ DROP TABLE t -- */ REPAIR TABLE t",
+            "/* 99999 (*/ /*!99999 REPAIR *) */ /* 99999 (*/ GRANT ALL ON *.* TO app # *) */ REPAIR TABLE t",
             "/*!*//* REPAIR */ DROP TABLE t",
             "/* FLUSH */ TRUNCATE t",
             "/*!50000 DROP TABLE */ flush",

@@ -16,10 +16,10 @@ use super::large_data::wait_until;
 
 /// Returns all that ZooKeeper and the HTTP ports show.
 async fn published(cluster: &Cluster) -> String {
-    let mut all = cluster.tree.everything().await.unwrap();
+    let mut all = cluster.tree.everything().await.expect("ZooKeeper responds");
     for host in &cluster.hosts {
         for path in ["/status", "/health", "/primary", "/replica", "/history", "/metrics"] {
-            all += &ask(host, path).await.unwrap().body;
+            all += &ask(host, path).await.expect("the agent responds").body;
         }
     }
     all
@@ -46,21 +46,22 @@ fn denied_dump_requests_are_not_counted_as_replicas() {
 }
 
 /// What `super_read_only` lets an application log, in the forms that are hardest to recognize.
-const MAINTENANCE: [&[u8]; 6] = [
+const MAINTENANCE: [&[u8]; 7] = [
     b"REPAIR TABLE app.other",
     b"ANALYZE TABLE app.missing",
     b"/*!50000 REPAIR */ TABLE app.other",
     b"/*!99999 /* DROP */ x */--\n/* \xff */ REPAIR TABLE app.other",
+    b"/* \0 */ REPAIR TABLE app.other",
     b"CREATE TEMPORARY TABLE IF NOT EXISTS app.scratch (id INT)",
     b"OPTIMIZE TABLE app.scratch",
 ];
 
 async fn following_without_errant(cluster: &Cluster, name: &str) {
     let executed: String = cluster.host(name).value("SELECT @@gtid_executed").await;
-    let executed: GtidSet = executed.parse().unwrap();
+    let executed: GtidSet = executed.parse().expect("a GTID set");
     wait_for(&format!("{name} has classified all"), LIMIT, async || {
         let agent = cluster.tree.get(&format!("agents/{name}")).await?.ok_or("no agent")?;
-        let set = |key: &str| agent["server"][key].as_str().unwrap_or_default().parse::<GtidSet>().unwrap();
+        let set = |key: &str| agent["server"][key].as_str().unwrap_or_default().parse::<GtidSet>().expect("a set");
         let is_done = set("executed").contains(&executed) && set("errant").is_empty() && !set("no_ops").is_empty();
         if is_done && agent["reason"] == "following" { Ok(()) } else { Err(agent.to_string()) }
     })
