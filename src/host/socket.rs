@@ -40,12 +40,16 @@ impl TrustedSocket {
 /// Trusts root, our own user, the user `mysql`, and a user to whom one of the first two gave the socket's directory.
 fn is_trusted(uid: u32, socket: &Path) -> bool {
     let is_admin = |uid| uid == 0 || uid == rustix::process::geteuid().as_raw();
+    // Links are not followed, or their owner could redirect them between two checks.
+    let is_given = |directory: &Path| {
+        let is_shared = || {
+            directory.parent().is_none_or(|above| fs::metadata(above).map_or(true, |above| above.mode() & 0o002 != 0))
+        };
+        fs::symlink_metadata(directory).is_ok_and(|entry| is_admin(entry.uid()) || (entry.uid() == uid && !is_shared()))
+    };
     let was_given_directory = || {
-        let mut directories = socket.ancestors().skip(1).map_while(|directory| fs::metadata(directory).ok());
-        directories.next().is_some_and(|parent| parent.uid() == uid)
-            && directories
-                .find(|above| above.uid() != uid)
-                .is_some_and(|above| is_admin(above.uid()) && above.mode() & 0o002 == 0)
+        let owns = |directory: &Path| fs::metadata(directory).is_ok_and(|directory| directory.uid() == uid);
+        socket.ancestors().skip(1).all(is_given) && socket.parent().is_some_and(owns)
     };
     is_admin(uid) || was_given_directory() || mysql_uid() == Some(uid)
 }
