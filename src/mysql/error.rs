@@ -96,7 +96,9 @@ impl MysqlError {
         let at = at.to_owned();
         match error {
             // A real server sends at most MYSQL_ERRMSG_SIZE bytes.
-            Error::Server(error) => Self::of_server(at, error.code, format!("{:.512}", error.message)),
+            Error::Server(error) => {
+                Self::of_server(at, error.code, format!("{:.512}", error.message).replace(char::is_control, " "))
+            }
             Error::Io(IoError::Io(error)) => Self::of_io(at, &error, connecting),
             Error::Driver(DriverError::ConnectionClosed) => Self::Lost { at, why: "closed by the server".into() },
             // MySQL hides missing accounts by requesting an auth plugin chosen from the user name, sometimes

@@ -111,7 +111,7 @@ pub async fn record_disabled(conn: &mut LazyConnection, schema: &str, limit: Dur
     );
     connection.run(&sql, limit).await?;
     for EventRecord { event, is_disabled, .. } in &changed {
-        tracing::info!(event = "event_noted", scheduled = %event, off = is_disabled,
+        tracing::info!(event = "event_noted", scheduled = %event.escape_debug(), off = is_disabled,
             "recorded the event's status for the next primary");
     }
     Ok(!replica_disabled.is_empty())
@@ -187,7 +187,8 @@ async fn untried(connection: &mut Connection, tried: &BTreeSet<String>) -> Resul
 
 /// Alters one event and logs the result. Fails only if a retry may succeed.
 async fn take_over(connection: &mut Connection, row: &Row, is_disabled: bool) -> Result<(), MysqlError> {
-    let (db, event) = (row.text_or_empty("db"), row.text_or_empty("name"));
+    // A name with a line break could forge a log entry.
+    let [db, event] = ["db", "name"].map(|column| row.text_or_empty(column).escape_debug().to_string());
     match alter(connection, row, if is_disabled { "DISABLE" } else { "ENABLE" }).await {
         Ok(false) => tracing::warn!(event = "scheduled_events", %db, scheduled = %event,
             "event not enabled: its name or definer cannot be quoted in its character set; \

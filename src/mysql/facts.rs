@@ -433,6 +433,7 @@ fn applier_error(code: u32, message: &str) -> String {
     }
     let locates = |part: &&str| part.starts_with("Worker ") || part.starts_with("Could not execute ");
     let location: String = message.split("; ").take(2).take_while(locates).map(|part| format!(": {part}")).collect();
+    let location = location.replace(char::is_control, " ");
     format!("error {code}{location} (SHOW REPLICA STATUS on that server has the details)")
 }
 
