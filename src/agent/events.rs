@@ -31,7 +31,12 @@ pub(crate) async fn record_disabled_events(shared: Shared, target: Target, schem
             (already_waited, refused) = (false, false);
             continue;
         };
-        match record_disabled(&mut conn, &schema, POLL_TIMEOUT).await {
+        let remaining = record_disabled(&mut conn, &schema, POLL_TIMEOUT).await;
+        let is_pending = remaining == Ok(true) && already_waited && epoch > 1;
+        if shared.server.inspect(|server| server.events_pending != is_pending) {
+            shared.server.update(|server| server.events_pending = is_pending);
+        }
+        match remaining {
             // The promotion may still be enabling them.
             Ok(true) if !already_waited => {
                 already_waited = true;

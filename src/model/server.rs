@@ -43,6 +43,8 @@ pub struct Server {
     pub scanning_no_ops: bool,
     /// Space on the disk that the server writes to, if known.
     pub disk_space: Option<DiskSpace>,
+    /// This primary has tried in vain to enable the old primary's scheduled events.
+    pub events_pending: bool,
     /// Why the server refuses new logins from the agent. Existing connections may still work.
     pub login_refused: Option<String>,
     /// The last probe attempt failed while mysqld was alive. `health` has the verdict.

@@ -163,6 +163,31 @@ fn a_client_that_keeps_blocking_the_appliers_does_not_prevent_a_failover() {
 
 #[test]
 #[ignore = "needs servers"]
+fn events_that_a_client_holds_up_are_reported() {
+    run("events_held_up", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let (cluster, db2) = (&bed.cluster, bed.cluster.host("db2"));
+        let event = "CREATE EVENT app.billing ON SCHEDULE EVERY 1 DAY DO DO 1";
+        cluster.host("db1").execute(&[event, "CREATE TABLE app.held (id INT)"]).await;
+        wait_until(db2, "EXISTS (SELECT 1 FROM information_schema.TABLES WHERE TABLE_NAME = 'held')").await;
+        let (mut holder, mut waiter) = (db2.connect(true).await.unwrap(), db2.connect(true).await.unwrap());
+        holder.query_drop("LOCK TABLES app.held READ").await.unwrap();
+        tokio::spawn(async move { waiter.query_drop("REPAIR TABLE app.held").await });
+        wait_until(db2, "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'REPAIR%')").await;
+        cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
+        wait_for("status reports the events", LIMIT, async || {
+            let status = cluster.subcommand("db3", &["status"]).await.stdout;
+            if status.contains("scheduled events") { Ok(()) } else { Err(status) }
+        })
+        .await;
+        holder.query_drop("UNLOCK TABLES").await.unwrap();
+        wait_until(db2, "EXISTS (SELECT 1 FROM information_schema.EVENTS WHERE STATUS = 'ENABLED')").await;
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
 fn a_client_cannot_block_an_eviction() {
     run("eviction_lock", async |sandbox| {
         let options = ClusterOptions { own_accounts: true, ..lossless().standalone() };

@@ -57,6 +57,8 @@ pub(super) fn maintain(
     };
     let text = settings::describe(ctx).map_or_else(|| text.clone(), |detail| join(&text, &detail));
     let text = eviction::describe(ctx).map_or_else(|| text.clone(), |detail| join(&text, &detail));
+    let events = "scheduled events are still disabled; hint: look for running DDL, and see the agent's log";
+    let text = if ctx.view.server.events_pending { join(&text, events) } else { text };
     let unfenced = old_primary::retry_fence(ctx, local);
     let (reason, text) = match &unfenced {
         Some((old, _)) => (
