@@ -431,7 +431,9 @@ fn applier_error(code: u32, message: &str) -> String {
     if message.is_empty() || RELAY_LOG_ERRORS.contains(&code) {
         return message.to_owned();
     }
-    let locates = |part: &&str| part.starts_with("Worker ") || part.starts_with("Could not execute ");
+    let locates = |part: &&str| {
+        ["Coordinator stopped ", "Worker ", "Could not execute "].iter().any(|start| part.starts_with(start))
+    };
     let location: String = message.split("; ").take(2).take_while(locates).map(|part| format!(": {part}")).collect();
     let location = location.replace(char::is_control, " ");
     format!("error {code}{location} (SHOW REPLICA STATUS on that server has the details)")
