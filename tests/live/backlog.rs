@@ -46,7 +46,8 @@ async fn interrupt_catch_up(sandbox: &Sandbox) -> TestBed {
         if status.contains("failover ready but possibly SLOW") { Ok(()) } else { Err(status) }
     })
     .await;
-    // The priority only breaks a tie, so no heartbeat may be in transit.
+    // The priority only breaks a tie, so no heartbeat or write may be in transit.
+    let paused = bed.writer.pause_between_writes().await;
     db1.pause(Kind::Agent);
     wait_for("both replicas have received everything", LIMIT, async || {
         let received = "SELECT GTID_SUBTRACT(CONCAT(@@global.gtid_executed, ',', RECEIVED_TRANSACTION_SET), '') \
@@ -57,6 +58,7 @@ async fn interrupt_catch_up(sandbox: &Sandbox) -> TestBed {
     })
     .await;
     db1.kill(Kind::Mysqld);
+    drop(paused);
     db1.resume(Kind::Agent);
     wait_for_settings(db2, "0 2").await;
     db2.kill(Kind::Agent);
