@@ -85,8 +85,8 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
 }
 
 /// Counts the other members that may acknowledge and are not known to be down. A member without an agent counts as
-/// down, because nothing would change its source to this server. So do one with an `UNTIL` condition, and a deposed primary, whose last record stays
-/// until its session ends.
+/// down, because nothing would change its source to this server. So do one with an `UNTIL` condition, and a deposed
+/// primary, whose last record stays until its session ends.
 fn running_replicas(ctx: &Context<'_>, topology: &Topology) -> usize {
     let is_deposed = |server: &ServerRecord| topology.reason == Reason::FastTakeover && server.writable;
     let may_acknowledge = |name: &&String| *name != ctx.me() && !non_sync::is_outside(&ctx.view.snapshot, name);
