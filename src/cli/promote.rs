@@ -60,7 +60,7 @@ fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<Obstacle>) -> Candi
     let (fit, soon) = (obstacle.is_none(), obstacle.as_ref().is_some_and(|obstacle| obstacle.transient));
     let why = match (obstacle, ctx.agent(name).and_then(|agent| agent.server.as_ref()?.lag_ms)) {
         (Some(obstacle), _) => obstacle.why,
-        (None, Some(ms)) => format!("replicating, last heartbeat {ms} ms ago"),
+        (None, Some(ms)) => format!("replicating, lag {:.1} s", ms as f64 / 1000.0),
         (None, None) => "replicating, lag unknown".to_owned(),
     };
     Candidate { name: name.to_owned(), fit, soon, why }

@@ -352,6 +352,14 @@ mod tests {
     }
 
     #[test]
+    fn an_old_report_does_not_show_zero_lag() {
+        let mut snapshot = healthy_cluster();
+        snapshot.agents.get_mut("db1").unwrap().record.server.as_mut().unwrap().lag_ms = Some(0);
+        let lag = |second| display::row(&status_at(&snapshot, second).members[0])[5].clone();
+        assert_eq!([lag(11), lag(13)], ["0.0 s", "3.0 s"]);
+    }
+
+    #[test]
     fn a_cluster_without_agents_has_one_problem() {
         let mut snapshot = healthy_cluster();
         snapshot.agents.clear();

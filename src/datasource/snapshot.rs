@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::listener::DsChangeEvent;
 use super::state::DsState;
-use crate::model::records::{Member, Topology};
+use crate::model::records::{Member, ServerRecord, Topology};
 use crate::model::time::Moment;
 
 /// How long an apparently older `topology` must persist across rereads before it is accepted. By then it is taken to be
@@ -213,7 +213,11 @@ pub(super) struct Lag {
 impl Lag {
     /// Returns the lag plus the age of the report, since a stopped agent cannot report that its replica falls behind.
     pub(super) fn at(self, now: Moment) -> Duration {
-        self.published + now.since(self.observed_at)
+        let age = now.since(self.observed_at);
+        if self.published.is_zero() && age <= ServerRecord::ZERO_LAG_LIFETIME {
+            return Duration::ZERO;
+        }
+        self.published + age
     }
 }
 
@@ -221,6 +225,15 @@ impl Lag {
 mod tests {
     use super::*;
     use crate::zookeeper::tree::Tree;
+
+    #[test]
+    fn only_a_recent_report_proves_zero_lag() {
+        let at = |published, age| {
+            let lag = Lag { published: Duration::from_millis(published), observed_at: Moment(0) };
+            lag.at(Moment(0) + Duration::from_millis(age)).as_millis()
+        };
+        assert_eq!([at(0, 2_000), at(0, 2_001), at(300, 1_000)], [0, 2_001, 1_300]);
+    }
 
     fn stamp(created: i64, version: i32, epoch: u64) -> Stamp {
         Stamp { created, version, epoch }

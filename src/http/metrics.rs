@@ -129,7 +129,7 @@ fn server_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
     scrape.gauge("zookeeper_connected", "Whether ZooKeeper is available.", Some(last_cycle.view.snapshot.is_usable()));
     let age = server.facts.as_ref().map(|(_, probed)| now.since(*probed).as_secs_f64());
     scrape.gauge("probe_age_seconds", "Age of the last complete probe of MySQL.", age);
-    let help = "Age of the newest heartbeat that the replica has applied; absent when unknown.";
+    let help = "0 if the replica is up to date, else the age of its newest heartbeat; absent when unknown.";
     scrape.gauge("replication_lag_seconds", help, check.lag().map(|lag| lag.as_secs_f64()));
     let errant = server.facts.as_ref().map(|_| server.errant.count() as f64);
     scrape.gauge("errant_transactions", "Transactions on this server that the primary lacks.", errant);

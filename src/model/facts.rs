@@ -108,6 +108,18 @@ impl ServerFacts {
             None => self.executed.clone(),
         }
     }
+
+    /// Returns the replication lag `age` after this reading: 0 if the replica is up to date, else the age of its newest
+    /// heartbeat. `None` if that is unknown or the server is not a replica. `interval` is `heartbeat.interval`.
+    #[must_use]
+    pub fn lag(&self, age: Duration, interval: Duration) -> Option<Duration> {
+        const JITTER: Duration = Duration::from_millis(500);
+        let (channel, heartbeat_age) = (self.channel.as_ref()?, self.heartbeat_age?);
+        let is_idle = channel.io == IoThread::Yes && channel.sql_running && self.executed.contains(&channel.retrieved);
+        // A replica that is cut off looks idle too, but its next heartbeat or reading becomes overdue.
+        let is_recent = heartbeat_age.max(age) <= interval + JITTER;
+        Some(if is_idle && is_recent { Duration::ZERO } else { heartbeat_age + age })
+    }
 }
 
 /// A replication channel as `SHOW REPLICA STATUS` gives it.

@@ -571,7 +571,7 @@ pub struct ServerRecord {
     /// The replication source, if one is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<SourceRecord>,
-    /// Age of the newest applied heartbeat, in milliseconds. Unknown lag is `None`, never zero.
+    /// 0 if the replica is up to date, else the age of its newest heartbeat, in milliseconds. `None` if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag_ms: Option<u64>,
     /// Transactions applied per second ([`super::backlog::ApplyRate::per_second`]). None from older agents.
@@ -637,6 +637,9 @@ pub struct ServerRecord {
 }
 
 impl ServerRecord {
+    /// How long a published lag of 0 is believed. A replica that is cut off cannot report that it falls behind.
+    pub(crate) const ZERO_LAG_LIFETIME: std::time::Duration = std::time::Duration::from_secs(2);
+
     /// Returns the union of the executed and retrieved sets.
     #[must_use]
     pub fn received(&self) -> GtidSet {

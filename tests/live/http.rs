@@ -343,3 +343,30 @@ async fn regular_requests(host: Arc<Host>, stopped: tokio::sync::watch::Receiver
     }
     (answered, unanswered)
 }
+
+#[test]
+#[ignore = "needs servers"]
+fn lag_is_zero_until_a_replica_stalls() {
+    run("zero_lag", async |sandbox| {
+        let cluster = &Cluster::start(&sandbox, lossless().standalone()).await;
+        cluster.start_agents();
+        at_rest(cluster, "db1").await;
+        let lags = async || {
+            let status = cluster.subcommand("db1", &["status", "--json"]).await.json();
+            [1, 2].map(|member| status["members"][member]["agent"]["server"]["lag_ms"].as_u64())
+        };
+        let shows = async |what: &str, expected: fn([Option<u64>; 2]) -> bool| {
+            wait_for(what, LIMIT, async || {
+                let lags = lags().await;
+                if expected(lags) { Ok(()) } else { Err(format!("{lags:?}")) }
+            })
+            .await;
+        };
+        shows("both replicas are up to date", |lags| lags == [Some(0); 2]).await;
+        let lock = cluster.host("db3").hold("LOCK TABLES app.t READ").await;
+        cluster.host("db1").execute(&["INSERT INTO app.t (id) VALUES (1)"]).await;
+        shows("only db3 lags", |[db2, db3]| db2 == Some(0) && db3 > Some(2_000)).await;
+        drop(lock);
+        shows("db3 has caught up", |lags| lags == [Some(0); 2]).await;
+    });
+}

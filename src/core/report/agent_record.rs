@@ -8,7 +8,7 @@ use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, RejoinProgress, RejoinRecord, Role, ServerRecord, SourceRecord};
 use crate::model::server::{Enabling, Examined, Health, Process, Server};
-use crate::model::time::{Moment, Wall};
+use crate::model::time::{Moment, Wall, milliseconds};
 
 /// Returns the agent's record for the latest observation and decision.
 pub fn agent_record(
@@ -56,7 +56,7 @@ pub fn agent_record(
                 // The observation may be newer than the decision, but never older.
                 read_in: decision.and_then(|decision| decision.read_in),
                 led_in: decision.and_then(|decision| decision.led_in),
-                ..server_record(server, facts, now.since(*at), may_acknowledge)
+                ..server_record(server, facts, facts.lag(now.since(*at), config.heartbeat_interval), may_acknowledge)
             }
         }),
     }
@@ -96,7 +96,7 @@ fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRec
     Some(record(&result.operation, progress, &result.detail))
 }
 
-fn server_record(server: &Server, facts: &ServerFacts, age: Duration, may_acknowledge: bool) -> ServerRecord {
+fn server_record(server: &Server, facts: &ServerFacts, lag: Option<Duration>, may_acknowledge: bool) -> ServerRecord {
     let exited = matches!(server.process, Process::Exited { .. });
     let healthy = server.health.is_up();
     ServerRecord {
@@ -110,7 +110,7 @@ fn server_record(server: &Server, facts: &ServerFacts, age: Duration, may_acknow
         executed: facts.executed.clone(),
         retrieved: facts.channel.as_ref().map(|channel| channel.retrieved.clone()).unwrap_or_default(),
         source: facts.channel.as_ref().map(source_record),
-        lag_ms: lag(facts, age),
+        lag_ms: lag.map(milliseconds),
         apply_rate: server.apply_rate.per_second(),
         replicas: facts.replicas.clone(),
         blocked: match &server.health {
@@ -147,12 +147,6 @@ fn server_record(server: &Server, facts: &ServerFacts, age: Duration, may_acknow
 /// Returns the binlog scan result if it matches the current errant set.
 fn examined(server: &Server) -> Option<&Examined> {
     server.examined.as_ref().filter(|examined| examined.extra == server.errant && !server.errant.is_empty())
-}
-
-/// Returns the replication lag in milliseconds, or `None` if it is unknown or the server is not a replica.
-fn lag(facts: &ServerFacts, age: Duration) -> Option<u64> {
-    facts.channel.as_ref()?;
-    u64::try_from((facts.heartbeat_age? + age).as_millis()).ok()
 }
 
 fn source_record(channel: &Channel) -> SourceRecord {

@@ -179,11 +179,10 @@ impl<'a> HealthCheck<'a> {
         }
     }
 
-    /// Returns the age of the newest applied heartbeat. `None` if it is unknown or the server is not a replica.
+    /// Returns the current [`ServerFacts::lag`].
     pub fn lag(&self) -> Option<Duration> {
         let (facts, read_at) = self.server.facts.as_ref()?;
-        facts.channel.as_ref()?;
-        Some(facts.heartbeat_age? + self.now.since(*read_at))
+        facts.lag(self.now.since(*read_at), self.config().heartbeat_interval)
     }
 
     fn matches(&self, filter: &ReplicaFilter) -> Result<(), String> {

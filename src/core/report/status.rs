@@ -102,6 +102,12 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
         let in_ms = |age: Duration| u64::try_from(age.as_millis()).ok();
         member.age_ms = age.and_then(in_ms);
         member.last_word_ms = age.filter(|age| *age > ages.fresh_within).and_then(in_ms);
+        if let Some(server) = member.agent.as_mut().and_then(|agent| agent.server.as_mut())
+            && server.lag_ms == Some(0)
+            && age > Some(ServerRecord::ZERO_LAG_LIFETIME)
+        {
+            server.lag_ms = member.age_ms;
+        }
     }
     let switched = topology.is_some_and(|topology| {
         let planned = matches!(topology.reason, Reason::Switchover | Reason::SwitchoverUndone);

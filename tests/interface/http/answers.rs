@@ -200,6 +200,7 @@ fn lag_and_tags_of_a_replica() {
     let mut agent = AgentFixture::of(replica().with(|world| {
         world.view.config.tags =
             [("rack".to_owned(), "a b".to_owned()), ("use".to_owned(), "reports".to_owned())].into();
+        world.facts().channel.as_mut().unwrap().retrieved = gtids(10);
     }));
     // The newest heartbeat was half a second old when it was read, a second ago.
     agent.now = NOW + SECOND;
@@ -228,6 +229,20 @@ fn lag_and_tags_of_a_replica() {
     let primary = AgentFixture::of(primary());
     assert_eq!(primary.code("/read-only?lag=0"), 200);
     assert_eq!(primary.code("/read-only?tag_rack=a"), 503);
+}
+
+#[test]
+fn lag_is_zero_only_while_the_replica_is_up_to_date() {
+    let code = |change: fn(&mut World), age_ms| {
+        let mut agent = AgentFixture::of(replica().with(change));
+        agent.now = NOW + Duration::from_millis(age_ms);
+        agent.code("/replica?lag=0")
+    };
+    assert_eq!(code(|w| w.facts().heartbeat_age = Some(SECOND), 1_000), 200);
+    assert_eq!(code(|_| {}, 1_501), 503, "the next reading is overdue");
+    assert_eq!(code(|w| w.facts().heartbeat_age = Some(Duration::from_millis(1_501)), 0), 503, "cut off");
+    assert_eq!(code(|w| w.facts().channel.as_mut().unwrap().io = IoThread::Connecting, 0), 503);
+    assert_eq!(code(|w| w.facts().channel.as_mut().unwrap().retrieved = gtids(10), 0), 503, "unapplied");
 }
 
 #[test]

@@ -223,6 +223,8 @@ fn unknown_values_are_omitted() {
         assert!(!found.contains_key(name), "{name}");
     }
     agent.server.facts.as_mut().unwrap().0.heartbeat_age = Some(Duration::from_millis(750));
+    assert_eq!(samples(&agent)["replication_lag_seconds"], 0.0);
+    agent.server.facts.as_mut().unwrap().0.channel.as_mut().unwrap().sql_running = false;
     agent.server.errant = gtids(3);
     let found = samples(&agent);
     assert_eq!((found["replication_lag_seconds"], found["errant_transactions"]), (0.75, 3.0));
