@@ -131,13 +131,13 @@ pub(super) fn history_text(records: &[HistoryRecord]) -> String {
 }
 
 fn history_entry(record: &HistoryRecord) -> String {
-    let RoleChange { epoch, at, cause, servers, phases, total, impact, notes, .. } = RoleChange::of(record);
+    let RoleChange { epoch, at, cause, servers, phases, downtime, impact, notes, .. } = RoleChange::of(record);
     let phases = phases.map(|(name, ms)| format!("{name} {ms:.1}"));
     let mut lines = vec![
-        format!("epoch {epoch}   {at}   {cause}   {servers}"),
+        format!("epoch {epoch}   {at}   {cause}   {servers}   {downtime}"),
         format!("phases (ms): {},", phases[..3].join(", ")),
         phases[3..].join(", "),
-        format!("total: {total}   {}", impact.join("   ")),
+        impact.join("   "),
     ];
     lines.extend(notes);
     wrap(&lines.join("\n")).join("\n") + "\n"
@@ -226,16 +226,18 @@ mod tests {
         let mut record: HistoryRecord = serde_json::from_value(json).unwrap();
         let full = history_text(std::slice::from_ref(&record));
         insta::assert_snapshot!(full, @r"
-        epoch 2   2026-11-30T10:00:10.000Z   switchover   db1 -> db2
+        epoch 2   2026-11-30T10:00:10.000Z   switchover   db1 -> db2   write downtime: ≤ 413 ms
            phases (ms): election 8.0, catch-up 1.0, lease acquisition 2.0,
            lease wait 0.0, promotion 3.0, publication 2.5
-           total: 16.5 ms   write downtime: ≤ 412 ms   lost transactions: none known
+           sum of the phases: 16.5 ms   lost transactions: none known
            drain before the switchover: 1000 ms (timed out), in addition to the downtime
            requested by: ann on db3
         ");
+        let slow = history_text(&[HistoryRecord { writes_stopped_ms: Some(9_654.0), ..record.clone() }]);
+        assert_eq!(slow, full.replace("413 ms", "9.7 s"));
         // Older agents do not write these fields.
         (record.writes_stopped_ms, record.asked_by, record.drain) = (None, None, None);
-        let expected = full.replace("   requested by: ann on db3\n", "").replace("   write downtime: ≤ 412 ms", "");
+        let expected = full.replace("   requested by: ann on db3\n", "").replace("≤ 413 ms", "unknown");
         let expected =
             expected.replace("   drain before the switchover: 1000 ms (timed out), in addition to the downtime\n", "");
         assert_eq!(history_text(std::slice::from_ref(&record)), expected);

@@ -110,6 +110,7 @@ fn dashboard_follows_a_failover_and_marks_stale_data() {
         shows(browser, ".tile:first-child .value", &primary).await;
         shows(browser, ".card.problem .name", "db1").await;
         shows(browser, "details[open] summary", &format!("db1 → {primary}")).await;
+        shows(browser, "details[open] summary", "write downtime: ≤ ").await;
         let phases = browser.texts("details:first-child .timeline li > :first-child").await;
         assert_eq!(phases, ["election", "catch-up", "lease acquisition", "lease wait", "promotion", "publication"]);
         shows(browser, ".notice.problem", "db1: ").await;

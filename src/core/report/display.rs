@@ -154,9 +154,10 @@ pub(crate) struct RoleChange {
     pub servers: String,
     /// The name and milliseconds of each phase, in chronological order.
     pub phases: [(&'static str, f64); 6],
-    pub total: String,
-    /// The write downtime, if known, and the lost transactions.
-    pub impact: Vec<String>,
+    /// The headline: how long writes were stopped, including failure detection.
+    pub downtime: String,
+    /// The sum of the phases, and the lost transactions.
+    pub impact: [String; 2],
     pub lost_transactions: bool,
     /// The drain and the requester, if any.
     pub notes: Vec<String>,
@@ -166,7 +167,11 @@ impl RoleChange {
     pub(crate) fn of(record: &HistoryRecord) -> Self {
         let from = record.from.as_ref().filter(|from| **from != record.to);
         let Phases { elected, caught_up, claimed, waited, promoted, published } = record.phases;
-        let downtime = record.writes_stopped_ms.map(|ms| format!("write downtime: ≤ {ms:.0} ms"));
+        let downtime = match record.writes_stopped_ms {
+            Some(ms @ ..1000.0) => format!("≤ {:.0} ms", ms.ceil()),
+            Some(ms) => format!("≤ {:.1} s", (ms / 100.0).ceil() / 10.0),
+            None => "unknown".to_owned(),
+        };
         let lost = if record.lost.is_empty() { "none known".to_owned() } else { record.lost.to_string() };
         let drain = record.drain.map(|drain| {
             let timed_out = if drain.timed_out { " (timed out)" } else { "" };
@@ -185,8 +190,11 @@ impl RoleChange {
                 ("promotion", promoted),
                 ("publication", published),
             ],
-            total: format!("{:.1} ms", record.phases.total()),
-            impact: downtime.into_iter().chain([format!("lost transactions: {lost}")]).collect(),
+            downtime: format!("write downtime: {downtime}"),
+            impact: [
+                format!("sum of the phases: {:.1} ms", record.phases.total()),
+                format!("lost transactions: {lost}"),
+            ],
             lost_transactions: !record.lost.is_empty(),
             notes: drain
                 .into_iter()

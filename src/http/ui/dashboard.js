@@ -131,7 +131,7 @@ function roleChange(change, index) {
     el('span', change.cause),
     change.lost_transactions && el('span.chip.problem', 'lost transactions'),
     el('span.muted.when', change.at),
-    el('b.ms', change.total),
+    el('b.ms', change.downtime),
   );
   const facts = el('p.facts.muted', [...change.impact, ...change.notes].map((fact) => el('span', fact)));
   const details = el('details', summary, timeline(change.phases), facts);
