@@ -73,7 +73,7 @@ pub(super) async fn dry_run_report(config: &Config, node: &NodeConfig, tree: &Tr
     let ctx = Context { view: &view, now: clock::now() };
     let ages = session::ages(config);
     let history = tree.writer.history(HISTORY).await.unwrap_or_default();
-    let cooling = readiness::cooldown_active(&ctx, &ages, history.last());
+    let cooldown = readiness::estimate_cooldown(&ctx, &ages, history.last());
     let primary = plan.from.as_ref().filter(|_| !plan.after_loss);
     let member = primary.and_then(|name| snapshot.topology.record()?.members.get(name));
     let (held_up_by, not_asked) = match member {
@@ -94,7 +94,7 @@ pub(super) async fn dry_run_report(config: &Config, node: &NodeConfig, tree: &Tr
         drain,
         lease_left_ms: lease_left.and_then(|left| u64::try_from(left.as_millis()).ok()),
         expected_gap: Downtime::of(&history, !plan.after_loss && lease_left.is_none()),
-        failover: readiness::forecast(&ctx, cooling),
+        failover: readiness::forecast(&ctx, cooldown),
     }
 }
 

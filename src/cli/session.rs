@@ -186,7 +186,7 @@ pub(super) fn status_of(
     let ctx = Context { view: &view, now: clock::now() };
     status::status(&node.cluster, snapshot, ages)
         .with_history(newest)
-        .with_failover(readiness::forecast(&ctx, readiness::cooldown_active(&ctx, ages, newest)))
+        .with_failover(readiness::forecast(&ctx, readiness::estimate_cooldown(&ctx, ages, newest)))
 }
 
 /// Returns the current time and the threshold for judging the age of records.

@@ -167,12 +167,12 @@ pub(super) fn promotion_blocker(ctx: &Context<'_>, epochs: &Epochs) -> Option<Bl
         let text = "failover.mode is manual; hint: mysql-ha-agent promote NAME".to_owned();
         return Some((Reason::NotAutomatic, text));
     }
-    let left = cooldown_left(ctx, epochs)?;
-    let text = format!(
-        "failover.cooldown allows the next failover in {} s; hint: run 'promote NAME' to skip the wait",
-        left.as_secs_f64().ceil()
-    );
-    Some((Reason::NotAutomatic, text))
+    let cooldown = describe_cooldown(cooldown_left(ctx, epochs)?);
+    Some((Reason::NotAutomatic, format!("{cooldown}; hint: run 'promote NAME' to skip the wait")))
+}
+
+pub(super) fn describe_cooldown(left: Duration) -> String {
+    format!("failover.cooldown allows the next failover in {} s", left.as_secs_f64().ceil())
 }
 
 /// Returns the remaining `failover.cooldown`, if any.

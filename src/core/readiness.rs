@@ -191,7 +191,7 @@ fn failover_from(ctx: &Context<'_>, topology: &Topology, primary: &str, cooling:
 }
 
 /// Returns why fencing the local primary, which has been failing `since`, would not lead to a timely failover.
-pub(super) fn failover_obstacle(ctx: &Context<'_>, since: Moment, cooling: bool) -> Option<String> {
+pub(super) fn failover_obstacle(ctx: &Context<'_>, since: Moment, cooldown: Option<Duration>) -> Option<String> {
     let own = &ctx.view.config;
     let mut view = ctx.view.clone();
     // Agents publish once per renewal interval. The record of a dead host remains until its session expires.
@@ -207,11 +207,11 @@ pub(super) fn failover_obstacle(ctx: &Context<'_>, since: Moment, cooling: bool)
     }
     let ctx = &Context { view: &view, now: ctx.now };
     let topology = &ctx.topology()?.record;
-    match failover_from(ctx, topology, ctx.me(), cooling) {
+    match failover_from(ctx, topology, ctx.me(), cooldown.is_some()) {
         Readiness::Ready => {}
         // During a promotion the recorded sync set is still the previous primary's, and includes this server.
         Readiness::NoQuorum if topology.durability.sync.iter().any(|name| name == ctx.me()) => {}
-        readiness => return Some(describe(ctx, readiness, None)),
+        readiness => return Some(describe(ctx, readiness, None, cooldown)),
     }
     // Replicas apply their backlog whether or not the primary is fenced. Give the primary as long to recover.
     let backlog =
@@ -237,21 +237,20 @@ fn applier_backlog(ctx: &Context<'_>, agent: &AgentRecord) -> Duration {
     if applying { lag } else { lag.min(timeout) }
 }
 
-/// Estimates whether `failover.cooldown` is still running by comparing two hosts' wall clocks. This is for callers that
+/// Estimates the rest of `failover.cooldown`, if any, by comparing two hosts' wall clocks. This is for callers that
 /// did not see the failover. Agents use `policy::cooldown_left`. `newest` is the last `history` record, if readable.
-pub fn cooldown_active(ctx: &Context<'_>, ages: &Ages, newest: Option<&HistoryRecord>) -> bool {
-    let topology = ctx.topology().map(|seen| &seen.record);
-    let primary = topology.and_then(|topology| topology.primary.as_ref());
-    let Some((topology, primary)) = topology.zip(primary) else { return false };
+pub fn estimate_cooldown(ctx: &Context<'_>, ages: &Ages, newest: Option<&HistoryRecord>) -> Option<Duration> {
+    let topology = &ctx.topology()?.record;
+    let primary = topology.primary.as_ref()?;
     // Prefer `history`. A mysqld restart during a pause updates `topology` without a failover or a new epoch.
     let (failover, since) = match newest.filter(|record| record.epoch == topology.epoch) {
         Some(record) => (record.cause.is_failover() && record.from.as_ref() != Some(&record.to), &record.at),
         None => (topology.reason.is_failover(), &topology.since),
     };
-    let Some(age) = (ages.between)(since, &ages.now).filter(|_| failover) else { return false };
+    let age = (ages.between)(since, &ages.now).filter(|_| failover)?;
     // The first candidate whose cooldown ends starts the election.
-    let cools = |agent: &&AgentRecord| age.as_millis() < u128::from(limits(ctx, agent).cooldown_ms);
-    automatic_candidates(ctx, topology, primary).iter().all(cools)
+    let left = |agent| Duration::from_millis(limits(ctx, agent).cooldown_ms).saturating_sub(age);
+    automatic_candidates(ctx, topology, primary).into_iter().map(left).min().filter(|left| !left.is_zero())
 }
 
 /// Returns the limits that a candidate publishes. The caller's own may be mere defaults, so they are only a fallback
@@ -276,14 +275,14 @@ pub fn failover_time(ctx: &Context<'_>) -> Option<Duration> {
 }
 
 /// Returns the result of [`failover`] with an explanation, and the estimated time and loss.
-pub fn forecast(ctx: &Context<'_>, cooling: bool) -> Forecast {
-    let readiness = failover(ctx, cooling);
+pub fn forecast(ctx: &Context<'_>, cooldown: Option<Duration>) -> Forecast {
+    let readiness = failover(ctx, cooldown.is_some());
     let topology = ctx.topology().map(|seen| &seen.record);
     let lost = topology.filter(|_| readiness == Readiness::Ready).and_then(|topology| would_be_lost(ctx, topology));
     Forecast {
         ready: readiness == Readiness::Ready,
         reason: readiness.code(),
-        text: describe(ctx, readiness, lost),
+        text: describe(ctx, readiness, lost, cooldown),
         would_be_lost: lost,
         estimated_ms: failover_time(ctx).filter(|_| readiness == Readiness::Ready).map(milliseconds),
     }
@@ -299,10 +298,10 @@ pub fn forecast_after_crash(ctx: &Context<'_>, ages: &Ages, newest: Option<&Hist
         (topology.record.primary, topology.record.reason) = (Some(ctx.me().to_owned()), Reason::Primary);
     }
     let ctx = &Context { view: &view, now: ctx.now };
-    forecast(ctx, cooldown_active(ctx, ages, newest))
+    forecast(ctx, estimate_cooldown(ctx, ages, newest))
 }
 
-fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>) -> String {
+fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown: Option<Duration>) -> String {
     let topology = ctx.topology().map(|seen| &seen.record);
     let text = match readiness {
         Readiness::NoPrimary if policy::paused_lease(ctx) => "no server is writable, and automatic failover is paused",
@@ -343,7 +342,7 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>) -> Strin
                 durability.votes_needed()
             );
         }
-        Readiness::Cooldown => "failover.cooldown has not elapsed since the last failover",
+        Readiness::Cooldown => return policy::describe_cooldown(cooldown.unwrap_or_default()),
     };
     text.to_owned()
 }

@@ -148,7 +148,7 @@ fn cluster_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
     let unmanaged = check.last_cycle.decision.unmanaged.as_ref().map_or(0, |report| report.replicas.len());
     let help = "Semi-sync replicas of this server that are outside the sync set.";
     scrape.gauge("unmanaged_semi_sync_replicas", help, topology.and(ctx.facts()).map(|_| unmanaged as f64));
-    let readiness = readiness::failover(&ctx, check.is_in_cooldown());
+    let readiness = readiness::failover(&ctx, check.cooldown_left().is_some());
     let ready = scrape.gauge_vec("failover_ready", "Whether a failover would succeed now, and why not.", &["reason"]);
     ready.with_label_values(&[readiness.code()]).set(f64::from(readiness == Readiness::Ready));
     let time = readiness::failover_time(&ctx).filter(|_| readiness == Readiness::Ready);

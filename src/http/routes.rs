@@ -97,7 +97,7 @@ fn status_of(state: &AgentState<'_>, health: &HealthCheck<'_>) -> Status {
     let view = &health.last_cycle.view;
     let status = status::status(&view.config.cluster, &view.snapshot, state.ages)
         .with_history(state.history.and_then(<[_]>::last))
-        .with_failover(readiness::forecast(&health.context(), health.is_in_cooldown()));
+        .with_failover(readiness::forecast(&health.context(), health.cooldown_left()));
     if view.snapshot.is_usable() { status } else { status.mark_stale(view.snapshot.lost_for(state.now)) }
 }
 

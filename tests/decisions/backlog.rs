@@ -31,7 +31,7 @@ fn publish(world: &mut World, name: &str, backlog: u64, rate: Option<u64>) {
 }
 
 fn forecast_of(world: &World) -> Forecast {
-    forecast(&Context { view: &world.view, now: NOW }, false)
+    forecast(&Context { view: &world.view, now: NOW }, None)
 }
 
 #[test]

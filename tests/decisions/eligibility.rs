@@ -6,7 +6,7 @@ use mysql_ha_agent::core::context::Context;
 use mysql_ha_agent::core::decision::Decision;
 use mysql_ha_agent::core::eligibility::candidates::why_not_promotable;
 use mysql_ha_agent::core::eligibility::filters;
-use mysql_ha_agent::core::readiness::{Ages, cooldown_active, forecast};
+use mysql_ha_agent::core::readiness::{Ages, estimate_cooldown, forecast};
 use mysql_ha_agent::core::switchover::obstacle;
 use mysql_ha_agent::model::action::{Action, Op, Path, Record};
 use mysql_ha_agent::model::filtered::FilteredData;
@@ -472,7 +472,7 @@ fn diverged_server_is_reported_once_with_details() {
 fn readiness_finds_automatic_candidates() {
     let detail_after = |change: fn(&mut World)| {
         let world = primary().with(change);
-        forecast(&Context { view: &world.view, now: world.now }, false).text
+        forecast(&Context { view: &world.view, now: world.now }, None).text
     };
     let manual = |w: &mut World| w.view.snapshot.agents.get_mut("db3").unwrap().record.mode = Mode::Manual;
     assert!(detail_after(|_| ()).starts_with("db2 or db3 would be promoted automatically"), "{}", detail_after(|_| ()));
@@ -506,16 +506,17 @@ fn readiness_uses_the_limits_of_the_candidates() {
         between: |_, _| Some(Duration::from_secs(120)),
         fresh_within: Duration::from_secs(1),
     };
-    let cools = |cooldowns| {
+    let text = |cooldowns| {
         let world = limited(cooldowns, 30_000);
-        cooldown_active(&Context { view: &world.view, now: world.now }, &ages, None)
+        let ctx = Context { view: &world.view, now: world.now };
+        forecast(&ctx, estimate_cooldown(&ctx, &ages, None)).text
     };
-    assert!(cools([3_600_000, 3_600_000]), "only two minutes of the one-hour cooldown have passed");
-    assert!(!cools([3_600_000, 60_000]), "one candidate's cooldown has expired");
+    assert_eq!(text([3_600_000, 161_500]), "failover.cooldown allows the next failover in 42 s");
+    assert!(text([3_600_000, 60_000]).contains("would be promoted"), "one candidate's cooldown has expired");
     let ready = |max_lag_ms| {
         let mut world = limited([0, 0], max_lag_ms);
         world.topology().durability.mode = DurabilityMode::Async;
-        forecast(&Context { view: &world.view, now: world.now }, false).ready
+        forecast(&Context { view: &world.view, now: world.now }, None).ready
     };
     assert!(ready(500) && !ready(499), "both lag by half a second");
 }
@@ -526,7 +527,7 @@ fn readiness_counts_the_loss_in_async_mode() {
         w.topology().durability.mode = DurabilityMode::Async;
         w.agent("db1").executed = gtids(12);
     });
-    let found = forecast(&Context { view: &world.view, now: world.now }, false);
+    let found = forecast(&Context { view: &world.view, now: world.now }, None);
     assert_eq!(found.would_be_lost, Some(3), "{}", found.text);
     assert!(found.text.contains("about 3 transactions would be lost"), "{}", found.text);
 }

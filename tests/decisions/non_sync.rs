@@ -327,7 +327,7 @@ fn forecasts_leave_out_non_sync_replicas() {
     // Nor does its older series disqualify the candidate.
     world.agent("db2").version = "8.4.0".into();
     let ctx = Context { view: &world.view, now: NOW };
-    assert!(forecast(&ctx, false).text.starts_with("db3 would be promoted"));
+    assert!(forecast(&ctx, None).text.starts_with("db3 would be promoted"));
     let voters = |target, force| ExpectedVotes::for_promotion(&ctx, target, force).locks().len();
     assert_eq!([voters(None, false), voters(Some("db2"), false), voters(None, true)], [2, 3, 3]);
 

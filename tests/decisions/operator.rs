@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::context::Context;
 use mysql_ha_agent::core::policy::{OPEN_WITHIN, OpenedEpoch};
-use mysql_ha_agent::core::readiness::{Ages, cooldown_active};
+use mysql_ha_agent::core::readiness::{Ages, estimate_cooldown};
 use mysql_ha_agent::core::report::status::status;
 use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::reason::Reason;
@@ -552,7 +552,7 @@ fn status_counts_the_cooldown_from_the_failover() {
             drain: None,
             asked_by: None,
         };
-        cooldown_active(&Context { view: &world.view, now: world.now }, &ages, Some(&newest))
+        estimate_cooldown(&Context { view: &world.view, now: world.now }, &ages, Some(&newest)).is_some()
     };
     assert!(!cools(7, "failover", "db2"));
     assert!(cools(7, "restart", "db2"), "a recent failover starts the cooldown");

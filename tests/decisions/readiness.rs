@@ -150,7 +150,7 @@ fn failover_is_not_ready_when_every_candidate_refuses_logins() {
     for (name, reason) in [("db2", "ready"), ("db3", "login_refused")] {
         world.agent(name).ineligible =
             vec![Ineligibility { fault: IneligibleKind::LoginRefused, why: "expired".into() }];
-        assert_eq!(forecast(&Context { view: &world.view, now: NOW }, false).reason, reason);
+        assert_eq!(forecast(&Context { view: &world.view, now: NOW }, None).reason, reason);
     }
 }
 
@@ -160,7 +160,7 @@ fn failover_is_ready_when_only_the_primary_runs_an_older_series() {
     let mut world = primary();
     for (name, expected) in [("db2", "db3 would be"), ("db3", "db2 or db3 would be")] {
         world.agent(name).version = "10.0.1".into();
-        let text = forecast(&Context { view: &world.view, now: NOW }, false).text;
+        let text = forecast(&Context { view: &world.view, now: NOW }, None).text;
         assert!(text.starts_with(expected), "{text}");
     }
 }
@@ -171,14 +171,14 @@ fn transactions_on_a_voter_that_cannot_lead_are_not_lost() {
     world.agent("db1").executed = gtids(12);
     world.agent("db3").retrieved = gtids(12);
     world.view.snapshot.agents.get_mut("db3").unwrap().record.priority = 0;
-    assert_eq!(forecast(&Context { view: &world.view, now: NOW }, false).would_be_lost, Some(0));
+    assert_eq!(forecast(&Context { view: &world.view, now: NOW }, None).would_be_lost, Some(0));
 }
 
 #[test]
 fn failover_is_not_ready_when_the_primary_is_in_manual_mode() {
     let mut world = primary();
     world.view.snapshot.agents.get_mut("db1").unwrap().record.mode = Mode::Manual;
-    assert_eq!(forecast(&Context { view: &world.view, now: NOW }, false).reason, "not_automatic");
+    assert_eq!(forecast(&Context { view: &world.view, now: NOW }, None).reason, "not_automatic");
 }
 
 #[test]

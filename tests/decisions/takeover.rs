@@ -173,6 +173,6 @@ fn status_warns_while_only_some_members_have_the_setting() {
 #[test]
 fn a_deposed_primary_is_no_candidate() {
     let world = primary().with(|w| w.agent("db3").writable = true);
-    let text = forecast(&Context { view: &world.view, now: world.now }, false).text;
+    let text = forecast(&Context { view: &world.view, now: world.now }, None).text;
     assert!(text.contains("would be promoted") && !text.contains("db3"), "{text}");
 }

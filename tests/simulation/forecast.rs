@@ -112,7 +112,7 @@ impl World {
         let ctx = Context { view: &view, now };
         // There is no wall clock. Any age gives the same result, because the cooldown is zero or outlasts the run.
         let ages = Ages { now: Wall::default(), between: |_, _| Some(Duration::ZERO), fresh_within: GRANTED };
-        readiness::forecast(&ctx, readiness::cooldown_active(&ctx, &ages, None))
+        readiness::forecast(&ctx, readiness::estimate_cooldown(&ctx, &ages, None))
     }
 
     /// Kills the primary for good, and returns the server that replaces it, if any.

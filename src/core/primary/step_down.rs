@@ -82,7 +82,7 @@ fn reason_not_to_fence(ctx: &Context<'_>, local: &LocalState, since: Moment) -> 
     if ctx.view.server.recovering {
         return Some("the server is answering again".to_owned());
     }
-    readiness::failover_obstacle(ctx, since, policy::cooldown_left(ctx, &local.epochs).is_some())
+    readiness::failover_obstacle(ctx, since, policy::cooldown_left(ctx, &local.epochs))
 }
 
 /// Releases the lease of a manually fenced primary once it is proven read-only.

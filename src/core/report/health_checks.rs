@@ -65,9 +65,9 @@ impl<'a> HealthCheck<'a> {
         Context { view: &self.last_cycle.view, now: self.now }
     }
 
-    /// Returns true while `failover.cooldown` is active.
-    pub fn is_in_cooldown(&self) -> bool {
-        self.last_cycle.cooldown.is_some_and(|until| self.now < until)
+    /// Returns the remaining `failover.cooldown`, if any.
+    pub fn cooldown_left(&self) -> Option<Duration> {
+        Some(self.last_cycle.cooldown?.until(self.now)).filter(|left| !left.is_zero())
     }
 
     fn config(&self) -> &'a NodeConfig {
