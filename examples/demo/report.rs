@@ -30,8 +30,10 @@ pub(crate) struct RoleChange<'a> {
     pub(crate) begin: Mark,
     /// `history/<epoch>`.
     pub(crate) record: &'a Value,
-    /// The longest stretch in which the client had no write acknowledged.
+    /// From the client's last write on the old primary to its first on the new one.
     pub(crate) gap: Gap,
+    /// The longest stretch without an acknowledged write. On a busy machine, that may be another one.
+    pub(crate) longest: Gap,
     /// Acknowledged writes so far.
     pub(crate) acknowledged: usize,
     /// How many of them the new primary does not have.
@@ -59,6 +61,9 @@ impl RoleChange<'_> {
             let _ = writeln!(text, "  {:<17} {:>9.1} {:>10.1}   {}", row.phase, row.took, row.at, row.what);
         }
         let _ = writeln!(text, "\n  client's write gap          {:.0} ms", millis(self.gap.length()));
+        if self.longest.length() > self.gap.length() {
+            let _ = writeln!(text, "  longest other write gap     {:.0} ms", millis(self.longest.length()));
+        }
         let _ = writeln!(text, "  acknowledged writes lost    {} of {}", self.lost, self.acknowledged);
         text
     }
@@ -80,7 +85,6 @@ impl RoleChange<'_> {
             let (took, at) = (phase(name), rows[rows.len() - 1].at + phase(name));
             rows.push(Row { phase: label, took, at, what: explain(name, planned, to) });
         }
-        // Use the end of the client's longest gap, not the new primary's first commit.
         let gap_over = millis(self.gap.to.saturating_duration_since(self.begin.instant));
         let published = rows[rows.len() - 1].at;
         rows.push(Row {

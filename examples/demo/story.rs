@@ -183,11 +183,13 @@ impl Figures<'_> {
         let written = self.writer.so_far();
         let acknowledged = written.acknowledged_ids();
         let lost = lost(self.cluster, primary, &acknowledged).await;
+        let longest = written.longest_gap_since(self.before);
         let change = RoleChange {
             from_what: self.from_what,
             begin: self.begin,
             record: &record,
-            gap: written.longest_gap_since(self.before),
+            gap: written.gap_before(primary, self.before).unwrap_or(longest),
+            longest,
             acknowledged: acknowledged.len(),
             lost,
         };

@@ -283,6 +283,17 @@ impl Written {
         gaps.max_by_key(|gap| gap.length()).unwrap_or(Gap { from: since.min(self.ended), to: self.ended })
     }
 
+    /// Returns the gap that ended with the first acknowledgement from `host` after `since`.
+    pub fn gap_before(&self, host: &str, since: Instant) -> Option<Gap> {
+        let acknowledged = self.writes.values().filter_map(|write| match write.outcome {
+            Outcome::Acknowledged(at) if at >= since => Some((at, write.host.as_str())),
+            _ => None,
+        });
+        let (to, _) = acknowledged.clone().filter(|(_, by)| *by == host).min()?;
+        let (from, _) = acknowledged.filter(|(at, _)| *at < to).max()?;
+        Some(Gap { from, to })
+    }
+
     /// Returns the longest gap after the first acknowledgement.
     pub fn longest_gap(&self) -> Gap {
         self.longest_gap_since(self.started)
