@@ -57,7 +57,7 @@ pub struct ServerFacts {
     pub losses: u64,
     /// `@@relay_log_recovery`: each start discards transactions that were received but not applied.
     pub relay_log_recovery: bool,
-    /// `sync_binlog` and `innodb_flush_log_at_trx_commit` are 1: a crash of the host loses no commit.
+    /// Both logs are enabled and synced at each commit: a crash of the host loses no commit.
     pub synced_commits: bool,
     /// The server's file locations, if its variables reveal them.
     pub files: Option<ServerFiles>,

@@ -48,6 +48,8 @@ const UPTIME: &str =
 /// Settings that are cached because they cost about 5 ms of CPU, against 0.3 ms for the rest (9.7, `SHOW PROFILES`).
 const SETTINGS: &str = concat!(
     "SELECT @@global.relay_log_recovery AS relay_log_recovery, \
+     @@global.innodb_flush_method IN ('nosync', 'littlesync') OR EXISTS (SELECT 1 FROM performance_schema.global_status \
+      WHERE VARIABLE_NAME = 'Innodb_redo_log_enabled' AND VARIABLE_VALUE = 'OFF') AS unsafe_innodb, \
      @@global.datadir AS datadir, @@global.log_bin_index AS log_index, @@global.relay_log_basename AS relay_log, \
      @@global.innodb_data_home_dir AS data_home, @@global.innodb_data_file_path AS data_path, \
      @@global.innodb_temp_data_file_path AS temp_path, @@global.log_bin_basename AS log_basename, \
@@ -79,6 +81,8 @@ struct Settings {
     persisted_read_only: bool,
     group_member: bool,
     relay_log_recovery: bool,
+    /// InnoDB has no redo log, or does not sync its files.
+    unsafe_innodb: bool,
     files: Option<ServerFiles>,
     log_filters: Vec<String>,
     global_filters: Vec<String>,
@@ -212,7 +216,7 @@ impl Reader {
             dump_threads: super::dump_threads::read(connection, limit).await?,
             incarnation: incarnation.to_owned(),
             relay_log_recovery: settings.relay_log_recovery,
-            synced_commits: globals.is_on("synced"),
+            synced_commits: globals.is_on("synced") && !settings.unsafe_innodb,
             files: settings.files.clone(),
             heartbeat_age: table.and_then(|table| table.age),
             heartbeat_table: table.is_some(),
@@ -308,6 +312,7 @@ async fn read_settings(
         persisted_read_only: row.is_on("restarts_closed"),
         group_member: number("group_members") > 0,
         relay_log_recovery: row.is_on("relay_log_recovery"),
+        unsafe_innodb: row.is_on("unsafe_innodb"),
         files: files(&row),
         log_filters,
         global_filters: global_filters(connection, limit).await?,

@@ -126,7 +126,9 @@ fn check_names_settings_that_spoil_a_failover() {
         let cluster = Cluster::start(&sandbox, ClusterOptions { hosts: 1, replicate: false, ..options }).await;
         let db1 = cluster.host("db1");
         db1.execute(&["CREATE TABLE app.cache (id INT PRIMARY KEY) ENGINE=MEMORY"]).await;
+        db1.execute(&["ALTER INSTANCE DISABLE INNODB REDO_LOG"]).await;
         let expected = [
+            ("fail", "durable-commits", "redo log is disabled"),
             ("fail", "binlog-filters", "add binlog_do_db=mysql_ha"),
             ("fail", "replication-filters", "add replicate_wild_do_table=mysql_ha.%"),
             ("warn", "memory-tables", "app.cache"),

@@ -95,8 +95,8 @@ impl Obstacles {
             self.add("binlog_checksum=NONE", "set binlog_checksum=CRC32");
         }
         if !facts.synced_commits {
-            let hint = "set sync_binlog=1 and innodb_flush_log_at_trx_commit=1";
-            self.add("sync_binlog or innodb_flush_log_at_trx_commit is not 1", hint);
+            let problem = "sync_binlog or innodb_flush_log_at_trx_commit is not 1, or the redo log is not durable";
+            self.add(problem, "see the rule durable-commits");
         }
         if facts.executed.has_tags() {
             self.add("gtid_executed contains tagged GTIDs", "use rejoin.policy: clone");

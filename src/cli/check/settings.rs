@@ -10,7 +10,8 @@ use crate::mysql::grants;
 const SETTINGS: &str = "SELECT @@global.sync_binlog AS sync_binlog, @@global.innodb_flush_log_at_trx_commit AS flush, \
     @@global.relay_log_recovery AS relay_log_recovery, @@global.replica_net_timeout AS net_timeout, @@global.skip_name_resolve AS skip_names, \
     @@global.enforce_gtid_consistency AS consistency, @@global.gtid_mode AS gtid_mode, @@global.log_bin AS log_bin, \
-    @@global.log_replica_updates AS log_replica_updates, \
+    @@global.log_replica_updates AS log_replica_updates, @@global.innodb_flush_method AS method, \
+    (SELECT VARIABLE_VALUE FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Innodb_redo_log_enabled') AS redo, \
     (SELECT GROUP_CONCAT(VARIABLE_NAME) FROM performance_schema.variables_info WHERE VARIABLE_SOURCE = 'COMMAND_LINE' \
      AND (VARIABLE_NAME IN ('super_read_only', 'read_only') OR (VARIABLE_NAME = 'skip_replica_start' AND NOT @@global.skip_replica_start))) \
      AS command_line, \
@@ -45,7 +46,7 @@ pub(super) async fn settings(config: &Config, conn: &mut LazyConnection, report:
         ),
         "set both to ON in my.cnf and restart mysqld",
     );
-    durability(config, report, &row);
+    durability(config, report, &row, facts);
     let on_command_line = row.text_or_empty("command_line");
     report.must(
         "read-only-command-line",
@@ -172,22 +173,19 @@ async fn active_role(conn: &mut LazyConnection, report: &mut Report) {
     }
 }
 
-fn durability(config: &Config, report: &mut Report, row: &Row) {
+fn durability(config: &Config, report: &mut Report, row: &Row, facts: &ServerFacts) {
     let lossless = config.failover.durability == DurabilityMode::Lossless;
     let verdict = if lossless { Verdict::Fail } else { Verdict::Warn };
-    let safe = row.number("sync_binlog") == Some(1) && row.number("flush") == Some(1);
-    let message = format!(
-        "sync_binlog={}, innodb_flush_log_at_trx_commit={}",
-        row.text_or_empty("sync_binlog"),
-        row.text_or_empty("flush")
-    );
-    report.add(
-        "durable-commits",
-        safe,
-        verdict,
-        message,
-        "set both to 1 in my.cnf, or a host crash can lose acknowledged writes",
-    );
+    let [binlog, flush, method] = ["sync_binlog", "flush", "method"].map(|column| row.text_or_empty(column));
+    let (message, hint) = if row.text_or_empty("redo") == "OFF" {
+        let hint = "run ALTER INSTANCE ENABLE INNODB REDO_LOG, or mysqld cannot start after a crash";
+        ("the InnoDB redo log is disabled".to_owned(), hint)
+    } else {
+        let hint = "set the first two to 1 in my.cnf and use a flush method that syncs, or a host crash can lose \
+            acknowledged writes";
+        (format!("sync_binlog={binlog}, innodb_flush_log_at_trx_commit={flush}, innodb_flush_method={method}"), hint)
+    };
+    report.add("durable-commits", facts.synced_commits, verdict, message, hint);
     let recovery = row.is_on("relay_log_recovery");
     report.add(
         "relay-log-recovery",

@@ -40,7 +40,7 @@ pub struct LastSeen {
     /// incarnation.
     #[serde(rename = "life")]
     pub incarnation: FileId,
-    /// `sync_binlog` and `innodb_flush_log_at_trx_commit` are 1.
+    /// Both logs were enabled and synced at each commit.
     pub synced: bool,
     /// The last period in which this incarnation was writable, if any.
     pub wrote: Option<WriteConditions>,
@@ -284,7 +284,7 @@ pub fn check_local_state(server: &StoppedServer<'_>) -> Result<WriteConditions, 
     if !last_seen.synced {
         return Err(NoRewind::refused(
             RewindRule::UnsyncedCommits,
-            "sync_binlog or innodb_flush_log_at_trx_commit was not 1",
+            "sync_binlog or innodb_flush_log_at_trx_commit was not 1, or the redo log was disabled or not synced",
         ));
     }
     if !last_seen.unmanaged_replicas.is_empty() {
