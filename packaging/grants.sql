@@ -47,6 +47,9 @@ DEALLOCATE PREPARE mysql_ha_grant;
 GRANT CREATE USER ON *.* TO 'mysql_ha_agent';
 GRANT SELECT (User, Host, account_locked) ON mysql.user TO 'mysql_ha_agent';
 
+-- Optional: `check` and `promote` compare the members' components.
+GRANT SELECT ON mysql.component TO 'mysql_ha_agent';
+
 -- INSTALL PLUGIN, if mysql-ha.cnf has not loaded the semi-sync or clone plugins.
 GRANT INSERT ON mysql.plugin TO 'mysql_ha_agent';
 

@@ -4,6 +4,7 @@
 pub mod args;
 mod bootstrap;
 mod check;
+mod differences;
 mod documents;
 mod dry_run;
 mod failover_plan;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::Serialize;
 
+use super::differences;
 use crate::config::Config;
 use crate::local::target::own_target;
 use crate::model::facts::DumpThread;
@@ -57,6 +58,7 @@ pub(super) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target:
     let tls = config.mysql.replication.tls;
     let needs_tls = tls.unwrap_or_else(|| setups.values().any(|setup| setup.channel_tls));
     let primary = topology.primary.as_ref().and_then(|name| setups.get(name));
+    let mut differences: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (&name, setup) in &setups {
         warnings.member(name, setup, tls);
         if topology.primary.as_ref() == Some(name) {
@@ -66,7 +68,19 @@ pub(super) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target:
             |target| target == name,
         ) {
             warnings.candidate(name, setup, primary, needs_tls);
+            let accepted = &config.failover.accepted_differences;
+            if let Some(text) = primary.and_then(|primary| differences::describe(primary, setup, accepted)) {
+                differences.entry(text).or_default().push(name);
+            }
         }
+    }
+    if !differences.is_empty() {
+        let sentences =
+            differences.iter().map(|(text, names)| format!("after promoting {}: {text}", names.join(" or ")));
+        warnings.add(
+            sentences.collect::<Vec<_>>().join(". Also, "),
+            "configure all members alike, or list these names in failover.accepted_differences",
+        );
     }
     warnings.0
 }
@@ -142,27 +156,13 @@ impl Warnings {
                 "set them as global replicate-* options in my.cnf on all members",
             );
         }
-        if let Some(primary) = primary {
-            self.differences(name, setup, primary);
-        }
-    }
-
-    fn differences(&mut self, name: &str, setup: &Setup, primary: &Setup) {
-        if let (Some(account), Some(accounts)) = (&setup.applier_account, &primary.accounts)
+        if let (Some(account), Some(accounts)) = (&setup.applier_account, primary.and_then(|it| it.accounts.as_ref()))
             && !accounts.contains(account)
         {
             self.add(
                 format!("the primary lacks {name}'s PRIVILEGE_CHECKS_USER {account} and needs it to become a replica"),
                 "create the account on the primary with the same privileges",
             );
-        }
-        for (variable, value) in &setup.variables {
-            if let Some(current) = primary.variables.get(variable).filter(|current| *current != value) {
-                self.add(
-                    format!("promoting {name} changes {variable} from '{current}' to '{value}'"),
-                    "set the same value on all members",
-                );
-            }
         }
     }
 }

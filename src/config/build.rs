@@ -172,6 +172,7 @@ fn failover(v: &Values) -> Failover {
         catch_up_timeout: v.duration("failover.catch_up_timeout"),
         failsafe: v.flag("failover.failsafe"),
         fast_takeover: v.flag("failover.fast_takeover"),
+        accepted_differences: v.optional_texts("failover.accepted_differences").unwrap_or_default(),
     }
 }
 

@@ -141,6 +141,8 @@ pub static KEYS: &[Key] = &[
         "stay writable during a ZooKeeper outage while replicas acknowledge"),
     key("failover.fast_takeover", Flag, Fixed("false"), NeedsRestart,
         "in lossless, replace an unreachable primary without waiting for its lease to expire"),
+    key("failover.accepted_differences", Texts, Unset, Applied,
+        "variables, plugins and components that may differ between members without a warning"),
 
     key("replica.sync", Flag, Fixed("true"), Applied,
         "whether this server may acknowledge commits, vote and be promoted automatically"),

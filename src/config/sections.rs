@@ -178,6 +178,8 @@ pub struct Failover {
     pub failsafe: bool,
     /// Replace an unreachable primary without waiting for its lease to expire.
     pub fast_takeover: bool,
+    /// Patterns for the settings that may differ between members without a warning.
+    pub accepted_differences: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

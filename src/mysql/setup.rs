@@ -9,10 +9,9 @@ use super::connect::{Connection, Row, Target, within};
 use super::error::MysqlError;
 use crate::model::facts::DumpThread;
 
-/// Global variables that change what applications or binary log clients see.
-const VARIABLES: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('sql_mode', 'time_zone', 'collation_server', \
-     'transaction_isolation', 'lower_case_table_names', 'max_allowed_packet', 'max_connections', 'binlog_format', \
-     'binlog_row_image', 'binlog_encryption', 'require_secure_transport')";
+const PLUGINS: &str = "SELECT LOWER(PLUGIN_NAME) AS name, PLUGIN_TYPE AS kind FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE'";
+
+const COMPONENTS: &str = "SELECT SUBSTRING_INDEX(component_urn, '/', -1) FROM mysql.component";
 
 const SUMMARY: &str = "SELECT @@global.event_scheduler AS scheduler, \
      EXISTS (SELECT 1 FROM information_schema.EVENTS WHERE STATUS <> 'DISABLED') AS has_events, \
@@ -45,8 +44,10 @@ pub struct Setup {
     pub extra_channels: Vec<String>,
     /// The clients that stream the binary log.
     pub binlog_clients: Vec<DumpThread>,
-    /// Global variables that should be equal on all members.
+    /// All global variables.
     pub variables: BTreeMap<String, String>,
+    /// The active plugins and the components, with their types.
+    pub plugins: BTreeMap<String, String>,
 }
 
 /// Connects to `target` and reads its setup, all within `limit`. `schema` is `heartbeat.schema`.
@@ -69,7 +70,14 @@ async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result
     let summary = server.row(SUMMARY, limit).await?;
     let mut filters = server.rows(FILTERS, limit).await?;
     filters.retain(|row| row.text("channel") == name);
-    let variables = server.rows(VARIABLES, limit).await?;
+    let variables = variables(server, limit).await?;
+    let plugins = server.rows(PLUGINS, limit).await?;
+    let plugins = plugins.iter().filter_map(|row| row.text("name").zip(row.text("kind")));
+    // The privilege on `mysql.component` is optional. Most components also show in the names of their variables.
+    let components = server.rows(COMPONENTS, limit).await.unwrap_or_default();
+    let prefixes = variables.keys().filter_map(|name| Some(format!("component_{}", name.split_once('.')?.0)));
+    let components = components.iter().filter_map(Row::first_text).chain(prefixes);
+    let plugins = plugins.chain(components.map(|name| (name, "COMPONENT".to_owned()))).collect();
     let accounts = server.rows("SELECT CONCAT(User, '@', Host) FROM mysql.user", limit).await.ok();
     let applier = options.get("PRIVILEGE_CHECKS_USER").and_then(parse_account);
     Ok(Setup {
@@ -84,6 +92,17 @@ async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result
         channel_filters: filters.iter().map(|row| row.text_or_empty("rule")).collect(),
         extra_channels: channels.extra,
         binlog_clients: super::dump_threads::read(server, limit).await?,
-        variables: variables.iter().filter_map(|row| row.text("Variable_name").zip(row.text("Value"))).collect(),
+        variables,
+        plugins,
     })
+}
+
+/// Reads all global variables, and the status `innodb_redo_log_enabled`. Values may be secret.
+pub(crate) async fn variables(
+    server: &mut Connection,
+    limit: Duration,
+) -> Result<BTreeMap<String, String>, MysqlError> {
+    let mut rows = server.rows("SHOW GLOBAL VARIABLES", limit).await?;
+    rows.extend(server.rows("SHOW GLOBAL STATUS LIKE 'Innodb_redo_log_enabled'", limit).await?);
+    Ok(rows.iter().map(|row| (row.text_or_empty("Variable_name").to_lowercase(), row.lossy_text("Value"))).collect())
 }

@@ -129,3 +129,36 @@ fn check_and_promote_report_side_effects() {
         assert_eq!(db1.value::<String>(sales).await, "127.0.0.2 OFF");
     });
 }
+
+/// Returns the `promotion-effects` warnings of `check` on db1.
+async fn promotion_warnings(cluster: &Cluster) -> Vec<String> {
+    let check = cluster.subcommand("db1", &["check", "--json"]).await;
+    let findings = check.findings("promotion-effects");
+    assert!(!findings.is_empty(), "{check:?}");
+    findings.iter().filter(|finding| finding["verdict"] != "pass").map(|finding| finding["found"].to_string()).collect()
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn different_settings_give_one_warning_that_can_be_accepted() {
+    run("different_settings", async |sandbox| {
+        let cluster = &Cluster::start(&sandbox, lossless().standalone()).await;
+        cluster.start_agents();
+        at_rest(cluster, "db1").await;
+        assert_eq!(promotion_warnings(cluster).await, [""; 0]);
+
+        // This component has no variables.
+        cluster.host("db1").execute(&["INSTALL COMPONENT 'file://component_log_sink_json'"]).await;
+        cluster.host("db2").execute(&["SET GLOBAL div_precision_increment = 6, GLOBAL init_connect = 'DO 4711'"]).await;
+        cluster.host("db3").execute(&["ALTER INSTANCE DISABLE INNODB REDO_LOG"]).await;
+        let warnings = promotion_warnings(cluster).await;
+        let [warning] = &warnings[..] else { panic!("{warnings:?}") };
+        let names = ["component_log_sink_json", "div_precision_increment", "init_connect", "innodb_redo_log_enabled"];
+        assert!(names.iter().all(|name| warning.contains(name)) && !warning.contains("4711"), "{warning}");
+        let plan = cluster.subcommand("db1", &["promote", "db2", "--dry-run"]).await.stdout;
+        assert!(plan.contains("div_precision_increment changes from '4' to '6'") && !plan.contains("redo"), "{plan}");
+
+        cluster.host("db1").configure("failover.accepted_differences", serde_json::json!(names));
+        assert_eq!(promotion_warnings(cluster).await, [""; 0]);
+    });
+}
