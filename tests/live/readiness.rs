@@ -134,14 +134,19 @@ fn check_names_settings_that_spoil_a_failover() {
             ("warn", "memory-tables", "app.cache"),
             ("warn", "binlog-format", "STATEMENT"),
             ("warn", "skipped-errors", "1062"),
+            ("pass", "risky-settings", "no risky value"),
             ("pass", "password-expiry", "agent"),
             ("pass", "replication-password", "repl"),
         ];
         assert_check(&cluster, "db1", &expected).await;
         db1.execute(&["ALTER USER agent PASSWORD EXPIRE DEFAULT", "ALTER USER repl PASSWORD EXPIRE INTERVAL 7 DAY"])
             .await;
-        let expected =
-            [("warn", "password-expiry", "default_password_lifetime=90"), ("warn", "replication-password", "7 DAY")];
+        db1.execute(&["SET GLOBAL replica_type_conversions = 'ALL_LOSSY'"]).await;
+        let expected = [
+            ("warn", "risky-settings", "ALL_LOSSY"),
+            ("warn", "password-expiry", "default_password_lifetime=90"),
+            ("warn", "replication-password", "7 DAY"),
+        ];
         assert_check(&cluster, "db1", &expected).await;
         db1.execute(&["ALTER USER repl PASSWORD EXPIRE"]).await;
         cluster.start_agents();
