@@ -11,6 +11,7 @@ use super::differences;
 use crate::config::Config;
 use crate::local::target::own_target;
 use crate::model::facts::DumpThread;
+use crate::model::gtid::GtidSet;
 use crate::model::records::Topology;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::setup::{self, Setup};
@@ -68,6 +69,17 @@ pub(super) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target:
             |target| target == name,
         ) {
             warnings.candidate(name, setup, primary, needs_tls);
+            for (other, member) in &topology.members {
+                let reported = agent(other).and_then(|agent| Some(&agent.server.as_ref()?.executed));
+                let executed = setups.get(other).map(|setup| &setup.executed).or(reported);
+                let streams =
+                    |primary: &Setup| primary.binlog_clients.iter().any(|it| it.replica == member.server_uuid);
+                let is_current =
+                    snapshot.last_writer() == Some(other) || (executed.is_none() && primary.is_some_and(streams));
+                if other != name && !is_current {
+                    warnings.purged(name, setup, primary, other, executed);
+                }
+            }
             let accepted = &config.failover.accepted_differences;
             if let Some(text) = primary.and_then(|primary| differences::describe(primary, setup, accepted)) {
                 differences.entry(text).or_default().push(name);
@@ -135,6 +147,20 @@ impl Warnings {
         }
     }
 
+    /// Warns if `member` cannot catch up from the candidate `name`. Nobody knows what a member without an agent has
+    /// `executed`, so it may need anything that the primary can still send.
+    fn purged(&mut self, name: &str, setup: &Setup, primary: Option<&Setup>, member: &str, executed: Option<&GtidSet>) {
+        let unneeded = executed.or(primary.map(|primary| &primary.purged));
+        let missing = unneeded.map_or_else(|| setup.purged.clone(), |unneeded| setup.purged.subtract(unneeded));
+        if !missing.is_empty() {
+            let needs = if executed.is_some() { "needs" } else { "is absent and may need" };
+            self.add(
+                format!("{member} {needs} binary logs that {name} has purged ({})", missing.first_intervals(3)),
+                "let that member catch up first, or run 'mysql-ha-agent rejoin --clone' on it after the promotion",
+            );
+        }
+    }
+
     /// `primary` is `None` if the primary is lost or does not answer.
     fn candidate(&mut self, name: &str, setup: &Setup, primary: Option<&Setup>, needs_tls: bool) {
         let events_run = primary.map_or(setup.has_events, |primary| primary.has_events && primary.event_scheduler);
@@ -170,6 +196,20 @@ impl Warnings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn purged_logs_matter_if_a_member_may_need_them() {
+        let up_to = |last: u64| format!("00000000-0000-0000-0000-000000000001:1-{last}").parse::<GtidSet>().unwrap();
+        let purged = |last| Setup { purged: up_to(last), ..Setup::default() };
+        let warning = |primary: Option<u64>, executed: Option<u64>| {
+            let mut warnings = Warnings::default();
+            warnings.purged("db2", &purged(9), primary.map(purged).as_ref(), "db3", executed.map(up_to).as_ref());
+            warnings.0.pop().map(|warning| warning.problem).unwrap_or_default()
+        };
+        assert_eq!([warning(Some(2), Some(9)), warning(Some(9), None)], ["", ""]);
+        assert!(warning(Some(9), Some(5)).starts_with("db3 needs binary logs that db2 has purged"));
+        assert!(warning(Some(2), None).ends_with(":3-9)") && warning(None, None).contains("may need"));
+    }
 
     #[test]
     fn each_channel_hazard_gets_one_warning() {

@@ -8,12 +8,14 @@ use super::channel_options::{ChannelOptions, offers_tls, parse_account};
 use super::connect::{Connection, Row, Target, within};
 use super::error::MysqlError;
 use crate::model::facts::DumpThread;
+use crate::model::gtid::GtidSet;
 
 const PLUGINS: &str = "SELECT LOWER(PLUGIN_NAME) AS name, PLUGIN_TYPE AS kind FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE'";
 
 const COMPONENTS: &str = "SELECT SUBSTRING_INDEX(component_urn, '/', -1) FROM mysql.component";
 
 const SUMMARY: &str = "SELECT @@global.event_scheduler AS scheduler, \
+     @@global.gtid_executed AS executed, @@global.gtid_purged AS purged, \
      EXISTS (SELECT 1 FROM information_schema.EVENTS WHERE STATUS <> 'DISABLED') AS has_events, \
      EXISTS (SELECT 1 FROM performance_schema.replication_connection_configuration \
              WHERE SOURCE_CONNECTION_AUTO_FAILOVER = '1') AS auto_failover";
@@ -44,6 +46,9 @@ pub struct Setup {
     pub extra_channels: Vec<String>,
     /// The clients that stream the binary log.
     pub binlog_clients: Vec<DumpThread>,
+    pub executed: GtidSet,
+    /// The transactions that are not in its binary logs.
+    pub purged: GtidSet,
     /// All global variables.
     pub variables: BTreeMap<String, String>,
     /// The active plugins and the components, with their types.
@@ -92,6 +97,8 @@ async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result
         channel_filters: filters.iter().map(|row| row.text_or_empty("rule")).collect(),
         extra_channels: channels.extra,
         binlog_clients: super::dump_threads::read(server, limit).await?,
+        executed: super::facts::set(&summary.text_or_empty("executed"), server.at())?,
+        purged: super::facts::set(&summary.text_or_empty("purged"), server.at())?,
         variables,
         plugins,
     })

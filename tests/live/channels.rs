@@ -162,3 +162,30 @@ fn different_settings_give_one_warning_that_can_be_accepted() {
         assert_eq!(promotion_warnings(cluster).await, [""; 0]);
     });
 }
+
+#[test]
+#[ignore = "needs servers"]
+fn promote_names_the_member_that_purged_logs_would_strand() {
+    run("purged_for_absent", async |sandbox| {
+        let cluster = &Cluster::start(&sandbox, lossless().standalone()).await;
+        cluster.start_agents();
+        at_rest(cluster, "db1").await;
+        let (db2, db3) = (cluster.host("db2"), cluster.host("db3"));
+        let plan = async || cluster.subcommand("db1", &["promote", "db2", "--dry-run"]).await.stdout;
+        db3.kill(Kind::Mysqld);
+        let before = plan().await;
+        assert!(!before.contains("purged"), "{before}");
+
+        next_heartbeat(cluster.host("db1")).await;
+        next_heartbeat(cluster.host("db1")).await;
+        db2.execute(&["FLUSH LOCAL BINARY LOGS", "PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY"]).await;
+        let known = plan().await;
+        assert!(known.contains("db3 needs binary logs that db2 has purged"), "{known}");
+        db3.kill(Kind::Agent);
+        wait_for("db3's record has expired", LIMIT, async || match plan().await {
+            plan if plan.contains("db3 is absent and may need binary logs that db2 has purged") => Ok(()),
+            plan => Err(plan),
+        })
+        .await;
+    });
+}
