@@ -139,7 +139,8 @@ impl RenewalTask {
         let record = self.record();
         self.ensure_registered(&record).await;
         let decision = self.shared.decision.borrow().clone();
-        let wanted = decision.as_deref().map_or_else(Wanted::default, Decision::wanted);
+        let topology = self.snapshot.borrow().topology.present().map(|node| (node.record.epoch, node.version));
+        let wanted = Wanted { topology, ..decision.as_deref().map_or_else(Wanted::default, Decision::wanted) };
         let watermark = self.shared.watermark.borrow().clone();
         let renewal = self.keeper.renew(&record, &watermark, wanted).await;
         match &renewal {

@@ -25,7 +25,7 @@ use super::listener;
 use super::session;
 use crate::config::Config;
 use crate::core::eligibility::problems;
-use crate::core::report::status::{UNREADABLE_TOPOLOGY, status};
+use crate::core::report::status::{UNREADABLE_TOPOLOGY, damaged_records, status};
 use crate::host::exit::Exit;
 use crate::host::presence;
 use crate::host::process::FindError;
@@ -264,6 +264,9 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
         );
     }
     let status = status(&config.cluster, &snapshot, &session::ages(config));
+    for (problem, hint) in damaged_records(&snapshot) {
+        report.must("zookeeper-records", false, problem, hint);
+    }
     if let Node::Unreadable { why, .. } = &snapshot.topology {
         report.must("topology", false, format!("cannot read the topology znode: {why}"), UNREADABLE_TOPOLOGY);
     } else if status.topology.is_some() {

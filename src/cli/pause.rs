@@ -50,8 +50,8 @@ pub(super) async fn pause(
     // Remember an active pause, to restore it if ours is not confirmed.
     let previous = snapshot.pause.record().filter(|previous| is_confirmed(&snapshot, &previous.operation)).cloned();
     let record = Record::Pause(pause.clone());
-    let op = match snapshot.pause.present() {
-        Some(node) => Op::Set(Path::Pause, record, node.version),
+    let op = match snapshot.pause.version() {
+        Some(version) => Op::Set(Path::Pause, record, version),
         None => Op::Create(Path::Pause, record),
     };
     match tree.write(op).await {
@@ -115,7 +115,7 @@ pub(super) async fn resume(config: &Config, tree: &mut Tree) -> (Exit, String) {
     let unpaused = |snapshot: &ClusterSnapshot| {
         snapshot.lease.record().is_none_or(|lease| lease.paused.is_none() || lease.released).then_some(())
     };
-    let Some(version) = snapshot.pause.present().map(|node| node.version) else {
+    let Some(version) = snapshot.pause.version() else {
         return match unpaused(&snapshot) {
             Some(()) => (Exit::Done, "the cluster is not paused\n".to_owned()),
             None => wait_until_resumed(config, tree, unpaused).await,
@@ -125,7 +125,7 @@ pub(super) async fn resume(config: &Config, tree: &mut Tree) -> (Exit, String) {
         Outcome::Done { .. } => wait_until_resumed(config, tree, unpaused).await,
         Outcome::Unknown { why } => {
             let gone =
-                |snapshot: &ClusterSnapshot| (snapshot.is_usable() && snapshot.pause.present().is_none()).then_some(());
+                |snapshot: &ClusterSnapshot| (snapshot.is_usable() && snapshot.pause.version().is_none()).then_some(());
             match tree.wait(ack_timeout(config), gone).await {
                 Some(()) => wait_until_resumed(config, tree, unpaused).await,
                 None => (

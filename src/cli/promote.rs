@@ -372,8 +372,10 @@ async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), (Exi
             );
             return Err((Exit::Refused, text));
         }
-        Some(current) => Op::Set(Path::Switchover, record, current.version),
-        None => Op::Create(Path::Switchover, record),
+        _ => match snapshot.switchover.version() {
+            Some(version) => Op::Set(Path::Switchover, record, version),
+            None => Op::Create(Path::Switchover, record),
+        },
     };
     match tree.write(op).await {
         Outcome::Done { .. } => {

@@ -57,6 +57,9 @@ pub fn first(
         }
         Node::Unreadable { why, .. } => return Err(format!("the topology znode exists but is unreadable: {why}")),
     }
+    if let Node::Unreadable { why, .. } = &snapshot.lease {
+        return Err(format!("cannot read the lease znode: {why}; hint: delete it once no server is writable"));
+    }
     let own = snapshot
         .agents
         .get(&candidate.name)

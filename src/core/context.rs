@@ -229,11 +229,12 @@ impl<'a> Context<'a> {
     }
 
     /// Returns when the lease in ZooKeeper is certainly over: one TTL after we first saw this version, or immediately
-    /// if it was released.
+    /// if it was released. An unknown lease never is.
     pub fn lease_over_at(&self) -> Moment {
         match self.lease_node() {
             Some(lease) if lease.record.released => lease.first_seen,
             Some(lease) => lease.first_seen + Duration::from_millis(lease.record.ttl_ms),
+            None if self.view.snapshot.lease.is_unreadable() => self.now + Duration::from_millis(Lease::FOREVER_MS),
             None => Moment(0),
         }
     }

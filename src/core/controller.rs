@@ -178,7 +178,7 @@ impl Controller {
             try_rule!(Rule::ProbePrimaryWithoutSession, probe::without_session(ctx, replica, local));
         }
         try_rule!(Rule::AwaitZookeeper, safety::no_zookeeper(ctx, local));
-        try_rule!(Rule::UnreadableTopology, safety::unreadable_topology(ctx));
+        try_rule!(Rule::UnreadableRecord, safety::unreadable_record(ctx).or_else(|| safety::overwritten_master(ctx)));
         try_rule!(Rule::StrayMaster, safety::stray_master(ctx, local));
         None
     }

@@ -144,7 +144,12 @@ pub struct Decision {
 impl Decision {
     /// Returns the values for the next lease renewal.
     pub fn wanted(&self) -> Wanted<'_> {
-        Wanted { opened: self.want_opened, pause: self.pause.as_ref(), failsafe_window: self.failsafe_window }
+        Wanted {
+            opened: self.want_opened,
+            pause: self.pause.as_ref(),
+            failsafe_window: self.failsafe_window,
+            topology: None,
+        }
     }
 
     /// Returns whether to renew the lease or publish the agent record now, because something waits for it. `last` is

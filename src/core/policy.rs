@@ -241,11 +241,18 @@ pub(super) fn failover_blocker(ctx: &Context<'_>) -> Option<Blocker> {
 /// Returns the unexpired pause from `control/pause` that our lease should record. Only a complete view changes the
 /// result, so that a ZooKeeper disconnect does not cancel a pause.
 pub(super) fn acknowledge(ctx: &Context<'_>, recorded: Option<&PauseTerm>) -> Option<PauseTerm> {
-    if ctx.connected().is_none() {
+    if ctx.connected().is_none() || ctx.view.snapshot.lease.is_unreadable() {
         return recorded.cloned();
     }
     let lease = ctx.lease_node().filter(|lease| lease.record.name == ctx.me() && !lease.record.released);
     lease.and_then(|lease| {
+        // Only `resume` or its expiry ends a pause whose request has become unreadable.
+        if ctx.view.snapshot.pause.is_unreadable() {
+            let is_inherited = lease.record.sent.as_ref().is_none_or(|sent| sent.instance != ctx.view.config.instance);
+            let operation = lease.record.paused.clone().filter(|_| is_inherited);
+            let inherited = operation.map(|operation| PauseTerm { operation, until: ctx.lease_over_at() });
+            return recorded.cloned().or(inherited).filter(|pause| ctx.now < pause.until);
+        }
         let pause = ctx.view.snapshot.pause.present()?;
         let requested_end = end_of(pause);
         // If the previous agent process recorded this pause, continue with the remaining time.

@@ -4,9 +4,11 @@ use super::context::{Context, failsafe_deadline};
 use super::decision::Outcome;
 use super::durability::plugins;
 use super::eligibility::problems;
+use super::lease::MASTER_VERSION;
 use super::local_state::LocalState;
+use super::ownership::master_of;
 use super::recovery::clone;
-use crate::model::action::{Action, Op, Path, Purpose};
+use crate::model::action::{Action, Op, Path, Purpose, Record};
 use crate::model::reason::Reason;
 use crate::model::records::{Lease, Role};
 use crate::model::snapshot::Node;
@@ -174,15 +176,34 @@ fn describe_failsafe(ctx: &Context<'_>) -> String {
     )
 }
 
-/// Suspends role changes while `topology` is unreadable.
-pub(super) fn unreadable_topology(ctx: &Context<'_>) -> Option<Outcome> {
-    let Node::Unreadable { why, .. } = &ctx.view.snapshot.topology else { return None };
+/// Suspends role changes while a record that they depend on is unknown. It may be in use, and must not count as absent.
+pub(super) fn unreadable_record(ctx: &Context<'_>) -> Option<Outcome> {
+    let snapshot = &ctx.view.snapshot;
+    let (path, why) = match (&snapshot.topology, &snapshot.master, &snapshot.lease) {
+        (Node::Unreadable { why, .. }, ..) => (Path::Topology, why),
+        (_, Node::Unreadable { why, .. }, _) => (Path::Master, why),
+        // While there is a `master`, its owner rewrites the lease.
+        (_, Node::Absent, Node::Unreadable { why, .. }) => (Path::Lease, why),
+        _ => return None,
+    };
     let role = if ctx.may_write() { Role::Primary } else { Role::Unknown };
-    Some(Outcome::wait(
-        role,
-        Reason::UnreadableRecord,
-        format!("role changes are suspended: cannot read the topology node: {why}"),
-    ))
+    let text = format!("role changes are suspended: cannot read the {path} node: {why}");
+    Some(Outcome::wait(role, Reason::UnreadableRecord, text))
+}
+
+/// Recreates our `master` after another client has written to it. Renewals fail until then.
+pub(super) fn overwritten_master(ctx: &Context<'_>) -> Option<Outcome> {
+    let (topology, master) = (ctx.term()?.topology, ctx.own_master().filter(|node| node.version != MASTER_VERSION)?);
+    let text = "the master znode was overwritten; recreating it";
+    let ops = vec![
+        Op::Check(Path::Topology, topology.version),
+        Op::Delete(Path::Master, master.version),
+        Op::Create(
+            Path::Master,
+            Record::Master(master_of(&ctx.view.config, master.record.epoch, ctx.member()?.server_uuid.clone())),
+        ),
+    ];
+    Some(Outcome::wait(Role::Primary, Reason::UnreadableRecord, text).write(Purpose::RecreateMaster, ops).urgent())
 }
 
 /// Removes a `master` that our session owns without a lease, because it blocks the other members. A transaction that

@@ -41,8 +41,8 @@ rules! {
     ProbePrimaryWithoutSession = "F11",
     /// ZooKeeper unavailable: wait.
     AwaitZookeeper = "S5",
-    /// Unreadable topology: keep the current roles.
-    UnreadableTopology = "S6",
+    /// Unreadable topology, master or lease: keep the current roles, or recreate our master node.
+    UnreadableRecord = "S6",
     /// Own master node without a lease: remove it.
     StrayMaster = "S7",
     /// Not adopted, no response from MySQL yet: wait.

@@ -29,6 +29,9 @@ pub struct ClusterSnapshot {
     pub switchover: Node<SwitchoverRequest>,
     /// `control/pause`.
     pub pause: Node<Pause>,
+    /// The other nodes, except `topology`, that hold no valid record: the reason by path. Such a node is still
+    /// [`Node::Present`] if the record that was overwritten is known.
+    pub damaged: BTreeMap<String, String>,
 }
 
 impl ClusterSnapshot {
@@ -109,13 +112,28 @@ pub enum Node<T> {
 }
 
 impl<T> Node<T> {
-    /// Returns the record and its metadata, if valid.
+    /// Returns the record and its metadata, if valid. `None` does not prove that the node is absent.
     #[must_use]
     pub fn present(&self) -> Option<&Versioned<T>> {
         match self {
             Node::Present(node) => Some(node),
             _ => None,
         }
+    }
+
+    /// Returns the version of the node, even if its record is invalid.
+    #[must_use]
+    pub fn version(&self) -> Option<i32> {
+        match self {
+            Node::Absent => None,
+            Node::Present(Versioned { version, .. }) | Node::Unreadable { version, .. } => Some(*version),
+        }
+    }
+
+    /// Whether the node exists and its record is unknown.
+    #[must_use]
+    pub fn is_unreadable(&self) -> bool {
+        matches!(self, Node::Unreadable { .. })
     }
 
     /// Returns the record without metadata.

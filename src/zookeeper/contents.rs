@@ -1,11 +1,14 @@
 //! Applies read results to the core's ZooKeeper snapshot.
 
+use std::collections::BTreeMap;
+
 use serde::de::DeserializeOwned;
 use tracing::warn;
 use zookeeper_client::Stat;
 
 use super::tree::{Tree, decode};
 use crate::model::action::Path;
+use crate::model::records::Lease;
 use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use crate::model::time::Moment;
 use crate::model::timing::sent_by;
@@ -19,20 +22,26 @@ pub(super) enum Answer {
 }
 
 pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, answer: &Answer, now: Moment) {
+    let damaged = &mut snapshot.damaged;
     match path {
         Path::Topology => update_node(&mut snapshot.topology, answer, now, |bytes| tree.topology(bytes)),
-        Path::Master => update_node(&mut snapshot.master, answer, now, decode),
+        Path::Master => update_or_keep(&mut snapshot.master, damaged, path, answer, now, Some),
         Path::Lease => {
             let previous = snapshot.lease.present().cloned();
-            update_node(&mut snapshot.lease, answer, now, decode);
+            // The write may have been a newer agent's renewal or claim, so the wait for the lease starts again.
+            update_or_keep(&mut snapshot.lease, damaged, path, answer, now, |last| {
+                let record = Lease { released: false, sent: None, ..last.record.clone() };
+                let would_pause = last.record.released && record.paused.is_some();
+                (!would_pause).then_some(Versioned { record, first_seen: now, ..last })
+            });
             if let Node::Present(lease) = &mut snapshot.lease
                 && lease.first_seen == now
             {
                 lease.first_seen = sent_by(previous.as_ref(), &lease.record, !snapshot.complete, now);
             }
         }
-        Path::Switchover => update_node(&mut snapshot.switchover, answer, now, decode),
-        Path::Pause => update_node(&mut snapshot.pause, answer, now, decode),
+        Path::Switchover => update_or_keep(&mut snapshot.switchover, damaged, path, answer, now, Some),
+        Path::Pause => update_or_keep(&mut snapshot.pause, damaged, path, answer, now, Some),
         Path::Agent(name) => {
             let previous = snapshot.agents.remove(name);
             snapshot.unreadable_agents.remove(name);
@@ -43,13 +52,45 @@ pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, an
             }
         }
         Path::Lock(sequence) => {
-            let previous = snapshot.locks.remove(sequence);
-            if let Node::Present(lock) = decode_child(previous, path, answer, now) {
+            // An overwritten vote counts for nobody, so its owner votes again.
+            let mut node = snapshot.locks.remove(sequence).map_or(Node::Absent, Node::Present);
+            update_or_keep(&mut node, damaged, path, answer, now, |_| None);
+            if let Node::Present(lock) = node {
                 snapshot.locks.insert(*sequence, lock);
             }
         }
         // No decision depends on these.
         Path::NewLock | Path::NewIncident | Path::History(_) => {}
+    }
+}
+
+/// Updates a node, and notes in `damaged` whether it holds no valid record. The last valid one then stays in use, as
+/// changed by `keep`, provided that we have missed no version in between. For `master`, the same owner suffices.
+fn update_or_keep<T: DeserializeOwned + Clone>(
+    node: &mut Node<T>,
+    damaged: &mut BTreeMap<String, String>,
+    path: &Path,
+    answer: &Answer,
+    now: Moment,
+    keep: impl FnOnce(Versioned<T>) -> Option<Versioned<T>>,
+) {
+    let last = node.present().cloned();
+    update_node(node, answer, now, decode);
+    let (Node::Unreadable { why, .. }, Answer::Data(_, stat)) = (&*node, answer) else {
+        damaged.remove(&path.to_string());
+        return;
+    };
+    if damaged.insert(path.to_string(), why.clone()).is_none() {
+        warn!(event = "unreadable", %path, why, "cannot read the {path} znode; hint: find out what else writes it");
+    }
+    let kept = last.and_then(|last| match (last.created == stat.czxid, stat.version.wrapping_sub(last.version)) {
+        (true, 0) => Some(last),
+        (true, 1) => keep(last),
+        _ if *path == Path::Master && last.owner == stat.ephemeral_owner => keep(last),
+        _ => None,
+    });
+    if let Some(kept) = kept {
+        *node = Node::Present(Versioned { version: stat.version, created: stat.czxid, ..kept });
     }
 }
 
@@ -176,6 +217,25 @@ mod tests {
         assert!(matches!(&snapshot.topology, Node::Unreadable { .. }));
         apply(&mut snapshot, &tree, &Path::Topology, &Answer::Absent, Moment(1));
         assert_eq!(snapshot.topology, Node::Absent);
+    }
+
+    #[test]
+    fn overwritten_record_is_kept_only_if_no_version_was_missed() {
+        let tree = Tree::new("/mysql-ha", "orders");
+        let released = LEASE.replace("}", r#", "released": true}"#);
+        for (created, version, is_kept) in [(7, 4, true), (7, 5, false), (8, 4, false)] {
+            let mut snapshot = ClusterSnapshot::default();
+            apply(&mut snapshot, &tree, &Path::Lease, &data(&released, 7, 3), Moment(1));
+            for now in [2, 3] {
+                apply(&mut snapshot, &tree, &Path::Lease, &data("{", created, version), Moment(now));
+            }
+            assert!(snapshot.damaged["lease"].starts_with("not JSON"));
+            assert_eq!(snapshot.lease.version(), Some(version));
+            let kept = snapshot.lease.present().map(|lease| (lease.first_seen, lease.record.released));
+            assert_eq!(kept, is_kept.then_some((Moment(2), false)));
+            apply(&mut snapshot, &tree, &Path::Lease, &data(LEASE, created, 6), Moment(4));
+            assert!(snapshot.damaged.is_empty());
+        }
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::Clock;
 use super::contents;
 use super::reads::{Answered, Reads};
 use super::session::{LiveSession, SessionHandle, State};
-use super::tree::Tree;
+use super::tree::{ELECTION, Tree};
 use crate::model::action::Path;
 use crate::model::snapshot::ClusterSnapshot;
 
@@ -246,6 +246,8 @@ impl Task {
             }
             Answered::Locks(sequences, reply) => {
                 self.snapshot.locks.retain(|sequence, _| sequences.contains(sequence));
+                // Those that still exist are read again.
+                self.snapshot.damaged.retain(|path, _| !path.starts_with(ELECTION));
                 sequences.into_iter().for_each(|sequence| reads.node(Path::Lock(sequence)));
                 reads.end(true, reply);
             }

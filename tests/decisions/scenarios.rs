@@ -179,6 +179,20 @@ fn before_roles(case: Add<'_>) {
             w.view.snapshot.topology = Node::Unreadable { why: "no JSON".into(), version: 4 };
         }),
     );
+    let garbage = || "no JSON".to_owned();
+    let unknown_lease = |w: &mut World| w.view.snapshot.lease = Node::Unreadable { why: garbage(), version: 4 };
+    case("S6", "unreadable_record", "", "an unknown lease has not expired", vacant().with(unknown_lease));
+    case("F7", "following", "", "its holder is about to rewrite it", replica().with(unknown_lease));
+    case("S6", "unreadable_record", "", "an unknown master is not absent", {
+        replica().with(|w| w.view.snapshot.master = Node::Unreadable { why: garbage(), version: 1 })
+    });
+    case("S6", "unreadable_record", "RecreateMaster", "our master was overwritten", {
+        primary().with(|w| {
+            if let Node::Present(master) = &mut w.view.snapshot.master {
+                master.version = 1;
+            }
+        })
+    });
     let stray = |w: &mut World| w.view.snapshot.master = Node::Present(seen(master("db2", 7), 2, Duration::ZERO));
     case("S7", "stray_master", "DropStrayMaster", "master is ours beside another's lease", replica().with(stray));
     let claimed = || replica().with(stray).with(|w| w.lease().name = "db2".into());

@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
-use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, steady_state_published, two_leases_pass};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, steady_state_published, two_leases_pass};
 use support::{Cluster, ClusterOptions, Kind, run, wait_for};
+
+use super::operator::status_reports;
 
 /// Waits until the agent of `host` has ended, and returns its exit code and the end of its log.
 async fn ended(cluster: &Cluster, host: &str) -> (Option<i32>, String) {
@@ -106,6 +108,50 @@ fn an_unreadable_topology_changes_nothing() {
         }
         cluster.tree.put("topology", &good.to_string()).await;
         at_rest(&cluster, "db1").await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn unreadable_records_are_repaired_or_named() {
+    run("unreadable_records", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let (cluster, tree) = (&bed.cluster, &bed.cluster.tree);
+        let before = epoch(cluster).await;
+        for node in ["lease", "master", "agents/db1", "agents/db2"] {
+            // Valid JSON, because the test's own reader accepts nothing else.
+            for garbage in ["[]", "{}"] {
+                tree.put(node, garbage).await;
+            }
+            wait_for(&format!("{node} is rewritten"), LIMIT, async || match tree.get(node).await? {
+                Some(record) if record["name"].is_string() => Ok(()),
+                other => Err(format!("{other:?}")),
+            })
+            .await;
+            renewed(cluster, 3).await;
+        }
+        cluster.subcommand("db2", &["pause"]).await.expect_code(0);
+        tree.put("control/pause", "{").await;
+        renewed(cluster, 3).await;
+        status_reports(cluster, "db2", &["cannot read the control/pause znode", "failover is paused"]).await;
+        assert!(cluster.subcommand("db2", &["check", "--json"]).await.has_finding("zookeeper-records", "fail"));
+        cluster.subcommand("db2", &["resume"]).await.expect_code(0);
+        at_rest(cluster, "db1").await;
+        assert_eq!(epoch(cluster).await, before);
+
+        cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);
+        at_rest(cluster, "db2").await;
+        tree.put("control/switchover", "{").await;
+        cluster.subcommand("db2", &["promote", "db1"]).await.expect_code(0);
+        at_rest(cluster, "db1").await;
+
+        // Nobody is left to repair it.
+        cluster.kill_host("db1");
+        // Let the replicas read the last renewal first.
+        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        tree.put("lease", "{").await;
+        bed.failed_over_from("db1").await;
+        bed.end().await;
     });
 }
 

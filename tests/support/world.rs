@@ -79,7 +79,7 @@ fn running(me: &'static str) -> World {
         session: Session::Connected { since: Moment(0), granted: T, id: session(me) },
         complete: true,
         topology: Node::Present(seen(topology(), 0, T)),
-        master: Node::Present(seen(master("db1", 7), session("db1"), T)),
+        master: Node::Present(Versioned { version: 0, ..seen(master("db1", 7), session("db1"), T) }),
         lease: Node::Present(seen(lease("db1"), 0, Duration::from_secs(1))),
         ..ClusterSnapshot::default()
     };

@@ -78,6 +78,8 @@ pub enum Event {
     ClaimConfirmed,
     /// ZooKeeper rejected the agent record in a renewal, for this reason.
     AgentRecordRejected(String),
+    /// A renewal replaces a `lease` that is unreadable for this reason.
+    Replacing(String),
 }
 
 /// A lease write that was sent.
@@ -219,14 +221,14 @@ impl Keeper {
             return Resolved::NotApplied;
         };
         let why = match node {
-            Some(node) if node.is(&pending.record, confirmed.version + 1) => {
+            Some(node) if node.is(&pending.record, pending.version) => {
                 self.confirm();
                 if self.confirmed.is_some() {
                     return Resolved::Applied;
                 }
                 "this agent released the lease".to_owned()
             }
-            Some(node) if node.version == confirmed.version => {
+            Some(node) if node.version == confirmed.version || node.version == pending.version - 1 => {
                 self.discard();
                 return Resolved::NotApplied;
             }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::keeper::{Attempt, Connection, Event, Keeper, Operation, ReadResult, Resolved, Step, describe_loss};
+use super::keeper::{
+    Attempt, Connection, Event, Keeper, LeaseNode, Operation, ReadResult, Resolved, Step, describe_loss,
+};
 use super::outcome::{Outcome, Refusal};
 use crate::model::action::{Op, Path, Record};
 use crate::model::gtid::GtidSet;
@@ -10,7 +12,7 @@ use crate::model::records::Lease;
 use crate::model::time::{Moment, milliseconds};
 
 /// `master` is created and deleted, never rewritten.
-const MASTER_VERSION: i32 = 0;
+pub const MASTER_VERSION: i32 = 0;
 
 /// A pause to record in the lease at the next renewal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +31,8 @@ pub struct Wanted<'a> {
     pub pause: Option<&'a PauseTerm>,
     /// The failsafe window (`proof_ms`). `None` keeps the current one.
     pub failsafe_window: Option<Duration>,
+    /// The epoch and version of `topology`, as last read. Needed to replace an unreadable `lease`.
+    pub topology: Option<(u64, i32)>,
 }
 
 /// The result of a renewal.
@@ -62,6 +66,9 @@ pub struct Renew {
     opened: bool,
     pause: Option<PauseTerm>,
     failsafe_window: Option<Duration>,
+    topology: Option<(u64, i32)>,
+    /// The versions of the unreadable `lease` that this renewal replaces, and of `topology`.
+    replacing: Option<(i32, i32)>,
     watermark: GtidSet,
     agent_update: Option<Op>,
     /// When the transaction was last sent.
@@ -79,6 +86,8 @@ enum Reading {
     Takeover,
     /// This renewal got no response, for this reason.
     OwnWrite(String),
+    /// Another client has written the node.
+    Conflict,
 }
 
 impl Renew {
@@ -91,9 +100,20 @@ impl Renew {
         agent_update: Option<Op>,
         now: Moment,
     ) -> Step<Self> {
-        let Wanted { opened, pause, failsafe_window } = wanted;
-        let (pause, reading) = (pause.cloned(), Reading::EarlierWrite);
-        let renew = Self { connection, opened, pause, failsafe_window, watermark, agent_update, sent: now, reading };
+        let Wanted { opened, pause, failsafe_window, topology } = wanted;
+        let (pause, reading, replacing, sent) = (pause.cloned(), Reading::EarlierWrite, None, now);
+        let renew = Self {
+            connection,
+            opened,
+            pause,
+            failsafe_window,
+            topology,
+            replacing,
+            watermark,
+            agent_update,
+            sent,
+            reading,
+        };
         if keeper.has_pending() { Step::Read(renew) } else { renew.send(keeper, now) }
     }
 
@@ -105,12 +125,12 @@ impl Renew {
         }
         // Count from before the call. Other agents may start their wait before the response arrives.
         let record = Lease { sent: keeper.stamp(now), ..self.next_record(&last.record, now) };
-        let mut ops = vec![
-            Op::Check(Path::Master, MASTER_VERSION),
-            Op::Set(Path::Lease, Record::Lease(record.clone()), last.version),
-        ];
+        let version = self.replacing.map_or(last.version, |(version, _)| version);
+        let mut ops =
+            vec![Op::Check(Path::Master, MASTER_VERSION), Op::Set(Path::Lease, Record::Lease(record.clone()), version)];
+        ops.extend(self.replacing.map(|(_, topology)| Op::Check(Path::Topology, topology)));
         ops.extend(self.agent_update.clone());
-        let attempt = Attempt { record, sent: now, version: last.version + 1, session: last.session };
+        let attempt = Attempt { record, sent: now, version: version + 1, session: last.session };
         keeper.begin(attempt);
         Step::Write(Self { sent: now, ..self }, ops)
     }
@@ -155,7 +175,18 @@ impl Operation for Renew {
             {
                 Renewal::OtherSession
             }
-            (Reading::Takeover, Ok(node)) => {
+            // The node no longer shows whether another member has claimed the role, but every claim begins an epoch.
+            (Reading::Conflict, Ok(Some(LeaseNode { record: Err(why), version }))) => {
+                let epoch = keeper.confirmed().map(|last| last.record.epoch);
+                match self.topology.filter(|(current, _)| Some(*current) == epoch && self.replacing.is_none()) {
+                    Some((_, topology)) => {
+                        keeper.report(Event::Replacing(why));
+                        return Self { replacing: Some((version, topology)), ..self }.send(keeper, now);
+                    }
+                    None => Renewal::NotDone { why: format!("the lease node was overwritten: {why}") },
+                }
+            }
+            (Reading::Takeover | Reading::Conflict, Ok(node)) => {
                 let why = describe_loss(node.as_ref());
                 keeper.lose(&why);
                 Renewal::Lost { why }
@@ -183,10 +214,14 @@ impl Operation for Renew {
                 };
                 return self.send(keeper, now);
             }
+            Outcome::Rejected { path: Path::Lease, why: Refusal::BadVersion, .. } => {
+                keeper.discard();
+                return Step::Read(Self { reading: Reading::Conflict, ..self });
+            }
+            // No agent rewrites `master`, so another version of it is no takeover. The controller recreates it.
             Outcome::Rejected { path, why: refusal, .. } => {
-                let node = if path == Path::Master { "master" } else { "lease" };
-                let why = format!("{}/{node}: {refusal}", keeper.directory());
-                if matches!(refusal, Refusal::NoNode | Refusal::BadVersion) {
+                let why = format!("{}/{path}: {refusal}", keeper.directory());
+                if refusal == Refusal::NoNode && path != Path::Topology {
                     keeper.lose(&why);
                     Renewal::Lost { why }
                 } else {

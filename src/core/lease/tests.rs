@@ -114,6 +114,29 @@ fn unanswered_renewal_is_resolved_by_reading_the_node() {
 }
 
 #[test]
+fn unreadable_lease_is_replaced_only_in_the_same_epoch() {
+    let garbage = LeaseNode { record: Err("not JSON".into()), version: 5 };
+    let conflict = |keeper: &mut Keeper, epoch, node: &LeaseNode| {
+        let wanted = Wanted { topology: Some((epoch, 9)), ..Wanted::default() };
+        let (renewal, _) = expect_write(Renew::start(keeper, CONNECTION, wanted, GtidSet::new(), None, at(1_000)));
+        let rejected = Outcome::Rejected { op: 1, path: Path::Lease, why: Refusal::BadVersion };
+        expect_read(renewal.on_write(keeper, rejected, at(1_000))).on_read(keeper, Ok(Some(node.clone())), at(1_000))
+    };
+    let (mut keeper, _) = holder();
+    assert!(matches!(expect_done(conflict(&mut keeper, 2, &garbage)), Renewal::NotDone { .. }));
+    let Step::Write(renewal, ops) = conflict(&mut keeper, 1, &garbage) else { panic!("expected a write") };
+    assert!(matches!(ops[..], [_, Op::Set(Path::Lease, _, 5), Op::Check(Path::Topology, 9)]), "{ops:?}");
+    let rejected = Outcome::Rejected { op: 2, path: Path::Topology, why: Refusal::BadVersion };
+    expect_done(renewal.on_write(&mut keeper, rejected, at(1_100)));
+    assert_eq!(until(&keeper), Some(at(9_800)), "neither renewed nor lost");
+    expect_done(expect_write(conflict(&mut keeper, 1, &garbage)).0.on_write(&mut keeper, applied(), at(1_100)));
+    assert_eq!(until(&keeper), Some(at(10_800)));
+
+    let claimed = LeaseNode { record: Ok(Lease { name: "db2".into(), ..lease() }), version: 7 };
+    assert!(matches!(expect_done(conflict(&mut keeper, 1, &claimed)), Renewal::Lost { .. }));
+}
+
+#[test]
 fn shorter_lease_applies_as_soon_as_it_is_sent() {
     let (mut keeper, _) = holder();
     expect_write(commit(&mut keeper, Lease { ttl_ms: 1_000, proof_ms: 500, ..lease() }, at(100)));

@@ -205,6 +205,21 @@ fn is_rejoining(member: &MemberStatus) -> bool {
 pub const UNREADABLE_TOPOLOGY: &str =
     "restore the znode, or delete it while the primary is writable to adopt the cluster again";
 
+/// Returns a problem and a hint for each node in [`ClusterSnapshot::damaged`].
+pub fn damaged_records(snapshot: &ClusterSnapshot) -> impl Iterator<Item = (String, &'static str)> {
+    snapshot.damaged.iter().map(|(path, why)| {
+        let hint = match path.as_str() {
+            "lease" | "master" => {
+                "the primary's agent rewrites it; if that agent is down and no failover follows, make sure that its \
+                 server is read-only or stopped, then delete the znode"
+            }
+            "control/pause" => "run 'mysql-ha-agent pause' or 'mysql-ha-agent resume'",
+            _ => "delete the znode",
+        };
+        (format!("cannot read the {path} znode: {why}"), hint)
+    })
+}
+
 /// Returns whether no agent runs, and no pause keeps the primary writable without one.
 pub(super) fn lacks_agents(snapshot: &ClusterSnapshot) -> bool {
     snapshot.agents.is_empty() && snapshot.unreadable_agents.is_empty() && paused(snapshot).is_none()
@@ -242,6 +257,7 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
         }
         Node::Present(topology) => problems.extend(topology_problem(&topology.record)),
     }
+    problems.extend(damaged_records(snapshot).map(|(problem, hint)| with_hint(&problem, hint)));
     problems.extend(paused(snapshot));
     problems.extend(mixed_modes(snapshot));
     problems.extend(mismatched_settings(snapshot));
@@ -415,6 +431,7 @@ fn paused(snapshot: &ClusterSnapshot) -> Option<String> {
         (_, Some(pause)) => {
             Some(format!("the pause requested at {} is NOT in effect: the primary has not acknowledged it", pause.at.0))
         }
+        (Some(_), None) if snapshot.pause.is_unreadable() => Some("failover is paused".to_owned()),
         (Some(lease), None) if !lease.released => Some(policy::describe(lease, None)),
         _ => None,
     }
