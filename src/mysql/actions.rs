@@ -17,7 +17,7 @@ use super::control::Control;
 use super::error::{MysqlError, code};
 use super::outcome::{ActionResult, ControlError, WithOperation};
 use super::semisync::restarts_closed;
-use super::{accounts, binlog, blockers, clone, close, delay, drain, follow, heartbeats, open, plugins};
+use super::{accounts, binlog, blockers, clone, close, delay, drain, follow, heartbeats, lock_waits, open, plugins};
 
 /// Further sessions are killed in the background. Thousands take seconds, and the new primary's commits may be waiting
 /// for this server to start replicating.
@@ -31,8 +31,25 @@ const RELAPSE: Duration = Duration::from_secs(10);
 
 impl Control {
     pub async fn execute(&mut self, action: &MysqlAction) -> Result<ActionResult, ControlError> {
+        use MysqlAction::{Fetch, LiftDelay, Open, StartApplier, StopIo};
+        // Writes are down until these finish. A statement may also be queued behind another session's STOP REPLICA,
+        // which waits for a blocked applier.
+        let is_awaited = matches!(action, StopIo | StartApplier | LiftDelay | Fetch { .. } | Open { .. });
+        let watchdog = lock_waits::keep_unblocked(self.conn.target().clone(), self.conn.id());
+        tokio::select! {
+            result = self.perform(action) => result,
+            never = watchdog, if is_awaited => never,
+        }
+    }
+
+    async fn perform(&mut self, action: &MysqlAction) -> Result<ActionResult, ControlError> {
         match action {
-            MysqlAction::StopIo => self.force_stop_io().await,
+            MysqlAction::StopIo => {
+                // In this order, so that a restarted IO thread acknowledges nothing
+                // (`docs/hazards.md#4-ack-after-vote`).
+                super::semisync::set_replica(&mut self.conn, false).await?;
+                self.stop_io().await
+            }
             MysqlAction::StartApplier => {
                 self.start_applier().await?;
                 self.unblock_applier().await
@@ -132,46 +149,15 @@ impl Control {
         Err(error).doing("checking that the host is reachable")
     }
 
-    /// Disables semi-sync and stops the IO thread, killing sessions that prevent it.
-    async fn force_stop_io(&mut self) -> Result<ActionResult, ControlError> {
-        let stop = async {
-            // In this order, so that a restarted IO thread acknowledges nothing (`docs/hazards.md#4-ack-after-vote`).
-            super::semisync::set_replica(&mut self.conn, false).await?;
-            self.stop_io().await
-        };
-        let result = stop.await;
-        if let Err(ControlError::Mysql { error: MysqlError::Timeout { .. }, .. }) = &result {
-            // We may be queued behind another session's STOP REPLICA, which waits for a blocked applier. The
-            // controller repeats the action.
-            self.unblock_applier().await?;
-        }
-        result
-    }
-
-    /// Kills the client sessions that hold a metadata lock or row lock for which an applier waits. If that is needed
-    /// again, keeps all clients out until this server is promoted or follows a primary.
+    /// Kills the clients for which an applier waits. If that is needed again, keeps all clients out until this server
+    /// is promoted or follows a primary.
     async fn unblock_applier(&mut self) -> Result<ActionResult, ControlError> {
-        let sql = "SELECT DISTINCT holder.PROCESSLIST_ID AS id, holder.PROCESSLIST_USER AS user FROM ( \
-               SELECT waits.OWNER_THREAD_ID AS requesting, held.OWNER_THREAD_ID AS blocking \
-               FROM performance_schema.metadata_locks waits \
-               JOIN performance_schema.metadata_locks held ON held.OBJECT_TYPE = waits.OBJECT_TYPE \
-               AND held.OBJECT_SCHEMA <=> waits.OBJECT_SCHEMA AND held.OBJECT_NAME <=> waits.OBJECT_NAME \
-               WHERE waits.LOCK_STATUS = 'PENDING' AND held.LOCK_STATUS = 'GRANTED' \
-               UNION SELECT REQUESTING_THREAD_ID, BLOCKING_THREAD_ID FROM performance_schema.data_lock_waits \
-             ) lock_waits \
-             JOIN performance_schema.threads applier ON applier.THREAD_ID = lock_waits.requesting \
-             JOIN performance_schema.threads holder ON holder.THREAD_ID = lock_waits.blocking \
-             WHERE (applier.NAME LIKE 'thread/sql/slave%' OR applier.NAME LIKE 'thread/sql/replica%') \
-             AND holder.NAME = 'thread/sql/one_connection'";
-        let blockers = self.conn.rows(sql, STATEMENT_TIMEOUT).await.doing("finding sessions that block the applier")?;
-        if !blockers.is_empty() && self.unblocked_at.replace(Instant::now()).is_some_and(|at| at.elapsed() < RELAPSE) {
+        let killed = lock_waits::unblock(&mut self.conn, |session| session.replicates, "the applier").await;
+        if killed.doing("killing sessions that block the applier")?
+            && self.unblocked_at.replace(Instant::now()).is_some_and(|at| at.elapsed() < RELAPSE)
+        {
             tracing::warn!(event = "applier_freed", "clients keep blocking the applier; enabling offline_mode");
             self.run("SET GLOBAL offline_mode=ON", "disconnecting clients that block the applier").await?;
-        }
-        for row in blockers {
-            let (id, user) = (row.number("id").unwrap_or(0), row.text_or_empty("user"));
-            tracing::warn!(event = "applier_freed", id, user, "killing a session whose lock blocks the applier");
-            end_sessions(&mut self.killer, vec![id]).await.doing("killing a session that blocks the applier")?;
         }
         Ok(ActionResult::Done)
     }

@@ -13,6 +13,10 @@ use super::error::{MysqlError, code};
 pub struct Session {
     /// For `KILL`.
     pub id: u64,
+    /// Its `THREAD_ID` in `performance_schema`.
+    pub thread: u64,
+    /// An applier or IO thread.
+    pub replicates: bool,
     /// Account name; `system user` and `event_scheduler` for the server's own threads.
     pub user: String,
     /// A server thread, a dump thread or an unfinished login. These never count as blockers.
@@ -84,6 +88,15 @@ impl Session {
         self.waits_for_ack() || self.state == "waiting for handler commit"
     }
 
+    /// Whether it waits for any lock but a row lock ("General Thread States" in the manual).
+    pub(super) fn waits_for_lock(&self) -> bool {
+        self.waits_for_open_table() || (self.state.starts_with("Waiting for ") && self.state.ends_with(" lock"))
+    }
+
+    pub(super) fn waits_for_open_table(&self) -> bool {
+        matches!(self.state.as_str(), "Waiting for table flush" | "Waiting for table level lock")
+    }
+
     pub fn is_idle(&self) -> bool {
         self.state.is_empty()
     }
@@ -120,7 +133,8 @@ pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<
     // Each index lookup in performance_schema scans the table, which is quadratic in a join. A hash join is linear.
     let sql = concat!(
         "SELECT p.ID = CONNECTION_ID() AS own, p.ID AS id, p.USER AS user, p.STATE AS state, \
-         p.TIME AS seconds, LEFT(p.INFO, 120) AS statement, \
+         p.TIME AS seconds, LEFT(p.INFO, 120) AS statement, t.THREAD_ID AS thread, \
+         t.NAME LIKE 'thread/sql/slave%' OR t.NAME LIKE 'thread/sql/replica%' AS replicates, \
          t.THREAD_ID IN (SELECT l.OWNER_THREAD_ID FROM performance_schema.metadata_locks l USE INDEX () \
          WHERE l.LOCK_STATUS = 'GRANTED' AND l.OBJECT_TYPE IN ('GLOBAL', 'COMMIT')) AS holds_lock, \
          p.USER IN ('system user', 'event_scheduler', 'unauthenticated user') \
@@ -161,6 +175,8 @@ fn session(row: &Row, agent_user: &str) -> Session {
     let upper_case = statement.to_ascii_uppercase();
     Session {
         id: row.number("id").unwrap_or(0),
+        thread: row.number("thread").unwrap_or(0),
+        replicates: row.is_on("replicates"),
         is_system: row.is_on("is_system"),
         state: row.text_or_empty("state"),
         holds_lock: row.is_on("holds_lock"),

@@ -82,7 +82,10 @@ pub(crate) async fn follow(
     super::semisync::set_replica(&mut control.conn, acknowledge).await?;
     if was_source {
         // The applier is still running if the role moves back within a second. It would block on semi-sync.
-        control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await?;
+        // Under a backup lock, the statement fails even if there is nothing to stop.
+        if control.channel().await?.is_some_and(|channel| channel.sql_running) {
+            control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await?;
+        }
         // Disabling source-side semi-sync can take a second, the ack receiver's poll interval (observed on 9.7). Start
         // the IO thread first, because with two members the new primary's commits wait for this server.
         control.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread").await?;

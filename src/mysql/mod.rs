@@ -7,7 +7,7 @@
 //! | [`facts`], [`executed`] | read a server's state, or only its GTIDs |
 //! | [`probe`] | health probes and the heartbeat |
 //! | `job`, `activity` | statements that outlast a probe; what a slow server is doing |
-//! | [`blockers`] | finds blocking sessions |
+//! | [`blockers`], `lock_waits` | find blocking sessions; end the waits that prolong a failover |
 //! | [`control`], `outcome`, `peer` | what all actions share: connections, results, logins to other members |
 //! | `actions` | executes actions, with [`follow`], [`open`], [`close`], [`events`] and `heartbeats` |
 //! | [`accounts`] | evicts and readmits members |
@@ -57,6 +57,7 @@ pub mod grants;
 mod heartbeats;
 mod job;
 pub(crate) mod leave;
+mod lock_waits;
 pub(crate) mod no_ops;
 pub mod open;
 mod outcome;

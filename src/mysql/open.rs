@@ -10,6 +10,7 @@
 //! of that clock, plus the lease time that remained when the reply arrived. It is therefore early by at most one round
 //! trip, and never late. Clock skew between hosts and our own wall clock do not matter.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::host::clock;
@@ -18,7 +19,7 @@ use crate::model::time::Moment;
 use super::connect::{LazyConnection, STATEMENT_TIMEOUT, literal};
 use super::control::Control;
 use super::outcome::{ActionResult, ControlError, WithOperation};
-use super::{binlog, events, partial_transaction};
+use super::{binlog, events, lock_waits, partial_transaction};
 
 /// See `MysqlAction::Open`.
 pub(crate) async fn open(
@@ -26,7 +27,7 @@ pub(crate) async fn open(
     not_after: Moment,
     acknowledgements: u32,
 ) -> Result<ActionResult, ControlError> {
-    stop_io_and_check_applied(control).await?;
+    let was_replica = stop_io_and_check_applied(control).await?;
     // A long rollback blocks only the rows it changed. Writes to other rows need not wait for it.
     partial_transaction::roll_back(control).await?;
     if acknowledgements > 0 {
@@ -40,18 +41,21 @@ pub(crate) async fn open(
     if control.row(sql, "reading offline_mode").await?.is_on("offline") {
         control.run("SET GLOBAL offline_mode=OFF", "disabling offline_mode").await?;
     }
+    let locks = if was_replica { lock_waits::of_readers(&mut control.killer).await } else { BTreeSet::new() };
     clear_read_only(&mut control.conn, not_after).await?;
+    drop(tokio::spawn(lock_waits::unblock_first_writes(control.conn.target().clone(), locks)));
     // Enabling events must not delay the promotion.
     drop(tokio::spawn(events::enable(control.conn.target().clone(), control.settings.schema.clone())));
     Ok(ActionResult::Done)
 }
 
 /// Stops the IO thread. Fails if transactions are unapplied, because they would be applied on top of new writes.
-async fn stop_io_and_check_applied(control: &mut Control) -> Result<(), ControlError> {
+/// Returns whether there is a channel.
+async fn stop_io_and_check_applied(control: &mut Control) -> Result<bool, ControlError> {
     // Nothing can arrive between this read and enabling writes.
     let position = control.stop_receiving().await?;
     match position.unapplied() {
-        missing if missing.is_empty() => Ok(()),
+        missing if missing.is_empty() => Ok(position.channel.is_some()),
         missing => Err(ControlError::Unapplied { what: "enable writes", missing }),
     }
 }
