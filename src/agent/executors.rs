@@ -318,9 +318,9 @@ impl MysqlExecutor {
     }
 }
 
-/// Returns whether an action on another host failed again. It is retried at least every second, and `status` reports
-/// it.
+/// Returns whether an action that is retried every second or two has failed again. `status` reports it.
 fn fails_again(server: &Server, kind: MysqlKind) -> bool {
     let remote = matches!(kind, MysqlKind::FenceRemote | MysqlKind::Reach);
-    remote && server.failure_of(kind).is_some()
+    let accounts = matches!(kind, MysqlKind::Evict | MysqlKind::Readmit);
+    server.failure_of(kind).is_some_and(|failure| remote || (accounts && !failure.touched))
 }

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::connect::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal, within};
 use super::control::Control;
 use super::error::{MysqlError, code};
+use super::lock_waits::{BACKUP_LOCKS, holder};
 use super::outcome::{ActionResult, ControlError, WithOperation};
 
 /// Lists the sessions of our account that change accounts. They announce that in a user variable. A named lock would be
@@ -84,7 +85,7 @@ pub(crate) async fn evict(
             account.name,
             literal(&eviction_attribute(Some(member)))
         );
-        session.run(&sql, STATEMENT_TIMEOUT).await.doing("locking a replication account")?;
+        alter(&mut session, &sql, "locking a replication account").await?;
     }
     verify_locked(&mut session, users).await?;
     kill_connections(&mut session, users).await?;
@@ -100,9 +101,24 @@ pub(crate) async fn readmit(control: &mut Control, member: &str) -> Result<Actio
     let locked = parse_evicted(&session.rows(EVICTED_ACCOUNTS, STATEMENT_TIMEOUT).await.doing(DOING)?);
     for (name, _) in locked.into_iter().filter(|(_, owner)| owner == member) {
         let sql = format!("ALTER USER {name} ACCOUNT UNLOCK ATTRIBUTE {}", literal(&eviction_attribute(None)));
-        session.run(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?;
+        alter(&mut session, &sql, DOING).await?;
     }
     Ok(ActionResult::Done)
+}
+
+/// Runs an account statement, or names the session that is in its way. MySQL allows none during a backup.
+async fn alter(session: &mut Connection, sql: &str, doing: &'static str) -> Result<(), ControlError> {
+    const GRANT_TABLES: &str = "OBJECT_SCHEMA = 'mysql' OR OBJECT_TYPE = 'ACL CACHE'";
+    if let Some(backup) = holder(session, BACKUP_LOCKS, STATEMENT_TIMEOUT).await.doing(doing)? {
+        return Err(ControlError::Backup(backup));
+    }
+    let result = session.run(sql, STATEMENT_TIMEOUT).await;
+    if result.as_ref().is_err_and(MysqlError::is_lock_wait)
+        && let Ok(Some(holder)) = holder(session, GRANT_TABLES, STATEMENT_TIMEOUT).await
+    {
+        return Err(ControlError::NotInForce(format!("the grant tables are in use by {holder}")));
+    }
+    result.doing(doing)
 }
 
 /// See `MysqlAction::FindLocked`.

@@ -46,6 +46,9 @@ pub enum ControlError {
     /// Read-only was not attempted, because it would block and stall all writes.
     #[error("super_read_only would be blocked by {blockers}")]
     Blocked { blockers: String },
+    /// The action was not attempted, because this session's backup would block it.
+    #[error("waiting for {0}; hint: let the backup finish, or kill that session")]
+    Backup(String),
     /// A replication thread stopped with an error.
     #[error("replication: {0}; hint: run SHOW REPLICA STATUS")]
     Replication(String),
@@ -59,7 +62,10 @@ impl From<&ControlError> for ActionError {
         use MysqlError::{Lost, Timeout};
         Self {
             why: error.to_string(),
-            touched: !matches!(error, ControlError::Blocked { .. } | ControlError::BeingStopped),
+            touched: !matches!(
+                error,
+                ControlError::Blocked { .. } | ControlError::Backup(_) | ControlError::BeingStopped
+            ),
             may_still_act: matches!(error, ControlError::Mysql { error: Timeout { .. } | Lost { .. }, .. }),
         }
     }

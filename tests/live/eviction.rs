@@ -1,5 +1,8 @@
 //! A dead replica with its own replication account is evicted, so that it cannot block a failover.
 
+use std::time::Duration;
+
+use mysql_async::prelude::Queryable;
 use serde_json::{Value, json};
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed};
 use support::{ClusterOptions, Kind, run, wait_for};
@@ -64,6 +67,32 @@ fn dead_host_is_evicted_and_the_remaining_replica_can_take_over() {
             .wait_for_topology("db1 has readmitted db3", LIMIT, |it| it["durability"]["shut_out"].is_null())
             .await;
         assert_eq!(topology["primary"], "db1");
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn a_backup_that_delays_an_eviction_is_named_and_left_running() {
+    run("shut_out_backup", async |sandbox| {
+        let bed = TestBed::start(&sandbox, own_accounts()).await;
+        let cluster = &bed.cluster;
+        wait_for_separate_accounts(&bed).await;
+        let mut backup = cluster.host("db1").hold("LOCK INSTANCE FOR BACKUP").await;
+        cluster.kill_host("db3");
+        let session = format!("session {} of root", backup.id());
+        wait_for("status names the backup", LIMIT, async || {
+            let status = cluster.subcommand("db2", &["status", "--json"]).await.stdout;
+            let problems = serde_json::from_str::<Value>(&status).unwrap()["problems"].to_string();
+            if problems.contains(&session) && problems.contains("LOCK INSTANCE FOR BACKUP") {
+                Ok(())
+            } else {
+                Err(status)
+            }
+        })
+        .await;
+        backup.query_drop("UNLOCK INSTANCE").await.expect("the backup is still connected");
+        cluster.wait_for_topology("db3 is evicted", Duration::from_secs(10), sync(json!(["db2"]))).await;
         bed.end().await;
     });
 }

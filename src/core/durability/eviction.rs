@@ -56,6 +56,12 @@ const EVICT_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Retry delay after a failed readmission. It is shorter because commits may be waiting for the member.
 const READMIT_RETRY_DELAY: Duration = Duration::from_secs(15);
 
+/// Retry delay if nothing was attempted, because a backup is running.
+const BACKUP_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Introduces a failed eviction or readmission in the primary's message. `status` reports that as a problem.
+pub(crate) const FAILED: &str = "cannot lock or unlock a replication account";
+
 /// The primary's progress in evicting members. It lasts for one term.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Evictions {
@@ -182,7 +188,21 @@ fn member_to_evict<'a>(
 fn retry_is_due(ctx: &Context<'_>, delay: Duration) -> bool {
     let is_account_action = |kind| matches!(kind, MysqlKind::Evict | MysqlKind::Readmit | MysqlKind::FindLocked);
     let failure = ctx.view.server.failure.as_ref().filter(|failure| is_account_action(failure.kind));
-    failure.is_none_or(|failure| ctx.now.since(failure.at) > delay)
+    failure.is_none_or(|failure| ctx.now.since(failure.at) > if failure.touched { delay } else { BACKUP_RETRY_DELAY })
+}
+
+/// Returns the outcome that evicts or readmits a member. A retry keeps reporting the failure, and is not logged.
+fn attempt(ctx: &Context<'_>, reason: Reason, text: String, action: MysqlAction) -> Outcome {
+    let outcome = |text| Outcome::wait(Role::Primary, reason, text).mysql(action);
+    match describe_failure(ctx) {
+        Some(failure) => outcome(join(&text, &failure)).routine(),
+        None => outcome(text),
+    }
+}
+
+fn describe_failure(ctx: &Context<'_>) -> Option<String> {
+    let failure = ctx.view.server.failure.as_ref()?;
+    matches!(failure.kind, MysqlKind::Evict | MysqlKind::Readmit).then(|| format!("{FAILED}: {}", failure.why))
 }
 
 /// Evicts a member: records the intent, locks its accounts, awaits an acknowledged heartbeat, then shrinks the sync
@@ -213,7 +233,7 @@ pub(crate) fn evict(ctx: &Context<'_>, state: &mut Evictions) -> Option<Outcome>
         "evicting {name}, whose agent is down: locking account {} and closing its connections",
         quote_users(users)
     );
-    retry_is_due(ctx, EVICT_RETRY_DELAY).then(|| Outcome::wait(Role::Primary, Reason::Evicted, text).mysql(action))
+    retry_is_due(ctx, EVICT_RETRY_DELAY).then(|| attempt(ctx, Reason::Evicted, text, action))
 }
 
 /// Removes a member locked out at `since` from the sync set, once the others have acknowledged a later heartbeat.
@@ -283,8 +303,7 @@ pub(crate) fn readmit(ctx: &Context<'_>) -> Option<Outcome> {
     let locked = ctx.view.server.locked.as_ref().is_some_and(|locked| locked.members.contains(name));
     if locked || ctx.view.server.accounts.as_ref().is_none_or(|change| change.action != action) {
         let text = format!("readmitting {name}: unlocking its replication account");
-        return retry_is_due(ctx, READMIT_RETRY_DELAY)
-            .then(|| Outcome::wait(Role::Primary, Reason::Primary, text).mysql(action));
+        return retry_is_due(ctx, READMIT_RETRY_DELAY).then(|| attempt(ctx, Reason::Primary, text, action));
     }
     let mut next = durability.clone();
     next.evicted.entry(name.clone()).or_default().remove(ctx.me());
@@ -328,13 +347,11 @@ pub(crate) fn recover_locks(ctx: &Context<'_>, state: &mut Evictions) -> Option<
 /// Describes evictions and eviction problems for the primary's status message.
 pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
     let topology = as_writable_primary(ctx)?;
-    let failure = ctx.view.server.failure.as_ref();
-    let failed = failure.filter(|failure| matches!(failure.kind, MysqlKind::Evict | MysqlKind::Readmit));
     let members = describe_members(&topology.record, &ctx.view.snapshot.agents);
     members
         .into_iter()
         .map(|(name, text)| format!("{name}: {text}"))
-        .chain(failed.map(|failure| format!("cannot lock or unlock a replication account: {}", failure.why)))
+        .chain(describe_failure(ctx))
         .reduce(|all, next| join(&all, &next))
 }
 

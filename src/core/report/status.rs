@@ -289,7 +289,7 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
                         | Reason::FencedByHand
                         | Reason::Blocked
                         | Reason::ReplicationBroken
-                ) =>
+                ) || agent.detail.contains(eviction::FAILED) =>
             {
                 problems.push(format!("{}: {}", member.name, member.message()));
             }
