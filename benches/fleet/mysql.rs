@@ -137,6 +137,7 @@ impl ReplicaSet {
                 auto_position: true,
                 delay: Duration::ZERO,
                 until: false,
+                backup: None,
                 filters: Vec::new(),
                 io_error: String::new(),
                 sql_error: String::new(),

@@ -147,6 +147,8 @@ pub struct Channel {
     pub delay: Duration,
     /// `Until_Condition`: an operator has told the applier where to stop. Any later start of the applier clears it.
     pub until: bool,
+    /// The session of a backup that runs while the applier is stopped without an error. It has probably stopped it.
+    pub backup: Option<String>,
     /// Descriptions of the channel's replication filters.
     pub filters: Vec<String>,
     /// `Last_IO_Error`, empty for none.

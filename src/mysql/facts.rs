@@ -164,6 +164,10 @@ impl Reader {
         let mut channel = managed.as_ref().map(|row| channel(row, connection.at())).transpose()?;
         if let (Some(channel), Some(row)) = (&mut channel, &managed) {
             worker_error(connection, channel, &channel::name(row), limit).await?;
+            // A new primary's leftover channel does not matter.
+            if !channel.sql_running && channel.sql_error.is_empty() && globals.is_on("read_only") {
+                channel.backup = super::lock_waits::backup(connection, limit).await?;
+            }
         }
         if let Some(why) = flavor(&globals, settings.group_member).unsupported() {
             return Ok(Reading::Unsupported(why));
@@ -468,6 +472,7 @@ pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, MysqlError> {
         auto_position: row.is_on("Auto_Position"),
         delay: Duration::from_secs(row.number("SQL_Delay").unwrap_or(0)),
         until: row.text("Until_Condition").is_some_and(|condition| condition != "None"),
+        backup: None,
         filters: filters_in(row, &FILTERS),
         io_error: row.text_or_empty("Last_IO_Error"),
         sql_error: applier_error(sql_errno, &row.lossy_text("Last_SQL_Error")),

@@ -185,6 +185,26 @@ pub(super) async fn holder(
     }))
 }
 
+/// Describes a running backup. A dump from a snapshot holds no such lock, so it is known by the name that it gives
+/// itself. Any client can claim that name, so its account must also have stopped replication.
+pub(super) async fn backup(conn: &mut Connection, limit: Duration) -> Result<Option<String>, MysqlError> {
+    const PROGRAMS: &str = "SELECT PROCESSLIST_ID AS id, ATTR_VALUE AS program \
+         FROM performance_schema.session_connect_attrs JOIN performance_schema.threads USING (PROCESSLIST_ID) \
+         WHERE ATTR_NAME = 'program_name' AND PROCESSLIST_USER IN (SELECT USER \
+          FROM performance_schema.events_statements_summary_by_user_by_event_name WHERE COUNT_STAR > SUM_ERRORS \
+          AND EVENT_NAME IN ('statement/sql/replica_stop', 'statement/sql/slave_stop')) \
+         AND ATTR_VALUE IN ('mysqldump', 'mysqlpump', 'mydumper', 'xtrabackup', 'mysqlbackup') LIMIT 1";
+    let found = match holder(conn, BACKUP_LOCKS, limit).await {
+        Ok(None) => conn.rows(PROGRAMS, limit).await.map(|rows| {
+            rows.first()
+                .map(|row| format!("session {}, which runs {}", row.text_or_empty("id"), row.text_or_empty("program")))
+        }),
+        found => found,
+    };
+    // A missing privilege must not fail the probe.
+    if matches!(found, Err(MysqlError::Server { .. })) { Ok(None) } else { found }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

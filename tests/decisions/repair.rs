@@ -112,6 +112,24 @@ pub(crate) fn scenarios(case: Add<'_>) {
     );
 }
 
+#[test]
+fn applier_stays_stopped_under_a_backup_unless_commits_need_the_replica() {
+    let restarts = |change: fn(&mut World)| {
+        let mut world = ran().with(change);
+        (world.channel().sql_running, world.channel().backup) = (false, Some("session 9".into()));
+        world.step();
+        later(&mut world, MANUAL_STOP_DELAY * 2);
+        repair_and_incident(&world.step()).0
+    };
+    assert!(!restarts(|_| {}));
+    assert!(!restarts(manual));
+    assert!(!restarts(|w| drop(w.view.snapshot.agents.remove("db3"))), "it still acknowledges");
+    assert!(restarts(|w| {
+        manual(w);
+        w.view.snapshot.agents.remove("db3");
+    }));
+}
+
 /// Advances time, with a fresh probe and lease renewal.
 fn later(world: &mut World, after: Duration) {
     world.now = world.now + after;

@@ -116,3 +116,24 @@ fn an_until_condition_outlasts_repairs_and_a_failover() {
         bed.end().await;
     });
 }
+
+/// As with `xtrabackup --safe-slave-backup`.
+#[test]
+#[ignore = "needs servers"]
+fn an_applier_is_not_restarted_under_a_backup() {
+    run("applier_backup", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let (cluster, db2) = (&bed.cluster, bed.cluster.host("db2"));
+        db2.execute(&["STOP REPLICA SQL_THREAD"]).await;
+        let _backup = db2.hold("LOCK INSTANCE FOR BACKUP").await;
+        tokio::time::sleep(MANUAL_STOP_DELAY + Duration::from_secs(3)).await;
+        status_reports(cluster, "db3", &["the applier is stopped during a backup", "LOCK INSTANCE FOR BACKUP"]).await;
+        let running = "SELECT COUNT(*) FROM performance_schema.replication_applier_status WHERE SERVICE_STATE = 'ON'";
+        assert_eq!(db2.value::<u64>(running).await, 0);
+        // The new primary has no other replica.
+        cluster.host("db1").kill(Kind::Mysqld);
+        assert_eq!(bed.failed_over_from("db1").await, "db3");
+        cluster.wait_for_replica("db2", "db3").await;
+        bed.end().await;
+    });
+}

@@ -468,6 +468,7 @@ impl Mysqld {
                 auto_position: true,
                 delay: Duration::ZERO,
                 until: false,
+                backup: None,
                 filters: vec![],
                 io_error: String::new(),
                 sql_error: String::new(),

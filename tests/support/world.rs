@@ -337,6 +337,7 @@ fn facts(name: &str) -> ServerFacts {
             auto_position: true,
             delay: Duration::ZERO,
             until: false,
+            backup: None,
             filters: vec![],
             io_error: String::new(),
             sql_error: String::new(),

@@ -521,6 +521,7 @@ mod tests {
             auto_position: true,
             delay: Duration::ZERO,
             until: false,
+            backup: None,
             filters: Vec::new(),
             io_error: String::new(),
             sql_error: String::new(),

@@ -244,7 +244,7 @@ pub(super) fn await_leader(ctx: &Context<'_>, election: &Election, local: &Local
         let forced = policy::manual_promotion(ctx).is_some_and(|request| request.record.force);
         forced || quorum::votes_missing(ctx, &counted).is_none()
     };
-    // An operator's delay or `UNTIL` is overridden only for transactions that no other voter has.
+    // An operator's delay, `UNTIL` or backup is overridden only for transactions that no other voter has.
     let is_needed = || {
         leader.is_some() && ctx.now >= election.noticed + KEEP_DELAY_FOR && applier::has_unique_unapplied(ctx, &counted)
     };
@@ -256,7 +256,7 @@ pub(super) fn await_leader(ctx: &Context<'_>, election: &Election, local: &Local
     let outcome = Outcome::wait(Role::Replica, reason, text).urgent();
     Some(if ctx.channel().is_some_and(|channel| !channel.delay.is_zero()) && is_needed() {
         outcome.mysql(MysqlAction::LiftDelay)
-    } else if ctx.channel().is_some_and(|channel| channel.until) && !is_needed() {
+    } else if ctx.channel().is_some_and(|channel| channel.until || channel.backup.is_some()) && !is_needed() {
         outcome
     } else if applier::should_start(ctx)
         || (applier::has_unapplied(ctx) && applier::is_stalled(ctx, local) && may_kill_blockers())

@@ -145,6 +145,7 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
     problems.extend(semi_sync_unavailable(ctx, facts));
     problems.extend(write_enable_failed(ctx, state));
     problems.extend(no_progress(ctx, state));
+    problems.extend(stopped_for_backup(ctx).map(|why| Ineligibility::new(IneligibleKind::NoProgress, why)));
     problems.extend(ctx.view.server.disk_space.as_ref().and_then(nearly_full));
     problems.extend(ctx.view.server.login_refused.as_ref().map(|why| {
         let why = format!("MySQL refuses new connections from the agent: {why}");
@@ -289,6 +290,12 @@ fn no_progress(ctx: &Context<'_>, state: &Eligibility) -> Option<Ineligibility> 
         _ => return None,
     };
     Some(Ineligibility::new(IneligibleKind::NoProgress, why))
+}
+
+/// Describes the backup for which the applier is stopped.
+pub(crate) fn stopped_for_backup(ctx: &Context<'_>) -> Option<String> {
+    let backup = ctx.channel()?.backup.as_ref()?;
+    Some(format!("the applier is stopped during a backup: {backup}; hint: let it finish, or run START REPLICA"))
 }
 
 /// Reports free space below both 5% and 2 GiB, or below 64 MiB.

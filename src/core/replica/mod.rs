@@ -63,6 +63,7 @@ fn replicate(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, p
     try_rule!(Rule::Diverged, diverged::report(ctx, replica, local, upstream));
     try_rule!(Rule::CompareGtids, diverged::compare(ctx, replica, upstream));
     try_rule!(Rule::AwaitRejoin, rejoining::await_request(ctx, replica, local, upstream));
+    try_rule!(Rule::RepairReplication, repair::respect_backup(ctx, replica, upstream));
     try_rule!(Rule::RepairReplication, repair::repair_replication(ctx, replica, local, upstream));
     try_rule!(Rule::ChangeSource, source::change_if_needed(ctx, replica, local, upstream));
     try_rule!(Rule::ReconcileAcks, acks::reconcile(ctx));

@@ -23,14 +23,15 @@ use super::state::{Repair, Replica, ReplicationFault};
 use crate::core::backoff::{Backoff, TRIES};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
+use crate::core::durability::acks;
 use crate::core::eligibility::problems;
 use crate::core::local_state::LocalState;
 use crate::core::message::incident;
-use crate::core::policy;
+use crate::core::{non_sync, policy};
 use crate::model::action::Purpose;
 use crate::model::facts::{IoThread, has_data_conflict};
 use crate::model::reason::Reason;
-use crate::model::records::Role;
+use crate::model::records::{DurabilityMode, Role};
 
 /// How long an applier that has stopped without an error is left alone.
 pub const MANUAL_STOP_DELAY: Duration = Duration::from_secs(30);
@@ -91,6 +92,24 @@ fn initial_delay(ctx: &Context<'_>, replica: &Replica, local: &LocalState, kind:
 /// last copy of a dropped table. Changing the source would clear the condition too.
 pub(super) fn respect_until(ctx: &Context<'_>) -> Option<Outcome> {
     ctx.channel()?.until.then(|| Outcome::wait(Role::Replica, Reason::ReplicationBroken, problems::APPLIER_UNTIL))
+}
+
+/// Keeps the later rules from restarting an applier under a backup, unless commits need this replica to reconnect.
+/// Changing the source with a stopped applier would purge the relay log.
+pub(super) fn respect_backup(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
+    let text = problems::stopped_for_backup(ctx)?;
+    let channel = ctx.channel()?;
+    let is_receiving = channel.io != IoThread::No && channel.source == upstream.address;
+    let is_needed = ctx.topology()?.record.durability.mode == DurabilityMode::Lossless
+        && !non_sync::is_local_outside(ctx)
+        && !source::enough_others(ctx, &upstream.primary.name);
+    if is_needed && !is_receiving {
+        return None;
+    }
+    // Afterwards, the backup has the usual time to restart the applier itself.
+    replica.repair = None;
+    let acks = acks::reconcile(ctx).filter(|_| is_receiving);
+    Some(acks.unwrap_or_else(|| Outcome::wait(Role::Replica, Reason::ReplicationBroken, text)))
 }
 
 /// Repairs a replication fault, with backoff.
