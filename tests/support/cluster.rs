@@ -61,21 +61,38 @@ impl Cluster {
         for member in &cluster.members {
             member.start(Kind::Zookeeper);
         }
-        cluster
-            .on_each(async |cluster, host| {
-                let from = cluster.sandbox.servers("data-template");
-                if let Some(megabytes) = cluster.options.small_disks {
-                    cluster.mount_data_disk(&host.name, megabytes);
-                }
-                tokio::task::block_in_place(|| fill_data_directory(host, &from));
-                cluster.start_mysqld(&host.name).await;
-            })
-            .await;
-        cluster.replicate().await;
-        cluster.make_own_accounts().await;
+        cluster.create_servers().await;
         cluster.wait_for_ensemble().await;
         drop(starting);
         cluster
+    }
+
+    /// Kills everything but ZooKeeper, and returns to the state after [`Cluster::start`]. Not for `small_disks`.
+    pub async fn start_over(&self) {
+        for host in &self.hosts {
+            for kind in [Kind::Guard, Kind::Agent, Kind::Mysqld] {
+                host.kill(kind);
+                std::fs::remove_file(host.log(kind)).unwrap_or_default();
+            }
+            empty_directories(host);
+        }
+        let _starting = STARTING.lock().await;
+        self.tree.clear().await;
+        self.create_servers().await;
+    }
+
+    async fn create_servers(&self) {
+        self.on_each(async |cluster, host| {
+            let from = cluster.sandbox.servers("data-template");
+            if let Some(megabytes) = cluster.options.small_disks {
+                cluster.mount_data_disk(&host.name, megabytes);
+            }
+            tokio::task::block_in_place(|| fill_data_directory(host, &from));
+            cluster.start_mysqld(&host.name).await;
+        })
+        .await;
+        self.replicate().await;
+        self.make_own_accounts().await;
     }
 
     /// Creates the per-host replication accounts on db1, from where they replicate.
@@ -109,11 +126,7 @@ impl Cluster {
     pub async fn replace_host(&self, name: &str) {
         let host = self.host(name);
         self.kill_host(name);
-        for folder in [DATA, "state", "run"] {
-            let folder = host.folder.join(folder);
-            let emptied = std::fs::remove_dir_all(&folder).and_then(|()| std::fs::create_dir(&folder));
-            emptied.unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
-        }
+        empty_directories(host);
         fill_data_directory(host, &self.sandbox.servers("data-template"));
         // Start read-only, or the probe could see a second writer. This is the format of `SET PERSIST`. MySQL 9.7
         // ignores an entry whose timestamp is not a plausible number of microseconds.
@@ -452,6 +465,14 @@ fn mysqld(
     arguments.extend(options.secure_mysqld(folder));
     arguments.extend(options.mysqld.iter().cloned());
     (sandbox.servers("bin/mysqld"), arguments)
+}
+
+fn empty_directories(host: &Host) {
+    for folder in [DATA, "state", "run"] {
+        let folder = host.folder.join(folder);
+        let emptied = std::fs::remove_dir_all(&folder).and_then(|()| std::fs::create_dir(&folder));
+        emptied.unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+    }
 }
 
 /// Copies the data template and assigns a random `server_uuid`. Servers that start simultaneously on one network

@@ -58,6 +58,26 @@ impl Tree {
         .await;
     }
 
+    /// Deletes all of the cluster's nodes. No agent may be running.
+    pub(super) async fn clear(&self) {
+        wait_for(&format!("{} is deleted", self.base), ANSWERS, async || {
+            let client = self.client().await?;
+            let mut paths = vec![self.base.clone()];
+            while let Some(path) = paths.last().cloned() {
+                match limited(client.list_children(&path)).await {
+                    Ok(names) if names.is_empty() => {
+                        limited(client.delete(&path, None)).await.map_err(|error| error.to_string())?;
+                    }
+                    Ok(names) => paths.extend(names.iter().map(|name| format!("{path}/{name}"))),
+                    Err(CallError::Answer(Error::NoNode)) => drop(paths.pop()),
+                    Err(error) => return Err(error.to_string()),
+                }
+            }
+            Ok(())
+        })
+        .await;
+    }
+
     /// Overwrites a node, whatever its version.
     pub async fn put(&self, node: &str, content: &str) {
         let path = format!("{}/{node}", self.base);

@@ -1,0 +1,29 @@
+# Everything that the sweep leaves out or tolerates. Its summary prints each entry that it used.
+#
+#   statements      Kinds of statement (`statement/sql/%` instruments) that no action runs.
+#   skip            Cases that are not run.
+#   allow, checks   Cases that run alone, and the checks that they may fail: primary, failover, data, cause or undo.
+#
+# Each field is a list of patterns, in which * stands for any text.
+
+- statements: show_* help explain_other get_diagnostics xa_recover
+  reason: They only read.
+- statements: >-
+    delete* insert_select replace* update* rollback* savepoint release_savepoint prepare_sql execute_sql dealloc_sql
+    signal resignal empty_query error
+  reason: They are an application's ordinary work, not administration.
+- statements: shutdown
+  reason: The action `shutdown` runs it, but the server is gone before it can be asked.
+- statements: "*_library *_masking_policy"
+  reason: They need components that only the Enterprise Edition has.
+
+- skip: set:*slave* set:master_verify_checksum=* set:sync_master_info=*
+  reason: These variables are deprecated names of those with `replica` or `source`, or have no effect.
+- skip: set:gtid_purged=*
+  reason: The actions `set-gtid-purged` and `set-primary-gtid-purged` set it.
+
+- allow: >-
+    set:read_only=ON@primary set:super_read_only=ON@primary set:offline_mode=ON@primary shutdown@primary
+    restore-own-snapshot@primary restore-on-failed-primary@primary stop-logging@primary
+  checks: [primary]
+  reason: The action itself stops the primary, or leaves it unable to accept writes safely.

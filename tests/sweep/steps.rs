@@ -1,0 +1,233 @@
+//! Applies and undoes a case on one host. `statements.yaml` describes the steps.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use support::{Cluster, Host, Kind};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::catalog::Case;
+use crate::session::{Session, SqlError, literal};
+
+const OPERATOR_VERBS: [&str; 10] =
+    ["stop-agent", "at", "sh", "run", "kill", "boot", "snapshot", "restore", "rebuild", "disconnect"];
+const READ_ONLY: u16 = 1290;
+const COUNTED: &str = "SELECT SUBSTRING(EVENT_NAME, 15) \
+    FROM performance_schema.events_statements_summary_by_thread_by_event_name WHERE COUNT_STAR > 0";
+
+pub(crate) fn split(steps: &str) -> impl Iterator<Item = &str> {
+    steps.split("; ").map(str::trim).filter(|step| !step.is_empty())
+}
+
+fn verb(step: &str) -> (&str, &str) {
+    step.split_once(' ').unwrap_or((step, ""))
+}
+
+/// Returns whether an application could try these steps.
+pub(crate) fn is_only_sql(steps: &str) -> bool {
+    split(steps).all(|step| !OPERATOR_VERBS.contains(&verb(step).0))
+}
+
+/// A case in effect on one host.
+pub(crate) struct Applied {
+    case: Case,
+    pub(crate) session: Session,
+    undo: String,
+    /// The sessions of `spawn` and `fill`.
+    background: JoinSet<()>,
+    background_ids: Vec<u32>,
+}
+
+impl Applied {
+    /// Applies a case, and undoes it if MySQL refuses a step. `admin` is a session on the target host. Adds the kinds
+    /// of statement that the server counted to `kinds`.
+    pub(crate) async fn apply(
+        cluster: &Cluster,
+        case: &Case,
+        admin: &mut Session,
+        kinds: &mut BTreeSet<String>,
+    ) -> Result<Self, SqlError> {
+        let (session, undo) = (Session::new(&admin.host, case.by_app), case.action.undo.clone());
+        let mut applied =
+            Self { case: case.clone(), session, undo, background: JoinSet::new(), background_ids: Vec::new() };
+        if let Some(name) = case.action.variable.as_ref().filter(|_| applied.undo.is_empty()) {
+            let old = admin.value(&format!("SELECT @@global.{name}")).await?;
+            applied.undo = format!("SET GLOBAL {name} = {}", literal(old.as_deref()));
+        }
+        let mut refusal = None;
+        for (done, step) in split(&case.action.steps).enumerate() {
+            match applied.step(cluster, step, admin).await {
+                Ok(()) | Err(SqlError::NoAnswer) => {}
+                Err(error) => {
+                    refusal = Some((done, error));
+                    break;
+                }
+            }
+        }
+        if let Some(id) = applied.session.id.filter(|_| !case.by_app) {
+            kinds.extend(
+                admin.column(&format!("{COUNTED} AND THREAD_ID = PS_THREAD_ID({id})")).await.unwrap_or_default(),
+            );
+        }
+        let Some((done, error)) = refusal else { return Ok(applied) };
+        if done > 0 {
+            applied.undo(cluster, admin).await;
+        }
+        Err(error)
+    }
+
+    /// Undoes the case and ends its sessions. Returns the steps that failed.
+    pub(crate) async fn undo(&mut self, cluster: &Cluster, admin: &mut Session) -> Vec<String> {
+        self.background.shutdown().await;
+        kill(admin, std::mem::take(&mut self.background_ids)).await;
+        let mut errors = Vec::new();
+        for step in split(&self.undo.clone()) {
+            errors.extend(self.step(cluster, step, admin).await.err().map(|error| format!("{step}: {error}")));
+        }
+        self.release(admin).await;
+        errors
+    }
+
+    /// Ends the case's sessions, and with them its locks.
+    pub(crate) async fn release(&mut self, admin: &mut Session) {
+        self.background.shutdown().await;
+        kill(admin, self.background_ids.drain(..).chain(self.session.id.take()).collect()).await;
+    }
+
+    async fn step(&mut self, cluster: &Cluster, step: &str, admin: &mut Session) -> Result<(), SqlError> {
+        let (host, step) = match verb(step) {
+            ("at", rest) => (cluster.host(verb(rest).0), verb(rest).1),
+            _ => (cluster.host(&admin.host.name), step),
+        };
+        let step = expand(cluster, host, step).await;
+        let (data, folder) = (host.data_directory().display().to_string(), host.folder.display());
+        match verb(&step) {
+            ("sleep", seconds) => sleep(Duration::from_secs(seconds.parse().expect("a number of seconds"))).await,
+            ("sh", script) => drop(host.run(&["sh", "-c", script])),
+            ("run", line) => drop(cluster.subcommand(&host.name, &line.split(' ').collect::<Vec<_>>()).await),
+            ("kill", _) => host.kill(Kind::Mysqld),
+            ("boot", _) if host.is_running(Kind::Mysqld) => {}
+            ("boot", _) => boot(cluster, host).await,
+            ("stop-agent", _) => drop(host.stop(Kind::Agent).await),
+            ("start-agent", _) => host.start(Kind::Agent),
+            ("snapshot", _) => {
+                host.pause(Kind::Mysqld);
+                host.run(&["sh", "-c", &format!("rm -rf '{folder}/snapshot' && cp -a '{data}' '{folder}/snapshot'")]);
+                host.resume(Kind::Mysqld);
+            }
+            ("restore", from) => {
+                let from = cluster.host(from).folder.display();
+                host.run(&["sh", "-c", &format!("rm -rf '{data}' && cp -a '{from}/snapshot' '{data}'")]);
+            }
+            ("rebuild", _) => rebuild(cluster, host).await?,
+            ("disconnect", user) => {
+                let ids = format!("SELECT ID FROM performance_schema.processlist WHERE USER LIKE '{user}'");
+                let ids = admin.column(&ids).await?;
+                kill(admin, ids.iter().filter_map(|id| id.parse().ok()).collect()).await;
+            }
+            ("spawn", sql) => {
+                let (mut session, sql) = (Session::new(host, self.case.by_app), sql.to_owned());
+                self.background_ids.push(session.connect().await?.id());
+                self.background.spawn(async move {
+                    let Ok(conn) = session.connect().await else { return };
+                    drop(mysql_async::prelude::Queryable::query_drop(conn, sql).await);
+                });
+                sleep(Duration::from_millis(300)).await;
+            }
+            ("fill", _) => {
+                // Like a pool, it takes every slot that becomes free.
+                let host = std::sync::Arc::clone(host);
+                self.background.spawn(async move {
+                    let mut pool = Vec::new();
+                    loop {
+                        match host.connect(true).await {
+                            Ok(conn) => pool.push(conn),
+                            Err(_) => sleep(Duration::from_millis(250)).await,
+                        }
+                    }
+                });
+                sleep(Duration::from_secs(2)).await;
+            }
+            ("change", options) => {
+                self.sql("STOP REPLICA", admin).await?;
+                let changed = self.sql(&format!("CHANGE REPLICATION SOURCE TO {options}"), admin).await;
+                self.sql("START REPLICA", admin).await.and(changed)?;
+            }
+            ("try", sql) => drop(self.sql(sql, admin).await),
+            _ if host.name != admin.host.name => drop(Session::new(host, false).rows(&step).await?),
+            _ => self.sql(&step, admin).await?,
+        }
+        Ok(())
+    }
+
+    async fn sql(&mut self, sql: &str, admin: &mut Session) -> Result<(), SqlError> {
+        // A batch has more variables than the server has connections.
+        let session = if self.case.action.variable.is_some() { admin } else { &mut self.session };
+        if !self.case.action.local || session.by_app || session.host.name == "db1" {
+            return session.rows(sql).await.map(drop);
+        }
+        let mut attempts = 0;
+        loop {
+            session.rows("SET sql_log_bin = 0, GLOBAL super_read_only = OFF").await?;
+            let result = session.rows(sql).await.map(drop);
+            session.rows("SET GLOBAL super_read_only = ON").await?;
+            attempts += 1;
+            // The agent can restore `super_read_only` first.
+            if attempts == 3 || !matches!(result, Err(SqlError::Refused(READ_ONLY, _))) {
+                return result;
+            }
+        }
+    }
+}
+
+async fn kill(admin: &mut Session, ids: Vec<u32>) {
+    for id in ids {
+        // The session may have ended already.
+        drop(admin.rows(&format!("KILL {id}")).await);
+    }
+}
+
+/// Replaces the placeholders.
+async fn expand(cluster: &Cluster, host: &Host, step: &str) -> String {
+    let mut step = step.replace("{host}", &host.name).replace("{data}", &host.data_directory().display().to_string());
+    for other in &cluster.hosts {
+        step = step.replace(&format!("{{{}}}", other.name), &other.address.to_string());
+    }
+    if step.contains("{reset}") {
+        step = step.replace("{reset}", if host.is_mysql_8_0().await { "MASTER" } else { "BINARY LOGS AND GTIDS" });
+    }
+    if step.contains("{next}") {
+        let next = "SELECT CONCAT(@@server_uuid, ':', 20 + SUBSTRING_INDEX(@@gtid_executed, '-', -1))";
+        step = step.replace("{next}", &cluster.host("db1").value::<String>(next).await);
+    }
+    step
+}
+
+/// Starts mysqld as its unit would.
+async fn boot(cluster: &Cluster, host: &Host) {
+    cluster.may_start(&host.name).await;
+    cluster.start_mysqld(&host.name).await;
+}
+
+/// Runs `rejoin --clone` until it is accepted, and starts mysqld after the clone.
+async fn rebuild(cluster: &Cluster, host: &Host) -> Result<(), SqlError> {
+    let since = Instant::now();
+    loop {
+        let command = cluster.subcommand(&host.name, &["rejoin", "--clone"]);
+        let exited = async {
+            while host.is_running(Kind::Mysqld) {
+                sleep(Duration::from_millis(100)).await;
+            }
+        };
+        tokio::select! {
+            () = exited => break,
+            output = command => if since.elapsed() > Duration::from_secs(30) {
+                return Err(SqlError::NotSent(format!("{}{}", output.stdout, output.stderr)));
+            },
+        }
+        sleep(Duration::from_secs(2)).await;
+    }
+    boot(cluster, host).await;
+    Ok(())
+}
