@@ -41,11 +41,12 @@ use super::zones;
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::problems;
+use crate::core::recovery::preconditions::count_other_acknowledgers;
 use crate::core::{non_sync, topology};
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path};
 use crate::model::facts::ack_senders;
 use crate::model::reason::Reason;
-use crate::model::records::Role;
+use crate::model::records::{RejoinProgress, Role};
 
 /// Marks a member as `retiring` if enough others remain, and unmarks it if it recovers. A member retires if it has not
 /// acknowledged for a lease TTL, lacks filtered data, is non-sync, or is in our zone
@@ -95,8 +96,15 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     }
     state.missed.retain(|name, _| durability.sync.contains(name));
     let acknowledging_without = |leaving: &String| {
+        // Replicas with errant transactions must be able to leave one at a time, or none could be cloned.
+        let rejoin = ctx.agent(leaving).and_then(|agent| agent.rejoin.as_ref());
+        if rejoin.is_some_and(|rejoin| rejoin.progress == RejoinProgress::Asked) {
+            return count_other_acknowledgers(&ctx.view.snapshot, &topology.record, leaving);
+        }
         // Two non-sync members must not each count on the other.
-        let stays = |name: &&String| *name != leaving && !(is_non_sync(leaving) && is_non_sync(name));
+        let stays = |name: &&String| {
+            *name != leaving && durability.counts_on(name) && !(is_non_sync(leaving) && is_non_sync(name))
+        };
         acknowledging_members(ctx, durability).filter(stays).count()
     };
     let settled = zones::has_settled(ctx, &mut state.remote_since, enough_remote, session_timeout);

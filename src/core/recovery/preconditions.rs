@@ -141,7 +141,7 @@ pub(crate) fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Op
 pub(crate) fn count_other_acknowledgers(snapshot: &ClusterSnapshot, topology: &Topology, me: &str) -> usize {
     let acknowledges = |name: &&String| {
         let server = snapshot.agents.get(*name).and_then(|agent| agent.record.server.as_ref());
-        name.as_str() != me && server.is_some_and(|server| server.acknowledging)
+        name.as_str() != me && topology.durability.counts_on(name) && server.is_some_and(|server| server.acknowledging)
     };
     topology.durability.sync.iter().filter(acknowledges).count()
 }
