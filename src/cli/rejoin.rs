@@ -12,7 +12,7 @@ use super::args::RejoinArgs;
 use super::session::{self, Tree};
 use crate::config::Config;
 use crate::core::context::Context;
-use crate::core::recovery::preconditions::{PendingClone, clone_blocker, donor};
+use crate::core::recovery::preconditions::{PendingClone, clone_blocker, donor, rejoin_blocker};
 use crate::host::clock;
 use crate::host::exit::{Exit, refused};
 use crate::model::node_config::NodeConfig;
@@ -99,7 +99,8 @@ fn check_allowed(
     let view = session::view(node, snapshot);
     let ctx = Context { view: &view, now: clock::now() };
     let pending = PendingClone { operation: "asked", from: args.from.as_deref(), manual: true };
-    if let Some(why) = clone_blocker(&ctx, &pending) {
+    let blocker = if args.clone { clone_blocker } else { rejoin_blocker };
+    if let Some(why) = blocker(&ctx, &pending) {
         return Err(why);
     }
     match args.clone {

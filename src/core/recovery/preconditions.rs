@@ -96,8 +96,8 @@ pub(crate) fn is_relied_on(ctx: &Context<'_>, topology: &Topology) -> bool {
         && (listed(&durability.sync) || listed(&durability.retiring))
 }
 
-/// Returns why a clone cannot start yet. The server is left unchanged meanwhile.
-pub(crate) fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
+/// Returns why no kind of `rejoin` can start yet.
+pub(crate) fn rejoin_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
     let Some(topology) = ctx.topology() else { return Some("the cluster has no topology".to_owned()) };
     let topology = &topology.record;
     if topology.primary.as_deref() == Some(ctx.me()) || ctx.own_master().is_some() {
@@ -121,9 +121,15 @@ pub(crate) fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Op
     if ctx.own_locks().next().is_some() {
         return Some("an election is in progress".to_owned());
     }
-    if let Some(why) = holds_only_copy(ctx).filter(|_| !pending.manual) {
+    holds_only_copy(ctx).filter(|_| !pending.manual)
+}
+
+/// Returns why a clone cannot start yet. The server is left unchanged meanwhile.
+pub(crate) fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
+    if let Some(why) = rejoin_blocker(ctx, pending) {
         return Some(why);
     }
+    let topology = &ctx.topology()?.record;
     if !is_relied_on(ctx, topology) {
         return None;
     }

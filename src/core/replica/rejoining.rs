@@ -103,7 +103,10 @@ pub(super) fn on_request(
     let filters =
         facts.channel.as_ref().map(|channel| channel.filters.join(", ")).filter(|filters| !filters.is_empty());
     let shared = filters::shared(ctx).join(", ");
-    if let Some(filters) = filters.filter(|filters| request.data_complete && *filters != shared) {
+    if let Some(filters) = filters.filter(|filters| request.data_complete && *filters != shared)
+        // An earlier reading may predate their removal.
+        && ctx.facts_at() >= Some(asked)
+    {
         return end(
             false,
             format!(
