@@ -147,6 +147,7 @@ impl ReplicaSet {
             dump_threads: self.replicas(host).map(dump_thread).collect(),
             incarnation: "boot/1".into(),
             synced_commits: true,
+            commits_in_order: true,
             heartbeat_age: Some(Duration::ZERO),
             heartbeat_table: true,
             semi_sync: SemiSync {

@@ -59,6 +59,8 @@ pub struct ServerFacts {
     pub relay_log_recovery: bool,
     /// Both logs are enabled and synced at each commit: a crash of the host loses no commit.
     pub synced_commits: bool,
+    /// `@@replica_preserve_commit_order`: the applier leaves no gaps in `executed`.
+    pub commits_in_order: bool,
     /// The server's file locations, if its variables reveal them.
     pub files: Option<ServerFiles>,
     /// Age of the newest heartbeat seen in the table; none when unknown.

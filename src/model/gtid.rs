@@ -152,6 +152,21 @@ impl GtidSet {
         Self { origins: others.map(|(origin, intervals)| (origin.clone(), intervals.clone())).collect() }
     }
 
+    /// Returns this UUID's GTIDs, tagged or not.
+    #[must_use]
+    pub(crate) fn of_server(&self, uuid: &str) -> Self {
+        let own = self.origins.iter().filter(|(origin, _)| origin.uuid.eq_ignore_ascii_case(uuid));
+        Self { origins: own.map(|(origin, intervals)| (origin.clone(), intervals.clone())).collect() }
+    }
+
+    /// Returns every GTID up to the last one of each origin.
+    #[must_use]
+    pub(crate) fn without_gaps(&self) -> Self {
+        let whole =
+            |(origin, intervals): (&Origin, &Vec<Interval>)| Some((origin.clone(), vec![(1, intervals.last()?.1)]));
+        Self { origins: self.origins.iter().filter_map(whole).collect() }
+    }
+
     /// Returns the subset that consists of the first `limit` intervals.
     #[must_use]
     pub fn first_intervals(&self, mut limit: usize) -> Self {

@@ -32,7 +32,7 @@ const GLOBALS: &str = "SELECT @@global.gtid_owned AS owned, @@global.gtid_execut
      @@global.super_read_only AND @@global.read_only AS super_read_only, @@global.offline_mode AS offline_mode, @@global.gtid_mode AS gtid_mode, \
      @@global.log_bin AS log_bin, @@global.log_replica_updates AS log_replica_updates, \
      @@global.sync_binlog = 1 AND @@global.innodb_flush_log_at_trx_commit = 1 AS synced, \
-     @@global.performance_schema AS performance_schema";
+     @@global.replica_preserve_commit_order AS in_order, @@global.performance_schema AS performance_schema";
 
 /// ER_REPLICA_RELAY_LOG_READ_FAILURE and ER_REPLICA_AM_INIT_REPOSITORY, as client and as error log codes, and
 /// [`FATAL_ERROR`]. They concern files and threads, not a transaction.
@@ -221,6 +221,7 @@ impl Reader {
             incarnation: incarnation.to_owned(),
             relay_log_recovery: settings.relay_log_recovery,
             synced_commits: globals.is_on("synced") && !settings.unsafe_innodb,
+            commits_in_order: globals.is_on("in_order"),
             files: settings.files.clone(),
             heartbeat_age: table.and_then(|table| table.age),
             heartbeat_table: table.is_some(),

@@ -485,6 +485,7 @@ impl Mysqld {
             incarnation: self.incarnation_id(boot),
             relay_log_recovery: false,
             synced_commits: !self.relaxed,
+            commits_in_order: true,
             files: None,
             heartbeat_age: self.newest.map(|newest| Duration::from_millis(now.saturating_sub(newest))),
             heartbeat_table: true,

@@ -354,6 +354,7 @@ fn facts(name: &str) -> ServerFacts {
         incarnation: format!("{name}/1"),
         relay_log_recovery: false,
         synced_commits: true,
+        commits_in_order: true,
         files: None,
         heartbeat_age: Some(Duration::from_millis(500)),
         heartbeat_table: true,

@@ -39,17 +39,13 @@ impl Scan {
         let Some(((facts, _), topology)) = server.facts.as_ref().zip(snapshot.topology.record()) else {
             return GtidSet::new();
         };
-        let proven = self.maintenance.union(&originating_at(&self.empty, &facts.server_uuid));
+        let proven = self.maintenance.union(&self.empty.of_server(&facts.server_uuid));
         if server.filtered.is_some() {
             return proven;
         }
         let members = topology.members.values();
         proven.union(&members.fold(self.empty.clone(), |rest, member| rest.of_others(&member.server_uuid)))
     }
-}
-
-pub(crate) fn originating_at(set: &GtidSet, server_uuid: &str) -> GtidSet {
-    set.subtract(&set.of_others(server_uuid))
 }
 
 /// Returns whether a proof made for `before` still holds. A crash, clone or GTID reset lets MySQL reuse GTIDs.
@@ -80,7 +76,7 @@ pub fn candidates(server: &Server, snapshot: &ClusterSnapshot) -> Option<GtidSet
 pub fn newly_logged(server: &Server, next: &ServerFacts) -> GtidSet {
     match &server.facts {
         Some((last, _)) if last.super_read_only && next.super_read_only && last.incarnation == next.incarnation => {
-            originating_at(&next.executed.subtract(&last.executed), &last.server_uuid)
+            next.executed.subtract(&last.executed).of_server(&last.server_uuid)
         }
         _ => GtidSet::new(),
     }
@@ -100,7 +96,7 @@ pub fn not_compared(server: &Server) -> GtidSet {
 /// Returns the GTIDs that this server's vote offers. Its own no-ops are left out, unless they are in `acknowledged`,
 /// which the next primary must have.
 pub(crate) fn offered(server: &Server, facts: &ServerFacts, acknowledged: &GtidSet) -> GtidSet {
-    facts.received().subtract(&originating_at(&server.no_ops, &facts.server_uuid).subtract(acknowledged))
+    facts.received().subtract(&server.no_ops.of_server(&facts.server_uuid).subtract(acknowledged))
 }
 
 /// Returns the no-ops that other members have proven. A member is believed only about GTIDs with its own UUID.
@@ -108,7 +104,7 @@ pub fn proven_by_peers(snapshot: &ClusterSnapshot, own_uuid: &str) -> GtidSet {
     let peers = snapshot.agents.values().filter_map(|agent| agent.record.server.as_ref());
     peers
         .filter(|peer| peer.server_uuid != own_uuid)
-        .fold(GtidSet::new(), |all, peer| all.union(&originating_at(&peer.no_ops, &peer.server_uuid)))
+        .fold(GtidSet::new(), |all, peer| all.union(&peer.no_ops.of_server(&peer.server_uuid)))
 }
 
 /// Returns the no-ops proven by this agent or its peers.

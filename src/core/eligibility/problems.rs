@@ -18,11 +18,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::filters;
-use super::no_ops::originating_at;
 use crate::core::context::Context;
 use crate::core::flushing;
 use crate::core::message::plural;
 use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::gtid::GtidSet;
 use crate::model::records::{AgentRecord, DurabilityMode, Ineligibility, IneligibleKind};
 use crate::model::server::DiskSpace;
 use crate::model::time::Moment;
@@ -173,12 +173,22 @@ pub(crate) fn missing_rows(ctx: &Context<'_>) -> Option<String> {
 /// GTID must therefore have them. MySQL does not check this: it silently skips events with the replica's `server_id`.
 pub(crate) fn skipped_transactions(ctx: &Context<'_>) -> Option<String> {
     let (topology, lease) = (&ctx.topology()?.record, &ctx.lease_node()?.record);
-    let primary = topology.primary.as_ref().filter(|name| *name != ctx.me() && lease.epoch == topology.epoch)?;
-    let received = ctx.facts()?.received();
-    let from_primary = originating_at(&received, &topology.members.get(primary)?.server_uuid);
-    let passed = [&lease.watermark, &topology.durability.floor].into_iter();
-    let passed = passed.filter(|earlier| !earlier.is_empty() && !earlier.contains(&from_primary));
-    let gap = passed.map(|earlier| earlier.subtract(&received)).find(|gap| !gap.is_empty())?;
+    // The lease also covers the election, in which the gap matters most.
+    let writer = topology.members.get(&lease.name).filter(|_| lease.name != ctx.me())?;
+    let facts = ctx.facts().filter(|_| lease.opened && lease.epoch == topology.epoch)?;
+    let gap_in = |set: &GtidSet| {
+        let from_writer = set.of_server(&writer.server_uuid);
+        // The writer assigns its numbers in order.
+        let gap = |earlier: &GtidSet| match earlier.contains(&from_writer) {
+            true => {
+                earlier.of_server(&writer.server_uuid).intersection(&from_writer.without_gaps()).subtract(&from_writer)
+            }
+            false => earlier.subtract(set),
+        };
+        [&lease.watermark, &topology.durability.floor].into_iter().map(gap).find(|gap| !gap.is_empty())
+    };
+    // The retrieved set still lists transactions that the applier has passed, and whose GTIDs were lost since.
+    let gap = gap_in(&facts.received()).or_else(|| gap_in(&facts.executed).filter(|_| facts.commits_in_order))?;
     Some(format!(
         "data is missing: replication has skipped {} ({}); hint: run 'mysql-ha-agent rejoin --clone', or restore a \
          backup with a server_id that this cluster has never used",
