@@ -44,6 +44,8 @@ pub struct Coordination {
     pub renew: mpsc::Sender<()>,
     /// The latest role changes.
     pub(super) history: History,
+    /// Our node below `agents`.
+    pub(super) name: Arc<Registration>,
 }
 
 impl Coordination {
@@ -68,7 +70,7 @@ impl Coordination {
         let renewals = RenewalTask {
             shared: shared.clone(),
             keeper: keeper.clone(),
-            name,
+            name: name.clone(),
             writer: writer.clone(),
             snapshot: viewer.view(),
             session: 0,
@@ -89,7 +91,7 @@ impl Coordination {
         }
         tokio::spawn(watch_timing(session_handle, config.clone(), fatal));
         let executor = ZookeeperExecutor { busy: BusyFlag::default(), keeper, viewer, writer, refused: Arc::default() };
-        Self { executor, archive, renew, history }
+        Self { executor, archive, renew, history, name }
     }
 }
 

@@ -47,6 +47,9 @@ use crate::model::records::{Mode, Role};
 use crate::model::view::LocalLease;
 use crate::store::{self, ExitRecord, StateDir, StoreError};
 
+/// How long a stop waits for ZooKeeper.
+const UNREGISTER_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Identity and policy for the core.
 ///
 /// # Errors
@@ -216,7 +219,7 @@ impl Startup {
         let (fatal, mut ended) = mpsc::channel::<ExitMessage>(4);
         let (guards, guard) = watch::channel(None);
         tokio::spawn(watch_guard(guard_path, guards));
-        let Coordination { executor: zookeeper, archive, renew, history } =
+        let Coordination { executor: zookeeper, archive, renew, history, name } =
             Coordination::start(&config, &shared, predecessor, guard.clone(), fatal.clone());
         let (keeper, viewer) = (&zookeeper.keeper, &zookeeper.viewer);
 
@@ -227,6 +230,7 @@ impl Startup {
         let hooks =
             hooks::start(&config, hooks_in_force, &shared, last_cycle.clone(), archive.clone(), files.demotion.clone());
         let deadline = Deadline::new(keeper.until());
+        let holds_lease = deadline.clone();
         let mysqld = mysqld::watch_process(&config);
         let fencer = Fencer {
             shared: shared.clone(),
@@ -330,6 +334,11 @@ impl Startup {
             // Leave the lease in place for the next process.
             () = notify::stop_signal() => {
                 shared.server.settle().await;
+                // The next process may have to learn from the record that data is missing (`filters::inherited`).
+                let is_marked = shared.server.inspect(|server| server.filtered.is_some());
+                if holds_lease.get().is_none() && !shared.server.may_be_writable() && !is_marked {
+                    let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, name.unregister()).await;
+                }
                 stopped(&shared)
             }
             // Never completes.

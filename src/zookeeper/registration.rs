@@ -187,12 +187,20 @@ impl Registration {
             return Outcome::NotDone { why: "the agent is not registered in this session yet".to_owned() };
         };
         match self.writer.transact(&live, &[set]).await {
-            Outcome::Rejected { why: Refusal::NoNode, .. } => {
+            Outcome::Rejected { why: Refusal::NoNode, .. } if self.session.load(Ordering::Acquire) == live.id => {
                 // The node was deleted manually.
                 let create = Op::Create(Path::Agent(self.name.clone()), Record::Agent(Box::new(record.clone())));
                 self.writer.transact(&live, &[create]).await
             }
             outcome => outcome,
+        }
+    }
+
+    /// Deletes the node before an orderly stop. The session outlives the process, and the vote would still be expected.
+    pub async fn unregister(&self) {
+        let session = self.session.swap(0, Ordering::AcqRel);
+        if let Some(live) = self.writer.session_handle.live().ok().filter(|live| live.id == session) {
+            self.writer.transact(&live, &[Op::Delete(Path::Agent(self.name.clone()), ANY_VERSION)]).await;
         }
     }
 
