@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::blockers::{self, Session, end_sessions};
 use super::connect::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target};
 use super::error::MysqlError;
+use super::spared::is_exempt;
 
 const METADATA_LOCKS: &str = "SELECT OWNER_THREAD_ID AS thread, OWNER_EVENT_ID AS event, \
      LOCK_STATUS = 'PENDING' AS pending, OBJECT_TYPE = 'TABLE' AS on_table, \
@@ -32,6 +33,8 @@ const FIRST_WRITES: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(400);
 /// How long listing those locks may delay a promotion.
 const LISTING_TIMEOUT: Duration = Duration::from_millis(200);
+/// The free connections that a new primary needs for its replicas, their agents and the first clients.
+const SPARE_CONNECTIONS: u64 = 5;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Lock {
@@ -138,6 +141,26 @@ pub(super) async fn keep_unblocked<T>(target: Target, id: Option<u32>) -> T {
 /// Returns the locks on a replica that is about to be promoted, for [`unblock_first_writes`].
 pub(super) async fn of_readers(conn: &mut LazyConnection) -> BTreeSet<Lock> {
     metadata_locks(conn, LISTING_TIMEOUT).await.unwrap_or_default()
+}
+
+/// Closes the idle client connections of a full server, so that its replicas can log in. Sessions with one of `locks`
+/// are in a transaction or a backup, and stay.
+pub(super) async fn make_room(
+    conn: &mut LazyConnection,
+    locks: &BTreeSet<Lock>,
+    spare_users: &[String],
+) -> Result<(), MysqlError> {
+    const FREE: &str = "SELECT CAST(GREATEST(@@global.max_connections - VARIABLE_VALUE, 0) AS UNSIGNED) AS free \
+         FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Threads_connected'";
+    if conn.row(FREE, LISTING_TIMEOUT).await?.number("free").is_none_or(|free| free >= SPARE_CONNECTIONS) {
+        return Ok(());
+    }
+    let holders: BTreeSet<u64> = locks.iter().map(|lock| lock.thread).collect();
+    let mut sessions = blockers::sessions(conn, STATEMENT_TIMEOUT).await?;
+    sessions.retain(|session| session.is_idle() && !session.is_system && !holders.contains(&session.thread));
+    sessions.retain(|session| !is_exempt(session, conn.target().user(), spare_users));
+    tracing::warn!(event = "make_room", count = sessions.len(), "the server is full; closing idle connections");
+    end_sessions(conn, sessions.iter().map(|session| session.id).collect()).await
 }
 
 /// Kills the clients that hold up a statement on a new primary, if they have held a lock since before its promotion.

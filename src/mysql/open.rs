@@ -42,6 +42,11 @@ pub(crate) async fn open(
         control.run("SET GLOBAL offline_mode=OFF", "disabling offline_mode").await?;
     }
     let locks = if was_replica { lock_waits::of_readers(&mut control.killer).await } else { BTreeSet::new() };
+    if was_replica
+        && let Err(error) = lock_waits::make_room(&mut control.killer, &locks, &control.settings.spare_users).await
+    {
+        tracing::warn!(event = "make_room", %error, "cannot check for free connections");
+    }
     clear_read_only(&mut control.conn, not_after).await?;
     drop(tokio::spawn(lock_waits::unblock_first_writes(control.conn.target().clone(), locks)));
     // Enabling events must not delay the promotion.
