@@ -197,13 +197,20 @@ impl Watcher {
         self.shared.metrics.probes.observe(now().since(started).as_secs_f64());
         if let Some(heartbeat) = &probe.heartbeat {
             self.watermarks.send_replace(heartbeat.executed.clone());
+        } else if heartbeat_row.is_none() {
+            // A clone may replace this history before the next term.
+            self.watermarks.send_replace(GtidSet::new());
         }
         // The guard may have fenced while the agent was paused or cut off. Without its report, read-only would be
         // attributed to an operator and never lifted.
         let fence_report = self.shared.prepare_reading(probe.facts.as_ref().map(|(facts, _)| facts)).await;
         self.shared.server.update(|server| {
             server.unacknowledged = probe.unacknowledged;
+            if probe.unlogged {
+                server.unlogged_in = Some(incarnation);
+            }
             if let Some(heartbeat) = probe.heartbeat {
+                server.unlogged_in = None;
                 server.record_heartbeat(heartbeat);
             }
             if let Some((facts, read_at)) = probe.facts {
@@ -314,6 +321,7 @@ mod tests {
             want_opened: true,
             may_acknowledge: false,
             pause: None,
+            watermark_limit: None,
             read_in: None,
             led_in: None,
             lacks_rows: false,

@@ -68,6 +68,13 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// Returns whether the local server is in `topology.detached`.
+    pub fn is_detached(&self) -> bool {
+        self.member()
+            .zip(self.topology())
+            .is_some_and(|(member, seen)| seen.record.detached.contains(&member.server_uuid))
+    }
+
     /// Returns the latest reading of the local server.
     pub fn facts(&self) -> Option<&'a ServerFacts> {
         self.view.server.facts.as_ref().map(|(facts, _)| facts)
@@ -80,6 +87,11 @@ impl<'a> Context<'a> {
     /// Returns when the latest reading started.
     pub fn facts_at(&self) -> Option<Moment> {
         self.view.server.facts.as_ref().map(|(_, at)| *at)
+    }
+
+    /// Returns whether the uptime shows a restart since `at`. If the process is unknown, nothing else does.
+    pub fn started_after(&self, at: Moment) -> bool {
+        self.view.server.facts.as_ref().is_some_and(|(facts, read)| facts.uptime.is_some_and(|up| *read >= at + up))
     }
 
     /// Returns whether the latest reading started after the last fence completed. Only such a reading includes the

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::lease::{PauseTerm, Wanted};
 use crate::model::action::{Action, MysqlAction, Op, Purpose, Write};
+use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{Ineligibility, PrePromoteRecord, Report, Role};
 use crate::model::rule::Rule;
@@ -121,6 +122,8 @@ pub struct Decision {
     pub may_acknowledge: bool,
     /// The pause to record in the lease.
     pub pause: Option<PauseTerm>,
+    /// See [`Wanted::watermark_limit`].
+    pub watermark_limit: Option<GtidSet>,
     /// The newest writable epoch, if it was seen before the latest reading of the local server.
     pub read_in: Option<u64>,
     /// The last epoch in which the local server was read while it was the primary.
@@ -149,6 +152,7 @@ impl Decision {
             pause: self.pause.as_ref(),
             failsafe_window: self.failsafe_window,
             topology: None,
+            watermark_limit: self.watermark_limit.as_ref(),
         }
     }
 

@@ -7,6 +7,7 @@ use super::durability::plugins::Loading;
 use super::durability::unmanaged::Tracker;
 use super::eligibility::problems::Eligibility;
 use super::failsafe::{self, FailsafeState, Receiver};
+use super::history::History;
 use super::hooks::pre_demote::DemotionHooks;
 use super::lease::PauseTerm;
 use super::policy::{self, Epochs, OpenedEpoch};
@@ -15,6 +16,7 @@ use super::recovery::errant::Diverged;
 use super::recovery::restart::{self, Restart};
 use super::switchover::Switchover;
 use crate::model::action::Demotion;
+use crate::model::facts::ServerFacts;
 
 /// What the controller knows about its own node, in any role.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -36,6 +38,8 @@ pub struct LocalState {
     pub receiver: Receiver,
     /// Problems that one reading does not show.
     pub eligibility: Eligibility,
+    /// The server's GTID history.
+    pub history: History,
     /// Semi-sync replicas outside the sync set.
     pub unmanaged: Tracker,
     /// A switchover away from this server.
@@ -98,10 +102,18 @@ impl LocalState {
         failsafe::observe(ctx, &mut self.failsafe);
         failsafe::observe_receiver(ctx, &mut self.receiver);
         self.eligibility.progress.observe(ctx);
+        self.history.observe(ctx);
         self.unmanaged.observe(ctx);
         self.switchover.observe(ctx);
         clone::clear_if_finished(ctx, &mut self.cloning);
         restart::reset_backoff(ctx, &mut self.restart);
+    }
+
+    /// Returns whether mysqld has restarted since it was last writable.
+    pub fn has_restarted(&self, ctx: &Context<'_>) -> bool {
+        let is_another = |(facts, opened): (&ServerFacts, &String)| facts.incarnation != *opened;
+        ctx.view.server.lifted.is_some_and(|at| ctx.started_after(at))
+            || ctx.facts().zip(self.opened_incarnation.as_ref()).is_some_and(is_another)
     }
 
     /// Returns whether we enabled writes in this mysqld process and no fence has completed since. Commits may then

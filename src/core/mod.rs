@@ -20,6 +20,7 @@ pub mod failsafe;
 pub mod fencing;
 pub(crate) mod flushing;
 pub mod health;
+pub mod history;
 pub mod hooks;
 pub mod lease;
 pub mod local_state;

@@ -123,6 +123,9 @@ pub(super) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) ->
         DurabilityMode::Lossless => topology.kept_since.or(Some(topology.epoch)),
         DurabilityMode::Async => None,
     };
+    if topology.is_detached(ctx.me()) {
+        next.detach_all_but(ctx.me());
+    }
     next.durability.sync.extend(evicted_by_others(topology, ctx));
     if let Some(facts) = ctx.facts() {
         // Any later candidate must have at least what the winner has (`docs/hazards.md#5-quorum-change`).

@@ -324,6 +324,10 @@ pub struct Topology {
     /// Replication filters that all members share ([`crate::core::eligibility::filters`]).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub filters: Vec<String>,
+    /// The `server_uuid` of each server whose GTIDs do not describe the cluster's data
+    /// (`docs/hazards.md#28-broken-gtid-history`). Older agents drop this field.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub detached: BTreeSet<String>,
 }
 
 impl Topology {
@@ -357,7 +361,20 @@ impl Topology {
             closing: false,
             lost: GtidSet::new(),
             filters: Vec::new(),
+            detached: BTreeSet::new(),
         }
+    }
+
+    /// Returns true if this member's server is in [`Self::detached`].
+    #[must_use]
+    pub fn is_detached(&self, name: &str) -> bool {
+        self.members.get(name).is_some_and(|member| self.detached.contains(&member.server_uuid))
+    }
+
+    /// Makes this member's history the cluster's.
+    pub(crate) fn detach_all_but(&mut self, name: &str) {
+        self.detached.extend(self.members.values().map(|member| member.server_uuid.clone()));
+        self.detached.retain(|uuid| self.members.get(name).is_none_or(|member| member.server_uuid != *uuid));
     }
 
     /// Returns true if every epoch after `epoch` provably began with all acknowledged writes, and none was forced.
@@ -866,7 +883,7 @@ pub enum IneligibleKind {
     SourceDelay,
     /// The applier has an `UNTIL` condition.
     ApplierUntil,
-    /// Data may be missing, because of filters, skipped transactions or a reboot with unflushed commits.
+    /// Data may be missing, because of filters, skipped transactions, a GTID reset or a reboot with unflushed commits.
     Filters,
     /// The binary log is disabled, or omits replicated transactions or the heartbeat.
     BinaryLog,

@@ -65,6 +65,10 @@ rules! {
     PrimaryUnresponsive = "P3",
     /// Primary, manually fenced: fence, then release.
     PrimaryManuallyFenced = "O3",
+    /// Primary, restarted with older data: release.
+    PrimaryLostData = "H1",
+    /// GTID history reset, or commits not logged: record which servers are detached.
+    Detach = "H2",
     /// Switchover requested: refuse, wait for the target, or proceed.
     ValidateSwitchover = "W1",
     /// Switchover: check for blockers, run `pre_demote`, announce it and wait for open transactions.
@@ -179,6 +183,8 @@ rules! {
     StartClone = "C2",
     /// Replica outside the sync set: disable semi-sync.
     DisableAcks = "F14",
+    /// This replica or the primary is detached: leave replication alone.
+    Detached = "H3",
     /// Replica with only errant heartbeats: copy them to the primary.
     CopyHeartbeats = "F16",
     /// Rejoin requested: replicate from the primary, or report why not.

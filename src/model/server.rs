@@ -47,6 +47,8 @@ pub struct Server {
     pub events_pending: bool,
     /// Why the server refuses new logins from the agent. Existing connections may still work.
     pub login_refused: Option<String>,
+    /// The mysqld process whose last heartbeat gained no GTID.
+    pub unlogged_in: Option<String>,
     /// The last probe attempt failed while mysqld was alive. `health` has the verdict.
     pub probe_retrying: bool,
     /// `health` is still failed, but the server has started to pass its probes again.

@@ -62,11 +62,13 @@ pub struct ProbeResult {
     pub unacknowledged: Option<Moment>,
     /// The heartbeat that completed, if any.
     pub heartbeat: Option<Heartbeat>,
+    /// A heartbeat has returned without a GTID, although no filter excludes it.
+    pub unlogged: bool,
 }
 
 impl From<Outcome> for ProbeResult {
     fn from(outcome: Outcome) -> Self {
-        Self { outcome, facts: None, unsupported: None, unacknowledged: None, heartbeat: None }
+        Self { outcome, facts: None, unsupported: None, unacknowledged: None, heartbeat: None, unlogged: false }
     }
 }
 
@@ -94,6 +96,8 @@ pub struct Prober {
     /// The heartbeat in flight, with the ack count that was in force when it was sent.
     in_flight: Heartbeat,
     sequence: u64,
+    /// See [`ProbeResult::unlogged`].
+    unlogged: bool,
 }
 
 #[derive(Debug)]
@@ -122,6 +126,14 @@ impl FactReader {
     async fn read_once(&mut self, incarnation: &str, limit: Duration) -> Result<Reading, MysqlError> {
         let connection = self.conn.open(limit * LOGIN_PROBES).await?;
         self.facts.read_with_lock_wait(connection, incarnation, READ_LIMIT.max(limit), limit / 4).await
+    }
+
+    /// Returns the executed GTIDs that have the server's own UUID. The whole set can be large.
+    async fn own_gtids(&mut self, limit: Duration) -> Option<GtidSet> {
+        const SQL: &str = "SELECT GTID_SUBTRACT(@@global.gtid_executed, \
+             GTID_SUBTRACT(@@global.gtid_executed, CONCAT(@@server_uuid, ':1-9223372036854775806'))) AS executed";
+        let row = self.conn.row(SQL, limit).await.ok()?;
+        row.text("executed")?.parse().ok()
     }
 
     /// Returns the number of acknowledgements that every commit waits for and the connected replicas, if known.
@@ -177,6 +189,7 @@ impl Prober {
                 ack_senders: Default::default(),
             },
             sequence: 0,
+            unlogged: false,
             target,
             admin,
             schema,
@@ -226,6 +239,7 @@ impl Prober {
             facts,
             unsupported: None,
             heartbeat,
+            unlogged: std::mem::take(&mut self.unlogged),
         }
     }
 
@@ -337,10 +351,20 @@ impl Prober {
         }
     }
 
-    /// Checks that semi-sync was not switched off while the heartbeat was in flight. `None` if the reader is busy.
-    async fn confirm_heartbeat(&self, limit: Duration) -> Option<Heartbeat> {
+    /// Checks that the heartbeat has extended the GTID history, and that semi-sync was not switched off meanwhile.
+    /// `None` if it proves nothing.
+    async fn confirm_heartbeat(&mut self, limit: Duration) -> Option<Heartbeat> {
         let mut reader = self.reader.idle()?;
         let mut heartbeat = self.in_flight.clone();
+        let (facts, _) = self.facts.as_ref()?;
+        let before =
+            GtidSet::all_of(&facts.server_uuid).intersection(&heartbeat.executed.of_server(&facts.server_uuid));
+        let after = reader.own_gtids(limit).await?;
+        // A filtered heartbeat is reported as such, and the clients' commits are still logged.
+        self.unlogged = after == before && facts.heartbeat_not_logged.is_none();
+        if self.unlogged || !after.contains(&before) {
+            return None;
+        }
         if let Some(count_before) = heartbeat.acknowledged_by {
             let Some((count_after, threads)) = reader.ack_state(limit).await else {
                 return Some(Heartbeat { acknowledged_by: None, ..heartbeat });

@@ -235,6 +235,7 @@ fn topology() -> Topology {
             floor: GtidSet::new(),
             incarnations: ["db2", "db3"].map(|name| (name.to_owned(), name.to_owned())).into(),
         },
+        detached: Default::default(),
         handover: None,
         forced: None,
         kept_since: None,

@@ -241,6 +241,7 @@ pub fn topology(epoch: u64) -> Record {
             floor: GtidSet::new(),
             incarnations: Default::default(),
         },
+        detached: Default::default(),
         handover: None,
         forced: None,
         kept_since: None,

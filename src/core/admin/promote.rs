@@ -57,6 +57,10 @@ pub(crate) fn switchover_target(
 /// Returns the only server that may lead a manual election, or why it is refused. It needs a quorum unless forced.
 pub(crate) fn failover_target(ctx: &Context<'_>, topology: &Topology, options: Options<'_>) -> Result<String, String> {
     let Options { target, force, allow_newer } = options;
+    let is_running = |name: &str| ctx.server_of(name).is_some_and(|server| server.healthy);
+    if let Some(name) = target.filter(|name| force && topology.is_detached(name) && is_running(name)) {
+        return Ok(name.to_owned());
+    }
     if let Some(why) = target.and_then(|name| why_not_promotable(&ctx.view.snapshot, topology, name, allow_newer)) {
         return Err(why);
     }

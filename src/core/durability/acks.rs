@@ -66,7 +66,9 @@ pub(crate) fn allowed(ctx: &Context<'_>) -> bool {
         return false;
     }
     let durability = ctx.topology().map(|topology| &topology.record.durability);
+    // A detached replica must not end the degraded state.
     durability
+        .filter(|durability| !(durability.degraded && ctx.is_detached()))
         .is_some_and(|durability| durability.counts_on(ctx.me()) && eviction::accounts_are_recorded(ctx, durability))
 }
 

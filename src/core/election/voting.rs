@@ -12,7 +12,7 @@ use crate::core::local_state::LocalState;
 use crate::core::message::describe_errant;
 use crate::core::quorum::{self, Lock, Ranking};
 use crate::core::recovery::restart;
-use crate::core::{failsafe, non_sync, policy, topology};
+use crate::core::{failsafe, history, non_sync, policy, topology};
 use crate::model::action::{Action, MysqlAction, Op, Path, Purpose, Record};
 use crate::model::backlog::Backlog;
 use crate::model::facts::{IoThread, ServerFacts};
@@ -54,6 +54,8 @@ pub(super) fn abstain(ctx: &Context<'_>) -> Option<Outcome> {
         (Reason::Unhealthy, format!("not voting: {}", restart::describe_exit(ctx)))
     } else if !ctx.healthy() {
         (Reason::Unhealthy, format!("not voting: the local MySQL server is unavailable: {}", why_unhealthy(ctx)))
+    } else if let Some(target) = history::forced_target(ctx) {
+        (Reason::NotTrusted, (target != ctx.me()).then(|| format!("not voting: {target} has another GTID history"))?)
     } else if let Some(extra) = errant_transactions(ctx) {
         (Reason::Diverged, format!("not voting: {}", describe_errant(&extra)))
     } else if let Some(why) = problems::cannot_vote(ctx) {
@@ -145,7 +147,7 @@ pub(super) fn vote(ctx: &Context<'_>, election: &Election, local: &LocalState) -
         let same_incarnation = ctx.facts().is_none_or(|facts| facts.data_incarnation() == vote.incarnation);
         // A no-op that the vote omits may have entered the watermark since.
         let complete = ctx.facts().is_none_or(|facts| {
-            let own = no_ops::originating_at(&facts.executed, &facts.server_uuid);
+            let own = facts.executed.of_server(&facts.server_uuid);
             vote.received.contains(&own.intersection(&topology::acknowledged(&topology.record, ctx)))
         });
         let current = vote.topology_version == topology.version && vote.priority == priority;

@@ -107,7 +107,8 @@ pub(crate) fn can_vote(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
     });
     // The last writer's data is authoritative, whatever its filters are.
     let complete = !problems::lacks_data(agent) || ctx.last_writer() == Some(&agent.name);
-    usable && complete && agent.mode != Mode::Observe
+    let is_detached = ctx.topology().is_some_and(|topology| topology.record.is_detached(&agent.name));
+    usable && complete && !is_detached && agent.mode != Mode::Observe
 }
 
 /// Returns why this server votes with priority 0, or `None` if it may lead.

@@ -37,6 +37,11 @@ const NO_PROGRESS: Duration = Duration::from_secs(30);
 pub(crate) const APPLIER_UNTIL: &str = "the applier has an UNTIL condition, so the agent leaves replication as it is; \
      hint: when you are done, run STOP REPLICA SQL_THREAD; START REPLICA SQL_THREAD";
 
+/// Describes a detached server ([`crate::core::history`]).
+pub(crate) const DETACHED: &str = "this server's GTIDs no longer match the cluster's data: the GTID history was reset \
+     (RESET BINARY LOGS AND GTIDS) here or on the primary, or the primary's binary log failed; \
+     hint: run 'mysql-ha-agent rejoin --clone' here (docs/recovery.md#reset-or-failed-binary-logs)";
+
 /// What the eligibility of the local server depends on, besides its latest reading.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Eligibility {
@@ -164,7 +169,8 @@ fn missing_data(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibility>
 pub(crate) fn missing_rows(ctx: &Context<'_>) -> Option<String> {
     let unflushed = "data may be missing because the host restarted while it applied a backlog without flushing; \
          hint: run 'mysql-ha-agent rejoin --clone' (without a primary, see docs/large-data.md#backlogs)";
-    flushing::was_interrupted(ctx).then(|| unflushed.to_owned()).or_else(|| skipped_transactions(ctx))
+    let known = ctx.is_detached().then_some(DETACHED).or(flushing::was_interrupted(ctx).then_some(unflushed));
+    known.map(str::to_owned).or_else(|| skipped_transactions(ctx))
 }
 
 /// Describes the transactions that this replica lacks although it has received later ones.
@@ -325,7 +331,7 @@ fn nearly_full(disk_space: &DiskSpace) -> Option<Ineligibility> {
 /// Returns why this server must not vote: it may lack writes that it acknowledged.
 pub(crate) fn cannot_vote(ctx: &Context<'_>) -> Option<String> {
     // The last writer's data is authoritative, whatever its filters are.
-    if ctx.last_writer() == Some(ctx.me()) {
+    if ctx.last_writer() == Some(ctx.me()) && !ctx.is_detached() {
         return None;
     }
     missing_data(ctx, ctx.facts()?).map(|problem| problem.why)

@@ -33,6 +33,8 @@ pub struct Wanted<'a> {
     pub failsafe_window: Option<Duration>,
     /// The epoch and version of `topology`, as last read. Needed to replace an unreadable `lease`.
     pub topology: Option<(u64, i32)>,
+    /// Drops all other GTIDs from the watermark, which otherwise only grows.
+    pub watermark_limit: Option<&'a GtidSet>,
 }
 
 /// The result of a renewal.
@@ -70,6 +72,7 @@ pub struct Renew {
     /// The versions of the unreadable `lease` that this renewal replaces, and of `topology`.
     replacing: Option<(i32, i32)>,
     watermark: GtidSet,
+    watermark_limit: Option<GtidSet>,
     agent_update: Option<Op>,
     /// When the transaction was last sent.
     sent: Moment,
@@ -100,7 +103,7 @@ impl Renew {
         agent_update: Option<Op>,
         now: Moment,
     ) -> Step<Self> {
-        let Wanted { opened, pause, failsafe_window, topology } = wanted;
+        let Wanted { opened, pause, failsafe_window, topology, watermark_limit } = wanted;
         let (pause, reading, replacing, sent) = (pause.cloned(), Reading::EarlierWrite, None, now);
         let renew = Self {
             connection,
@@ -110,6 +113,7 @@ impl Renew {
             topology,
             replacing,
             watermark,
+            watermark_limit: watermark_limit.cloned(),
             agent_update,
             sent,
             reading,
@@ -145,14 +149,15 @@ impl Renew {
             // The previous holder may still be in failsafe mode, and our successor must wait for that too.
             Some(wanted) => wanted.max(last.proof_ms),
         };
+        // Earlier acknowledgements still count, even if this process has seen no heartbeat yet.
+        let watermark = last.watermark.union(&self.watermark);
         Lease {
             sequence: last.sequence + 1,
             ttl_ms: milliseconds(ttl).min(Lease::FOREVER_MS),
             proof_ms,
             // Never clear `opened`: the request may predate the acquisition.
             opened: last.opened || self.opened,
-            // Earlier acknowledgements still count, even if this process has seen no heartbeat yet.
-            watermark: last.watermark.union(&self.watermark),
+            watermark: self.watermark_limit.iter().fold(watermark, |all, limit| all.intersection(limit)),
             paused: self.pause.as_ref().map(|pause| pause.operation.clone()),
             ..last.clone()
         }

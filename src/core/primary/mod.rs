@@ -16,7 +16,7 @@ use crate::core::durability::state::SyncState;
 use crate::core::durability::unmanaged::{self, Tracker};
 use crate::core::durability::{semi_sync, settings, sync_set, zones};
 use crate::core::local_state::LocalState;
-use crate::core::{switchover, topology};
+use crate::core::{history, switchover, topology};
 use crate::model::action::{Op, Path};
 use crate::model::records::Topology;
 use crate::model::rule::Rule;
@@ -45,7 +45,11 @@ impl Primary {
 
     /// Keeps the primary writable and its commits protected, or gives up the role.
     pub fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Ruling {
-        if let Some(ruling) = step_down::step(ctx, local, term).or_else(|| self.switch_over(ctx, local)) {
+        if let Some(ruling) = step_down::step(ctx, local, term) {
+            return ruling;
+        }
+        try_rule!(Rule::Detach, history::on_primary(ctx, &mut local.history, &mut self.sync));
+        if let Some(ruling) = self.switch_over(ctx, local) {
             return ruling;
         }
         try_rule!(Rule::Republish, read_only::republish(ctx, term.topology));

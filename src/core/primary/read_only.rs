@@ -34,14 +34,7 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
         return release_for_promotion(ctx, term, &request.record.to);
     }
     let server = &ctx.view.server;
-    // If the process is unknown, the incarnation never changes. Detect a restart from the uptime instead.
-    let uptime_is_shorter = facts
-        .uptime
-        .zip(server.lifted)
-        .zip(ctx.facts_at())
-        .is_some_and(|((uptime, enabled_at), at)| at >= enabled_at + uptime);
-    let restarted = uptime_is_shorter
-        || local.opened_incarnation.as_ref().is_some_and(|incarnation| *incarnation != facts.incarnation);
+    let restarted = local.has_restarted(ctx);
     // Only fences set `offline_mode`. Neither an obsolete local fence nor a late remote one from a resumed host may
     // leave the primary read-only for good.
     //

@@ -8,7 +8,7 @@ use crate::core::decision::Outcome;
 use crate::core::durability::{eviction, plugins, semi_sync, settings};
 use crate::core::local_state::LocalState;
 use crate::core::message::{incident, join};
-use crate::core::{policy, quorum};
+use crate::core::{history, policy, quorum};
 use crate::model::action::{MysqlAction, Op, Path, Purpose};
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::reason::Reason;
@@ -50,6 +50,7 @@ pub(super) fn maintain(
             (Reason::Primary, format!("primary of epoch {}", topology.record.epoch))
         }
     };
+    let (reason, text) = history::describe_primary(ctx).map_or((reason, text), |why| (Reason::Blocked, why.to_owned()));
     let (reason, text) = match semi_sync::describe(ctx) {
         Some(detail) if reason == Reason::Primary => (Reason::Degraded, join(&text, &detail)),
         Some(detail) => (reason, join(&text, &detail)),

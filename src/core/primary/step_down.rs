@@ -6,7 +6,7 @@ use crate::core::local_state::LocalState;
 use crate::core::message::join;
 use crate::core::ownership::release_ops;
 use crate::core::recovery::restart;
-use crate::core::{policy, readiness, topology};
+use crate::core::{history, policy, readiness, topology};
 use crate::model::action::{Action, Op, Purpose};
 use crate::model::reason::Reason;
 use crate::model::records::{Role, Topology};
@@ -20,7 +20,21 @@ pub(super) fn step(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) ->
     try_rule!(Rule::PrimaryExited, mysqld_exited(ctx, local, term));
     try_rule!(Rule::PrimaryUnresponsive, mysqld_unresponsive(ctx, local, term));
     try_rule!(Rule::PrimaryManuallyFenced, manually_fenced(ctx, local, term));
+    try_rule!(Rule::PrimaryLostData, lost_data(ctx, local, term));
     None
+}
+
+/// Gives up the role if mysqld is back without transactions that it had. It would assign their GTIDs again.
+fn lost_data(ctx: &Context<'_>, local: &LocalState, Term { topology, lease, .. }: Term<'_>) -> Option<Outcome> {
+    let facts = ctx.facts().filter(|facts| facts.super_read_only && ctx.healthy())?;
+    let missing = history::own_watermark(ctx)?.subtract(&facts.executed);
+    // Only a reading of a new process is certain to be later than the watermark.
+    if missing.is_empty() || !local.has_restarted(ctx) {
+        return None;
+    }
+    let text = format!("mysqld has restarted without {}; releasing the lease", missing.first_intervals(3));
+    let ops = release_ops(ctx, topology, Reason::MysqlDown, ctx.stays_fenced(lease))?;
+    Some(Outcome::wait(Role::Replica, Reason::MysqlDown, text).write(Purpose::Release, ops).urgent())
 }
 
 /// Returns whether mysqld has exited and the failure detector has given up on it.

@@ -138,6 +138,7 @@ mod tests {
             forced: None,
             kept_since: Some(5),
             filters: Vec::new(),
+            detached: Default::default(),
             closing: false,
             lost: GtidSet::new(),
         }

@@ -19,7 +19,7 @@ use crate::core::recovery::restart;
 use crate::core::replica::cascade::Bypass;
 use crate::core::replica::state::Replica;
 use crate::core::takeover;
-use crate::core::{non_sync, quorum};
+use crate::core::{history, non_sync, quorum};
 use crate::model::action::Purpose;
 use crate::model::records::Master;
 use crate::model::rule::Rule;
@@ -56,6 +56,7 @@ fn replicate(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, p
     let upstream = &cascade::choose(ctx, &mut replica.cascade, primary);
     try_rule!(Rule::StartClone, rejoining::start_clone(ctx, local));
     try_rule!(Rule::DisableAcks, acks::disable(ctx));
+    try_rule!(Rule::Detached, history::on_replica(ctx));
     try_rule!(Rule::RepairReplication, repair::respect_until(ctx).filter(|_| ctx.view.server.rejoin.is_none()));
     try_rule!(Rule::CopyHeartbeats, heartbeats::copy_to_primary(ctx, local, primary));
     try_rule!(Rule::Rejoin, rejoining::on_request(ctx, replica, local, upstream));

@@ -159,7 +159,7 @@ fn connect_to_target(
 ) -> Option<MysqlAction> {
     // No commit waits for a non-sync replica, and a cascade keeps its source.
     let target = ctx.topology()?.record.members.get(&handover.to).filter(|_| !non_sync::is_local_outside(ctx))?;
-    let facts = ctx.facts().filter(|_| ctx.healthy() && ctx.view.server.errant.is_empty())?;
+    let facts = ctx.facts().filter(|_| ctx.healthy() && ctx.view.server.errant.is_empty() && !ctx.is_detached())?;
     let is_old_primary = local.switchover.source_of(handover).is_some();
     if is_old_primary && enough_others(ctx, &handover.to) {
         return None;

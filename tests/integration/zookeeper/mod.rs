@@ -69,7 +69,8 @@ fn assert_done(outcome: &Outcome) {
 }
 
 /// The renewal request of a writable primary.
-const OPENED: Wanted<'static> = Wanted { opened: true, pause: None, failsafe_window: None, topology: None };
+const OPENED: Wanted<'static> =
+    Wanted { opened: true, pause: None, failsafe_window: None, topology: None, watermark_limit: None };
 
 #[track_caller]
 fn assert_renewed(renewal: &Renewal) {
