@@ -174,6 +174,21 @@ tests:
               action: Run mysql-ha-agent status for the cause, and promote --dry-run for each candidate.
               runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#failover-is-not-ready
 
+  - name: a rehearsal is refused
+    interval: 15s
+    input_series:
+      - {series: 'mysql_ha_failover_ready{reason="login_refused",cluster="orders",instance="db1"}', values: '0x4'}
+      - {series: 'mysql_ha_failover_ready{reason="unproven",cluster="users",instance="db3"}', values: '0x4'}
+    alert_rule_test:
+      - eval_time: 0s
+        alertname: MysqlHaLoginRefused
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: orders}
+            exp_annotations:
+              summary: The next primary of orders would refuse its replicas or its agent.
+              action: Run mysql-ha-agent status for the server's error.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#failover-is-not-ready
+
   - name: a failover would be slow, or its time is unknown
     interval: 15s
     input_series:

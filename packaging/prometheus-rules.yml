@@ -71,6 +71,14 @@ groups:
           summary: Cluster {{ $labels.cluster }} cannot fail over.
           action: Run mysql-ha-agent status for the cause, and promote --dry-run for each candidate.
           runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#failover-is-not-ready
+      - alert: MysqlHaLoginRefused
+        # No delay: a server has answered with an error, and it does not pass with time.
+        expr: min by (cluster) (mysql_ha_failover_ready{reason="login_refused"}) == 0
+        labels: {severity: warning}
+        annotations:
+          summary: The next primary of {{ $labels.cluster }} would refuse its replicas or its agent.
+          action: Run mysql-ha-agent status for the server's error.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#failover-is-not-ready
       - alert: MysqlHaFailoverSlow
         # The second condition covers an unknown estimate.
         expr: max by (cluster) (mysql_ha_estimated_failover_seconds) > 10 or (max by (cluster) (mysql_ha_failover_ready) == 1 unless on (cluster) mysql_ha_estimated_failover_seconds)

@@ -9,7 +9,7 @@
 //! | [`renewal`] | renews the lease and publishes the observation |
 //! | [`watcher`] | probes the local server |
 //! | [`fencer`] | fences the server, with dedicated connections and its own deadline |
-//! | [`auth_cache`] | warms the other members' authentication caches |
+//! | [`rehearsal`] | tests the logins that a failover needs |
 //! | [`events`] | records disabled scheduled events for the next primary |
 //! | [`persistence`] | restores and persists state across restarts |
 //! | [`role_changes`] | role change metrics |
@@ -22,14 +22,12 @@
 //! | [`last_seen`] | records what `prestart` needs after a crash |
 //! | [`disk_space`] | free disk space |
 //! | [`mod@unit`] | starts mysqld's systemd unit after a fence or clone |
-//! | [`login`] | checks that new logins succeed |
 //! | [`log`] | `tracing` output |
 //!
 //! Renewal, observation, execution and fencing are separate tasks. A hung MySQL therefore cannot block renewals, and a
 //! hung ZooKeeper cannot block fencing. Decisions belong in [`crate::core`].
 
 mod acl;
-mod auth_cache;
 mod control_loop;
 pub mod coordination;
 mod decision_log;
@@ -42,9 +40,9 @@ pub mod hooks;
 pub(crate) mod http;
 mod last_seen;
 pub(crate) mod log;
-mod login;
 mod no_ops;
 pub mod persistence;
+mod rehearsal;
 pub(crate) mod rejoin;
 pub mod renewal;
 pub mod role_changes;

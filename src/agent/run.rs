@@ -7,7 +7,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinError;
 use tracing::{info, warn};
 
-use super::auth_cache::warm_auth_caches;
 use super::control_loop::ControlLoop;
 use super::coordination::Coordination;
 use super::disk_space::watch_disk_space;
@@ -18,9 +17,9 @@ use super::fencer::{Fencer, on_panic};
 use super::hooks;
 use super::http;
 use super::last_seen::LastSeenRecorder;
-use super::login::watch_login;
 use super::no_ops::watch_no_ops;
 use super::persistence::{ControllerFiles, persist_high_water_mark, restore_server, watch_fence_marker};
+use super::rehearsal::rehearse;
 use super::rejoin::RejoinWatcher;
 use super::renewal::{mirror, watch_guard};
 use super::shared::{BusyFlag, Deadline, GuardFile, Shared, now};
@@ -40,7 +39,7 @@ use crate::http::server::Endpoint;
 use crate::local::directories::trusted_directories;
 use crate::local::mysqld::{self, MysqldWatch};
 use crate::local::reload::reloads;
-use crate::local::target::{own_target, replication_target};
+use crate::local::target::own_target;
 use crate::model::gtid::GtidSet;
 use crate::model::node_config::{NodeConfig, Policy};
 use crate::model::records::{Mode, Role};
@@ -256,11 +255,10 @@ impl Startup {
             );
         }
         if config.failover.mode != Mode::Observe {
-            tokio::spawn(warm_auth_caches(config.clone(), viewer.view()));
             tokio::spawn(record_disabled_events(shared.clone(), own_target(&config), config.heartbeat.schema.clone()));
         }
         tokio::spawn(watch_disk_space(shared.server.clone()));
-        tokio::spawn(watch_login(shared.server.clone(), own_target(&config), replication_target(&config)));
+        tokio::spawn(rehearse(config.clone(), shared.server.clone(), viewer.view()));
         if persists_state {
             let (state_dir, mysqld) = (config.state_dir.clone(), mysqld.clone());
             let endpoint = config.mysql.endpoint.clone();

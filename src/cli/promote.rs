@@ -491,7 +491,15 @@ mod tests {
         for io_running in [false, true] {
             let address = "10.0.0.1:3306".to_owned();
             let server_uuid = server_uuid.clone();
-            let source = SourceRecord { address, user: None, server_uuid, io_running, sql_running: true, error: None };
+            let source = SourceRecord {
+                address,
+                user: None,
+                server_uuid,
+                io_running,
+                sql_running: true,
+                applier_failed: false,
+                error: None,
+            };
             snapshot.agents.get_mut("db1").unwrap().record.server.as_mut().unwrap().source = Some(source);
             assert_eq!(replicates_from(&snapshot, "db1", "db2").is_some(), io_running);
         }

@@ -8,13 +8,13 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::context::Context;
-use super::eligibility::{candidates, filters, no_ops, problems};
+use super::eligibility::{candidates, filters, no_ops, problems, rehearsals};
 use super::quorum::{self, Lock, Ranking};
 use super::{non_sync, policy, topology};
 use crate::model::backlog::Backlog;
 use crate::model::reason::Reason;
 use crate::model::records::{
-    AgentRecord, DurabilityMode, HistoryRecord, IneligibleKind, Limits, Mode, Report, Topology, Vote,
+    AgentRecord, DurabilityMode, HistoryRecord, IneligibleKind, Limits, Mode, Rehearsal, Report, Topology, Vote,
 };
 use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use crate::model::time::{Moment, Wall, milliseconds};
@@ -52,13 +52,17 @@ pub enum Readiness {
     NoQuorum,
     /// `failover.cooldown` would delay the failover.
     Cooldown,
-    /// Every candidate refuses new logins of the agent or of replicas, so a failover may leave writes blocked.
+    /// A candidate refuses the logins that it needs in order to commit.
     LoginRefused,
+    /// There is no recent evidence for something that a failover needs.
+    Unproven,
+    /// `lossless`: the next primary would have too few replicas, and may not degrade.
+    WouldBlock,
 }
 
 impl Readiness {
     /// All variants.
-    pub const ALL: [Readiness; 13] = [
+    pub const ALL: [Readiness; 15] = [
         Readiness::Ready,
         Readiness::NoZookeeper,
         Readiness::NotAdopted,
@@ -72,6 +76,8 @@ impl Readiness {
         Readiness::NoQuorum,
         Readiness::Cooldown,
         Readiness::LoginRefused,
+        Readiness::Unproven,
+        Readiness::WouldBlock,
     ];
 
     /// Returns the metric label.
@@ -91,6 +97,8 @@ impl Readiness {
             Readiness::NoQuorum => "no_quorum",
             Readiness::Cooldown => "cooldown",
             Readiness::LoginRefused => "login_refused",
+            Readiness::Unproven => "unproven",
+            Readiness::WouldBlock => "would_block",
         }
     }
 }
@@ -141,21 +149,70 @@ impl Forecast {
 
 /// Predicts the result of losing the primary now. `cooling` means that `failover.cooldown` has not elapsed.
 pub fn failover(ctx: &Context<'_>, cooling: bool) -> Readiness {
+    match election(ctx, cooling) {
+        Readiness::Ready => missing_proof(ctx).map_or(Readiness::Ready, |(readiness, _)| readiness),
+        readiness => readiness,
+    }
+}
+
+/// Predicts whether an election would promote another server.
+fn election(ctx: &Context<'_>, cooling: bool) -> Readiness {
     if !ctx.view.snapshot.is_usable() {
         return Readiness::NoZookeeper;
     }
     let Some(topology) = ctx.topology().map(|seen| &seen.record) else { return Readiness::NotAdopted };
     let Some(primary) = &topology.primary else { return Readiness::NoPrimary };
-    // Refused logins are only reported. They impair a failover, but must not keep it from being attempted.
-    let refuses_logins = |agent: &&AgentRecord| problems::has(agent, IneligibleKind::LoginRefused);
     match failover_from(ctx, topology, primary, cooling) {
         // Such a primary keeps its role if only mysqld fails (`policy::failover_blocker`).
         Readiness::Ready if is_manual(ctx, primary) => Readiness::NotAutomatic,
-        Readiness::Ready if automatic_candidates(ctx, topology, primary).iter().all(refuses_logins) => {
-            Readiness::LoginRefused
-        }
         readiness => readiness,
     }
+}
+
+/// Returns what keeps us from knowing that the records are true, and that the winner of an election could commit. This
+/// changes only the forecast. It never keeps a failover from being attempted.
+fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
+    let topology = &ctx.topology()?.record;
+    let (primary, durability) = (topology.primary.as_ref()?, &topology.durability);
+    for name in durability.sync.iter().chain([primary]) {
+        let mut problems = ctx.server_of(name).into_iter().flat_map(|server| &server.ineligible);
+        if let Some(problem) = problems.find(|problem| problem.fault == IneligibleKind::Unobserved) {
+            return Some((Readiness::Unproven, format!("{name}: {}", problem.why)));
+        }
+    }
+    let seen_by_primary = ctx.server_of(primary).and_then(|server| server.rehearsals.as_ref());
+    let is_silent =
+        |name: &&String| seen_by_primary.is_some_and(|seen| seen.results.get(*name) == Some(&Rehearsal::Silent));
+    if let Some(name) = durability.sync.iter().find(is_silent) {
+        return Some((Readiness::Unproven, format!("the agent on {name} has stopped reporting")));
+    }
+    // Reports are published at different times, so only replicas that have been idle for a while are compared.
+    let is_idle = |agent: &&AgentRecord| {
+        let server = agent.server.as_ref();
+        server.is_some_and(|server| server.lag_ms > Some(SMALL_LAG_MS) && server.executed.contains(&server.retrieved))
+    };
+    if voters(ctx, Some(primary), false).iter().all(is_idle)
+        && let Some(why) = ExpectedVotes::without(ctx, Some(primary)).obstacle(ctx, topology)
+    {
+        return Some((Readiness::Unproven, format!("{why}, except {primary}; hint: look for IGNORE_SERVER_IDS")));
+    }
+    let (snapshot, candidates) = (&ctx.view.snapshot, automatic_candidates(ctx, topology, primary));
+    // Any of them may win.
+    for agent in &candidates {
+        if let Some(found) = rehearsals::obstacle(snapshot, &agent.name) {
+            return Some((if found.refused { Readiness::LoginRefused } else { Readiness::Unproven }, found.why));
+        }
+        let replicas = rehearsals::future_replicas(snapshot, &agent.name).len();
+        if durability.mode == DurabilityMode::Lossless && agent.never_degrades && !durability.is_enough(replicas) {
+            let (name, count) = (&agent.name, durability.ack_count());
+            let text =
+                format!("{name} would have {replicas} of {count} required replicas, and degrade.allow_times is 0");
+            return Some((Readiness::WouldBlock, text));
+        }
+    }
+    let text = "every candidate refuses new logins of its agent; hint: mysql-ha-agent check";
+    let refuses_logins = |agent: &&AgentRecord| problems::has(agent, IneligibleKind::LoginRefused);
+    candidates.iter().all(refuses_logins).then(|| (Readiness::LoginRefused, text.to_owned()))
 }
 
 fn is_manual(ctx: &Context<'_>, name: &str) -> bool {
@@ -276,7 +333,10 @@ pub fn failover_time(ctx: &Context<'_>) -> Option<Duration> {
 
 /// Returns the result of [`failover`] with an explanation, and the estimated time and loss.
 pub fn forecast(ctx: &Context<'_>, cooldown: Option<Duration>) -> Forecast {
-    let readiness = failover(ctx, cooldown.is_some());
+    explain(ctx, failover(ctx, cooldown.is_some()), cooldown)
+}
+
+fn explain(ctx: &Context<'_>, readiness: Readiness, cooldown: Option<Duration>) -> Forecast {
     let topology = ctx.topology().map(|seen| &seen.record);
     let lost = topology.filter(|_| readiness == Readiness::Ready).and_then(|topology| would_be_lost(ctx, topology));
     Forecast {
@@ -298,7 +358,8 @@ pub fn forecast_after_crash(ctx: &Context<'_>, ages: &Ages, newest: Option<&Hist
         (topology.record.primary, topology.record.reason) = (Some(ctx.me().to_owned()), Reason::Primary);
     }
     let ctx = &Context { view: &view, now: ctx.now };
-    forecast(ctx, estimate_cooldown(ctx, ages, newest))
+    let cooldown = estimate_cooldown(ctx, ages, newest);
+    explain(ctx, election(ctx, cooldown.is_some()), cooldown)
 }
 
 fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown: Option<Duration>) -> String {
@@ -324,7 +385,9 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown
         Readiness::Paused => "automatic failover is paused",
         Readiness::Degraded => "durability is degraded: acknowledged writes may exist only on the primary",
         Readiness::UnmanagedReplica => "writes acknowledged only by an unmanaged semi-sync replica would be lost",
-        Readiness::LoginRefused => "a password is expired or wrong on every candidate; hint: mysql-ha-agent check",
+        Readiness::LoginRefused | Readiness::Unproven | Readiness::WouldBlock => {
+            return missing_proof(ctx).map(|(_, text)| text).unwrap_or_default();
+        }
         Readiness::NoCandidate => "no replica is eligible for promotion",
         Readiness::NotAutomatic if ctx.last_writer().is_some_and(|primary| is_manual(ctx, primary)) => {
             "failover.mode is manual on the primary, which keeps its role if mysqld fails"

@@ -28,12 +28,6 @@ pub(crate) fn account(config: &Config, location: Location, user: &str, password:
     }
 }
 
-/// Returns this server as replicas reach it: at its advertised address, with the replication account.
-pub(crate) fn replication_target(config: &Config) -> Option<Target> {
-    let location = Location::tcp(&config.mysql.advertise.to_string()).ok()?;
-    Some(account(config, location, &config.mysql.replication.user, &config.mysql.replication.password))
-}
-
 pub(crate) fn tcp(address: &HostPort) -> Location {
     Location::Tcp { host: address.host.clone(), port: address.port }
 }

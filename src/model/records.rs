@@ -651,6 +651,50 @@ pub struct ServerRecord {
     /// nothing more in that epoch. Unlike `read_in`, this is kept when mysqld dies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub led_in: Option<u64>,
+    /// Whether it could replicate from each other member. None in `observe` mode, and from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rehearsals: Option<Rehearsals>,
+}
+
+/// A member's part in the rehearsals (`docs/readiness.md#rehearsals`).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rehearsals {
+    /// The latest result, by the name of the source.
+    pub results: BTreeMap<String, Rehearsal>,
+    /// What the others compare themselves with. They send it no query.
+    pub source: SourceState,
+}
+
+/// Whether a replica could attach to a source.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Rehearsal {
+    /// It could.
+    Passed,
+    /// It could not, with the server's error.
+    Refused(String),
+    /// The source does not answer, with the details.
+    Unproven(String),
+    /// The source's agent has stopped reporting. Its record remains until its session expires.
+    Silent,
+}
+
+/// A server as a replication source.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SourceState {
+    /// Changes with each restart, and each statement that may have changed an account or a certificate.
+    pub accounts_version: String,
+    /// `@@gtid_purged`. Empty if that exceeds 8 KiB.
+    pub purged: GtidSet,
+    /// `@@protocol_compression_algorithms`. Empty before the first reading.
+    pub compression: String,
+    /// `@@require_secure_transport`.
+    pub requires_tls: bool,
+    /// Why it could neither take over nor change its source, if so.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
 }
 
 impl ServerRecord {
@@ -678,6 +722,9 @@ pub struct SourceRecord {
     pub io_running: bool,
     /// The applier is running.
     pub sql_running: bool,
+    /// The applier has stopped with an error.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub applier_failed: bool,
     /// The last error of either thread.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -897,8 +944,10 @@ pub enum IneligibleKind {
     DiskNearlyFull,
     /// The semi-sync source plugin is not loaded.
     SemiSync,
-    /// The server refuses new logins. Existing connections last only until the next restart.
+    /// The server refuses new logins of its agent, or of the replicas that it would need.
     LoginRefused,
+    /// The agent has no recent reading of the server.
+    Unobserved,
     /// A recent promotion failed to enable writes.
     CannotOpen,
     /// `mysql.advertise` points to another server.

@@ -9,7 +9,7 @@ use super::filtered::FilteredData;
 use super::gtid::GtidSet;
 use super::high_water_mark::HighWaterMark;
 use super::reason::Reason;
-use super::records::DivergenceRecord;
+use super::records::{DivergenceRecord, Rehearsals};
 use super::rejoin::{CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
 use super::time::Moment;
 use super::unit::{Start, Termination, UnitObservation};
@@ -47,6 +47,8 @@ pub struct Server {
     pub events_pending: bool,
     /// Why the server refuses new logins from the agent. Existing connections may still work.
     pub login_refused: Option<String>,
+    /// The results of logging in to the other members. `None` if this agent does not rehearse.
+    pub rehearsals: Option<Rehearsals>,
     /// The mysqld process whose last heartbeat gained no GTID.
     pub unlogged_in: Option<String>,
     /// The last probe attempt failed while mysqld was alive. `health` has the verdict.

@@ -147,16 +147,23 @@ impl Target {
         text
     }
 
-    /// Logs in and disconnects, without sending a statement.
+    /// Logs in, and checks that the account has `REPLICATION SLAVE` by preparing a statement. `tls` overrides this
+    /// target's settings.
     ///
-    /// This is safe with a hostile server: no result set is parsed, and the RSA encryption, whose cost the server
-    /// chooses, runs outside the runtime's worker threads. `limit` does not interrupt that computation.
-    pub(crate) async fn try_login(self, limit: Duration) -> Result<(), MysqlError> {
+    /// This is safe with a hostile server. No result set is parsed, and a prepared statement has at most 65,535
+    /// columns. The RSA encryption, whose cost the server chooses, runs outside the runtime's worker threads. `limit`
+    /// does not interrupt that computation.
+    pub(crate) async fn try_replica_login(self, tls: Option<SslOpts>, limit: Duration) -> Result<(), MysqlError> {
         let at = self.location.to_string();
         let login = async move {
             let exchange = async {
-                let conn = self.connect().await?;
-                driver::contained(conn.disconnect()).await.map_err(|error| self.classify(error))
+                let own = self.opts().await?;
+                let tls = tls.or_else(|| own.ssl_opts().cloned());
+                let options = OptsBuilder::from_opts(own).ssl_opts(tls).max_allowed_packet(Some(1 << 16));
+                let mut conn = driver::connect(options.into()).await.map_err(|error| self.classify(error))?;
+                let prepared = driver::contained(conn.prep("SHOW REPLICAS")).await.map(drop);
+                let _ = driver::contained(conn.disconnect()).await;
+                prepared.map_err(|error| self.classify(error))
             };
             within(limit, &self.location.to_string(), exchange).await
         };
@@ -201,7 +208,7 @@ impl Target {
 }
 
 /// Trusts only the configured CAs, and verifies the host name.
-fn ssl_options(material: &Material) -> SslOpts {
+pub(super) fn ssl_options(material: &Material) -> SslOpts {
     let bytes = |pem: &str| pem.as_bytes().to_vec().into();
     let identity = material.identity.as_ref().map(|(chain, key)| ClientIdentity::new(bytes(chain), bytes(key)));
     SslOpts::default()
@@ -220,7 +227,7 @@ fn session(lock_wait: u64) -> String {
         "SET SESSION autocommit=1, sql_mode='', time_zone='+00:00', max_execution_time=0, wait_timeout=16777216, \
          innodb_lock_wait_timeout=1, lock_wait_timeout={lock_wait}, sql_quote_show_create=1, \
          sql_select_limit=18446744073709551615, sql_big_selects=1, sql_safe_updates=0, completion_type='NO_CHAIN', \
-         {UTF8}"
+         transaction_read_only=0, {UTF8}"
     )
 }
 

@@ -67,6 +67,7 @@ pub(crate) mod code {
     pub(crate) const LOCK_WAIT_TIMEOUT: u16 = 1205;
     pub(crate) const DEADLOCK: u16 = 1213;
     pub(crate) const INTERRUPTED: u16 = 1317;
+    pub(crate) const TOO_MANY_PREPARED: u16 = 1461;
     pub(crate) const QUERY_TIMEOUT: u16 = 3024;
     pub(crate) const OFFLINE_MODE: u16 = 3032;
 }
@@ -85,6 +86,9 @@ impl MysqlError {
                     .to_owned()
             }
             (Error::Io(IoError::Io(error)), Some(files)) => diagnosis::of_io(error, host, files)?,
+            (Error::Io(IoError::Io(error)), None) => {
+                format!("TLS failed: {}", error.get_ref()?.downcast_ref::<rustls::Error>()?)
+            }
             (Error::Io(IoError::Tls(error)), _) => format!("TLS failed: {error}; hint: check the files in mysql.tls"),
             _ => return None,
         };

@@ -66,6 +66,7 @@ mod peer;
 mod plugins;
 pub mod probe;
 pub(crate) mod provision;
+pub(crate) mod rehearsal;
 mod relay_log;
 mod semisync;
 pub mod setup;

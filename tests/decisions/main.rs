@@ -13,6 +13,7 @@ mod eligibility;
 mod eviction;
 mod failsafe;
 mod fences;
+mod history;
 mod hooks;
 mod large_transactions;
 mod non_sync;

@@ -42,6 +42,21 @@ pub(crate) fn all() -> Vec<Scenario> {
     let mut all = Vec::new();
     let mut case =
         |rule, reason, actions, name, world: World| all.push(Scenario { name, rule, reason, actions, world });
+    case(
+        "H1",
+        "mysql_down",
+        "Release",
+        "the primary restarts with older data",
+        primary().with(|w| {
+            w.lease().watermark = gtids(9);
+            (w.facts().executed, w.facts().incarnation, w.facts().super_read_only) = (gtids(5), "db1/2".into(), true);
+        }),
+    );
+    case("H2", "diverged", "Members", "a replica's history is reset", replica().with(super::history::reset));
+    for name in ["db1", "db2"] {
+        let world = replica().with(|w| super::history::detach(w, name)).with(|w| w.channel().io = IoThread::No);
+        case("H3", "replication_broken", "", "no repair across a reset", world);
+    }
     before_roles(&mut case);
     adoption(&mut case);
     holder(&mut case);

@@ -80,7 +80,7 @@ fn agent_password_rotated() {
             if eligibility_problems.contains("refuses new connections") { Err(eligibility_problems) } else { Ok(()) }
         })
         .await;
-        // This time the connections survive. The agent checks its login every 30 s.
+        // This time the connections survive. The agent checks its login regularly.
         db1.execute(&[another]).await;
         wait_for_problem(&bed.cluster, "db1", "refuses new connections").await;
         wait_for("status reports the login problem", LIMIT, async || {

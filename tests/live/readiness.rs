@@ -148,9 +148,6 @@ fn check_names_settings_that_spoil_a_failover() {
             ("warn", "replication-password", "7 DAY"),
         ];
         assert_check(&cluster, "db1", &expected).await;
-        db1.execute(&["ALTER USER repl PASSWORD EXPIRE"]).await;
-        cluster.start_agents();
-        super::accounts::wait_for_problem(&cluster, "db1", "'repl' has expired").await;
     });
 }
 

@@ -412,6 +412,7 @@ fn agent(name: &str) -> AgentRecord {
                 server_uuid: Some(uuid("db1")),
                 io_running: true,
                 sql_running: true,
+                applier_failed: false,
                 error: None,
             }),
             lag_ms: replicates.then_some(500),
@@ -432,6 +433,7 @@ fn agent(name: &str) -> AgentRecord {
             incarnation: Some(name.into()),
             read_in: Some(7),
             led_in: None,
+            rehearsals: None,
         }),
     }
 }

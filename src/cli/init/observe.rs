@@ -119,7 +119,7 @@ pub(super) async fn replication_login(config: &Config, primary: &AgentRecord, ca
     if let Some(file) = &ca {
         target = target.with_tls(Files::new("mysql.tls", format!("/proc/self/fd/{}", file.as_raw_fd()).into(), None));
     }
-    target.try_login(STATEMENT_TIMEOUT).await.map_err(|error| match error {
+    target.try_replica_login(None, STATEMENT_TIMEOUT).await.map_err(|error| match error {
         MysqlError::AccessDenied { .. } => format!(
             "the primary denies access to the account {}; hint: run 'mysql-ha-agent init --replicas {}' on {name}",
             replication.user, config.name

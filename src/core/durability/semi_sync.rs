@@ -12,16 +12,19 @@ use super::unmanaged::Tracker;
 use super::{ack_count, settings};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
-use crate::core::eligibility::problems;
+use crate::core::eligibility::{problems, rehearsals};
 use crate::core::message::incident;
 use crate::core::non_sync;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{Durability, IneligibleKind, Role, ServerRecord, Topology};
+use crate::model::records::{AgentRecord, Durability, IneligibleKind, Role, ServerRecord, Topology};
 
 /// Initial delay before an unacknowledged marker is repeated. It doubles each time.
 const MARKER_DELAY: Duration = Duration::from_secs(3);
+
+/// How long after a promotion a replica that reports a problem may still attach. It retries every second.
+const ATTACH_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Maximum delay between markers.
 const MAX_MARKER_DELAY: Duration = Duration::from_secs(300);
@@ -67,7 +70,7 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
     let cause = if state.just_promoted && !durability.is_enough(running) {
         // Semi-sync returns only after the usual number of successes.
         state.degrade = Counters::default();
-        format!("{running} of {} required replicas are running", durability.ack_count())
+        format!("{running} of {} required replicas can attach", durability.ack_count())
     } else if state.degrade.too_many_failures(policy) {
         format!("no acknowledgement {times} times in a row ({:.1} s each)", policy.period.as_secs_f64())
     } else {
@@ -84,15 +87,27 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
     Some(record_durability(topology, next, vec![incident_op], text))
 }
 
-/// Counts the other members that may acknowledge and are not known to be down. A member without an agent counts as
-/// down, because nothing would change its source to this server. So do one with an `UNTIL` condition, and a deposed
-/// primary, whose last record stays until its session ends.
+/// Counts the other members that may still attach and acknowledge. A member without an agent cannot, because nothing
+/// would change its source to this server. Neither can a deposed primary, whose last record outlasts it.
 fn running_replicas(ctx: &Context<'_>, topology: &Topology) -> usize {
     let is_deposed = |server: &ServerRecord| topology.reason == Reason::FastTakeover && server.writable;
     let may_acknowledge = |name: &&String| *name != ctx.me() && !non_sync::is_outside(&ctx.view.snapshot, name);
+    let is_late = ctx.view.server.opened.is_some_and(|at| ctx.now.since(at) > ATTACH_TIMEOUT);
+    let is_refused = |agent: &AgentRecord, server: &ServerRecord| {
+        let source = server.source.as_ref().filter(|source| source.address == ctx.view.config.address);
+        source.is_none_or(|source| !source.io_running)
+            && (source.is_some_and(|source| source.error.is_some())
+                || rehearsals::between(agent, ctx.me()).is_some_and(|found| found.refused))
+    };
+    let is_lost = |agent: &AgentRecord, server: &ServerRecord| {
+        let is_stuck = rehearsals::needs_operator(server) || is_refused(agent, server);
+        !server.healthy
+            || is_deposed(server)
+            || problems::has(agent, IneligibleKind::ApplierUntil)
+            || (is_late && is_stuck)
+    };
     let agents = topology.members.keys().filter(may_acknowledge).filter_map(|name| ctx.agent(name));
-    let agents = agents.filter(|agent| !problems::has(agent, IneligibleKind::ApplierUntil));
-    agents.filter(|agent| agent.server.as_ref().is_none_or(|server| server.healthy && !is_deposed(server))).count()
+    agents.filter(|agent| agent.server.as_ref().is_none_or(|server| !is_lost(agent, server))).count()
 }
 
 /// Commits a marker if commits are blocked and a member has since enabled semi-sync

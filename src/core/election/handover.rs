@@ -30,7 +30,7 @@ pub(super) fn accept(ctx: &Context<'_>, election: &mut Election, cause: Reason) 
     // The old primary still logs maintenance statements. They can be classified once they are applied.
     let (received, writer) = (facts.received(), topology.record.members.get(ctx.last_writer()?)?);
     let beyond = received.subtract(&handover.final_set);
-    let late = no_ops::originating_at(&beyond, &writer.server_uuid);
+    let late = beyond.of_server(&writer.server_uuid);
     if !late.is_empty() && ctx.channel().is_some_and(|channel| channel.io != IoThread::No) {
         let text = "switchover: the old primary is still logging statements; stopping the IO thread";
         return Some(Outcome::wait(Role::Replica, Reason::CatchingUp, text).mysql(MysqlAction::StopIo).urgent());

@@ -6,7 +6,7 @@ use crate::core::context::Context;
 use crate::core::message::describe_errant;
 use crate::core::non_sync;
 use crate::model::backlog::FAR;
-use crate::model::records::{AgentRecord, MemberState, Mode, ServerRecord, Topology};
+use crate::model::records::{AgentRecord, IneligibleKind, MemberState, Mode, ServerRecord, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 
 /// Returns whether an agent's configuration and manual fence state allow it to be promoted without being named.
@@ -121,7 +121,9 @@ pub(crate) fn deprioritized(ctx: &Context<'_>, state: &Eligibility) -> Option<St
         return Some("replica.sync is false".to_owned());
     }
     let topology = &ctx.topology()?.record;
-    let problems = problems::local_problems(ctx, state);
+    let mut problems = problems::local_problems(ctx, state);
+    // Missing evidence changes only the forecast. The vote itself needs a new reading.
+    problems.retain(|problem| problem.fault != IneligibleKind::Unobserved);
     if let Some(problem) = problems.iter().find(|problem| !problem.is_last_resort()) {
         return Some(problem.why.clone());
     }

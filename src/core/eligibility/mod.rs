@@ -4,3 +4,4 @@ pub mod candidates;
 pub mod filters;
 pub mod no_ops;
 pub mod problems;
+pub(crate) mod rehearsals;

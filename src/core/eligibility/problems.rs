@@ -17,7 +17,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::filters;
+use super::{filters, rehearsals};
 use crate::core::context::Context;
 use crate::core::flushing;
 use crate::core::message::plural;
@@ -32,6 +32,9 @@ const WRITE_ENABLE_PENALTY: Duration = Duration::from_secs(60);
 
 /// How long a running replication thread may go without progress.
 const NO_PROGRESS: Duration = Duration::from_secs(30);
+
+/// The age at which a reading is no longer evidence, unless probes are configured to be slower.
+const MAX_READING_AGE: Duration = Duration::from_secs(8);
 
 /// Describes [`IneligibleKind::ApplierUntil`].
 pub(crate) const APPLIER_UNTIL: &str = "the applier has an UNTIL condition, so the agent leaves replication as it is; \
@@ -156,7 +159,21 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
         let why = format!("MySQL refuses new connections from the agent: {why}");
         Ineligibility::new(IneligibleKind::LoginRefused, why)
     }));
+    let is_candidate = ctx.last_writer() != Some(ctx.me()) && !ctx.view.config.non_sync;
+    let refusal = rehearsals::obstacle(&ctx.view.snapshot, ctx.me()).filter(|found| found.refused && is_candidate);
+    problems.extend(refusal.map(|found| Ineligibility::new(IneligibleKind::LoginRefused, found.why)));
+    problems.extend(unobserved(ctx).map(|why| Ineligibility::new(IneligibleKind::Unobserved, why)));
     problems
+}
+
+/// Returns why the last reading of a running server is no evidence. A vote needs a new one.
+fn unobserved(ctx: &Context<'_>) -> Option<String> {
+    let config = &ctx.view.config;
+    // A probe of a blocked primary takes up to four timeouts.
+    let limit = (config.heartbeat_interval + config.heartbeat_timeout * 4).max(MAX_READING_AGE);
+    let is_old = !ctx.exited() && ctx.now.since(ctx.facts_at()?) > limit;
+    let old = || format!("the agent has been unable to read the server's state for more than {} s", limit.as_secs());
+    ctx.view.server.unsupported.clone().or_else(|| is_old.then(old))
 }
 
 /// Reports that the server may lack acknowledged writes. All causes are published as one kind, on which older agents act

@@ -141,6 +141,7 @@ fn server_record(server: &Server, facts: &ServerFacts, lag: Option<Duration>, ma
         incarnation: Some(facts.data_incarnation()),
         read_in: None,
         led_in: None,
+        rehearsals: server.rehearsals.clone(),
     }
 }
 
@@ -157,6 +158,7 @@ fn source_record(channel: &Channel) -> SourceRecord {
         server_uuid: Some(channel.source_uuid.clone()).filter(|uuid| !uuid.is_empty()),
         io_running: channel.io == IoThread::Yes,
         sql_running: channel.sql_running,
+        applier_failed: !channel.sql_running && channel.sql_errno != 0,
         error,
     }
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::core::durability::eviction;
 use crate::core::durability::unmanaged::HINT;
-use crate::core::eligibility::candidates;
+use crate::core::eligibility::{candidates, rehearsals};
 use crate::core::message::with_hint;
 use crate::core::readiness::{Ages, Forecast, Readiness};
 use crate::core::{non_sync, policy};
@@ -417,6 +417,14 @@ fn eligibility_warnings(topology: Option<&Topology>, snapshot: &ClusterSnapshot)
         let newer =
             newer.and_then(|topology| candidates::too_new(snapshot, topology, name, topology.last_writer.as_deref()));
         all.extend(newer.map(|why| format!("{name} has an eligibility problem: {why}")));
+        if primary.is_some_and(|primary| primary != name) && !node.record.non_sync {
+            let replicas = snapshot.agents.iter().filter(|(replica, _)| primary != Some(replica));
+            let breaks = replicas.filter_map(|(_, replica)| rehearsals::between(&replica.record, name));
+            // A break that the candidate cannot afford is already an eligibility problem.
+            let is_new = |why: &String| !all.iter().any(|warning: &String| warning.ends_with(why));
+            let refusals: Vec<_> = breaks.filter(|found| found.refused).map(|found| found.why).filter(is_new).collect();
+            all.extend(refusals);
+        }
     }
     all
 }

@@ -1,0 +1,69 @@
+//! Whether the replicas could attach to a new primary, according to the rehearsals that their agents publish
+//! (`docs/readiness.md#rehearsals`).
+
+use crate::core::non_sync;
+use crate::model::records::{AgentRecord, IneligibleKind, Rehearsal, ServerRecord};
+use crate::model::snapshot::ClusterSnapshot;
+
+/// A replica that is not proven to be able to attach.
+#[derive(Debug)]
+pub(crate) struct Break {
+    /// The server has refused it. Otherwise evidence is missing.
+    pub refused: bool,
+    pub why: String,
+}
+
+fn local_obstacle(agent: &AgentRecord) -> Option<Break> {
+    let why = agent.server.as_ref()?.rehearsals.as_ref()?.source.obstacle.as_ref()?;
+    Some(Break { refused: true, why: format!("{} could not change its role or source: {why}", agent.name) })
+}
+
+/// Returns why `replica` may be unable to replicate from `source`. An agent that does not rehearse is trusted.
+pub(crate) fn between(replica: &AgentRecord, source: &str) -> Option<Break> {
+    if let Some(found) = local_obstacle(replica) {
+        return Some(found);
+    }
+    let name = &replica.name;
+    let server = replica.server.as_ref()?;
+    let (refused, why) = match server.rehearsals.as_ref()?.results.get(source) {
+        // The channel has options that the agent cannot imitate, so it must work too.
+        Some(Rehearsal::Passed) => {
+            let error = server.source.as_ref().filter(|channel| !channel.io_running)?.error.as_ref()?;
+            (false, format!("{name} may be unable to replicate from {source}, because its channel fails: {error}"))
+        }
+        Some(Rehearsal::Refused(why)) => (true, format!("{name} could not replicate from {source}: {why}")),
+        Some(Rehearsal::Unproven(why)) => (false, format!("{name} may be unable to replicate from {source}: {why}")),
+        Some(Rehearsal::Silent) => (false, format!("the agent on {source} has stopped reporting")),
+        None => (false, format!("{name} has not tested its login on {source} yet")),
+    };
+    Some(Break { refused, why })
+}
+
+/// Returns whether a replica will not acknowledge for a new primary until an operator has repaired it.
+pub(crate) fn needs_operator(server: &ServerRecord) -> bool {
+    let is_excluded = |kind| matches!(kind, IneligibleKind::Filters | IneligibleKind::ApplierUntil);
+    let applier_failed = server.source.as_ref().is_some_and(|source| source.applier_failed);
+    applier_failed || !server.errant.is_empty() || server.ineligible.iter().any(|problem| is_excluded(problem.fault))
+}
+
+/// Returns the running members that would acknowledge the commits of `candidate` after a failover.
+pub(crate) fn future_replicas<'a>(snapshot: &'a ClusterSnapshot, candidate: &str) -> Vec<&'a AgentRecord> {
+    let members = snapshot.topology.record().into_iter().flat_map(|topology| topology.members.keys());
+    members
+        .filter(|name| *name != candidate && snapshot.last_writer() != Some(name))
+        .filter(|name| !non_sync::is_outside(snapshot, name))
+        .filter_map(|name| Some(&snapshot.agents.get(name)?.record))
+        .filter(|agent| agent.server.as_ref().is_some_and(|server| server.healthy && !needs_operator(server)))
+        .collect()
+}
+
+/// Returns a break that would leave `candidate` with fewer replicas than the ack count.
+pub(crate) fn obstacle(snapshot: &ClusterSnapshot, candidate: &str) -> Option<Break> {
+    if let Some(found) = local_obstacle(&snapshot.agents.get(candidate)?.record) {
+        return Some(found);
+    }
+    let replicas = future_replicas(snapshot, candidate);
+    let breaks: Vec<Break> = replicas.iter().filter_map(|replica| between(replica, candidate)).collect();
+    let is_enough = snapshot.topology.record()?.durability.is_enough(replicas.len() - breaks.len());
+    breaks.into_iter().filter(|_| !is_enough).max_by_key(|found| found.refused)
+}

@@ -1,0 +1,163 @@
+//! Resets of the GTID history, and rehearsals.
+
+use std::time::Duration;
+
+use mysql_ha_agent::core::context::Context;
+use mysql_ha_agent::core::decision::Decision;
+use mysql_ha_agent::core::readiness::forecast;
+use mysql_ha_agent::model::action::{Op, Record};
+use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::records::{DurabilityMode, IneligibleKind, Rehearsal, Rehearsals, Topology};
+use support::world::{T, World, gtids, names, primary, replica, uuid, voted, write};
+
+/// Gives the world a later reading with this many transactions.
+fn read(world: &mut World, executed: u64) {
+    world.now = world.now + Duration::from_millis(10);
+    world.facts().executed = gtids(executed);
+    world.view.server.facts.as_mut().unwrap().1 = world.now;
+}
+
+pub(crate) fn reset(world: &mut World) {
+    world.step();
+    read(world, 1);
+}
+
+pub(crate) fn detach(world: &mut World, name: &str) {
+    world.topology().detached.insert(uuid(name));
+}
+
+fn written(decision: &Decision) -> Topology {
+    let topology = write(decision).ops.iter().find_map(|op| match op {
+        Op::Set(_, Record::Topology(topology), _) => Some((**topology).clone()),
+        _ => None,
+    });
+    topology.unwrap()
+}
+
+fn detached(topology: &Topology) -> Vec<&str> {
+    topology.members.keys().map(String::as_str).filter(|name| topology.is_detached(name)).collect()
+}
+
+#[test]
+fn a_reset_primary_keeps_its_role_and_forgets_the_old_watermark() {
+    let mut world = primary().with(|w| w.topology().durability.floor = gtids(5)).with(reset);
+    let decision = world.step();
+    let next = written(&decision);
+    assert_eq!((detached(&next), next.durability.degraded), (vec!["db2", "db3"], true));
+    assert_eq!(decision.watermark_limit, None, "the replicas may still be needed until the write succeeds");
+    *world.topology() = next;
+    let decision = world.step();
+    assert_ne!(decision.rule, "H2");
+    assert_eq!(decision.watermark_limit, Some(gtids(1)));
+}
+
+#[test]
+fn a_primary_that_may_not_degrade_detaches_itself_unless_it_has_committed() {
+    let never = primary().with(|w| w.view.config.degrade.times = None);
+    let was_reset = never.clone().with(reset);
+    let next = written(&was_reset.clone().with(|w| w.facts().executed = GtidSet::new()).step());
+    assert_eq!((detached(&next), next.durability.degraded), (vec!["db1"], false));
+    assert_eq!(detached(&written(&was_reset.clone().step())), ["db2", "db3"], "it has committed since");
+
+    let mut world = never.with(|w| w.view.server.unlogged_in = Some(w.facts().incarnation.clone()));
+    let next = written(&world.step());
+    assert_eq!((detached(&next), next.durability.degraded), (vec!["db2", "db3"], true));
+    *world.topology() = next;
+    assert_eq!(names(&world.step()), ["Fence"]);
+}
+
+#[test]
+fn a_reset_is_noticed_after_an_agent_restart() {
+    let mut world = primary().with(|w| w.lease().watermark = gtids(9)).with(|w| w.facts().executed = gtids(1));
+    assert_ne!(world.step().rule, "H2", "the first reading may be older than the lease");
+    read(&mut world, 2);
+    assert_eq!(world.step().rule, "H2");
+}
+
+#[test]
+fn overlapping_readings_and_restarts_are_no_reset() {
+    let mut world = replica();
+    world.step();
+    world.facts().executed = gtids(8);
+    assert_ne!(world.step().rule, "H2");
+    world.facts().incarnation = "another".into();
+    read(&mut world, 5);
+    assert_ne!(world.step().rule, "H2");
+    // The process is unknown.
+    world.facts().uptime = Some(Duration::ZERO);
+    read(&mut world, 1);
+    assert_ne!(world.step().rule, "H2");
+}
+
+#[test]
+fn a_detached_server_does_not_vote_even_as_the_last_writer() {
+    for last_writer in ["db1", "db2"] {
+        let mut world = voted().with(|w| detach(w, "db2"));
+        (world.topology().last_writer, world.lease().name) = (Some(last_writer.into()), last_writer.into());
+        assert_eq!(world.step().rule, "R6");
+    }
+}
+
+#[test]
+fn a_replica_with_a_gap_does_not_vote() {
+    let with_gap = |w: &mut World| {
+        (w.facts().executed, w.lease().watermark) = (gtids(7).subtract(&gtids(5)).union(&gtids(4)), gtids(9));
+    };
+    assert_eq!(voted().with(with_gap).step().rule, "R6");
+    assert_ne!(voted().with(with_gap).with(|w| w.facts().commits_in_order = false).step().rule, "R6");
+}
+
+fn rehearse(world: &mut World, replica: &str, source: &str, result: Option<Rehearsal>) {
+    let results = result.map(|result| (source.to_owned(), result)).into_iter().collect();
+    world.agent(replica).rehearsals = Some(Rehearsals { results, ..Rehearsals::default() });
+}
+
+fn reason(world: &World) -> &'static str {
+    forecast(&Context { view: &world.view, now: world.now }, None).reason
+}
+
+#[test]
+fn readiness_needs_a_passed_rehearsal_toward_every_candidate() {
+    for (result, expected) in [
+        (Some(Rehearsal::Passed), "ready"),
+        (None, "unproven"),
+        (Some(Rehearsal::Unproven("timeout".into())), "unproven"),
+        (Some(Rehearsal::Refused("denied".into())), "login_refused"),
+    ] {
+        let mut world = replica().with(|w| rehearse(w, "db3", "db2", result));
+        assert_eq!(reason(&world), expected);
+        let defers = world.step().ineligible.iter().any(|problem| problem.is_last_resort());
+        assert_eq!(defers, expected == "login_refused", "missing evidence must not change an election");
+    }
+}
+
+#[test]
+fn readiness_needs_recent_readings() {
+    assert_eq!(reason(&replica().with(|w| rehearse(w, "db1", "db3", Some(Rehearsal::Silent)))), "unproven");
+    let mut world = replica().with(|w| w.now = w.now + T);
+    let problems = world.step().ineligible;
+    assert_eq!(problems[0].fault, IneligibleKind::Unobserved);
+    for name in ["db1", "db3"] {
+        assert_eq!(reason(&replica().with(|w| w.agent(name).ineligible.clone_from(&problems))), "unproven");
+    }
+}
+
+#[test]
+fn readiness_needs_acknowledged_writes_to_arrive() {
+    let mut world = replica().with(|w| w.lease().watermark = gtids(20));
+    assert_eq!(reason(&world), "ready", "the reports may be older than the lease");
+    for name in ["db2", "db3"] {
+        world.agent(name).lag_ms = Some(6_000);
+    }
+    assert_eq!(reason(&world), "unproven");
+}
+
+#[test]
+fn a_primary_that_could_never_commit_is_no_failover() {
+    let mut world = replica().with(|w| w.topology().durability.sync_replicas = 2);
+    assert_eq!(reason(&world), "ready");
+    world.view.snapshot.agents.get_mut("db2").unwrap().record.never_degrades = true;
+    assert_eq!(reason(&world), "would_block");
+    world.topology().durability.mode = DurabilityMode::Async;
+    assert_eq!(reason(&world), "ready");
+}
