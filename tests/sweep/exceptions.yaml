@@ -24,6 +24,19 @@
 
 - allow: >-
     set:read_only=ON@primary set:super_read_only=ON@primary set:offline_mode=ON@primary shutdown@primary
-    restore-own-snapshot@primary restore-on-failed-primary@primary stop-logging@primary
+    restore-own-snapshot@primary restore-on-failed-primary@primary stop-primary-logging@primary
   checks: [primary]
   reason: The action itself stops the primary, or leaves it unable to accept writes safely.
+
+- allow: skip-transaction@*
+  checks: [data]
+  reason: An empty transaction with the GTID of a real one cannot be told from it without comparing rows.
+- allow: schema-read-only@*
+  checks: [failover]
+  reason: An unlogged change to a replica's schemas or rows is not noticed.
+- allow: restore-with-other-uuid@*
+  checks: [cause]
+  reason: The agent refuses to start with another member's server_uuid. Only its journal says why.
+- allow: repl-limit@*
+  checks: [failover, data]
+  reason: A rehearsal sends no query, so it does not reach an account's hourly limit on queries.

@@ -70,6 +70,11 @@ impl Queue {
         } else {
             Vec::new()
         };
+        if !cases.is_empty() && !outcome.refused.is_empty() {
+            // An applied case may have caused a refusal. A batch that is refused entirely takes no time.
+            let cases = outcome.refused.iter().map(|(case, _)| case.clone()).collect();
+            state.jobs.push_back(Job { cases, fresh: false });
+        }
         let left = state.jobs.len() + next.len() + state.running - 1;
         state.report.record(outcome, next.is_empty(), left);
         // Splitting takes several rounds, so it goes first.
@@ -81,7 +86,10 @@ impl Queue {
 
 /// Runs jobs on one cluster. After a panic of the harness, it reports the job and continues on a new cluster.
 fn work(number: usize, queue: &Queue, catalog: &Catalog) {
+    let mut name = format!("sweep_{number}");
     while let Some(first) = queue.take() {
+        // The files of a failed cluster are kept.
+        name.push('_');
         let mut current = Some(first);
         let trials = async |sandbox: Sandbox| {
             let mut bench = Bench::start(&sandbox, &catalog.fixture).await;
@@ -90,7 +98,7 @@ fn work(number: usize, queue: &Queue, catalog: &Catalog) {
                 current = queue.take();
             }
         };
-        let result = catch_unwind(AssertUnwindSafe(|| support::run(&format!("sweep_{number}"), trials)));
+        let result = catch_unwind(AssertUnwindSafe(|| support::run(&name, trials)));
         if let (Err(panic), Some(job)) = (result, current) {
             let text = panic.downcast_ref::<String>().cloned().unwrap_or_default();
             queue.finish(Outcome { applied: job.cases, failures: vec![(Check::Sweep, text)], ..Outcome::default() });

@@ -7,11 +7,12 @@ alone: >-
   set:transaction_read_only=*@replica set:transaction_read_only=*@both set:server_id=0@* set:server_id=1@*
   set:server_id=*@both set:max_user_connections=1@both set:require_secure_transport=*@both
   set:protocol_compression_algorithms=zstd@both enforce-password-format@*
-  reset-binary-logs@* reset-primary-* set-gtid-purged@* set-primary-gtid-purged@* stop-logging@*
+  reset-binary-logs@* reset-primary-* set-gtid-purged@* set-primary-gtid-purged@* stop-*logging@*
   lock-instance-and-* lock-by-flush@both fill-connections@both app:fill-connections@both
   shutdown@* stop-agent@* uninstall-semi-sync-*@both user-only-on-primary@*
   repl-password@* repl-drop@* repl-lock@* repl-expire@* repl-revoke@* repl-require-x509@* repl-limit@*
   agent-*@primary stop-applier@both start-until@* skip-transaction@* filter-* second-channel@both
+  source-position@* lock-by-flush@replica
   source-bind@* source-namespace@* source-delay@both source-tls-own-ca@* source-privilege-checks@*
   source-ignore-server-ids@* schema-read-only@* write-on-replica@* restore-own-* restore-with* restore-tablespace@*
   clone-manually@* disable-tls@replica disable-tls@both agent-re*@replica

@@ -77,6 +77,13 @@ impl Session {
     pub(crate) async fn value(&mut self, sql: &str) -> Result<Option<String>, SqlError> {
         Ok(self.column(sql).await?.pop())
     }
+
+    /// Waits until MySQL has counted the last statement, which it does after the reply.
+    pub(crate) async fn finish_statement(&mut self) {
+        if let Some(conn) = &mut self.conn {
+            drop(tokio::time::timeout(PATIENCE, conn.ping()).await);
+        }
+    }
 }
 
 fn lossy(bytes: &[u8]) -> String {

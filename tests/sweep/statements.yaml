@@ -7,7 +7,7 @@
 #           sessions end afterwards.
 #   on      The targets: primary (db1), replica (db2, which an election prefers), follower (db3) or both (db2 and db3).
 #           The default is [primary, replica, both].
-#   local   On a replica, root lifts super_read_only for each statement, and does not log it.
+#   local   On a replica, root pauses the agent and lifts super_read_only for each statement, and does not log it.
 #   cause   If `status` is not ready, it must contain one of these. The default is the name of a target.
 #
 # A step is SQL, or one of these:
@@ -78,7 +78,13 @@ actions:
   stop-logging:
     do: SET GLOBAL binlog_error_action = IGNORE_ERROR; sh touch {data}/binlog.2147483647; try FLUSH LOCAL BINARY LOGS
     undo: sh rm {data}/binlog.2147483647; kill; boot
-    cause: [binary log, binlog, logged]
+    on: [replica, both]
+    cause: [binary log]
+  stop-primary-logging:
+    do: SET GLOBAL binlog_error_action = IGNORE_ERROR; sh touch {data}/binlog.2147483647; try FLUSH LOCAL BINARY LOGS
+    undo: sh rm {data}/binlog.2147483647; kill; boot; at db2 rebuild; at db3 rebuild
+    on: [primary]
+    cause: [binary log]
 
   # Locks and long statements
   lock-read-global: {do: FLUSH TABLES WITH READ LOCK, cause: &lock [lock, block]}
@@ -99,7 +105,7 @@ actions:
       spawn SELECT SLEEP(600) FROM app.t LIMIT 1; SET lock_wait_timeout = 1; try FLUSH NO_WRITE_TO_BINLOG TABLES
     cause: [flush, lock, block]
   lock-by-pending-ddl:
-    do: BEGIN; SELECT COUNT(*) FROM app.data; at db1 spawn ALTER TABLE app.data COMMENT 'changed'
+    do: BEGIN; SELECT COUNT(*) FROM app.words; at db1 spawn ALTER TABLE app.words COMMENT 'changed'
     cause: *lock
   unlock: {do: "LOCK TABLES app.words READ; UNLOCK TABLES; LOCK INSTANCE FOR BACKUP; UNLOCK INSTANCE"}
   open-handler: {do: "USE app; HANDLER t OPEN; HANDLER t READ FIRST"}
@@ -151,7 +157,9 @@ actions:
     do: INSTALL COMPONENT 'file://component_log_sink_json'; UNINSTALL COMPONENT 'file://component_log_sink_json'
     local: true
   loadable-function:
-    do: CREATE FUNCTION service_release_locks RETURNS INT SONAME 'locking_service.so'; DROP FUNCTION service_release_locks
+    do: >-
+      CREATE FUNCTION service_release_locks RETURNS INT SONAME 'locking_service.so';
+      DROP FUNCTION service_release_locks
     local: true
   uninstall-clone: {do: UNINSTALL PLUGIN clone, undo: "try INSTALL PLUGIN clone SONAME 'mysql_clone.so'", local: true}
   uninstall-semi-sync-source:
@@ -183,7 +191,7 @@ actions:
     do: >-
       SET GLOBAL caching_sha2_password_storage_format = 'PBKDF2_SHA512',
       GLOBAL caching_sha2_password_enforce_storage_format = ON
-    undo: SET GLOBAL caching_sha2_password_enforce_storage_format = OFF
+    undo: SET GLOBAL caching_sha2_password_enforce_storage_format = OFF; FLUSH LOCAL PRIVILEGES
     on: [both]
     cause: *login
   user-only-on-primary:
@@ -364,7 +372,7 @@ actions:
     do: change PRIVILEGE_CHECKS_USER = 'app'@'%'
     undo: change PRIVILEGE_CHECKS_USER = NULL
     on: *channels
-    cause: *privilege
+    cause: ["13496", privilege]
   source-row-format:
     do: change REQUIRE_ROW_FORMAT = 1, GTID_ONLY = 1
     on: *channels
@@ -386,7 +394,8 @@ actions:
       CREATE TABLE app.a (id INT PRIMARY KEY); ALTER TABLE app.a ADD n INT; CREATE INDEX n ON app.a (n);
       DROP INDEX n ON app.a; RENAME TABLE app.a TO app.b; TRUNCATE app.b; DROP TABLE app.b
   ddl-rebuild: {do: ALTER TABLE app.t FORCE}
-  ddl-memory-table: {do: "CREATE TABLE app.memory (id INT PRIMARY KEY) ENGINE=MEMORY; INSERT INTO app.memory VALUES (1)"}
+  ddl-memory-table:
+    do: CREATE TABLE app.memory (id INT PRIMARY KEY) ENGINE=MEMORY; INSERT INTO app.memory VALUES (1)
   ddl-view: {do: "CREATE VIEW app.v AS SELECT 1; DROP VIEW app.v"}
   ddl-routines:
     do: >-
@@ -445,13 +454,14 @@ actions:
     do: sh echo word > {data}/../words; LOAD DATA INFILE '{data}/../words' INTO TABLE app.words
   restore-tablespace:
     do: >-
-      CREATE TABLE app.moved (id INT PRIMARY KEY); FLUSH TABLES app.moved FOR EXPORT; sh cp {data}/app/moved.ibd {data}/..;
-      UNLOCK TABLES; ALTER TABLE app.moved DISCARD TABLESPACE; sh cp {data}/../moved.ibd {data}/app;
+      CREATE TABLE app.moved (id INT PRIMARY KEY); FLUSH TABLES app.moved FOR EXPORT;
+      sh cp {data}/app/moved.ibd {data}/..; UNLOCK TABLES;
+      ALTER TABLE app.moved DISCARD TABLESPACE; sh cp {data}/../moved.ibd {data}/app;
       ALTER TABLE app.moved IMPORT TABLESPACE
     undo: *rebuild-replicas
     on: [primary]
     cause: [tablespace, applier]
-  restore-myisam: {do: "IMPORT TABLE FROM '/missing.sdi'"}
+  restore-myisam: {do: "USE app; IMPORT TABLE FROM '/missing.sdi'"}
   restore-binlog-event: {do: "BINLOG 'AA=='"}
   clone-local: {do: "sh rm -rf {data}/../copy; CLONE LOCAL DATA DIRECTORY '{data}/../copy'; sh rm -r {data}/../copy"}
   clone-manually:

@@ -1,8 +1,9 @@
 //! Applies and undoes a case on one host. `statements.yaml` describes the steps.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use rustix::process::Signal;
 use support::{Cluster, Host, Kind};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -12,7 +13,8 @@ use crate::session::{Session, SqlError, literal};
 
 const OPERATOR_VERBS: [&str; 10] =
     ["stop-agent", "at", "sh", "run", "kill", "boot", "snapshot", "restore", "rebuild", "disconnect"];
-const READ_ONLY: u16 = 1290;
+/// How long a clone may take. It can wait for the cluster to degrade first.
+const CLONE: Duration = Duration::from_secs(45);
 const COUNTED: &str = "SELECT SUBSTRING(EVENT_NAME, 15) \
     FROM performance_schema.events_statements_summary_by_thread_by_event_name WHERE COUNT_STAR > 0";
 
@@ -66,6 +68,7 @@ impl Applied {
             }
         }
         if let Some(id) = applied.session.id.filter(|_| !case.by_app) {
+            applied.session.finish_statement().await;
             kinds.extend(
                 admin.column(&format!("{COUNTED} AND THREAD_ID = PS_THREAD_ID({id})")).await.unwrap_or_default(),
             );
@@ -167,17 +170,17 @@ impl Applied {
         if !self.case.action.local || session.by_app || session.host.name == "db1" {
             return session.rows(sql).await.map(drop);
         }
-        let mut attempts = 0;
-        loop {
+        // The agent would fence a writable replica.
+        let host = std::sync::Arc::clone(&session.host);
+        host.signal_if_running(Kind::Agent, Signal::STOP);
+        let result = async {
             session.rows("SET sql_log_bin = 0, GLOBAL super_read_only = OFF").await?;
             let result = session.rows(sql).await.map(drop);
-            session.rows("SET GLOBAL super_read_only = ON").await?;
-            attempts += 1;
-            // The agent can restore `super_read_only` first.
-            if attempts == 3 || !matches!(result, Err(SqlError::Refused(READ_ONLY, _))) {
-                return result;
-            }
+            session.rows("SET GLOBAL super_read_only = ON").await.and(result)
         }
+        .await;
+        host.signal_if_running(Kind::Agent, Signal::CONT);
+        result
     }
 }
 
@@ -212,21 +215,25 @@ async fn boot(cluster: &Cluster, host: &Host) {
 
 /// Runs `rejoin --clone` until it is accepted, and starts mysqld after the clone.
 async fn rebuild(cluster: &Cluster, host: &Host) -> Result<(), SqlError> {
-    let since = Instant::now();
-    loop {
-        let command = cluster.subcommand(&host.name, &["rejoin", "--clone"]);
-        let exited = async {
-            while host.is_running(Kind::Mysqld) {
-                sleep(Duration::from_millis(100)).await;
-            }
-        };
-        tokio::select! {
-            () = exited => break,
-            output = command => if since.elapsed() > Duration::from_secs(30) {
-                return Err(SqlError::NotSent(format!("{}{}", output.stdout, output.stderr)));
-            },
+    let mut answer = "it did not return".to_owned();
+    let commands = async {
+        loop {
+            let output = cluster.subcommand(&host.name, &["rejoin", "--clone"]).await;
+            answer = output.stdout + &output.stderr;
+            sleep(Duration::from_secs(2)).await;
         }
-        sleep(Duration::from_secs(2)).await;
+    };
+    let exited = async {
+        while host.is_running(Kind::Mysqld) {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::select! {
+        () = exited => {}
+        _ = tokio::time::timeout(CLONE, commands) => {}
+    }
+    if host.is_running(Kind::Mysqld) {
+        return Err(SqlError::NotSent(format!("no clone within {CLONE:?} of `rejoin --clone`: {answer}")));
     }
     boot(cluster, host).await;
     Ok(())
