@@ -64,6 +64,15 @@ pub(crate) async fn follow(
         let primary = connect_to_compare(control, address, server_uuid).await?;
         let errant = errant_gtids(primary, address, &local).await?;
         if !errant.is_empty() {
+            // An old primary may keep sending no-ops, and no comparison would ever pass.
+            let sends_them = |channel: &Channel| {
+                channel.source != source
+                    && channel.io != IoThread::No
+                    && !errant.of_server(&channel.source_uuid).is_empty()
+            };
+            if control.channel().await?.as_ref().is_some_and(sends_them) {
+                control.stop_receiving().await?;
+            }
             return Ok(ActionResult::Diverged { extra: errant });
         }
         let missing = super::relay_log::reset_if_damaged(control, address, server_uuid).await?;
