@@ -39,7 +39,12 @@ pub(super) async fn rehearse(config: Config, server: ServerCell, mut snapshots: 
     loop {
         let snapshot = snapshots.borrow().clone();
         let process = server.inspect(|server| Some(server.facts.as_ref()?.0.incarnation.clone())).unwrap_or_default();
-        let local = LocalServer::read(&mut conn, &config.heartbeat.schema, &process, TIMEOUT).await.ok();
+        let local = LocalServer::read(&mut conn, &config.heartbeat.schema, &process, TIMEOUT).await;
+        if let Err(error @ MysqlError::AccessDenied { .. }) = &local {
+            report_own_login(&server, Some(error.to_string()));
+            denied_at = None;
+        }
+        let local = local.ok();
         // The probes report why. Old results must not stand in for new ones.
         if std::mem::replace(&mut failed, local.is_none()) && failed {
             server.update(|server| server.rehearsals.iter_mut().for_each(|rehearsals| rehearsals.results.clear()));
@@ -80,7 +85,10 @@ async fn check_own_login(
         Err(_) => return,
     };
     *denied_at = matches!(refused, Some(MysqlError::AccessDenied { .. })).then(|| changes.clone());
-    let refused = refused.map(|error| error.to_string());
+    report_own_login(server, refused.map(|error| error.to_string()));
+}
+
+fn report_own_login(server: &ServerCell, refused: Option<String>) {
     if server.update(|server| std::mem::replace(&mut server.login_refused, refused.clone())) != refused {
         match refused {
             Some(why) => warn!(event = "login_refused", %why, "MySQL rejects new logins"),
