@@ -343,9 +343,13 @@ fn manual_fence_causes_a_failover() {
         assert_eq!(fenced["marked"], true, "{fenced}");
         let says = fenced["text"].as_str().unwrap_or_default();
         assert!(fenced["lease"] == "given_up" && says.contains("lease released"), "{fenced}");
-        if cluster.host("db1").is_running(Kind::Mysqld) {
-            assert!(!cluster.host("db1").is_writable().await.expect("db1 answers"), "still writable");
+        if let Ok(is_writable) = cluster.host("db1").is_writable().await {
+            assert!(!is_writable, "still writable");
         } else {
+            // A killed mysqld closes its socket before it has exited.
+            let has_exited =
+                async || if cluster.host("db1").is_running(Kind::Mysqld) { Err("running".into()) } else { Ok(()) };
+            wait_for("the fence has killed mysqld", LIMIT, has_exited).await;
             cluster.start_mysqld("db1").await;
         }
         let primary = bed.failed_over_from("db1").await;
