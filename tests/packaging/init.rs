@@ -133,7 +133,8 @@ async fn running_replica_set_is_adopted() {
     assert_eq!(db1.machine.shell(modes), "600 root:mysql-ha\n640 root:mysql-ha\n644 root:root");
     db1.switches_over();
     db1.machine.shell("systemctl restart mysql");
-    db1.warns_about(&[]);
+    // `skip_name_resolve` is now on, and differs from the others' until they restart too.
+    db1.warns_about(&["promotion-effects"]);
 }
 
 #[tokio::test]
