@@ -43,7 +43,8 @@ fn each_break_is_named_and_ends_with_its_cause() {
         );
         let [expire, renew] =
             ["PASSWORD EXPIRE", "IDENTIFIED BY 'repl-secret'"].map(|change| format!("ALTER USER {account} {change}"));
-        let admin = |verb: &str, to: &str| format!("{verb} REPLICATION_SLAVE_ADMIN ON *.* {to} mysql_ha_agent");
+        let admin =
+            |statement: &str, to: &str| format!("{statement} REPLICATION_SLAVE_ADMIN ON *.* {to} mysql_ha_agent");
         let set = |setting: &str| format!("SET GLOBAL {setting}");
         let compression = |value: &str| set(&format!("protocol_compression_algorithms={value}"));
         for (host, action, undo, reason, text) in [

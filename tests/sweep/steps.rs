@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use crate::catalog::Case;
 use crate::session::{Session, SqlError, literal};
 
-const OPERATOR_VERBS: [&str; 10] =
+const OPERATOR_STEPS: [&str; 10] =
     ["stop-agent", "at", "sh", "run", "kill", "boot", "snapshot", "restore", "rebuild", "disconnect"];
 /// How long a clone may take. It can wait for the cluster to degrade first.
 const CLONE: Duration = Duration::from_secs(45);
@@ -22,13 +22,13 @@ pub(crate) fn split(steps: &str) -> impl Iterator<Item = &str> {
     steps.split("; ").map(str::trim).filter(|step| !step.is_empty())
 }
 
-fn verb(step: &str) -> (&str, &str) {
+fn keyword(step: &str) -> (&str, &str) {
     step.split_once(' ').unwrap_or((step, ""))
 }
 
 /// Returns whether an application could try these steps.
 pub(crate) fn is_only_sql(steps: &str) -> bool {
-    split(steps).all(|step| !OPERATOR_VERBS.contains(&verb(step).0))
+    split(steps).all(|step| !OPERATOR_STEPS.contains(&keyword(step).0))
 }
 
 /// A case in effect on one host.
@@ -99,13 +99,13 @@ impl Applied {
     }
 
     async fn step(&mut self, cluster: &Cluster, step: &str, admin: &mut Session) -> Result<(), SqlError> {
-        let (host, step) = match verb(step) {
-            ("at", rest) => (cluster.host(verb(rest).0), verb(rest).1),
+        let (host, step) = match keyword(step) {
+            ("at", rest) => (cluster.host(keyword(rest).0), keyword(rest).1),
             _ => (cluster.host(&admin.host.name), step),
         };
         let step = expand(cluster, host, step).await;
         let (data, folder) = (host.data_directory().display().to_string(), host.folder.display());
-        match verb(&step) {
+        match keyword(&step) {
             ("sleep", seconds) => sleep(Duration::from_secs(seconds.parse().expect("a number of seconds"))).await,
             ("sh", script) => drop(host.run(&["sh", "-c", script])),
             ("run", line) => drop(cluster.subcommand(&host.name, &line.split(' ').collect::<Vec<_>>()).await),
