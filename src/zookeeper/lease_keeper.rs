@@ -137,7 +137,7 @@ fn log(event: Event) {
         }
         Event::CommitConfirmed => info!(event = "lease_known", "the lease update was applied"),
         Event::ClaimConfirmed => info!(event = "lease_known", "lease acquisition confirmed after a lost response"),
-        Event::Replacing(why) => warn!(event = "unreadable", why, "rewriting the unreadable lease znode"),
+        Event::Replacing(why) => warn!(event = "unreadable", why, "rewriting the lease znode"),
         Event::AgentRecordRejected(why) => debug!(%why, "cannot update the agent record with the lease renewal"),
     }
 }

@@ -130,6 +130,9 @@ fn unreadable_records_are_repaired_or_named() {
             .await;
             renewed(cluster, 3).await;
         }
+        tree.delete("lease").await;
+        wait_for("the lease is recreated", LIMIT, async || tree.get("lease").await?.ok_or_else(String::new)).await;
+        renewed(cluster, 3).await;
         cluster.subcommand("db2", &["pause"]).await.expect_code(0);
         tree.put("control/pause", "{").await;
         renewed(cluster, 3).await;

@@ -78,7 +78,7 @@ pub enum Event {
     ClaimConfirmed,
     /// ZooKeeper rejected the agent record in a renewal, for this reason.
     AgentRecordRejected(String),
-    /// A renewal replaces a `lease` that is unreadable for this reason.
+    /// A renewal replaces a `lease` that is damaged in this way.
     Replacing(String),
 }
 

@@ -31,7 +31,7 @@ pub struct Wanted<'a> {
     pub pause: Option<&'a PauseTerm>,
     /// The failsafe window (`proof_ms`). `None` keeps the current one.
     pub failsafe_window: Option<Duration>,
-    /// The epoch and version of `topology`, as last read. Needed to replace an unreadable `lease`.
+    /// The epoch and version of `topology`, as last read. Needed to replace a damaged `lease`.
     pub topology: Option<(u64, i32)>,
     /// Drops all other GTIDs from the watermark, which otherwise only grows.
     pub watermark_limit: Option<&'a GtidSet>,
@@ -69,8 +69,8 @@ pub struct Renew {
     pause: Option<PauseTerm>,
     failsafe_window: Option<Duration>,
     topology: Option<(u64, i32)>,
-    /// The versions of the unreadable `lease` that this renewal replaces, and of `topology`.
-    replacing: Option<(i32, i32)>,
+    /// The versions of the damaged `lease` that this renewal replaces (`None` if it was deleted), and of `topology`.
+    replacing: Option<(Option<i32>, i32)>,
     watermark: GtidSet,
     watermark_limit: Option<GtidSet>,
     agent_update: Option<Op>,
@@ -89,7 +89,7 @@ enum Reading {
     Takeover,
     /// This renewal got no response, for this reason.
     OwnWrite(String),
-    /// Another client has written the node.
+    /// Another client has written or deleted the node.
     Conflict,
 }
 
@@ -129,14 +129,35 @@ impl Renew {
         }
         // Count from before the call. Other agents may start their wait before the response arrives.
         let record = Lease { sent: keeper.stamp(now), ..self.next_record(&last.record, now) };
-        let version = self.replacing.map_or(last.version, |(version, _)| version);
-        let mut ops =
-            vec![Op::Check(Path::Master, MASTER_VERSION), Op::Set(Path::Lease, Record::Lease(record.clone()), version)];
+        let version = self.replacing.map_or(Some(last.version), |(version, _)| version);
+        let (write, version) = match version {
+            Some(version) => (Op::Set(Path::Lease, Record::Lease(record.clone()), version), version + 1),
+            None => (Op::Create(Path::Lease, Record::Lease(record.clone())), 0),
+        };
+        let mut ops = vec![Op::Check(Path::Master, MASTER_VERSION), write];
         ops.extend(self.replacing.map(|(_, topology)| Op::Check(Path::Topology, topology)));
         ops.extend(self.agent_update.clone());
-        let attempt = Attempt { record, sent: now, version: version + 1, session: last.session };
+        let attempt = Attempt { record, sent: now, version, session: last.session };
         keeper.begin(attempt);
         Step::Write(Self { sent: now, ..self }, ops)
+    }
+
+    /// Replaces an unreadable or deleted node. It no longer shows whether another member has claimed the role, but
+    /// every claim begins an epoch.
+    fn replace(self, keeper: &mut Keeper, node: Option<&LeaseNode>, now: Moment) -> Step<Self> {
+        let (epoch, why) = (keeper.confirmed().map(|last| last.record.epoch), describe_loss(node));
+        match self.topology.filter(|(current, _)| Some(*current) == epoch && self.replacing.is_none()) {
+            Some((_, topology)) => {
+                keeper.report(Event::Replacing(why));
+                Self { replacing: Some((node.map(|node| node.version), topology)), ..self }.send(keeper, now)
+            }
+            None if node.is_some() => Step::Done(Renewal::NotDone { why }),
+            // The other members do not wait for a lease that they cannot see.
+            None => {
+                keeper.lose(&why);
+                Step::Done(Renewal::Lost { why })
+            }
+        }
     }
 
     fn next_record(&self, last: &Lease, now: Moment) -> Lease {
@@ -180,16 +201,8 @@ impl Operation for Renew {
             {
                 Renewal::OtherSession
             }
-            // The node no longer shows whether another member has claimed the role, but every claim begins an epoch.
-            (Reading::Conflict, Ok(Some(LeaseNode { record: Err(why), version }))) => {
-                let epoch = keeper.confirmed().map(|last| last.record.epoch);
-                match self.topology.filter(|(current, _)| Some(*current) == epoch && self.replacing.is_none()) {
-                    Some((_, topology)) => {
-                        keeper.report(Event::Replacing(why));
-                        return Self { replacing: Some((version, topology)), ..self }.send(keeper, now);
-                    }
-                    None => Renewal::NotDone { why: format!("the lease node was overwritten: {why}") },
-                }
+            (Reading::Conflict, Ok(node)) if node.as_ref().is_none_or(|node| node.record.is_err()) => {
+                return self.replace(keeper, node.as_ref(), now);
             }
             (Reading::Takeover | Reading::Conflict, Ok(node)) => {
                 let why = describe_loss(node.as_ref());
@@ -219,7 +232,7 @@ impl Operation for Renew {
                 };
                 return self.send(keeper, now);
             }
-            Outcome::Rejected { path: Path::Lease, why: Refusal::BadVersion, .. } => {
+            Outcome::Rejected { path: Path::Lease, why: Refusal::BadVersion | Refusal::NoNode, .. } => {
                 keeper.discard();
                 return Step::Read(Self { reading: Reading::Conflict, ..self });
             }

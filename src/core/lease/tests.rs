@@ -137,6 +137,25 @@ fn unreadable_lease_is_replaced_only_in_the_same_epoch() {
 }
 
 #[test]
+fn deleted_lease_is_recreated_only_in_the_same_epoch() {
+    let deleted = |keeper: &mut Keeper, topology| {
+        let wanted = Wanted { topology, ..Wanted::default() };
+        let (renewal, _) = expect_write(Renew::start(keeper, CONNECTION, wanted, GtidSet::new(), None, at(1_000)));
+        let rejected = Outcome::Rejected { op: 1, path: Path::Lease, why: Refusal::NoNode };
+        expect_read(renewal.on_write(keeper, rejected, at(1_000))).on_read(keeper, Ok(None), at(1_000))
+    };
+    for topology in [None, Some((2, 9))] {
+        assert!(matches!(expect_done(deleted(&mut holder().0, topology)), Renewal::Lost { .. }));
+    }
+    let (mut keeper, _) = holder();
+    let Step::Write(renewal, ops) = deleted(&mut keeper, Some((1, 9))) else { panic!("expected a write") };
+    assert!(matches!(ops[..], [Op::Check(Path::Master, _), Op::Create(Path::Lease, _), Op::Check(Path::Topology, 9)]));
+    expect_done(renewal.on_write(&mut keeper, applied(), at(1_100)));
+    assert_eq!(until(&keeper), Some(at(10_800)));
+    assert_eq!(expect_write(renew(&mut keeper, CONNECTION, at(2_000))).1.version, 1);
+}
+
+#[test]
 fn shorter_lease_applies_as_soon_as_it_is_sent() {
     let (mut keeper, _) = holder();
     expect_write(commit(&mut keeper, Lease { ttl_ms: 1_000, proof_ms: 500, ..lease() }, at(100)));
