@@ -32,7 +32,7 @@ struct Options {
     /// How many hosts: 3 or 5.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=5))]
     hosts: u8,
-    /// Runs only the workload, and fails on any role change, kill or failed write.
+    /// Runs only the workload, and fails on any role change, kill, failed write or loss of failover readiness.
     #[arg(long)]
     no_faults: bool,
     /// Sets `failover.fast_takeover`. A deposed primary may then be writable, but must lose no acknowledged write.

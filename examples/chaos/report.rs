@@ -51,12 +51,15 @@ pub(crate) struct Counters {
     pub(crate) unhealed: u32,
     /// The longest recovery time after a round's last fault.
     pub(crate) longest_healing: Duration,
+    /// Without faults: how often the agents gave each reason for failover readiness.
+    pub(crate) readiness: BTreeMap<String, u32>,
 }
 
 impl Counters {
     /// Returns whether every guarantee held.
     pub(crate) fn all_kept(&self) -> bool {
-        self.lost == 0 && self.two_writers.is_zero() && self.unhealed == 0
+        let always_ready = self.readiness.keys().all(|reason| reason == "ready");
+        self.lost == 0 && self.two_writers.is_zero() && self.unhealed == 0 && always_ready
     }
 }
 
@@ -96,6 +99,9 @@ impl fmt::Display for Counters {
             self.other_data,
             self.longest_healing.as_secs_f64(),
             self.unhealed,
-        )
+        )?;
+        self.readiness
+            .iter()
+            .try_for_each(|(reason, count)| write!(out, "\nfailover readiness: {reason} in {count} samples"))
     }
 }

@@ -1,6 +1,7 @@
 //! Runs rounds of faults under load and checks the invariants after each.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -9,7 +10,7 @@ use futures_util::future::join_all;
 use serde_json::Value;
 use support::test_bed::{at_rest, in_sync_set, lossless};
 use support::{
-    Cluster, ClusterOptions, Follow, Host, Kind, Probed, ReadOnlyProbe, Sandbox, Writer, WriterOptions, missing,
+    Cluster, ClusterOptions, Follow, Host, Kind, Probed, ReadOnlyProbe, Sandbox, Writer, WriterOptions, ask, missing,
 };
 
 use super::injection::{FaultState, Injection, Why, host_of, room, supervise};
@@ -114,6 +115,7 @@ pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Coun
         epoch: 1,
         started: Instant::now(),
     };
+    let readiness = RefCell::new(BTreeMap::new());
     let rounds = async {
         let mut sysbench = Sysbench::default();
         while run.started.elapsed() < order.length {
@@ -125,6 +127,8 @@ pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Coun
             }
         }
         run.figures.sysbench_transactions = sysbench.stop();
+        run.figures.readiness = readiness.borrow().clone();
+        assert!(!order.no_faults || !run.figures.readiness.is_empty(), "failover was never ready");
         run.everywhere().await;
         workload::assert_equal_checksums(&cluster, HEALED).await;
         run.tell("table checksums are equal on all servers".into());
@@ -133,6 +137,7 @@ pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Coun
     tokio::select! {
         () = rounds => {}
         fault = disturbance(&cluster), if order.no_faults => panic!("{fault}"),
+        never = sample_readiness(&cluster, &readiness), if order.no_faults => never,
         fault = supervise(&cluster, &struck), if !order.no_faults => panic!("{fault}"),
         fault = epochs_grow(&cluster) => panic!("{fault}"),
         () = exempt_deposed(&cluster, &struck), if order.fast_takeover => panic!("cannot watch the topology"),
@@ -153,6 +158,29 @@ async fn disturbance(cluster: &Cluster) -> String {
             return format!("a role changed without a fault: {now}");
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Counts the reasons in every agent's `mysql_ha_failover_ready`, four times a second, from the first `ready` on.
+async fn sample_readiness(cluster: &Cluster, counts: &RefCell<BTreeMap<String, u32>>) -> ! {
+    let (started, mut last) = (Instant::now(), BTreeMap::new());
+    loop {
+        for host in &cluster.hosts {
+            let metrics = ask(host, "/metrics").await.map(|response| response.body).unwrap_or_default();
+            let label =
+                |line: &str| Some(line.strip_prefix("mysql_ha_failover_ready{reason=\"")?.split_once('"')?.0.into());
+            let reason: String = metrics.lines().find_map(label).unwrap_or_else(|| "no answer".into());
+            if reason != "ready" && !last.contains_key(&host.name) {
+                continue;
+            }
+            *counts.borrow_mut().entry(reason.clone()).or_default() += 1;
+            if last.insert(&host.name, reason.clone()).is_some_and(|before| before != reason) {
+                let status = ask(host, "/status").await.map(|response| response.body);
+                let at = started.elapsed().as_secs_f64();
+                println!("  {at:.1} s: {} reports {reason}: {}", host.name, status.unwrap_or_default());
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(250)).await;
     }
 }
 
