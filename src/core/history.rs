@@ -1,8 +1,9 @@
 //! Keeps apart servers whose GTIDs no longer describe the same data (`docs/hazards.md#28-broken-gtid-history`).
 //!
 //! Replication, elections and every comparison assume that a GTID names one transaction, and that every commit has one.
-//! That ends when a running server's `gtid_executed` shrinks, or when a commit gains no GTID. No later reading can show
-//! either, so `topology.detached` records the servers that differ from the authoritative copy.
+//! That ends when a running server's `gtid_executed` shrinks, when a replica gains a GTID of the primary without
+//! receiving it, or when a commit gains no GTID. No later reading can show any of these, so `topology.detached` records
+//! the servers that differ from the authoritative copy.
 
 use super::context::Context;
 use super::decision::Outcome;
@@ -23,8 +24,13 @@ use crate::model::time::Moment;
 pub struct History {
     /// The process, the GTIDs that it had, and when we learned that.
     last: Option<(String, GtidSet, Moment)>,
-    /// The history has shrunk, and `topology` does not show that yet.
-    was_reset: bool,
+    /// The retrieved set at that time. Empty unless the server was an attached replica.
+    retrieved: GtidSet,
+    /// The primary's GTIDs that were new then, and not in the retrieved set. That set is read first, so they may be in
+    /// the next one.
+    unexplained: GtidSet,
+    /// The history was changed manually, and `topology` does not show that yet.
+    is_broken: bool,
 }
 
 impl History {
@@ -35,15 +41,26 @@ impl History {
             *self = Self::default();
             return;
         };
-        match &self.last {
-            // Overlapping readings can arrive out of order.
-            Some((.., at)) if ctx.facts_at() <= Some(*at) => return,
-            Some((process, had, at)) => {
-                let is_same_process = *process == facts.incarnation && !ctx.started_after(*at);
-                self.was_reset |= is_same_process && !facts.executed.contains(had);
-            }
-            None => {}
+        // Overlapping readings can arrive out of order.
+        if self.last.as_ref().is_some_and(|(.., at)| ctx.facts_at() <= Some(*at)) {
+            return;
         }
+        let primary = ctx.other_primary().filter(|_| facts.channels.is_empty() && !ctx.is_detached());
+        let retrieved = primary.and(ctx.channel()).map(|channel| channel.retrieved.clone()).unwrap_or_default();
+        let unexplained = std::mem::take(&mut self.unexplained);
+        if let Some((process, had, at)) = &self.last
+            && *process == facts.incarnation
+            && !ctx.started_after(*at)
+        {
+            self.is_broken |= !facts.executed.contains(had);
+            // Discarding the relay logs empties the retrieved set, which then proves nothing.
+            if let Some(primary) = primary.filter(|_| !self.retrieved.is_empty() && retrieved.contains(&self.retrieved))
+            {
+                self.is_broken |= !retrieved.contains(&unexplained);
+                self.unexplained = facts.executed.of_server(&primary.server_uuid).subtract(had).subtract(&retrieved);
+            }
+        }
+        self.retrieved = retrieved;
         // The lease shows a primary's reset even if no agent was running then.
         let published = own_watermark(ctx).filter(|_| self.last.is_none() && ctx.writable());
         let had = published.map_or_else(|| facts.executed.clone(), |watermark| watermark.union(&facts.executed));
@@ -79,7 +96,7 @@ pub(super) fn describe_primary(ctx: &Context<'_>) -> Option<&'static str> {
 pub(super) fn on_primary(ctx: &Context<'_>, history: &mut History, sync: &mut SyncState) -> Option<Outcome> {
     let topology = ctx.topology()?;
     let unlogged = is_unlogged(ctx);
-    if !(history.was_reset || unlogged || ctx.is_detached()) {
+    if !(history.is_broken || unlogged || ctx.is_detached()) {
         return None;
     }
     let lossless = topology.record.durability.mode == DurabilityMode::Lossless;
@@ -93,7 +110,7 @@ pub(super) fn on_primary(ctx: &Context<'_>, history: &mut History, sync: &mut Sy
     next.detach_all_but(ctx.me());
     (next.durability.degraded, next.durability.floor) = (lossless, GtidSet::new());
     if next == topology.record {
-        history.was_reset = false;
+        history.is_broken = false;
         // Semi-sync cannot block a commit that is not logged.
         let why = describe_primary(ctx).filter(|_| lossless && ctx.view.config.degrade.times.is_none())?;
         let outcome = Outcome::wait(Role::Primary, Reason::Blocked, format!("writes are disabled: {why}"));
@@ -104,13 +121,18 @@ pub(super) fn on_primary(ctx: &Context<'_>, history: &mut History, sync: &mut Sy
     Some(record(ctx, Role::Primary, next, format!("{cause}; there is no failover until a replica is cloned again")))
 }
 
-/// Records the reset of this server's history.
+/// Records that this server's history was changed manually.
 pub(super) fn detach_self(ctx: &Context<'_>, history: &mut History) -> Option<Outcome> {
-    history.was_reset &= !ctx.is_detached();
-    let mut next = ctx.topology().filter(|_| history.was_reset)?.record.clone();
+    history.is_broken &= !ctx.is_detached();
+    let mut next = ctx.topology().filter(|_| history.is_broken)?.record.clone();
     next.detached.insert(ctx.member()?.server_uuid.clone());
     let role = if ctx.may_write() { Role::Primary } else { Role::Replica };
-    Some(record(ctx, role, next, "the GTID history was reset; this server cannot vote or be promoted".to_owned()))
+    Some(record(
+        ctx,
+        role,
+        next,
+        "the GTID history was reset or edited; this server cannot vote or be promoted".to_owned(),
+    ))
 }
 
 fn record(ctx: &Context<'_>, role: Role, next: Topology, text: String) -> Outcome {

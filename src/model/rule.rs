@@ -67,7 +67,7 @@ rules! {
     PrimaryManuallyFenced = "O3",
     /// Primary, restarted with older data: release.
     PrimaryLostData = "H1",
-    /// GTID history reset, or commits not logged: record which servers are detached.
+    /// GTID history reset or edited, or commits not logged: record which servers are detached.
     Detach = "H2",
     /// Switchover requested: refuse, wait for the target, or proceed.
     ValidateSwitchover = "W1",

@@ -89,6 +89,26 @@ fn overlapping_readings_and_restarts_are_no_reset() {
     assert_ne!(world.step().rule, "H2");
 }
 
+/// Returns whether a replica detaches itself after these readings of its retrieved and executed sets.
+fn detaches(readings: &[(GtidSet, u64)]) -> bool {
+    let mut world = replica();
+    world.step();
+    readings.iter().any(|(retrieved, executed)| {
+        world.channel().retrieved = retrieved.clone();
+        read(&mut world, *executed);
+        world.step().rule == "H2"
+    })
+}
+
+#[test]
+fn a_replica_gains_the_gtids_of_the_primary_only_by_receiving_them() {
+    assert!(detaches(&[(gtids(10), 20), (gtids(19), 20)]));
+    assert!(!detaches(&[(gtids(10), 20), (gtids(20), 30), (gtids(30), 30)]), "the retrieved set is read first");
+    let refetched = gtids(30).subtract(&gtids(20));
+    assert!(!detaches(&[(gtids(10), 20), (refetched.clone(), 30), (refetched, 30)]), "the relay logs were discarded");
+    assert!(!detaches(&[(GtidSet::new(), 9), (GtidSet::new(), 20), (GtidSet::new(), 20)]));
+}
+
 #[test]
 fn a_detached_server_does_not_vote_even_as_the_last_writer() {
     for last_writer in ["db1", "db2"] {

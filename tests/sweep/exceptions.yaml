@@ -28,9 +28,6 @@
   checks: [primary]
   reason: The action itself stops the primary, or leaves it unable to accept writes safely.
 
-- allow: skip-transaction@*
-  checks: [data]
-  reason: An empty transaction with the GTID of a real one cannot be told from it without comparing rows.
 - allow: schema-read-only@*
   checks: [failover]
   reason: An unlogged change to a replica's schemas or rows is not noticed.

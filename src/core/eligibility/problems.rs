@@ -42,7 +42,8 @@ pub(crate) const APPLIER_UNTIL: &str = "the applier has an UNTIL condition, so t
 
 /// Describes a detached server ([`crate::core::history`]).
 pub(crate) const DETACHED: &str = "this server's GTIDs no longer match the cluster's data: the GTID history was reset \
-     (RESET BINARY LOGS AND GTIDS) here or on the primary, or the primary's binary log failed; \
+     (RESET BINARY LOGS AND GTIDS) here or on the primary, transactions were skipped here (gtid_next, gtid_purged), or \
+     the primary's binary log failed; \
      hint: run 'mysql-ha-agent rejoin --clone' here (docs/recovery.md#reset-or-failed-binary-logs)";
 
 /// What the eligibility of the local server depends on, besides its latest reading.
@@ -265,8 +266,10 @@ fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibili
     }
     let address = &ctx.view.config.address;
     let is_other_server = |uuid: &str| !uuid.is_empty() && uuid != facts.server_uuid;
-    if facts.channel.as_ref().is_some_and(|channel| channel.source == *address && is_other_server(&channel.source_uuid))
-    {
+    // A replica's backup that is restored on its source still names the server that was here before.
+    let was_here = |uuid: &str| ctx.member().is_some_and(|member| member.server_uuid == uuid);
+    let source = facts.channel.as_ref().filter(|channel| channel.source == *address);
+    if source.is_some_and(|channel| is_other_server(&channel.source_uuid) && !was_here(&channel.source_uuid)) {
         let why = format!(
             "mysql.advertise {address} is the address of the server's replication source; \
              hint: set mysql.advertise to the server's own host:port and restart the agent"
