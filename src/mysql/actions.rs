@@ -54,7 +54,14 @@ impl Control {
                 self.start_applier().await?;
                 self.unblock_applier().await
             }
-            MysqlAction::WaitApplied { set, limit } => self.wait_applied(set, *limit).await,
+            MysqlAction::WaitApplied { set, limit } => {
+                let result = self.wait_applied(set, *limit).await?;
+                // Only the first lock holder gets time to finish. Several in a row would add up.
+                if result != ActionResult::Done && self.unblocked_at.is_some_and(|at| at.elapsed() < RELAPSE) {
+                    self.unblock_applier().await?;
+                }
+                Ok(result)
+            }
             MysqlAction::RelaxFlushing { .. } => super::flushing::relax(&mut self.conn).await,
             MysqlAction::RestoreFlushing => super::flushing::restore(&mut self.conn).await,
             MysqlAction::LiftDelay => delay::lift(self).await,
