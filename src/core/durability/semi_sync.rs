@@ -12,13 +12,13 @@ use super::unmanaged::Tracker;
 use super::{ack_count, settings};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
-use crate::core::eligibility::{problems, rehearsals};
+use crate::core::eligibility::rehearsals;
 use crate::core::message::incident;
 use crate::core::non_sync;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Durability, IneligibleKind, Role, ServerRecord, Topology};
+use crate::model::records::{AgentRecord, Durability, Role, ServerRecord, Topology};
 
 /// Initial delay before an unacknowledged marker is repeated. It doubles each time.
 const MARKER_DELAY: Duration = Duration::from_secs(3);
@@ -100,11 +100,8 @@ fn running_replicas(ctx: &Context<'_>, topology: &Topology) -> usize {
                 || rehearsals::between(agent, ctx.me()).is_some_and(|found| found.refused))
     };
     let is_lost = |agent: &AgentRecord, server: &ServerRecord| {
-        let is_stuck = rehearsals::needs_operator(server) || is_refused(agent, server);
-        !server.healthy
-            || is_deposed(server)
-            || problems::has(agent, IneligibleKind::ApplierUntil)
-            || (is_late && is_stuck)
+        let is_stuck = rehearsals::has_diverged(server) || is_refused(agent, server);
+        !server.healthy || is_deposed(server) || rehearsals::is_excluded(topology, agent) || (is_late && is_stuck)
     };
     let agents = topology.members.keys().filter(may_acknowledge).filter_map(|name| ctx.agent(name));
     agents.filter(|agent| agent.server.as_ref().is_none_or(|server| !is_lost(agent, server))).count()

@@ -2,7 +2,7 @@
 //! (`docs/readiness.md#rehearsals`).
 
 use crate::core::non_sync;
-use crate::model::records::{AgentRecord, IneligibleKind, Rehearsal, ServerRecord};
+use crate::model::records::{AgentRecord, IneligibleKind, Rehearsal, ServerRecord, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 
 /// A replica that is not proven to be able to attach.
@@ -39,21 +39,28 @@ pub(crate) fn between(replica: &AgentRecord, source: &str) -> Option<Break> {
     Some(Break { refused, why })
 }
 
-/// Returns whether a replica will not acknowledge for a new primary until an operator has repaired it.
-pub(crate) fn needs_operator(server: &ServerRecord) -> bool {
-    let is_excluded = |kind| matches!(kind, IneligibleKind::Filters | IneligibleKind::ApplierUntil);
-    let applier_failed = server.source.as_ref().is_some_and(|source| source.applier_failed);
-    applier_failed || !server.errant.is_empty() || server.ineligible.iter().any(|problem| is_excluded(problem.fault))
+/// Returns whether a member's agent will attach it to no primary until an operator has acted.
+pub(crate) fn is_excluded(topology: &Topology, agent: &AgentRecord) -> bool {
+    let Some((member, server)) = topology.members.get(&agent.name).zip(agent.server.as_ref()) else { return false };
+    let excludes = |kind| matches!(kind, IneligibleKind::Filters | IneligibleKind::ApplierUntil);
+    member.server_uuid != server.server_uuid || server.ineligible.iter().any(|problem| excludes(problem.fault))
+}
+
+/// Returns whether a replica's data conflicts with its last source. It may still fit the next one.
+pub(crate) fn has_diverged(server: &ServerRecord) -> bool {
+    !server.errant.is_empty() || server.source.as_ref().is_some_and(|source| source.applier_failed)
 }
 
 /// Returns the running members that would acknowledge the commits of `candidate` after a failover.
 pub(crate) fn future_replicas<'a>(snapshot: &'a ClusterSnapshot, candidate: &str) -> Vec<&'a AgentRecord> {
-    let members = snapshot.topology.record().into_iter().flat_map(|topology| topology.members.keys());
+    let Some(topology) = snapshot.topology.record() else { return Vec::new() };
+    let members = topology.members.keys();
     members
         .filter(|name| *name != candidate && snapshot.last_writer() != Some(name))
         .filter(|name| !non_sync::is_outside(snapshot, name))
         .filter_map(|name| Some(&snapshot.agents.get(name)?.record))
-        .filter(|agent| agent.server.as_ref().is_some_and(|server| server.healthy && !needs_operator(server)))
+        .filter(|agent| !is_excluded(topology, agent))
+        .filter(|agent| agent.server.as_ref().is_some_and(|server| server.healthy && !has_diverged(server)))
         .collect()
 }
 
