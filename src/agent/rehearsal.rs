@@ -15,7 +15,7 @@ use tracing::{info, warn};
 use super::shared::{ServerCell, now};
 use crate::config::Config;
 use crate::local::target::own_target;
-use crate::model::gtid::GtidSet;
+use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::records::{Mode, Rehearsal, Rehearsals, SourceState, Topology};
 use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::mysql::connect::{Connection, LazyConnection, Target};
@@ -54,8 +54,8 @@ pub(super) async fn rehearse(config: Config, server: ServerCell, mut snapshots: 
             server.update(|server| server.rehearsals.get_or_insert_default().source = local.state.clone());
             let topology = snapshot.topology.present().filter(|topology| topology.record.primary.is_some());
             if let Some(topology) = topology.filter(|_| snapshot.is_usable()) {
-                let received = server.inspect(|server| server.facts.as_ref().map(|(facts, _)| facts.received()));
-                let round = Round { config: &config, own: &own, local, received, snapshot: &snapshot, topology };
+                let facts = server.inspect(|server| server.facts.as_ref().map(|(facts, _)| facts.clone()));
+                let round = Round { config: &config, own: &own, local, facts, snapshot: &snapshot, topology };
                 let results = round.run(&mut peers).await;
                 server.update(|server| server.rehearsals.get_or_insert_default().results = results);
             }
@@ -118,7 +118,7 @@ struct Round<'a> {
     config: &'a Config,
     own: &'a Target,
     local: LocalServer,
-    received: Option<GtidSet>,
+    facts: Option<ServerFacts>,
     snapshot: &'a ClusterSnapshot,
     topology: &'a Versioned<Topology>,
 }
@@ -155,6 +155,11 @@ impl Round<'_> {
         let server = agent.and_then(|agent| agent.record.server.as_ref());
         let source = server.and_then(|server| Some(server.rehearsals.as_ref()?.source.clone()));
         let previous = std::mem::replace(&mut peer.source, source);
+        // Where the agent cannot log in as the channel does, the channel itself is the only evidence.
+        let channel = self.facts.as_ref().and_then(|facts| facts.channel.as_ref());
+        if login.is_none() && channel.is_some_and(|channel| channel.io != IoThread::Yes) {
+            return Rehearsal::Unproven("its IO thread is not connected, and its login cannot be rehearsed".to_owned());
+        }
         // A server that has evicted us unlocks the account when it is promoted again.
         let login = login.filter(|_| !self.topology.record.durability.is_locked_at(&self.config.name, name));
         // It may come back with other accounts.
@@ -230,7 +235,7 @@ impl Round<'_> {
         if source.requires_tls && self.own.tls().is_none() {
             return Some("require_secure_transport is ON; hint: set mysql.tls in agent.yaml".to_owned());
         }
-        let missing = source.purged.subtract(self.received.as_ref()?).first_intervals(3);
+        let missing = source.purged.subtract(&self.facts.as_ref()?.received()).first_intervals(3);
         (!missing.is_empty()).then(|| format!("it has purged binary logs that this replica needs ({missing})"))
     }
 }

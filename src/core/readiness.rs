@@ -194,7 +194,8 @@ fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
     if voters(ctx, Some(primary), false).iter().all(is_idle)
         && let Some(why) = ExpectedVotes::without(ctx, Some(primary)).obstacle(ctx, topology)
     {
-        return Some((Readiness::Unproven, format!("{why}, except {primary}; hint: look for IGNORE_SERVER_IDS")));
+        let hint = "check SHOW REPLICA STATUS on each replica for a stopped IO thread or IGNORE_SERVER_IDS";
+        return Some((Readiness::Unproven, format!("{why}, except {primary}; hint: {hint}")));
     }
     let (snapshot, candidates) = (&ctx.view.snapshot, automatic_candidates(ctx, topology, primary));
     // Any of them may win.

@@ -59,10 +59,13 @@ impl LocalServer {
         let connection = conn.open(limit).await?;
         let row = connection.row(SQL, limit).await?;
         let status = connection.rows("SHOW REPLICA STATUS", limit).await?;
-        let options = match channel::classify(connection, status, schema, limit).await?.managed {
-            Some(status) => ChannelOptions::read(connection, channel::name(&status)).await?,
+        let status = channel::classify(connection, status, schema, limit).await?.managed;
+        let options = match &status {
+            Some(status) => ChannelOptions::read(connection, channel::name(status)).await?,
             None => None,
         };
+        // Such a channel can change its source only with an empty relay log.
+        let must_drain = status.is_some_and(|row| !row.is_on("Auto_Position") && row.number("SQL_Delay") > Some(0));
         // The statement waits for large commits, so it runs only where the log can have stopped.
         let log_status = Version::parse(&row.text_or_empty("version")).unwrap_or(Version::OLDEST).binary_log_status();
         let is_unlogged =
@@ -76,6 +79,7 @@ impl LocalServer {
             row.is_on("read_only").then(|| "transaction_read_only is ON; hint: turn it off".to_owned()),
             (row.number("server_id") == Some(0)).then(|| "server_id is 0; hint: set a unique one".to_owned()),
             row.is_on("no_rows").then(|| "sql_select_limit is 0; hint: set it to DEFAULT".to_owned()),
+            must_drain.then(|| "it has a delay without auto-positioning; hint: set SOURCE_AUTO_POSITION=1".to_owned()),
             (!lacking.is_empty())
                 .then(|| format!("the agent's account lacks {}; hint: run packaging/grants.sql", lacking.join(", "))),
         ];

@@ -11,8 +11,7 @@ alone: >-
   lock-instance-and-* lock-by-flush@both fill-connections@both app:fill-connections@both
   shutdown@* stop-agent@* uninstall-semi-sync-*@both user-only-on-primary@*
   repl-password@* repl-drop@* repl-lock@* repl-expire@* repl-revoke@* repl-require-x509@* repl-limit@*
-  agent-*@primary stop-applier@both start-until@* skip-transaction@* filter-* second-channel@both
-  source-position@* lock-by-flush@replica
+  agent-*@primary stop-applier@both start-until@* skip-* filter-* second-channel@both
   source-bind@* source-namespace@* source-delay@both source-tls-own-ca@* source-privilege-checks@*
   source-ignore-server-ids@* schema-read-only@* write-on-replica@* restore-own-* restore-with* restore-tablespace@*
   clone-manually@* disable-tls@replica disable-tls@both agent-re*@replica

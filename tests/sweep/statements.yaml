@@ -286,6 +286,7 @@ actions:
   reset-replica-all: {do: "STOP REPLICA; RESET REPLICA ALL", undo: run rejoin}
   skip-transaction: {do: "SET gtid_next = '{next}'; BEGIN; COMMIT; SET gtid_next = AUTOMATIC", on: *replicas,
     undo: rebuild}
+  skip-as-purged: {do: "SET GLOBAL gtid_purged = '+{next}'", on: *replicas, undo: rebuild}
   filter-other-schema:
     do: STOP REPLICA SQL_THREAD; CHANGE REPLICATION FILTER REPLICATE_IGNORE_DB = (other); try START REPLICA
     undo: STOP REPLICA SQL_THREAD; CHANGE REPLICATION FILTER REPLICATE_IGNORE_DB = (); try START REPLICA;
@@ -386,6 +387,7 @@ actions:
     do: change IGNORE_SERVER_IDS = (1)
     undo: change IGNORE_SERVER_IDS = ()
     on: *channels
+    cause: [IGNORE_SERVER_IDS]
 
   # Schema changes
   ddl-database: {do: "CREATE DATABASE d1; ALTER DATABASE d1 CHARACTER SET latin1; DROP DATABASE d1"}
