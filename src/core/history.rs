@@ -31,14 +31,19 @@ pub struct History {
     unexplained: GtidSet,
     /// The history was changed manually, and `topology` does not show that yet.
     is_broken: bool,
+    /// Whether the last `topology` detached this server. Deleting that record must not end it.
+    was_detached: bool,
 }
 
 impl History {
     /// Compares the latest reading with an earlier one.
     pub(super) fn observe(&mut self, ctx: &Context<'_>) {
+        let was_detached = std::mem::replace(&mut self.was_detached, ctx.is_detached());
+        self.is_broken |= was_detached && ctx.topology().is_none();
         // Resets are part of a clone, and of setting up a new server.
         let (Some(facts), Some(_), None) = (ctx.facts(), ctx.member(), &ctx.view.server.clone_record) else {
-            *self = Self::default();
+            self.is_broken &= ctx.view.server.clone_record.is_none();
+            self.last = None;
             return;
         };
         // Overlapping readings can arrive out of order.

@@ -8,6 +8,7 @@ use mysql_ha_agent::core::readiness::forecast;
 use mysql_ha_agent::model::action::{Op, Record};
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::records::{DurabilityMode, IneligibleKind, Rehearsal, Rehearsals, Topology};
+use mysql_ha_agent::model::snapshot::Node;
 use support::world::{T, World, gtids, names, primary, replica, uuid, voted, write};
 
 /// Gives the world a later reading with this many transactions.
@@ -107,6 +108,18 @@ fn a_replica_gains_the_gtids_of_the_primary_only_by_receiving_them() {
     let refetched = gtids(30).subtract(&gtids(20));
     assert!(!detaches(&[(gtids(10), 20), (refetched.clone(), 30), (refetched, 30)]), "the relay logs were discarded");
     assert!(!detaches(&[(GtidSet::new(), 9), (GtidSet::new(), 20), (GtidSet::new(), 20)]));
+}
+
+#[test]
+fn a_server_stays_detached_if_the_topology_is_recreated() {
+    let mut world = replica();
+    let recreated = world.view.snapshot.topology.clone();
+    detach(&mut world, "db2");
+    world.step();
+    world.view.snapshot.topology = Node::Absent;
+    world.step();
+    world.view.snapshot.topology = recreated;
+    assert_eq!(detached(&written(&world.step())), ["db2"]);
 }
 
 #[test]
