@@ -91,8 +91,18 @@ impl Writer {
         outcome
     }
 
-    /// Executes `ops` in the session of `live`.
+    /// Executes `ops` in the session of `live`. Recreates a deleted directory, without which nobody could vote.
     pub(super) async fn transact(&self, live: &LiveSession, ops: &[Op]) -> Outcome {
+        let outcome = self.attempt(live, ops).await;
+        let Outcome::Rejected { op, why: Refusal::NoNode, .. } = outcome else { return outcome };
+        let lacks_directory = matches!(
+            ops[op],
+            Op::Create(Path::NewLock | Path::NewIncident | Path::History(_) | Path::Pause | Path::Switchover, _)
+        );
+        if lacks_directory && self.prepare().await.is_ok() { self.attempt(live, ops).await } else { outcome }
+    }
+
+    async fn attempt(&self, live: &LiveSession, ops: &[Op]) -> Outcome {
         // Only a create needs an ACL.
         let mut writers = Writers::Anyone;
         if ops.iter().any(|op| matches!(op, Op::Create(..))) {

@@ -148,6 +148,9 @@ fn unreadable_records_are_repaired_or_named() {
         cluster.subcommand("db2", &["promote", "db1"]).await.expect_code(0);
         at_rest(cluster, "db1").await;
 
+        for directory in ["election", "incidents", "history", "control"] {
+            tree.delete_all(directory).await;
+        }
         // Nobody is left to repair it.
         cluster.kill_host("db1");
         // Let the replicas read the last renewal first.

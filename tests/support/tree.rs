@@ -60,9 +60,18 @@ impl Tree {
 
     /// Deletes all of the cluster's nodes. No agent may be running.
     pub(super) async fn clear(&self) {
-        wait_for(&format!("{} is deleted", self.base), ANSWERS, async || {
+        self.delete_below(&self.base).await;
+    }
+
+    /// Deletes a directory with its content.
+    pub async fn delete_all(&self, directory: &str) {
+        self.delete_below(&format!("{}/{directory}", self.base)).await;
+    }
+
+    async fn delete_below(&self, root: &str) {
+        wait_for(&format!("{root} is deleted"), ANSWERS, async || {
             let client = self.client().await?;
-            let mut paths = vec![self.base.clone()];
+            let mut paths = vec![root.to_owned()];
             while let Some(path) = paths.last().cloned() {
                 match limited(client.list_children(&path)).await {
                     Ok(names) if names.is_empty() => {
