@@ -47,6 +47,7 @@ pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
     cell.update(|server| {
         server.filtered = filtered;
         server.relaxed_in = relaxed_in;
+        server.until_on = store::until(config).read();
         server.termination = termination;
         server.manually_fenced = manually_fenced;
         server.clone_record = clone_record;

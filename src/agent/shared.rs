@@ -46,6 +46,7 @@ pub struct ServerWriters {
     termination: Persisted<Termination>,
     filtered: Persisted<FilteredData>,
     relaxed: Persisted<String>,
+    until: Persisted<String>,
 }
 
 impl ServerWriters {
@@ -57,6 +58,7 @@ impl ServerWriters {
             termination: Persisted::start(store::ended(config)),
             filtered: Persisted::start(store::filtered(config)),
             relaxed: Persisted::start(store::relaxed(&config.state_dir)),
+            until: Persisted::start(store::until(config)),
         }
     }
 }
@@ -139,6 +141,7 @@ impl ServerCell {
             writers.high_water.settle().await;
             writers.filtered.settle().await;
             writers.relaxed.settle().await;
+            writers.until.settle().await;
         }
     }
 
@@ -157,6 +160,9 @@ impl ServerCell {
             }
             if let Some(writers) = self.writers.as_ref().filter(|_| server.relaxed_in != before.relaxed_in) {
                 writers.relaxed.set(server.relaxed_in.clone());
+            }
+            if let Some(writers) = self.writers.as_ref().filter(|_| server.until_on != before.until_on) {
+                writers.until.set(server.until_on.clone());
             }
             // Persist immediately, so that a restarted agent does not mistake this incarnation for the previous one.
             if server.high_water.losses() != before.high_water.losses() {

@@ -29,6 +29,8 @@ pub struct Server {
     pub apply_rate: ApplyRate,
     /// Evidence that the server applied less than it received. `None` if never observed for this data.
     pub filtered: Option<FilteredData>,
+    /// The `server_uuid` whose applier has an `UNTIL` condition. mysqld forgets the condition when it restarts.
+    pub until_on: Option<String>,
     /// The boot in which log flushing was relaxed, until it is restored ([`crate::core::flushing`]).
     pub relaxed_in: Option<String>,
     /// The errant GTIDs found by the last `Follow` or `Compare`.

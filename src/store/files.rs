@@ -81,6 +81,11 @@ pub fn filtered(config: &Config) -> StateFile<FilteredData> {
     journaled(config, "left_out", Synced, FilteredData::text, FilteredData::parse)
 }
 
+/// The `server_uuid` whose applier has an `UNTIL` condition.
+pub fn until(config: &Config) -> StateFile<String> {
+    journaled(config, "until", Synced, String::clone, |text| Some(text.to_owned()))
+}
+
 /// The boot in which log flushing was relaxed ([`crate::core::flushing`]). A reboot would lose a journal.
 pub fn relaxed(state_dir: &Path) -> StateFile<String> {
     StateFile::text(RawFile::in_state_dir(state_dir, "relaxed", Synced), String::clone, |text| Some(text.to_owned()))
@@ -156,6 +161,7 @@ pub fn remove_all(config: &Config) -> Vec<StoreError> {
         unmanaged_replicas(config).into_raw(),
         high_water(config).into_raw(),
         filtered(config).into_raw(),
+        until(config).into_raw(),
         relaxed(state_dir).into_raw(),
         member(state_dir).into_raw(),
         manual_fence(state_dir).into_raw(),

@@ -111,6 +111,14 @@ fn an_until_condition_outlasts_repairs_and_a_failover() {
         assert_eq!(bed.failed_over_from("db1").await, "db2");
         renewed(cluster, 5).await;
         assert_eq!(db3.value::<u64>("SELECT COUNT(*) FROM app.precious").await, 0);
+        // mysqld forgets the condition.
+        db3.stop(Kind::Agent).await;
+        db3.kill(Kind::Mysqld);
+        cluster.start_mysqld("db3").await;
+        db3.start(Kind::Agent);
+        status_reports(cluster, "db2", &["db3: the applier has an UNTIL condition"]).await;
+        renewed(cluster, 10).await;
+        assert_eq!(db3.value::<u64>("SELECT COUNT(*) FROM app.precious").await, 0);
         db3.execute(&["START REPLICA SQL_THREAD"]).await;
         cluster.wait_for_replica("db3", "db2").await;
         bed.end().await;

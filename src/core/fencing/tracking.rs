@@ -99,6 +99,10 @@ impl Server {
             self.no_ops = Default::default();
         }
         self.filtered = FilteredData::after(self.filtered.take(), &facts);
+        if let Some(channel) = facts.channel.as_mut().filter(|channel| !channel.sql_running) {
+            channel.until |= channel.sql_error.is_empty() && self.until_on.as_ref() == Some(&facts.server_uuid);
+        }
+        self.until_on = facts.channel.as_ref().filter(|channel| channel.until).map(|_| facts.server_uuid.clone());
         if facts.super_read_only {
             if self.fenced.is_none() {
                 match report.map_or(ReadOnlyCause::Nothing, |report| report.read_only_cause(self.lifted, now)) {
