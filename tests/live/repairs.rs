@@ -138,6 +138,12 @@ fn an_applier_is_not_restarted_under_a_backup() {
         status_reports(cluster, "db3", &["the applier is stopped during a backup", "LOCK INSTANCE FOR BACKUP"]).await;
         let running = "SELECT COUNT(*) FROM performance_schema.replication_applier_status WHERE SERVICE_STATE = 'ON'";
         assert_eq!(db2.value::<u64>(running).await, 0);
+        // The old primary can acknowledge.
+        for target in ["db3", "db1"] {
+            cluster.subcommand("db1", &["promote", target]).await.expect_code(0);
+            renewed(cluster, 5).await;
+            assert_eq!(db2.value::<u64>(running).await, 0);
+        }
         // The new primary has no other replica.
         cluster.host("db1").kill(Kind::Mysqld);
         assert_eq!(bed.failed_over_from("db1").await, "db3");

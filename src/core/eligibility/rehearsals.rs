@@ -53,10 +53,17 @@ pub(crate) fn has_diverged(server: &ServerRecord) -> bool {
 
 /// Returns the running members that would acknowledge the commits of `candidate` after a failover.
 pub(crate) fn future_replicas<'a>(snapshot: &'a ClusterSnapshot, candidate: &str) -> Vec<&'a AgentRecord> {
+    let mut replicas = possible_replicas(snapshot, candidate);
+    replicas.retain(|agent| snapshot.last_writer() != Some(&agent.name));
+    replicas
+}
+
+/// Returns the running members that could acknowledge the commits of `source`.
+pub(crate) fn possible_replicas<'a>(snapshot: &'a ClusterSnapshot, source: &str) -> Vec<&'a AgentRecord> {
     let Some(topology) = snapshot.topology.record() else { return Vec::new() };
     let members = topology.members.keys();
     members
-        .filter(|name| *name != candidate && snapshot.last_writer() != Some(name))
+        .filter(|name| *name != source)
         .filter(|name| !non_sync::is_outside(snapshot, name))
         .filter_map(|name| Some(&snapshot.agents.get(name)?.record))
         .filter(|agent| !is_excluded(topology, agent))

@@ -24,14 +24,14 @@ use crate::core::backoff::{Backoff, TRIES};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::durability::acks;
-use crate::core::eligibility::problems;
+use crate::core::eligibility::{problems, rehearsals};
 use crate::core::local_state::LocalState;
 use crate::core::message::incident;
 use crate::core::{non_sync, policy};
 use crate::model::action::Purpose;
 use crate::model::facts::{IoThread, has_data_conflict};
 use crate::model::reason::Reason;
-use crate::model::records::{DurabilityMode, Role};
+use crate::model::records::{AgentRecord, DurabilityMode, IneligibleKind, Role};
 
 /// How long an applier that has stopped without an error is left alone.
 pub const MANUAL_STOP_DELAY: Duration = Duration::from_secs(30);
@@ -102,7 +102,7 @@ pub(super) fn respect_backup(ctx: &Context<'_>, replica: &mut Replica, upstream:
     let is_receiving = channel.io != IoThread::No && channel.source == upstream.address;
     let is_needed = ctx.topology()?.record.durability.mode == DurabilityMode::Lossless
         && !non_sync::is_local_outside(ctx)
-        && !source::enough_others(ctx, &upstream.primary.name);
+        && !others_will_attach(ctx, &upstream.primary.name);
     if is_needed && !is_receiving {
         return None;
     }
@@ -110,6 +110,19 @@ pub(super) fn respect_backup(ctx: &Context<'_>, replica: &mut Replica, upstream:
     replica.repair = None;
     let acks = acks::reconcile(ctx).filter(|_| is_receiving);
     Some(acks.unwrap_or_else(|| Outcome::wait(Role::Replica, Reason::ReplicationBroken, text)))
+}
+
+/// Returns whether enough other members replicate from `primary`, or are about to.
+fn others_will_attach(ctx: &Context<'_>, primary: &str) -> bool {
+    let Some(topology) = ctx.topology().map(|topology| &topology.record) else { return false };
+    let will_attach = |agent: &&AgentRecord| {
+        // The record of a failed primary outlasts it.
+        let is_lost = agent.server.as_ref().is_some_and(|server| server.writable) && topology.reason.is_failover();
+        let is_refused = rehearsals::between(agent, primary).is_some_and(|found| found.refused);
+        agent.name != ctx.me() && !is_lost && !is_refused && !problems::has(agent, IneligibleKind::NoProgress)
+    };
+    let replicas = rehearsals::possible_replicas(&ctx.view.snapshot, primary);
+    topology.durability.is_enough(replicas.iter().copied().filter(will_attach).count())
 }
 
 /// Repairs a replication fault, with backoff.

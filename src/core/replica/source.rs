@@ -198,7 +198,7 @@ fn is_announcing_acks(ctx: &Context<'_>) -> bool {
 }
 
 /// Whether enough servers besides us can acknowledge the first write of `primary`.
-pub(super) fn enough_others(ctx: &Context<'_>, primary: &str) -> bool {
+fn enough_others(ctx: &Context<'_>, primary: &str) -> bool {
     let Some(topology) = ctx.topology() else { return false };
     let readable = |(name, member): (&String, &Member)| {
         member.state == MemberState::Read
