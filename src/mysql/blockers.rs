@@ -90,7 +90,10 @@ impl Session {
 
     /// Whether it waits for any lock but a row lock ("General Thread States" in the manual).
     pub(super) fn waits_for_lock(&self) -> bool {
-        self.waits_for_open_table() || (self.state.starts_with("Waiting for ") && self.state.ends_with(" lock"))
+        // A client owns its `gtid_next`. WAIT_FOR_EXECUTED_GTID_SET has the same state, but waits for no lock.
+        let waits_for_gtid = self.replicates && self.state == "Waiting for GTID to be committed";
+        let waits_for_metadata = self.state.starts_with("Waiting for ") && self.state.ends_with(" lock");
+        self.waits_for_open_table() || waits_for_metadata || waits_for_gtid
     }
 
     pub(super) fn waits_for_open_table(&self) -> bool {

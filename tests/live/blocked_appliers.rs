@@ -38,6 +38,22 @@ fn row_locks_and_a_pending_stop_replica_do_not_block_a_failover() {
     });
 }
 
+#[test]
+#[ignore = "needs servers"]
+fn a_session_that_owns_a_gtid_does_not_block_a_failover() {
+    run("owned_gtid", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("db3", "failover.priority", 0)).await;
+        let (db1, db2) = (bed.cluster.host("db1"), bed.cluster.host("db2"));
+        let own = "SET gtid_next = '3e11fa47-71ca-11e1-9e33-c80aa9429562:1'";
+        let _owner = db2.hold(own).await;
+        db1.execute(&[own, "CREATE TABLE app.u (id INT PRIMARY KEY)"]).await;
+        wait_until(db2, "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE STATE LIKE '%for GTID%')").await;
+        db1.kill(Kind::Mysqld);
+        assert_eq!(bed.failed_over_from("db1").await, "db2");
+        bed.end().await;
+    });
+}
+
 /// Starts a long report on `table`, and leaves the table marked for a flush that waits for the report.
 async fn report_behind_a_flush(host: &Host, table: &str) {
     wait_until(host, &format!("EXISTS (SELECT 1 FROM {table})")).await;
