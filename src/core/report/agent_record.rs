@@ -110,7 +110,8 @@ fn server_record(server: &Server, facts: &ServerFacts, lag: Option<Duration>, ma
         executed: facts.executed.clone(),
         retrieved: facts.channel.as_ref().map(|channel| channel.retrieved.clone()).unwrap_or_default(),
         source: facts.channel.as_ref().map(source_record),
-        lag_ms: lag.map(milliseconds),
+        // A new primary keeps its stopped channel for a while.
+        lag_ms: lag.filter(|_| !facts.writable()).map(milliseconds),
         apply_rate: server.apply_rate.per_second(),
         replicas: facts.replicas.clone(),
         blocked: match &server.health {
