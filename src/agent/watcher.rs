@@ -325,6 +325,7 @@ mod tests {
             read_in: None,
             led_in: None,
             lacks_rows: false,
+            receives_nothing: false,
             ineligible: Vec::new(),
             pre_promote_result: None,
             suspects: None,

@@ -239,6 +239,7 @@ impl Controller {
             acknowledged_until: failsafe_deadline(ctx),
             ineligible: problems::local_problems(ctx, &self.local.eligibility),
             lacks_rows: problems::missing_rows(ctx).is_some(),
+            receives_nothing: self.local.eligibility.progress.receives_nothing(),
             unmanaged: unmanaged::report(ctx),
             pre_promote_result: pre_promote::record(ctx),
             suspects: match &self.state {

@@ -132,6 +132,8 @@ pub struct Decision {
     pub ineligible: Vec<Ineligibility>,
     /// Whether any table may lack rows, so that the server must not be read from.
     pub lacks_rows: bool,
+    /// See `ServerRecord::receives_nothing`.
+    pub receives_nothing: bool,
     /// The `pre_promote` result for a switchover, or `None` if the hook is not configured.
     pub pre_promote_result: Option<PrePromoteRecord>,
     /// The pre-vote for a fast takeover: the `lease` version whose holder is unreachable.

@@ -186,12 +186,9 @@ fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
     if let Some(name) = durability.sync.iter().find(is_silent) {
         return Some((Readiness::Unproven, format!("the agent on {name} has stopped reporting")));
     }
-    // Reports are published at different times, so only replicas that have been idle for a while are compared.
-    let is_idle = |agent: &&AgentRecord| {
-        let server = agent.server.as_ref();
-        server.is_some_and(|server| server.lag_ms > Some(SMALL_LAG_MS) && server.executed.contains(&server.retrieved))
-    };
-    if voters(ctx, Some(primary), false).iter().all(is_idle)
+    // A report can be older than the watermark, so each replica must have seen for itself that it is behind.
+    let is_behind = |agent: &&AgentRecord| agent.server.as_ref().is_some_and(|server| server.receives_nothing);
+    if voters(ctx, Some(primary), false).iter().all(is_behind)
         && let Some(why) = ExpectedVotes::without(ctx, Some(primary)).obstacle(ctx, topology)
     {
         let hint = "check SHOW REPLICA STATUS on each replica for a stopped IO thread or IGNORE_SERVER_IDS";

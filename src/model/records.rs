@@ -633,6 +633,9 @@ pub struct ServerRecord {
     /// Any row may be missing: the host rebooted with unflushed commits, or replication has skipped transactions.
     #[serde(rename = "unflushed", default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_rows: bool,
+    /// It has received no transaction for several seconds, although the lease's watermark was ahead all that time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub receives_nothing: bool,
     /// Problems that affect its eligibility for promotion.
     #[serde(rename = "unfit", default, skip_serializing_if = "Vec::is_empty")]
     pub ineligible: Vec<Ineligibility>,

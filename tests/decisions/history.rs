@@ -181,6 +181,8 @@ fn readiness_needs_acknowledged_writes_to_arrive() {
     assert_eq!(reason(&world), "ready", "the reports may be older than the lease");
     for name in ["db2", "db3"] {
         world.agent(name).lag_ms = Some(6_000);
+        assert_eq!(reason(&world), "ready", "the primary may just have finished a long commit");
+        world.agent(name).receives_nothing = true;
     }
     assert_eq!(reason(&world), "unproven");
 }
@@ -193,4 +195,19 @@ fn a_primary_that_could_never_commit_is_no_failover() {
     assert_eq!(reason(&world), "would_block");
     world.topology().durability.mode = DurabilityMode::Async;
     assert_eq!(reason(&world), "ready");
+}
+
+#[test]
+fn a_replica_reports_that_it_receives_nothing_only_while_the_primary_is_ahead() {
+    let mut world = replica().with(|w| w.lease().watermark = gtids(9));
+    let after = |world: &mut World, seconds, executed| {
+        world.now = world.now + Duration::from_secs(seconds);
+        read(world, executed);
+        world.step().receives_nothing
+    };
+    assert!(!after(&mut world, 0, 9) && !after(&mut world, 1, 9) && !after(&mut world, 4, 9));
+    world.lease().watermark = gtids(20);
+    assert!(!after(&mut world, 1, 9));
+    assert!(after(&mut world, 3, 9));
+    assert!(!after(&mut world, 1, 10));
 }

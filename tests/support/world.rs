@@ -428,6 +428,7 @@ fn agent(name: &str) -> AgentRecord {
             log_filters: vec![],
             filtered: None,
             lacks_rows: false,
+            receives_nothing: false,
             ineligible: Vec::new(),
             divergence: None,
             incarnation: Some(name.into()),

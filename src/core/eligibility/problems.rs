@@ -33,6 +33,9 @@ const WRITE_ENABLE_PENALTY: Duration = Duration::from_secs(60);
 /// How long a running replication thread may go without progress.
 const NO_PROGRESS: Duration = Duration::from_secs(30);
 
+/// How long a replica may receive nothing behind the primary before it reports that. It exceeds the age of a report.
+const RECEIVE_TIME: Duration = Duration::from_secs(3);
+
 /// The age at which a reading is no longer evidence, unless probes are configured to be slower.
 const MAX_READING_AGE: Duration = Duration::from_secs(8);
 
@@ -67,6 +70,8 @@ pub struct ReplicationProgress {
     applier_stalled_since: Option<Moment>,
     /// When the running IO thread stalled behind the primary.
     receiver_stalled_since: Option<Moment>,
+    /// Since when the primary has been ahead and no transaction has arrived. The IO thread may still be reading.
+    behind_since: Option<Moment>,
 }
 
 impl ReplicationProgress {
@@ -95,6 +100,12 @@ impl ReplicationProgress {
         self.applier_stalled_since =
             since(applies && current.1 < current.0 && applier_idle, self.applier_stalled_since);
         self.receiver_stalled_since = since(receives && receiver_idle, self.receiver_stalled_since);
+        self.behind_since = since(primary_is_ahead && current.0 == previous.0, self.behind_since);
+    }
+
+    /// See `ServerRecord::receives_nothing`.
+    pub fn receives_nothing(&self) -> bool {
+        self.behind_since.zip(self.read).is_some_and(|(since, read_at)| read_at >= since + RECEIVE_TIME)
     }
 
     /// Returns whether the running applier has been stalled with a backlog for at least `duration`.

@@ -53,6 +53,7 @@ pub fn agent_record(
                 ineligible: decision.map(|decision| decision.ineligible.clone()).unwrap_or_default(),
                 unmanaged_semi_sync: decision.and_then(|decision| decision.unmanaged.clone()),
                 lacks_rows: decision.is_some_and(|decision| decision.lacks_rows),
+                receives_nothing: decision.is_some_and(|decision| decision.receives_nothing),
                 // The observation may be newer than the decision, but never older.
                 read_in: decision.and_then(|decision| decision.read_in),
                 led_in: decision.and_then(|decision| decision.led_in),
@@ -137,6 +138,7 @@ fn server_record(server: &Server, facts: &ServerFacts, lag: Option<Duration>, ma
         log_filters: facts.log_filters.clone(),
         filtered: server.filtered.as_ref().map(|filtered| filtered.filters.clone()),
         lacks_rows: false,
+        receives_nothing: false,
         ineligible: Vec::new(),
         divergence: examined(server).map(Examined::record),
         incarnation: Some(facts.data_incarnation()),
