@@ -175,7 +175,7 @@ async fn sample_readiness(cluster: &Cluster, counts: &RefCell<BTreeMap<String, u
             }
             *counts.borrow_mut().entry(reason.clone()).or_default() += 1;
             if last.insert(&host.name, reason.clone()).is_some_and(|before| before != reason) {
-                let status = ask(host, "/status").await.map(|response| response.body);
+                let status = ask(host, "/status").await.map(|response| response.json()["failover"].clone());
                 let at = started.elapsed().as_secs_f64();
                 println!("  {at:.1} s: {} reports {reason}: {}", host.name, status.unwrap_or_default());
             }
