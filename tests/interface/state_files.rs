@@ -57,6 +57,7 @@ fn names_and_formats_are_stable_and_remove_all_leaves_nothing() {
     round_trip(unmanaged_replicas(config), "unmanaged_replicas", "a\nb");
     round_trip(high_water(config), "holdings", &format!("2 {UUID} {UUID}:1-9"));
     round_trip(filtered(config), "left_out", &format!("{UUID} Replicate_Do_DB: app"));
+    round_trip(until(config), "until", UUID);
     round_trip(relaxed(dir), "relaxed", "boot");
     round_trip(member(dir), "member.json", r#"{"cluster":"c","server_uuid":"u","adopted":true}"#);
     let marker = "set by 'mysql-ha-agent fence', removed by 'mysql-ha-agent unfence'\n";
