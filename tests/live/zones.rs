@@ -18,7 +18,8 @@ fn zone_of_the_primary_fails() {
         let zones = [("db1", "a"), ("db2", "a"), ("db3", "b"), ("db4", "b"), ("db5", "c")];
         let bed = TestBed::start(&sandbox, in_zones(5, &zones)).await;
         let before = epoch(&bed.cluster).await;
-        for host in ["db1", "db2"] {
+        // db2 goes first. If it received a commit that no voter has, it would need a clone.
+        for host in ["db2", "db1"] {
             bed.cluster.kill_host(host);
         }
         let primary = bed.failed_over_from("db1").await;
