@@ -63,7 +63,7 @@ pub use probe::{Probed, ReadOnlyProbe, Span};
 pub use process::{cpu_time, resident_kb};
 pub use program::Program;
 pub use router::Router;
-pub use sandbox::{Sandbox, repository, run, run_kept, run_on_disk};
+pub use sandbox::{Sandbox, repository, run, run_alone, run_kept, run_on_disk};
 pub use subcommands::{CommandOutput, binary};
 pub use systemd::Systemd;
 pub use tree::Tree;

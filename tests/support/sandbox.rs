@@ -1,8 +1,8 @@
 //! A test's environment: its directory, network and async runtime.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, RwLock};
 
 use super::network::Network;
 use super::process::{OrphanPolicy, command};
@@ -20,14 +20,25 @@ struct Inner {
     clusters: AtomicU8,
 }
 
+/// Shared by the running tests of this process, unless one runs alone. Holds no data, so poisoning is ignored.
+static MACHINE: RwLock<()> = RwLock::new(());
+
 /// Runs a test in a new environment. Its files are removed on success, and kept after a panic until the test runs
 /// again. Use `--test-threads=2` on a small machine.
 pub fn run<T: Send>(name: &str, body: impl AsyncFnOnce(Sandbox) -> T + Send) -> T {
+    let _shared = MACHINE.read();
+    run_bound(name, "target/live", OrphanPolicy::Bound, body)
+}
+
+/// Like [`run`], but no other test runs meanwhile. For a guarantee that holds only if processes are not kept waiting.
+pub fn run_alone<T: Send>(name: &str, body: impl AsyncFnOnce(Sandbox) -> T + Send) -> T {
+    let _exclusive = MACHINE.write();
     run_bound(name, "target/live", OrphanPolicy::Bound, body)
 }
 
 /// Like [`run`], but on a real disk: `tests/run` mounts a tmpfs over the usual directory.
 pub fn run_on_disk<T: Send>(name: &str, body: impl AsyncFnOnce(Sandbox) -> T + Send) -> T {
+    let _shared = MACHINE.read();
     run_bound(name, "target/live-disk", OrphanPolicy::Bound, body)
 }
 
