@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use rustix::process::{Pid, setpriority_process};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -107,6 +108,23 @@ impl Cluster {
     /// Returns the `host:port` of each ZooKeeper member.
     pub fn ensemble(&self) -> Vec<String> {
         self.members.iter().map(|member| format!("{}:{ZOOKEEPER_PORT}", member.address)).collect()
+    }
+
+    /// Sets the nice value of this cluster's processes and of this test's threads. Raising the priority needs root,
+    /// and has no effect otherwise.
+    pub fn renice(&self, nice: i32) {
+        let threads = |pid: u32| std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+        let name = |thread: &std::path::Path| std::fs::read(thread.join("comm")).ok();
+        let test = name("/proc/thread-self".as_ref());
+        let own = threads(std::process::id()).filter(|thread| name(&thread.path()) == test);
+        let hosts = self.hosts.iter().chain(&self.members);
+        let pids = hosts.flat_map(|host| [Kind::Zookeeper, Kind::Mysqld, Kind::Agent].map(|kind| host.pid(kind)));
+        for thread in pids.flatten().flat_map(threads).chain(own) {
+            if let Some(id) = thread.file_name().to_str().and_then(|id| Pid::from_raw(id.parse().ok()?)) {
+                // The thread may have ended.
+                setpriority_process(Some(id), nice).unwrap_or_default();
+            }
+        }
     }
 
     /// The host of that name.

@@ -59,6 +59,7 @@ fn run_bound<T: Send>(
         sandbox.network().enter();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(4)
+            .thread_name(name)
             .enable_all()
             .build()
             .expect("a runtime can be built");
