@@ -3,6 +3,7 @@
 //! This module holds the basic host, MySQL and ZooKeeper rules. The submodules hold the other rules by
 //! topic, and `monitor` adds a time limit.
 
+pub(super) mod agent;
 mod clock;
 mod ensemble;
 mod hooks;
@@ -57,6 +58,7 @@ async fn run_rules(config: &Config, path: &Path, report: &mut Report) {
         unit::birth_times(config, facts, report);
     }
     let snapshot = zookeeper(config, report, facts.as_ref()).await;
+    agent::agent(config, report, snapshot.as_deref());
     unit::unit(config, path, report).await;
     let (passed, message, hint) = listener::http(config).await;
     report.should("http", passed, message, hint);

@@ -140,8 +140,9 @@ impl Report {
 }
 
 /// The order of findings with equal verdicts in the Nagios line: write availability, then failover risks.
-const NAGIOS_PRIORITY: [&str; 9] = [
+const NAGIOS_PRIORITY: [&str; 10] = [
     "mysql-connection",
+    "agent",
     "writes-finish",
     "topology",
     "failover-ready",
