@@ -151,6 +151,11 @@ pub(super) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
     Ok(Outcome { changed: !steps.is_empty(), role: plan.role, steps, check, next: plan.next })
 }
 
+/// Returns whether the configuration at `path` is still the package's example. Does not consume a pipe.
+pub(super) fn is_pending(path: &Path) -> bool {
+    path.is_file() && observe::settings(path).is_ok_and(|file| file.is_some_and(|settings| settings.is_example()))
+}
+
 fn usage(why: String) -> ExitMessage {
     (Exit::Usage, why)
 }

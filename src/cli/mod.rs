@@ -64,6 +64,20 @@ pub fn main() -> ExitCode {
             init_command(&cli, args).await.unwrap_or_else(fail)
         });
     }
+    // The package's scripts and mysqld's unit also run on a host that is not set up.
+    let needs_setup = !matches!(
+        cli.subcommand,
+        CliCommand::Config(_) | CliCommand::Prestart(_) | CliCommand::Prestop | CliCommand::Preremove
+    );
+    if needs_setup && init::is_pending(&cli.config) {
+        let text = format!(
+            "this host is not set up yet: {} is the unedited example; hint: run 'mysql-ha-agent init' on a database \
+             host (see 'init --help'), or edit the file",
+            cli.config.display()
+        );
+        print_stderr(&text);
+        return startup_failure(&cli, &text);
+    }
     if cli.subcommand == CliCommand::Route {
         return match config::load_router(&cli.config) {
             // The router only forwards data, so it uses one thread per CPU.

@@ -84,7 +84,8 @@ fn open<T>(
     match std::fs::read_to_string(path) {
         Ok(text) => parse(&text, &file, &|name| std::env::var(name).ok()),
         Err(e) => {
-            let hint = "create the file from agent.yaml.example, check its permissions, or pass --config";
+            let hint = "run 'mysql-ha-agent init' or copy agent.yaml.example; if the file exists, check its \
+                permissions and --config";
             Err(ConfigErrors::of_file(&file, None, format!("cannot be read: {e}"), hint))
         }
     }

@@ -64,6 +64,20 @@ fn nagios_reports_an_invalid_file_in_one_line() {
     assert!(stderr.contains("is empty") && stderr.contains("agent.yaml.example"), "{stderr}");
 }
 
+/// The package installs the example as `agent.yaml`.
+#[test]
+fn the_unedited_example_leads_to_init() {
+    let (_folder, file) = folder("");
+    std::fs::write(&file, include_str!("../../agent.yaml.example")).expect("the file can be written");
+    for name in ["status", "history", "check", "promote", "pause", "run", "route"] {
+        let (code, _, stderr) = subcommand(&file, &[name]);
+        assert!(code == Some(2) && stderr.contains("mysql-ha-agent init"), "{name}: {stderr}");
+        assert!(!stderr.contains("example.org"), "{name}: {stderr}");
+    }
+    assert_eq!(subcommand(&file, &["check", "--nagios"]).0, Some(3));
+    assert_eq!(subcommand(&file, &["config", "show"]).0, Some(0));
+}
+
 #[test]
 fn config_show_supports_json() {
     let (_folder, file) = folder(FILE);

@@ -117,10 +117,9 @@ impl Settings {
     }
 
     /// Returns whether this is the example that the package installs, perhaps of an older version.
-    fn is_example(&self) -> bool {
-        self.0.is_empty()
-            || (self.text("mysql.password").is_some()
-                && Self::parse(EXAMPLE).is_ok_and(|example| self.differences(&example).is_empty()))
+    pub(super) fn is_example(&self) -> bool {
+        self.text("mysql.password").is_some()
+            && Self::parse(EXAMPLE).is_ok_and(|example| self.differences(&example).is_empty())
     }
 
     fn authority(&self) -> Option<Identity> {
@@ -169,7 +168,7 @@ impl Draft {
     ) -> Result<Self, String> {
         let mut options = Settings::of_options(args, path)?;
         let mut authority = secrets.as_ref().and_then(Settings::authority);
-        if let Some(existing) = existing.filter(|existing| !existing.is_example()) {
+        if let Some(existing) = existing.filter(|existing| !existing.0.is_empty() && !existing.is_example()) {
             if let Some(cluster) = secrets.as_ref().and_then(|secrets| secrets.text("cluster")) {
                 options.fill("cluster", cluster);
             }
