@@ -393,6 +393,10 @@ impl Plan {
         if server.variable("replica_net_timeout").parse().is_ok_and(|seconds: u64| seconds > 10) {
             self.statement("SET PERSIST replica_net_timeout=5".to_owned());
         }
+        // MHA turns this off and purges from cron. It still needs the relay logs while we only observe.
+        if server.variable("relay_log_purge") == "OFF" && input.config.failover.mode != Mode::Observe {
+            self.statement("SET PERSIST relay_log_purge=ON".to_owned());
+        }
         let id = server.variable("server_id").parse().unwrap_or(0);
         let others = input.cluster.agents.values().filter(|node| node.record.name != input.config.name);
         let is_taken = others.filter_map(|node| node.record.server.as_ref()).any(|other| other.server_id == id);
@@ -481,7 +485,8 @@ impl Plan {
             self.statement("SET GLOBAL super_read_only=OFF".to_owned());
             self.steps[first..].rotate_right(1);
         }
-        if lifted || (matches!(self.role, Role::Replica | Role::New) && !server.is_on("read_only")) {
+        // `read_only` alone lets administrators write, so the agents would count this server as a second writer.
+        if lifted || (matches!(self.role, Role::Replica | Role::New) && !server.is_on("super_read_only")) {
             // Another tool may promote an observed server, and no agent would make it writable after a restart.
             let scope = if input.config.failover.mode == Mode::Observe { "GLOBAL" } else { "PERSIST" };
             self.statement(format!("SET {scope} super_read_only=ON"));

@@ -196,7 +196,9 @@ fn a_running_replica_only_becomes_read_only() {
     host.server.plugins.clear();
     assert_eq!(host.sql("--join f --clone"), [("SET PERSIST super_read_only=ON".to_owned(), false)]);
     assert!(!host.steps("--join f --clone").contains("clone"));
-    assert_eq!(host.with("read_only", "ON").sql("--join f"), []);
+    let host = host.with("read_only", "ON");
+    assert_eq!(host.sql("--join f"), [("SET PERSIST super_read_only=ON".to_owned(), false)]);
+    assert_eq!(host.with("super_read_only", "ON").sql("--join f"), []);
 }
 
 #[test]
@@ -230,7 +232,7 @@ fn a_restored_backup_needs_no_clone() {
 #[test]
 fn a_second_run_has_no_steps_in_any_role() {
     let members = |host: Host| host.with_agent("db1", "db1").with_topology(&["db1", "db2"]);
-    let hosts = [Host::primary(), Host::replica().with("read_only", "ON")];
+    let hosts = [Host::primary(), Host::replica().with("read_only", "ON").with("super_read_only", "ON")];
     for mut host in hosts.clone().into_iter().chain(hosts.map(members)).chain([members(Host::new("db2"))]) {
         host.accounts = ["agent", "repl_db1", "repl_db2"].map(|user| (user.to_owned(), Account::Ready)).into();
         host.server.certificate = "/var/lib/mysql/mysql-ha-cert.pem".to_owned();
