@@ -8,7 +8,8 @@ use super::error::MysqlError;
 
 const GRANTS: &str = include_str!("../../packaging/grants.sql");
 
-const PLUGINS: &str = "SELECT PLUGIN_NAME FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE'";
+const PLUGINS: &str = "SELECT PLUGIN_NAME AS name, PLUGIN_LIBRARY IS NOT NULL AS has_library \
+     FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE'";
 const ACCOUNTS: &str = "SELECT User, Host, ssl_type IN ('X509', 'SPECIFIED') AS x509 FROM mysql.user";
 const GROUP_MEMBERS: &str =
     "SELECT 1 FROM performance_schema.replication_group_members WHERE MEMBER_STATE <> 'OFFLINE' AND MEMBER_ID <> ''";
@@ -24,6 +25,8 @@ pub(crate) struct Server {
     pub replicas: usize,
     /// The names of the active plugins.
     pub plugins: BTreeSet<String>,
+    /// Those that are neither built in nor listed in `mysql.plugin`, so that a startup option has to load them.
+    pub option_plugins: BTreeSet<String>,
     /// The user and host of each account.
     pub accounts: Vec<(String, String)>,
     /// Whether an account needs a client certificate.
@@ -70,7 +73,14 @@ pub(crate) async fn read(admin: &mut Connection) -> Result<Result<Server, String
         server.sources.push((address, row.text_or_empty("Source_UUID")));
     }
     server.replicas = rows("SHOW REPLICAS").await?.len();
-    server.plugins = rows(PLUGINS).await?.iter().filter_map(Row::first_text).collect();
+    let listed: Vec<String> = rows("SELECT name FROM mysql.plugin").await?.iter().filter_map(Row::first_text).collect();
+    for row in rows(PLUGINS).await? {
+        let name = row.text_or_empty("name");
+        if row.is_on("has_library") && !listed.iter().any(|listed| listed.eq_ignore_ascii_case(&name)) {
+            server.option_plugins.insert(name.clone());
+        }
+        server.plugins.insert(name);
+    }
     for row in rows(ACCOUNTS).await? {
         server.accounts.push((row.text_or_empty("User"), row.text_or_empty("Host")));
         server.verifies_clients |= row.is_on("x509");

@@ -32,9 +32,8 @@ pub(super) fn option_file(defaults_file: Option<&Path>, read: Read<'_>) -> Optio
 }
 
 /// Returns `packaging/mysql-ha.cnf`, without the settings that would harm this server at its next start.
-/// `is_cloned` means that a clone will replace its accounts.
-pub(super) fn options(server: &Server, lossless: bool, is_cloned: bool) -> String {
-    let old_plugins = server.has_old_semi_sync();
+/// `is_cloned` means that a clone will replace its accounts. It loads only the plugin `libraries`.
+pub(super) fn options(server: &Server, lossless: bool, is_cloned: bool, libraries: &[&str]) -> String {
     let omitted = |line: &str| match line.split_whitespace().next()? {
         "log_bin" => Some("the binary log keeps its name"),
         "skip_name_resolve" if server.is_on("skip_name_resolve") => None,
@@ -43,7 +42,9 @@ pub(super) fn options(server: &Server, lossless: bool, is_cloned: bool) -> Strin
         "sync_binlog" | "innodb_flush_log_at_trx_commit" | "relay_log_recovery" if !lossless => {
             Some("failover.durability is async")
         }
-        "plugin-load-add" if old_plugins && line.contains("semisync") => Some("the old semi-sync plugins are in use"),
+        "plugin-load-add" if !libraries.iter().any(|library| line.ends_with(library)) => {
+            Some("mysql.plugin or another option loads it")
+        }
         _ => None,
     };
     let render = |line| omitted(line).map_or_else(|| format!("{line}\n"), |why| format!("#{line}  # not set: {why}\n"));
@@ -118,23 +119,20 @@ mod tests {
 
     #[test]
     fn options_leave_out_what_would_harm_the_server() {
-        let omitted = |accounts: &[(&str, &str)], plugin: &str, lossless| {
+        let omitted = |accounts: &[(&str, &str)], libraries: &[&str], lossless| {
             let accounts = accounts.iter().map(|(user, host)| ((*user).to_owned(), (*host).to_owned())).collect();
-            let text = options(
-                &Server { accounts, plugins: [plugin.to_owned()].into(), ..Server::default() },
-                lossless,
-                false,
-            );
+            let text = options(&Server { accounts, ..Server::default() }, lossless, false, libraries);
             let lines = text.lines().filter(|line| line.contains("# not set"));
             lines.filter_map(|line| line[1..].split(' ').next()).collect::<Vec<_>>().join(" ")
         };
         let by_address = [("root", "localhost"), ("mysql.sys", "localhost"), ("app", "10.0.%"), ("app", "fe80::1")];
-        assert_eq!(omitted(&by_address, "clone", true), "log_bin");
-        assert!(options(&Server::default(), true, true).contains("#skip_name_resolve"));
-        assert_eq!(omitted(&[("app", "web1")], "clone", true), "log_bin skip_name_resolve");
-        assert_eq!(omitted(&[("app", "localhost")], "clone", true), "log_bin skip_name_resolve");
-        assert_eq!(omitted(&[], "rpl_semi_sync_slave", true), "log_bin plugin-load-add plugin-load-add");
-        assert_eq!(omitted(&[], "", false), "log_bin sync_binlog innodb_flush_log_at_trx_commit relay_log_recovery");
+        let all = ["semisync_source.so", "semisync_replica.so", "mysql_clone.so"];
+        assert_eq!(omitted(&by_address, &all, true), "log_bin");
+        assert!(options(&Server::default(), true, true, &all).contains("#skip_name_resolve"));
+        assert_eq!(omitted(&[("app", "web1")], &all, true), "log_bin skip_name_resolve");
+        assert_eq!(omitted(&[("app", "localhost")], &all, true), "log_bin skip_name_resolve");
+        assert_eq!(omitted(&[], &all[2..], true), "log_bin plugin-load-add plugin-load-add");
+        assert_eq!(omitted(&[], &all, false), "log_bin sync_binlog innodb_flush_log_at_trx_commit relay_log_recovery");
     }
 
     #[test]

@@ -19,6 +19,13 @@ use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::mysql::connect::literal;
 use crate::mysql::provision::{self, Server};
 
+/// The name and library of each plugin that the agent needs.
+const PLUGINS: [(&str, &str); 3] = [
+    ("rpl_semi_sync_source", "semisync_source.so"),
+    ("rpl_semi_sync_replica", "semisync_replica.so"),
+    ("clone", "mysql_clone.so"),
+];
+
 /// Everything that the plan depends on.
 pub(super) struct Input<'a> {
     pub args: &'a InitArgs,
@@ -143,9 +150,10 @@ pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
     }
     // The passwords must be on disk before any account uses them.
     plan.files(input);
+    let options = plan.option_file(input);
     plan.variables(input)?;
     plan.certificate(input)?;
-    plan.accounts_and_plugins(input)?;
+    plan.accounts_and_plugins(input, &options)?;
     plan.services(input);
     plan.next_steps(input);
     Ok(plan)
@@ -363,22 +371,51 @@ impl Plan {
         if let (Some(tls), Some(files)) = (&input.tls, &input.config.mysql.tls) {
             self.create(input, "the cluster's CA", (files.ca_file.clone(), tls.ca.clone()));
         }
+    }
+
+    /// Returns the content that our option file has or will have.
+    fn option_file(&mut self, input: &Input<'_>) -> String {
         // The other instances on this host read the same global files.
         let is_instance = layout::instance(input.path).is_some()
             || input.systemd.as_ref().is_some_and(|systemd| systemd.unit.contains('@'));
         let is_shared = is_instance && input.defaults_file.is_none();
-        match layout::option_file(input.defaults_file.as_deref(), input.read).filter(|_| !is_shared) {
-            Some(path) => {
-                let is_cloned = self.role == Role::New && input.args.clone;
-                let options = layout::options(input.server, is_lossless(input.config), is_cloned);
-                self.create(input, "for mysqld's next start", (path, options));
-            }
-            None => self.next.push(
+        let Some(path) = layout::option_file(input.defaults_file.as_deref(), input.read).filter(|_| !is_shared) else {
+            self.next.push(
                 "This mysqld has no !includedir of its own. Make sure that its option file has the settings of \
-                 /usr/share/mysql-ha-agent/mysql-ha.cnf."
+                 /usr/share/mysql-ha-agent/mysql-ha.cnf, except for plugins that mysql.plugin lists."
                     .to_owned(),
-            ),
-        }
+            );
+            return String::new();
+        };
+        (input.read)(&path).unwrap_or_else(|| {
+            let (lossless, libraries) = (is_lossless(input.config), self.libraries(input));
+            let options = layout::options(input.server, lossless, self.is_cloned(input), &libraries);
+            self.write("for mysqld's next start", path, options.clone(), 0o644);
+            options
+        })
+    }
+
+    fn is_cloned(&self, input: &Input<'_>) -> bool {
+        self.role == Role::New && input.args.clone
+    }
+
+    /// On a running replica, INSTALL PLUGIN needs the agent's precautions (`core::durability::plugins`).
+    fn installs_plugins(&self) -> bool {
+        matches!(self.role, Role::Primary | Role::New)
+    }
+
+    /// Returns the plugins for the option file. mysqld logs an error for each that `mysql.plugin` or another option
+    /// loads too. A clone replaces that table. The agent can then install semi-sync again, but not the clone plugin.
+    fn libraries(&self, input: &Input<'_>) -> Vec<&'static str> {
+        let server = input.server;
+        let is_wanted = |name: &str| match name {
+            "clone" if self.is_cloned(input) => !server.option_plugins.contains(name),
+            _ if server.plugins.contains(name) => false,
+            // Someone else's `plugin-load` may override our option.
+            "clone" => !self.installs_plugins() || server.option_plugins.is_empty(),
+            _ => !self.installs_plugins() && !is_lossless(input.config) && !server.has_old_semi_sync(),
+        };
+        PLUGINS.into_iter().filter(|(name, _)| is_wanted(name)).map(|(_, library)| library).collect()
     }
 
     /// Persists the values, because an option file that is read after ours may set others.
@@ -473,12 +510,20 @@ impl Plan {
 
     /// Only the primary logs accounts, and its replicas receive them. A new server gets unlogged ones, which let its
     /// agent clone the primary. No server gets an errant GTID.
-    fn accounts_and_plugins(&mut self, input: &Input<'_>) -> Result<(), String> {
+    fn accounts_and_plugins(&mut self, input: &Input<'_>, options: &str) -> Result<(), String> {
         let (server, first) = (input.server, self.steps.len());
         self.accounts(input)?;
-        // On a running replica, INSTALL PLUGIN needs the agent's precautions (`core::durability::plugins`).
-        if matches!(self.role, Role::Primary | Role::New) {
+        if self.installs_plugins() {
             self.plugins(server);
+            let loads =
+                |library: &str| options.lines().any(|line| line.starts_with("plugin") && line.ends_with(library));
+            let twice: Vec<String> =
+                PLUGINS.iter().filter(|(_, library)| loads(library)).map(|(name, _)| literal(name)).collect();
+            // The plugins stay loaded, and count as `option_plugins` from then on.
+            if !twice.is_empty() && server.option_plugins.is_empty() && !self.is_cloned(input) {
+                let sql = format!("DELETE FROM mysql.plugin WHERE name IN ({})", twice.join(", "));
+                self.local_sql(format!("{sql} (the option file loads it)"), vec![sql]);
+            }
         }
         let lifted = self.steps.len() > first && server.is_on("super_read_only");
         if lifted {
@@ -542,9 +587,7 @@ impl Plan {
     fn plugins(&mut self, server: &Server) {
         // Semi-sync plugins of the old and the new generation cannot be mixed.
         let is_old = server.has_old_semi_sync();
-        let semi_sync =
-            [("rpl_semi_sync_source", "semisync_source.so"), ("rpl_semi_sync_replica", "semisync_replica.so")];
-        let plugins = semi_sync.into_iter().filter(|_| !is_old).chain([("clone", "mysql_clone.so")]);
+        let plugins = PLUGINS.into_iter().filter(|(name, _)| !is_old || *name == "clone");
         let (mut names, mut statements) = (Vec::new(), Vec::new());
         for (name, library) in plugins.filter(|(name, _)| !server.plugins.contains(*name)) {
             names.push(name);

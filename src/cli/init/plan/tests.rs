@@ -178,6 +178,7 @@ fn a_running_primary_stays_writable() {
     use that certificate for new TLS connections
     create the MySQL accounts agent, repl_db1, repl_db2, repl_db3 (replicated)
     load the plugins rpl_semi_sync_source, rpl_semi_sync_replica, clone
+    DELETE FROM mysql.plugin WHERE name IN ('clone') (the option file loads it)
     write /etc/systemd/system/mysql.service.d/mysql-ha-start.conf (rewind after a crash)
     write /etc/systemd/system/mysql.service.d/mysql-ha-stop.conf (switch over before a stop)
     systemctl daemon-reload
@@ -220,6 +221,31 @@ fn an_empty_server_is_cloned_and_logs_nothing() {
     ");
     assert!(host.sql("--join f --clone").iter().all(|(_, logged)| !logged));
     assert!(!host.with("server_id", "2").steps("--join f --clone").contains("server_id"));
+}
+
+#[test]
+fn each_plugin_is_loaded_from_one_place() {
+    // Returns the libraries in the option file, and whether rows of mysql.plugin are deleted.
+    let places = |mut host: Host, listed: &[&str], by_option: &[&str], options: &str| {
+        host.server.plugins = listed.iter().chain(by_option).map(ToString::to_string).collect();
+        host.server.option_plugins = by_option.iter().map(ToString::to_string).collect();
+        let file = host.plan(options).unwrap().steps.into_iter().find_map(|step| match step.action {
+            Action::Write { path, text, .. } if path.ends_with("mysql-ha.cnf") => Some(text),
+            _ => None,
+        });
+        let file = file.unwrap();
+        let lines = file.lines().filter(|line| line.starts_with("plugin-load-add"));
+        let libraries: Vec<&str> = lines.filter_map(|line| line.rsplit(' ').next()).collect();
+        format!("{} {}", libraries.join(" "), host.steps(options).contains("DELETE"))
+    };
+    assert_eq!(places(Host::primary(), &[], &[], ""), "mysql_clone.so true");
+    assert_eq!(places(Host::primary(), &["clone"], &[], ""), " false", "the operator's rows stay");
+    assert_eq!(places(Host::primary(), &[], &["rpl_semi_sync_master"], ""), " false");
+    assert_eq!(places(Host::replica(), &[], &[], "--join f"), "mysql_clone.so false");
+    assert_eq!(places(Host::empty(), &["clone"], &[], "--join f --clone"), "mysql_clone.so false");
+    assert_eq!(places(Host::empty(), &[], &["clone"], "--join f --clone"), " false");
+    let replica = Host { failover: "durability: async", ..Host::replica() };
+    assert_eq!(places(replica, &["rpl_semi_sync_replica"], &[], "--join f"), "semisync_source.so mysql_clone.so false");
 }
 
 #[test]
