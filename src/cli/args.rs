@@ -184,6 +184,8 @@ pub struct InitArgs {
     pub zookeeper: Vec<String>,
 
     /// Host names of the other members, separated by commas; each gets a replication account
+    ///
+    /// They must resolve. For a member whose name is not a host name, give NAME=ADDRESS.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = "First host")]
     pub replicas: Vec<String>,
 

@@ -25,11 +25,12 @@ use super::session::{self, Tree};
 use crate::config::sections::Endpoint;
 use crate::config::{self, Config, HostPort};
 use crate::host::exit::{Exit, ExitMessage, refused};
+use crate::local::directories::trusted_directories;
 use crate::local::mysqld;
 use crate::local::target::own_target;
 use crate::model::reason::Reason;
 use crate::model::records::Mode;
-use crate::model::snapshot::ClusterSnapshot;
+use crate::model::snapshot::{ClusterSnapshot, Session};
 use crate::mysql::connect::{Connection, STATEMENT_TIMEOUT, Target};
 use crate::mysql::error::MysqlError;
 use crate::mysql::provision::{self, Server};
@@ -73,6 +74,9 @@ impl Outcome {
 /// Exit code 1 if a step fails. With any other code, nothing was changed.
 pub(super) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) -> Result<Outcome, ExitMessage> {
     let path = &std::path::absolute(path).map_err(|error| usage(error.to_string()))?;
+    let replicas = &args.replicas;
+    let names = replicas.iter().map(|entry| observe::name_and_host(entry).0.to_owned()).collect();
+    let args = &InitArgs { replicas: names, ..args.clone() };
     let secrets = match &args.join {
         Some(file) => observe::secrets(file).map(Some),
         None => observe::settings(&settings::secrets_path(path)),
@@ -83,8 +87,21 @@ pub(super) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
     if !draft.exists {
         observe::resolve_zookeeper(&config).await.map_err(usage)?;
     }
+    observe::resolve_members(replicas, &config, &server, !draft.exists).await.map_err(usage)?;
+    trusted_directories(&config).map_err(|(_, why)| refused(why))?;
     let mut tree = session::open(&config).await?;
     let cluster = tree.now();
+    if let Session::Connected { granted, .. } = cluster.session {
+        config.timing(granted).check().map_err(|error| usage(format!("{}; hint: {}", error.what(), error.hint())))?;
+    }
+    if tree.denies_writes().await == Some(true) {
+        return Err(refused(format!(
+            "the cluster '{}' already exists in ZooKeeper, with another password; hint: to join it, use --join with \
+             its secrets file, which must have the zookeeper.auth.password of a member's agent.yaml; hint: for a new \
+             cluster, choose another name",
+            config.cluster
+        )));
+    }
     if tree.writer.root_is_closed().await {
         let (root, name) = (&config.zookeeper.root, &config.cluster);
         let text = format!(
@@ -99,7 +116,14 @@ pub(super) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
     let primary = plan::primary(&cluster, &config.name);
     let ca = draft.authority.as_ref().map(|ca| ca.certificate.as_str());
     let login_error = match primary.filter(|_| draft.secrets.is_none()) {
-        Some(primary) => observe::replication_login(&config, primary, ca).await.err(),
+        Some(primary) => {
+            let donor = args.from.as_ref().and_then(|from| cluster.agents.get(from)).map(|node| &node.record);
+            let peers: Vec<_> = std::iter::once(primary).chain(donor).collect();
+            match observe::agent_login(&config, &peers, ca).await {
+                Ok(()) => observe::replication_login(&config, primary, ca).await.err(),
+                Err(why) => Some(why),
+            }
+        }
         None => None,
     };
     // A replica may not have applied the accounts yet.
@@ -213,6 +237,7 @@ async fn inspect(args: &InitArgs, path: &Path, draft: &mut Draft) -> Result<Loca
             error => unreachable(error),
         })?;
     let server = read_server(&mut admin).await?;
+    observe::filters(&config, target).await.map_err(refused)?;
     let pid = mysqld::find_process(&config).and_then(Result::ok).map(|mysqld| mysqld.pid());
     let unit = match (config.mysql.service_unit.clone(), pid) {
         (None, Some(pid)) => observe::unit_of(pid).await,

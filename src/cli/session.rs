@@ -15,14 +15,14 @@ use crate::core::report::status::{self, Status};
 use crate::host::clock;
 use crate::host::exit::Exit;
 use crate::host::lease_file::{self, LeaseFile, LeaseState};
-use crate::model::action::{Op, Purpose, Write};
+use crate::model::action::{Op, Path as Znode, Purpose, Write};
 use crate::model::node_config::NodeConfig;
 use crate::model::records::HistoryRecord;
 use crate::model::server::Server;
 use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::model::view::View;
 use crate::zookeeper::viewer::Viewer;
-use crate::zookeeper::writer::{Outcome, Writer};
+use crate::zookeeper::writer::{Outcome, Refusal, Writer};
 
 /// Returns how long a subcommand waits for ZooKeeper: long enough to try three servers.
 pub(super) fn connect_timeout(config: &Config) -> Duration {
@@ -136,6 +136,16 @@ impl Tree {
         .await
         .ok()
         .flatten()
+    }
+
+    /// Tests write access by deleting a lock that cannot exist. ZooKeeper checks the ACL first. Returns `None` if it
+    /// does not answer.
+    pub(super) async fn denies_writes(&self) -> Option<bool> {
+        match self.write(Op::Delete(Znode::Lock(-1), 0)).await {
+            Outcome::Rejected { why, .. } => Some(why == Refusal::NoAuth),
+            Outcome::Done { .. } => Some(false),
+            Outcome::Unknown { .. } | Outcome::NotDone { .. } => None,
+        }
     }
 
     /// Commits a single operation.

@@ -9,9 +9,7 @@ use tokio::task::JoinSet;
 use super::super::session;
 use super::report::Report;
 use crate::config::Config;
-use crate::model::action::{Op, Path};
 use crate::model::snapshot::{ClusterSnapshot, Node};
-use crate::zookeeper::writer::{Outcome, Refusal};
 
 /// Delay between comparisons. Members do not all see a role change or an agent restart at the same time.
 const RECHECK_DELAY: Duration = Duration::from_millis(700);
@@ -46,17 +44,12 @@ impl fmt::Display for EphemeralNodes {
     }
 }
 
-/// Tests write access by deleting a lock that cannot exist. ZooKeeper checks the ACL first.
 async fn write_access(tree: &session::Tree, report: &mut Report) {
     // Without nodes there are no ACLs to test.
     if matches!(tree.now().topology, Node::Absent) {
         return;
     }
-    let denied = match tree.write(Op::Delete(Path::Lock(-1), 0)).await {
-        Outcome::Rejected { why, .. } => why == Refusal::NoAuth,
-        Outcome::Done { .. } => false,
-        Outcome::Unknown { .. } | Outcome::NotDone { .. } => return,
-    };
+    let Some(denied) = tree.denies_writes().await else { return };
     let message =
         if denied { "the agent cannot write the cluster's znodes" } else { "the agent can write the cluster's znodes" };
     report.must(

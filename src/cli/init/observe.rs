@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, IsTerminal, Write};
+use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -9,14 +10,16 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::layout;
-use super::plan::{Account, Systemd};
-use super::settings::Settings;
+use super::plan::{Account, Systemd, is_same_host};
+use super::settings::{Settings, replication_user};
 use crate::config::{Config, Secret};
+use crate::core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
 use crate::host::systemctl::Systemctl;
 use crate::local::target::{account, own_target};
 use crate::model::records::AgentRecord;
-use crate::mysql::connect::{LazyConnection, Location, STATEMENT_TIMEOUT};
+use crate::mysql::connect::{LazyConnection, Location, STATEMENT_TIMEOUT, Target};
 use crate::mysql::error::MysqlError;
+use crate::mysql::facts::{self, Reading};
 use crate::mysql::grants;
 use crate::mysql::provision::{self, Server};
 use crate::tls::files::Files;
@@ -89,6 +92,58 @@ pub(super) async fn resolve_zookeeper(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
+/// Splits an entry of `--replicas` into the member's name and its host.
+pub(super) fn name_and_host(entry: &str) -> (&str, &str) {
+    entry.split_once('=').unwrap_or((entry, entry))
+}
+
+/// Fails unless the `replicas` that would get an account resolve, and a new configuration's `mysql.advertise`.
+pub(super) async fn resolve_members(
+    replicas: &[String],
+    config: &Config,
+    server: &Server,
+    is_new: bool,
+) -> Result<(), String> {
+    let resolves = async |host: &str| tokio::net::lookup_host((host, 0)).await.is_ok();
+    let own = &config.mysql.advertise.host;
+    if is_new && !resolves(own).await {
+        return Err(format!("cannot resolve {own}, this server's address; hint: add --set mysql.advertise=HOST:PORT"));
+    }
+    let mut unknown = Vec::new();
+    for (name, host) in replicas.iter().map(|entry| name_and_host(entry)) {
+        let exists = server.accounts.iter().any(|(user, _)| *user == replication_user(name));
+        if exists || is_same_host(name, &config.name) {
+            continue;
+        }
+        if name.is_empty() || name.parse::<IpAddr>().is_ok() {
+            return Err(format!("--replicas: '{name}' is not a member's name; hint: give a host name or NAME=ADDRESS"));
+        }
+        if !resolves(host).await {
+            unknown.push(host);
+        }
+    }
+    match unknown.join(", ").as_str() {
+        "" => Ok(()),
+        hosts => Err(format!(
+            "--replicas: cannot resolve {hosts}; hint: check the spelling and DNS; hint: if a member's name is not a \
+             host name, give NAME=ADDRESS"
+        )),
+    }
+}
+
+/// Fails for a filter that drops the heartbeat. Such filters usually keep the new accounts from the replicas too.
+pub(super) async fn filters(config: &Config, admin: Target) -> Result<(), String> {
+    let schema = &config.heartbeat.schema;
+    // A server without GTIDs cannot be read yet. `check` reports its filters later.
+    let Ok(Reading::Facts(facts)) = facts::once(&mut LazyConnection::new(admin), schema, STATEMENT_TIMEOUT).await
+    else {
+        return Ok(());
+    };
+    let problem = heartbeat_not_logged(&facts.log_filters, schema)
+        .or_else(|| heartbeat_not_applied(facts.replication_filters(), schema));
+    problem.map_or(Ok(()), |(problem, fix)| Err(format!("{problem}; hint: {fix}")))
+}
+
 /// Logs in to the local server with each of the `wanted` accounts that exists.
 pub(super) async fn accounts(
     config: &Config,
@@ -110,23 +165,44 @@ pub(super) async fn accounts(
     Ok(accounts)
 }
 
-/// Tests this host's replication account on the primary. `ca` is the cluster's CA, which may not be on disk yet.
+/// Tests the agent's account on the primary and on the clone's donor. `ca` is the cluster's CA, which may not be on
+/// disk yet.
+pub(super) async fn agent_login(config: &Config, peers: &[&AgentRecord], ca: Option<&str>) -> Result<(), String> {
+    for peer in peers {
+        let hint = format!("copy mysql.password from {}'s agent.yaml into the secrets file", peer.name);
+        try_login(config, peer, (config.mysql.user.as_str(), &config.mysql.password), ca, &hint).await?;
+    }
+    Ok(())
+}
+
+/// Tests this host's replication account on the primary.
 pub(super) async fn replication_login(config: &Config, primary: &AgentRecord, ca: Option<&str>) -> Result<(), String> {
     let (name, replication) = (&primary.name, &config.mysql.replication);
-    let location = Location::tcp(&primary.address).map_err(|error| error.to_string())?;
-    let mut target = account(config, location, &replication.user, &replication.password);
+    let hint = format!(
+        "run 'mysql-ha-agent init --replicas {}' on {name}; hint: if you have, copy mysql.replication.password from \
+         {name}'s agent.yaml into the secrets file",
+        config.name
+    );
+    try_login(config, primary, (replication.user.as_str(), &replication.password), ca, &hint).await
+}
+
+/// `hint` is for a login that is denied.
+async fn try_login(
+    config: &Config,
+    peer: &AgentRecord,
+    (user, password): (&str, &Secret),
+    ca: Option<&str>,
+    hint: &str,
+) -> Result<(), String> {
+    let (name, location) = (&peer.name, Location::tcp(&peer.address).map_err(|error| error.to_string())?);
+    let mut target = account(config, location, user, password);
     let ca = ca.map(in_memory).transpose().map_err(|error| format!("cannot load the CA: {error}"))?;
     if let Some(file) = &ca {
         target = target.with_tls(Files::new("mysql.tls", format!("/proc/self/fd/{}", file.as_raw_fd()).into(), None));
     }
     target.try_replica_login(None, STATEMENT_TIMEOUT).await.map_err(|error| match error {
-        MysqlError::AccessDenied { .. } => format!(
-            "the primary denies access to the account {}; hint: run 'mysql-ha-agent init --replicas {}' on {name}",
-            replication.user, config.name
-        ),
-        error => {
-            format!("cannot reach the primary at {error}; hint: check the firewall, and mysql.advertise on {name}")
-        }
+        MysqlError::AccessDenied { .. } => format!("{name} denies access to the account {user}; hint: {hint}"),
+        error => format!("cannot reach {name} at {error}; hint: check the firewall, and mysql.advertise on {name}"),
     })
 }
 

@@ -40,7 +40,7 @@ pub(super) struct Input<'a> {
     /// The state of each of [`accounts`] that exists on this server.
     pub accounts: BTreeMap<String, Account>,
     pub cluster: &'a ClusterSnapshot,
-    /// Why this host cannot log in to the [`primary`] with its replication account.
+    /// Why this host cannot log in to the [`primary`] or the donor with the cluster's accounts.
     pub login_error: Option<String>,
     /// mysqld's `--defaults-file`.
     pub defaults_file: Option<PathBuf>,
@@ -180,7 +180,7 @@ pub(super) fn accounts<'a>(args: &InitArgs, config: &'a Config) -> Vec<(String, 
 }
 
 /// Compares two host names, of which one may lack the domain.
-fn is_same_host(one: &str, other: &str) -> bool {
+pub(super) fn is_same_host(one: &str, other: &str) -> bool {
     one == other || one.split('.').next() == Some(other) || other.split('.').next() == Some(one)
 }
 
@@ -201,9 +201,7 @@ fn role(input: &Input<'_>) -> Result<Role, String> {
     check_identity(input)?;
     let Some(primary) = primary(cluster, name) else {
         return match server.sources.first() {
-            _ if exists => Err("the cluster has no writable primary, or the ZooKeeper password is wrong; \
-                 hint: mysql-ha-agent status"
-                .to_owned()),
+            _ if exists => Err("the cluster has no writable primary; hint: mysql-ha-agent status".to_owned()),
             Some((source, _)) => Err(format!(
                 "this server replicates from {source}, which has no agent; hint: run 'mysql-ha-agent init' on the \
                  primary first, then use --join here; hint: if this is the primary, run RESET REPLICA ALL"
@@ -217,8 +215,7 @@ fn role(input: &Input<'_>) -> Result<Role, String> {
                 .to_owned()),
         };
     };
-    let role = joining_role(input, primary)?;
-    input.login_error.clone().map_or(Ok(role), Err)
+    joining_role(input, primary)
 }
 
 fn is_adoptable(server: &Server) -> bool {
@@ -255,10 +252,12 @@ fn joining_role(input: &Input<'_>, primary: &AgentRecord) -> Result<Role, String
              cascade, also add --set replica.sync=false --set replica.source=MEMBER",
             input.config.cluster, primary.address
         )),
+        // With an outdated password, the advice below would mislead.
+        _ if input.login_error.is_some() => Err(input.login_error.clone().unwrap_or_default()),
         [_] if has_account => Ok(Role::Replica),
         [_] => Err(format!(
-            "the agent's account has not arrived from {name}; hint: check SHOW REPLICA STATUS, and try again when this \
-             server has caught up"
+            "the agent's account has not arrived from {name}; hint: check the threads and filters in SHOW REPLICA \
+             STATUS, and try again when this server has caught up"
         )),
         [_, ..] => Err("this server has several replication channels; hint: remove the extra ones".to_owned()),
         [] if server.replicas > 0 => {
@@ -651,12 +650,15 @@ impl Plan {
         if self.role == Role::Primary || !hosts.is_empty() {
             let secrets = secrets_path(input.path);
             let has_secrets = input.secrets.is_some() || (input.read)(&secrets).is_some();
-            let file = if has_secrets { secrets.as_path() } else { input.path };
+            // A new host needs a certificate, and agent.yaml lacks the CA's key.
+            let is_elsewhere = !has_secrets && input.server.certificate.ends_with("mysql-ha-cert.pem");
+            let file = if has_secrets || is_elsewhere { secrets.as_path() } else { input.path };
+            let from = if is_elsewhere { " from the host on which you created the cluster" } else { "" };
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             let hosts = if hosts.is_empty() { "each other host".to_owned() } else { hosts.join(", ") };
             let clone = if self.role == Role::Primary && is_adoptable(input.server) { "" } else { " --clone" };
             self.next.push(format!(
-                "Copy {} to {hosts}, and run there:\n  mysql-ha-agent init --join {name}{clone}",
+                "Copy {}{from} to {hosts}, and run there:\n  mysql-ha-agent init --join {name}{clone}",
                 file.display()
             ));
         }

@@ -1,7 +1,7 @@
 //! Builds `agent.yaml` and the secrets file from the options.
 //!
 //! The secrets file is an `agent.yaml` without the keys that describe one host, plus the cluster's CA. Any member's
-//! `agent.yaml` therefore works with `--join` too.
+//! `agent.yaml` therefore works with `--join` too, unless the cluster has that CA.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -180,6 +180,13 @@ impl Draft {
             return Ok(Self { settings: existing, exists: true, secrets: None, authority });
         }
         let mut settings = secrets.as_ref().map(Settings::shared).unwrap_or_default();
+        let is_members_file = secrets.as_ref().is_some_and(|secrets| secrets.text("mysql.advertise").is_some());
+        let ca_name = settings.text("mysql.tls.ca_file").and_then(|file| Path::new(file).file_name());
+        if is_members_file && authority.is_none() && ca_name == path.with_extension("ca.pem").file_name() {
+            return Err("this cluster uses --tls, and a member's agent.yaml lacks the CA's key; hint: join with \
+                 agent.secrets from the host on which you created the cluster"
+                .to_owned());
+        }
         if secrets.is_some() && args.join.is_none() {
             agree(&options.shared(), &settings, &secrets_path(path), "but keep its passwords and keys")?;
         }
@@ -315,6 +322,18 @@ mod tests {
         }
         assert!(error("--set zone=b", file.as_deref(), None).contains("agent.yaml exists and differs in zone"));
         assert!(error("--join f", file.as_deref(), Some("cluster: other")).contains("differs in cluster"));
+    }
+
+    #[test]
+    fn a_members_file_cannot_replace_the_ca() {
+        let member = |options: &str| {
+            let options = format!("{FIRST} --set mysql.advertise=db1:3306 {options}");
+            draft(&options, None, None).unwrap().agent_yaml()
+        };
+        assert!(error("--join f", None, member("--tls").as_deref()).contains("join with agent.secrets"));
+        for options in ["", "--set mysql.tls.ca_file=/etc/ssl/company.pem"] {
+            assert!(draft("--join f", None, member(options).as_deref()).is_ok(), "{options}");
+        }
     }
 
     #[test]

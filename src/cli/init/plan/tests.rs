@@ -25,6 +25,8 @@ struct Host {
     has_systemd: bool,
     /// Whether `init` has written its files and started the units.
     is_done: bool,
+    /// The files of an unfinished run.
+    files: BTreeMap<PathBuf, String>,
 }
 
 impl Host {
@@ -60,6 +62,7 @@ impl Host {
             persisted: r#"{"ssl_cert": {"Value": "/var/lib/mysql/mysql-ha-cert.pem"}}"#,
             has_systemd: true,
             is_done: false,
+            files: BTreeMap::new(),
         }
     }
 
@@ -124,16 +127,17 @@ impl Host {
         let read = |path: &Path| match path == Path::new("/etc/mysql/my.cnf") {
             true => Some("!includedir /etc/mysql/conf.d/".to_owned()),
             false if path.ends_with("mysqld-auto.cnf") => Some(self.persisted.to_owned()),
-            false => self.is_done.then(|| "CA".to_owned()),
+            false => self.files.get(path).cloned().or_else(|| self.is_done.then(|| "CA".to_owned())),
         };
         let identity = Identity { certificate: "certificate".to_owned(), key: "secret-k".to_owned() };
         let (unit, units) = ("mysql.service".to_owned(), layout::units(path));
+        let is_new = read(path).is_none();
         plan(&Input {
             args: &args,
             config: &crate::config::parse(&text, "", &|_| None).unwrap(),
             path,
-            agent_yaml: (!self.is_done).then(|| text.clone()),
-            secrets: (!self.is_done && args.join.is_none()).then(|| text.clone()),
+            agent_yaml: is_new.then(|| text.clone()),
+            secrets: (is_new && args.join.is_none() && read(&secrets_path(path)).is_none()).then(|| text.clone()),
             tls: self.has_certificate.map(|has_certificate| Tls { ca: self.ca.to_owned(), identity, has_certificate }),
             server: &self.server,
             accounts: self.accounts.clone(),
@@ -294,6 +298,16 @@ fn only_the_primary_adds_an_account() {
 }
 
 #[test]
+fn a_later_primary_names_the_file_that_has_the_ca() {
+    let mut host = Host::new("db1").with_topology(&["db1"]).with_account("agent", Account::Ready);
+    host.files.insert(DEFAULT_PATH.into(), String::new());
+    let next = |host: &Host| host.plan("--replicas db4").unwrap().next.remove(0);
+    assert!(next(&host).ends_with("--join agent.yaml --clone"));
+    host.server.certificate = "/var/lib/mysql/mysql-ha-cert.pem".to_owned();
+    assert!(next(&host).contains("you created the cluster") && next(&host).ends_with("--join agent.secrets --clone"));
+}
+
+#[test]
 fn a_bootstrap_waits_for_the_agent_without_systemd() {
     let host = Host { has_systemd: false, ..Host::new("db1") };
     assert!(!host.steps("--bootstrap").contains("first primary"));
@@ -345,6 +359,7 @@ fn refusals_name_the_fix() {
         (changed(Host::replica(), |host| host.server.sources[0].1.clear()), "--join f", "source to db1:3306"),
         (changed(Host::replica(), |host| host.server.sources[0].1 = "db3".into()), "--join f", "replica.source="),
         (changed(Host::replica(), |host| host.login_error = Some("denied".into())), "--join f", "denied"),
+        (changed(Host::empty(), |host| host.login_error = Some("denied".into())), "--join f", "denied"),
         (Host::new("db2"), "--join f --clone", "there first"),
         (Host::primary(), "--join f", "there first"),
         (Host::new("db2").with_topology(&["db1", "db2"]), "--join f", "run this command on the primary"),
