@@ -81,8 +81,19 @@ pub(super) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
         Some(file) => observe::secrets(file).map(Some),
         None => observe::settings(&settings::secrets_path(path)),
     };
-    let mut draft =
-        Draft::new(args, path, observe::settings(path).map_err(usage)?, secrets.map_err(usage)?).map_err(usage)?;
+    let (mut existing, secrets) = (observe::settings(path).map_err(usage)?, secrets.map_err(usage)?);
+    let previous = config::load(path).ok();
+    let is_corrected = match (&mut existing, &previous) {
+        (Some(settings), Some(previous)) if observe::is_provisional(previous, path) => {
+            settings.correct(args, path, secrets.as_ref()).map_err(usage)?
+        }
+        _ => false,
+    };
+    let mut draft = Draft::new(args, path, existing, secrets).map_err(usage)?;
+    draft.exists &= !is_corrected;
+    if let Some(previous) = previous.filter(|_| draft.exists && !args.dry_run) {
+        apply::await_rejoin(&previous).await;
+    }
     let Local { config, mut admin, mut server, pid, unit } = inspect(args, path, &mut draft).await?;
     if !draft.exists {
         observe::resolve_zookeeper(&config).await.map_err(usage)?;
@@ -148,6 +159,7 @@ pub(super) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
         path,
         agent_yaml: draft.agent_yaml(),
         secrets: draft.secrets.clone(),
+        is_corrected,
         tls: tls(&draft, &config, &server).map_err(|error| usage(format!("cannot issue a certificate: {error}")))?,
         server: &server,
         accounts,

@@ -121,7 +121,7 @@ fn check_allowed(
 }
 
 /// Shows progress until the rejoin ends.
-async fn wait_for_rejoin(config: &Config, tree: &mut Tree, request: &RejoinRequest) -> (Exit, String) {
+pub(super) async fn wait_for_rejoin(config: &Config, tree: &mut Tree, request: &RejoinRequest) -> (Exit, String) {
     let mut display = ProgressDisplay::default();
     let started = Instant::now();
     let mut last_report = Instant::now();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::plan::Action;
 use crate::cli::args::RejoinArgs;
-use crate::cli::session::Tree;
+use crate::cli::session::{self, Tree};
 use crate::cli::{bootstrap, rejoin};
 use crate::config::Config;
 use crate::host::exit::{Exit, ExitMessage};
@@ -17,6 +17,7 @@ use crate::model::snapshot::ClusterSnapshot;
 use crate::model::unit::Terminator;
 use crate::mysql::connect::Connection;
 use crate::mysql::error::MysqlError;
+use crate::store;
 
 /// Timeout for one statement, and for the agent's first report.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,6 +54,7 @@ impl Executor<'_> {
                 result
             }
             Action::ReloadSystemd => systemctl.run(&["daemon-reload"]).await,
+            Action::Stop([guard, agent, _]) => systemctl.run(&["stop", agent, guard]).await,
             Action::Start([guard, agent, handover]) => {
                 systemctl.run(&["enable", "--now", guard, agent]).await?;
                 // It starts after multi-user.target, which may be waiting for our caller, such as cloud-init.
@@ -108,7 +110,18 @@ impl Executor<'_> {
 }
 
 fn succeeded((exit, text): ExitMessage) -> Result<(), String> {
-    if exit == Exit::Done { Ok(()) } else { Err(text.trim_end().to_owned()) }
+    // The earlier steps did change something.
+    if exit == Exit::Done { Ok(()) } else { Err(text.trim_end().replace(", nothing was changed", "")) }
+}
+
+/// Waits for a rejoin or clone that an interrupted run left to the agent. The plan then covers whatever is missing.
+pub(super) async fn await_rejoin(config: &Config) {
+    let Ok(Some(request)) = store::rejoin_request(&config.state_dir).try_read() else { return };
+    let Ok(mut tree) = session::open(config).await else { return };
+    tokio::select! {
+        _ = rejoin::wait_for_rejoin(config, &mut tree, &request) => {}
+        never = start_after_clone(config.mysql.service_unit.as_deref().filter(|_| request.clone)) => never,
+    }
 }
 
 /// Starts mysqld once if it exits after the clone and systemd leaves it down. The agent does that only for members.

@@ -11,7 +11,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::layout;
 use super::plan::{Account, Systemd, is_same_host};
-use super::settings::{Settings, replication_user};
+use super::settings::{SIGNATURE, Settings, replication_user};
 use crate::config::{Config, Secret};
 use crate::core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
 use crate::host::systemctl::Systemctl;
@@ -22,6 +22,7 @@ use crate::mysql::error::MysqlError;
 use crate::mysql::facts::{self, Reading};
 use crate::mysql::grants;
 use crate::mysql::provision::{self, Server};
+use crate::store;
 use crate::tls::files::Files;
 
 fn read_optional(path: &Path) -> Result<Option<String>, String> {
@@ -39,6 +40,12 @@ fn not_found(path: &Path) -> String {
 /// Reads a configuration or secrets file, if it exists.
 pub(super) fn settings(path: &Path) -> Result<Option<Settings>, String> {
     read_optional(path)?.map(|text| parse(path, &text)).transpose()
+}
+
+/// Returns whether `init` wrote this configuration, and no agent has managed the server with it yet.
+pub(super) fn is_provisional(config: &Config, path: &Path) -> bool {
+    std::fs::read_to_string(path).is_ok_and(|text| text.starts_with(SIGNATURE))
+        && store::member(&config.state_dir).try_read().is_ok_and(|member| member.is_none_or(|member| !member.adopted))
 }
 
 fn parse(path: &Path, text: &str) -> Result<Settings, String> {
@@ -232,10 +239,11 @@ pub(super) async fn systemd(unit: String, path: &Path) -> Systemd {
     };
     let units = layout::units(path);
     let (mut installed, mut started) = (true, true);
+    let mut needs_reload = has(&unit, "NeedDaemonReload", "yes").await;
     for own in units.iter().flatten() {
         installed &= has(own, "LoadState", "loaded").await;
         started &= has(own, "UnitFileState", "enabled").await && has(own, "ActiveState", "active").await;
+        needs_reload |= has(own, "NeedDaemonReload", "yes").await;
     }
-    let needs_reload = has(&unit, "NeedDaemonReload", "yes").await;
     Systemd { unit, needs_reload, units: units.filter(|_| installed), started }
 }

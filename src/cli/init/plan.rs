@@ -35,6 +35,8 @@ pub(super) struct Input<'a> {
     /// The content of the configuration file and of the secrets file, if they are new.
     pub agent_yaml: Option<String>,
     pub secrets: Option<String>,
+    /// Whether `agent_yaml` replaces that of an earlier run.
+    pub is_corrected: bool,
     pub tls: Option<Tls>,
     pub server: &'a Server,
     /// The state of each of [`accounts`] that exists on this server.
@@ -61,7 +63,7 @@ pub(super) struct Tls {
 pub(super) struct Systemd {
     /// mysqld's unit.
     pub unit: String,
-    /// Whether that unit's files have changed since systemd read them.
+    /// Whether the files of that unit or of ours have changed since systemd read them.
     pub needs_reload: bool,
     /// The guard, agent and handover units, if they are installed.
     pub units: Option<[String; 3]>,
@@ -112,6 +114,8 @@ pub(super) enum Action {
         old: String,
     },
     ReloadSystemd,
+    /// Stops the first two of the guard, agent and handover units.
+    Stop([String; 3]),
     /// Enables and starts the guard, agent and handover units.
     Start([String; 3]),
     Bootstrap,
@@ -196,7 +200,12 @@ fn role(input: &Input<'_>) -> Result<Role, String> {
         ));
     }
     if cluster.topology.record().and_then(|it| it.members.get(name)).is_some_and(|it| it.server_uuid == uuid) {
-        return Ok(Role::Member);
+        return match input.is_corrected {
+            true => Err("this host has joined, and its agent.yaml differs from the command; hint: correct the \
+                 command, or edit the file and restart the agent and the guard"
+                .to_owned()),
+            false => Ok(Role::Member),
+        };
     }
     check_identity(input)?;
     let Some(primary) = primary(cluster, name) else {
@@ -361,6 +370,12 @@ impl Plan {
     }
 
     fn files(&mut self, input: &Input<'_>) {
+        match input.systemd.as_ref().and_then(|systemd| systemd.units.clone()) {
+            _ if !input.is_corrected => {}
+            // Stop first. After an interruption, nothing would show that they run with the old file.
+            Some(units) => self.add("stop the agent and the guard, to correct agent.yaml", Action::Stop(units)),
+            None => self.next.push("agent.yaml has changed. Restart the agent and the guard if they run.".to_owned()),
+        }
         if let Some(text) = &input.secrets {
             self.write("new secrets, for the other hosts", secrets_path(input.path), text.clone(), 0o600);
         }
@@ -554,10 +569,16 @@ impl Plan {
                      dot in --replicas, or choose others with --set name=NAME"
                 ));
             }
+            let is_shadowed = input.server.accounts.iter().any(|(name, host)| name == user && host != "%");
             match input.accounts.get(user) {
                 Some(Account::Ready) => continue,
                 // An eviction may have locked it.
                 Some(Account::Foreign) if self.role == Role::Member && !is_agent => continue,
+                // An earlier run may have created it, and the clone replaces it anyway.
+                Some(Account::Foreign) if self.is_cloned(input) && !is_shadowed => {
+                    let (user, password) = (literal(user), literal(password.reveal()));
+                    statements.push(format!("ALTER USER {user}@'%' IDENTIFIED BY {password} ACCOUNT UNLOCK"));
+                }
                 Some(Account::Foreign) => {
                     let other = if is_agent { "--set mysql.user=NAME" } else { "another name for that host" };
                     return Err(format!(
@@ -619,7 +640,7 @@ impl Plan {
             if changed {
                 self.add("systemctl daemon-reload", Action::ReloadSystemd);
             }
-            if let Some(units) = systemd.units.as_ref().filter(|_| !systemd.started) {
+            if let Some(units) = systemd.units.as_ref().filter(|_| !systemd.started || input.is_corrected) {
                 self.add(format!("enable and start {}", units.join(", ")), Action::Start(units.clone()));
             }
             has_agent |= systemd.units.is_some();

@@ -34,6 +34,9 @@ const SHARED: [&str; 12] = [
 
 const PASSWORDS: [&str; 3] = ["zookeeper.auth.password", "mysql.password", "mysql.replication.password"];
 
+/// Starts an `agent.yaml` that `init` wrote.
+pub(super) const SIGNATURE: &str = "# Written by `mysql-ha-agent init`";
+
 const CA_CERTIFICATE: &str = "authority.certificate";
 const CA_KEY: &str = "authority.key";
 
@@ -120,6 +123,25 @@ impl Settings {
     pub(super) fn is_example(&self) -> bool {
         self.text("mysql.password").is_some()
             && Self::parse(EXAMPLE).is_ok_and(|example| self.differences(&example).is_empty())
+    }
+
+    /// Applies a repeated command to the configuration of a host that has not joined yet. Returns whether it differs.
+    /// The names stay, and on the first host so do the shared keys, which are in its secrets file too.
+    pub(super) fn correct(&mut self, args: &InitArgs, path: &Path, secrets: Option<&Self>) -> Result<bool, String> {
+        let secrets = secrets.filter(|_| args.join.is_some());
+        let mut changes = secrets.map(Self::shared).unwrap_or_default();
+        changes.0.retain(|key, _| key.starts_with("zookeeper.") || key.starts_with("mysql."));
+        if secrets.and_then(Self::authority).is_some() {
+            changes.use_authority(path);
+        }
+        let options = Self::of_options(args, path)?;
+        let shared = options.shared();
+        let may_change =
+            |key: &str| !["cluster", "name"].contains(&key) && (secrets.is_some() || !shared.0.contains_key(key));
+        changes.0.extend(options.0.into_iter().filter(|(key, _)| may_change(key)));
+        let differs = !changes.differences(self).is_empty();
+        self.0.extend(changes.0);
+        Ok(differs)
     }
 
     fn authority(&self) -> Option<Identity> {
@@ -211,9 +233,9 @@ impl Draft {
 
     /// Returns the content of `agent.yaml`, unless it exists.
     pub(super) fn agent_yaml(&self) -> Option<String> {
-        const HEADER: &str = "# Written by `mysql-ha-agent init`, which never changes it again.\n\
+        const HEADER: &str = ", which may correct it until this host has joined.\n\
              # /usr/share/mysql-ha-agent/agent.yaml.example describes all keys.\n";
-        (!self.exists).then(|| format!("{HEADER}{}", self.settings.yaml()))
+        (!self.exists).then(|| format!("{SIGNATURE}{HEADER}{}", self.settings.yaml()))
     }
 }
 
@@ -334,6 +356,26 @@ mod tests {
         for options in ["", "--set mysql.tls.ca_file=/etc/ssl/company.pem"] {
             assert!(draft("--join f", None, member(options).as_deref()).is_ok(), "{options}");
         }
+    }
+
+    #[test]
+    fn a_repeated_command_corrects_a_host_that_has_not_joined() {
+        let secrets = draft(&format!("{FIRST} --tls"), None, None).unwrap().secrets.unwrap();
+        let joined = draft("--join f --set zone=a", None, Some(&secrets)).unwrap();
+        assert!(joined.agent_yaml().unwrap().starts_with(SIGNATURE));
+        let mut secrets = Settings::parse(&secrets).unwrap();
+        let correct = |args: &str, secrets: &Settings| {
+            let mut settings = joined.settings.clone();
+            let differs = settings.correct(&init_args(args), Path::new("/etc/ha/agent.yaml"), Some(secrets)).unwrap();
+            let keys = settings.differences(&joined.settings).join(" ");
+            assert_eq!(differs, !keys.is_empty(), "{args}");
+            keys
+        };
+        assert_eq!(correct("--join f", &secrets), "");
+        assert_eq!(correct("--join f --set zone=b --set name=other", &secrets), "zone");
+        secrets.set("mysql.password", "current");
+        assert_eq!(correct("--join f", &secrets), "mysql.password");
+        assert_eq!(correct("--cluster other --set failover.mode=manual --set zone=b", &secrets), "zone");
     }
 
     #[test]

@@ -27,6 +27,7 @@ struct Host {
     is_done: bool,
     /// The files of an unfinished run.
     files: BTreeMap<PathBuf, String>,
+    is_corrected: bool,
 }
 
 impl Host {
@@ -63,6 +64,7 @@ impl Host {
             has_systemd: true,
             is_done: false,
             files: BTreeMap::new(),
+            is_corrected: false,
         }
     }
 
@@ -136,7 +138,8 @@ impl Host {
             args: &args,
             config: &crate::config::parse(&text, "", &|_| None).unwrap(),
             path,
-            agent_yaml: is_new.then(|| text.clone()),
+            agent_yaml: (is_new || self.is_corrected).then(|| text.clone()),
+            is_corrected: self.is_corrected,
             secrets: (is_new && args.join.is_none() && read(&secrets_path(path)).is_none()).then(|| text.clone()),
             tls: self.has_certificate.map(|has_certificate| Tls { ca: self.ca.to_owned(), identity, has_certificate }),
             server: &self.server,
@@ -151,6 +154,56 @@ impl Host {
 
     fn steps(&self, options: &str) -> String {
         self.plan(options).unwrap().steps.iter().map(|step| format!("{}\n", step.text)).collect()
+    }
+
+    /// Returns the plan's actions, with one statement in each.
+    fn actions(&self, options: &str) -> Vec<Action> {
+        let split = |step: Step| match step.action {
+            Action::Sql { statements, logged } => {
+                statements.into_iter().map(|sql| Action::Sql { statements: vec![sql], logged }).collect()
+            }
+            action => vec![action],
+        };
+        self.plan(options).unwrap().steps.into_iter().flat_map(split).collect()
+    }
+
+    /// Changes what the next run observes.
+    fn apply(&mut self, action: &Action) {
+        match action {
+            Action::Write { path, text, .. } => drop(self.files.insert(path.clone(), text.clone())),
+            Action::Sql { statements, .. } => statements.iter().for_each(|sql| self.execute(sql)),
+            Action::UseCertificate { .. } => self.server.certificate = "/var/lib/mysql/mysql-ha-cert.pem".to_owned(),
+            Action::Start(_) => self.is_done = true,
+            Action::Bootstrap | Action::Rejoin { .. } => *self = self.clone().with_topology(&["db1", self.name]),
+            Action::Stop(_) | Action::ReloadSystemd => {}
+        }
+    }
+
+    fn execute(&mut self, sql: &str) {
+        let words: Vec<&str> = sql.split([' ', '=']).collect();
+        assert!(words[0] == "SET" || !self.server.is_on("super_read_only"), "{sql}");
+        let quoted = sql.split('\'').nth(1).unwrap_or_default().to_owned();
+        match words[..] {
+            ["SET", "GLOBAL" | "PERSIST", name, value] if !name.starts_with("rpl_") => {
+                self.server.variables.insert(name.to_owned(), value.to_owned());
+                if name == "super_read_only" && value == "ON" {
+                    self.server.variables.insert("read_only".to_owned(), value.to_owned());
+                }
+            }
+            ["CREATE", "USER", ..] => {
+                self.accounts.entry(quoted).or_insert(Account::Incomplete);
+            }
+            ["ALTER", "USER", _, "DEFAULT", ..] | ["GRANT", "REPLICATION", "SLAVE", ..] => {
+                self.accounts.insert(quoted, Account::Ready);
+            }
+            ["INSTALL", "PLUGIN", name, ..] => {
+                self.server.plugins.insert(name.to_owned());
+            }
+            ["DELETE", ..] => {
+                self.server.option_plugins.insert(quoted);
+            }
+            _ => {}
+        }
     }
 
     /// Returns the statements, and whether each is logged.
@@ -285,6 +338,57 @@ fn an_interrupted_run_persists_its_certificate() {
     let mut host = Host { is_done: true, has_certificate: Some(true), persisted: "{}", ..Host::primary() };
     host.server.certificate = "/var/lib/mysql/mysql-ha-cert.pem".to_owned();
     assert!(host.steps("").contains("use that certificate"));
+}
+
+#[test]
+fn a_corrected_password_finishes_a_clone() {
+    let host = Host::empty().with_account("agent", Account::Foreign).with_account("repl_db2", Account::Ready);
+    let host = Host { is_done: true, is_corrected: true, ..host.with("server_id", "2").with("super_read_only", "ON") };
+    insta::assert_snapshot!(host.steps("--join f --clone"), @r"
+    stop the agent and the guard, to correct agent.yaml
+    write /etc/mysql-ha-agent/agent.yaml (the agent's configuration)
+    SET GLOBAL super_read_only=OFF
+    create the MySQL accounts agent (not logged)
+    SET PERSIST super_read_only=ON
+    enable and start mysql-ha-guard, mysql-ha-agent, mysql-ha-handover
+    REPLACE ALL DATA on this server with a clone of db1, and restart mysqld
+    ");
+    let reset = ("ALTER USER 'agent'@'%' IDENTIFIED BY 'secret-a' ACCOUNT UNLOCK".to_owned(), false);
+    assert!(host.sql("--join f --clone").contains(&reset));
+    let member = host.with_topology(&["db1", "db2"]);
+    assert!(member.plan("--join f --clone").is_err_and(|refusal| refusal.contains("has joined")));
+}
+
+/// Stops after each file and each statement. The next run must reach the same state as one that was not interrupted.
+#[test]
+fn an_interruption_at_any_point_changes_nothing_in_the_result() {
+    let fresh = |mut host: Host| {
+        host.server.plugins.clear();
+        host.has_certificate = Some(false);
+        host.with("sync_binlog", "0").with("replica_net_timeout", "60")
+    };
+    let mha = Host::replica().with("read_only", "ON").with("relay_log_purge", "OFF");
+    let empty = Host::empty().with("gtid_mode", "OFF");
+    for (host, options) in [
+        (Host::primary(), "--replicas db2,db3"),
+        (Host::new("db1").with("gtid_mode", "OFF"), "--replicas db2 --bootstrap"),
+        (Host::replica(), "--join f"),
+        (mha, "--join f"),
+        (empty.clone(), "--join f --clone"),
+        (empty.with("read_only", "ON").with("super_read_only", "ON"), "--join f --clone"),
+    ] {
+        let host = fresh(host);
+        let finish = |mut host: Host| {
+            host.actions(options).iter().for_each(|action| host.apply(action));
+            assert_eq!(host.steps(options), "", "{options}");
+            (host.server.variables, host.server.plugins, host.server.option_plugins, host.accounts, host.files)
+        };
+        let (expected, mut interrupted) = (finish(host.clone()), host.clone());
+        for (number, action) in host.actions(options).iter().enumerate() {
+            interrupted.apply(action);
+            assert_eq!(finish(interrupted.clone()), expected, "{options}: after action {number}");
+        }
+    }
 }
 
 #[test]
