@@ -1,7 +1,7 @@
 //! `init`: sets up this host (`docs/reference/init.md`).
 //!
 //! `settings` builds the configuration, `observe` inspects the host, `plan` decides and `apply` executes. Nothing
-//! changes before the whole plan is known.
+//! changes before the whole plan is known. `verdict` then waits for the member to join.
 
 mod apply;
 mod authority;
@@ -9,35 +9,31 @@ mod layout;
 mod observe;
 mod plan;
 mod settings;
+mod verdict;
 
 use std::net::IpAddr;
 use std::path::Path;
-use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use self::plan::{Account, Action, Input, Plan, Role, Tls};
+use self::plan::{Account, Input, Plan, Role, Tls};
 use self::settings::Draft;
+use self::verdict::{POLL, SETTLE_TIMEOUT};
 use super::args::InitArgs;
 use super::check::report::Report;
-use super::session::{self, Tree};
+use super::session;
 use crate::config::sections::Endpoint;
 use crate::config::{self, Config, HostPort};
 use crate::host::exit::{Exit, ExitMessage, refused};
 use crate::local::directories::trusted_directories;
 use crate::local::mysqld;
 use crate::local::target::own_target;
-use crate::model::reason::Reason;
-use crate::model::records::Mode;
-use crate::model::snapshot::{ClusterSnapshot, Session};
+use crate::model::snapshot::Session;
 use crate::mysql::connect::{Connection, STATEMENT_TIMEOUT, Target};
 use crate::mysql::error::MysqlError;
 use crate::mysql::provision::{self, Server};
 
-/// How long to wait for the accounts to replicate, and for a new agent to take over its server.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(500);
 /// `lock_wait_timeout` in seconds. `super_read_only` waits for the applier's transactions.
 const LOCK_WAIT: u64 = 10;
 
@@ -50,21 +46,27 @@ pub(super) struct Outcome {
     steps: Vec<String>,
     /// `None` in a dry run.
     check: Option<Report>,
+    /// Why this host is not set up, although no step failed.
+    unfinished: Option<String>,
     /// What is left for the operator.
     next: Vec<String>,
 }
 
 impl Outcome {
     pub(super) fn exit(&self) -> Exit {
-        self.check.as_ref().map_or(Exit::Done, Report::exit)
+        if self.unfinished.is_some() { Exit::No } else { Exit::Done }
     }
 
     /// Renders what follows the plan.
     pub(super) fn text(&self) -> String {
         let Some(check) = &self.check else { return "\nDry run: nothing was changed.\n".to_owned() };
-        let done = if self.changed { "All steps are done. " } else { "" };
+        let verdict = match &self.unfinished {
+            Some(why) => format!("NOT FINISHED: {why}\n"),
+            None if self.changed => "All steps are done, and the agent is running.\n".to_owned(),
+            None => "The agent is running.\n".to_owned(),
+        };
         let next: String = self.next.iter().map(|text| format!("  - {}\n", text.replace('\n', "\n    "))).collect();
-        format!("\n{done}Result of 'check':\n{}\nNext:\n{next}", check.text(false))
+        format!("\nResult of 'check':\n{}\n{verdict}\nNext:\n{next}", check.text(false))
     }
 }
 
@@ -169,10 +171,10 @@ pub(super) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
         systemd,
         read: &read_file,
     };
-    let plan = plan::plan(&input).map_err(refused)?;
+    let mut plan = plan::plan(&input).map_err(refused)?;
     progress(&describe(&config, &server, &plan));
 
-    let mut check = None;
+    let (mut check, mut unfinished) = (None, None);
     if !args.dry_run {
         let mut executor = apply::Executor { config: &config, admin, tree: &mut tree, unit: unit.as_deref() };
         for (number, step) in (1..).zip(&plan.steps) {
@@ -181,10 +183,14 @@ pub(super) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
                 (Exit::No, format!("step {number} failed ({}): {why}; hint: {hint}", step.text))
             })?;
         }
-        check = Some(check_when_settled(&config, path, &mut tree, &plan).await);
+        let (report, problem) = verdict::wait(&config, path, &tree, &plan).await;
+        if problem.is_some() && plan.has_agent {
+            plan.next = vec!["Fix this, and repeat the command. It skips the steps that are done.".to_owned()];
+        }
+        (check, unfinished) = (Some(report), problem);
     }
     let steps: Vec<String> = plan.steps.into_iter().map(|step| step.text).collect();
-    Ok(Outcome { changed: !steps.is_empty(), role: plan.role, steps, check, next: plan.next })
+    Ok(Outcome { changed: !steps.is_empty(), role: plan.role, steps, check, unfinished, next: plan.next })
 }
 
 /// Returns whether the configuration at `path` is still the package's example. Does not consume a pipe.
@@ -310,24 +316,4 @@ fn describe(config: &Config, server: &Server, plan: &Plan) -> String {
     let steps: String = (1..).zip(&plan.steps).map(|(number, step)| format!("{number:>4}. {}\n", step.text)).collect();
     let steps = if steps.is_empty() { "Nothing to change.\n".to_owned() } else { format!("Plan:\n{steps}") };
     format!("{name} (MySQL {version} at {address}) {role} the cluster '{}'.\n\n{steps}", config.cluster)
-}
-
-/// Runs `check`. A replica's new agent first restarts the IO thread a few times, which `check` reports as a failure.
-async fn check_when_settled(config: &Config, path: &Path, tree: &mut Tree, plan: &Plan) -> Report {
-    let started = plan.steps.iter().any(|step| matches!(step.action, Action::Start(_) | Action::Rejoin { .. }));
-    let joins = started && plan.role != Role::Primary && config.failover.mode != Mode::Observe;
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
-    if joins && plan.role != Role::Member {
-        let replicates = |cluster: &ClusterSnapshot| {
-            (cluster.agents.get(&config.name)?.record.reason == Reason::Following).then_some(())
-        };
-        tree.wait(SETTLE_TIMEOUT, replicates).await;
-    }
-    loop {
-        let report = super::check::check(config, path).await;
-        if !joins || report.exit() == Exit::Done || Instant::now() > deadline {
-            return report;
-        }
-        sleep(POLL).await;
-    }
 }

@@ -134,6 +134,8 @@ pub(super) struct Step {
 pub(super) struct Plan {
     pub role: Role,
     pub steps: Vec<Step>,
+    /// Whether an agent runs, or the steps start one.
+    pub has_agent: bool,
     /// What is left for the operator.
     pub next: Vec<String>,
 }
@@ -143,9 +145,16 @@ pub(super) struct Plan {
 /// # Errors
 /// Why `init` must not run here, with a hint.
 pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
-    let mut plan = Plan { role: role(input)?, steps: Vec::new(), next: Vec::new() };
+    let mut plan = Plan { role: role(input)?, steps: Vec::new(), has_agent: false, next: Vec::new() };
     check_role_change(input, plan.role)?;
     check_startup_options(input)?;
+    if input.is_corrected && units(input).is_none() && input.cluster.agents.contains_key(&input.config.name) {
+        return Err(
+            "the agent runs with the agent.yaml that this command would correct; hint: stop the agent and the \
+             guard, and repeat the command"
+                .to_owned(),
+        );
+    }
     // mysqld is not trusted, and the path goes into a unit that runs as root.
     if input.server.variable("datadir").contains(|it: char| it.is_control() || "\"\\%".contains(it)) {
         return Err(
@@ -338,6 +347,10 @@ fn check_startup_options(input: &Input<'_>) -> Result<(), String> {
     }
 }
 
+fn units<'a>(input: &'a Input<'_>) -> Option<&'a [String; 3]> {
+    input.systemd.as_ref()?.units.as_ref()
+}
+
 fn is_lossless(config: &Config) -> bool {
     config.failover.durability == DurabilityMode::Lossless
 }
@@ -370,11 +383,9 @@ impl Plan {
     }
 
     fn files(&mut self, input: &Input<'_>) {
-        match input.systemd.as_ref().and_then(|systemd| systemd.units.clone()) {
-            _ if !input.is_corrected => {}
-            // Stop first. After an interruption, nothing would show that they run with the old file.
-            Some(units) => self.add("stop the agent and the guard, to correct agent.yaml", Action::Stop(units)),
-            None => self.next.push("agent.yaml has changed. Restart the agent and the guard if they run.".to_owned()),
+        // Stop first. After an interruption, nothing would show that they run with the old file.
+        if let Some(units) = units(input).filter(|_| input.is_corrected) {
+            self.add("stop the agent and the guard, to correct agent.yaml", Action::Stop(units.clone()));
         }
         if let Some(text) = &input.secrets {
             self.write("new secrets, for the other hosts", secrets_path(input.path), text.clone(), 0o600);
@@ -621,7 +632,7 @@ impl Plan {
     }
 
     fn services(&mut self, input: &Input<'_>) {
-        let mut has_agent = input.cluster.agents.contains_key(&input.config.name);
+        self.has_agent = input.cluster.agents.contains_key(&input.config.name);
         if let Some(systemd) = &input.systemd {
             let mut changed = systemd.needs_reload;
             if input.config.failover.mode == Mode::Observe {
@@ -643,9 +654,9 @@ impl Plan {
             if let Some(units) = systemd.units.as_ref().filter(|_| !systemd.started || input.is_corrected) {
                 self.add(format!("enable and start {}", units.join(", ")), Action::Start(units.clone()));
             }
-            has_agent |= systemd.units.is_some();
+            self.has_agent |= systemd.units.is_some();
         }
-        if !has_agent {
+        if !self.has_agent {
             let option = config_option(input.path);
             self.next.push(format!(
                 "Found no systemd units for this server. Run these as services, then repeat this command:\n  \
