@@ -18,7 +18,10 @@ async fn init(cluster: &Cluster, host: &Host, command: &str, more: &str) -> Comm
     std::fs::write(host.folder.join("my.cnf"), login).expect("the file is writable");
     let secrets = cluster.host("db1").folder.join("agent.secrets");
     let input = command.contains("/dev/stdin").then(|| std::fs::read(&secrets).unwrap_or_default());
+    // The sandbox has no host names.
+    let replicas = ["db2", "db3"].map(|name| format!("{name}={}", cluster.host(name).address)).join(",");
     let command = command
+        .replace("db2,db3", &replicas)
         .replace("orders", &cluster.options.name)
         .replace("zk1,zk2,zk3", &cluster.ensemble().join(","))
         .replace("agent.secrets", &secrets.display().to_string());
@@ -44,6 +47,8 @@ async fn is_unprepared(cluster: &Cluster) {
         "SET GLOBAL validate_password.policy=STRONG, GLOBAL validate_password.length=20",
     ];
     cluster.host("db1").execute(&statements).await;
+    // `read_only` stays on.
+    cluster.host("db2").execute(&["SET GLOBAL super_read_only=OFF"]).await;
     cluster.host("db3").execute(&["SET GLOBAL read_only=OFF"]).await;
     for host in &cluster.hosts {
         wait_for("the administrator's account has replicated", LIMIT, async || {
@@ -77,6 +82,8 @@ fn running_replica_set_is_adopted_without_a_restart_or_a_failed_write() {
         let taken = init(&cluster, db1, &first, "").await.expect_code(5);
         assert!(taken.stderr.contains("--set mysql.user=NAME"), "{taken:?}");
         let first = format!("{first} --set mysql.user=ha");
+        let misspelled = init(&cluster, db1, &first, "--replicas bd4.invalid").await.expect_code(2);
+        assert!(misspelled.stderr.contains("cannot resolve bd4.invalid"), "{misspelled:?}");
         let planned = init(&cluster, db1, &first, "--dry-run --json").await.expect_code(0).json();
         assert_eq!(planned["changed"], true);
         for host in [db1, db2] {
@@ -86,13 +93,30 @@ fn running_replica_set_is_adopted_without_a_restart_or_a_failed_write() {
         let commands = [(db1, &first), (db2, &join), (db3, &piped)];
         let mut printed = String::new();
         for (host, command) in commands {
-            let output = init(&cluster, host, command, "").await.expect_code(0);
-            printed += &(output.stdout + &output.stderr);
+            // The second run corrects the first. Neither can start the agent.
+            for zone in ["wrong", "a"] {
+                let output = init(&cluster, host, command, &format!("--set zone={zone}")).await.expect_code(1);
+                assert!(output.stdout.contains("NOT FINISHED: the agent is not running"), "{output:?}");
+                printed += &(output.stdout + &output.stderr);
+            }
+            assert!(std::fs::read_to_string(host.config()).unwrap().contains("zone: a\n"));
             host.start(Kind::Guard);
             host.start(Kind::Agent);
             if host.name == "db1" {
                 use_the_generated_password(&mut cluster);
+            }
+            let node = format!("agents/{}", host.name);
+            wait_for("the agent has registered", LIMIT, async || {
+                cluster.tree.get(&node).await?.ok_or_else(|| "not yet".to_owned())
+            })
+            .await;
+            init(&cluster, host, command, "").await.expect_code(0);
+            if host.name == "db1" {
                 says(&cluster, "db1", "nothing_follows").await;
+                wrong_secrets_change_nothing(&cluster, db2).await;
+            } else {
+                let topology = cluster.tree.get("topology").await.unwrap().expect("the set is adopted");
+                assert_eq!(topology["members"][&host.name]["state"], "READ");
             }
         }
         println!("{printed}");
@@ -117,7 +141,34 @@ fn running_replica_set_is_adopted_without_a_restart_or_a_failed_write() {
             changes_nothing(&cluster, host, command).await;
         }
         assert_nothing_lost(&cluster, &written).await;
+
+        let add = format!("mysql-ha-agent init --replicas db4={}", db3.address);
+        let added = init(&cluster, db2, &add, "").await.expect_code(0);
+        assert!(added.stdout.contains("--join agent.secrets --clone"), "{added:?}");
+
+        // Its record is still in ZooKeeper.
+        db3.kill(Kind::Agent);
+        let check = cluster.subcommand("db3", &["check", "--json"]).await.expect_code(1);
+        assert!(check.has_finding("agent", "fail"), "{check:?}");
     });
+}
+
+/// Tries to join with each password outdated, and with a file that lacks the CA's key.
+async fn wrong_secrets_change_nothing(cluster: &Cluster, host: &Host) {
+    let db1 = cluster.host("db1");
+    let read = |name: &str| std::fs::read_to_string(db1.folder.join(name)).expect("the file is readable");
+    let secrets = read("agent.secrets");
+    let passwords = secrets.lines().filter_map(|line| line.trim().strip_prefix("password: "));
+    let keys = ["zookeeper.auth.password", "mysql.password", "mysql.replication.password"];
+    let outdated = passwords.zip(keys).map(|(password, key)| (secrets.replace(password, "outdated"), 5, key));
+    let file = host.folder.join("copy");
+    for (text, code, hint) in outdated.chain([(read("agent.yaml"), 2, "agent.secrets")]) {
+        std::fs::write(&file, text).expect("the file is writable");
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).expect("the mode can be set");
+        let more = format!("--join {} --clone", file.display());
+        let refused = init(cluster, host, "mysql-ha-agent init", &more).await.expect_code(code);
+        assert!(refused.stderr.contains(hint) && !host.config().exists(), "{hint}: {refused:?}");
+    }
 }
 
 #[test]
@@ -138,7 +189,8 @@ fn failed_tls_reload_leaves_the_settings_unchanged() {
         assert_eq!((db1.value::<String>(settings).await, db1.value::<u8>(persisted).await), (before, 0));
 
         db1.execute(&["SET GLOBAL ssl_crl=NULL"]).await;
-        init(&cluster, db1, command, "").await.expect_code(0);
+        let repeated = init(&cluster, db1, command, "").await.expect_code(1);
+        assert!(repeated.stdout.contains("NOT FINISHED: the agent is not running"), "{repeated:?}");
         assert_eq!(db1.value::<u8>(persisted).await, 3);
     });
 }

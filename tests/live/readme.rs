@@ -227,7 +227,7 @@ fn bare_servers_are_bootstrapped_and_hosts_change_as_documented() {
         let early =
             cluster.subcommand("db4", &["init", "--join", &secrets, "--clone", "--defaults-file", "/dev/null"]).await;
         assert!(early.code == 5 && early.stderr.contains(&on_primary), "{early:?}");
-        as_printed(db1, &on_primary).await;
+        as_printed(db1, &with_addresses(&cluster, &on_primary)).await;
         is_set_up(&cluster, db4, &on_db4).await;
         at_rest(&cluster, "db1").await;
         as_printed(cluster.host("db3"), &block_with(&["--allow-newer"])).await;
@@ -242,7 +242,9 @@ fn bare_servers_are_bootstrapped_and_hosts_change_as_documented() {
 
 /// Runs `init` before and after starting the services, as it asks for on a host without systemd.
 async fn is_set_up(cluster: &Cluster, host: &Arc<Host>, command: &str) {
-    as_printed(host, command).await;
+    let command = &with_addresses(cluster, command);
+    // Without systemd, the first run cannot start the agent.
+    as_printed(host, &format!("code=0; {} || code=$?; test $code = 1", command.trim())).await;
     start_services(host);
     wait_for("the agent is registered", LIMIT, async || {
         cluster.tree.get(&format!("agents/{}", host.name)).await?.ok_or_else(|| "not yet".to_owned())
@@ -251,6 +253,12 @@ async fn is_set_up(cluster: &Cluster, host: &Arc<Host>, command: &str) {
     // mysqld exits after a clone.
     let _supervisor = KeptRunning::start(host);
     as_printed(host, command).await;
+}
+
+/// Adds the addresses to `--replicas`, because the sandbox has no host names.
+fn with_addresses(cluster: &Cluster, command: &str) -> String {
+    let add = |text: String, name| text.replace(name, &format!("{name}={}", cluster.host(name).address));
+    ["db2", "db3", "db4"].into_iter().fold(command.to_owned(), add)
 }
 
 /// db4 keeps replicating, so restarting its agent makes it a member again.
