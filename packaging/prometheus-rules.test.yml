@@ -284,3 +284,24 @@ tests:
       - expr: count by (alertname) (ALERTS{alertname="MysqlHaPausedForLong",alertstate="firing"})
         eval_time: 121m
         exp_samples: [{labels: '{alertname="MysqlHaPausedForLong"}', value: 1}]
+
+  - name: maintenance silences only that member, also if its host goes down before the next scrape
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mysql-ha-agent",cluster="orders",instance="a"}', values: '1x1500'}
+      - {series: 'up{job="mysql-ha-agent",cluster="orders",instance="b"}', values: '1 0x1500'}
+      - {series: 'up{job="mysql-ha-agent",cluster="orders",instance="c"}', values: '1 0x1500'}
+      - {series: 'mysql_ha_maintenance{member="db2",cluster="orders",instance="b"}', values: '0 stale'}
+      - {series: 'mysql_ha_maintenance{member="db3",cluster="orders",instance="c"}', values: '0 stale'}
+      - {series: 'mysql_ha_member_maintenance{member="db2",cluster="orders",instance="a"}', values: '0 1x1450 0x50'}
+      - {series: 'mysql_ha_member_maintenance{member="db3",cluster="orders",instance="a"}', values: '0x1500'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="MysqlHaAgentDown", instance="c"}', value: 1}]
+      - expr: count by (member) (ALERTS{alertname="MysqlHaMaintenanceForLong",alertstate="firing"})
+        eval_time: 1445m
+        exp_samples: [{labels: '{member="db2"}', value: 1}]
+      - expr: count(ALERTS{alertname="MysqlHaAgentDown",alertstate="firing"})
+        eval_time: 1460m
+        exp_samples: [{labels: '{}', value: 2}]

@@ -7,6 +7,11 @@
 groups:
   - name: mysql-ha
     rules:
+      # The instances whose own alerts are silenced. A host may be down, so the other agents report its maintenance,
+      # and its last scrape maps the member's name to the instance.
+      - record: member:mysql_ha_maintenance:active
+        expr: group by (cluster, instance) (last_over_time(mysql_ha_maintenance[7d]) and on (cluster, member) (mysql_ha_member_maintenance == 1))
+
       # Critical
       - alert: MysqlHaNoPrimary
         # A primary keeps its role if an operator makes it read-only, or if it exits during a pause or in manual mode.
@@ -53,7 +58,7 @@ groups:
           action: Run mysql-ha-agent status to see whether a lock, a replica or load is the cause.
           runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#writes-hang
       - alert: MysqlHaErrantTransactions
-        expr: mysql_ha_errant_transactions > 0
+        expr: mysql_ha_errant_transactions > 0 unless on (cluster, instance) member:mysql_ha_maintenance:active
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -105,7 +110,7 @@ groups:
           action: Find it with mysql-ha-agent status. Disable semi-sync on it, or run an agent there.
           runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#unmanaged-semi-sync-replica
       - alert: MysqlHaZookeeperLost
-        expr: mysql_ha_zookeeper_connected == 0
+        expr: mysql_ha_zookeeper_connected == 0 unless on (cluster, instance) member:mysql_ha_maintenance:active
         for: 30s
         labels: {severity: warning}
         annotations:
@@ -121,7 +126,7 @@ groups:
           action: Check its log and its connection to ZooKeeper. It will miss the next failover.
           runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#router-topology-is-stale
       - alert: MysqlHaAgentDown
-        expr: up{job="mysql-ha-agent"} == 0
+        expr: up{job="mysql-ha-agent"} == 0 unless on (cluster, instance) member:mysql_ha_maintenance:active
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -129,7 +134,7 @@ groups:
           action: Check systemctl status mysql-ha-agent on that host.
           runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#agent-is-down
       - alert: MysqlHaGuardDown
-        expr: mysql_ha_guard_up == 0
+        expr: mysql_ha_guard_up == 0 unless on (cluster, instance) member:mysql_ha_maintenance:active
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -137,7 +142,7 @@ groups:
           action: Run systemctl start mysql-ha-guard on that host.
           runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#guard-is-down
       - alert: MysqlHaServerNotSeen
-        expr: mysql_ha_probe_age_seconds > 15
+        expr: mysql_ha_probe_age_seconds > 15 unless on (cluster, instance) member:mysql_ha_maintenance:active
         for: 30s
         labels: {severity: warning}
         annotations:
@@ -145,7 +150,7 @@ groups:
           action: Run mysql-ha-agent check on that host.
           runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#mysql-is-unreachable
       - alert: MysqlHaReplicaLags
-        expr: mysql_ha_replication_lag_seconds > 30
+        expr: mysql_ha_replication_lag_seconds > 30 unless on (cluster, instance) member:mysql_ha_maintenance:active
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -153,7 +158,7 @@ groups:
           action: Check SHOW REPLICA STATUS. Lag delays a failover.
           runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#replica-lags
       - alert: MysqlHaReplicaLagUnknown
-        expr: mysql_ha_role{role="replica"} == 1 unless on (cluster, instance) mysql_ha_replication_lag_seconds
+        expr: mysql_ha_role{role="replica"} == 1 unless on (cluster, instance) mysql_ha_replication_lag_seconds unless on (cluster, instance) member:mysql_ha_maintenance:active
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -176,6 +181,14 @@ groups:
           summary: Automatic failover of {{ $labels.cluster }} has been paused for two hours.
           action: Run mysql-ha-agent resume when maintenance is over.
           runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#cluster-is-paused
+      - alert: MysqlHaMaintenanceForLong
+        expr: max by (cluster, member) (mysql_ha_member_maintenance) == 1
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          summary: Member {{ $labels.member }} of {{ $labels.cluster }} has been in maintenance for a day.
+          action: Run mysql-ha-agent maintenance off when the work is done.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/maintenance.md#take-a-host-out
 
       # Informational
       - alert: MysqlHaFailedOver
@@ -186,7 +199,7 @@ groups:
           action: Review mysql-ha-agent history, and check that the old primary has rejoined.
           runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#after-a-failover
       - alert: MysqlHaServerKilled
-        expr: increase(mysql_ha_fences_total{rung=~"command|kill_process"}[10m]) > 0
+        expr: increase(mysql_ha_fences_total{rung=~"command|kill_process"}[10m]) > 0 unless on (cluster, instance) member:mysql_ha_maintenance:active
         labels: {severity: info}
         annotations:
           summary: The agent on {{ $labels.instance }} killed mysqld to stop writes.

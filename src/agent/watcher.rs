@@ -320,6 +320,7 @@ mod tests {
             heartbeat_write: true,
             want_opened: true,
             may_acknowledge: false,
+            non_sync: false,
             pause: None,
             watermark_limit: None,
             read_in: None,

@@ -60,7 +60,10 @@ Examples:
 
 /// The headings of the top-level help and man page, each with its subcommands.
 pub(super) const HELP_GROUPS: [(&str, &[&str]); 3] = [
-    ("Cluster commands (on any host that reaches ZooKeeper)", &["status", "history", "promote", "pause", "resume"]),
+    (
+        "Cluster commands (on any host that reaches ZooKeeper)",
+        &["status", "history", "promote", "maintenance", "pause", "resume"],
+    ),
     (
         "Host commands (as root on a database host)",
         &["init", "check", "config", "bootstrap", "rejoin", "handover", "fence", "unfence", "leave", "remove"],
@@ -77,7 +80,7 @@ fn help_template() -> String {
         template.push_str(&format!("\n{header}{heading}:{header:#}\n"));
         for name in names {
             let about = commands.find_subcommand(name).and_then(Command::get_about).cloned().unwrap_or_default();
-            template.push_str(&format!("  {literal}{name:<9}{literal:#}  {about}\n"));
+            template.push_str(&format!("  {literal}{name:<11}{literal:#}  {about}\n"));
         }
     }
     format!("{template}\n{header}Options:{header:#}\n{{options}}{{after-help}}")
@@ -118,6 +121,10 @@ pub enum CliCommand {
 
     /// Show past role changes with their causes and durations
     History(HistoryArgs),
+
+    /// Take one member out of service, or bring it back
+    #[command(subcommand)]
+    Maintenance(MaintenanceCommand),
 
     /// Suspend automatic failover
     ///
@@ -308,6 +315,53 @@ pub struct PauseArgs {
     pub reason: Option<String>,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
+pub enum MaintenanceCommand {
+    /// Take a member out of service, and wait until the others can fail over without it
+    ///
+    /// Switches over if it is the primary. The agent then keeps the server read-only, but repairs nothing on it.
+    On(MaintenanceArgs),
+
+    /// End a member's maintenance, and wait until it has caught up and is counted again
+    Off(MemberArgs),
+
+    /// For systemd: take this replica out of the sync set until mysqld has restarted
+    Shutdown,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct MemberArgs {
+    /// Name of the member [default: this host]
+    #[arg(value_name = "NAME")]
+    pub name: Option<String>,
+
+    /// How long to wait
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = nonzero_duration)]
+    pub timeout: Duration,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct MaintenanceArgs {
+    #[command(flatten)]
+    pub member: MemberArgs,
+
+    /// End maintenance automatically after this time, such as 2h [default: never]
+    #[arg(long = "for", value_name = "DURATION", value_parser = nonzero_duration)]
+    pub length: Option<Duration>,
+
+    /// Reason for the maintenance, shown by 'status'
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
+
+    /// Allow a switchover to a newer MySQL series
+    #[arg(long)]
+    pub allow_newer: bool,
+
+    /// Proceed even if the others could not fail over; they must still be able to commit
+    #[arg(long)]
+    pub allow_no_failover: bool,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct RejoinArgs {
     /// REPLACE ALL DATA on this server with a clone, preferably of a replica
@@ -365,6 +419,7 @@ impl CliCommand {
                 | CliCommand::History(_)
                 | CliCommand::Pause(_)
                 | CliCommand::Resume
+                | CliCommand::Maintenance(MaintenanceCommand::On(_) | MaintenanceCommand::Off(_))
         )
     }
 }
@@ -419,31 +474,32 @@ mod tests {
         Usage: mysql-ha-agent [OPTIONS] <COMMAND>
 
         Cluster commands (on any host that reaches ZooKeeper):
-          status     Show roles, problems and failover readiness
-          history    Show past role changes with their causes and durations
-          promote    Switch over to a replica, or promote one if there is no primary
-          pause      Suspend automatic failover
-          resume     Resume automatic failover after a pause
+          status       Show roles, problems and failover readiness
+          history      Show past role changes with their causes and durations
+          promote      Switch over to a replica, or promote one if there is no primary
+          maintenance  Take one member out of service, or bring it back
+          pause        Suspend automatic failover
+          resume       Resume automatic failover after a pause
 
         Host commands (as root on a database host):
-          init       Set up this host: configuration, MySQL settings, accounts and services
-          check      Check this host's configuration, MySQL, replication and ZooKeeper access
-          config     Show or test the configuration
-          bootstrap  Make this server the first primary of a new cluster
-          rejoin     Attach this server to the cluster as a replica
-          handover   Switch over to the best candidate if this server is the primary
-          fence      Make this server read-only, by force if necessary, and release its lease
-          unfence    Make this server eligible again after a manual fence
-          leave      Remove this host from the cluster and clean up its MySQL and ZooKeeper state
-          remove     Remove dead hosts from the cluster
+          init         Set up this host: configuration, MySQL settings, accounts and services
+          check        Check this host's configuration, MySQL, replication and ZooKeeper access
+          config       Show or test the configuration
+          bootstrap    Make this server the first primary of a new cluster
+          rejoin       Attach this server to the cluster as a replica
+          handover     Switch over to the best candidate if this server is the primary
+          fence        Make this server read-only, by force if necessary, and release its lease
+          unfence      Make this server eligible again after a manual fence
+          leave        Remove this host from the cluster and clean up its MySQL and ZooKeeper state
+          remove       Remove dead hosts from the cluster
 
         Commands for systemd and the package manager:
-          run        Run the agent
-          guard      Run the guard, which fences this server if the agent stops renewing its lease
-          route      Run the TCP router for application connections
-          prestart   Before mysqld starts: rewind the unacknowledged commits of a crashed primary
-          prestop    Before mysqld stops: switch over or disconnect clients
-          preremove  Before package removal: fail if this server is the primary
+          run          Run the agent
+          guard        Run the guard, which fences this server if the agent stops renewing its lease
+          route        Run the TCP router for application connections
+          prestart     Before mysqld starts: rewind the unacknowledged commits of a crashed primary
+          prestop      Before mysqld stops: switch over or disconnect clients
+          preremove    Before package removal: fail if this server is the primary
 
         Options:
               --config <PATH>  Configuration file [default: /etc/mysql-ha-agent/agent.yaml]
@@ -488,6 +544,10 @@ mod tests {
             ("history", "history"),
             ("pause --for 1h --reason disk", "pause"),
             ("resume", "resume"),
+            ("maintenance on", "maintenance on"),
+            ("maintenance on db2 --for 2h --reason disk --allow-newer --allow-no-failover", "maintenance on"),
+            ("maintenance off db2 --timeout 1h", "maintenance off"),
+            ("maintenance shutdown", "maintenance shutdown"),
             ("handover", "handover"),
             ("rejoin --clone", "rejoin"),
             ("rejoin --clone --from db2", "rejoin"),
@@ -551,6 +611,8 @@ mod tests {
             "promote --timeout 30",
             "promote --timeout 0s",
             "pause --for ever",
+            "maintenance",
+            "maintenance off --for 2h",
             "history --last some",
             "history --last 0",
             "check --nagios --json",

@@ -26,7 +26,7 @@ use super::listener;
 use super::session;
 use crate::config::Config;
 use crate::core::eligibility::problems;
-use crate::core::report::status::{UNREADABLE_TOPOLOGY, damaged_records, status};
+use crate::core::report::status::{UNREADABLE_TOPOLOGY, damaged_records, is_silenced, status};
 use crate::host::exit::Exit;
 use crate::host::presence;
 use crate::host::process::FindError;
@@ -219,6 +219,9 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
         }
     };
     let snapshot = tree.now();
+    if is_silenced(&snapshot, &config.name) {
+        report.should("maintenance", false, "this member is in maintenance", "mysql-ha-agent maintenance off");
+    }
     if let Session::Connected { granted, .. } = snapshot.session {
         report.must(
             "zookeeper",

@@ -14,6 +14,7 @@ mod handover;
 mod init;
 mod leave;
 mod listener;
+mod maintenance;
 mod pause;
 mod plan;
 mod preremove;
@@ -32,7 +33,7 @@ mod wrap;
 
 use std::process::ExitCode;
 
-use args::{Cli, CliCommand, ConfigCommand, InitArgs, PromoteArgs};
+use args::{Cli, CliCommand, ConfigCommand, InitArgs, MaintenanceCommand, PromoteArgs};
 use check::monitor;
 use clap::Parser;
 use screen::{Screen, print_stderr};
@@ -167,6 +168,15 @@ async fn run_subcommand(cli: Cli, config: Config) -> Result<ExitCode, ExitMessag
             Exit::Done.into()
         }
         CliCommand::Config(ConfigCommand::Test) => print_result(json, would_start::would_start(&config)),
+        CliCommand::Maintenance(MaintenanceCommand::On(args)) => {
+            print_result(json, (Exit::Done, maintenance::on(&config, &args).await?))
+        }
+        CliCommand::Maintenance(MaintenanceCommand::Off(args)) => {
+            print_result(json, (Exit::Done, maintenance::off(&config, &args).await?))
+        }
+        CliCommand::Maintenance(MaintenanceCommand::Shutdown) => {
+            print_result(json, (Exit::Done, maintenance::before_shutdown(&config).await))
+        }
         CliCommand::Pause(args) => {
             let mut tree = session::open(&config).await?;
             let reason = args.reason.as_deref().unwrap_or_default();

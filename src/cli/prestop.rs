@@ -4,6 +4,8 @@
 //! A primary first attempts a switchover, which interrupts writes for tens of milliseconds instead of seconds. This is
 //! best effort. The fence that follows provides the guarantee, and needs neither ZooKeeper nor an agent.
 //!
+//! A replica, including the one that a switchover has just demoted, then leaves the sync set. That is best effort too.
+//!
 //! Before fencing, `prestop` records the stopping incarnation in `run_dir`. The agent then does not start the unit,
 //! even if a fence kills mysqld, and does not enable writes again. Without the record, an agent that still holds the
 //! lease would clear `offline_mode` as the leftover of a fence. Clients could write again, and the clean shutdown would
@@ -17,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{promote, session};
+use super::{maintenance, promote, session};
 use crate::config::Config;
 use crate::config::sections::Endpoint;
 use crate::host::exit::Exit;
@@ -46,18 +48,22 @@ pub(super) async fn prestop(config: &Config) -> (Exit, String) {
     if find_and_record_stop(config).is_err() {
         return (Exit::Done, "mysqld is not running\n".to_owned());
     }
-    let switchover_text = hand_over(config).await;
+    let preparation = leave_service(config).await;
     let (exit, text) = prepare_stop(config).await;
-    (exit, switchover_text + &text)
+    (exit, preparation + &text)
 }
 
-/// Attempts a switchover and describes the result. Skipped without a lease, or if `exit_grace` allows a restart.
-async fn hand_over(config: &Config) -> String {
-    if !config.heartbeat.exit_grace.is_zero() || session::may_write_for(config).is_none() {
+/// Gives up the primary role, then the place in the sync set, and describes the result. A primary keeps its role if
+/// `exit_grace` allows a restart.
+async fn leave_service(config: &Config) -> String {
+    if session::may_write_for(config).is_none() {
+        return maintenance::before_shutdown(config).await;
+    }
+    if !config.heartbeat.exit_grace.is_zero() {
         return String::new();
     }
     match switch_over(config).await {
-        Ok(to) => format!("{to} is the primary now\n"),
+        Ok(to) => format!("{to} is the primary now\n{}", maintenance::before_shutdown(config).await),
         Err(why) => format!("stopping without a switchover: {}\n", why.trim_end()),
     }
 }

@@ -103,6 +103,7 @@ pub fn first(
         server_uuid: facts.server_uuid.clone(),
         state: MemberState::Read,
         non_sync: false,
+        draining: false,
     };
     let members = BTreeMap::from([(candidate.name.clone(), member)]);
     // Never reuse an epoch if the cluster ran before. The claim increments it again.

@@ -18,7 +18,7 @@ use super::rebuilding::Rebuilding;
 use super::recovery::preconditions;
 use super::replica::state::Replica;
 use super::replica::{self, probe, source};
-use super::{failsafe, flushing, history, non_sync, observe, policy, resume, safety, switchover};
+use super::{failsafe, flushing, history, maintenance, non_sync, observe, policy, resume, safety, switchover};
 use crate::model::action::{Action, AwaitedHook, MysqlAction, Purpose};
 use crate::model::reason::Reason;
 use crate::model::records::{Mode, Role, Topology};
@@ -204,6 +204,7 @@ impl Controller {
             return Some(state.become_rebuilding().step(ctx, local, record));
         }
         try_rule!(Rule::Detach, history::detach_self(ctx, &mut local.history));
+        try_rule!(Rule::EndMaintenance, maintenance::end(ctx, Role::Replica));
         if let Some(cause) = vacancy::cause(ctx, &local.receiver.growth) {
             return step_without_primary(ctx, state, local, cause);
         }
@@ -231,6 +232,7 @@ impl Controller {
             // An inherited lease must not count, or a new claim would be marked opened before the old lease expires.
             want_opened: outcome.opens_lease || lease.is_some_and(|lease| lease.opened && !lease.inherited),
             may_acknowledge: acks::allowed(ctx),
+            non_sync: non_sync::is_local(ctx),
             pause: self.local.pause.clone(),
             watermark_limit: history::watermark_limit(ctx),
             read_in: policy::read_in(ctx, &self.local.epochs),

@@ -120,6 +120,8 @@ pub struct Decision {
     /// Our server may acknowledge, or is about to. The agent publishes this and reads `topology` again before it
     /// enables semi-sync (`docs/hazards.md#18-stale-membership`).
     pub may_acknowledge: bool,
+    /// The local server has `replica.sync: false`, or is in maintenance.
+    pub non_sync: bool,
     /// The pause to record in the lease.
     pub pause: Option<PauseTerm>,
     /// See [`Wanted::watermark_limit`].
@@ -169,6 +171,7 @@ impl Decision {
             last.pre_promote_result != self.pre_promote_result
                 // A replica starts acknowledging only after its record announces it.
                 || last.may_acknowledge != self.may_acknowledge
+                || last.non_sync != self.non_sync
                 || last.unmanaged != self.unmanaged
                 // A fast takeover waits for our pre-vote.
                 || last.suspects != self.suspects

@@ -24,6 +24,7 @@ pub mod history;
 pub mod hooks;
 pub mod lease;
 pub mod local_state;
+pub mod maintenance;
 pub(crate) mod message;
 pub(crate) mod non_sync;
 mod observe;

@@ -1,4 +1,4 @@
-//! Replicas outside the quorum: `replica.sync: false` (`docs/non-sync-replicas.md`).
+//! Replicas outside the quorum: `replica.sync: false` (`docs/non-sync-replicas.md`), and members in maintenance.
 //!
 //! A non-sync replica never joins the sync set, so it never acknowledges and no election needs its vote. Safety rests
 //! on the sync set alone: a member that is still in it acknowledges and votes as usual, whatever its configuration
@@ -11,10 +11,27 @@ use super::policy;
 use crate::model::records::{AgentRecord, DurabilityMode, Member, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 
-/// Returns whether a member has `replica.sync: false`. Without an agent, `topology` decides.
+/// Returns whether a member has `replica.sync: false` or is in maintenance. Without an agent, `topology` has the
+/// setting.
 pub(crate) fn is_configured(snapshot: &ClusterSnapshot, name: &str) -> bool {
     let recorded = || snapshot.topology.record()?.members.get(name).map(|member| member.non_sync);
-    snapshot.agents.get(name).map(|agent| agent.record.non_sync).or_else(recorded).unwrap_or(false)
+    // A restarted agent reports before it has read its maintenance.
+    snapshot.maintenance_of(name).is_some()
+        || snapshot.agents.get(name).map(|agent| agent.record.non_sync).or_else(recorded).unwrap_or(false)
+}
+
+/// Like [`is_configured`] for the local server, whose configuration may be newer than its record.
+pub(crate) fn is_local(ctx: &Context<'_>) -> bool {
+    ctx.view.config.non_sync || ctx.view.snapshot.maintenance_of(ctx.me()).is_some()
+}
+
+/// Names what makes a member non-sync.
+pub(crate) fn cause(snapshot: &ClusterSnapshot, name: &str) -> &'static str {
+    match snapshot.maintenance_of(name) {
+        Some(entry) if entry.stopping.is_some() => "is shutting down",
+        Some(_) => "is in maintenance",
+        None => "has replica.sync: false",
+    }
 }
 
 /// Returns whether a member is non-sync and has left the sync set.
@@ -22,12 +39,12 @@ pub(crate) fn is_outside(snapshot: &ClusterSnapshot, name: &str) -> bool {
     is_configured(snapshot, name) && !is_listed(snapshot, name)
 }
 
-/// Like [`is_outside`] for the local server, whose configuration may be newer than its record.
+/// Like [`is_outside`] for the local server.
 pub(crate) fn is_local_outside(ctx: &Context<'_>) -> bool {
-    ctx.view.config.non_sync && !is_listed(&ctx.view.snapshot, ctx.me())
+    is_local(ctx) && !is_listed(&ctx.view.snapshot, ctx.me())
 }
 
-fn is_listed(snapshot: &ClusterSnapshot, name: &str) -> bool {
+pub(crate) fn is_listed(snapshot: &ClusterSnapshot, name: &str) -> bool {
     snapshot.topology.record().is_some_and(|topology| topology.durability.sync.iter().any(|member| member == name))
 }
 
@@ -73,7 +90,7 @@ pub(crate) fn record(members: &mut BTreeMap<String, Member>, sync: &[String], ct
     for (name, member) in members {
         let reported = ctx.agent(name).and_then(|agent| {
             let acknowledges = agent.server.as_ref()?.acknowledges;
-            Some(agent.non_sync && acknowledges == Some(false))
+            Some(is_configured(&ctx.view.snapshot, name) && acknowledges == Some(false))
         });
         member.non_sync = !sync.contains(name) && reported.unwrap_or(member.non_sync);
     }

@@ -160,8 +160,13 @@ fn adopted(
             false => MemberState::Na,
         };
         let non_sync = !topology::is_adopted_into_sync_set(agent, uuid);
-        let member =
-            Member { address: agent.address.clone(), server_uuid: server.server_uuid.clone(), state, non_sync };
+        let member = Member {
+            address: agent.address.clone(),
+            server_uuid: server.server_uuid.clone(),
+            state,
+            non_sync,
+            draining: false,
+        };
         members.insert(agent.name.clone(), member);
     }
     let durability = Durability {

@@ -366,6 +366,12 @@ fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet
             members.insert(agent.name.clone(), member);
         }
     }
+    for (name, member) in &mut members {
+        member.draining = member.state == MemberState::Read && ctx.view.snapshot.maintenance_of(name).is_some();
+        if member.draining {
+            member.state = MemberState::Na;
+        }
+    }
     members.insert(ctx.me().to_owned(), primary);
     non_sync::record(&mut members, &topology.durability.sync, ctx);
     members
@@ -401,7 +407,13 @@ fn replica_member(ctx: &Context<'_>, agent: &AgentRecord, primary_uuid: &str) ->
     let server = agent.server.as_ref()?;
     let serves_reads = is_attached(&ctx.view.snapshot, agent, primary_uuid) && !lacks_rows(agent);
     let state = if serves_reads { MemberState::Read } else { MemberState::Na };
-    Some(Member { address: agent.address.clone(), server_uuid: server.server_uuid.clone(), state, non_sync: false })
+    Some(Member {
+        address: agent.address.clone(),
+        server_uuid: server.server_uuid.clone(),
+        state,
+        non_sync: false,
+        draining: false,
+    })
 }
 
 fn own_member(ctx: &Context<'_>, state: MemberState) -> Option<Member> {
@@ -411,5 +423,6 @@ fn own_member(ctx: &Context<'_>, state: MemberState) -> Option<Member> {
         server_uuid: facts.server_uuid.clone(),
         state,
         non_sync: false,
+        draining: false,
     })
 }

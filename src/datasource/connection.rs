@@ -188,20 +188,26 @@ impl Origin {
     pub(super) async fn unusable(&self) {
         let mut snapshots = self.source.watcher().snapshot();
         let unusable = snapshots.wait_for(|now| !now.still_good(self.source.member(), self.opened, self.writes));
-        // Cannot fail: see `until_invalid`.
+        // Cannot fail: see `lost`.
         let _ = unusable.await.map(drop);
     }
 
     /// Waits until the connection should be closed: the server is unavailable or, for a write connection, no longer
     /// the primary. A drain does not count, because open transactions may finish during it.
     pub async fn lost(&self) {
-        self.until_invalid(self.writes).await;
+        let mut snapshots = self.source.watcher().snapshot();
+        let lost = snapshots.wait_for(|now| !now.still_valid(self.source.member(), self.opened, self.writes));
+        // Cannot fail, because our own source keeps the watcher alive.
+        let _ = lost.await.map(drop);
     }
 
     /// Waits until the server becomes unavailable, so that pending statements may never be answered. Unlike `lost`, it
-    /// ignores a change to read-only.
+    /// ignores a change to read-only, and maintenance of a server that still answers.
     pub async fn gone(&self) {
-        self.until_invalid(false).await;
+        let (mut snapshots, name) = (self.source.watcher().snapshot(), self.source.member());
+        let gone = snapshots.wait_for(|now| !now.still_valid(name, self.opened, false) && !now.is_draining(name));
+        // Cannot fail: see `lost`.
+        let _ = gone.await.map(drop);
     }
 
     /// Waits until a read connection should move from the primary to a replica. Either its server was promoted, or it
@@ -210,15 +216,8 @@ impl Origin {
     pub async fn outgrown(&self) {
         let mut snapshots = self.source.watcher().snapshot();
         let outgrown = snapshots.wait_for(|now| !self.writes && now.outgrown(self.source.member(), self.opened));
-        // Cannot fail: see `until_invalid`.
+        // Cannot fail: see `lost`.
         let _ = outgrown.await.map(drop);
-    }
-
-    async fn until_invalid(&self, for_writes: bool) {
-        let mut snapshots = self.source.watcher().snapshot();
-        let lost = snapshots.wait_for(|now| !now.still_valid(self.source.member(), self.opened, for_writes));
-        // Cannot fail, because our own source keeps the watcher alive.
-        let _ = lost.await.map(drop);
     }
 
     /// Runs `call`, and fails as soon as the server becomes unavailable. `mysql_async` closes a connection whose call

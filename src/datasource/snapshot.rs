@@ -113,6 +113,11 @@ impl Snapshot {
         self.last.as_ref().is_some_and(|last| is_closing(&last.topology, name))
     }
 
+    /// Whether `name` takes no new work because of maintenance, but still answers.
+    pub(super) fn is_draining(&self, name: &str) -> bool {
+        self.last.as_ref().and_then(|last| last.topology.members.get(name)).is_some_and(|member| member.draining)
+    }
+
     /// Returns the next snapshot and the state changes. A server removed from `topology` becomes `Na`.
     ///
     /// A server passes through `Na`, which invalidates its connections, if its address or UUID changed. So does one

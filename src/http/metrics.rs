@@ -8,6 +8,7 @@ use crate::core::fencing::escalation::FenceStep;
 use crate::core::policy;
 use crate::core::readiness::{self, Readiness};
 use crate::core::report::health_checks::HealthCheck;
+use crate::core::report::status::is_silenced;
 use crate::model::phase_code::phase_code;
 use crate::model::reason::Reason;
 use crate::model::records::{HistoryRecord, Role};
@@ -143,6 +144,14 @@ fn cluster_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
     let degraded = topology.map(|topology| topology.durability.degraded);
     scrape.gauge("degraded", "Whether a lossless cluster is running without semi-sync.", degraded);
     scrape.gauge("paused", "Whether automatic failover is paused.", Some(policy::paused_lease(&ctx)));
+    let snapshot = &ctx.view.snapshot;
+    let own = scrape.gauge_vec("maintenance", "Whether this agent's member is in maintenance.", &["member"]);
+    own.with_label_values(&[ctx.me()]).set(f64::from(is_silenced(snapshot, ctx.me())));
+    // A host that is down cannot report its own maintenance.
+    let all = scrape.gauge_vec("member_maintenance", "Whether each member is in maintenance.", &["member"]);
+    for name in topology.filter(|_| snapshot.is_usable()).into_iter().flat_map(|topology| topology.members.keys()) {
+        all.with_label_values(&[name]).set(f64::from(is_silenced(snapshot, name)));
+    }
     let help = "Sync set members that currently acknowledge; only on a lossless primary.";
     scrape.gauge("sync_replicas_connected", help, readiness::acknowledging(&ctx).map(|count| count as f64));
     let unmanaged = check.last_cycle.decision.unmanaged.as_ref().map_or(0, |report| report.replicas.len());

@@ -5,14 +5,16 @@
 //! are still needed. [`Action::Fence`] has its own executor so that it never waits. [`Action::StartUnit`] has one so
 //! that nothing waits for systemd.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::gtid::GtidSet;
 use super::reason::Reason;
-use super::records::{AgentRecord, HistoryRecord, Incident, Lease, Master, Pause, SwitchoverRequest, Topology, Vote};
+use super::records::{
+    AgentRecord, HistoryRecord, Incident, Lease, Maintenance, Master, Pause, SwitchoverRequest, Topology, Vote,
+};
 use super::rejoin::{CloneParams, RejoinResult};
 use super::time::Moment;
 
@@ -515,6 +517,8 @@ pub enum Purpose {
     Members,
     /// Report the progress of a switchover.
     Progress,
+    /// End a member's maintenance.
+    Maintenance,
     /// Record an incident.
     Incident,
     /// Record a completed role change.
@@ -538,6 +542,7 @@ impl Purpose {
             Self::DropStrayMaster => "delete unused master znode",
             Self::Members => "update topology",
             Self::Progress => "update switchover request",
+            Self::Maintenance => "end maintenance",
             Self::Incident => "record incident",
             Self::History => "record role change",
         }
@@ -580,6 +585,8 @@ pub enum Path {
     Switchover,
     /// `control/pause`
     Pause,
+    /// `control/maintenance`
+    Maintenance,
 }
 
 impl Op {
@@ -619,4 +626,6 @@ pub enum Record {
     Switchover(SwitchoverRequest),
     /// `control/pause`
     Pause(Pause),
+    /// `control/maintenance`
+    Maintenance(BTreeMap<String, Maintenance>),
 }

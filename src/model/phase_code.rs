@@ -75,6 +75,7 @@ pub fn phase_code(reason: Reason) -> u16 {
         Reason::CannotOpen => 66,
         Reason::HookFailed => 67,
         Reason::FastTakeover => 68,
+        Reason::Maintenance => 69,
     }
 }
 

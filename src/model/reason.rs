@@ -170,6 +170,8 @@ reasons! {
     Repaired = "repaired",
     /// A hook failed. A failed `pre_promote` or `pre_demote` prevents the role change.
     HookFailed = "hook_failed",
+    /// This server is in maintenance, or is being shut down.
+    Maintenance = "maintenance",
 }
 
 impl Reason {

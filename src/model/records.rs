@@ -47,10 +47,13 @@ pub struct Member {
     pub server_uuid: String,
     /// What clients may do with it.
     pub state: MemberState,
-    /// It has `replica.sync: false`, is outside the sync set and has confirmed that it does not acknowledge. Older
-    /// agents drop this field.
+    /// It has `replica.sync: false` or is in maintenance, is outside the sync set and has confirmed that it does not
+    /// acknowledge. Older agents drop this field.
     #[serde(default, skip_serializing_if = "is_false")]
     pub non_sync: bool,
+    /// It is `NA` only because of maintenance, so running statements may finish. Older agents drop this field.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub draining: bool,
 }
 
 /// The durability the operator asked for (`failover.durability`).
@@ -555,7 +558,7 @@ pub struct AgentRecord {
     /// The pre-vote for a fast takeover: the `lease` version whose holder this agent finds unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspects: Option<i32>,
-    /// `replica.sync` is false.
+    /// `replica.sync` is false, or the member is in maintenance.
     #[serde(default, skip_serializing_if = "is_false")]
     pub non_sync: bool,
     /// `replica.source`. [`ServerRecord::source`] is the source in use.
@@ -923,6 +926,25 @@ pub struct Pause {
     /// The reason given by the operator.
     #[serde(default)]
     pub reason: String,
+}
+
+/// One member's entry in `control/maintenance`, which maps names to entries (`docs/maintenance.md`).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Maintenance {
+    /// When it was requested.
+    pub at: Wall,
+    /// When it expires, if ever. The wall clock will do, because ending maintenance is safe at any time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<Wall>,
+    /// The reason given by the operator.
+    pub reason: String,
+    /// Who requested it.
+    pub by: String,
+    /// Set for an orderly shutdown: the mysqld incarnation that stops, or empty if that is unknown. Such an entry only
+    /// takes the member out of the sync set and of reads, until mysqld is back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stopping: Option<String>,
 }
 
 /// The kind of an eligibility problem.

@@ -121,6 +121,8 @@ rules! {
     RecoverEvictions = "D13",
     /// Primary: remove an expired pause.
     ExpirePause = "O4",
+    /// Maintenance has expired, or mysqld is back after an orderly shutdown: end it.
+    EndMaintenance = "O9",
     /// Primary: steady.
     SteadyPrimary = "P11",
     /// Clone complete, mysqld exited: start its unit, with backoff.
@@ -183,6 +185,8 @@ rules! {
     StartClone = "C2",
     /// Replica outside the sync set: disable semi-sync.
     DisableAcks = "F14",
+    /// Replica in maintenance: leave the server alone.
+    InMaintenance = "F21",
     /// This replica or the primary is detached: leave replication alone.
     Detached = "H3",
     /// Replica with only errant heartbeats: copy them to the primary.

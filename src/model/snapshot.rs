@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::records::{AgentRecord, Lease, Master, Pause, SwitchoverRequest, Topology, Vote};
+use super::records::{AgentRecord, Lease, Maintenance, Master, Pause, SwitchoverRequest, Topology, Vote};
 use super::time::Moment;
 
 /// ZooKeeper as last seen.
@@ -29,6 +29,8 @@ pub struct ClusterSnapshot {
     pub switchover: Node<SwitchoverRequest>,
     /// `control/pause`.
     pub pause: Node<Pause>,
+    /// `control/maintenance`.
+    pub maintenance: Node<BTreeMap<String, Maintenance>>,
     /// The other nodes, except `topology`, that hold no valid record: the reason by path. Such a node is still
     /// [`Node::Present`] if the record that was overwritten is known.
     pub damaged: BTreeMap<String, String>,
@@ -60,6 +62,18 @@ impl ClusterSnapshot {
         let lease = self.lease.present().map(|lease| &lease.record);
         let opened = lease.filter(|lease| lease.opened && lease.epoch == topology.epoch);
         opened.map(|lease| lease.name.as_str()).or(topology.last_writer.as_deref())
+    }
+
+    /// Returns a member's maintenance, which may be an orderly shutdown.
+    #[must_use]
+    pub fn maintenance_of(&self, name: &str) -> Option<&Maintenance> {
+        self.maintenance.record()?.get(name)
+    }
+
+    /// Returns the maintenance that an operator has requested. Only that suspends repairs and silences alerts.
+    #[must_use]
+    pub fn planned_maintenance(&self, name: &str) -> Option<&Maintenance> {
+        self.maintenance_of(name).filter(|entry| entry.stopping.is_none())
     }
 
     /// Returns the node of agent `name` if session `id` owns it.

@@ -18,7 +18,7 @@ pub struct View {
     pub server: Server,
     /// The local lease state after the last renewal.
     pub lease: Option<LocalLease>,
-    /// The wall-clock time, for display only.
+    /// The wall-clock time, for display and for the expiry of maintenance.
     pub wall: Wall,
 }
 

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::busy_poll::BusyPoll;
 use super::metrics::PortMetrics;
 use super::socket::Socket;
-use crate::datasource::{Origin, StateDataSource};
+use crate::datasource::Origin;
 
 /// Forwards both ways until the server closes, the client aborts or the server is lost. A read connection to the
 /// primary also ends, `drain` after a replica can serve it. Replication lag only affects new connections.
@@ -36,12 +36,11 @@ pub(super) async fn relay(client: &Socket, server: &Socket, origin: &Origin, dra
         () = origin.lost() => {}
         () = outgrown => {}
     }
-    if origin.server().is_available() {
-        // On EOF, mysqld answers the running statement and then ends the session.
-        server.shutdown_write();
-        tokio::select! {
-            _ = timeout(drain, responses) => {}
-            () = origin.gone() => {}
-        }
+    // On EOF, mysqld answers the running statement and then ends the session.
+    server.shutdown_write();
+    tokio::select! {
+        biased;
+        () = origin.gone() => {}
+        _ = timeout(drain, responses) => {}
     }
 }

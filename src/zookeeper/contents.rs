@@ -42,6 +42,7 @@ pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, an
         }
         Path::Switchover => update_or_keep(&mut snapshot.switchover, damaged, path, answer, now, Some),
         Path::Pause => update_or_keep(&mut snapshot.pause, damaged, path, answer, now, Some),
+        Path::Maintenance => update_or_keep(&mut snapshot.maintenance, damaged, path, answer, now, Some),
         Path::Agent(name) => {
             let previous = snapshot.agents.remove(name);
             snapshot.unreadable_agents.remove(name);

@@ -17,7 +17,7 @@ use crate::model::snapshot::ClusterSnapshot;
 const CONCURRENCY: usize = 16;
 
 /// The nodes that are read in one request, so that they are consistent.
-const NODES: [Path; 5] = [Path::Topology, Path::Master, Path::Lease, Path::Switchover, Path::Pause];
+const NODES: [Path; 6] = [Path::Topology, Path::Master, Path::Lease, Path::Switchover, Path::Pause, Path::Maintenance];
 
 /// One cluster's records.
 #[derive(Debug)]

@@ -79,6 +79,7 @@ impl<'a> Reads<'a> {
     pub(super) fn all(&mut self, reply: Option<oneshot::Sender<()>>) {
         self.synced_roles();
         self.node(Path::Pause);
+        self.node(Path::Maintenance);
         let agents = self.names(AGENTS);
         self.enqueue(async move { agents.await.map(Answered::Agents) });
         let (locks, tree) = (self.names(ELECTION), self.tree);

@@ -39,6 +39,7 @@ impl fmt::Display for Path {
             Path::History(epoch) => write!(f, "{HISTORY}/{epoch}"),
             Path::Switchover => write!(f, "{CONTROL}/switchover"),
             Path::Pause => write!(f, "{CONTROL}/pause"),
+            Path::Maintenance => write!(f, "{CONTROL}/maintenance"),
         }
     }
 }
@@ -79,6 +80,7 @@ impl Tree {
             "lease" => Some(Path::Lease),
             "control/switchover" => Some(Path::Switchover),
             "control/pause" => Some(Path::Pause),
+            "control/maintenance" => Some(Path::Maintenance),
             _ => {
                 if let Some(sequence) = below.strip_prefix(LOCK_PREFIX) {
                     return sequence.parse().ok().map(Path::Lock);
@@ -163,6 +165,7 @@ pub fn encode(record: &Record) -> Vec<u8> {
         Record::History(record) => to_json(record),
         Record::Switchover(record) => to_json(record),
         Record::Pause(record) => to_json(record),
+        Record::Maintenance(record) => to_json(record),
     }
     .expect("records always serialize to JSON")
 }
@@ -275,6 +278,7 @@ mod tests {
             Path::History(7),
             Path::Switchover,
             Path::Pause,
+            Path::Maintenance,
         ] {
             assert_eq!(tree.path(&tree.node(&path)).as_ref(), Some(&path), "{}", tree.node(&path));
         }

@@ -97,7 +97,15 @@ impl Writer {
         let Outcome::Rejected { op, why: Refusal::NoNode, .. } = outcome else { return outcome };
         let lacks_directory = matches!(
             ops[op],
-            Op::Create(Path::NewLock | Path::NewIncident | Path::History(_) | Path::Pause | Path::Switchover, _)
+            Op::Create(
+                Path::NewLock
+                    | Path::NewIncident
+                    | Path::History(_)
+                    | Path::Pause
+                    | Path::Switchover
+                    | Path::Maintenance,
+                _
+            )
         );
         if lacks_directory && self.prepare().await.is_ok() { self.attempt(live, ops).await } else { outcome }
     }
@@ -181,6 +189,8 @@ fn mode(path: &Path) -> CreateMode {
         Path::Master | Path::Agent(_) | Path::Lock(_) => CreateMode::Ephemeral,
         Path::NewLock => CreateMode::EphemeralSequential,
         Path::NewIncident => CreateMode::PersistentSequential,
-        Path::Topology | Path::Lease | Path::History(_) | Path::Switchover | Path::Pause => CreateMode::Persistent,
+        Path::Topology | Path::Lease | Path::History(_) | Path::Switchover | Path::Pause | Path::Maintenance => {
+            CreateMode::Persistent
+        }
     }
 }

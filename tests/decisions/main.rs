@@ -16,6 +16,7 @@ mod fences;
 mod history;
 mod hooks;
 mod large_transactions;
+mod maintenance;
 mod non_sync;
 mod operator;
 mod plugins;

@@ -22,7 +22,7 @@ use support::world::{
 
 use super::scenarios::Add;
 
-fn record<'a>(world: &'a mut World, name: &str) -> &'a mut AgentRecord {
+pub(super) fn record<'a>(world: &'a mut World, name: &str) -> &'a mut AgentRecord {
     &mut world.view.snapshot.agents.get_mut(name).unwrap().record
 }
 
@@ -33,7 +33,7 @@ fn configure(world: &mut World, name: &str) {
 }
 
 /// Makes a host a non-sync replica that has left the sync set.
-fn leave(world: &mut World, name: &str) {
+pub(super) fn leave(world: &mut World, name: &str) {
     configure(world, name);
     (world.agent(name).acknowledges, world.agent(name).acknowledging) = (Some(false), false);
     world.topology().durability.forget(name);
@@ -106,7 +106,7 @@ fn next_source(world: &mut World) -> Option<String> {
     })
 }
 
-fn next_topology(world: &mut World) -> Topology {
+pub(super) fn next_topology(world: &mut World) -> Topology {
     let decision = world.step();
     let topology = write(&decision).ops.iter().find_map(|op| match op {
         Op::Set(_, Record::Topology(topology), _) | Op::Create(_, Record::Topology(topology)) => Some(topology),
@@ -115,7 +115,7 @@ fn next_topology(world: &mut World) -> Topology {
     (**topology.unwrap()).clone()
 }
 
-fn status_of(world: &World) -> Status {
+pub(super) fn status_of(world: &World) -> Status {
     status("orders", &world.view.snapshot, &Ages { now: Wall::default(), between: |_, _| None, fresh_within: T })
 }
 

@@ -75,6 +75,7 @@ pub(crate) fn all() -> Vec<Scenario> {
     super::rejoin::scenarios(&mut case);
     super::takeover::scenarios(&mut case);
     super::non_sync::scenarios(&mut case);
+    super::maintenance::scenarios(&mut case);
     all
 }
 

@@ -111,7 +111,12 @@ fn handover_unit_runs_on_stop_before_its_dependencies() {
     let path = format!("{}/packaging/mysql-ha-handover.service", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(&path).expect("the unit can be read");
     let settings: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
-    for needed in ["Type=oneshot", "RemainAfterExit=yes", "ExecStop=/usr/bin/mysql-ha-agent handover"] {
+    for needed in [
+        "Type=oneshot",
+        "RemainAfterExit=yes",
+        "ExecStop=/usr/bin/mysql-ha-agent handover",
+        "ExecStop=/usr/bin/mysql-ha-agent maintenance shutdown",
+    ] {
         assert!(settings.contains(&needed), "{path}: {needed}");
     }
     let after = settings.iter().find_map(|line| line.strip_prefix("After=")).expect("an After= line");

@@ -10,6 +10,7 @@ type RunBy = Result<(&'static str, &'static str), &'static str>;
 const BARE: RunBy = Ok(("live/readme", "bare_servers_are_bootstrapped_and_hosts_change_as_documented"));
 const RUNNING: RunBy = Ok(("live/readme", "running_replica_set_is_adopted_and_operated_as_documented"));
 const ADOPTED: RunBy = Ok(("live/init", "running_replica_set_is_adopted_without_a_restart_or_a_failed_write"));
+const RESTORED: RunBy = Ok(("packaging/init/maintenance", "replica_is_backed_up_and_restored"));
 const PACKAGES: RunBy = Ok(("packaging/main", "installed_upgraded_under_writes_and_removed"));
 
 /// Each documented block's language, the substrings that identify it, and its test.
@@ -25,6 +26,9 @@ const PRINTED: &[(&str, &[&str], RunBy)] = &[
     ("sh", &["promote --dry-run"], RUNNING),
     ("sh", &["mysql-ha-agent pause"], RUNNING),
     ("sh", &["--allow-newer"], BARE),
+    ("sh", &["for host in"], Ok(("packaging/init/maintenance", "hosts_are_restarted_in_turn"))),
+    ("sh", &["--dump-replica"], RESTORED),
+    ("sh", &["--reason restore"], RESTORED),
     ("sh", &["# On db4:"], BARE),
     ("sh", &["mysql-ha-agent leave"], BARE),
     ("sh", &["mysql-ha-agent remove db3"], BARE),

@@ -33,6 +33,7 @@ mod large_data;
 mod leaders;
 mod leaving;
 mod losses;
+mod maintenance;
 mod misconfiguration;
 mod networks;
 mod non_sync;

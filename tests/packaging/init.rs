@@ -1,5 +1,7 @@
 //! Follows Getting started, with one container for each host.
 
+mod maintenance;
+
 use std::net::TcpListener;
 
 use support::doc_blocks::{block_in, init_commands};

@@ -137,6 +137,9 @@ impl Zookeeper {
                     view.switchover = here(node, r, take(&mut before.switchover), now);
                 }
                 (Path::Pause, Record::Pause(r)) => view.pause = here(node, r, take(&mut before.pause), now),
+                (Path::Maintenance, Record::Maintenance(r)) => {
+                    view.maintenance = here(node, r, take(&mut before.maintenance), now);
+                }
                 (Path::Agent(name), Record::Agent(r)) => {
                     let seen = seen(node, r.as_ref(), before.agents.remove(name), now);
                     view.agents.insert(name.clone(), seen);

@@ -47,6 +47,7 @@ impl World {
             self.other_fault();
         }
         self.edit_replica_keys();
+        self.edit_maintenance();
         self.inject_disk_fault();
         self.power_fails();
     }
@@ -63,6 +64,7 @@ impl World {
         self.apart = self.apart.map(|(a, b, _)| (a, b, soon));
         self.servers.iter_mut().for_each(|server| (server.slow, server.stalled) = (false, false));
         self.resume();
+        self.end_maintenance();
     }
 
     fn fault(&mut self) {

@@ -29,6 +29,7 @@ mod hooks;
 mod host;
 mod invariants;
 mod lease;
+mod maintenance;
 mod mysqld;
 mod non_sync;
 mod operator;
@@ -55,6 +56,7 @@ const CALM: u64 = 300;
 const ZONES: u64 = 300;
 const ABSENT: u64 = 600;
 const NON_SYNC: u64 = 500;
+const MAINTENANCE: u64 = 500;
 
 /// Divides the standard counts when `SIM_SEEDS` is not set, to keep an unoptimised `cargo test` short.
 const SAMPLE_DIVISOR: u64 = 50;
@@ -81,7 +83,10 @@ impl Run {
                     FaultScenario::Calm => world.outages.count,
                     FaultScenario::Zones => world.zones.kept,
                     FaultScenario::Absent => world.evicted * 4,
-                    FaultScenario::Mixed | FaultScenario::Power | FaultScenario::NonSync => world.promotions,
+                    FaultScenario::Mixed
+                    | FaultScenario::Power
+                    | FaultScenario::NonSync
+                    | FaultScenario::Maintenance => world.promotions,
                 };
                 Ok((happened, trace))
             }
@@ -182,4 +187,10 @@ fn hosts_lose_what_was_not_synced() {
 #[test]
 fn invariants_hold_with_non_sync_replicas() {
     run_all(FaultScenario::NonSync, NON_SYNC);
+}
+
+/// Any member enters and leaves maintenance at any time, without the subcommand's checks (`docs/maintenance.md`).
+#[test]
+fn invariants_hold_with_maintenance() {
+    run_all(FaultScenario::Maintenance, MAINTENANCE);
 }

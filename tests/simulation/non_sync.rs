@@ -99,17 +99,17 @@ impl World {
         }
     }
 
-    fn in_sync_set(&self, i: usize) -> bool {
+    pub(crate) fn in_sync_set(&self, i: usize) -> bool {
         self.topology().is_some_and(|topology| topology.durability.sync.iter().any(|name| host_of(name) == i))
     }
 
-    fn is_readable(&self, i: usize) -> bool {
+    pub(crate) fn is_readable(&self, i: usize) -> bool {
         self.topology().is_some_and(|topology| topology.members[&format!("db{}", i + 1)].state == MemberState::Read)
     }
 
     /// Runs until a server other than `old` is writable, and returns it.
     #[track_caller]
-    fn run_until_replaced(&mut self, old: usize) -> usize {
+    pub(crate) fn run_until_replaced(&mut self, old: usize) -> usize {
         self.run_until("a new primary", |w| w.primary().is_some_and(|primary| primary != old));
         self.primary().unwrap()
     }

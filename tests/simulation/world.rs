@@ -46,6 +46,8 @@ pub(crate) enum FaultScenario {
     Absent,
     /// Like `Mixed` or `Absent`, with non-sync and cascading replicas.
     NonSync,
+    /// Like `Mixed` or `Absent`, with members that enter and leave maintenance.
+    Maintenance,
 }
 
 pub(crate) struct World {
@@ -62,6 +64,8 @@ pub(crate) struct World {
     pub(crate) power: Option<Power>,
     /// Whether the scenario is `FaultScenario::Calm`.
     pub(crate) calm: bool,
+    /// Whether the scenario is `FaultScenario::Maintenance`.
+    pub(crate) maintains: bool,
     /// Nothing can be fetched from this server.
     pub(crate) purged: Option<usize>,
     /// How long a fetch must run without interruption to deliver anything, in milliseconds.
@@ -108,6 +112,8 @@ impl World {
             FaultScenario::Power => Plan::lossless(&mut more),
             FaultScenario::Absent => Plan::absences(&mut more),
             FaultScenario::NonSync => Plan::non_sync(&mut more),
+            FaultScenario::Maintenance if more.percent(30) => Plan::absences(&mut more),
+            FaultScenario::Maintenance => Plan::mixed(&mut more),
         };
         let hosts: Vec<Host> = (0..plan.hosts).map(|_| Host::new(&mut rng, plan.hook)).collect();
         plan.cooldown = Duration::from_secs(if rng.percent(20) { 4 } else { 0 });
@@ -141,6 +147,7 @@ impl World {
             fetch_time: if seed.is_multiple_of(3) { 3000 } else { 0 },
             power: (scenario == FaultScenario::Power).then(|| Power::new(seed)),
             calm: scenario == FaultScenario::Calm,
+            maintains: scenario == FaultScenario::Maintenance,
             servers: ids
                 .clone()
                 .map(|id| Mysqld::new(id, plan.acknowledgements(), plan.account(id), plan.speeds))

@@ -6,6 +6,7 @@ const PAGES: &[&str] = &[
     "README.md",
     "docs/applications.md",
     "docs/getting-started.md",
+    "docs/maintenance.md",
     "docs/mysqld-service.md",
     "docs/operations.md",
     "docs/recovery.md",

@@ -214,6 +214,7 @@ fn topology() -> Topology {
         server_uuid: uuid(name),
         state: if name == "db1" { MemberState::ReadWrite } else { MemberState::Read },
         non_sync: false,
+        draining: false,
     };
     Topology {
         format: Topology::FORMAT,

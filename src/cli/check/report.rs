@@ -123,6 +123,9 @@ impl Report {
     /// Returns a Nagios exit code and one line with the worst finding and the names of the others. An unreachable
     /// server is CRITICAL. UNKNOWN (3) is for a check that cannot run, as with an unreadable configuration.
     pub(crate) fn nagios(&self) -> (u8, String) {
+        if let Some(finding) = self.findings.iter().find(|finding| finding.rule == "maintenance") {
+            return (0, format!("OK: {}\n", finding.message));
+        }
         let worst = self.worst();
         let (code, status) = match worst {
             Verdict::Fail => (2, "CRITICAL"),

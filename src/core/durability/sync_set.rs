@@ -120,7 +120,7 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     } else if lacks_data(name) {
         "may have incomplete data"
     } else if is_non_sync(name) {
-        "has replica.sync: false"
+        non_sync::cause(&ctx.view.snapshot, name)
     } else {
         "is in the primary's zone, and enough replicas in other zones acknowledge"
     };

@@ -48,8 +48,8 @@ fn priority(ctx: &Context<'_>, local: &LocalState) -> u32 {
 pub(super) fn abstain(ctx: &Context<'_>) -> Option<Outcome> {
     let (reason, text) = if ctx.member().is_none() {
         (Reason::NotMember, "not voting: this server is not a cluster member".to_owned())
-    } else if ctx.view.config.non_sync && !non_sync::vote_is_wanted(ctx, ctx.me()) {
-        (Reason::NeverPromoted, "not voting: replica.sync is false".to_owned())
+    } else if non_sync::is_local(ctx) && !non_sync::vote_is_wanted(ctx, ctx.me()) {
+        (Reason::NeverPromoted, format!("not voting: this server {}", non_sync::cause(&ctx.view.snapshot, ctx.me())))
     } else if ctx.exited() {
         (Reason::Unhealthy, format!("not voting: {}", restart::describe_exit(ctx)))
     } else if !ctx.healthy() {

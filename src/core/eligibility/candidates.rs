@@ -27,7 +27,7 @@ pub(crate) fn takes_part(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
 
 /// Returns why `to` is not promoted unless an operator names it.
 pub(crate) fn only_by_name(snapshot: &ClusterSnapshot, to: &str) -> Option<String> {
-    non_sync::is_configured(snapshot, to)
+    (non_sync::is_configured(snapshot, to) && snapshot.maintenance_of(to).is_none())
         .then(|| format!("{to} has replica.sync: false and is promoted only by 'promote {to}'"))
 }
 
@@ -54,6 +54,9 @@ pub fn why_not_promotable(
             topology.members.keys().cloned().collect::<Vec<_>>().join(", ")
         ));
     };
+    if snapshot.maintenance_of(to).is_some() {
+        return Some(format!("{to} {}; hint: mysql-ha-agent maintenance off {to}", non_sync::cause(snapshot, to)));
+    }
     let Some(agent) = snapshot.agents.get(to).map(|node| &node.record) else {
         return Some(match snapshot.unreadable_agents.get(to) {
             Some(why) => format!("cannot read the record of the agent on {to}: {why}"),
@@ -117,8 +120,8 @@ pub(crate) fn deprioritized(ctx: &Context<'_>, state: &Eligibility) -> Option<St
     if ctx.last_writer() == Some(ctx.me()) && problems::write_enable_failed(ctx, state).is_none() {
         return None;
     }
-    if ctx.view.config.non_sync {
-        return Some("replica.sync is false".to_owned());
+    if non_sync::is_local(ctx) {
+        return Some(format!("it {}", non_sync::cause(&ctx.view.snapshot, ctx.me())));
     }
     let topology = &ctx.topology()?.record;
     let mut problems = problems::local_problems(ctx, state);

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use super::{filters, rehearsals};
 use crate::core::context::Context;
-use crate::core::flushing;
 use crate::core::message::plural;
+use crate::core::{flushing, non_sync};
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::records::{AgentRecord, DurabilityMode, Ineligibility, IneligibleKind};
@@ -171,7 +171,7 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
         let why = format!("MySQL refuses new connections from the agent: {why}");
         Ineligibility::new(IneligibleKind::LoginRefused, why)
     }));
-    let is_candidate = ctx.last_writer() != Some(ctx.me()) && !ctx.view.config.non_sync;
+    let is_candidate = ctx.last_writer() != Some(ctx.me()) && !non_sync::is_local(ctx);
     let refusal = rehearsals::obstacle(&ctx.view.snapshot, ctx.me()).filter(|found| found.refused && is_candidate);
     problems.extend(refusal.map(|found| Ineligibility::new(IneligibleKind::LoginRefused, found.why)));
     problems.extend(unobserved(ctx).map(|why| Ineligibility::new(IneligibleKind::Unobserved, why)));

@@ -214,7 +214,7 @@ impl HookTracker {
         }
         vacancy.reported = true;
         // The election leader's reason says what blocks the failover.
-        let own_reason = Some(decision.outcome.reason).filter(|_| !ctx.view.config.non_sync);
+        let own_reason = Some(decision.outcome.reason).filter(|_| !decision.non_sync);
         let others = ctx.others().filter(|agent| !agent.non_sync).map(|agent| agent.reason);
         let reason = own_reason.into_iter().chain(others).find(|reason| *reason != Reason::AnotherLeads);
         Some(self.call(ctx, Event::FailoverFailed, reason.unwrap_or(topology.reason)))

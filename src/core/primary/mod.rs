@@ -16,9 +16,9 @@ use crate::core::durability::state::SyncState;
 use crate::core::durability::unmanaged::{self, Tracker};
 use crate::core::durability::{semi_sync, settings, sync_set, zones};
 use crate::core::local_state::LocalState;
-use crate::core::{history, switchover, topology};
+use crate::core::{history, maintenance, switchover, topology};
 use crate::model::action::{Op, Path};
-use crate::model::records::Topology;
+use crate::model::records::{Role, Topology};
 use crate::model::rule::Rule;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
@@ -59,6 +59,7 @@ impl Primary {
             return ruling;
         }
         try_rule!(Rule::ExpirePause, steady::expire_pause(ctx, local));
+        try_rule!(Rule::EndMaintenance, maintenance::end(ctx, Role::Primary));
         let members = self.update_members(ctx, term.topology);
         steady::maintain(ctx, local, term.topology, members).by(Rule::SteadyPrimary)
     }

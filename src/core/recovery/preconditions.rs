@@ -73,7 +73,8 @@ pub(crate) fn pending_clone<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
     let purged = || ctx.channel().is_some_and(|channel| channel.is_purged() && !is_relayed(channel));
     // Errant heartbeats do not justify a clone, and the primary may need this server's acknowledgements.
     let needs_clone = (!server.errant.is_empty() && !errant::are_only_heartbeats(ctx)) || purged();
-    (ctx.view.config.rejoin == Policy::Clone && needs_clone && ctx.member().is_some()).then_some(PendingClone {
+    let is_managed = ctx.member().is_some() && ctx.view.snapshot.planned_maintenance(ctx.me()).is_none();
+    (ctx.view.config.rejoin == Policy::Clone && needs_clone && is_managed).then_some(PendingClone {
         operation: POLICY_OPERATION,
         from: None,
         manual: false,

@@ -27,8 +27,8 @@
 //!    [`DELAY_WITHOUT_PRIMARY`]. It then proceeds, because the election may need this server.
 //! 7. **The unit's start limit was reached.** → We run `reset-failed` first. Our backoff ([`crate::core::backoff`])
 //!    replaces that limit.
-//! 8. **The server must stay down**: manual fence, not a member, masked or unknown unit, a pause, or no ZooKeeper to
-//!    check for one. → It is left alone, and `status` says why.
+//! 8. **The server must stay down**: manual fence, not a member, masked or unknown unit, maintenance, a pause, or no
+//!    ZooKeeper to check for one. → It is left alone, and `status` says why.
 //! 9. **systemctl hangs.** → It blocks nothing else and is killed after a timeout. The next check shows its effect.
 
 use std::time::Duration;
@@ -172,6 +172,9 @@ fn why_not_start(ctx: &Context<'_>, down: &Down<'_>) -> Option<String> {
         return Some(format!(
             "not restarting during the pause; hint: run 'mysql-ha-agent resume' or 'systemctl start {unit}'"
         ));
+    }
+    if down.termination.terminator == Terminator::Fence && ctx.view.snapshot.planned_maintenance(ctx.me()).is_some() {
+        return Some(format!("not restarting during maintenance; hint: run 'systemctl start {unit}'"));
     }
     if server.manually_fenced {
         return Some(format!(

@@ -56,6 +56,7 @@ fn replicate(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, p
     let upstream = &cascade::choose(ctx, &mut replica.cascade, primary);
     try_rule!(Rule::StartClone, rejoining::start_clone(ctx, local));
     try_rule!(Rule::DisableAcks, acks::disable(ctx));
+    try_rule!(Rule::InMaintenance, repair::respect_maintenance(ctx, replica, local, upstream));
     try_rule!(Rule::Detached, history::on_replica(ctx));
     try_rule!(Rule::RepairReplication, repair::respect_until(ctx).filter(|_| ctx.view.server.rejoin.is_none()));
     try_rule!(Rule::CopyHeartbeats, heartbeats::copy_to_primary(ctx, local, primary));

@@ -27,7 +27,7 @@ use crate::core::durability::acks;
 use crate::core::eligibility::{problems, rehearsals};
 use crate::core::local_state::LocalState;
 use crate::core::message::incident;
-use crate::core::{non_sync, policy};
+use crate::core::{maintenance, non_sync, policy};
 use crate::model::action::Purpose;
 use crate::model::facts::{IoThread, has_data_conflict};
 use crate::model::reason::Reason;
@@ -86,6 +86,31 @@ fn initial_delay(ctx: &Context<'_>, replica: &Replica, local: &LocalState, kind:
     let interrupted_demotion =
         replica.follow.is_none() && local.opened_incarnation.as_ref() == Some(&facts.incarnation);
     if kind == ReplicationFault::Applier && clean && !interrupted_demotion { MANUAL_STOP_DELAY } else { INITIAL_DELAY }
+}
+
+/// Keeps the later rules from changing a server in maintenance, except for `rejoin` and a change of primary. This waits
+/// until it has left the sync set (`docs/hazards.md#29-unsafe-maintenance`).
+pub(super) fn respect_maintenance(
+    ctx: &Context<'_>,
+    replica: &mut Replica,
+    local: &LocalState,
+    upstream: &Upstream<'_>,
+) -> Option<Outcome> {
+    let entry = ctx.view.snapshot.planned_maintenance(ctx.me()).filter(|_| non_sync::is_local_outside(ctx))?;
+    let members = &ctx.topology()?.record.members;
+    // A crashed primary would pass its errant transactions on when it returns.
+    let runs_from_old_source = ctx.channel().is_some_and(|channel| {
+        let is_member = members.values().any(|member| member.address == channel.source);
+        channel.io != IoThread::No && channel.sql_running && is_member && channel.source != upstream.address
+    });
+    let server = &ctx.view.server;
+    if (runs_from_old_source && server.errant.is_empty()) || server.rejoin.is_some() || local.may_still_commit(ctx) {
+        return None;
+    }
+    // Whatever is stopped when maintenance ends starts without the usual delay.
+    replica.follow = None;
+    replica.repair = Some(Repair { kind: ReplicationFault::Applier, backoff: Backoff::new(ctx.now, Duration::ZERO) });
+    Some(Outcome::wait(Role::Replica, Reason::Maintenance, maintenance::describe(ctx.me(), entry)))
 }
 
 /// Keeps the later rules from restarting an applier that an operator has stopped with `UNTIL`. This server may have the
@@ -177,7 +202,7 @@ fn describe_wait(description: &str, repair: &Repair, left: Duration) -> String {
     let left = left.as_secs_f64().ceil();
     format!(
         "{description}; repairing in {left} s (attempt {} of {TRIES}); \
-         hint: to keep a thread stopped, run 'mysql-ha-agent pause'",
+         hint: to keep a thread stopped, run 'mysql-ha-agent maintenance on' or 'mysql-ha-agent pause'",
         repair.backoff.tries + 1
     )
 }

@@ -43,7 +43,7 @@ pub fn agent_record(
         pre_promote: decision.and_then(|decision| decision.pre_promote_result.clone()),
         fast_takeover: config.fast_takeover,
         suspects: decision.and_then(|decision| decision.suspects),
-        non_sync: config.non_sync,
+        non_sync: config.non_sync || decision.is_some_and(|decision| decision.non_sync),
         replica_source: config.replica_source.clone(),
         never_degrades: config.degrade.times.is_none(),
         rejoin: rejoin_record(server, outcome),

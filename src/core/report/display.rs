@@ -19,10 +19,12 @@ pub(crate) enum Level {
 }
 
 impl Level {
-    /// Problem: unavailable, or no recent agent report. Warning: not in its desired role. Good: writable.
+    /// Problem: unavailable, or no recent agent report. Warning: in maintenance, or not in its desired role.
+    /// Good: writable.
     pub(crate) fn of_member(member: &MemberStatus) -> Self {
         let role = member.agent.as_ref().filter(|_| member.last_word_ms.is_none()).map(|agent| agent.role);
         match (member.state, role) {
+            _ if member.maintenance.as_ref().is_some_and(|entry| entry.stopping.is_none()) => Self::Warning,
             (Some(MemberState::Na) | None, _) | (_, None) => Self::Problem,
             (_, role) if role != member.wanted => Self::Warning,
             (Some(MemberState::ReadWrite | MemberState::Write), _) => Self::Good,
@@ -57,6 +59,7 @@ pub(crate) fn row(member: &MemberStatus) -> [String; 9] {
         match (member.in_sync_set, server.is_some_and(|server| server.acknowledging)) {
             (true, true) => "yes".to_owned(),
             (true, false) => "NO ACK".to_owned(),
+            (false, _) if member.maintenance.is_some() => "maintenance".to_owned(),
             (false, _) if member.non_sync => "never".to_owned(),
             (false, _) => dash(),
         },
@@ -78,7 +81,7 @@ pub(crate) fn why_not_promoted<'a>(status: &'a Status, member: &MemberStatus) ->
         let diverged = agent.reason == Reason::Diverged;
         diverged || agent.manually_fenced || agent.server.as_ref().is_none_or(|server| !server.healthy)
     });
-    status.not_promoted.get(&member.name).filter(|_| !is_a_problem)
+    status.not_promoted.get(&member.name).filter(|_| !is_a_problem && member.maintenance.is_none())
 }
 
 /// Removes repetition from the messages of one page.

@@ -145,6 +145,9 @@ impl<'a> HealthCheck<'a> {
         if outcome.role != Role::Replica && outcome.reason != Reason::NoZookeeper {
             return Err(format!("the server's role is {}", outcome.role));
         }
+        if self.last_cycle.view.snapshot.maintenance_of(&self.config().name).is_some() {
+            return Err("the server is in maintenance, or is shutting down".to_owned());
+        }
         self.responds()?;
         let facts = self.fresh_facts()?;
         if facts.writable() || facts.offline_mode {

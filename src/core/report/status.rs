@@ -10,11 +10,12 @@ use crate::core::durability::unmanaged::HINT;
 use crate::core::eligibility::{candidates, rehearsals};
 use crate::core::message::with_hint;
 use crate::core::readiness::{Ages, Forecast, Readiness};
-use crate::core::{non_sync, policy};
+use crate::core::{maintenance, non_sync, policy};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{
-    AgentRecord, DurabilityMode, HistoryRecord, Lease, MemberState, Mode, Progress, Role, ServerRecord, Topology,
+    AgentRecord, DurabilityMode, HistoryRecord, Lease, Maintenance, MemberState, Mode, Progress, Role, ServerRecord,
+    Topology,
 };
 use crate::model::snapshot::{ClusterSnapshot, Node};
 
@@ -59,8 +60,10 @@ pub struct MemberStatus {
     pub wanted: Option<Role>,
     /// Whether it is in the sync set.
     pub in_sync_set: bool,
-    /// Whether it has `replica.sync: false`.
+    /// Whether it has `replica.sync: false`, or is in maintenance.
     pub non_sync: bool,
+    /// Its maintenance or orderly shutdown.
+    pub maintenance: Option<Maintenance>,
     /// The member that it replicates from, if that is known.
     pub source: Option<String>,
     /// Its agent's observation; none when no agent is present.
@@ -113,16 +116,20 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
         let planned = matches!(topology.reason, Reason::Switchover | Reason::SwitchoverUndone);
         planned && (ages.between)(&topology.since, &ages.now).is_some_and(|age| age < REJOIN_GRACE)
     });
+    let in_service: Vec<&MemberStatus> = members.iter().filter(|member| !is_silenced(snapshot, &member.name)).collect();
     let (rejoining, others): (Vec<&MemberStatus>, Vec<&MemberStatus>) =
-        members.iter().partition(|member| switched && is_rejoining(member));
+        in_service.iter().copied().partition(|member| switched && is_rejoining(member));
     let problems = problems(snapshot, &others);
     let rejoining = rejoining
         .iter()
         .map(|member| format!("{}: rejoining as a replica after the switchover: {}", member.name, member.message()));
     let warnings = overdue_renewal(snapshot, &members)
         .into_iter()
+        .chain(members.iter().filter_map(|member| {
+            Some(format!("{}: {}", member.name, maintenance::describe(&member.name, member.maintenance.as_ref()?)))
+        }))
         .chain(rejoining)
-        .chain(warnings(&members))
+        .chain(warnings(&in_service))
         .chain(partial_fast_takeover(&members))
         .chain(members.iter().filter_map(|member| unapplied_replica_keys(snapshot, member)))
         .chain(unmanaged_replicas(snapshot).into_iter().map(|line| format!("{line}; hint: {}", HINT)))
@@ -145,6 +152,11 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
     }
 }
 
+/// Returns whether a member's own problems are not reported. Those of a primary always are.
+pub(crate) fn is_silenced(snapshot: &ClusterSnapshot, name: &str) -> bool {
+    snapshot.planned_maintenance(name).is_some() && snapshot.last_writer() != Some(name)
+}
+
 fn member(name: &str, snapshot: &ClusterSnapshot) -> MemberStatus {
     let recorded = snapshot.topology.record().and_then(|topology| topology.members.get(name));
     let agent = snapshot.agents.get(name).map(|node| node.record.clone());
@@ -162,6 +174,7 @@ fn member(name: &str, snapshot: &ClusterSnapshot) -> MemberStatus {
             .record()
             .is_some_and(|topology| topology.durability.sync.iter().any(|member| member == name)),
         non_sync: non_sync::is_configured(snapshot, name),
+        maintenance: snapshot.maintenance_of(name).cloned(),
         source: server.and_then(|server| source_name(snapshot, server)),
         unapplied: server.map(|server| server.retrieved.subtract(&server.executed).count()),
         agent,
@@ -356,7 +369,7 @@ fn overdue_renewal(snapshot: &ClusterSnapshot, members: &[MemberStatus]) -> Opti
 }
 
 /// Warns about missing guards. The cluster works without one, and a guard restart must not page anyone.
-fn warnings(members: &[MemberStatus]) -> Vec<String> {
+fn warnings(members: &[&MemberStatus]) -> Vec<String> {
     let unguarded =
         members.iter().filter(|member| member.agent.as_ref().is_some_and(|agent| agent.guard == Some(false)));
     unguarded
@@ -380,7 +393,8 @@ fn unapplied_replica_keys(snapshot: &ClusterSnapshot, member: &MemberStatus) -> 
     let name = &member.name;
     if member.non_sync && member.in_sync_set {
         let hint = "it leaves once enough other replicas acknowledge and the primary's agent supports the setting";
-        return Some(with_hint(&format!("{name} has replica.sync: false, but is still in the sync set"), hint));
+        let cause = non_sync::cause(snapshot, name);
+        return Some(with_hint(&format!("{name} {cause}, but is still in the sync set"), hint));
     }
     // The warning must not clear during each attempt to return to the source.
     let agent = member.agent.as_ref().filter(|agent| matches!(agent.reason, Reason::Following | Reason::Repointing))?;
@@ -409,7 +423,7 @@ fn not_promoted(topology: Option<&Topology>, snapshot: &ClusterSnapshot) -> BTre
 /// Returns warnings for eligibility problems. Deliberate exclusions (`failover.priority`, `fence`) are omitted.
 fn eligibility_warnings(topology: Option<&Topology>, snapshot: &ClusterSnapshot) -> Vec<String> {
     let mut all = Vec::new();
-    for (name, node) in &snapshot.agents {
+    for (name, node) in snapshot.agents.iter().filter(|(name, _)| !is_silenced(snapshot, name)) {
         let ineligible = node.record.server.iter().flat_map(|server| &server.ineligible);
         all.extend(ineligible.map(|ineligible| format!("{name} has an eligibility problem: {}", ineligible.why)));
         let primary = topology.and_then(|topology| topology.primary.as_ref());

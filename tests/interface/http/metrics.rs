@@ -17,7 +17,7 @@ use support::world::{NOW, World, gtids, primary, replica, request, seen, unadopt
 use super::{AgentFixture, tool};
 
 /// The stable metric names (`docs/reference/metrics.md`).
-const NAMES: [&str; 22] = [
+const NAMES: [&str; 24] = [
     "role",
     "phase_code",
     "epoch",
@@ -39,6 +39,8 @@ const NAMES: [&str; 22] = [
     "degraded",
     "errant_transactions",
     "paused",
+    "maintenance",
+    "member_maintenance",
     "build_info",
 ];
 
@@ -137,6 +139,8 @@ fn values_of_a_primary() {
         ("estimated_failover_seconds", 0.0),
         ("degraded", 0.0),
         ("paused", 0.0),
+        ("maintenance{member=\"db1\"}", 0.0),
+        ("member_maintenance{member=\"db3\"}", 0.0),
         ("guard_up", 1.0),
         ("errant_transactions", 0.0),
         ("failovers_total{reason=\"mysql_down\"}", 1.0),

@@ -1,0 +1,90 @@
+//! Maintenance of one host, and the orderly shutdown of a replica (`docs/maintenance.md`).
+
+use serde_json::{Value, json};
+use support::test_bed::{TestBed, at_rest, lossless, says, steady_state_published, two_leases_pass};
+use support::{Kind, Sandbox, ask, run};
+
+async fn start(sandbox: &Sandbox) -> TestBed {
+    let bed = TestBed::start(sandbox, lossless().standalone()).await;
+    steady_state_published(&bed.cluster, "db1", &["db2", "db3"]).await;
+    bed
+}
+
+async fn status(bed: &TestBed) -> Value {
+    bed.cluster.subcommand("db2", &["status", "--json"]).await.json()
+}
+
+/// As a member of the sync set, the dead replica would block the election: its account is shared.
+#[test]
+#[ignore = "needs servers"]
+fn failover_works_while_a_host_is_in_maintenance() {
+    run("maintenance_failover", async |sandbox| {
+        let bed = start(&sandbox).await;
+        let cluster = &bed.cluster;
+        cluster.subcommand("db1", &["maintenance", "on", "bd3"]).await.expect_code(5);
+        cluster.subcommand("db1", &["maintenance", "on", "db3", "--reason", "new disk"]).await.expect_code(0);
+        let now = status(&bed).await;
+        let db3 = &now["members"][2];
+        let found = json!([now["healthy"], now["failover"]["ready"], db3["state"], db3["maintenance"]["reason"]]);
+        assert_eq!(found, json!([true, true, "NA", "new disk"]), "{now}");
+        assert_eq!(ask(cluster.host("db3"), "/replica").await.expect("the agent answers").code, 503);
+        let metrics = ask(cluster.host("db1"), "/metrics").await.expect("the agent answers").body;
+        assert!(metrics.contains("mysql_ha_member_maintenance{member=\"db3\"} 1"), "{metrics}");
+        for name in ["db1", "db2"] {
+            let refused = cluster.subcommand(name, &["maintenance", "on"]).await.expect_code(5);
+            assert!(refused.stderr.contains("commits would block"), "{refused:?}");
+        }
+
+        cluster.kill_host("db3");
+        // The voter must have everything that db3 received.
+        bed.writer.wait_for_acknowledged(50).await;
+        cluster.host("db1").kill(Kind::Mysqld);
+        assert_eq!(bed.failed_over_from("db1").await, "db2");
+        cluster.start_host("db3", true).await;
+        says(cluster, "db3", "maintenance").await;
+        cluster.subcommand("db3", &["maintenance", "off"]).await.expect_code(0);
+        let now = status(&bed).await;
+        assert_eq!(json!([now["members"][2]["state"], now["members"][2]["in_sync_set"]]), json!(["READ", true]));
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn primary_switches_over_and_is_then_left_alone_until_maintenance_expires() {
+    run("maintenance_primary", async |sandbox| {
+        let bed = start(&sandbox).await;
+        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
+        cluster.subcommand("db1", &["maintenance", "on"]).await.expect_code(0);
+        let primary = bed.failed_over_from("db1").await;
+        cluster.subcommand("db2", &["promote", "db1"]).await.expect_code(5);
+        db1.execute(&["STOP REPLICA IO_THREAD", "SET GLOBAL super_read_only=OFF"]).await;
+        two_leases_pass().await;
+        let io: String = db1.value("SELECT SERVICE_STATE FROM performance_schema.replication_connection_status").await;
+        assert_eq!((io.as_str(), db1.value::<bool>("SELECT @@global.super_read_only").await), ("OFF", true));
+
+        cluster.subcommand("db2", &["maintenance", "on", "db1", "--for", "5s"]).await.expect_code(0);
+        at_rest(cluster, &primary).await;
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn stopped_replica_leaves_the_sync_set_and_returns() {
+    run("maintenance_shutdown", async |sandbox| {
+        let bed = start(&sandbox).await;
+        bed.cluster.subcommand("db3", &["prestop"]).await.expect_code(0);
+        let now = status(&bed).await;
+        assert_eq!(now["topology"]["durability"]["sync"], json!(["db2"]), "{now}");
+        // The last replica stays, and its shutdown is not refused.
+        let last = bed.cluster.subcommand("db2", &["maintenance", "shutdown"]).await.expect_code(0);
+        assert!(last.stdout.contains("commits would block"), "{last:?}");
+        bed.cluster.host("db3").stop(Kind::Mysqld).await;
+        let now = status(&bed).await;
+        assert_eq!(json!([now["healthy"], now["failover"]["ready"]]), json!([false, true]), "{now}");
+        bed.cluster.start_mysqld("db3").await;
+        at_rest(&bed.cluster, "db1").await;
+        bed.end().await;
+    });
+}

@@ -1,0 +1,94 @@
+//! Follows `docs/maintenance.md` under systemd and writes.
+
+use support::doc_blocks::{block_in, init_commands};
+use support::zookeeper;
+
+use super::Host;
+use crate::machine::{servers, wait_for};
+use crate::mysqld::Writer;
+
+const READY: &str = "mysql-ha-agent status | grep 'failover ready'";
+
+/// Starts db1 to db3 as a cluster whose primary is db1.
+fn cluster(zookeeper: &zookeeper::Server) -> [Host; 3] {
+    let options = |id: u8| format!("--server-id={id} --gtid-mode=ON --enforce-gtid-consistency=ON");
+    let hosts = [1, 2, 3].map(|id| Host::debian(&format!("db{id}"), &options(id)));
+    let [db1, replicas @ ..] = &hosts;
+    for replica in replicas {
+        replica.ask(&format!(
+            "CHANGE REPLICATION SOURCE TO SOURCE_HOST=\"127.0.0.1\", SOURCE_PORT={}, SOURCE_USER=\"repl\", \
+             SOURCE_PASSWORD=\"repl-secret\", SOURCE_AUTO_POSITION=1, GET_SOURCE_PUBLIC_KEY=1; START REPLICA",
+            db1.mysql.port
+        ));
+    }
+    wait_for("both replicas are connected", || match db1.ask("SHOW REPLICAS") {
+        rows if rows.lines().count() == 2 => Ok(()),
+        rows => Err(rows),
+    });
+    let [first, join] = init_commands("# On each replica:");
+    db1.init(&first, zookeeper);
+    for replica in replicas {
+        replica.join(db1, &join, zookeeper);
+    }
+    wait_for("both replicas are candidates", || db1.machine.attempt("mysql-ha-agent status | grep 'db2 or db3 would'"));
+    hosts
+}
+
+/// Runs a documented script with the test's MySQL clients.
+fn run(host: &Host, script: &str) {
+    let (servers, login) = (servers().display().to_string(), format!("--user=root --socket={}", host.mysql.socket));
+    let library = format!("{servers}/mysql/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
+    let dump = format!("{servers}/mysql/loader/mysql --library-path {library} {servers}/mysql/usr/bin/mysqldump");
+    host.machine.shell(&format!(
+        "set -e; cd /root\nmysql() {{ {servers}/bin/mysql {login} \"$@\"; }}\n\
+         mysqldump() {{ {dump} --no-defaults {login} \"$@\"; }}\n{script}"
+    ));
+}
+
+fn has_rows(host: &Host, written: u64) {
+    wait_for("every acknowledged write is present", || {
+        let rows = host.ask(&format!("SELECT COUNT(*) FROM app.t WHERE id BETWEEN 1 AND {written}"));
+        if written > 0 && rows == written.to_string() { Ok(()) } else { Err(format!("{rows} of {written}")) }
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn hosts_are_restarted_in_turn() {
+    let zookeeper = zookeeper::Server::start().await;
+    let [db1, db2, db3] = &cluster(&zookeeper);
+    let documented = block_in("sh", &["for host in"]);
+    let while_down = format!("systemctl stop mysql && {READY} && systemctl start mysql");
+    let step = documented.split('\'').nth(1).unwrap().replace("systemctl restart mysql", &while_down);
+
+    let writer = Writer::start(db1.mysql.port).await;
+    run(db2, &step);
+    run(db3, &step);
+    writer.stop().await;
+    let writer = Writer::start(db1.mysql.port).await;
+    run(db1, &step);
+    let written = writer.until_refused().await;
+    for host in [db1, db2, db3] {
+        has_rows(host, written);
+    }
+
+    // The same holds without the commands, when the units stop as in a shutdown.
+    run(db1, "systemctl stop mysql-ha-handover; systemctl stop mysql-ha-agent mysql-ha-guard; systemctl stop mysql");
+    run(db2, &format!("mysql-ha-agent status | grep 'db1: out of service' && {READY}"));
+    run(db1, "systemctl start mysql mysql-ha-guard mysql-ha-agent");
+    wait_for("db1 is back", || db2.machine.attempt("mysql-ha-agent status"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn replica_is_backed_up_and_restored() {
+    let zookeeper = zookeeper::Server::start().await;
+    let [db1, _db2, db3] = &cluster(&zookeeper);
+    let writer = Writer::start(db1.mysql.port).await;
+    run(db3, &block_in("sh", &["--dump-replica"]));
+    db1.ask("CREATE TABLE app.later (id INT PRIMARY KEY)");
+    run(db3, &block_in("sh", &["--reason restore"]));
+    has_rows(db3, writer.stop().await);
+    run(db3, "mysql-ha-agent promote db3");
+    db3.ask("INSERT INTO app.later VALUES (1)");
+}
