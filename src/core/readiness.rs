@@ -368,7 +368,12 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown
             let names = topology.zip(topology.and_then(|topology| topology.primary.as_ref()));
             let names =
                 names.map(|(topology, primary)| automatic_candidates(ctx, topology, primary)).unwrap_or_default();
-            let names: Vec<&str> = names.iter().map(|agent| agent.name.as_str()).collect();
+            let mut names: Vec<&str> = names.iter().map(|agent| agent.name.as_str()).collect();
+            let yields =
+                |name: &str| topology.and_then(|all| candidates::yields_for_backup(&ctx.view.snapshot, all, name));
+            if names.iter().any(|name| yields(name).is_none()) {
+                names.retain(|name| yields(name).is_none());
+            }
             let lost = match lost {
                 Some(0) if has_filters(ctx) => "only writes that the filters exclude would be lost".to_owned(),
                 Some(0) => "no acknowledged writes would be lost".to_owned(),

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use mysql_ha_agent::core::context::Context;
 use mysql_ha_agent::core::maintenance::{check, why_not_back, why_not_out};
+use mysql_ha_agent::core::readiness::forecast;
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::model::records::{DurabilityMode, Maintenance, MemberState};
+use mysql_ha_agent::model::records::{DurabilityMode, Ineligibility, IneligibleKind, Maintenance, MemberState};
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
 use support::world::{World, address, gtids, primary, replica, seen, uuid, vacant};
@@ -149,4 +151,15 @@ fn only_planned_maintenance_silences_a_member() {
     assert!(status.not_promoted["db3"].contains("maintenance off db3"));
     request(&mut world, "db3", Maintenance { stopping: Some(String::new()), ..Maintenance::default() });
     assert!(!status_of(&world).healthy);
+}
+
+#[test]
+fn replica_under_a_backup_is_not_listed_as_the_next_primary() {
+    let world = primary().with(|w| {
+        w.agent("db3").source.as_mut().unwrap().sql_running = false;
+        w.agent("db3").ineligible = vec![Ineligibility { fault: IneligibleKind::NoProgress, why: "a backup".into() }];
+    });
+    assert!(status_of(&world).not_promoted["db3"].contains("a backup"));
+    let text = forecast(&Context { view: &world.view, now: world.now }, None).text;
+    assert!(text.starts_with("db2 would be promoted"), "{text}");
 }

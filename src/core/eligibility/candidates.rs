@@ -41,6 +41,21 @@ pub(crate) fn why_not_chosen(
     why_not_promotable(snapshot, topology, to, allow_newer).or_else(|| only_by_name(snapshot, to))
 }
 
+/// Returns why `name` would yield to another candidate: its applier is stopped for a backup.
+pub(crate) fn yields_for_backup(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<String> {
+    let backup = |name: &str| {
+        let server = snapshot.agents.get(name)?.record.server.as_ref()?;
+        server.source.as_ref().filter(|source| !source.sql_running)?;
+        server.ineligible.iter().find(|problem| problem.fault == IneligibleKind::NoProgress)
+    };
+    let is_preferred = |other: &String| {
+        let is_replica = topology.primary.as_ref() != Some(other);
+        is_replica && backup(other).is_none() && why_not_chosen(snapshot, topology, other, false).is_none()
+    };
+    let problem = backup(name)?;
+    topology.members.keys().any(is_preferred).then(|| format!("{name} is only a last resort: {}", problem.why))
+}
+
 /// Returns why `to` cannot lead an election. This does not require a primary.
 pub fn why_not_promotable(
     snapshot: &ClusterSnapshot,

@@ -415,9 +415,11 @@ pub fn unmanaged_replicas(snapshot: &ClusterSnapshot) -> Vec<String> {
 fn not_promoted(topology: Option<&Topology>, snapshot: &ClusterSnapshot) -> BTreeMap<String, String> {
     let Some(topology) = topology else { return BTreeMap::new() };
     let others = topology.members.keys().filter(|name| topology.primary.as_ref() != Some(*name));
-    others
-        .filter_map(|name| Some((name.clone(), candidates::why_not_chosen(snapshot, topology, name, false)?)))
-        .collect()
+    let why = |name: &str| {
+        let backup = || candidates::yields_for_backup(snapshot, topology, name);
+        candidates::why_not_chosen(snapshot, topology, name, false).or_else(backup)
+    };
+    others.filter_map(|name| Some((name.clone(), why(name)?))).collect()
 }
 
 /// Returns warnings for eligibility problems. Deliberate exclusions (`failover.priority`, `fence`) are omitted.
