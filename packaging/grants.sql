@@ -43,7 +43,7 @@ EXECUTE mysql_ha_grant;
 DEALLOCATE PREPARE mysql_ha_grant;
 
 -- Evict a dead replica by locking its replication account. CREATE USER lets the agent change any account. You can
--- omit these two grants, but a dead replica may then block the next failover.
+-- omit these two grants, but a dead replica may then block the next failover, and `rotate --finish` fails.
 GRANT CREATE USER ON *.* TO 'mysql_ha_agent';
 GRANT SELECT (User, Host, account_locked) ON mysql.user TO 'mysql_ha_agent';
 

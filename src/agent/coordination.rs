@@ -105,26 +105,35 @@ pub(crate) fn open_tree(config: &Config, session_handle: &SessionHandle) -> (Vie
 /// the process.
 pub(crate) fn connect(config: &Config, keep_session: bool) -> SessionHandle {
     let zookeeper = &config.zookeeper;
-    let readers = match &zookeeper.readers {
-        Readers::World => session::Readers::World,
-        Readers::Digests(digests) => session::Readers::Digest(digests.clone()),
-    };
-    let auth = zookeeper.auth.as_ref().map(|auth| Auth {
-        user: auth.user.clone(),
-        password: auth.password.reveal().to_owned(),
-        readers: readers.clone(),
-    });
-    SessionHandle::open(
+    let logins = logins(config);
+    SessionHandle::open_as(
         session::Options {
             hosts: zookeeper.hosts.iter().map(ToString::to_string).collect(),
             session_timeout: zookeeper.session_timeout,
             op_timeout: zookeeper.op_timeout,
-            auth,
+            auth: logins.first().cloned(),
             tls: zookeeper.tls.as_ref().map(|tls| files("zookeeper.tls", tls)),
             keep_session,
         },
+        logins,
         clock::now,
     )
+}
+
+/// Returns an identity for each password in `zookeeper.auth`.
+pub(super) fn logins(config: &Config) -> Vec<Auth> {
+    let Some(auth) = &config.zookeeper.auth else { return Vec::new() };
+    let readers = match &config.zookeeper.readers {
+        Readers::World => session::Readers::World,
+        Readers::Digests(digests) => session::Readers::Digest(digests.clone()),
+    };
+    auth.passwords()
+        .map(|password| Auth {
+            user: auth.user.clone(),
+            password: password.reveal().to_owned(),
+            readers: readers.clone(),
+        })
+        .collect()
 }
 
 /// Interval for pruning `history` and `incidents`.

@@ -10,6 +10,7 @@
 //! | [`watcher`] | probes the local server |
 //! | [`fencer`] | fences the server, with dedicated connections and its own deadline |
 //! | [`rehearsal`] | tests the logins that a failover needs |
+//! | [`rotation`] | applies rotated secrets without a restart |
 //! | [`events`] | records disabled scheduled events for the next primary |
 //! | [`persistence`] | restores and persists state across restarts |
 //! | [`role_changes`] | role change metrics |
@@ -46,6 +47,7 @@ mod rehearsal;
 pub(crate) mod rejoin;
 pub mod renewal;
 pub mod role_changes;
+mod rotation;
 pub mod run;
 pub mod shared;
 pub(crate) mod unit;

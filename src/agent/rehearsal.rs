@@ -14,13 +14,13 @@ use tracing::{info, warn};
 
 use super::shared::{ServerCell, now};
 use crate::config::Config;
-use crate::local::target::own_target;
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::records::{Mode, Rehearsal, Rehearsals, SourceState, Topology};
 use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::mysql::connect::{Connection, LazyConnection, Target};
 use crate::mysql::error::MysqlError;
 use crate::mysql::rehearsal::{Failure, LocalServer, Login};
+use crate::mysql::rotation::certificate_expiry;
 
 /// The pause between rounds. With two attempts and the next publication, a break shows within 10 s.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -31,13 +31,18 @@ const SETTLE_DELAY: Duration = Duration::from_millis(250);
 const RETRY_HINT: &str = "correct mysql.replication in agent.yaml and restart the agent, or fix the account; the login \
      is tried again after an account statement or FLUSH LOCAL PRIVILEGES on that server";
 
-/// Runs until the program ends.
-pub(super) async fn rehearse(config: Config, server: ServerCell, mut snapshots: watch::Receiver<Arc<ClusterSnapshot>>) {
-    let own = own_target(&config);
+/// Runs until the program ends. `configs` changes with each rotation of secrets.
+pub(super) async fn rehearse(
+    configs: watch::Receiver<Config>,
+    own: Target,
+    server: ServerCell,
+    mut snapshots: watch::Receiver<Arc<ClusterSnapshot>>,
+) {
     let (mut conn, mut peers, mut denied_at) = (LazyConnection::new(own.clone()), BTreeMap::new(), None);
-    let (rehearses, mut failed) = (config.failover.mode != Mode::Observe, false);
+    let (rehearses, mut failed) = (configs.borrow().failover.mode != Mode::Observe, false);
     server.update(|server| server.rehearsals = rehearses.then(Rehearsals::default));
     loop {
+        let config = configs.borrow().clone();
         let snapshot = snapshots.borrow().clone();
         let process = server.inspect(|server| Some(server.facts.as_ref()?.0.incarnation.clone())).unwrap_or_default();
         let local = LocalServer::read(&mut conn, &config.heartbeat.schema, &process, TIMEOUT).await;
@@ -46,6 +51,10 @@ pub(super) async fn rehearse(config: Config, server: ServerCell, mut snapshots: 
             denied_at = None;
         }
         let local = local.ok();
+        if local.is_some() {
+            let expiry = certificate_expiry(&mut conn, TIMEOUT).await;
+            server.update(|server| server.certificate_expiry = expiry);
+        }
         // The probes report why. Old results must not stand in for new ones.
         if std::mem::replace(&mut failed, local.is_none()) && failed {
             server.update(|server| server.rehearsals.iter_mut().for_each(|rehearsals| rehearsals.results.clear()));

@@ -22,6 +22,7 @@ use super::persistence::{ControllerFiles, persist_high_water_mark, restore_serve
 use super::rehearsal::rehearse;
 use super::rejoin::RejoinWatcher;
 use super::renewal::{mirror, watch_guard};
+use super::rotation::SecretHolders;
 use super::shared::{BusyFlag, Deadline, GuardFile, Shared, now};
 use super::unit::UnitWatcher;
 use super::watcher::{ServerHandle, Watcher};
@@ -231,9 +232,13 @@ impl Startup {
         let deadline = Deadline::new(keeper.until());
         let holds_lease = deadline.clone();
         let mysqld = mysqld::watch_process(&config);
+        // Every connection uses a clone of this target, so that a rotation reaches it.
+        let own = own_target(&config);
+        let mut fence = mysqld::fence(&config, mysqld.clone());
+        fence.retarget(&own);
         let fencer = Fencer {
             shared: shared.clone(),
-            fence: mysqld::fence(&config, mysqld.clone()),
+            fence,
             deadline: deadline.clone(),
             requests: ordered,
             panic,
@@ -255,10 +260,11 @@ impl Startup {
             );
         }
         if config.failover.mode != Mode::Observe {
-            tokio::spawn(record_disabled_events(shared.clone(), own_target(&config), config.heartbeat.schema.clone()));
+            tokio::spawn(record_disabled_events(shared.clone(), own.clone(), config.heartbeat.schema.clone()));
         }
         tokio::spawn(watch_disk_space(shared.server.clone()));
-        tokio::spawn(rehearse(config.clone(), shared.server.clone(), viewer.view()));
+        let (rehearsed, configs) = watch::channel(config.clone());
+        tokio::spawn(rehearse(configs, own.clone(), shared.server.clone(), viewer.view()));
         if persists_state {
             let (state_dir, mysqld) = (config.state_dir.clone(), mysqld.clone());
             let endpoint = config.mysql.endpoint.clone();
@@ -266,16 +272,16 @@ impl Startup {
                 LastSeenRecorder { state_dir, shared: shared.clone(), mysqld, endpoint, snapshot: viewer.view() }.run(),
             );
             let (state_dir, schema) = (config.state_dir.clone(), config.heartbeat.schema.clone());
-            let target = own_target(&config);
+            let target = own.clone();
             tokio::spawn(
                 ErrantExaminer { state_dir, shared: shared.clone(), snapshot: viewer.view(), schema, target }.run(),
             );
         }
         if let Some(requests) = unclassified {
-            tokio::spawn(watch_no_ops(shared.server.clone(), viewer.view(), own_target(&config), requests));
+            tokio::spawn(watch_no_ops(shared.server.clone(), viewer.view(), own.clone(), requests));
         }
-        let handle = ServerHandle::new(&config, &boot_id, mysqld.clone(), viewer.view());
-        tokio::spawn(Watcher::new(&config, &shared, mysqld.clone(), watermarks).run());
+        let handle = ServerHandle::new(&config, own.clone(), &boot_id, mysqld.clone(), viewer.view());
+        tokio::spawn(Watcher::new(&config, own.clone(), &shared, mysqld.clone(), watermarks).run());
         let mysql = MysqlExecutor {
             opened_file: files.opened.clone(),
             busy: BusyFlag::default(),
@@ -290,7 +296,7 @@ impl Startup {
                 state_dir: config.state_dir.clone(),
                 state_changes,
                 shared: shared.clone(),
-                target: own_target(&config),
+                target: own.clone(),
                 mysqld: mysqld.clone(),
                 results: rejoin_results,
             };
@@ -301,6 +307,8 @@ impl Startup {
             watch_unit(&config, &mysql, mysqld, started).await;
         }
         tokio::spawn(mysql.clone().keep_open());
+        let (writer, handle) = (zookeeper.writer.clone(), mysql.handle.clone());
+        let secrets = SecretHolders { own, writer, handle, rehearsed, server: shared.server.clone() };
         let control_loop = ControlLoop {
             shared: shared.clone(),
             snapshot: viewer.view(),
@@ -324,8 +332,11 @@ impl Startup {
             let refusal = control_loop.run().await;
             let _ = fatal.send((Exit::Refused, refusal)).await;
         });
-        let reload =
-            reload_on_hangup(config, path.to_owned(), ReloadChannels { node: own_sender, hooks: in_force, listen });
+        let reload = reload_on_hangup(
+            config,
+            path.to_owned(),
+            ReloadChannels { node: own_sender, hooks: in_force, listen, secrets },
+        );
         tokio::select! {
             Some(end) = ended.recv() => end,
             outcome = fenced => failed(outcome),
@@ -421,11 +432,15 @@ struct ReloadChannels {
     node: watch::Sender<Arc<NodeConfig>>,
     hooks: watch::Sender<Hooks>,
     listen: watch::Sender<Option<Endpoint>>,
+    secrets: SecretHolders,
 }
 
 /// Applies each configuration reloaded on SIGHUP.
 async fn reload_on_hangup(mut config: Config, path: std::path::PathBuf, in_force: ReloadChannels) {
     let mut reloads = reloads(path);
+    if config.rotation.is_some() {
+        in_force.secrets.update(&config).await;
+    }
     while let Some(next) = reloads.recv().await {
         let changes = config.reload_differences(&next);
         info!(event = "reloaded", applied = changes.applied.join(","), "configuration reloaded");
@@ -436,11 +451,15 @@ async fn reload_on_hangup(mut config: Config, path: std::path::PathBuf, in_force
                 "some changed keys require a restart"
             );
         }
+        let rotation = config.rotation.clone();
         config = config.reloaded(&next);
         // Hooks first: a promotion that requests `pre_promote` must find its command.
         in_force.hooks.send_replace(config.hooks.clone());
         in_force.node.send_modify(|node| *node = Arc::new(reconfigured(node, &config)));
         http::listen_at(&in_force.listen, &config);
+        if config.rotation != rotation {
+            in_force.secrets.update(&config).await;
+        }
     }
     std::future::pending().await
 }

@@ -13,12 +13,13 @@ use crate::core::health::detector::{self, FailureDetector, Next, Outcome};
 use crate::host::process::Mysqld;
 use crate::host::shutdown::{self, Shutdown};
 use crate::local::mysqld::{MysqldWatch, current_incarnation};
-use crate::local::target::{account, own_target, tcp};
+use crate::local::target::tcp;
 use crate::model::facts::ServerFacts;
 use crate::model::gtid::GtidSet;
 use crate::model::node_config::NodeConfig;
 use crate::model::server::Health;
 use crate::model::snapshot::ClusterSnapshot;
+use crate::mysql::connect::Target;
 use crate::mysql::control::{Control, Settings};
 use crate::mysql::facts::Reading;
 use crate::mysql::probe::{Beat, Prober};
@@ -41,6 +42,7 @@ pub(super) struct ServerHandle {
 impl ServerHandle {
     pub(super) fn new(
         config: &Config,
+        target: Target,
         boot_id: &str,
         mysqld: MysqldWatch,
         cluster: watch::Receiver<Arc<ClusterSnapshot>>,
@@ -53,7 +55,7 @@ impl ServerHandle {
             replication_tls: replication.tls,
             spare_users: config.fencing.spare_users.clone(),
         };
-        let mut control = Control::new(own_target(config), settings);
+        let mut control = Control::new(target, settings);
         control.preserve_channel_options(&config.state_dir, cluster);
         Arc::new(Mutex::new(Self { control, boot_id: boot_id.to_owned(), mysqld }))
     }
@@ -100,16 +102,12 @@ impl Watcher {
     /// Creates the probe loop. `watermarks` receives the GTIDs known to be acknowledged.
     pub(super) fn new(
         config: &Config,
+        target: Target,
         shared: &Shared,
         mysqld: MysqldWatch,
         watermarks: watch::Sender<GtidSet>,
     ) -> Self {
-        let target = own_target(config);
-        let admin = config
-            .mysql
-            .admin
-            .as_ref()
-            .map(|address| account(config, tcp(address), &config.mysql.user, &config.mysql.password));
+        let admin = config.mysql.admin.as_ref().map(|address| target.at_location(tcp(address)));
         let detector = FailureDetector::new(detector::Config {
             retries: config.heartbeat.retries,
             recover_after: config.heartbeat.recover_after,
@@ -352,7 +350,9 @@ mod tests {
         };
         let started = Instant::now();
         let ended = started + Duration::from_secs(1);
-        let mut watcher = Watcher::new(&start, &shared, watch::channel(None).1, watch::channel(GtidSet::new()).0);
+        let target = crate::local::target::own_target(&start);
+        let mut watcher =
+            Watcher::new(&start, target, &shared, watch::channel(None).1, watch::channel(GtidSet::new()).0);
         for (period, ms) in [("2s", 1000), ("300ms", 300), ("1ms", 100), ("0", 1000)] {
             reload.send_replace(node_config(&start.reloaded(&with_period(period))));
             assert_eq!(watcher.next_probe(started, ended), started + Duration::from_millis(ms), "{period}");

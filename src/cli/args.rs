@@ -7,7 +7,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Command, Parser, Subcommand};
+use clap::{Args, Command, Parser, Subcommand, ValueEnum};
 
 use crate::config;
 use crate::model::duration;
@@ -58,6 +58,12 @@ Examples:
   mysql-ha-agent init --cluster orders --zookeeper zk1,zk2,zk3 --replicas db2,db3 --tls
   mysql-ha-agent init --join agent.secrets";
 
+const ROTATE_EXAMPLES: &str = "\
+Examples:
+  mysql-ha-agent rotate                             # on one host
+  mysql-ha-agent rotate --join agent.secrets.new    # on each other host
+  mysql-ha-agent rotate --finish                    # then on every host";
+
 /// The headings of the top-level help and man page, each with its subcommands.
 pub(super) const HELP_GROUPS: [(&str, &[&str]); 3] = [
     (
@@ -66,7 +72,19 @@ pub(super) const HELP_GROUPS: [(&str, &[&str]); 3] = [
     ),
     (
         "Host commands (as root on a database host)",
-        &["init", "check", "config", "bootstrap", "rejoin", "handover", "fence", "unfence", "leave", "remove"],
+        &[
+            "init",
+            "check",
+            "config",
+            "bootstrap",
+            "rejoin",
+            "handover",
+            "fence",
+            "unfence",
+            "leave",
+            "remove",
+            "rotate",
+        ],
     ),
     ("Commands for systemd and the package manager", &["run", "guard", "route", "prestart", "prestop", "preremove"]),
 ];
@@ -167,6 +185,12 @@ pub enum CliCommand {
 
     /// Remove this host from the cluster and clean up its MySQL and ZooKeeper state
     Leave,
+
+    /// Replace the cluster's passwords and certificates, or turn on TLS
+    ///
+    /// Takes two rounds of one command per host, and restarts nothing. You can interrupt and repeat each command.
+    #[command(after_help = ROTATE_EXAMPLES)]
+    Rotate(RotateArgs),
 
     /// Run the TCP router for application connections
     Route,
@@ -394,6 +418,43 @@ pub struct RemoveArgs {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct RotateArgs {
+    /// Secrets to replace, separated by commas [default: all]
+    #[arg(long, value_name = "SECRETS", value_delimiter = ',', conflicts_with_all = ["join", "finish"])]
+    pub only: Vec<Rotated>,
+
+    /// Also turn on TLS, as 'init --tls' does for a new cluster
+    #[arg(long, conflicts_with_all = ["join", "finish"])]
+    pub tls: bool,
+
+    /// First round on the other hosts, with a copy of the first one's agent.secrets.new
+    #[arg(long, value_name = "FILE", conflicts_with = "finish")]
+    pub join: Option<PathBuf>,
+
+    /// Second round: switch to the new secrets; the last host revokes the old ones
+    #[arg(long)]
+    pub finish: bool,
+
+    /// Option file with a MySQL administrator's login [default: ~/.my.cnf, or root without a password]
+    #[arg(long, value_name = "PATH")]
+    pub defaults_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Rotated {
+    /// The password of mysql.user
+    Agent,
+    /// The password of the replication accounts
+    Replication,
+    /// The password of zookeeper.auth.user
+    Zookeeper,
+    /// The CA of 'init --tls'; clients that verify the server need the new one
+    Ca,
+    /// The servers' certificates, which every rotation renews
+    Certificates,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct DocumentsArgs {
     /// Output directory, created if missing
     #[arg(value_name = "DIRECTORY")]
@@ -492,6 +553,7 @@ mod tests {
           unfence      Make this server eligible again after a manual fence
           leave        Remove this host from the cluster and clean up its MySQL and ZooKeeper state
           remove       Remove dead hosts from the cluster
+          rotate       Replace the cluster's passwords and certificates, or turn on TLS
 
         Commands for systemd and the package manager:
           run          Run the agent
@@ -560,6 +622,9 @@ mod tests {
             ("documents folder", "documents"),
             ("remove db3", "remove"),
             ("leave", "leave"),
+            ("rotate --only agent,ca --tls", "rotate"),
+            ("rotate --join file", "rotate"),
+            ("rotate --finish", "rotate"),
             ("route", "route"),
             ("config show", "config show"),
             ("config test", "config test"),
@@ -622,6 +687,8 @@ mod tests {
             "rejoin --from db2",
             "init --join file --cluster orders",
             "init --set zone",
+            "rotate --only root",
+            "rotate --join file --finish",
         ] {
             let error = parse(args).expect_err(args);
             assert_eq!(error.exit_code(), 2, "{args}: {error}");

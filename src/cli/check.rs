@@ -138,6 +138,7 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
             }
             settings::settings(config, &mut conn, report, &facts).await;
             security::replication(config, &mut conn, report).await;
+            security::expiry(config, &mut conn, report).await;
             privileges::privileges(config, &mut conn, report).await;
             readiness::check(config, &mut conn, report, &facts).await;
             members::replication_threads(report, &facts);

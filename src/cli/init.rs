@@ -8,6 +8,7 @@ mod authority;
 mod layout;
 mod observe;
 mod plan;
+pub(super) mod rotate;
 mod settings;
 mod verdict;
 
@@ -300,7 +301,7 @@ fn tls(draft: &Draft, config: &Config, server: &Server) -> Result<Option<Tls>, r
     let current = Path::new(server.variable("datadir")).join(&server.certificate);
     Ok(Some(Tls {
         ca: ca.certificate.clone(),
-        identity: authority::issue(&config.cluster, ca, &config.mysql.advertise.host)?,
+        identity: authority::issue(&config.cluster, ca, &config.mysql)?,
         has_certificate: current.is_file() && !authority::is_auto_generated(&current),
     }))
 }

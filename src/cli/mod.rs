@@ -203,6 +203,14 @@ async fn run_subcommand(cli: Cli, config: Config) -> Result<ExitCode, ExitMessag
         CliCommand::Prestop => print_result(json, prestop::prestop(&config).await),
         CliCommand::Preremove => print_result(json, preremove::preremove(&config)),
         CliCommand::Leave => print_result(json, leave::leave(&config).await),
+        CliCommand::Rotate(args) => {
+            let say = |text: &str| {
+                if !json {
+                    let _ = Screen::default().show(text);
+                }
+            };
+            print_result(json, init::rotate::rotate(&args, config, &cli.config, &say).await)
+        }
         CliCommand::Unfence => print_result(json, fence::unfence(&config)),
         CliCommand::Bootstrap => print_result(json, bootstrap::bootstrap(&config).await),
         CliCommand::Remove(args) => print_result(json, remove::remove(&config, &args.names).await),

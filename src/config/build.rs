@@ -8,7 +8,7 @@ use super::reader::Values;
 use super::secret::Secret;
 use super::sections::*;
 use super::value::Value;
-use crate::model::records::DurabilityMode;
+use crate::model::records::{DurabilityMode, Rotation, Stage};
 
 /// Builds the configuration. `values` must contain every key that is required or has a default.
 pub(super) fn build(values: Values) -> Config {
@@ -63,6 +63,14 @@ pub(super) fn build(values: Values) -> Config {
         },
         http: Http { listen: v.optional_address("http.listen"), allowed_hosts: allowed_hosts(v) },
         route: route(v),
+        rotation: v.optional_text("rotation.id").map(|id| Rotation {
+            id,
+            stage: match v.optional_text("rotation.stage").as_deref() {
+                Some("prepared") => Stage::Prepared,
+                Some("switching") => Stage::Switching,
+                _ => Stage::Finished,
+            },
+        }),
         tags: tags(v),
         state_dir: v.text("state_dir").into(),
         run_dir: v.text("run_dir").into(),
@@ -120,9 +128,11 @@ fn zookeeper(v: &Values) -> ZooKeeper {
         session_timeout: v.duration("zookeeper.session_timeout"),
         renew_interval: v.duration("zookeeper.renew_interval"),
         op_timeout: v.duration("zookeeper.op_timeout"),
-        auth: v
-            .optional_text("zookeeper.auth.user")
-            .map(|user| Auth { user, password: v.secret("zookeeper.auth.password") }),
+        auth: v.optional_text("zookeeper.auth.user").map(|user| Auth {
+            user,
+            password: v.secret("zookeeper.auth.password"),
+            second_password: v.optional_secret("zookeeper.auth.second_password"),
+        }),
         readers: match v.by_path.get("zookeeper.auth.readers") {
             Some(Value::Texts(digests)) => Readers::Digests(digests.clone()),
             _ => Readers::World,
@@ -141,6 +151,7 @@ fn mysql(v: &Values) -> Mysql {
         password: v.secret("mysql.password"),
         admin: v.optional_address("mysql.admin"),
         tls: tls(v, "mysql.tls"),
+        extra_names: v.optional_texts("mysql.tls.extra_names").unwrap_or_default(),
         advertise: match v.optional_address("mysql.advertise") {
             Some(address) => address,
             None => wrong_kind("mysql.advertise", None),
@@ -256,11 +267,16 @@ impl Values {
         self.optional_texts(path).map(CommandLine)
     }
 
-    /// Returns the secret from whichever of its three forms is set.
     fn secret(&self, path: &str) -> Secret {
+        self.optional_secret(path).unwrap_or_else(|| wrong_kind(path, None))
+    }
+
+    /// Returns the secret from whichever of its three forms is set.
+    fn optional_secret(&self, path: &str) -> Option<Secret> {
         let forms = super::cross_checks::FORMS.map(|form| self.by_path.get(&format!("{path}{form}")));
         match forms.into_iter().flatten().next() {
-            Some(Value::Secret(secret)) => secret.clone(),
+            Some(Value::Secret(secret)) => Some(secret.clone()),
+            None => None,
             other => wrong_kind(path, other),
         }
     }

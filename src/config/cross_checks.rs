@@ -26,6 +26,7 @@ pub(super) fn check(reader: &mut Reader<'_>) {
     }
     let authenticated = reader.contains("zookeeper.auth.user");
     secret(reader, "zookeeper.auth.password", authenticated);
+    secret(reader, "zookeeper.auth.second_password", false);
     if !authenticated && FORMS.iter().any(|form| reader.contains(&format!("zookeeper.auth.password{form}"))) {
         reader.error("zookeeper.auth.user", "is required with a password", "add the user, or remove the password");
     }

@@ -84,6 +84,9 @@ pub static KEYS: &[Key] = &[
     key("zookeeper.auth.password_file", SecretFile, Unset, NeedsRestart, "a file that holds the password"),
     key("zookeeper.auth.password_env", SecretEnv, Unset, NeedsRestart,
         "an environment variable that holds the password"),
+    key("zookeeper.auth.second_password", Secret, Unset, NeedsRestart, "a further password, during a rotation"),
+    key("zookeeper.auth.second_password_file", SecretFile, Unset, NeedsRestart, "a file that holds it"),
+    key("zookeeper.auth.second_password_env", SecretEnv, Unset, NeedsRestart, "an environment variable that holds it"),
     key("zookeeper.auth.readers", Readers, Fixed("world"), NeedsRestart, "who may read topology, agents and history"),
     key("zookeeper.tls.ca_file", FILE, Unset, NeedsRestart, "the CA bundle; enables TLS"),
     key("zookeeper.tls.cert_file", FILE, Unset, NeedsRestart, "the agent's certificate"),
@@ -102,6 +105,7 @@ pub static KEYS: &[Key] = &[
     key("mysql.tls.ca_file", FILE, Unset, NeedsRestart, "the CA bundle; enables TLS"),
     key("mysql.tls.cert_file", FILE, Unset, NeedsRestart, "the agent's certificate"),
     key("mysql.tls.key_file", FILE, Unset, NeedsRestart, "the certificate's private key"),
+    key("mysql.tls.extra_names", Texts, Unset, Applied, "further names in the certificates that init and rotate issue"),
     key("mysql.advertise", Address, Required, NeedsRestart,
         "the host:port at which replicas and clients reach this server"),
     key("mysql.replication.user", Text(rule::user), Required, NeedsRestart, "this server's replication account"),
@@ -199,6 +203,10 @@ pub static KEYS: &[Key] = &[
     key("route.proxy_protocol", Flag, Fixed("false"), NeedsRestart, "send PROXY protocol v2 headers"),
     key("route.state_dir", FILE, Fixed("/var/lib/mysql-ha-route"), NeedsRestart,
         "caches the topology for a start without ZooKeeper"),
+
+    key("rotation.id", Text(rule::name), Unset, Applied, "the last rotation of secrets; written by rotate"),
+    key("rotation.stage", Choice(&["prepared", "switching", "finished"]), Unset, Applied,
+        "this host's progress in it; written by rotate"),
 
     key(TAGS, Text(rule::any), Unset, Applied, "free text, shown in status"),
     key("state_dir", FILE, Fixed("/var/lib/mysql-ha-agent"), NeedsRestart, "the directory for persistent state"),

@@ -43,6 +43,17 @@ use sections::Endpoint;
 /// The default for `--config`.
 pub const DEFAULT_PATH: &str = "/etc/mysql-ha-agent/agent.yaml";
 
+/// Prefixes of the keys that a reload applies together, and only if `rotation` changes. `rotate` has tested them.
+const ROTATED: [&str; 7] = [
+    "rotation.",
+    "zookeeper.auth.password",
+    "zookeeper.auth.second_password",
+    "mysql.password",
+    "mysql.tls.ca_file",
+    "mysql.replication.password",
+    "mysql.replication.tls",
+];
+
 /// Reads the file at `path`.
 ///
 /// # Errors
@@ -203,17 +214,27 @@ impl Config {
             if same || (is_detected(self) && is_detected(new)) {
                 continue;
             }
-            match key.on_reload {
-                OnReload::Applied => differences.applied.push(path.clone()),
-                OnReload::NeedsRestart => differences.needs_restart.push(path.clone()),
+            match self.reload_applies(new, path) {
+                true => differences.applied.push(path.clone()),
+                false => differences.needs_restart.push(path.clone()),
             }
         }
         differences
     }
 
+    fn reload_applies(&self, new: &Config, path: &str) -> bool {
+        if !ROTATED.iter().any(|prefix| path.starts_with(prefix)) {
+            return keys::find(path).is_some_and(|key| key.on_reload == OnReload::Applied);
+        }
+        // A password must stay with its user.
+        let is_same = |key: &&str| self.values.by_path.get(*key) == new.values.by_path.get(*key);
+        self.rotation != new.rotation
+            && ["zookeeper.auth.user", "mysql.user", "mysql.replication.user"].iter().all(is_same)
+    }
+
     /// Returns this configuration with the reloadable keys taken from `new`.
     pub fn reloaded(&self, new: &Config) -> Config {
-        let applied = |path: &str| keys::find(path).is_some_and(|key| key.on_reload == OnReload::Applied);
+        let applied = |path: &str| self.reload_applies(new, path);
         let mut values = self.values.clone();
         values.by_path.retain(|path, _| !applied(path));
         let reloadable = new.values.by_path.iter().filter(|(path, _)| applied(path));
@@ -224,7 +245,7 @@ impl Config {
     /// Returns the `password_env` variable names, which child processes should not inherit.
     pub fn secret_variables(&self) -> Vec<String> {
         let secrets = [&self.mysql.password, &self.mysql.replication.password];
-        let all = secrets.into_iter().chain(self.zookeeper.auth.as_ref().map(|auth| &auth.password));
+        let all = secrets.into_iter().chain(self.zookeeper.auth.iter().flat_map(sections::Auth::passwords));
         let variable = |secret: &Secret| match secret.origin() {
             SecretOrigin::Environment(variable) => Some(variable.clone()),
             SecretOrigin::Inline | SecretOrigin::File(_) => None,

@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::address::HostPort;
 use super::reader::Values;
 use super::secret::Secret;
-use crate::model::records::DurabilityMode;
 pub(crate) use crate::model::records::Mode;
+use crate::model::records::{DurabilityMode, Rotation};
 
 /// A validated configuration. The fields mirror `agent.yaml.example`.
 #[derive(Debug, Clone, PartialEq)]
@@ -32,6 +32,8 @@ pub struct Config {
     pub hooks: Hooks,
     pub http: Http,
     pub route: Route,
+    /// This host's progress in the last rotation of secrets.
+    pub rotation: Option<Rotation>,
     pub tags: Tags,
     /// The directory for persistent state.
     pub state_dir: PathBuf,
@@ -82,6 +84,15 @@ pub struct Auth {
     /// The digest user.
     pub user: String,
     pub password: Secret,
+    /// A further password. Sessions present both, and ACLs grant both the same.
+    pub second_password: Option<Secret>,
+}
+
+impl Auth {
+    /// Returns the password, and the second one if it is set.
+    pub fn passwords(&self) -> impl Iterator<Item = &Secret> {
+        std::iter::once(&self.password).chain(&self.second_password)
+    }
 }
 
 /// `zookeeper.auth.readers`.
@@ -113,6 +124,8 @@ pub struct Mysql {
     pub admin: Option<HostPort>,
     /// TLS settings for TCP connections, if configured.
     pub tls: Option<Tls>,
+    /// Further names in the certificates that `init` and `rotate` issue.
+    pub extra_names: Vec<String>,
     /// Where replicas and clients reach this server.
     pub advertise: HostPort,
     /// The account with which this server replicates.

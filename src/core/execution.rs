@@ -4,6 +4,7 @@ use super::fencing::tracking::FenceReport;
 use crate::model::action::{ActionError, ActionId, ActionResult, MysqlAction, MysqlKind};
 use crate::model::facts::ServerFacts;
 use crate::model::gtid::GtidSet;
+use crate::model::records::Stage;
 use crate::model::server::{AccountChange, Enabling, Failure, LockedFor, Server, Success};
 use crate::model::time::Moment;
 
@@ -15,6 +16,8 @@ pub struct Execution {
     started: Moment,
     /// The previous [`Server::opening`]. An earlier action may still enable writes, even if this one fails.
     earlier_opening: Option<Moment>,
+    /// The executor had a rotation's new secrets before this action started.
+    has_new_secrets: bool,
 }
 
 /// The reading of the server that follows an action.
@@ -43,7 +46,8 @@ impl Execution {
             _ if action.enables() => server.enabling = Enabling::UnderWay,
             _ => {}
         }
-        Self { id, action, started: now, earlier_opening }
+        let has_new_secrets = server.is_switching_secrets();
+        Self { id, action, started: now, earlier_opening, has_new_secrets }
     }
 
     /// Returns the action.
@@ -123,7 +127,11 @@ impl Execution {
                 (server.opened, server.opening, server.errant) = (Some(now), None, GtidSet::new());
             }
             (MysqlAction::Follow { .. } | MysqlAction::FollowVia { .. } | MysqlAction::FollowTarget { .. }, _) => {
-                server.errant = GtidSet::new()
+                server.errant = GtidSet::new();
+                let has_reconnected = self.has_new_secrets && server.is_switching_secrets();
+                if let Some(rotation) = server.rotation.as_mut().filter(|_| has_reconnected) {
+                    rotation.stage = Stage::Reconnected;
+                }
             }
             (MysqlAction::Drain { announced, .. }, ActionResult::Done) => server.drained = Some(*announced),
             (MysqlAction::RestoreFlushing, _) => server.relaxed_in = None,

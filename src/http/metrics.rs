@@ -134,6 +134,8 @@ fn server_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
     scrape.gauge("replication_lag_seconds", help, check.lag().map(|lag| lag.as_secs_f64()));
     let errant = server.facts.as_ref().map(|_| server.errant.count() as f64);
     scrape.gauge("errant_transactions", "Transactions on this server that the primary lacks.", errant);
+    let (help, expiry) = ("Unix time at which mysqld's TLS certificate expires.", server.certificate_expiry);
+    scrape.gauge("certificate_expiry_timestamp_seconds", help, expiry.map(|time| time as f64));
 }
 
 fn cluster_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {

@@ -569,6 +569,32 @@ pub struct AgentRecord {
     pub never_degrades: bool,
     /// The server's state. None until it first responds.
     pub server: Option<ServerRecord>,
+    /// The last rotation of secrets that this agent has taken part in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<Rotation>,
+}
+
+/// One host's progress in a rotation of secrets (`docs/tls.md#rotate-secrets`).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rotation {
+    /// Names the rotation. It is not derived from any secret.
+    pub id: String,
+    /// How far the host is.
+    pub stage: Stage,
+}
+
+/// The stages of a [`Rotation`], in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    /// The host uses the old secrets, and can work with hosts that use the new ones.
+    Prepared,
+    /// The agent uses the new secrets. The replication channel may still have the old ones.
+    Switching,
+    /// The channel has the new secrets too.
+    Reconnected,
+    /// Nothing on the host needs the old secrets.
+    Finished,
 }
 
 /// The part of an observation that others need.

@@ -9,7 +9,7 @@ use super::filtered::FilteredData;
 use super::gtid::GtidSet;
 use super::high_water_mark::HighWaterMark;
 use super::reason::Reason;
-use super::records::{DivergenceRecord, Rehearsals};
+use super::records::{DivergenceRecord, Rehearsals, Rotation, Stage};
 use super::rejoin::{CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
 use super::time::Moment;
 use super::unit::{Start, Termination, UnitObservation};
@@ -51,6 +51,10 @@ pub struct Server {
     pub login_refused: Option<String>,
     /// The results of logging in to the other members. `None` if this agent does not rehearse.
     pub rehearsals: Option<Rehearsals>,
+    /// The progress of the last rotation of secrets.
+    pub rotation: Option<Rotation>,
+    /// The Unix time at which mysqld's TLS certificate expires, if known.
+    pub certificate_expiry: Option<u64>,
     /// The mysqld process whose last heartbeat gained no GTID.
     pub unlogged_in: Option<String>,
     /// The last probe attempt failed while mysqld was alive. `health` has the verdict.
@@ -127,6 +131,11 @@ pub struct Server {
 }
 
 impl Server {
+    /// Returns whether the replication channel has yet to get the secrets of a rotation.
+    pub fn is_switching_secrets(&self) -> bool {
+        self.rotation.as_ref().is_some_and(|rotation| rotation.stage == Stage::Switching)
+    }
+
     /// Returns the last invocation of this kind of hook.
     pub fn hook_run(&mut self, hook: &AwaitedHook) -> &mut Option<HookRun> {
         match hook {

@@ -149,7 +149,7 @@ async fn lift_and_start(control: &mut Control, address: &str) -> Result<bool, Co
 /// Configures TLS for CLONE with mysqld's own files ([`follow::ca_file`]) and returns the `REQUIRE SSL` clause, if
 /// any. CLONE transfers all data, including accounts. By default it allows plaintext and verifies no certificate.
 async fn require_tls(control: &mut Control) -> Result<&'static str, ControlError> {
-    let has_identity = control.conn.target().tls().map(Files::has_identity);
+    let has_identity = control.conn.target().tls().as_ref().map(Files::has_identity);
     let channel_tls = control.replica_status().await?.is_some_and(|row| row.is_on("Source_SSL_Allowed"));
     if has_identity.is_none() && !control.settings.replication_tls.unwrap_or(channel_tls) {
         return Ok("");
@@ -177,7 +177,7 @@ async fn spawn_clone(
         "CLONE INSTANCE FROM {}@{}:{port} IDENTIFIED BY {}{tls_clause}",
         literal(target.user()),
         literal(host),
-        literal(target.password())
+        literal(&target.password())
     );
     let mut conn = LazyConnection::without_lock_timeout(target);
     conn.open(STATEMENT_TIMEOUT).await.doing("connecting for CLONE")?;

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::future::Future;
 use std::path::PathBuf;
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -65,35 +66,68 @@ impl fmt::Display for Location {
 }
 
 /// A server and the account to use on it. Its `Debug` hides the password.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone)]
 pub struct Target {
     location: Location,
     user: String,
+    /// Shared, so that a rotation reaches every task of the agent without a restart.
+    secrets: Arc<RwLock<Secrets>>,
+}
+
+#[derive(Clone, PartialEq)]
+struct Secrets {
     password: String,
     /// `None` disables TLS. Ignored for unix sockets.
     tls: Option<Files>,
 }
 
+impl PartialEq for Target {
+    fn eq(&self, other: &Self) -> bool {
+        self.location == other.location && self.user == other.user && self.secrets() == other.secrets()
+    }
+}
+
+impl Eq for Target {}
+
 impl Target {
     /// Creates a target without TLS.
     pub fn new(location: Location, user: &str, password: &str) -> Self {
-        Self { location, user: user.to_owned(), password: password.to_owned(), tls: None }
+        Self::of(location, user, Secrets { password: password.to_owned(), tls: None })
+    }
+
+    fn of(location: Location, user: &str, secrets: Secrets) -> Self {
+        Self { location, user: user.to_owned(), secrets: Arc::new(RwLock::new(secrets)) }
     }
 
     /// Enables TLS for TCP connections.
     #[must_use]
     pub fn with_tls(self, files: Files) -> Self {
-        Self { tls: Some(files), ..self }
+        let secrets = Secrets { password: self.password(), tls: Some(files) };
+        Self::of(self.location, &self.user, secrets)
     }
 
     /// Returns a target for another account at `address` (`host:port`), with the same TLS settings.
     pub(crate) fn account_at(&self, address: &str, user: &str, password: &str) -> Result<Self, BadAddress> {
-        Ok(Self { user: user.to_owned(), password: password.to_owned(), ..self.at(address)? })
+        Ok(Self::of(Location::tcp(address)?, user, Secrets { password: password.to_owned(), tls: self.tls() }))
     }
 
     /// The same account on the server at `address` (`host:port`).
     pub fn at(&self, address: &str) -> Result<Self, BadAddress> {
-        Ok(Self { location: Location::tcp(address)?, ..self.clone() })
+        Ok(self.at_location(Location::tcp(address)?))
+    }
+
+    pub(crate) fn at_location(&self, location: Location) -> Self {
+        Self { location, ..self.clone() }
+    }
+
+    /// Takes the password and TLS files of `other`, also in all clones and at all locations. Connections stay open.
+    pub(crate) fn rotate(&self, other: &Self) {
+        let secrets = other.secrets();
+        *self.secrets.write().unwrap_or_else(PoisonError::into_inner) = secrets;
+    }
+
+    fn secrets(&self) -> Secrets {
+        self.secrets.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub fn location(&self) -> &Location {
@@ -105,12 +139,12 @@ impl Target {
     }
 
     /// Returns the TLS files, or `None` if TLS is disabled.
-    pub fn tls(&self) -> Option<&Files> {
-        self.tls.as_ref()
+    pub fn tls(&self) -> Option<Files> {
+        self.secrets().tls
     }
 
-    pub(crate) fn password(&self) -> &str {
-        &self.password
+    pub(crate) fn password(&self) -> String {
+        self.secrets().password
     }
 
     /// Verifies a unix socket's owner. The returned target leads to that socket for as long as the handle lives.
@@ -134,12 +168,12 @@ impl Target {
         // Quoting follows "Using Option Files" in the MySQL manual.
         let escape = |value: &str| value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
         let line = |key: &str, value: &str| format!("{key}=\"{}\"\n", escape(value));
-        let mut text = format!("[client]\n{}{}", line("user", &self.user), line("password", &self.password));
+        let mut text = format!("[client]\n{}{}", line("user", &self.user), line("password", &self.password()));
         match &self.location {
             Location::Socket(path) => text += &line("socket", &path.to_string_lossy()),
             Location::Tcp { host, port } => {
                 text += &format!("{}port={port}\nprotocol=TCP\nget-server-public-key\n", line("host", host));
-                for (key, file) in self.tls.iter().flat_map(Files::named) {
+                for (key, file) in self.tls().iter().flat_map(Files::named) {
                     text += &line(key, &file.to_string_lossy());
                 }
             }
@@ -176,9 +210,10 @@ impl Target {
     }
 
     async fn opts(&self) -> Result<Opts, MysqlError> {
+        let Secrets { password, tls } = self.secrets();
         let opts = OptsBuilder::default()
             .user(Some(self.user.clone()))
-            .pass(Some(self.password.clone()))
+            .pass(Some(password))
             // Otherwise a connection to another host would be swapped for one to a local socket of the same name.
             .prefer_socket(false)
             // Setting these saves the driver a round trip. A binlog event can be as large as MySQL's maximum.
@@ -190,7 +225,7 @@ impl Target {
             Location::Tcp { host, port } => (host, port),
         };
         let opts = opts.ip_or_hostname(host.clone()).tcp_port(*port).tcp_nodelay(true);
-        let Some(files) = &self.tls else { return Ok(opts.into()) };
+        let Some(files) = &tls else { return Ok(opts.into()) };
         let bad =
             |bad: crate::tls::files::BadFile| MysqlError::Tls { at: self.location.to_string(), why: bad.to_string() };
         Ok(opts.ssl_opts(ssl_options(&*files.current().await.map_err(bad)?)).into())
@@ -202,7 +237,7 @@ impl Target {
             Location::Tcp { host, .. } => host.as_str(),
             Location::Socket(_) => "",
         };
-        MysqlError::of_tls(&error, &self.location.to_string(), host, self.tls.as_ref())
+        MysqlError::of_tls(&error, &self.location.to_string(), host, self.tls().as_ref())
             .unwrap_or_else(|| MysqlError::of(error, &self.location.to_string(), true))
     }
 }

@@ -54,6 +54,8 @@ pub struct Control {
     /// Kills statements on `conn` that time out.
     pub(crate) killer: LazyConnection,
     pub(crate) settings: Settings,
+    /// The channel may have a replication password from before a rotation. MySQL does not show it.
+    pub(crate) has_old_password: bool,
     pub(super) reader: facts::Reader,
     pub(super) option_store: OptionStore,
     /// The GTIDs that comparisons with the primary ignore ([`crate::core::eligibility::no_ops::not_compared`]).
@@ -100,6 +102,7 @@ impl Control {
             conn,
             killer,
             settings,
+            has_old_password: false,
             reader,
             option_store: OptionStore::default(),
             no_ops: GtidSet::new(),

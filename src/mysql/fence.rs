@@ -170,11 +170,7 @@ impl Fence {
     /// Uses the credentials and TLS files of `target` for future connections, and keeps the working ones. The address
     /// does not change: the process watcher still uses the old one, and would consider a moved server dead.
     pub fn retarget(&mut self, target: &Target) {
-        let local = Target::new(self.control_conn.target().location().clone(), target.user(), target.password());
-        let local = match target.tls() {
-            Some(files) => local.with_tls(files.clone()),
-            None => local,
-        };
+        let local = target.at_location(self.control_conn.target().location().clone());
         local.user().clone_into(&mut self.user);
         self.read_only_conn.retarget_next(local.clone());
         self.control_conn.retarget_next(local);

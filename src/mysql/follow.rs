@@ -209,7 +209,7 @@ async fn account_for_fetching(control: &Control, from: &str, limit: Duration) ->
     }
     match Connection::open(&agent.account_at(from, &account.user, &account.password)?, limit).await {
         Err(MysqlError::AccessDenied { .. } | MysqlError::Server { code: code::OFFLINE_MODE, .. }) => {
-            Ok(Account { user: agent.user().to_owned(), password: agent.password().to_owned() })
+            Ok(Account { user: agent.user().to_owned(), password: agent.password() })
         }
         // The IO thread reports any other problem.
         _ => Ok(account),
@@ -266,7 +266,7 @@ async fn ensure_source(control: &mut Control, address: &str, account: &Account) 
     let transport = transport(control).await?;
     let row = control.replica_status().await?;
     let existing = row.as_ref();
-    if existing.is_some_and(|row| channel_matches(row, &host, port, &transport, account)) {
+    if !control.has_old_password && existing.is_some_and(|row| channel_matches(row, &host, port, &transport, account)) {
         return Ok(());
     }
     if existing.is_some_and(|row| uses_other_account(row, &host, port, control)) {
@@ -300,6 +300,7 @@ async fn ensure_source(control: &mut Control, address: &str, account: &Account) 
     let change = change_source(&transport, options, account, &host, port, existing.is_none() || by_position);
     let sql = format!("{change} FOR CHANNEL {}", literal(&name));
     control.run(&sql, "changing the replication source").await?;
+    control.has_old_password = false;
     if existing.is_none() {
         control.option_store.clear().await;
     }

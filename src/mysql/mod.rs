@@ -22,6 +22,7 @@
 //! | [`no_ops`] | reads and reconciles errant transactions that change no data |
 //! | [`grants`] | the agent's privileges |
 //! | [`provision`] | inspects a server and creates the accounts, for `init` |
+//! | [`rotation`] | changes passwords and certificates, for `rotate` |
 //! | [`leave`] | reverts the agent's settings |
 //! | `drain`, `xa` | wait for open transactions in a switchover |
 //! | `semisync`, `plugins` | both sides of semi-synchronous replication; loading their plugins |
@@ -68,6 +69,7 @@ pub mod probe;
 pub(crate) mod provision;
 pub(crate) mod rehearsal;
 mod relay_log;
+pub(crate) mod rotation;
 mod semisync;
 pub mod setup;
 mod spared;

@@ -10,7 +10,10 @@ const GRANTS: &str = include_str!("../../packaging/grants.sql");
 
 const PLUGINS: &str = "SELECT PLUGIN_NAME AS name, PLUGIN_LIBRARY IS NOT NULL AS has_library \
      FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE'";
-const ACCOUNTS: &str = "SELECT User, Host, ssl_type IN ('X509', 'SPECIFIED') AS x509 FROM mysql.user";
+/// Omits each [`local_account`], which needs no name resolution.
+const ACCOUNTS: &str = "SELECT User, Host, ssl_type IN ('X509', 'SPECIFIED') AS x509, ssl_type = '' AS plaintext \
+     FROM mysql.user WHERE Host <> 'localhost' \
+     OR User NOT IN (SELECT TO_USER FROM mysql.role_edges WHERE FROM_USER = 'mysql_ha_agent' AND TO_HOST = '%')";
 const GROUP_MEMBERS: &str =
     "SELECT 1 FROM performance_schema.replication_group_members WHERE MEMBER_STATE <> 'OFFLINE' AND MEMBER_ID <> ''";
 
@@ -29,6 +32,8 @@ pub(crate) struct Server {
     pub option_plugins: BTreeSet<String>,
     /// The user and host of each account.
     pub accounts: Vec<(String, String)>,
+    /// The users that can log in without TLS.
+    pub plaintext_users: BTreeSet<String>,
     /// Whether an account needs a client certificate.
     pub verifies_clients: bool,
     /// The TLS certificate in use, as an absolute path or relative to `datadir`. Empty if there is none.
@@ -83,6 +88,7 @@ pub(crate) async fn read(admin: &mut Connection) -> Result<Result<Server, String
     }
     for row in rows(ACCOUNTS).await? {
         server.accounts.push((row.text_or_empty("User"), row.text_or_empty("Host")));
+        server.plaintext_users.extend(row.text("User").filter(|_| row.is_on("plaintext")));
         server.verifies_clients |= row.is_on("x509");
     }
     let certificate = rows("SHOW GLOBAL STATUS LIKE 'Current_tls_cert'").await?;
@@ -95,6 +101,17 @@ pub(crate) fn agent_account(user: &str, password: &str, schema: &str) -> Vec<Str
     let statements = grants().into_iter().filter(|sql| !sql.contains("'repl'@"));
     let named = statements.map(|sql| sql.replace("`mysql_ha`", &identifier(schema)));
     named.map(|sql| for_account(&sql, ("'agent'@", user), ("'@AGENT_PASSWORD@'", password))).collect()
+}
+
+/// Returns the statements for the agent's account on the unix socket, where an account with `REQUIRE SSL` is refused.
+/// It takes over the agent's logins at once, so it is created with its role.
+pub(crate) fn local_account(user: &str, password: &str) -> [String; 2] {
+    let (account, password) = (format!("{}@'localhost'", literal(user)), literal(password));
+    let options = "DEFAULT ROLE 'mysql_ha_agent' PASSWORD EXPIRE NEVER";
+    [
+        format!("CREATE USER IF NOT EXISTS {account} IDENTIFIED BY {password} {options}"),
+        format!("GRANT 'mysql_ha_agent' TO {account}"),
+    ]
 }
 
 /// Returns the statements of `packaging/grants.sql` for a replication account.

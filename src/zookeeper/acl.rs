@@ -9,16 +9,20 @@
 //! 2. The ACL of `agents/<name>` therefore shows whether that agent has our credentials, including the password.
 //! 3. Once every member does, the tree is restricted, starting with `agents`.
 //!
-//! Nodes above `<root>/<cluster>` are never changed, because other clusters may share them.
+//! During a rotation an agent has two passwords, and grants both the same. Agents that have only one of them can
+//! therefore use its nodes.
+//!
+//! Agents never change the nodes above `<root>/<cluster>`, because other clusters may share them.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use aws_lc_rs::digest::{self, Algorithm, SHA1_FOR_LEGACY_USE_ONLY, SHA3_256, SHA256, SHA512};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use tokio::sync::watch;
 use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Error, MultiWriteError, Permission, Stat};
 
-use super::session::{Auth, CallError, LiveSession, Options, Readers};
+use super::session::{Auth, CallError, LiveSession, Readers, SessionHandle};
 use super::tree::{AGENTS, HISTORY, Tree};
 use crate::model::action::Path;
 
@@ -33,23 +37,26 @@ pub(super) const WRONG_VERSION: i32 = -2;
 pub(super) enum Writers {
     /// `zookeeper.auth` is not set.
     Anyone,
-    /// We have this identity, while other agents may not authenticate yet.
-    Transitional(AuthId),
-    Only(AuthId),
+    /// We have these identities, while other agents may not authenticate yet.
+    Transitional(Vec<AuthId>),
+    Only(Vec<AuthId>),
 }
 
 /// The ACLs that the configuration asks for.
 #[derive(Debug)]
 pub(super) struct Policy {
     auth: Option<Auth>,
-    identity: OnceLock<AuthId>,
+    logins: watch::Receiver<Vec<Auth>>,
+    /// The index in [`ALGORITHMS`] that the server has confirmed.
+    algorithm: OnceLock<usize>,
     /// Set once the tree was seen restricted. Saves a round trip for each later create.
     restricted: AtomicBool,
 }
 
 impl Policy {
-    pub(super) fn new(options: &Options) -> Self {
-        Self { auth: options.auth.clone(), identity: OnceLock::new(), restricted: false.into() }
+    pub(super) fn new(session: &SessionHandle) -> Self {
+        let (auth, logins) = (session.options().auth.clone(), session.logins.subscribe());
+        Self { auth, logins, algorithm: OnceLock::new(), restricted: false.into() }
     }
 
     /// Returns the ACL for `node`.
@@ -67,47 +74,58 @@ impl Policy {
         let shared = Permission::READ | Permission::WRITE | Permission::CREATE | Permission::DELETE;
         match writers {
             Writers::Anyone => vec![owner(&AuthId::anyone())],
-            Writers::Transitional(id) => vec![owner(id), Acl::new(shared, AuthId::anyone())],
-            Writers::Only(id) => {
-                [owner(id)].into_iter().chain(readers.into_iter().map(|id| Acl::new(Permission::READ, id))).collect()
+            Writers::Transitional(ids) => ids.iter().map(owner).chain([Acl::new(shared, AuthId::anyone())]).collect(),
+            Writers::Only(ids) => {
+                ids.iter().map(owner).chain(readers.into_iter().map(|id| Acl::new(Permission::READ, id))).collect()
             }
         }
     }
 
     pub(super) async fn writers(&self, live: &LiveSession, tree: &Tree) -> Result<Writers, String> {
-        let Some(id) = self.identity(live, tree).await? else { return Ok(Writers::Anyone) };
+        let ids = self.identities(live, tree).await?;
+        if ids.is_empty() {
+            return Ok(Writers::Anyone);
+        }
         if !self.restricted.load(Ordering::Relaxed)
             && let NodeAcl::Visible(acl, _) = read_acl(live, &tree.directory(AGENTS)).await?
         {
             if acl.iter().any(|entry| entry.scheme() == "world" && entry.permission().has(Permission::CREATE)) {
-                return Ok(Writers::Transitional(id));
+                return Ok(Writers::Transitional(ids));
             }
             self.restricted.store(true, Ordering::Relaxed);
         }
-        Ok(Writers::Only(id))
+        Ok(Writers::Only(ids))
     }
 
-    /// Returns our digest identity, or `None` without `zookeeper.auth`. A wrong one would lock us out, so the server
-    /// must confirm it. If it confirms none, this returns the `auth` scheme.
-    pub(super) async fn identity(&self, live: &LiveSession, tree: &Tree) -> Result<Option<AuthId>, String> {
-        let (Some(auth), None) = (&self.auth, self.identity.get()) else { return Ok(self.identity.get().cloned()) };
-        let credentials = format!("{}:{}", auth.user, auth.password);
-        let user = credentials.split(':').next().unwrap_or_default();
+    /// Returns our digest identities, or none without `zookeeper.auth`. A wrong one would lock us out, so the server
+    /// must confirm the algorithm. If it confirms none, this returns the `auth` scheme.
+    pub(super) async fn identities(&self, live: &LiveSession, tree: &Tree) -> Result<Vec<AuthId>, String> {
+        let logins = self.logins.borrow().clone();
+        let Some(first) = logins.first() else { return Ok(Vec::new()) };
+        let all = |index: usize| logins.iter().map(|login| identity(login, ALGORITHMS[index])).collect::<Vec<_>>();
+        if let Some(index) = self.algorithm.get() {
+            return Ok(all(*index));
+        }
         // The trial needs a parent in which we may create nodes. The last one is `/`.
         for parent in tree.parents().iter().rev().chain([&String::new()]) {
-            for algorithm in ALGORITHMS {
-                let hash = BASE64_STANDARD.encode(digest::digest(algorithm, credentials.as_bytes()));
-                let id = AuthId::new("digest", &format!("{user}:{hash}"));
+            for (index, algorithm) in ALGORITHMS.into_iter().enumerate() {
+                let id = identity(first, algorithm);
                 match live.limited(try_identity(live, &format!("{parent}/identity-trial"), &id)).await {
-                    Ok(Error::BadVersion) => return Ok(Some(self.identity.get_or_init(|| id).clone())),
+                    Ok(Error::BadVersion) => return Ok(all(*self.algorithm.get_or_init(|| index))),
                     Ok(Error::NoAuth) => {}
                     Ok(_) => break,
                     Err(error) => return Err(format!("verifying the digest of zookeeper.auth: {error}")),
                 }
             }
         }
-        Ok(Some(AuthId::authed()))
+        Ok(vec![AuthId::authed()])
     }
+}
+
+fn identity(login: &Auth, algorithm: &'static Algorithm) -> AuthId {
+    let user = login.user.split(':').next().unwrap_or_default();
+    let hash = BASE64_STANDARD.encode(digest::digest(algorithm, login.credentials().as_bytes()));
+    AuthId::new("digest", &format!("{user}:{hash}"))
 }
 
 /// Creates `node` for `id` and writes to it, in a transaction that always fails. Returns the write's error, which is

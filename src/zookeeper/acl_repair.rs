@@ -49,17 +49,17 @@ impl Writer {
         let mut blockers = Vec::new();
         for name in names {
             let acl = read_acl(&live, &self.tree.node(&Path::Agent(name.clone()))).await?;
-            if !matches!(acl, NodeAcl::Visible(acl, _) if acl.iter().any(|entry| *entry.auth_id() == own)) {
+            if !matches!(acl, NodeAcl::Visible(acl, _) if acl.iter().any(|entry| own.contains(entry.auth_id()))) {
                 blockers.push(name);
             }
         }
         Ok(blockers)
     }
 
-    /// Returns our digest identity, without which no ACL can be compared.
-    async fn digest(&self, live: &LiveSession) -> Result<AuthId, String> {
-        match self.policy.identity(live, &self.tree).await? {
-            Some(id) if id.scheme() == "digest" => Ok(id),
+    /// Returns our digest identities, without which no ACL can be compared.
+    async fn digests(&self, live: &LiveSession) -> Result<Vec<AuthId>, String> {
+        match self.policy.identities(live, &self.tree).await? {
+            ids if ids.first().is_some_and(|id| id.scheme() == "digest") => Ok(ids),
             _ => {
                 Err("ZooKeeper does not confirm the digest of zookeeper.auth; hint: allow this user to create nodes, \
                       use an ASCII password, and SHA1, SHA-256, SHA-512 or SHA3-256 as ZooKeeper's digestAlg"
@@ -74,7 +74,7 @@ impl Writer {
     /// ZooKeeper cannot be read.
     pub async fn audit_acls(&self) -> Result<Audit, String> {
         let live = self.session_handle.live()?;
-        let writers = Writers::Only(self.digest(&live).await?);
+        let writers = Writers::Only(self.digests(&live).await?);
         let (mut audit, mut queue) = (Audit::default(), vec![self.tree.base().to_owned()]);
         while !queue.is_empty() {
             let batch: Vec<_> = queue.drain(..queue.len().min(BATCH)).collect();
@@ -121,6 +121,34 @@ impl Writer {
         Ok(denied)
     }
 
+    /// Moves the first password's permissions on the ancestors of `<root>/<cluster>` to the second password. Returns
+    /// the ancestors on which the first keeps them too, because other clusters may use it.
+    ///
+    /// # Errors
+    /// ZooKeeper does not answer.
+    pub async fn hand_over_ancestors(&self) -> Result<Vec<String>, String> {
+        let live = self.session_handle.live()?;
+        let (ids, mut shared, mut is_shared) = (self.digests(&live).await?, Vec::new(), false);
+        let [old, new] = &ids[..] else { return Ok(shared) };
+        for node in std::path::Path::new(self.tree.base()).ancestors().skip(1).filter_map(|node| node.to_str()) {
+            let NodeAcl::Visible(mut acl, stat) = read_acl(&live, node).await? else { break };
+            is_shared |= stat.num_children > 1;
+            let Some(permission) = acl.iter().find(|entry| entry.auth_id() == old).map(Acl::permission) else {
+                continue;
+            };
+            acl.retain(|entry| entry.auth_id() != new && (is_shared || entry.auth_id() != old));
+            acl.push(Acl::new(permission, new.clone()));
+            match live.limited(live.client.set_acl(node, &acl, Some(stat.aversion))).await {
+                Ok(_) if !is_shared => {}
+                Ok(_) | Err(CallError::Zookeeper(Error::NoAuth)) => shared.push(node.to_owned()),
+                // Another host is doing the same.
+                Err(CallError::Zookeeper(Error::BadVersion)) => {}
+                Err(error) => return Err(format!("setting the ACL of {node}: {error}")),
+            }
+        }
+        Ok(shared)
+    }
+
     /// Describes an ancestor whose ACL lets others create or replace `<root>/<cluster>`. ZooKeeper checks CREATE and
     /// DELETE on the parent only, and deletes only empty nodes. No ancestor can therefore harm a cluster in use.
     ///
@@ -128,7 +156,7 @@ impl Writer {
     /// ZooKeeper cannot be read.
     pub async fn open_ancestor(&self) -> Result<Option<String>, String> {
         let live = self.session_handle.live()?;
-        let own = self.digest(&live).await?;
+        let own = self.digests(&live).await?;
         // The permission with which others could replace the previous node.
         let mut needed = None;
         for node in std::path::Path::new(self.tree.base()).ancestors().filter_map(|node| node.to_str()) {
@@ -143,7 +171,7 @@ impl Writer {
             let suffices = |entry: &Acl| {
                 needed.is_some_and(|needed| entry.permission() & (needed | Permission::ADMIN) != Permission::NONE)
             };
-            if let Some(entry) = acl.iter().find(|entry| *entry.auth_id() != own && suffices(entry)) {
+            if let Some(entry) = acl.iter().find(|entry| !own.contains(entry.auth_id()) && suffices(entry)) {
                 return Ok(Some(format!("{node} grants {}", describe(entry))));
             }
             if stat.num_children > 0 {

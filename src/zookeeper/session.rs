@@ -66,6 +66,13 @@ pub enum Readers {
     Digest(Vec<String>),
 }
 
+impl Auth {
+    /// Returns what the `digest` scheme takes.
+    pub(super) fn credentials(&self) -> String {
+        format!("{}:{}", self.user, self.password)
+    }
+}
+
 impl fmt::Debug for Auth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Auth").field("user", &self.user).field("readers", &self.readers).finish_non_exhaustive()
@@ -117,12 +124,21 @@ pub struct SessionHandle {
     state: watch::Receiver<State>,
     /// The connection, identified by [`LiveSession::since`], whose server returned inconsistent data.
     inconsistent: Arc<watch::Sender<Option<Moment>>>,
+    /// The identities that the session presents. There are two during a rotation.
+    pub(super) logins: Arc<watch::Sender<Vec<Auth>>>,
     options: Arc<Options>,
 }
 
 impl SessionHandle {
     /// Starts connecting in the background on the current tokio runtime.
     pub fn open(options: Options, clock: Clock) -> SessionHandle {
+        let logins = options.auth.iter().cloned().collect();
+        Self::open_as(options, logins, clock)
+    }
+
+    /// Like [`SessionHandle::open`], but authenticates with each of `logins`.
+    pub fn open_as(options: Options, logins: Vec<Auth>, clock: Clock) -> SessionHandle {
+        let logins = Arc::new(watch::Sender::new(logins));
         let (sender, state) = watch::channel(State::Down { since: clock(), why: "not connected yet".to_owned() });
         let options = Arc::new(options);
         let (report, inconsistent) = watch::channel(None);
@@ -131,11 +147,12 @@ impl SessionHandle {
             clock,
             state: sender,
             inconsistent,
+            logins: logins.subscribe(),
             avoided: Avoided::default(),
             failing_since: None,
         };
         tokio::spawn(task.run());
-        SessionHandle { state, inconsistent: report.into(), options }
+        SessionHandle { state, inconsistent: report.into(), logins, options }
     }
 
     /// Moves the session to another server, because the current one repeatedly disagrees with the leader. A restarted
@@ -255,6 +272,7 @@ struct SessionTask {
     clock: Clock,
     state: watch::Sender<State>,
     inconsistent: watch::Receiver<Option<Moment>>,
+    logins: watch::Receiver<Vec<Auth>>,
     avoided: Avoided,
     /// When connection attempts began to fail.
     failing_since: Option<Instant>,
@@ -368,8 +386,8 @@ impl SessionTask {
                 None => trusted,
             });
         }
-        if let Some(auth) = &options.auth {
-            connector = connector.with_auth("digest", format!("{}:{}", auth.user, auth.password).as_bytes());
+        for login in self.logins.borrow().iter() {
+            connector = connector.with_auth("digest", login.credentials().as_bytes());
         }
         if let Some(session) = session {
             connector = connector.with_session(session);
@@ -430,6 +448,8 @@ impl SessionTask {
         let mut state = states.state();
         let since = self.up(&engine.client, &watched);
         let mut inconsistent = self.inconsistent.clone();
+        // The original is never marked as seen, so the clone also reports a change that raced with connecting.
+        let mut logins = self.logins.clone();
         let end = loop {
             match state {
                 SessionState::SyncConnected => {}
@@ -449,6 +469,13 @@ impl SessionTask {
                 // Ignore late reports about an earlier connection.
                 Ok(()) = async { inconsistent.wait_for(|reported| *reported == Some(since)).await.map(drop) } => {
                     break ConnectionEnd::Inconsistent;
+                }
+                Ok(()) = logins.changed() => {
+                    // The request is sent at once, and a failure shows in the session's state.
+                    for login in logins.borrow().iter() {
+                        drop(engine.client.auth("digest", login.credentials().as_bytes()));
+                    }
+                    continue;
                 }
                 () = self.state.closed() => {
                     self.close(engine).await;

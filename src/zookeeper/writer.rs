@@ -4,7 +4,7 @@ use tracing::{debug, warn};
 use zookeeper_client::{Acls, CreateMode, Error, MultiWriteError, MultiWriteResult, MultiWriter};
 
 use super::acl::{Policy, Writers};
-use super::session::{CallError, LiveSession, SessionHandle};
+use super::session::{Auth, CallError, LiveSession, SessionHandle};
 use super::tree::{Tree, encode};
 pub use crate::core::lease::{Outcome, Refusal};
 use crate::model::action::{Op, Path, Write};
@@ -19,7 +19,12 @@ pub struct Writer {
 
 impl Writer {
     pub fn new(session_handle: &SessionHandle, tree: Tree) -> Self {
-        Writer { session_handle: session_handle.clone(), policy: Policy::new(session_handle.options()).into(), tree }
+        Writer { session_handle: session_handle.clone(), policy: Policy::new(session_handle).into(), tree }
+    }
+
+    /// Replaces the identities that the session presents and that ACLs name. The connection stays open.
+    pub fn set_logins(&self, logins: Vec<Auth>) {
+        self.session_handle.logins.send_replace(logins);
     }
 
     /// Returns why ZooKeeper is disconnected, or `None` if it is connected.

@@ -25,6 +25,7 @@ mod readiness;
 mod rejoin;
 mod repair;
 mod restart;
+mod rotation;
 mod scenarios;
 mod takeover;
 mod unmanaged;

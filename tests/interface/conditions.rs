@@ -32,6 +32,7 @@ const PRINTED: &[(&str, &[&str], RunBy)] = &[
     ("sh", &["# On db4:"], BARE),
     ("sh", &["mysql-ha-agent leave"], BARE),
     ("sh", &["mysql-ha-agent remove db3"], BARE),
+    ("sh", &["rotate --finish"], Ok(("live/rotation", "tls_is_turned_on_and_every_secret_is_replaced_under_writes"))),
     ("sh", &["--allow-data-loss"], RUNNING),
     ("sh", &["prestart --dry-run"], BARE),
     ("sh", &["mysql-ha-agent route"], PACKAGES),

@@ -49,6 +49,7 @@ mod repairs;
 mod replicas;
 mod restarts;
 mod rewinds;
+mod rotation;
 mod security;
 mod state_files;
 mod storage;

@@ -398,6 +398,7 @@ fn agent(name: &str) -> AgentRecord {
         non_sync: false,
         replica_source: None,
         never_degrades: false,
+        rotation: None,
         server: Some(ServerRecord {
             unmanaged_semi_sync: None,
             server_uuid: uuid(name),

@@ -307,6 +307,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         non_sync: false,
         replica_source: None,
         never_degrades: false,
+        rotation: None,
         server: None,
     }
 }

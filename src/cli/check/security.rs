@@ -5,24 +5,48 @@ use std::path::{Path, PathBuf};
 
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use crate::cli::session::Tree;
+use crate::config::sections::Auth;
 use crate::config::{Config, SecretOrigin};
 use crate::host::private::foreign_parent;
 use crate::local::directories::trusted_directories;
 use crate::local::target::files;
+use crate::model::records::Stage;
 use crate::mysql::connect::LazyConnection;
+use crate::mysql::rotation::certificate_expiry;
+
+/// `MysqlHaCertificateExpires` has the same threshold.
+const EXPIRY_WARNING_DAYS: i64 = 60;
 
 /// Runs the rules that need no server.
 pub(super) fn host(config: &Config, path: &Path, report: &mut Report) {
     secrets(config, path, report);
     directories(config, report);
     certificates(config, report);
+    if let Some(own) = config.rotation.as_ref().filter(|own| own.stage != Stage::Finished) {
+        let message = format!("rotation {} is not finished, so the old secrets still work", own.id);
+        report.should("rotation", false, message, "run 'mysql-ha-agent rotate --finish' on each host");
+    }
+}
+
+/// Warns before mysqld's certificate expires, if the members verify it.
+pub(super) async fn expiry(config: &Config, conn: &mut LazyConnection, report: &mut Report) {
+    let Some(expiry) = certificate_expiry(conn, QUERY_TIMEOUT).await.filter(|_| config.mysql.tls.is_some()) else {
+        return;
+    };
+    let days = (expiry.cast_signed() - jiff::Timestamp::now().as_second()).div_euclid(24 * 60 * 60);
+    let message = match days {
+        ..0 => "mysqld's certificate has expired".to_owned(),
+        days => format!("mysqld's certificate expires in {days} days"),
+    };
+    let hint = "run 'mysql-ha-agent rotate --only certificates', or renew your own certificate";
+    report.should("certificate-expiry", days >= EXPIRY_WARNING_DAYS, message, hint);
 }
 
 /// Warns about world-readable files that hold secrets.
 fn secrets(config: &Config, path: &Path, report: &mut Report) {
     let mysql = &config.mysql;
     let passwords = [&mysql.password, &mysql.replication.password].into_iter();
-    let passwords = passwords.chain(config.zookeeper.auth.as_ref().map(|auth| &auth.password));
+    let passwords = passwords.chain(config.zookeeper.auth.iter().flat_map(Auth::passwords));
     let mut secret_files: Vec<PathBuf> = passwords
         .filter_map(|secret| match secret.origin() {
             SecretOrigin::Inline => Some(path.to_owned()),
@@ -149,7 +173,12 @@ pub(super) fn peers(config: &Config, report: &mut Report) {
         true => "MySQL peers are verified by their TLS certificates",
         false => "MySQL peers are not verified: a host that poses as a member can obtain the MySQL passwords",
     };
-    report.should("mysql-peers", verified, message, "give each mysqld a TLS certificate, and set mysql.tls.ca_file");
+    report.should(
+        "mysql-peers",
+        verified,
+        message,
+        "run 'mysql-ha-agent rotate --tls', or set mysql.tls.ca_file for your own certificates",
+    );
 }
 
 /// Compares the ACLs in ZooKeeper with `zookeeper.auth`.

@@ -140,7 +140,7 @@ async fn start_after_clone<T>(unit: Option<&str>) -> T {
 
 /// Writes a file atomically, with the owner and group of its directory. Follows no symbolic link in that directory,
 /// which may belong to mysqld.
-fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+pub(super) fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let directory = path.parent().unwrap_or(path);
     if !directory.exists() {
         fs::create_dir_all(directory)?;

@@ -164,6 +164,13 @@ pub(super) async fn accounts(
         let state = match grants::of_session(&mut LazyConnection::new(target), STATEMENT_TIMEOUT).await {
             Ok(grants) if grants.has("REPLICATION SLAVE") => Account::Ready,
             Ok(_) => Account::Incomplete,
+            // The socket has no TLS. `init` adds the requirement last, and only once the agent's account works.
+            Err(MysqlError::AccessDenied { .. })
+                if !server.plaintext_users.contains(user)
+                    && accounts.get(&config.mysql.user) == Some(&Account::Ready) =>
+            {
+                Account::Ready
+            }
             Err(MysqlError::AccessDenied { .. }) => Account::Foreign,
             Err(error) => return Err(error),
         };
@@ -213,7 +220,7 @@ async fn try_login(
     })
 }
 
-fn in_memory(text: &str) -> std::io::Result<std::fs::File> {
+pub(super) fn in_memory(text: &str) -> std::io::Result<std::fs::File> {
     let mut file = std::fs::File::from(memfd_create("ca", MemfdFlags::CLOEXEC)?);
     file.write_all(text.as_bytes())?;
     Ok(file)

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::authority::Identity;
+use super::authority::{self, Identity};
 use super::layout::{self, Read, config_option};
 use super::settings::{replication_user, secrets_path};
 use crate::cli::args::InitArgs;
@@ -493,18 +493,26 @@ impl Plan {
     fn certificate(&mut self, input: &Input<'_>) -> Result<(), String> {
         let (Some(tls), server) = (&input.tls, input.server) else { return Ok(()) };
         let path = |name: &str| Path::new(server.variable("datadir")).join(format!("mysql-ha-{name}.pem"));
-        let is_ours = Path::new(&server.certificate) == path("cert");
-        let is_trusted = |ca_file: &Path| (input.read)(ca_file).is_none_or(|ca| ca == tls.ca);
-        if !input.config.mysql.tls.as_ref().is_some_and(|files| is_trusted(&files.ca_file)) {
+        let is_ours = authority::is_issued(&server.certificate);
+        // The files have several CAs during a rotation.
+        let has_ca = |text: String| text.contains(tls.ca.trim());
+        let is_trusted =
+            input.config.mysql.tls.as_ref().is_some_and(|files| (input.read)(&files.ca_file).is_none_or(has_ca));
+        // The member has moved to another CA since the secrets file was written.
+        if self.role == Role::Member && tls.has_certificate && !(is_ours && is_trusted) {
+            return Ok(());
+        }
+        if !is_trusted {
             return Err("the CA in the secrets file is not this host's mysql.tls.ca_file; hint: use the secrets file \
                  with which this host was set up"
                 .to_owned());
         }
         // On a new host, the files came with a copy of another member's data directory.
-        let is_issued = is_ours && input.agent_yaml.is_none() && (input.read)(&path("cert")).is_some();
+        let is_issued = is_ours && input.agent_yaml.is_none() && (input.read)(Path::new(&server.certificate)).is_some();
         let persisted = (input.read)(&Path::new(server.variable("datadir")).join("mysqld-auto.cnf"));
-        let is_persisted = persisted.is_some_and(|text| text.contains("mysql-ha-cert.pem"));
-        if is_issued && is_persisted && (input.read)(&path("ca")).as_ref() == Some(&tls.ca) {
+        let is_persisted =
+            persisted.is_some_and(|text| text.contains(server.certificate.rsplit('/').next().unwrap_or_default()));
+        if is_issued && is_persisted && (input.read)(&path("ca")).is_some_and(has_ca) {
             return Ok(());
         }
         if !is_ours && (tls.has_certificate || server.verifies_clients) {
@@ -570,6 +578,14 @@ impl Plan {
             input.cluster.topology.record().is_some_and(|it| it.primary.as_ref() == Some(&input.config.name));
         let is_primary =
             self.role == Role::Primary || (self.role == Role::Member && is_named && !input.server.is_on("read_only"));
+        let (mysql, plaintext) = (&input.config.mysql, &input.server.plaintext_users);
+        // In a running cluster, `rotate` adds the requirement once every member uses TLS.
+        let requires_tls = match self.role {
+            Role::Member => {
+                mysql.tls.is_some() && mysql.replication.tls == Some(true) && !plaintext.contains(&mysql.user)
+            }
+            _ => input.tls.is_some(),
+        };
         let mut users = Vec::new();
         let mut statements = Vec::new();
         for (index, (user, password)) in wanted.iter().enumerate() {
@@ -582,6 +598,7 @@ impl Plan {
             }
             let is_shadowed = input.server.accounts.iter().any(|(name, host)| name == user && host != "%");
             match input.accounts.get(user) {
+                Some(Account::Ready) if requires_tls && is_primary && plaintext.contains(user) => {}
                 Some(Account::Ready) => continue,
                 // An eviction may have locked it.
                 Some(Account::Foreign) if self.role == Role::Member && !is_agent => continue,
@@ -606,6 +623,10 @@ impl Plan {
                 true => provision::agent_account(user, password.reveal(), &input.config.heartbeat.schema),
                 false => provision::replication_account(user, password.reveal()),
             });
+            if requires_tls {
+                statements.extend(provision::local_account(user, password.reveal()).into_iter().filter(|_| is_agent));
+                statements.push(format!("ALTER USER {}@'%' REQUIRE SSL", literal(user)));
+            }
         }
         if !users.is_empty() {
             let scope = if is_primary { "replicated" } else { "not logged" };

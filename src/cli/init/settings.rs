@@ -17,7 +17,7 @@ use crate::config::{self, Config, ConfigError};
 const EXAMPLE: &str = include_str!("../../../agent.yaml.example");
 
 /// Prefixes of the keys that all members share. `failover.priority` is the exception.
-const SHARED: [&str; 12] = [
+const SHARED: [&str; 13] = [
     "cluster",
     "zookeeper.",
     "mysql.user",
@@ -30,6 +30,7 @@ const SHARED: [&str; 12] = [
     "switchover.",
     "degrade.",
     "rejoin.",
+    "rotation.",
 ];
 
 const PASSWORDS: [&str; 3] = ["zookeeper.auth.password", "mysql.password", "mysql.replication.password"];
@@ -37,11 +38,11 @@ const PASSWORDS: [&str; 3] = ["zookeeper.auth.password", "mysql.password", "mysq
 /// Starts an `agent.yaml` that `init` wrote.
 pub(super) const SIGNATURE: &str = "# Written by `mysql-ha-agent init`";
 
-const CA_CERTIFICATE: &str = "authority.certificate";
-const CA_KEY: &str = "authority.key";
+pub(super) const CA_CERTIFICATE: &str = "authority.certificate";
+pub(super) const CA_KEY: &str = "authority.key";
 
 /// Configuration values by dotted key. Has no `Debug`, because it holds passwords.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq)]
 pub(super) struct Settings(BTreeMap<String, Value>);
 
 impl Settings {
@@ -91,13 +92,21 @@ impl Settings {
         Ok(settings)
     }
 
-    fn use_authority(&mut self, path: &Path) {
+    pub(super) fn use_authority(&mut self, path: &Path) {
         self.set("mysql.tls.ca_file", path.with_extension("ca.pem").display().to_string());
         self.set("mysql.replication.tls", true);
     }
 
-    fn set(&mut self, key: &str, value: impl Into<Value>) {
+    pub(super) fn set(&mut self, key: &str, value: impl Into<Value>) {
         self.0.insert(key.to_owned(), value.into());
+    }
+
+    pub(super) fn remove(&mut self, key: &str) {
+        self.0.remove(key);
+    }
+
+    pub(super) fn list(&self, key: &str) -> Vec<String> {
+        self.0.get(key).and_then(|value| serde_yaml::from_value(value.clone()).ok()).unwrap_or_default()
     }
 
     /// Sets `key` unless it has a value.
@@ -109,7 +118,7 @@ impl Settings {
         self.0.get(key)?.as_str()
     }
 
-    fn shared(&self) -> Self {
+    pub(super) fn shared(&self) -> Self {
         let is_shared = |key: &str| SHARED.iter().any(|prefix| key.starts_with(prefix)) && key != "failover.priority";
         Self(self.0.clone().into_iter().filter(|(key, _)| is_shared(key)).collect())
     }
@@ -144,12 +153,12 @@ impl Settings {
         Ok(differs)
     }
 
-    fn authority(&self) -> Option<Identity> {
+    pub(super) fn authority(&self) -> Option<Identity> {
         Some(Identity { certificate: self.text(CA_CERTIFICATE)?.to_owned(), key: self.text(CA_KEY)?.to_owned() })
     }
 
     /// Renders the keys in the order of `agent.yaml.example`.
-    fn yaml(&self) -> String {
+    pub(super) fn yaml(&self) -> String {
         let mut entries: Vec<_> = self.0.iter().collect();
         entries.sort_by_key(|(key, _)| KEYS.iter().position(|known| known.path == **key).unwrap_or(KEYS.len()));
         let mut root = Mapping::new();
@@ -197,6 +206,9 @@ impl Draft {
             if PASSWORDS.iter().any(|key| existing.text(key).is_some_and(|text| text.starts_with("change-me"))) {
                 let path = path.display();
                 return Err(format!("{path} has a password from the example; hint: change it, or delete the file"));
+            }
+            if args.tls && existing.text("mysql.tls.ca_file").is_none() {
+                return Err("this host was set up without --tls; hint: run 'mysql-ha-agent rotate --tls'".to_owned());
             }
             agree(&options, &existing, path, "and restart the agent and the guard")?;
             return Ok(Self { settings: existing, exists: true, secrets: None, authority });
@@ -272,7 +284,7 @@ fn generate_secrets(settings: &mut Settings, authority: Option<&Identity>) -> Re
 
 /// Returns 32 characters, the most that replication accepts, with over 110 bits of entropy. `validate_password` finds
 /// eight characters of each class, and no dictionary word.
-fn password() -> std::io::Result<String> {
+pub(super) fn password() -> std::io::Result<String> {
     const CLASSES: [&[u8]; 4] = [b"abcdefghijklmnopqrstuvwxyz", b"0123456789", b"ABCDEFGHIJKLMNOPQRSTUVWXYZ", b"-_.+"];
     let mut random = [0; 32];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut random)?;

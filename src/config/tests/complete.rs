@@ -94,6 +94,16 @@ fn reload_applies_only_reloadable_keys() {
 }
 
 #[test]
+fn reload_applies_passwords_only_with_a_rotation() {
+    let (old, changed) = (config_with(""), minimal_with("hunter2", "new"));
+    let password = |text: &str| old.reloaded(&read(text).unwrap()).mysql.password.reveal().to_owned();
+    let rotated = format!("{changed}rotation: {{id: a, stage: switching}}\n");
+    assert_eq!([password(&changed), password(&rotated)], ["hunter2", "new"]);
+    let other_user = read(&rotated.replace("user: agent", "user: other")).unwrap();
+    assert_eq!(old.reloaded(&other_user), old);
+}
+
+#[test]
 fn key_table_is_consistent() {
     for (index, key) in KEYS.iter().enumerate() {
         assert!(KEYS[..index].iter().all(|other| other.path != key.path), "{} is listed twice", key.path);

@@ -95,22 +95,22 @@ pub(super) fn maintain(
     Some(if is_switchover_target(ctx) { outcome.mysql(MysqlAction::FlushBinaryLog) } else { outcome })
 }
 
-/// Switches the channel to the configured replication account. A sync set member acknowledges only once the account is
-/// recorded ([`crate::core::durability::eviction`]). If the new login fails, the channel is left unchanged.
+/// Switches the channel to the configured replication account, or to its rotated password. A sync set member
+/// acknowledges only once the account is recorded ([`crate::core::durability::eviction`]). If a new account's login
+/// fails, the channel is left unchanged.
 fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
     let channel = ctx.channel()?;
     let configured_user = &ctx.view.config.replication_user;
     let failed = ctx.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
     let retry_due = failed.is_none_or(|failure| ctx.now.since(failure.at) > ACCOUNT_RETRY_DELAY);
-    if configured_user.is_empty()
-        || channel.user == *configured_user
-        || channel.io != IoThread::Yes
-        || !channel.sql_running
-    {
+    let is_rotating = ctx.view.server.is_switching_secrets();
+    let is_current = !is_rotating && (configured_user.is_empty() || channel.user == *configured_user);
+    if is_current || channel.io != IoThread::Yes || !channel.sql_running {
         return None;
     }
     let text = match failed {
         Some(failure) => format!("replicating from {}, still as '{}': {}", upstream.name, channel.user, failure.why),
+        None if is_rotating => format!("replicating from {}, reconnecting with the new secrets", upstream.name),
         None => format!("replicating from {}, switching to account '{configured_user}'", upstream.name),
     };
     // Keep the executor free during a switchover to this server.

@@ -60,6 +60,7 @@ pub fn agent_record(
                 ..server_record(server, facts, facts.lag(now.since(*at), config.heartbeat_interval), may_acknowledge)
             }
         }),
+        rotation: server.rotation.clone(),
     }
 }
 

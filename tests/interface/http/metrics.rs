@@ -17,7 +17,7 @@ use support::world::{NOW, World, gtids, primary, replica, request, seen, unadopt
 use super::{AgentFixture, tool};
 
 /// The stable metric names (`docs/reference/metrics.md`).
-const NAMES: [&str; 24] = [
+const NAMES: [&str; 25] = [
     "role",
     "phase_code",
     "epoch",
@@ -38,6 +38,7 @@ const NAMES: [&str; 24] = [
     "guard_up",
     "degraded",
     "errant_transactions",
+    "certificate_expiry_timestamp_seconds",
     "paused",
     "maintenance",
     "member_maintenance",
@@ -87,6 +88,7 @@ pub(crate) fn full() -> [String; 2] {
     [primary(), replica()].map(|world| {
         let mut agent = AgentFixture::of(world);
         agent.history = Some(vec![failover("2026-11-30T10:00:00.250Z")]);
+        agent.server.certificate_expiry = Some(1_900_000_000);
         agent.metrics.renewals.observe(0.003);
         agent.metrics.probes.observe(0.002);
         page(&agent)

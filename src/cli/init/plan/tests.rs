@@ -120,10 +120,11 @@ impl Host {
     fn plan(&self, options: &str) -> Result<Plan, String> {
         let Self { name, failover, .. } = self;
         let tls = if self.has_certificate.is_some() { "tls: {ca_file: /etc/ca.pem}, " } else { "" };
+        let uses_tls = self.has_certificate.is_some();
         let text = format!(
             "cluster: orders\nname: {name}\nzookeeper: {{hosts: ['zk1:2181']}}\nfailover: {{{failover}}}\n\
              mysql: {{{tls}socket: /s, user: agent, password: secret-a, advertise: '{name}:3306', \
-             replication: {{user: repl_{name}, password: secret-r}}}}\n"
+             replication: {{user: repl_{name}, password: secret-r, tls: {uses_tls}}}}}\n"
         );
         let (args, path) = (init_args(options), Path::new(DEFAULT_PATH));
         let read = |path: &Path| match path == Path::new("/etc/mysql/my.cnf") {
@@ -388,6 +389,32 @@ fn an_interruption_at_any_point_changes_nothing_in_the_result() {
             interrupted.apply(action);
             assert_eq!(finish(interrupted.clone()), expected, "{options}: after action {number}");
         }
+    }
+}
+
+#[test]
+fn accounts_require_tls_once_the_whole_cluster_uses_it() {
+    let required = |host: &Host| {
+        let statements = host.sql("").into_iter().map(|(sql, _)| sql);
+        statements.filter(|sql| sql.contains("REQUIRE SSL") || sql.contains("TO 'agent'@'localhost'")).count()
+    };
+    assert_eq!(required(&Host::primary()), 0);
+    let mut host = Host { has_certificate: Some(false), ..Host::primary() };
+    assert_eq!(required(&host), 3);
+    host = host.with_account("agent", Account::Ready).with_account("repl_db1", Account::Ready);
+    host.server.plaintext_users = ["agent", "repl_db1"].map(str::to_owned).into();
+    assert_eq!(required(&host), 3, "an interrupted run");
+    assert_eq!(required(&Host { is_done: true, ..host.with_topology(&["db1"]) }), 0, "during rotate --tls");
+}
+
+#[test]
+fn a_rotated_or_replaced_certificate_is_kept() {
+    let mut host = Host::new("db1").with_topology(&["db1"]);
+    host = host.with_account("agent", Account::Ready).with_account("repl_db1", Account::Ready);
+    (host.is_done, host.has_certificate, host.persisted) = (true, Some(true), "/var/lib/mysql/mysql-ha-7-cert.pem");
+    for (certificate, ca) in [(host.persisted, "CA"), ("/etc/own.pem", "CA"), ("/etc/own.pem", "other")] {
+        (host.server.certificate, host.ca) = (certificate.to_owned(), ca);
+        assert_eq!(host.steps(""), "", "{certificate} {ca}");
     }
 }
 

@@ -1,0 +1,29 @@
+//! `rotate`: replaces the cluster's secrets in two rounds (`docs/tls.md#rotate-secrets`).
+//!
+//! After the first round (`prepare`), everything accepts the old and the new secrets. In the second (`finish`), each
+//! host switches to the new ones, and the last revokes the old ones. The running agents publish their stages, and
+//! `progress` has the rules. Every step can be repeated.
+
+mod edit;
+mod finish;
+mod host;
+mod pending;
+mod prepare;
+mod progress;
+
+use std::path::Path;
+
+use self::host::Host;
+use crate::cli::args::RotateArgs;
+use crate::config::Config;
+use crate::host::exit::{Exit, ExitMessage};
+
+/// Runs one round on this host. `say` gets each step that is done.
+pub(in crate::cli) async fn rotate(args: &RotateArgs, config: Config, path: &Path, say: &dyn Fn(&str)) -> ExitMessage {
+    let result = match Host::open(config, path, say).await {
+        Ok(mut host) if args.finish => finish::finish(&mut host).await,
+        Ok(mut host) => prepare::prepare(&mut host, args).await,
+        Err(failure) => Err(failure),
+    };
+    result.map_or_else(|failure| failure, |text| (Exit::Done, text))
+}
