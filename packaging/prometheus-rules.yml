@@ -173,6 +173,14 @@ groups:
           summary: Lease renewals on {{ $labels.instance }} take {{ $value | humanizeDuration }} (p99).
           action: Check ZooKeeper's disks and network before the primary loses its lease.
           runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#lease-renewals-are-slow
+      - alert: MysqlHaCertificateExpires
+        expr: mysql_ha_certificate_expiry_timestamp_seconds - time() < 60 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The certificate of MySQL on {{ $labels.instance }} has less than 60 days left.
+          action: Run mysql-ha-agent rotate --only certificates, or renew your own certificate.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#certificate-expires
       - alert: MysqlHaPausedForLong
         expr: max by (cluster) (mysql_ha_paused) == 1
         for: 2h
