@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::remove::secrets_left_on;
 use super::session::{self, Tree};
 use crate::config::Config;
 use crate::core::admin::membership::{self, commits_would_block};
@@ -104,8 +105,10 @@ async fn try_leave(config: &Config) -> Result<String, Failure> {
     for error in store::remove_all(config) {
         eprintln!("warning: {error}");
     }
+    let has_others = snapshot.topology.record().is_some_and(|it| it.members.keys().any(|name| *name != config.name));
+    let secrets = if has_others { secrets_left_on(config, &config.name) } else { String::new() };
     Ok(format!(
-        "{text}\n\
+        "{text}\n{secrets}\
          the agent's persisted MySQL settings were reset; current values apply until mysqld restarts\n\
          mysqld will be writable after a restart unless my.cnf sets read_only; \
          hint: if this server stays a replica, run SET PERSIST super_read_only=ON\n"

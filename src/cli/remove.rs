@@ -26,6 +26,18 @@ use crate::zookeeper::writer::Outcome;
 /// How long one server may take to answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Tells the operator that `hosts` can still act as members.
+pub(super) fn secrets_left_on(config: &Config, hosts: &str) -> String {
+    let zookeeper = if config.zookeeper.auth.is_some() { ", the ZooKeeper password" } else { "" };
+    let keys = if config.mysql.tls.is_some() { ", its TLS key and, if it has agent.secrets, the CA's key" } else { "" };
+    format!(
+        "{hosts} still knows the password of the MySQL account {}, which controls every member, the replication \
+         password{zookeeper}{keys}; hint: unless you trust or erase that host, run 'mysql-ha-agent rotate' on the \
+         remaining ones\n",
+        config.mysql.user
+    )
+}
+
 /// Removes the members. Returns the exit code and a message.
 pub(super) async fn remove(config: &Config, names: &[String]) -> (Exit, String) {
     let tree = match session::open(config).await {
@@ -47,7 +59,10 @@ pub(super) async fn remove(config: &Config, names: &[String]) -> (Exit, String) 
             }
         }
         match tree.writer.commit(&membership::remove(topology, &snapshot, names)).await {
-            Outcome::Done { .. } => return (Exit::Done, format!("removed from the cluster: {}\n", names.join(", "))),
+            Outcome::Done { .. } => {
+                let secrets = secrets_left_on(config, if let [name] = names { name.as_str() } else { "each of them" });
+                return (Exit::Done, format!("removed from the cluster: {}\n{secrets}", names.join(", ")));
+            }
             Outcome::Unknown { why } => {
                 return (
                     Exit::Unknown,

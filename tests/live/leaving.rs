@@ -42,7 +42,8 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         let db3 = cluster.host("db3");
         // Simulate an interrupted `leave`. The next one restarts the IO thread.
         db3.execute(&["STOP REPLICA IO_THREAD"]).await;
-        cluster.subcommand("db3", &["leave"]).await.expect_code(0);
+        let left = cluster.subcommand("db3", &["leave"]).await.expect_code(0);
+        assert!(left.stdout.contains("db3 still knows") && left.stdout.contains("mysql-ha-agent rotate"), "{left:?}");
         cluster.wait_for_replica("db3", "db1").await;
         let topology = cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
         assert!(topology["members"]["db3"].is_null(), "{topology}");
