@@ -28,6 +28,8 @@ const DRAIN_TIME: Duration = Duration::from_secs(5);
 
 /// An applier that is blocked again within this time would not catch up by killing one session after another.
 const RELAPSE: Duration = Duration::from_secs(10);
+/// How often such an applier is checked for the next lock.
+const RELAPSE_POLL: Duration = Duration::from_millis(200);
 
 impl Control {
     pub async fn execute(&mut self, action: &MysqlAction) -> Result<ActionResult, ControlError> {
@@ -55,9 +57,11 @@ impl Control {
                 self.unblock_applier().await
             }
             MysqlAction::WaitApplied { set, limit } => {
-                let result = self.wait_applied(set, *limit).await?;
                 // Only the first lock holder gets time to finish. Several in a row would add up.
-                if result != ActionResult::Done && self.unblocked_at.is_some_and(|at| at.elapsed() < RELAPSE) {
+                let was_blocked = self.unblocked_at.is_some_and(|at| at.elapsed() < RELAPSE);
+                let limit = if was_blocked { RELAPSE_POLL.min(*limit) } else { *limit };
+                let result = self.wait_applied(set, limit).await?;
+                if result != ActionResult::Done && was_blocked {
                     self.unblock_applier().await?;
                 }
                 Ok(result)
