@@ -240,7 +240,7 @@ impl Controller {
             failsafe_window: ctx.connected().map(|_| failsafe::window(ctx)),
             acknowledged_until: failsafe_deadline(ctx),
             ineligible: problems::local_problems(ctx, &self.local.eligibility),
-            lacks_rows: problems::missing_rows(ctx).is_some(),
+            lacks_rows: problems::missing_rows(ctx, &self.local.eligibility).is_some(),
             receives_nothing: self.local.eligibility.progress.receives_nothing(),
             unmanaged: unmanaged::report(ctx),
             pre_promote_result: pre_promote::record(ctx),

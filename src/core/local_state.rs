@@ -101,7 +101,7 @@ impl LocalState {
         self.pause = policy::acknowledge(ctx, self.pause.as_ref());
         failsafe::observe(ctx, &mut self.failsafe);
         failsafe::observe_receiver(ctx, &mut self.receiver);
-        self.eligibility.progress.observe(ctx);
+        self.eligibility.observe(ctx);
         self.history.observe(ctx);
         self.unmanaged.observe(ctx);
         self.switchover.observe(ctx);

@@ -531,3 +531,15 @@ fn readiness_counts_the_loss_in_async_mode() {
     assert_eq!(found.would_be_lost, Some(3), "{}", found.text);
     assert!(found.text.contains("about 3 transactions would be lost"), "{}", found.text);
 }
+
+/// The floor rises when the member leaves the sync set. If that hid the gap, the member would be added again.
+#[test]
+fn skipped_transactions_are_reported_until_they_are_executed() {
+    let skipped = format!("{}:1-3", uuid("db2")).parse().unwrap();
+    let mut world = replica().with(|w| w.lease().watermark = gtids(8).union(&skipped));
+    assert!(world.step().lacks_rows);
+    world.lease().watermark = gtids(12).union(&skipped);
+    assert!(world.step().lacks_rows, "the replica is behind the watermark");
+    world.facts().executed = gtids(9).union(&skipped);
+    assert!(!world.step().lacks_rows);
+}

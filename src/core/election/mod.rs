@@ -28,7 +28,7 @@ pub(super) fn step_without_vote(
     try_rule!(Rule::AcceptHandover, handover::accept(ctx, election, cause));
     try_rule!(Rule::ReclaimHandover, handover::reclaim(ctx, election, local));
     try_rule!(Rule::StartWithoutPrimary, restart::without_primary(ctx, &mut local.restart));
-    try_rule!(Rule::Abstain, voting::abstain(ctx));
+    try_rule!(Rule::Abstain, voting::abstain(ctx, local));
     None
 }
 

@@ -45,7 +45,7 @@ fn priority(ctx: &Context<'_>, local: &LocalState) -> u32 {
 }
 
 /// Keeps this server out of the election if it is not a member, is non-sync, unhealthy, diverged or untrusted.
-pub(super) fn abstain(ctx: &Context<'_>) -> Option<Outcome> {
+pub(super) fn abstain(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
     let (reason, text) = if ctx.member().is_none() {
         (Reason::NotMember, "not voting: this server is not a cluster member".to_owned())
     } else if non_sync::is_local(ctx) && !non_sync::vote_is_wanted(ctx, ctx.me()) {
@@ -58,7 +58,7 @@ pub(super) fn abstain(ctx: &Context<'_>) -> Option<Outcome> {
         (Reason::NotTrusted, (target != ctx.me()).then(|| format!("not voting: {target} has another GTID history"))?)
     } else if let Some(extra) = errant_transactions(ctx) {
         (Reason::Diverged, format!("not voting: {}", describe_errant(&extra)))
-    } else if let Some(why) = problems::cannot_vote(ctx) {
+    } else if let Some(why) = problems::cannot_vote(ctx, &local.eligibility) {
         (Reason::NotTrusted, format!("not voting: {why}"))
     } else {
         return None;

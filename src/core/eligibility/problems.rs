@@ -55,6 +55,35 @@ pub struct Eligibility {
     pub progress: ReplicationProgress,
     /// When and why a promotion last failed to enable writes.
     pub write_enable_failure: Option<(Moment, String)>,
+    /// The transactions that replication has skipped. A gap shows only while this server is ahead of the floor or the
+    /// watermark, so it is remembered until it is filled.
+    skipped: GtidSet,
+}
+
+impl Eligibility {
+    /// Processes the latest reading and snapshot.
+    pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
+        self.progress.observe(ctx);
+        let Some(facts) = ctx.facts() else { return };
+        self.skipped = find_gap(ctx).unwrap_or_default().union(&self.skipped).subtract(&facts.executed);
+        // A forced promotion may have given them up.
+        if let Some(lease) = ctx.lease_node().filter(|lease| !lease.record.watermark.is_empty()) {
+            let floor = ctx.topology().map(|topology| topology.record.durability.floor.clone()).unwrap_or_default();
+            self.skipped = self.skipped.intersection(&lease.record.watermark.union(&floor));
+        }
+    }
+
+    /// Describes the transactions that replication has skipped, if any.
+    pub(crate) fn skipped_transactions(&self) -> Option<String> {
+        (!self.skipped.is_empty()).then(|| {
+            format!(
+                "data is missing: replication has skipped {} ({}); hint: run 'mysql-ha-agent rejoin --clone', or \
+                 restore a backup with a server_id that this cluster has never used",
+                plural(self.skipped.count(), "transaction"),
+                self.skipped.first_intervals(3)
+            )
+        })
+    }
 }
 
 /// Tracks the progress of the replication threads across readings.
@@ -144,7 +173,7 @@ pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Ineligib
 pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Ineligibility> {
     let Some(facts) = ctx.facts() else { return Vec::new() };
     let mut problems = settings(facts, ctx.view.config.durability);
-    problems.extend(missing_data(ctx, facts));
+    problems.extend(missing_data(ctx, state, facts));
     if let Some((problem, fix)) = &facts.heartbeat_not_logged {
         problems.push(Ineligibility::new(IneligibleKind::BinaryLog, format!("{problem}; hint: {fix}")));
     }
@@ -190,23 +219,23 @@ fn unobserved(ctx: &Context<'_>) -> Option<String> {
 
 /// Reports that the server may lack acknowledged writes. All causes are published as one kind, on which older agents act
 /// too.
-fn missing_data(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibility> {
-    missing_rows(ctx).map(|why| Ineligibility::new(IneligibleKind::Filters, why)).or_else(|| filters(ctx, facts))
+fn missing_data(ctx: &Context<'_>, state: &Eligibility, facts: &ServerFacts) -> Option<Ineligibility> {
+    missing_rows(ctx, state).map(|why| Ineligibility::new(IneligibleKind::Filters, why)).or_else(|| filters(ctx, facts))
 }
 
 /// Returns why any table may lack rows, so that the server must not be read from either.
-pub(crate) fn missing_rows(ctx: &Context<'_>) -> Option<String> {
+pub(crate) fn missing_rows(ctx: &Context<'_>, state: &Eligibility) -> Option<String> {
     let unflushed = "data may be missing because the host restarted while it applied a backlog without flushing; \
          hint: run 'mysql-ha-agent rejoin --clone' (without a primary, see docs/large-data.md#backlogs)";
     let known = ctx.is_detached().then_some(DETACHED).or(flushing::was_interrupted(ctx).then_some(unflushed));
-    known.map(str::to_owned).or_else(|| skipped_transactions(ctx))
+    known.map(str::to_owned).or_else(|| state.skipped_transactions())
 }
 
-/// Describes the transactions that this replica lacks although it has received later ones.
+/// Returns the transactions that this replica lacks although it has received later ones.
 ///
 /// The primary had executed the floor and the watermark before it assigned any GTID outside them. A replica with such a
 /// GTID must therefore have them. MySQL does not check this: it silently skips events with the replica's `server_id`.
-pub(crate) fn skipped_transactions(ctx: &Context<'_>) -> Option<String> {
+fn find_gap(ctx: &Context<'_>) -> Option<GtidSet> {
     let (topology, lease) = (&ctx.topology()?.record, &ctx.lease_node()?.record);
     // The lease also covers the election, in which the gap matters most.
     let writer = topology.members.get(&lease.name).filter(|_| lease.name != ctx.me())?;
@@ -223,13 +252,7 @@ pub(crate) fn skipped_transactions(ctx: &Context<'_>) -> Option<String> {
         [&lease.watermark, &topology.durability.floor].into_iter().map(gap).find(|gap| !gap.is_empty())
     };
     // The retrieved set still lists transactions that the applier has passed, and whose GTIDs were lost since.
-    let gap = gap_in(&facts.received()).or_else(|| gap_in(&facts.executed).filter(|_| facts.commits_in_order))?;
-    Some(format!(
-        "data is missing: replication has skipped {} ({}); hint: run 'mysql-ha-agent rejoin --clone', or restore a \
-         backup with a server_id that this cluster has never used",
-        plural(gap.count(), "transaction"),
-        gap.first_intervals(3)
-    ))
+    gap_in(&facts.received()).or_else(|| gap_in(&facts.executed).filter(|_| facts.commits_in_order))
 }
 
 /// Reports filters that may have dropped data, including past replication filters ([`crate::model::filtered`]). Binary
@@ -360,12 +383,12 @@ fn nearly_full(disk_space: &DiskSpace) -> Option<Ineligibility> {
 }
 
 /// Returns why this server must not vote: it may lack writes that it acknowledged.
-pub(crate) fn cannot_vote(ctx: &Context<'_>) -> Option<String> {
+pub(crate) fn cannot_vote(ctx: &Context<'_>, state: &Eligibility) -> Option<String> {
     // The last writer's data is authoritative, whatever its filters are.
     if ctx.last_writer() == Some(ctx.me()) && !ctx.is_detached() {
         return None;
     }
-    missing_data(ctx, ctx.facts()?).map(|problem| problem.why)
+    missing_data(ctx, state, ctx.facts()?).map(|problem| problem.why)
 }
 
 /// Returns whether an agent reports that its server may lack data that its GTID set includes.

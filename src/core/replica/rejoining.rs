@@ -7,7 +7,7 @@ use super::state::Replica;
 use super::{errors, source};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
-use crate::core::eligibility::{filters, problems};
+use crate::core::eligibility::filters;
 use crate::core::local_state::LocalState;
 use crate::core::message::describe_errant;
 use crate::core::recovery::{clone, preconditions};
@@ -127,7 +127,7 @@ pub(super) fn on_request(
                 ),
             );
         }
-        if let Some(why) = problems::skipped_transactions(ctx) {
+        if let Some(why) = local.eligibility.skipped_transactions() {
             return end(false, why);
         }
         // Running threads do not show whether they skip transactions. A long download is not awaited.
