@@ -19,7 +19,7 @@ use crate::local::mysqld;
 use crate::model::action::Path;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
-use crate::model::records::Maintenance;
+use crate::model::records::{Maintenance, MemberState};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::store::lock_holder;
 use crate::zookeeper::writer::Outcome;
@@ -75,8 +75,17 @@ pub(super) async fn on(config: &Config, args: &MaintenanceArgs) -> Result<String
     let mut wait = Wait::new(args.member.timeout);
     // The operator has chosen not to fail over automatically in these cases.
     let chosen = [Readiness::Paused, Readiness::NotAutomatic].map(Readiness::code);
+    // Routers give running statements this long after the last read. It must not use up a short request.
+    let drain = config.route.drain.min(args.length.unwrap_or(Duration::MAX).min(args.member.timeout) / 4);
+    let gets_reads = |snapshot: &ClusterSnapshot| {
+        maintenance::topology_with(snapshot, name).is_ok_and(|topology| topology.members[name].state != MemberState::Na)
+    };
+    let (mut got_reads, mut last_read) = (gets_reads(&snapshot), None);
     let why = loop {
         let snapshot = tree.now();
+        if std::mem::replace(&mut got_reads, gets_reads(&snapshot)) {
+            last_read = Some(Instant::now());
+        }
         if snapshot.maintenance_of(name) != Some(&entry) {
             return Err((Exit::No, format!("{done}the request has expired, or another one has replaced it\n")));
         }
@@ -84,6 +93,9 @@ pub(super) async fn on(config: &Config, args: &MaintenanceArgs) -> Result<String
             (Some(why), _) => why,
             (None, Some(forecast)) if needs_failover && !forecast.ready && !chosen.contains(&forecast.reason) => {
                 describe(&forecast)
+            }
+            (None, _) if last_read.is_some_and(|at| at.elapsed() < drain) => {
+                "running reads get route.drain to finish".to_owned()
             }
             (None, forecast) => {
                 let until = entry.until.map(|until| format!(" until {}", until.0)).unwrap_or_default();

@@ -165,6 +165,10 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
     if name == primary {
         return None;
     }
+    let mut damage = agent.server.iter().filter(|server| server.lacks_rows).flat_map(|server| &server.ineligible);
+    if let Some(problem) = damage.find(|problem| problem.fault == IneligibleKind::Filters) {
+        return Some(format!("{name} is not back: {}", problem.why));
+    }
     let is_readable = topology.members.get(name).is_some_and(|member| member.state == MemberState::Read);
     let replicates = is_readable && agent.reason == Reason::Following && topology::receives(agent);
     let Some(server) = agent.server.as_ref().filter(|_| replicates) else {
