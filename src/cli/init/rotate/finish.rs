@@ -18,9 +18,10 @@ use crate::tls::files::Files;
 /// Returns what is left for the operator.
 pub(super) async fn finish(host: &mut Host<'_>) -> Result<String, ExitMessage> {
     let pending = Pending::read(&host.path, &host.config).map_err(|why| (Exit::Usage, why))?;
+    let progress = host.progress().await.map_err(refused)?;
     let own = host.config.rotation.clone().filter(|own| match &pending {
         Some(pending) => pending.id == own.id,
-        None => own.stage == Stage::Finished,
+        None => own.stage == Stage::Finished && !progress.has_other_than(&own.id),
     });
     let Some(own) = own else {
         return Err(refused(
@@ -28,7 +29,6 @@ pub(super) async fn finish(host: &mut Host<'_>) -> Result<String, ExitMessage> {
              'mysql-ha-agent rotate --join FILE' on the others",
         ));
     };
-    let progress = host.progress().await.map_err(refused)?;
     let unprepared = progress.behind(&own.id, Stage::Prepared).join(", ");
     if !unprepared.is_empty() {
         return Err(refused(format!(

@@ -28,6 +28,11 @@ impl Progress {
             if agent.mode == Mode::Observe {
                 return Err(format!("{name} cannot change its replication channel; hint: leave observe mode first"));
             }
+            let source = agent.server.as_ref().and_then(|server| server.source.as_ref());
+            if cluster.planned_maintenance(name).is_some() && !source.is_some_and(|it| it.io_running && it.sql_running)
+            {
+                return Err(format!("{name} is not replicating; hint: mysql-ha-agent maintenance off {name}"));
+            }
             all.insert(name.clone(), agent.rotation.clone());
         }
         Ok(Self(all))
@@ -41,6 +46,11 @@ impl Progress {
 
     fn find(&self, matches: impl Fn(&str, &Rotation) -> bool) -> Option<(&String, &Rotation)> {
         self.0.iter().find_map(|(name, own)| Some((name, own.as_ref().filter(|own| matches(name, own))?)))
+    }
+
+    /// Returns whether a host is in the middle of a rotation other than `id`.
+    pub(super) fn has_other_than(&self, id: &str) -> bool {
+        self.find(|_, own| own.id != id && own.stage < Stage::Finished).is_some()
     }
 
     /// Refuses to leave a rotation whose new secrets are in use while the old ones are too.
@@ -103,6 +113,7 @@ mod tests {
         let hosts = progress([Some(("b", Prepared)), Some(("a", Finished)), Some(("a", Finished))]);
         assert!(hosts.may_start("db2").unwrap_err().contains("--join"));
         assert_eq!((hosts.may_start("db1"), hosts.may_join("b"), hosts.may_prepare("b")), (Ok(()), Ok(()), Ok(())));
+        assert!(hosts.has_other_than("a") && !hosts.has_other_than("b"));
         assert!(hosts.may_join("a").is_err() && hosts.may_join("older").is_err());
     }
 
