@@ -394,8 +394,9 @@ fn is_readable(agent: &AgentRecord) -> bool {
     agent.server.as_ref().is_some_and(|server| server.healthy && server.errant.is_empty() && !server.writable)
 }
 
+/// A server that waits to be cloned has stopped replicating, and is about to lose all rows.
 fn lacks_rows(agent: &AgentRecord) -> bool {
-    agent.server.as_ref().is_some_and(|server| server.lacks_rows)
+    agent.reason == Reason::Rebuilding || agent.server.as_ref().is_some_and(|server| server.lacks_rows)
 }
 
 /// Returns whether the IO thread of an agent's server is running.

@@ -543,3 +543,10 @@ fn skipped_transactions_are_reported_until_they_are_executed() {
     world.facts().executed = gtids(9).union(&skipped);
     assert!(!world.step().lacks_rows);
 }
+
+#[test]
+fn a_replica_gets_no_reads_while_it_prepares_to_clone() {
+    let mut world = primary();
+    world.view.snapshot.agents.get_mut("db2").unwrap().record.reason = Reason::Rebuilding;
+    assert_eq!(topology(&world.step()).unwrap().members["db2"].state, MemberState::Na);
+}
