@@ -141,7 +141,9 @@ pub(super) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
         None => None,
     };
     // A replica may not have applied the accounts yet.
-    let may_arrive = args.join.is_some() && primary.is_some() && login_error.is_none() && !server.sources.is_empty();
+    let is_member = cluster.topology.record().is_some_and(|topology| topology.members.contains_key(&config.name));
+    let may_arrive =
+        args.join.is_some() && !is_member && primary.is_some() && login_error.is_none() && !server.sources.is_empty();
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     let accounts = loop {
         let accounts =

@@ -88,7 +88,7 @@ fn check_allowed(
         return Err(format!("a clone is already in progress: {}", agent.detail));
     }
     let server =
-        agent.server.as_ref().ok_or("the agent has not connected to MySQL yet; hint: check that mysqld is running")?;
+        agent.server.as_ref().ok_or_else(|| format!("the agent has not connected to MySQL yet: {}", agent.detail))?;
     if server.writable {
         let role = match topology.primary.as_ref() == Some(&node.name) {
             true => "the primary; hint: run 'mysql-ha-agent promote' first",

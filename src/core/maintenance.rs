@@ -201,6 +201,9 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
 pub(crate) fn needs_operator(snapshot: &ClusterSnapshot, name: &str) -> bool {
     snapshot.agents.get(name).map(|agent| &agent.record).is_some_and(|agent| {
         let reasons = [Reason::WaitingForRejoin, Reason::Diverged, Reason::ReplicationBroken, Reason::NotMember];
-        reasons.contains(&agent.reason) || (agent.reason == Reason::Following && problems::lacks_data(agent))
+        let is_locked_out = agent.detail.contains("access denied");
+        is_locked_out
+            || reasons.contains(&agent.reason)
+            || (agent.reason == Reason::Following && problems::lacks_data(agent))
     })
 }

@@ -13,7 +13,8 @@ pub enum MysqlError {
     /// The server is alive but rejects the login.
     #[error(
         "{at}: access denied ({message}); \
-         hint: check mysql.user and mysql.password, and that the account is not locked or expired"
+         hint: check mysql.user and mysql.password, and that the account is not locked or expired; \
+         hint: if a backup has restored an older password, run 'mysql-ha-agent init' on that host"
     )]
     AccessDenied { at: String, message: String },
     /// A certificate is invalid, or the two sides disagree on using TLS.

@@ -586,6 +586,7 @@ impl Plan {
             }
             _ => input.tls.is_some(),
         };
+        let is_confirmed = primary(input.cluster, &input.config.name).is_some() && input.login_error.is_none();
         let mut users = Vec::new();
         let mut statements = Vec::new();
         for (index, (user, password)) in wanted.iter().enumerate() {
@@ -606,6 +607,12 @@ impl Plan {
                 Some(Account::Foreign) if self.is_cloned(input) && !is_shadowed => {
                     let (user, password) = (literal(user), literal(password.reveal()));
                     statements.push(format!("ALTER USER {user}@'%' IDENTIFIED BY {password} ACCOUNT UNLOCK"));
+                }
+                // A restored backup has the password of its time. The primary has accepted ours.
+                Some(Account::Foreign) if self.role == Role::Member && is_confirmed => {
+                    let (user, password) = (literal(user), literal(password.reveal()));
+                    let reset = |host| format!("ALTER USER IF EXISTS {user}@'{host}' IDENTIFIED BY {password}");
+                    statements.extend(["%", "localhost"].map(reset));
                 }
                 Some(Account::Foreign) => {
                     let other = if is_agent { "--set mysql.user=NAME" } else { "another name for that host" };

@@ -92,3 +92,26 @@ async fn replica_is_backed_up_and_restored() {
     run(db3, "mysql-ha-agent promote db3");
     db3.ask("INSERT INTO app.later VALUES (1)");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn backup_from_before_a_rotation_is_restored() {
+    let zookeeper = zookeeper::Server::start().await;
+    let [db1, db2, db3] = &cluster(&zookeeper);
+    let writer = Writer::start(db1.mysql.port).await;
+    run(db3, &block_in("sh", &["--dump-replica"]));
+    run(db1, "mysql-ha-agent rotate");
+    for host in [db2, db3] {
+        let new = db1.machine.path("/etc/mysql-ha-agent/agent.secrets.new");
+        std::fs::copy(new, host.machine.path("/root/agent.secrets.new")).unwrap();
+        run(host, "mysql-ha-agent rotate --join agent.secrets.new");
+    }
+    for host in [db2, db1, db3] {
+        run(host, "mysql-ha-agent rotate --finish");
+    }
+    let restore = block_in("sh", &["--reason restore"]);
+    run(db3, &format!("({restore}) 2>&1 | tail -n 5 | grep \"run 'mysql-ha-agent init'\""));
+    run(db3, "mysql-ha-agent init");
+    has_rows(db3, writer.stop().await);
+    run(db3, "mysql-ha-agent promote db3");
+}
