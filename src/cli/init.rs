@@ -111,7 +111,7 @@ pub(super) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
     if tree.denies_writes().await == Some(true) {
         return Err(refused(format!(
             "the cluster '{}' already exists in ZooKeeper, with another password; hint: to join it, use --join with \
-             its secrets file, which must have the zookeeper.auth.password of a member's agent.yaml; hint: for a new \
+             its current secrets file, which must have the zookeeper.auth.password of a member's agent.yaml; hint: for a new \
              cluster, choose another name",
             config.cluster
         )));

@@ -150,6 +150,9 @@ fn mistakes_are_refused_and_a_failover_between_the_steps_works() {
         rotate(cluster, "db2", "--only agent,replication --tls").await.expect_code(0);
         refused("db3", "", "--join").await;
         refused("db2", "--finish", "db1, db3").await;
+        let add = ["init", "--replicas", "db4=127.0.0.1", "--defaults-file", "/dev/null"];
+        let added = cluster.subcommand("db1", &add).await.expect_code(5);
+        assert!(added.stderr.contains("rotate --finish"), "{added:?}");
         assert!(cluster.subcommand("db2", &["check", "--json"]).await.has_finding("rotation", "warn"));
         for host in ["db3", "db1"] {
             rotate(cluster, host, "--join agent.secrets.new").await.expect_code(0);

@@ -183,7 +183,8 @@ pub(super) async fn accounts(
 /// disk yet.
 pub(super) async fn agent_login(config: &Config, peers: &[&AgentRecord], ca: Option<&str>) -> Result<(), String> {
     for peer in peers {
-        let hint = format!("copy mysql.password from {}'s agent.yaml into the secrets file", peer.name);
+        let hint =
+            format!("use the current secrets file; its mysql.password must be that in {}'s agent.yaml", peer.name);
         try_login(config, peer, (config.mysql.user.as_str(), &config.mysql.password), ca, &hint).await?;
     }
     Ok(())

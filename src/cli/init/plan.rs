@@ -14,7 +14,7 @@ use super::layout::{self, Read, config_option};
 use super::settings::{replication_user, secrets_path};
 use crate::cli::args::InitArgs;
 use crate::config::{Config, Secret};
-use crate::model::records::{AgentRecord, DurabilityMode, Mode};
+use crate::model::records::{AgentRecord, DurabilityMode, Mode, Stage};
 use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::mysql::connect::literal;
 use crate::mysql::provision::{self, Server};
@@ -635,6 +635,13 @@ impl Plan {
                 statements.push(format!("ALTER USER {}@'%' REQUIRE SSL", literal(user)));
             }
         }
+        // A new account would get only one of the two passwords.
+        let mut rotations = input.cluster.agents.values().filter_map(|node| node.record.rotation.as_ref());
+        if is_primary && !users.is_empty() && rotations.any(|rotation| rotation.stage != Stage::Finished) {
+            return Err(
+                "a rotation is in progress; hint: run 'mysql-ha-agent rotate --finish' on each host first".to_owned()
+            );
+        }
         if !users.is_empty() {
             let scope = if is_primary { "replicated" } else { "not logged" };
             let text = format!("create the MySQL accounts {} ({scope})", users.join(", "));
@@ -711,9 +718,9 @@ impl Plan {
             let secrets = secrets_path(input.path);
             let has_secrets = input.secrets.is_some() || (input.read)(&secrets).is_some();
             // A new host needs a certificate, and agent.yaml lacks the CA's key.
-            let is_elsewhere = !has_secrets && input.server.certificate.ends_with("mysql-ha-cert.pem");
+            let is_elsewhere = !has_secrets && authority::is_issued(&input.server.certificate);
             let file = if has_secrets || is_elsewhere { secrets.as_path() } else { input.path };
-            let from = if is_elsewhere { " from the host on which you created the cluster" } else { "" };
+            let from = if is_elsewhere { " from the host that ran the first init or the last rotate" } else { "" };
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             let hosts = if hosts.is_empty() { "each other host".to_owned() } else { hosts.join(", ") };
             let clone = if self.role == Role::Primary && is_adoptable(input.server) { "" } else { " --clone" };

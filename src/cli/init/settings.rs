@@ -218,7 +218,7 @@ impl Draft {
         let ca_name = settings.text("mysql.tls.ca_file").and_then(|file| Path::new(file).file_name());
         if is_members_file && authority.is_none() && ca_name == path.with_extension("ca.pem").file_name() {
             return Err("this cluster uses --tls, and a member's agent.yaml lacks the CA's key; hint: join with \
-                 agent.secrets from the host on which you created the cluster"
+                 agent.secrets from the host that ran the first init or the last rotate"
                 .to_owned());
         }
         if secrets.is_some() && args.join.is_none() {

@@ -435,7 +435,7 @@ fn a_later_primary_names_the_file_that_has_the_ca() {
     let next = |host: &Host| host.plan("--replicas db4").unwrap().next.remove(0);
     assert!(next(&host).ends_with("--join agent.yaml --clone"));
     host.server.certificate = "/var/lib/mysql/mysql-ha-cert.pem".to_owned();
-    assert!(next(&host).contains("you created the cluster") && next(&host).ends_with("--join agent.secrets --clone"));
+    assert!(next(&host).contains("the first init") && next(&host).ends_with("--join agent.secrets --clone"));
 }
 
 #[test]
