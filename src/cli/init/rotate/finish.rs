@@ -47,7 +47,7 @@ pub(super) async fn finish(host: &mut Host<'_>) -> Result<String, ExitMessage> {
             Ok(format!("Rotation {} is complete. Delete the copies of the secrets file that you made.\n", own.id))
         }
         hosts => Ok(format!(
-            "{} uses the new secrets. The old passwords work until you have run this command on {hosts}.\n",
+            "{} uses the new secrets. The old ones work until you have run this command on {hosts}.\n",
             host.config.name
         )),
     }
