@@ -550,3 +550,16 @@ fn a_replica_gets_no_reads_while_it_prepares_to_clone() {
     world.view.snapshot.agents.get_mut("db2").unwrap().record.reason = Reason::Rebuilding;
     assert_eq!(topology(&world.step()).unwrap().members["db2"].state, MemberState::Na);
 }
+
+/// The primary logged a GTID with another UUID just before its crash. db3 leads, and has changed its source to fetch.
+#[test]
+fn a_voter_stays_while_the_leader_that_vouched_for_its_gtids_fetches() {
+    let received = gtids(9).union(&format!("{}:1", uuid("db9")).parse().unwrap());
+    let mut world = vacant().lock(1, "db3", 9).lock(2, "db2", 9);
+    world.topology().durability.floor = gtids(1);
+    world.facts().executed = received.clone();
+    world.agent("db3").source.as_mut().unwrap().server_uuid = Some(uuid("db2"));
+    assert_eq!(world.clone().step().outcome.reason, Reason::Diverged);
+    world.view.snapshot.locks.values_mut().for_each(|lock| lock.record.received = received.clone());
+    assert_eq!(world.step().outcome.reason, Reason::AnotherLeads);
+}

@@ -78,13 +78,14 @@ fn why_unhealthy<'a>(ctx: &Context<'a>) -> &'a str {
 /// There may be no comparison with a primary, if the agent restarted or the server returned too late. The leader still
 /// must not fetch an earlier primary's unacknowledged commits. So everything is errant except the floor, the watermark,
 /// no-ops, GTIDs with the last writer's UUID, announced heartbeat copies, and what the last writer's other replicas
-/// also have. The last two cover copies that reached replicas before any watermark.
+/// also have. The last two cover copies that reached replicas before any watermark. A vote has passed this check, and
+/// still vouches for its GTIDs once the voter has changed its source to fetch.
 fn errant_transactions(ctx: &Context<'_>) -> Option<GtidSet> {
     let compared = ctx.disqualifying_errant(&ctx.view.server.errant);
     if !compared.is_empty() {
         return Some(compared);
     }
-    let topology = &ctx.topology()?.record;
+    let (topology, version) = ctx.topology().map(|topology| (&topology.record, topology.version))?;
     let floor = &topology.durability.floor;
     let writer = topology.members.get(ctx.last_writer()?)?;
     // Without a floor, the history from before adoption is unknown.
@@ -99,6 +100,9 @@ fn errant_transactions(ctx: &Context<'_>) -> Option<GtidSet> {
     let extra = replicas
         .filter_map(|agent| agent.server.as_ref())
         .fold(extra, |extra, server| extra.subtract(&server.received()));
+    let votes = ctx.view.snapshot.locks.values().map(|lock| &lock.record);
+    let votes = votes.filter(|vote| vote.topology_version == version && vote.name != ctx.me());
+    let extra = votes.fold(extra, |extra, vote| extra.subtract(&vote.received));
     (!extra.is_empty()).then_some(extra)
 }
 
