@@ -67,7 +67,8 @@ impl Eligibility {
         let Some(facts) = ctx.facts() else { return };
         self.skipped = find_gap(ctx).unwrap_or_default().union(&self.skipped).subtract(&facts.executed);
         // A forced promotion may have given them up.
-        if let Some(lease) = ctx.lease_node().filter(|lease| !lease.record.watermark.is_empty()) {
+        let lease = ctx.lease_node().filter(|lease| !lease.record.watermark.is_empty());
+        if let Some(lease) = lease.filter(|_| !self.skipped.is_empty()) {
             let floor = ctx.topology().map(|topology| topology.record.durability.floor.clone()).unwrap_or_default();
             self.skipped = self.skipped.intersection(&lease.record.watermark.union(&floor));
         }
