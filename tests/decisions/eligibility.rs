@@ -340,6 +340,11 @@ fn cluster_wide_problems_only_lower_the_priority() {
     assert_eq!(priority(behind(12, true)), 0, "the applier is applying the last three transactions");
     assert_eq!(priority(behind(12, false)), 100, "the applier has stopped with a backlog");
     assert_eq!(priority(behind(1_000, true)), 100, "the backlog is too large");
+    let cannot_fetch = |w: &mut World| {
+        let source = w.agent("db3").source.as_mut().unwrap();
+        (source.address, source.error) = (address("db2"), Some("error 1236".into()));
+    };
+    assert_eq!(priority(vacant().with(cannot_fetch)), 100, "db3 has failed to fetch from this server");
 }
 
 /// The agents cannot tell which replica's address is wrong. The primary's is right, since replicas connect to it.

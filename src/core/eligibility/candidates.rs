@@ -160,7 +160,12 @@ pub(crate) fn other_eligible<'a>(ctx: &Context<'a>, topology: &Topology) -> Opti
 
 /// Returns whether an agent has no eligibility problems and could be promoted automatically.
 fn is_eligible(ctx: &Context<'_>, topology: &Topology, agent: &AgentRecord) -> bool {
-    allows_promotion(agent)
+    // A leader that has failed to fetch from us cannot finish the election.
+    let source = agent.server.as_ref().and_then(|server| server.source.as_ref());
+    let source =
+        source.filter(|source| source.address == ctx.view.config.address && ctx.last_writer() != Some(ctx.me()));
+    source.is_none_or(|source| source.error.is_none())
+        && allows_promotion(agent)
         && agent.mode == Mode::Automatic
         && can_vote(ctx, agent)
         && agent.server.as_ref().is_some_and(|server| server.ineligible.is_empty() && catches_up(server))
