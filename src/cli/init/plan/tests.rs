@@ -434,8 +434,12 @@ fn a_later_primary_names_the_file_that_has_the_ca() {
     host.files.insert(DEFAULT_PATH.into(), String::new());
     let next = |host: &Host| host.plan("--replicas db4").unwrap().next.remove(0);
     assert!(next(&host).ends_with("--join agent.yaml --clone"));
-    host.server.certificate = "/var/lib/mysql/mysql-ha-cert.pem".to_owned();
-    assert!(next(&host).contains("the first init") && next(&host).ends_with("--join agent.secrets --clone"));
+    for name in ["mysql-ha-cert.pem", "mysql-ha-2026-12-27-0a1b2c3d-cert.pem"] {
+        host.server.certificate = format!("/var/lib/mysql/{name}");
+        let next = next(&host);
+        assert!(next.contains("from the host that ran the first init or the last rotate"), "{next}");
+        assert!(next.ends_with("--join agent.secrets --clone"), "{next}");
+    }
 }
 
 #[test]
