@@ -230,7 +230,7 @@ pub struct InitArgs {
     #[arg(long, help_heading = "First host")]
     pub bootstrap: bool,
 
-    /// Join a cluster, with a copy of the first host's secrets file
+    /// Join a cluster, with a copy of its current secrets file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["cluster", "zookeeper", "tls", "bootstrap"], help_heading = "Other hosts")]
     pub join: Option<PathBuf>,
 

@@ -5,7 +5,8 @@
 //! administrators could write. The hazards and their rules:
 //!
 //! - A probe may see the gap. S4 does not fence while the action may be running (`is_loading`).
-//! - The guard may see the gap. Its fence is harmless, and rule F5 clears `offline_mode` if it was set.
+//! - The guard may see the gap and fence the server. Nothing prevents that: `offline_mode` turns clients away until
+//!   rule F5 clears it, and the action is retried.
 //! - A long applier transaction could block `super_read_only` until a fence kills mysqld. The applier is therefore
 //!   stopped meanwhile, but never during a long transaction.
 //! - The action could undo a former primary's fence. `super_read_only` is disabled only while another member is
