@@ -2,7 +2,7 @@
 //!
 //! | Module | Content |
 //! | --- | --- |
-//! | [`crate::core::fencing::guard`] | the pure decisions (rules G0 to G12) |
+//! | [`crate::core::fencing::guard`] | the pure decisions (rules G0 to G13) |
 //! | [`run`] | the control loop, signals and logging |
 //! | [`files`] | reading the lease file and the membership marker |
 //! | [`hook`] | `hooks.fenced` |
@@ -62,7 +62,8 @@
 //! 15. **The cluster is paused.** The lease lasts as long as the pause (`crate::core::policy`), and its expiry is in
 //!     the file as usual.
 //! 16. **The server is a replica.** It is already read-only (G11). The guard leaves its semi-sync enabled, or a
-//!     ZooKeeper outage would block every commit (`docs/hazards.md#6-incomplete-eviction`).
+//!     ZooKeeper outage would block every commit (`docs/hazards.md#6-incomplete-eviction`). Its agent may
+//!     lift `super_read_only` to load plugins, so the guard allows 2 s of that while `read_only` stays on (G13).
 //! 17. **The guard is killed or stopped.** It holds nothing that others need. The agent notices through a lock
 //!     ([`crate::host::presence`]) and reports it in `agents/<name>`, `status` and `check`.
 //! 18. **The guard hangs.** systemd's watchdog restarts it.

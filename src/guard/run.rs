@@ -23,7 +23,7 @@ use crate::local::target::own_target;
 use crate::model::reason::Reason;
 use crate::model::time::{Moment, in_ms};
 use crate::mysql::error::MysqlError;
-use crate::mysql::fence::{Fence, Fenced, KEEPALIVE, Report, keepalive_timeout};
+use crate::mysql::fence::{Fence, Fenced, KEEPALIVE, Report, State, keepalive_timeout};
 use crate::store::ExitRecord;
 
 /// The probe timeout, including any login.
@@ -234,8 +234,8 @@ impl Guard {
 
     async fn probe(&mut self, limit: Duration) -> Answer {
         match self.fence.read_state(limit).await {
-            Ok((true, uuid)) => Answer::ReadOnly { uuid },
-            Ok((false, uuid)) => Answer::Writable { uuid },
+            Ok(State { fenced: true, uuid, .. }) => Answer::ReadOnly { uuid },
+            Ok(State { read_only, uuid, .. }) => Answer::Writable { uuid, admins_only: read_only },
             // During shutdown mysqld refuses connections but still completes commits. It is down only once it exits.
             Err(MysqlError::Refused { .. }) if !self.fence.process_is_alive() => Answer::Down,
             Err(fault) => Answer::Unresponsive(fault.to_string()),

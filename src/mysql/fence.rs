@@ -38,7 +38,19 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 const READ_ONLY: &str = "SET GLOBAL super_read_only = ON";
 const OFFLINE: &str = "SET GLOBAL offline_mode = ON";
-const STATE: &str = "SELECT @@server_uuid AS uuid, @@global.super_read_only AND @@global.read_only AS closed";
+const STATE: &str =
+    "SELECT @@server_uuid AS uuid, @@global.super_read_only AS super_read_only, @@global.read_only AS read_only";
+
+/// Who may write to the server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct State {
+    /// `super_read_only` is in effect, so nobody may.
+    pub fenced: bool,
+    /// `read_only` is on, so at most administrators may.
+    pub read_only: bool,
+    /// `@@server_uuid`.
+    pub uuid: String,
+}
 
 /// The server's state after a fence.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -176,10 +188,11 @@ impl Fence {
         self.control_conn.retarget_next(local);
     }
 
-    /// Whether the server is read-only, and its `server_uuid`.
-    pub async fn read_state(&mut self, limit: Duration) -> Result<(bool, String), MysqlError> {
+    /// Reads the server's state within `limit`.
+    pub async fn read_state(&mut self, limit: Duration) -> Result<State, MysqlError> {
         let row = self.control_conn.row(STATE, limit).await?;
-        Ok((row.is_on("closed"), row.text_or_empty("uuid")))
+        let read_only = row.is_on("read_only");
+        Ok(State { fenced: read_only && row.is_on("super_read_only"), read_only, uuid: row.text_or_empty("uuid") })
     }
 
     /// Whether the process is known and has not exited.
@@ -207,7 +220,9 @@ impl Fence {
             state = self.read_state(probe_timeout).await;
         }
         match state {
-            Ok((true, _)) => return Report { fenced: Fenced::ReadOnly, fenced_after: Some(start.elapsed()), ..report },
+            Ok(State { fenced: true, .. }) => {
+                return Report { fenced: Fenced::ReadOnly, fenced_after: Some(start.elapsed()), ..report };
+            }
             // An exit alone is not enough. An unwatched mysqld may be listening, and must be fenced without a pid.
             Err(MysqlError::Refused { .. }) if exited || mysqld.is_some_and(is_disconnected) => {
                 return Report { fenced: Fenced::Dead, fenced_after: Some(Duration::ZERO), ..report };
@@ -219,7 +234,7 @@ impl Fence {
         if self.disable_writes(deadlines, mysqld, &needed, &mut report).await {
             // Another client may have undone it. Only an explicit OFF counts, not a failed query.
             let remaining = deadline(FenceStep::KillSessions).saturating_duration_since(Instant::now());
-            if self.read_state(remaining).await.map_or(true, |(read_only, _)| read_only) {
+            if self.read_state(remaining).await.map_or(true, |state| state.fenced) {
                 report.fenced = Fenced::ReadOnly;
                 report.fenced_after = Some(start.elapsed());
                 return report;

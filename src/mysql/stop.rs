@@ -51,7 +51,7 @@ impl Fence {
         let deadline = |fence_step| start + step_deadline(&steps, fence_step);
         let mut report = Report::new();
         // Do not disconnect the clients of a server that is already read-only.
-        if !self.read_state(step_deadline(&steps, FenceStep::ReadOnly)).await.is_ok_and(|(read_only, _)| read_only) {
+        if !self.read_state(step_deadline(&steps, FenceStep::ReadOnly)).await.is_ok_and(|state| state.fenced) {
             let deadlines =
                 [deadline(FenceStep::ReadOnly), deadline(FenceStep::Offline), deadline(FenceStep::KillSessions)];
             self.disable_writes(deadlines, mysqld, &|| true, &mut report).await;

@@ -169,7 +169,7 @@ impl World {
             (true, true) => Answer::Unresponsive("no answer".into()),
             // As in the real fence, a server whose read-only statement is blocked counts as writable.
             _ if server.super_read_only => Answer::ReadOnly { uuid: uuid(i) },
-            _ => Answer::Writable { uuid: uuid(i) },
+            _ => Answer::Writable { uuid: uuid(i), admins_only: false },
         }
     }
 

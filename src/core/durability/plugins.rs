@@ -1,12 +1,11 @@
 //! Loads missing semi-sync plugins at runtime. Otherwise an adopted `lossless` cluster would stay degraded until each
 //! mysqld was restarted with `packaging/mysql-ha.cnf`.
 //!
-//! `super_read_only` prevents that, so a replica disables it for a few milliseconds. `read_only` stays on, and only
+//! `super_read_only` prevents that, so a replica disables it for a fraction of a second. `read_only` stays on, and only
 //! administrators could write. The hazards and their rules:
 //!
 //! - A probe may see the gap. S4 does not fence while the action may be running (`is_loading`).
-//! - The guard may see the gap and fence the server. Nothing prevents that: `offline_mode` turns clients away until
-//!   rule F5 clears it, and the action is retried.
+//! - The guard may see the gap. It fences only after 2 s (G13), and the action is then retried.
 //! - A long applier transaction could block `super_read_only` until a fence kills mysqld. The applier is therefore
 //!   stopped meanwhile, but never during a long transaction.
 //! - The action could undo a former primary's fence. `super_read_only` is disabled only while another member is

@@ -12,6 +12,10 @@ use super::tracking::{FenceProgress, FenceReport, GuardReport, Killed, LeaseId};
 use crate::model::reason::Reason;
 use crate::model::time::Moment;
 
+/// How long administrators may write to a server without a lease. A replica's agent needs a fraction of this to load
+/// plugins (`core::durability::plugins`), and a fence would turn that replica's readers away.
+const ADMIN_GRACE: Duration = Duration::from_secs(2);
+
 /// The last content of the lease file. A file from another boot is ignored, because its monotonic times are invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lease {
@@ -44,6 +48,8 @@ pub enum Answer {
     Writable {
         /// `@@server_uuid`.
         uuid: String,
+        /// Whether `read_only` is still on.
+        admins_only: bool,
     },
     /// mysqld has exited or is not listening.
     Down,
@@ -55,7 +61,7 @@ impl std::fmt::Display for Answer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::ReadOnly { uuid } => write!(f, "read-only ({uuid})"),
-            Self::Writable { uuid } => write!(f, "writable ({uuid})"),
+            Self::Writable { uuid, .. } => write!(f, "writable ({uuid})"),
             Self::Down => f.write_str("down"),
             Self::Unresponsive(why) => f.write_str(why),
         }
@@ -82,6 +88,8 @@ pub struct GuardState {
     pub uuid: Option<String>,
     /// Whether the last answer was [`Answer::Down`]. `None` before the first answer.
     pub down: Option<bool>,
+    /// When the server was first found writable since it was last seen read-only or down.
+    pub writable_since: Option<Moment>,
     /// Whether a fence report existed before the current fence started.
     pub had_report: bool,
     /// The state that is persisted for the agent and the next guard.
@@ -139,6 +147,7 @@ impl GuardState {
     pub fn fence_ended(&mut self, result: FenceResult, lease: Option<LeaseId>, now: Moment) {
         if matches!(result, FenceResult::NothingToDo | FenceResult::Fenced) {
             self.prove(lease);
+            self.writable_since = None;
         }
         match result {
             // Someone else set read-only, unless an earlier fence of ours failed or was interrupted.
@@ -165,6 +174,11 @@ impl GuardState {
 
     fn record_answer(&mut self, answer: &Answer, expired: Option<&LeaseId>, now: Moment) {
         self.down = Some(*answer == Answer::Down);
+        self.writable_since = match answer {
+            Answer::Writable { .. } => self.writable_since.or(Some(now)),
+            Answer::Unresponsive(_) => self.writable_since,
+            Answer::ReadOnly { .. } | Answer::Down => None,
+        };
         // mysqld has been restarted since we killed it.
         if matches!(answer, Answer::ReadOnly { .. } | Answer::Writable { .. }) {
             self.report.killed = None;
@@ -180,7 +194,7 @@ impl GuardState {
                     report.state = FenceProgress::Returned(now);
                 }
             }
-            Answer::Writable { uuid } => {
+            Answer::Writable { uuid, .. } => {
                 self.uuid = Some(uuid.clone());
                 self.report.fence_report = None;
             }
@@ -225,6 +239,7 @@ pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdic
     }
     let unproven = expired.filter(|expired| state.report.proven.as_ref() != Some(expired));
     let fence = |lease| Action::Fence { within: escalation::time_for(inputs.budget, until, now), lease };
+    let within_grace = state.writable_since.is_some_and(|since| now < since + ADMIN_GRACE);
     match (&inputs.answer, unproven) {
         // The fence queries the server first anyway, so skip the extra round trip.
         (None, Some(lease)) if state.down == Some(false) => {
@@ -241,6 +256,9 @@ pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdic
         // With an unreadable marker, only a lease shows that the server is managed.
         (Some(Answer::Writable { .. }), None) if inputs.marker == Marker::Unknown && until.is_none() => {
             warning("G9", "cannot determine whether the server is managed", Action::Wait(None))
+        }
+        (Some(Answer::Writable { admins_only: true, .. }), None) if within_grace => {
+            verdict("G13", "no lease, and super_read_only is off; read_only is still on", Action::Wait(None))
         }
         (Some(Answer::Writable { .. }), lease) => {
             verdict("G10", "the server was found writable without a valid lease", fence(lease))
@@ -272,7 +290,7 @@ mod tests {
     }
 
     fn writable() -> Option<Answer> {
-        Some(Answer::Writable { uuid: UUID.into() })
+        Some(Answer::Writable { uuid: UUID.into(), admins_only: false })
     }
 
     fn read_only() -> Option<Answer> {
@@ -355,6 +373,18 @@ mod tests {
     }
 
     #[test]
+    fn replica_may_briefly_lift_super_read_only() {
+        let lifted = |lease| inputs(lease, Some(Answer::Writable { uuid: UUID.into(), admins_only: true }));
+        let mut state = connected_guard();
+        assert_eq!(rule(&mut state, &lifted(None), 5), "G13");
+        assert_eq!(rule(&mut state, &inputs(None, read_only()), 6), "G11");
+        assert_eq!(rule(&mut state, &lifted(None), 20), "G13", "each time counts separately");
+        assert_eq!(rule(&mut state, &inputs(None, Some(Answer::Unresponsive(String::new()))), 21), "G8");
+        assert!(fences(&mut state, &lifted(None), 22));
+        assert!(fences(&mut connected_guard(), &lifted(Some(lease(Some(10)))), 9), "a former primary gets no grace");
+    }
+
+    #[test]
     fn unresponsive_server_is_fenced_after_expiry_unless_proven_read_only() {
         let unresponsive = Some(Answer::Unresponsive("no answer".into()));
         let mut state = GuardState::default();
@@ -379,7 +409,7 @@ mod tests {
                 assert!(!fences(&mut connected_guard(), &observe, 20), "observe");
                 let mut other_server = GuardState { uuid: Some("another".into()), ..connected_guard() };
                 let answer = answer.map(|answer| match answer {
-                    Answer::Writable { .. } => Answer::Writable { uuid: "another".into() },
+                    Answer::Writable { .. } => Answer::Writable { uuid: "another".into(), admins_only: false },
                     other => other,
                 });
                 assert!(!fences(&mut other_server, &inputs(lease.clone(), answer), 20), "another server_uuid");

@@ -240,7 +240,10 @@ async fn pending_read_only_does_not_count_as_fenced() {
         let other = hanging(&server, &server.root(), label, "Waiting for global read lock").await;
         holder.run("REPLACE INTO app.locked VALUES (1)", LONG).await.expect("the lock holder can still write");
         let mut fence = fence_of(&server, true).await;
-        assert!(!fence.read_state(LONG).await.unwrap().0, "{label}: a pending read-only was reported as effective");
+        assert!(
+            !fence.read_state(LONG).await.unwrap().fenced,
+            "{label}: a pending read-only was reported as effective"
+        );
         // Half the budget suffices, because the earlier steps only time out.
         let report = fence.escalate(BUDGET / 2, || true).await;
         assert_eq!(
@@ -249,7 +252,7 @@ async fn pending_read_only_does_not_count_as_fenced() {
             "{label}: {report:?}"
         );
         holder.run("INSERT INTO app.locked VALUES (2)", LONG).await.expect_err("the lock holder was killed");
-        assert!(fence.read_state(LONG).await.unwrap().0, "{label}: {report:?}");
+        assert!(fence.read_state(LONG).await.unwrap().fenced, "{label}: {report:?}");
         // Wait for the statement, so that it cannot affect the next case.
         let _ = other.await.unwrap();
         server.reopen().await;
@@ -324,7 +327,7 @@ async fn a_reload_changes_the_account_and_not_the_server() {
     server.root_runs(&["ALTER USER agent IDENTIFIED BY 'rotated'"]).await;
     fence.retarget(&Target::new(Location::Socket("/no/such/socket".into()), "agent", "rotated"));
     server.kill_sessions_of("agent").await;
-    assert_eq!(fence.read_state(LONG).await.unwrap().1, server.uuid().await);
+    assert_eq!(fence.read_state(LONG).await.unwrap().uuid, server.uuid().await);
 }
 
 /// `fencing.command` runs first. SIGKILL follows if it fails, hangs or falsely reports success.
