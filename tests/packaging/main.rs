@@ -475,6 +475,8 @@ fn hands_over_to_a_second_server(machine: &Machine, zookeeper: u16) {
     let fields = format!("EVENT=done PEER=127.0.0.1:{} _SYSTEMD_UNIT=mysql-ha-agent.service", two.port);
     wait_for("the journal identifies the server", || recorded(machine, &fields));
 
+    // The unit has announced a shutdown that does not follow.
+    machine.shell("mysql-ha-agent maintenance off db1");
     wait_for("db1 is the primary again", || machine.attempt("mysql-ha-agent promote db1"));
     machine.shell("systemctl disable --now mysql-ha-agent@two mysql-ha-guard@two");
     wait_for("the second server has left", || machine.attempt(&format!("mysql-ha-agent leave --config {file}")));
