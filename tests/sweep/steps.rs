@@ -85,8 +85,17 @@ impl Applied {
         self.background.shutdown().await;
         kill(admin, std::mem::take(&mut self.background_ids)).await;
         let mut errors = Vec::new();
+        let host = std::sync::Arc::clone(&admin.host);
         for step in split(&self.undo.clone()) {
+            // An evicted replica's agent restarts the IO thread at about this time, which would fail the change.
+            let changes_channel = keyword(step).0 == "change";
+            if changes_channel {
+                host.signal_if_running(Kind::Agent, Signal::STOP);
+            }
             errors.extend(self.step(cluster, step, admin).await.err().map(|error| format!("{step}: {error}")));
+            if changes_channel {
+                host.signal_if_running(Kind::Agent, Signal::CONT);
+            }
         }
         self.release(admin).await;
         errors
