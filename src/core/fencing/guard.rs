@@ -381,7 +381,7 @@ mod tests {
         assert_eq!(rule(&mut state, &lifted(None), 20), "G13", "each time counts separately");
         assert_eq!(rule(&mut state, &inputs(None, Some(Answer::Unresponsive(String::new()))), 21), "G8");
         assert!(fences(&mut state, &lifted(None), 22));
-        assert!(fences(&mut connected_guard(), &lifted(Some(lease(Some(10)))), 9), "a former primary gets no grace");
+        assert!(fences(&mut connected_guard(), &lifted(Some(lease(Some(10)))), 9), "an expiring lease gets no grace");
     }
 
     #[test]
