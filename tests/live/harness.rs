@@ -60,20 +60,42 @@ fn replication_and_semi_sync_work() {
 #[test]
 #[ignore = "needs servers"]
 fn a_paused_writer_has_nothing_in_flight() {
+    const WATCHED: Duration = Duration::from_millis(300);
     support::run("paused", async |sandbox| {
         let cluster = Cluster::start(&sandbox, ClusterOptions { hosts: 2, ..ClusterOptions::default() }).await;
         let writer = Writer::start(&cluster, WriterOptions { workers: 4, rate: None, ..fixed("db1") });
         writer.wait_for_acknowledged(200).await;
+        let db1 = cluster.host("db1");
+
+        // The lock keeps a write of each worker in flight.
+        let lock = db1.hold("LOCK TABLES app.t WRITE").await;
+        let blocked = "SELECT COUNT(*) FROM performance_schema.processlist \
+            WHERE STATE = 'Waiting for table metadata lock'";
+        wait_for("every worker waits for the lock", LIMIT, async || match db1.value::<u64>(blocked).await {
+            4 => Ok(()),
+            count => Err(format!("{count} wait")),
+        })
+        .await;
+        let early = tokio::time::timeout(WATCHED, writer.pause_between_writes()).await;
+        assert!(early.is_err(), "the pause began with writes in flight");
+        lock.disconnect().await.expect("the lock can be released");
+
         let paused = writer.pause_between_writes().await;
-        cluster.host("db1").kill(Kind::Mysqld);
+        let (acknowledged, failed, unknown) = writer.so_far().counts();
+        assert_eq!((failed, unknown), (0, 0), "a write has not completed");
+        tokio::time::sleep(WATCHED).await;
+        assert_eq!(writer.so_far().counts(), (acknowledged, 0, 0), "the paused writer sent a write");
         drop(paused);
+        writer.wait_for_acknowledged(50).await;
+
+        let paused = writer.pause_between_writes().await;
+        db1.kill(Kind::Mysqld);
         cluster.start_mysqld("db1").await;
-        writer.wait_for_acknowledged(0).await;
-        let written = writer.stop().await;
-        let (acknowledged, _, _) = written.counts();
-        let rows: u64 = cluster.host("db1").value("SELECT COUNT(*) FROM app.t").await;
-        assert!(rows >= acknowledged as u64, "{rows} rows, {acknowledged} acknowledged");
-        assert!(written.longest_gap().length() > Duration::ZERO);
+        let (acknowledged, failed, unknown) = writer.so_far().counts();
+        assert_eq!((failed, unknown), (0, 0), "the crash interrupted a write");
+        assert_eq!(db1.value::<u64>("SELECT COUNT(*) FROM app.t").await, acknowledged as u64);
+        drop(paused);
+        assert!(writer.stop().await.longest_gap().length() >= WATCHED, "the pause is not reported as a gap");
     });
 }
 
