@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use support::test_bed::{TestBed, lossless};
-use support::{Follow, Kind, Span, Writer, WriterOptions, run};
+use support::test_bed::{LIMIT, TestBed, lossless};
+use support::{Follow, Kind, Span, Writer, WriterOptions, run, wait_for};
 
 /// How long a suspended host may stay writable after it resumes (`docs/protocol.md#guarantees`).
 pub(super) const THAWED: Duration = Duration::from_secs(1);
@@ -57,8 +57,11 @@ fn agent_killed_and_kept_down() {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         bed.cluster.host("db1").kill(Kind::Agent);
         let primary = bed.failed_over_from("db1").await;
-        assert!(!bed.cluster.host("db1").is_writable().await.unwrap_or(false), "the old primary is writable");
-        bed.cluster.host("db1").start(Kind::Agent);
+        let db1 = bed.cluster.host("db1");
+        // The fence may close this connection too. The first answer counts.
+        let is_writable = wait_for("the old primary answers", LIMIT, async || db1.is_writable().await).await;
+        assert!(!is_writable, "the old primary is writable");
+        db1.start(Kind::Agent);
         bed.returns("db1", &primary).await;
         bed.end().await;
     });

@@ -87,7 +87,12 @@ fn silent_zookeeper_member() {
         sandbox.require_namespaces();
         let bed = TestBed::start(&sandbox, lossless()).await;
         let before = epoch(&bed.cluster).await;
-        for member in bed.cluster.members_used_by("db1").await {
+        let members = wait_for("db1 is connected to a ZooKeeper member", LIMIT, async || {
+            let members = bed.cluster.members_used_by("db1").await;
+            if members.is_empty() { Err("no member lists it".to_owned()) } else { Ok(members) }
+        })
+        .await;
+        for member in members {
             bed.cluster.silence_member("db1", &member);
         }
         // 6 s, twice the lease TTL.

@@ -172,7 +172,7 @@ fn authentication_is_enabled_one_agent_at_a_time() {
             let path = format!("{}{node}", cluster.options.node());
             assert_eq!(anonymous.set_data(&path, b"", None).await.unwrap_err(), Error::NoAuth, "{path}");
         }
-        assert!(cluster.tree.get("lease").await.is_err());
+        assert!(cluster.tree.is_denied("lease").await);
         cluster.subcommand("db3", &["promote", "--dry-run"]).await.expect_code(0);
         nothing_happened(bed, before).await;
     });

@@ -20,7 +20,7 @@ fn agent_killed_and_back_in_time() {
         bed.cluster.host("db1").start(Kind::Agent);
         wait_for("the new process holds master", LIMIT, async || {
             let new = instance(&bed.cluster).await;
-            if !new.is_empty() && new != old { Ok(()) } else { Err(format!("master belongs to {new}")) }
+            if new != old { Ok(()) } else { Err(format!("master belongs to {new}")) }
         })
         .await;
         at_rest(&bed.cluster, "db1").await;
@@ -87,7 +87,7 @@ fn agents_restarted_one_by_one_while_a_replica_is_down() {
             bed.cluster.host(host).start(Kind::Agent);
             wait_for("the new process is registered", LIMIT, async || {
                 let new = instance_of(&bed.cluster, &format!("agents/{host}")).await;
-                if !new.is_empty() && new != old { Ok(()) } else { Err(format!("the instance is {new}")) }
+                if new != old { Ok(()) } else { Err(format!("the instance is {new}")) }
             })
             .await;
         }
@@ -121,7 +121,7 @@ fn rolling_upgrade_changes_no_role_and_fails_no_write() {
             }
             wait_for("the new agent has registered", LIMIT, async || {
                 let new = instance_of(&bed.cluster, &node).await;
-                if !new.is_empty() && new != old { Ok(()) } else { Err(format!("the instance is {new}")) }
+                if new != old { Ok(()) } else { Err(format!("the instance is {new}")) }
             })
             .await;
             // Longer than a lease, so that the mixed versions have to work together.
@@ -136,10 +136,13 @@ async fn instance(cluster: &Cluster) -> String {
     instance_of(cluster, "master").await
 }
 
-/// Returns the agent instance that created `node`, or an empty string if the node is missing.
+/// Waits until `node` exists, and returns the agent instance that created it.
 async fn instance_of(cluster: &Cluster, node: &str) -> String {
-    let master = cluster.tree.get(node).await.ok().flatten();
-    master.and_then(|master| master["instance"].as_str().map(str::to_owned)).unwrap_or_default()
+    let record = wait_for(&format!("{node} exists"), LIMIT, async || {
+        cluster.tree.get(node).await?.ok_or_else(|| "it is missing".to_owned())
+    })
+    .await;
+    record["instance"].as_str().expect("the record names an instance").to_owned()
 }
 
 /// No role changes when the primary's agent restarts with a renewal interval longer than the old lease, an empty

@@ -87,7 +87,7 @@ fn tls_is_turned_on_and_every_secret_is_replaced_under_writes() {
             }
             bed.cluster.tree = Arc::new(tree(&bed.cluster, &config(&hosts[0])));
             assert!(bed.cluster.tree.get("lease").await.is_ok());
-            assert!(tree(&bed.cluster, &old[0]).get("lease").await.is_err(), "the old ZooKeeper password works");
+            assert!(tree(&bed.cluster, &old[0]).is_denied("lease").await, "the old ZooKeeper password works");
 
             let ca = std::fs::read_to_string(hosts[0].folder.join("agent.ca.pem")).unwrap();
             assert_eq!(ca.matches("BEGIN CERTIFICATE").count(), 1);

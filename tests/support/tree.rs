@@ -44,6 +44,20 @@ impl Tree {
         }
     }
 
+    /// Returns whether the node's ACL denies reading it. Waits for an answer, because silence proves nothing.
+    pub async fn is_denied(&self, node: &str) -> bool {
+        let path = format!("{}/{node}", self.base);
+        wait_for(&format!("a read of {path} is answered"), ANSWERS, async || {
+            let client = self.client().await?;
+            match limited(client.get_data(&path)).await {
+                Ok(_) => Ok(false),
+                Err(CallError::Answer(Error::NoAuth)) => Ok(true),
+                Err(error) => Err(error.to_string()),
+            }
+        })
+        .await
+    }
+
     /// Deletes a node, whatever its version.
     pub async fn delete(&self, node: &str) {
         let path = format!("{}/{node}", self.base);
