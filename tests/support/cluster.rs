@@ -28,6 +28,15 @@ const START: Duration = Duration::from_secs(60);
 /// a running cluster.
 pub(super) static STARTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
+/// Repeats `query` until it succeeds, or returns `None` if mysqld is not running. Skipping a silent server
+/// would exempt it from the checks that end a test.
+async fn answer_unless_exited<T>(host: &Host, query: impl AsyncFn() -> Result<T, String>) -> Option<T> {
+    wait_for(&format!("{} answers or has exited", host.name), START, async || {
+        if host.is_running(Kind::Mysqld) { query().await.map(Some) } else { Ok(None) }
+    })
+    .await
+}
+
 /// A running cluster. Its processes are killed on drop, unless it was started under `run_kept`.
 pub struct Cluster {
     /// The options that the cluster was started with.
@@ -231,8 +240,9 @@ impl Cluster {
     pub async fn replicas_of(&self, primary: &str) -> Vec<Arc<Host>> {
         let address = self.host(primary).address.to_string();
         let mut all = Vec::new();
-        for host in self.hosts.iter().filter(|host| host.name != primary && host.is_running(Kind::Mysqld)) {
-            let state = host.try_query::<(String, String, String, String)>(REPLICA_STATE).await.unwrap_or_default();
+        for host in self.hosts.iter().filter(|host| host.name != primary) {
+            let query = async || host.try_query::<(String, String, String, String)>(REPLICA_STATE).await;
+            let state = answer_unless_exited(host, query).await.unwrap_or_default();
             if state.iter().any(|(from, io, sql, _)| *from == address && io == "ON" && sql == "ON") {
                 all.push(Arc::clone(host));
             }
@@ -244,7 +254,7 @@ impl Cluster {
     pub async fn writable_host(&self) -> Arc<Host> {
         let mut all = Vec::new();
         for host in &self.hosts {
-            if host.is_running(Kind::Mysqld) && host.is_writable().await == Ok(true) {
+            if answer_unless_exited(host, async || host.is_writable().await).await == Some(true) {
                 all.push(Arc::clone(host));
             }
         }
