@@ -155,9 +155,10 @@ fn ineligible_replicas_are_not_promoted() {
         // `rejoin` is refused until another replica acknowledges again.
         wait_for("db1 may replicate again", LIMIT, async || {
             let done = cluster.subcommand("db1", &["rejoin"]).await;
-            if done.code == 0 { Ok(()) } else { Err(format!("{done:?}")) }
+            if done.code == 5 { Err(done.stderr) } else { Ok(done) }
         })
-        .await;
+        .await
+        .expect_code(0);
         cluster.comes_back("db1", "db4", LIMIT).await;
         data_is_reported_complete(cluster, "db4").await;
 

@@ -4,6 +4,7 @@ use serde_json::json;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, says};
 use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
 
+use super::readme::has_accounts;
 use super::rejoin::KeptRunning;
 
 /// `bootstrap` creates the first primary, provided that the choice is unambiguous. Other servers join once they
@@ -124,13 +125,10 @@ fn dead_hosts_are_removed_only_outside_the_sync_set() {
         assert!(refused.stderr.contains("is evicted"), "{refused:?}");
         let before = epoch(cluster).await;
         cluster.host("db1").execute(&["DROP USER 'repl_db3', 'repl_db4'"]).await;
-        wait_for("db2 removes both members", LIMIT, async || {
-            let removed = cluster.subcommand("db2", &["remove", "db3", "db4"]).await;
-            // If ZooKeeper's response was lost (exit code 6), the next attempt finds the removal done.
-            let done = removed.code == 0 || removed.stderr.contains("db3 is not a member");
-            if done { Ok(()) } else { Err(format!("{removed:?}")) }
-        })
-        .await;
+        has_accounts(cluster.host("db2"), "'repl_db3', 'repl_db4'", 0).await;
+        let removed = cluster.subcommand("db2", &["remove", "db3", "db4"]).await;
+        // Exit code 6 means that ZooKeeper's response was lost. The topology then shows the outcome.
+        assert!(matches!(removed.code, 0 | 6), "{removed:?}");
         let gone = |it: &serde_json::Value| it["members"]["db3"].is_null() && it["members"]["db4"].is_null();
         cluster.wait_for_topology("both members are removed", LIMIT, gone).await;
         bed.writer.wait_for_acknowledged(50).await;

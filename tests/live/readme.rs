@@ -80,7 +80,7 @@ async fn as_printed(host: &Arc<Host>, lines: &str) {
 }
 
 /// Waits until exactly `count` of the accounts in `users` exist on `host`.
-async fn has_accounts(host: &Host, users: &str, count: u8) {
+pub(super) async fn has_accounts(host: &Host, users: &str, count: u8) {
     let carried = format!("SELECT COUNT(*) FROM mysql.user WHERE user IN ({users})");
     wait_for(&format!("{} has {count} of the accounts {users}", host.name), LIMIT, async || {
         match host.try_query::<(u8,)>(&carried).await?[..] {

@@ -106,6 +106,17 @@ impl Machine {
         }
     }
 
+    /// Repeats a subcommand while a safety rule refuses it (exit code 5). Panics on any other failure.
+    pub(crate) fn once_allowed(&self, line: &str) {
+        wait_for(&format!("`{line}` is allowed"), || {
+            match self.try_shell(&format!("{line}; echo \"exit $?\" >&2")).1 {
+                output if output.ends_with("exit 0\n") => Ok(()),
+                output if output.ends_with("exit 5\n") => Err(output),
+                output => panic!("`{line}` failed:\n{output}"),
+            }
+        });
+    }
+
     /// Like `try_shell`, but panics on failure.
     pub(crate) fn shell(&self, line: &str) -> String {
         let (done, message) = self.try_shell(line);

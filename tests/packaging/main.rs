@@ -452,7 +452,7 @@ fn joins(machine: &Machine, mysql: &Mysqld, instance: &str, file: &str) {
     machine.shell(&format!("systemctl start {}", mysql.unit));
     wait_for("the second server is read-only", || mysql.ask(machine, "SET PERSIST super_read_only=ON"));
     machine.shell(&format!("systemctl enable --now mysql-ha-guard{instance} mysql-ha-agent{instance}"));
-    wait_for("the second server rejoins", || machine.attempt(&format!("mysql-ha-agent rejoin --config {file}")));
+    machine.once_allowed(&format!("mysql-ha-agent rejoin --config {file}"));
     replica_has_caught_up(machine);
 }
 
@@ -477,9 +477,9 @@ fn hands_over_to_a_second_server(machine: &Machine, zookeeper: u16) {
 
     // The unit has announced a shutdown that does not follow.
     machine.shell("mysql-ha-agent maintenance off db1");
-    wait_for("db1 is the primary again", || machine.attempt("mysql-ha-agent promote db1"));
+    machine.once_allowed("mysql-ha-agent promote db1");
     machine.shell("systemctl disable --now mysql-ha-agent@two mysql-ha-guard@two");
-    wait_for("the second server has left", || machine.attempt(&format!("mysql-ha-agent leave --config {file}")));
+    machine.once_allowed(&format!("mysql-ha-agent leave --config {file}"));
     machine.shell("systemctl stop mysql@two && rm -r /etc/systemd/system/mysql@two.service /var/lib/mysql-two");
     machine.shell(&format!("rm {file} && systemctl daemon-reload"));
 }
@@ -497,7 +497,7 @@ async fn hands_over_when_its_host_is_shut_down(machine: &Machine, manager: &Mana
     configure(&host, file, "db3", zookeeper, &database, "");
     joins(&host, &database, "", file);
     host.shell("systemctl enable --now mysql-ha-handover");
-    wait_for("db3 is the primary", || host.attempt("mysql-ha-agent promote db3"));
+    host.once_allowed("mysql-ha-agent promote db3");
     replica_has_caught_up(&host);
 
     let epoch_before = epoch(machine).as_u64().unwrap();
