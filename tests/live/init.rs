@@ -4,12 +4,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
 use serde_json::json;
-use support::doc_blocks::init_commands;
 use support::test_bed::{LIMIT, at_rest, lossless, says};
 use support::{
     Cluster, ClusterOptions, CommandOutput, Follow, Host, Kind, Tree, Writer, WriterOptions, assert_nothing_lost, run,
     wait_for,
 };
+
+use super::documented;
 
 /// Runs a documented command, with the options that place a host in the sandbox.
 async fn init(cluster: &Cluster, host: &Host, command: &str, more: &str) -> CommandOutput {
@@ -72,7 +73,7 @@ fn running_replica_set_is_adopted_without_a_restart_or_a_failed_write() {
             Writer::start(&cluster, WriterOptions { follow: Follow::Fixed("db1".into()), ..WriterOptions::default() });
         client.wait_for_acknowledged(50).await;
 
-        let [first, join] = init_commands("# on the primary, db1");
+        let [first, join] = documented::INIT.init_commands();
         let piped = join.replace("agent.secrets", "/dev/stdin");
         let empty = init(&cluster, db3, &piped, "").await.expect_code(2);
         assert!(empty.stderr.contains("/dev/stdin is empty"), "{empty:?}");

@@ -14,6 +14,7 @@ mod channels;
 mod crashes;
 mod dashboard;
 mod datasource;
+mod documented;
 mod drains;
 mod durability;
 mod durability_settings;

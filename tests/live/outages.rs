@@ -6,6 +6,7 @@ use mysql_ha_agent::host::clock::now;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lasting, lossless, nothing_happened, renewed, says};
 use support::{Cluster, ClusterOptions, Direction, Kind, run};
 
+use super::documented;
 use super::guard::{closes, guarded, in_time, lease_of};
 use super::operator::history;
 use super::readme::printed_sql;
@@ -206,7 +207,7 @@ fn manual_writes_without_zookeeper() {
         for host in &cluster.hosts {
             host.stop(Kind::Agent).await;
         }
-        let statements = printed_sql("rpl_semi_sync_source_enabled");
+        let statements = printed_sql(documented::MANUAL_WRITES);
         db1.execute(&statements.iter().map(String::as_str).collect::<Vec<_>>()).await;
         bed.writer.wait_for_acknowledged(100).await;
         start_ensemble(cluster);

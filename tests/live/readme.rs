@@ -1,10 +1,10 @@
-//! Runs the documented commands verbatim. `tests/interface/conditions.rs` maps each block to its test.
+//! Runs the documented commands verbatim. `documented.rs` lists them.
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use support::doc_blocks::{block_in, init_commands};
+use support::doc_blocks::Block;
 use support::test_bed::{LIMIT, at_rest, lossless, says};
 use support::{
     Cluster, ClusterOptions, Host, Kind, ReadOnlyProbe, Writer, WriterOptions, Written, assert_nothing_lost, binary,
@@ -13,24 +13,20 @@ use support::{
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use super::documented;
 use super::rejoin::KeptRunning;
 
-/// Returns the statements of the documented SQL block that contains `part`.
-pub(super) fn printed_sql(part: &str) -> Vec<String> {
-    let block = block_in("sql", &[part]);
+/// Returns the statements of a documented SQL block.
+pub(super) fn printed_sql(block: Block) -> Vec<String> {
+    let block = block.text();
     block.split(';').map(|statement| statement.trim().to_owned()).filter(|statement| !statement.is_empty()).collect()
 }
 
 /// Executes that SQL block on `host`, replacing each placeholder in `values`.
-pub(super) async fn execute_printed(host: &Host, part: &str, values: &[(&str, &str)]) {
+pub(super) async fn execute_printed(host: &Host, block: Block, values: &[(&str, &str)]) {
     let filled = |statement: String| values.iter().fold(statement, |text, (arg, value)| text.replace(*arg, value));
-    let statements: Vec<String> = printed_sql(part).into_iter().map(filled).collect();
+    let statements: Vec<String> = printed_sql(block).into_iter().map(filled).collect();
     host.execute(&statements.iter().map(String::as_str).collect::<Vec<_>>()).await;
-}
-
-/// Returns the documented shell block that contains all of `parts`.
-fn block_with(parts: &[&str]) -> String {
-    block_in("sh", parts)
 }
 
 /// Emulates `systemctl` on a test host. Returns false for an unsupported command.
@@ -117,14 +113,14 @@ fn running_replica_set_is_adopted_and_operated_as_documented() {
 async fn run_routine_commands(cluster: &Cluster) {
     let db3 = cluster.host("db3");
     // Exit code 1 is a warning that the test server lacks some settings of `mysql-ha.cnf`.
-    let check_command = block_with(&["check --nagios"]).replace("--nagios ", "--nagios || test $? = 1 ");
+    let check_command = documented::MONITOR.text().replace("--nagios ", "--nagios || test $? = 1 ");
     as_printed(db3, &check_command).await;
     let check_twice = "timeout 60 mysql-ha-agent status --watch | grep --max-count=2 --count '^cluster '";
     as_printed(db3, &format!("test $({check_twice}) = 2")).await;
     client_needs_only_two_keys(cluster).await;
-    as_printed(db3, &block_with(&["promote --dry-run"])).await;
+    as_printed(db3, &documented::SWITCHOVER.text()).await;
     at_rest(cluster, "db2").await;
-    as_printed(db3, &block_with(&["mysql-ha-agent pause"])).await;
+    as_printed(db3, &documented::PAUSE.text()).await;
     at_rest(cluster, "db2").await;
 }
 
@@ -179,7 +175,7 @@ async fn db3_is_promoted_by_force(cluster: &Cluster) {
     let status: Vec<mysql_async::Row> = db3.query("SHOW REPLICA STATUS").await;
     let value = |name: &str| status[0].get::<String, _>(name).expect("the column exists");
     let (file, position) = (value("Relay_Log_File"), value("Relay_Log_Pos"));
-    execute_printed(db3, "RELAY_LOG_FILE", &[("Relay_Log_File", &file), ("Relay_Log_Pos", &position)]).await;
+    execute_printed(db3, documented::KEEP_RELAY_LOG, &[("Relay_Log_File", &file), ("Relay_Log_Pos", &position)]).await;
     db3.start(Kind::Agent);
     says(cluster, "db3", "no_quorum").await;
     wait_for("the other agents are unregistered", LIMIT, async || match cluster.tree.children("agents").await? {
@@ -187,7 +183,7 @@ async fn db3_is_promoted_by_force(cluster: &Cluster) {
         agents => Err(format!("{:?}", agents.keys())),
     })
     .await;
-    as_printed(db3, &block_with(&["--allow-data-loss"])).await;
+    as_printed(db3, &documented::FORCED_PROMOTION.text()).await;
 }
 
 /// Builds a lossless cluster from three unconfigured servers, then adds and removes hosts.
@@ -215,14 +211,14 @@ fn bare_servers_are_bootstrapped_and_hosts_change_as_documented() {
         }
         let probe = ReadOnlyProbe::start(&cluster);
         // These hosts have an agent.yaml, which `init` uses instead of these options.
-        let [first, join] = init_commands("--bootstrap");
+        let [first, join] = documented::BOOTSTRAP.init_commands();
         let first = first.replace("--cluster orders --zookeeper zk1,zk2,zk3", "").replace("--tls", "");
         is_set_up(&cluster, db1, &first).await;
         let writer = Writer::start(&cluster, WriterOptions::default());
         for host in [db2, db3] {
             is_set_up(&cluster, host, &join).await;
         }
-        let [on_primary, on_db4] = init_commands("# On db4:");
+        let [on_primary, on_db4] = documented::ADD_HOST.init_commands();
         let secrets = db4.folder.join("agent.secrets").display().to_string();
         let early =
             cluster.subcommand("db4", &["init", "--join", &secrets, "--clone", "--defaults-file", "/dev/null"]).await;
@@ -230,7 +226,7 @@ fn bare_servers_are_bootstrapped_and_hosts_change_as_documented() {
         as_printed(db1, &with_addresses(&cluster, &on_primary)).await;
         is_set_up(&cluster, db4, &on_db4).await;
         at_rest(&cluster, "db1").await;
-        as_printed(cluster.host("db3"), &block_with(&["--allow-newer"])).await;
+        as_printed(cluster.host("db3"), &documented::UPGRADE_MYSQL.text()).await;
         at_rest(&cluster, "db2").await;
         db4_leaves_and_is_back(&cluster).await;
         db3_is_removed(&cluster).await;
@@ -264,7 +260,7 @@ fn with_addresses(cluster: &Cluster, command: &str) -> String {
 /// db4 keeps replicating, so restarting its agent makes it a member again.
 async fn db4_leaves_and_is_back(cluster: &Cluster) {
     let db4 = cluster.host("db4");
-    as_printed(db4, &block_with(&["mysql-ha-agent leave"])).await;
+    as_printed(db4, &documented::LEAVE.text()).await;
     cluster.wait_for_topology("db4 is no longer a member", LIMIT, |it| it["members"]["db4"].is_null()).await;
     start_services(db4);
     at_rest(cluster, "db2").await;
@@ -273,14 +269,14 @@ async fn db4_leaves_and_is_back(cluster: &Cluster) {
 async fn db3_is_removed(cluster: &Cluster) {
     let db3 = cluster.host("db3");
     db3.kill_all();
-    as_printed(db3, &block_with(&["prestart --dry-run"])).await;
+    as_printed(db3, &documented::PRESTART.text()).await;
     let is_evicted = |topology: &serde_json::Value| {
         let durability = &topology["durability"];
         let counts = durability["sync"].as_array().is_none_or(|sync| sync.iter().any(|name| name == "db3"));
         !counts && !durability["shut_out"]["db3"].is_null()
     };
     cluster.wait_for_topology("db3 is evicted", LIMIT, is_evicted).await;
-    let block = block_with(&["mysql-ha-agent remove db3"]);
+    let block = documented::REMOVE.text();
     let (on_primary, on_another) = block.split_once('\n').expect("two lines");
     as_printed(cluster.host("db2"), on_primary).await;
     for host in ["db1", "db4"] {

@@ -5,6 +5,7 @@ use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, says}
 use support::{Cluster, ClusterOptions, Direction, Kind, Sandbox, next_heartbeat, run, wait_for};
 
 use super::accounts::kill_agents_connections;
+use super::documented;
 use super::eligibility::both_report_problem;
 use super::readme::execute_printed;
 
@@ -434,7 +435,7 @@ fn errant_transactions_from_before_adoption_are_reported() {
         let agent = cluster.tree.get("agents/db2").await.expect("ZooKeeper answers").expect("the entry exists");
         let number = agent["server"]["errant"].as_str().expect("a set");
         both_report_problem(&cluster, "db2", number).await;
-        execute_printed(cluster.host("db1"), "GTID_NEXT", &[("UUID:NUMBER", number)]).await;
+        execute_printed(cluster.host("db1"), documented::EMPTY_TRANSACTION, &[("UUID:NUMBER", number)]).await;
         at_rest(&cluster, "db1").await;
         cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);
         at_rest(&cluster, "db2").await;

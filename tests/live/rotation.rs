@@ -6,10 +6,10 @@ use std::time::Duration;
 use mysql_async::{Conn, OptsBuilder, SslOpts};
 use mysql_ha_agent::config::{self, Config};
 use serde_json::json;
-use support::doc_blocks::block_in;
 use support::test_bed::{LIMIT, TestBed, epoch, lossless, nothing_happened};
 use support::{Cluster, ClusterOptions, CommandOutput, Host, Kind, MYSQL_PORT, Tree, ask, run, wait_for};
 
+use super::documented;
 use super::rehearsals::forecast_is;
 
 fn options() -> ClusterOptions {
@@ -33,7 +33,7 @@ async fn rotate(cluster: &Cluster, host: &str, options: &str) -> CommandOutput {
 
 /// Runs the documented commands, each twice. `more` is added to the first.
 async fn both_rounds(cluster: &Cluster, more: &str) {
-    let block = block_in("sh", &["rotate --finish"]);
+    let block = documented::ROTATE.text();
     let commands: Vec<&str> = block.lines().filter_map(|line| line.strip_prefix("mysql-ha-agent rotate")).collect();
     let [first, join, finish] = commands[..] else { panic!("expected three commands: {block}") };
     let first = format!("{first} {more}");

@@ -4,9 +4,9 @@ mod maintenance;
 
 use std::net::TcpListener;
 
-use support::doc_blocks::{block_in, init_commands};
 use support::zookeeper;
 
+use crate::documented;
 use crate::machine::{Machine, wait_for};
 use crate::mysqld::{Mysqld, Writer};
 use crate::{DPKG, RPM, copy_packages};
@@ -142,7 +142,7 @@ impl Host {
 
     fn switches_over(&self) {
         wait_for("failover is ready", || self.machine.attempt("mysql-ha-agent status | grep 'failover ready'"));
-        self.machine.shell(&format!("set -e\n{}", block_in("sh", &["promote db2", "mysql-ha-agent history"])));
+        self.machine.shell(&format!("set -e\n{}", documented::SWITCHOVER.text()));
     }
 }
 
@@ -161,7 +161,7 @@ async fn is_adopted([db1, db2]: &[Host; 2], auto_position: u8) {
         })
     });
     let writer = Writer::start(db1.mysql.port).await;
-    let [first, join] = init_commands("# On each replica:");
+    let [first, join] = documented::ADOPT.init_commands();
     db1.init(&first, &zookeeper);
     db2.join(db1, &join, &zookeeper);
     assert_eq!(db2.ask("SELECT @@super_read_only, @@relay_log_purge, @@sync_binlog"), "1\t1\t1");
@@ -226,7 +226,7 @@ async fn interrupted_clone_is_finished() {
     let zookeeper = zookeeper::Server::start().await;
     let (db1, db2) = (Host::debian("db1", ""), Host { is_interrupted: true, ..Host::red_hat("db2", "") });
     db1.ask("INSERT INTO app.t (id) VALUES (1)");
-    let [first, join] = init_commands("--bootstrap");
+    let [first, join] = documented::BOOTSTRAP.init_commands();
     db1.init(&first, &zookeeper);
     db2.join(&db1, &join, &zookeeper);
     assert_eq!(db2.ask("SELECT COUNT(*) FROM app.t"), "1");
@@ -250,7 +250,7 @@ async fn running_replica_set_is_adopted() {
     let before = hosts.each_ref().map(Host::mysqld_pid);
     let writer = Writer::start(db1.mysql.port).await;
 
-    let [first, join] = init_commands("# On each replica:");
+    let [first, join] = documented::ADOPT.init_commands();
     db1.init(&first, &zookeeper);
     for replica in replicas {
         replica.join(db1, &join, &zookeeper);
@@ -283,7 +283,7 @@ async fn new_cluster_is_started() {
     }
     db1.ask("INSERT INTO app.t (id) VALUES (1)");
 
-    let [first, join] = init_commands("--bootstrap");
+    let [first, join] = documented::BOOTSTRAP.init_commands();
     db1.init(&first, &zookeeper);
     db2.join(&db1, &join, &zookeeper);
     db2.machine.shell("test -s /etc/my.cnf.d/mysql-ha.cnf");

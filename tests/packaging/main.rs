@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod documented;
 mod init;
 mod machine;
 mod mysqld;
@@ -45,7 +46,7 @@ const RPM: Manager = Manager {
 impl Manager {
     /// Returns the documented install command, run in this version's directory.
     fn install(&self, version: u8) -> String {
-        let block = block_in("sh", &["packaging/build"]);
+        let block = documented::INSTALL.text();
         let (deb, rpm) = block.lines().last().and_then(|line| line.split_once("# or: ")).expect("a line for both");
         // rpm cannot see dependencies that dpkg installed.
         let rpm = rpm.replace("rpm --upgrade", "rpm --force-debian --nodeps --upgrade");
@@ -369,7 +370,7 @@ fn routes(machine: &Machine, zookeeper: u16) {
 
     let file = block_in("yaml", &[HOSTS]).replace(HOSTS, &format!("127.0.0.1:{zookeeper}"));
     std::fs::write(machine.path("/root/router.yaml"), file).unwrap();
-    let line = block_in("sh", &["mysql-ha-agent route"]);
+    let line = documented::ROUTE.text();
     machine.shell(&format!("systemd-run --unit=printed --working-directory=/root sh -c '{line}'"));
     wait_for("the documented router command forwards to the primary", || machine.attempt(&ask));
     machine.shell("systemctl stop printed");

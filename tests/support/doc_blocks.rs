@@ -1,5 +1,5 @@
-//! Code blocks from the documentation, for the tests that run them. `tests/interface/conditions.rs` maps blocks to
-//! tests.
+//! Code blocks from the documentation, for the tests that run them. Each suite lists the commands that it runs in its
+//! `documented.rs`, and `tests/interface/conditions.rs` checks that the lists are complete.
 
 /// The pages whose blocks are tested.
 const PAGES: &[&str] = &[
@@ -24,12 +24,37 @@ pub fn blocks(language: &str) -> Vec<String> {
     blocks.map(|(block, _)| block.to_owned()).collect()
 }
 
-/// The two `init` commands in the only shell block that contains `part`: for the primary, and for another host.
-pub fn init_commands(part: &str) -> [String; 2] {
-    let block = block_in("sh", &[part]);
-    let lines = block.lines().filter(|line| line.starts_with("mysql-ha-agent init"));
-    let commands: Vec<String> = lines.map(|line| line.split('#').next().unwrap_or(line).trim().to_owned()).collect();
-    commands.try_into().expect("the block has two commands")
+/// A documented block of commands.
+#[derive(Clone, Copy, Debug)]
+pub struct Block {
+    language: &'static str,
+    parts: &'static [&'static str],
+}
+
+impl Block {
+    /// The only shell block that contains all of `parts`.
+    pub const fn sh(parts: &'static [&'static str]) -> Self {
+        Self { language: "sh", parts }
+    }
+
+    /// The only SQL block that contains all of `parts`.
+    pub const fn sql(parts: &'static [&'static str]) -> Self {
+        Self { language: "sql", parts }
+    }
+
+    /// Returns the block as it is printed.
+    pub fn text(self) -> String {
+        block_in(self.language, self.parts)
+    }
+
+    /// Returns the block's two `init` commands: for the primary, and for another host.
+    pub fn init_commands(self) -> [String; 2] {
+        let block = self.text();
+        let lines = block.lines().filter(|line| line.starts_with("mysql-ha-agent init"));
+        let commands: Vec<String> =
+            lines.map(|line| line.split('#').next().unwrap_or(line).trim().to_owned()).collect();
+        commands.try_into().expect("the block has two commands")
+    }
 }
 
 /// The only block that contains all of `parts`.

@@ -1,9 +1,9 @@
 //! Follows `docs/maintenance.md` under systemd and writes.
 
-use support::doc_blocks::{block_in, init_commands};
 use support::zookeeper;
 
 use super::Host;
+use crate::documented;
 use crate::machine::{servers, wait_for};
 use crate::mysqld::Writer;
 
@@ -25,7 +25,7 @@ fn cluster(zookeeper: &zookeeper::Server) -> [Host; 3] {
         rows if rows.lines().count() == 2 => Ok(()),
         rows => Err(rows),
     });
-    let [first, join] = init_commands("# On each replica:");
+    let [first, join] = documented::ADOPT.init_commands();
     db1.init(&first, zookeeper);
     for replica in replicas {
         replica.join(db1, &join, zookeeper);
@@ -57,7 +57,7 @@ fn has_rows(host: &Host, written: u64) {
 async fn hosts_are_restarted_in_turn() {
     let zookeeper = zookeeper::Server::start().await;
     let [db1, db2, db3] = &cluster(&zookeeper);
-    let documented = block_in("sh", &["for host in"]);
+    let documented = documented::ROLLING_RESTART.text();
     let while_down = format!("systemctl stop mysql && {READY} && systemctl start mysql");
     let step = documented.split('\'').nth(1).unwrap().replace("systemctl restart mysql", &while_down);
 
@@ -85,9 +85,9 @@ async fn replica_is_backed_up_and_restored() {
     let zookeeper = zookeeper::Server::start().await;
     let [db1, _db2, db3] = &cluster(&zookeeper);
     let writer = Writer::start(db1.mysql.port).await;
-    run(db3, &block_in("sh", &["--dump-replica"]));
+    run(db3, &documented::BACKUP.text());
     db1.ask("CREATE TABLE app.later (id INT PRIMARY KEY)");
-    run(db3, &block_in("sh", &["--reason restore"]));
+    run(db3, &documented::RESTORE.text());
     has_rows(db3, writer.stop().await);
     run(db3, "mysql-ha-agent promote db3");
     db3.ask("INSERT INTO app.later VALUES (1)");
@@ -99,7 +99,7 @@ async fn backup_from_before_a_rotation_is_restored() {
     let zookeeper = zookeeper::Server::start().await;
     let [db1, db2, db3] = &cluster(&zookeeper);
     let writer = Writer::start(db1.mysql.port).await;
-    run(db3, &block_in("sh", &["--dump-replica"]));
+    run(db3, &documented::BACKUP.text());
     run(db1, "mysql-ha-agent rotate");
     for host in [db2, db3] {
         let new = db1.machine.path("/etc/mysql-ha-agent/agent.secrets.new");
@@ -109,7 +109,7 @@ async fn backup_from_before_a_rotation_is_restored() {
     for host in [db2, db1, db3] {
         run(host, "mysql-ha-agent rotate --finish");
     }
-    let restore = block_in("sh", &["--reason restore"]);
+    let restore = documented::RESTORE.text();
     run(db3, &format!("({restore}) 2>&1 | tail -n 5 | grep \"run 'mysql-ha-agent init'\""));
     run(db3, "mysql-ha-agent init");
     has_rows(db3, writer.stop().await);

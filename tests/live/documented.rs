@@ -1,0 +1,22 @@
+//! The documented commands that this suite runs. `tests/interface/conditions.rs` includes this file too.
+
+// A block that no test uses does not compile.
+#![deny(dead_code)]
+
+use support::doc_blocks::Block;
+
+pub(crate) const INIT: Block = Block::sh(&["# on the primary, db1"]);
+pub(crate) const BOOTSTRAP: Block = Block::sh(&["--bootstrap"]);
+pub(crate) const MONITOR: Block = Block::sh(&["check --nagios"]);
+pub(crate) const SWITCHOVER: Block = Block::sh(&["promote --dry-run"]);
+pub(crate) const PAUSE: Block = Block::sh(&["mysql-ha-agent pause"]);
+pub(crate) const UPGRADE_MYSQL: Block = Block::sh(&["--allow-newer"]);
+pub(crate) const ADD_HOST: Block = Block::sh(&["# On db4:"]);
+pub(crate) const LEAVE: Block = Block::sh(&["mysql-ha-agent leave"]);
+pub(crate) const REMOVE: Block = Block::sh(&["mysql-ha-agent remove db3"]);
+pub(crate) const ROTATE: Block = Block::sh(&["rotate --finish"]);
+pub(crate) const FORCED_PROMOTION: Block = Block::sh(&["--allow-data-loss"]);
+pub(crate) const PRESTART: Block = Block::sh(&["prestart --dry-run"]);
+pub(crate) const EMPTY_TRANSACTION: Block = Block::sql(&["GTID_NEXT"]);
+pub(crate) const KEEP_RELAY_LOG: Block = Block::sql(&["RELAY_LOG_FILE"]);
+pub(crate) const MANUAL_WRITES: Block = Block::sql(&["rpl_semi_sync_source_enabled"]);

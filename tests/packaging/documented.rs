@@ -1,0 +1,15 @@
+//! The documented commands that this suite runs. `tests/interface/conditions.rs` includes this file too.
+
+// A block that no test uses does not compile.
+#![deny(dead_code)]
+
+use support::doc_blocks::Block;
+
+pub(crate) const INSTALL: Block = Block::sh(&["packaging/build"]);
+pub(crate) const ADOPT: Block = Block::sh(&["# On each replica:"]);
+pub(crate) const BOOTSTRAP: Block = Block::sh(&["--bootstrap"]);
+pub(crate) const SWITCHOVER: Block = Block::sh(&["promote db2", "mysql-ha-agent history"]);
+pub(crate) const ROLLING_RESTART: Block = Block::sh(&["for host in"]);
+pub(crate) const BACKUP: Block = Block::sh(&["--dump-replica"]);
+pub(crate) const RESTORE: Block = Block::sh(&["--reason restore"]);
+pub(crate) const ROUTE: Block = Block::sh(&["mysql-ha-agent route"]);
