@@ -103,10 +103,13 @@ fn configured(config: &Config, incarnation: ProcessIdentity) -> NodeConfig {
         non_sync: !config.replica.sync,
         replica_source: config.replica.source.clone(),
         degrade: Policy {
-            period: config.degrade.check_period.unwrap_or(config.heartbeat.interval * 2),
+            period: match config.degrade.check_period {
+                Duration::ZERO => config.heartbeat.interval * 2,
+                period => period,
+            },
             // One interval to read the replica, one to publish, and a 50% margin for delivery.
             report_age: (config.heartbeat.interval + config.zookeeper.renew_interval) * 3 / 2,
-            times: config.degrade.allow_times,
+            times: Some(config.degrade.allow_times).filter(|times| *times > 0),
         },
         rejoin: config.rejoin.policy,
         service_unit: config.mysql.service_unit.clone(),

@@ -13,6 +13,13 @@ pub struct HostPort {
     pub port: u16,
 }
 
+/// A placeholder for `mysql.advertise` in a configuration without a server.
+impl Default for HostPort {
+    fn default() -> Self {
+        Self { host: "nowhere.invalid".to_owned(), port: 1 }
+    }
+}
+
 impl fmt::Display for HostPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.host.contains(':') {

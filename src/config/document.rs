@@ -6,6 +6,7 @@
 use std::fmt;
 
 use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_yaml::{Mapping, Value};
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Node {
@@ -31,6 +32,35 @@ impl Node {
             Node::Text(_) => "a string",
             Node::List(_) => "a list",
             Node::Map(_) => "a mapping",
+        }
+    }
+
+    /// Describes the value for an error message. Includes the content of scalars, so never call it on a secret.
+    pub(super) fn describe(&self) -> String {
+        match self {
+            Node::Text(text) => format!("`{text}`"),
+            Node::Integer(number) => format!("the number {number}"),
+            Node::Float(number) => format!("the number {number}"),
+            Node::Flag(flag) => flag.to_string(),
+            other => other.kind().to_owned(),
+        }
+    }
+
+    /// Says that the value is not of the `expected` type. Never call it on a secret.
+    pub(super) fn unexpected(&self, expected: &str) -> String {
+        format!("expected {expected}, found {}", self.describe())
+    }
+
+    /// Converts the value of a key for serde. No key takes a mapping, so its content is dropped.
+    pub(super) fn to_value(&self) -> Value {
+        match self {
+            Node::Null => Value::Null,
+            Node::Flag(flag) => Value::Bool(*flag),
+            Node::Integer(number) => i64::try_from(*number).map_or(Value::from(*number as f64), Value::from),
+            Node::Float(number) => Value::from(*number),
+            Node::Text(text) => Value::String(text.clone()),
+            Node::List(items) => Value::Sequence(items.iter().map(Node::to_value).collect()),
+            Node::Map(_) => Value::Mapping(Mapping::new()),
         }
     }
 }

@@ -6,60 +6,50 @@
 //! | Step | Modules |
 //! | --- | --- |
 //! | Parse YAML, keeping duplicates and line numbers | `document` |
-//! | Validate each key and fill in defaults | `reader`, `value`, `rule`, [`keys`] |
-//! | Validate across keys and detect defaults | `cross_checks` |
-//! | Build the typed sections | `build`, [`sections`] |
+//! | Deserialize the tagged structs in `sections` | `reader`, with `value`, `rule`, `secret` and `defaults` |
+//! | Validate across keys and detect defaults | `validate` |
 
 mod address;
-mod build;
-mod cross_checks;
+mod defaults;
 mod document;
 mod error;
-pub mod keys;
+pub(crate) mod keys;
 mod reader;
+mod reload;
 mod rule;
 mod secret;
 pub(crate) mod sections;
 #[cfg(test)]
 pub(crate) mod tests;
+mod validate;
 mod value;
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 pub use address::{AddressError, HostPort};
 pub use error::{ConfigError, ConfigErrors};
+pub use reload::Differences;
 pub use secret::{Secret, SecretOrigin};
 pub use sections::{Config, Router};
 
 use crate::model::records::DurabilityMode;
 use crate::model::timing::{self, Timing};
 use document::{Document, Node};
-use keys::{KEYS, OnReload};
-use reader::{Program, Reader, Values};
+use reader::Reader;
+use secret::Environment;
 use sections::Endpoint;
+use validate::Program;
 
 /// The default for `--config`.
 pub const DEFAULT_PATH: &str = "/etc/mysql-ha-agent/agent.yaml";
-
-/// Prefixes of the keys that a reload applies together, and only if `rotation` changes. `rotate` has tested them.
-const ROTATED: [&str; 7] = [
-    "rotation.",
-    "zookeeper.auth.password",
-    "zookeeper.auth.second_password",
-    "mysql.password",
-    "mysql.tls.ca_file",
-    "mysql.replication.password",
-    "mysql.replication.tls",
-];
 
 /// Reads the file at `path`.
 ///
 /// # Errors
 /// All [`ConfigErrors`] of an invalid or unreadable file. Callers exit with code 2, or keep the old values on a reload.
 pub fn load(path: &Path) -> Result<Config, ConfigErrors> {
-    open(path, parse)
+    open(path, Program::Agent)
 }
 
 /// Reads the file at `path` for a subcommand that only needs ZooKeeper. Without a `mysql` section, only `cluster` and
@@ -68,7 +58,7 @@ pub fn load(path: &Path) -> Result<Config, ConfigErrors> {
 /// # Errors
 /// See [`load`].
 pub fn load_client(path: &Path) -> Result<Config, ConfigErrors> {
-    open(path, parse_client)
+    open(path, Program::Client)
 }
 
 /// Like [`load_client`] for `status --all`, which does not need `cluster`.
@@ -76,7 +66,7 @@ pub fn load_client(path: &Path) -> Result<Config, ConfigErrors> {
 /// # Errors
 /// See [`load`].
 pub fn load_fleet(path: &Path) -> Result<Config, ConfigErrors> {
-    open(path, |text, file_name, env| read(text, file_name, env, Program::Fleet).map(build::build))
+    open(path, Program::Fleet)
 }
 
 /// Reads the file at `path` for the router.
@@ -84,16 +74,14 @@ pub fn load_fleet(path: &Path) -> Result<Config, ConfigErrors> {
 /// # Errors
 /// As [`load`].
 pub fn load_router(path: &Path) -> Result<Router, ConfigErrors> {
-    open(path, parse_router)
+    let Config { cluster, name, zookeeper, route, http, log, .. } = open(path, Program::Router)?;
+    Ok(Router { cluster, name, zookeeper, route, allowed_hosts: http.allowed_hosts, log })
 }
 
-fn open<T>(
-    path: &Path,
-    parse: impl Fn(&str, &str, value::Environment<'_>) -> Result<T, ConfigErrors>,
-) -> Result<T, ConfigErrors> {
+fn open(path: &Path, program: Program) -> Result<Config, ConfigErrors> {
     let file = path.display().to_string();
     match std::fs::read_to_string(path) {
-        Ok(text) => parse(&text, &file, &|name| std::env::var(name).ok()),
+        Ok(text) => read(&text, &file, &|name| std::env::var(name).ok(), program),
         Err(e) => {
             let hint = "run 'mysql-ha-agent init' or copy agent.yaml.example; if the file exists, check its \
                 permissions and --config";
@@ -109,18 +97,10 @@ fn open<T>(
 /// # Errors
 /// All [`ConfigErrors`] in the text.
 pub fn parse(text: &str, file_name: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<Config, ConfigErrors> {
-    read(text, file_name, env, Program::Agent).map(build::build)
+    read(text, file_name, env, Program::Agent)
 }
 
-fn parse_client(text: &str, file_name: &str, env: value::Environment<'_>) -> Result<Config, ConfigErrors> {
-    read(text, file_name, env, Program::Client).map(build::build)
-}
-
-fn parse_router(text: &str, file_name: &str, env: value::Environment<'_>) -> Result<Router, ConfigErrors> {
-    read(text, file_name, env, Program::Router).map(|values| build::router(&values))
-}
-
-fn read(text: &str, file_name: &str, env: value::Environment<'_>, program: Program) -> Result<Values, ConfigErrors> {
+fn read(text: &str, file_name: &str, env: Environment<'_>, program: Program) -> Result<Config, ConfigErrors> {
     let document = Document::parse(text).map_err(|(line, what)| {
         let hint = "check this line and the previous one for tabs or a missing colon or quote";
         ConfigErrors::of_file(file_name, line, format!("invalid YAML: {what}"), hint)
@@ -133,19 +113,9 @@ fn read(text: &str, file_name: &str, env: value::Environment<'_>, program: Progr
         let what = format!("expected a mapping, found {}", document.root.kind());
         return Err(ConfigErrors::of_file(file_name, Some(1), what, "write keys and values as in agent.yaml.example"));
     }
-    let mut reader = Reader::read(&document, env, program);
-    cross_checks::check(&mut reader);
-    let Reader { values, errors, .. } = reader;
-    if errors.is_empty() { Ok(values) } else { Err(ConfigErrors::new(file_name, errors)) }
-}
-
-/// The keys that differ in a reloaded file.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Differences {
-    /// Keys whose change takes effect.
-    pub applied: Vec<String>,
-    /// Keys whose change needs a restart.
-    pub needs_restart: Vec<String>,
+    let (mut reader, mut config) = Reader::read(&document, env);
+    validate::validate(&mut config, &mut reader, program);
+    if reader.errors.is_empty() { Ok(config) } else { Err(ConfigErrors::new(file_name, reader.errors)) }
 }
 
 impl Config {
@@ -159,8 +129,8 @@ impl Config {
     /// Returns the possible socket paths, or none if the file sets the endpoint. The right path cannot be detected
     /// while mysqld is down.
     pub fn usual_sockets(&self) -> &'static [&'static str] {
-        let is_detected = self.values.detected.contains("mysql.socket");
-        if is_detected && matches!(self.mysql.endpoint, Endpoint::Socket(_)) { &cross_checks::SOCKETS } else { &[] }
+        let is_detected = self.detected.contains("mysql.socket");
+        if is_detected && matches!(self.mysql.endpoint, Endpoint::Socket(_)) { &validate::SOCKETS } else { &[] }
     }
 
     /// Returns the lease timing for the `granted` session timeout. Pass the requested one before connecting.
@@ -190,84 +160,18 @@ impl Config {
     /// Returns the masked configuration as a tree, for `--json`.
     pub fn masked(&self) -> impl serde::Serialize + use<> {
         let mut root = serde_yaml::Mapping::new();
-        for key in KEYS {
-            let is_tag = key.path == keys::TAGS;
-            let entries = self.values.by_path.iter().filter(|(path, _)| match path.strip_prefix("tags.") {
-                Some(_) => is_tag,
-                None => path.as_str() == key.path,
-            });
-            for (path, value) in entries {
-                insert(&mut root, &nesting(path), value.to_yaml());
-            }
+        for (key, value) in keys::entries(self).into_iter().filter(|(_, value)| !value.is_null()) {
+            keys::insert(&mut root, &key, value);
         }
         root
     }
 
-    /// Returns the keys that differ in `new`, grouped by whether a reload applies them.
-    pub fn reload_differences(&self, new: &Config) -> Differences {
-        let mut differences = Differences::default();
-        let all = self.values.by_path.keys().chain(new.values.by_path.keys());
-        for path in all.collect::<BTreeSet<_>>() {
-            let Some(key) = keys::find(path) else { continue };
-            let is_detected = |config: &Config| config.values.detected.contains(key.path);
-            let same = self.values.by_path.get(path) == new.values.by_path.get(path);
-            if same || (is_detected(self) && is_detected(new)) {
-                continue;
-            }
-            match self.reload_applies(new, path) {
-                true => differences.applied.push(path.clone()),
-                false => differences.needs_restart.push(path.clone()),
-            }
-        }
-        differences
-    }
-
-    fn reload_applies(&self, new: &Config, path: &str) -> bool {
-        if !ROTATED.iter().any(|prefix| path.starts_with(prefix)) {
-            return keys::find(path).is_some_and(|key| key.on_reload == OnReload::Applied);
-        }
-        // A password must stay with its user.
-        let is_same = |key: &&str| self.values.by_path.get(*key) == new.values.by_path.get(*key);
-        self.rotation != new.rotation
-            && ["zookeeper.auth.user", "mysql.user", "mysql.replication.user"].iter().all(is_same)
-    }
-
-    /// Returns this configuration with the reloadable keys taken from `new`.
-    pub fn reloaded(&self, new: &Config) -> Config {
-        let applied = |path: &str| self.reload_applies(new, path);
-        let mut values = self.values.clone();
-        values.by_path.retain(|path, _| !applied(path));
-        let reloadable = new.values.by_path.iter().filter(|(path, _)| applied(path));
-        values.by_path.extend(reloadable.map(|(path, value)| (path.clone(), value.clone())));
-        build::build(values)
-    }
-
     /// Returns the `password_env` variable names, which child processes should not inherit.
     pub fn secret_variables(&self) -> Vec<String> {
-        let secrets = [&self.mysql.password, &self.mysql.replication.password];
-        let all = secrets.into_iter().chain(self.zookeeper.auth.iter().flat_map(sections::Auth::passwords));
         let variable = |secret: &Secret| match secret.origin() {
             SecretOrigin::Environment(variable) => Some(variable.clone()),
             SecretOrigin::Inline | SecretOrigin::File(_) => None,
         };
-        all.filter_map(variable).collect()
-    }
-}
-
-/// Splits a dotted key into the names of its nested maps. Tag names can contain dots.
-pub(crate) fn nesting(key: &str) -> Vec<&str> {
-    key.strip_prefix("tags.").map_or_else(|| key.split('.').collect(), |tag| vec!["tags", tag])
-}
-
-/// Puts `value` at a path of nested maps.
-pub(crate) fn insert(map: &mut serde_yaml::Mapping, path: &[&str], value: serde_yaml::Value) {
-    let Some((first, rest)) = path.split_first() else { return };
-    if rest.is_empty() {
-        map.insert((*first).into(), value);
-        return;
-    }
-    let child = map.entry((*first).into()).or_insert_with(|| serde_yaml::Mapping::new().into());
-    if let serde_yaml::Value::Mapping(child) = child {
-        insert(child, rest, value);
+        self.secrets.values().filter_map(variable).collect()
     }
 }

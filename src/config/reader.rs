@@ -1,70 +1,44 @@
-//! Validates the document against the key table and collects all errors.
+//! Deserializes the document into a [`Config`], and gives each error its key, line and hint.
 //!
-//! Serde would stop at the first error, forcing the operator to fix the file one line at a time.
+//! Serde gets each key on its own first. An error therefore belongs to a known key, and does not hide the others.
+//! Passwords never pass through serde, whose messages quote values.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+
+use serde_yaml::Mapping;
 
 use super::document::{Address, Document, Node};
 use super::error::ConfigError;
-use super::keys::{self, Fallback, KEYS, Key};
-use super::rule;
-use super::value::{Environment, Value, ValueError};
+use super::keys;
+use super::secret::{self, Environment, Secret};
+use super::sections::Config;
+use super::value::{ensure, invalid};
 
-/// The program that reads the file, which determines the required keys.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Program {
-    /// The agent, or a subcommand that uses the local server.
-    Agent,
-    /// A subcommand that only needs ZooKeeper. A file with a `mysql` section is still validated as an agent's.
-    Client,
-    /// `status --all`: a client that needs no `cluster`.
-    Fleet,
-    /// The router.
-    Router,
-}
-
-/// All values by key, including defaults.
-#[derive(Debug, Clone, PartialEq, Default)]
-pub(super) struct Values {
-    pub(super) by_path: BTreeMap<String, Value>,
-    /// The [`Fallback::Detected`] keys that the file omits. Detected values can vary, because a socket exists only
-    /// while mysqld runs. A reload must not report that as a change.
-    pub(super) detected: BTreeSet<&'static str>,
-}
-
-/// The state of one validation pass.
+/// What the file contains, and its errors so far.
 pub(super) struct Reader<'d> {
     document: &'d Document<'d>,
     env: Environment<'d>,
+    keys: Vec<String>,
     /// The position of each key and section in the file.
     positions: BTreeMap<String, Address>,
-    /// The program whose validation rules apply.
-    pub(super) program: Program,
-    pub(super) values: Values,
+    /// The valid keys, except for passwords.
+    accepted: Mapping,
+    secrets: BTreeMap<String, Secret>,
     pub(super) errors: Vec<ConfigError>,
 }
 
 impl<'d> Reader<'d> {
-    /// Reads the whole document and fills in the defaults.
-    pub(super) fn read(document: &'d Document<'d>, env: Environment<'d>, program: Program) -> Self {
-        let (positions, values, errors) = (BTreeMap::new(), Values::default(), Vec::new());
-        let mut reader = Self { document, env, positions, program, values, errors };
+    /// Reads the whole document. In the configuration, missing and invalid keys have their defaults.
+    pub(super) fn read(document: &'d Document<'d>, env: Environment<'d>) -> (Self, Config) {
+        let (positions, accepted, secrets, errors) = (BTreeMap::new(), Mapping::new(), BTreeMap::new(), Vec::new());
+        let mut reader = Self { document, env, keys: keys::all(), positions, accepted, secrets, errors };
         // The caller has already rejected any other root.
         if let Node::Map(entries) = &document.root {
             reader.section("", entries, &[]);
         }
-        if matches!(program, Program::Client | Program::Fleet) && reader.contains("mysql") {
-            reader.program = Program::Agent;
-        }
-        for key in KEYS {
-            let is_needed = match reader.program {
-                Program::Agent => true,
-                Program::Client | Program::Router => ["cluster", "zookeeper.hosts"].contains(&key.path),
-                Program::Fleet => key.path == "zookeeper.hosts",
-            };
-            reader.fill_in(key, is_needed);
-        }
-        reader
+        let config: Config = serde_yaml::from_value(reader.accepted.clone().into()).expect("each key was accepted");
+        let secrets = reader.secrets.clone();
+        (reader, Config { secrets, ..config })
     }
 
     /// Returns whether the file contains this key, even with an invalid value.
@@ -72,21 +46,17 @@ impl<'d> Reader<'d> {
         self.positions.contains_key(path)
     }
 
-    /// Records an error at the key's line, or at its section's line if the key is missing.
-    pub(super) fn error(&mut self, path: &str, what: impl Into<String>, hint: impl Into<String>) {
-        let mut place = path;
-        while !self.positions.contains_key(place) {
-            match place.rsplit_once('.') {
-                Some((section, _)) => place = section,
-                None => break,
-            }
-        }
-        let line = self.positions.get(place).and_then(|address| self.document.line_of(address)).unwrap_or(1);
-        self.errors.push(ConfigError { line: Some(line), key: path.into(), what: what.into(), hint: hint.into() });
+    /// Returns whether this key has an error.
+    pub(super) fn is_invalid(&self, path: &str) -> bool {
+        self.errors.iter().any(|error| error.key == path)
     }
 
-    fn error_at(&mut self, address: &[usize], key: &str, what: String, hint: String) {
-        self.errors.push(ConfigError { line: self.document.line_of(address), key: key.to_owned(), what, hint });
+    /// Records an error at the key's line, or at its section's line if the key is missing.
+    pub(super) fn error(&mut self, path: &str, what: impl Into<String>, hint: impl Into<String>) {
+        let mut places = std::iter::successors(Some(path), |place| place.rsplit_once('.').map(|(section, _)| section));
+        let address = places.find_map(|place| self.positions.get(place));
+        let line = address.and_then(|address| self.document.line_of(address)).unwrap_or(1);
+        self.errors.push(ConfigError { line: Some(line), key: path.into(), what: what.into(), hint: hint.into() });
     }
 
     /// Reads one level: `prefix` is empty or ends with a dot.
@@ -94,118 +64,81 @@ impl<'d> Reader<'d> {
         let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
         for (index, (name, node)) in entries.iter().enumerate() {
             let path = format!("{prefix}{name}");
-            let address = [parent, &[index]].concat();
-            if let Some(first) = seen.insert(name, index) {
+            let mut address = [parent, &[index]].concat();
+            let result = if let Some(first) = seen.insert(name, index) {
                 // YAML parsers disagree on which duplicate wins.
                 let line = self.document.line_of(&[parent, &[first]].concat()).unwrap_or(1);
-                self.error_at(&address, &path, format!("is already set on line {line}"), "remove one of them".into());
-                continue;
-            }
-            if name.contains('.') && prefix != "tags." {
-                // `a.b: 1` is not `b` nested in `a`, but would match its path.
-                self.error_at(&address, &path, "unknown key".into(), did_you_mean(prefix, name));
-            } else if is_section(&path) {
+                invalid(format!("is already set on line {line}"), "remove one of them")
+            } else if prefix == "tags." || self.names_below(prefix).contains(&name.as_str()) {
                 self.positions.insert(path.clone(), address.clone());
-                match node {
-                    Node::Map(entries) => self.section(&format!("{path}."), entries, &address),
-                    // All its keys are commented out.
-                    Node::Null => {}
-                    other => {
-                        let hint = format!("indent its keys below it: {}", known(&format!("{path}.")).join(", "));
-                        self.error_at(&address, &path, format!("expected a mapping, found {}", other.kind()), hint);
-                    }
-                }
-            } else if prefix == "tags." || (keys::find(&path).is_some() && path != keys::TAGS) {
-                self.value(path, node, address);
+                self.entry(&path, node, &mut address)
             } else {
-                self.error_at(&address, &path, "unknown key".into(), did_you_mean(prefix, name));
+                invalid("unknown key", &self.did_you_mean(prefix, name))
+            };
+            if let Err(text) = result {
+                let (what, hint) = text.rsplit_once("; hint: ").unwrap_or((text.as_str(), "see agent.yaml.example"));
+                let line = self.document.line_of(&address);
+                self.errors.push(ConfigError { line, key: path, what: what.into(), hint: hint.into() });
             }
         }
     }
 
-    fn value(&mut self, path: String, node: &Node, address: Address) {
-        if let Some(tag) = path.strip_prefix("tags.")
-            && let Err((what, hint)) = rule::tag(tag)
-        {
-            self.error_at(&address, &path, what, hint);
-            return;
-        }
-        let Some(key) = keys::find(&path) else { return };
-        self.positions.insert(path.clone(), address.clone());
-        match key.kind.read(node, self.env) {
-            Ok(value) => {
-                self.values.by_path.insert(path, value);
+    /// Reads a known key or section. If a list item is invalid, extends `address` to that item.
+    fn entry(&mut self, path: &str, node: &Node, address: &mut Address) -> Result<(), String> {
+        let prefix = format!("{path}.");
+        let names = self.names_below(&prefix).join(", ");
+        if !names.is_empty() {
+            let Node::Map(entries) = node else {
+                // A section is null if all its keys are commented out.
+                let what = format!("expected a mapping, found {}", node.kind());
+                return ensure(*node == Node::Null, what, &format!("indent its keys below it: {names}"));
+            };
+            self.section(&prefix, entries, address);
+        } else if let Some(form) = secret::form_of(path) {
+            self.secrets.insert(path.to_owned(), secret::read(form, node, self.env)?);
+        } else if let Err(error) = try_key(path, node) {
+            if let Node::List(items) = node {
+                address.extend((0..items.len()).find(|&at| try_key(path, &Node::List(items[..=at].to_vec())).is_err()));
             }
-            Err(errors) => {
-                for ValueError { item, what, hint } in errors {
-                    let place: Address = address.iter().copied().chain(item).collect();
-                    self.error_at(&place, &path, what, hint);
-                }
-            }
+            return Err(error);
+        } else {
+            keys::insert(&mut self.accepted, path, node.to_value());
         }
+        Ok(())
     }
 
-    /// Applies the default for an omitted key, or reports it as missing.
-    fn fill_in(&mut self, key: &'static keys::Key, is_needed: bool) {
-        if self.contains(key.path) {
-            return;
+    /// Returns the valid names directly below `prefix`.
+    fn names_below(&self, prefix: &str) -> Vec<&str> {
+        let mut names: Vec<&str> =
+            self.keys.iter().filter_map(|key| key.strip_prefix(prefix)?.split('.').next()).collect();
+        names.dedup();
+        names
+    }
+
+    /// Returns a hint for an unknown key: a similar sibling, the same name in another section, or all valid siblings.
+    fn did_you_mean(&self, prefix: &str, name: &str) -> String {
+        let siblings = self.names_below(prefix);
+        if name.split_once('.').is_some_and(|(section, _)| siblings.contains(&section)) {
+            return format!("write `{prefix}{name}` as nested YAML keys");
         }
-        match key.default {
-            Fallback::Required if !is_needed => {}
-            Fallback::Required => self.error(key.path, "is missing", format!("set it to {}", key.description)),
-            Fallback::Detected(_) => {
-                self.values.detected.insert(key.path);
-            }
-            Fallback::Fixed(_) => {
-                if let Some(value) = default_value(key) {
-                    self.values.by_path.insert(key.path.to_owned(), value);
-                }
-            }
-            Fallback::Unset => {}
+        let plain = name.to_lowercase().replace(['-', ' '], "_");
+        let distance = |candidate: &str| strsim::damerau_levenshtein(&plain, candidate);
+        let near = |candidate: &str| distance(candidate) <= (candidate.len() / 3).clamp(1, 3);
+        if let Some(sibling) = siblings.iter().filter(|s| near(s)).min_by_key(|s| distance(s)) {
+            return format!("did you mean `{prefix}{sibling}`?");
+        }
+        match self.keys.iter().find(|key| key.rsplit('.').next() == Some(plain.as_str())) {
+            Some(key) => format!("did you mean `{key}`?"),
+            None => format!("remove the key; valid keys here are {}", siblings.join(", ")),
         }
     }
 }
 
-fn is_section(path: &str) -> bool {
-    KEYS.iter().any(|key| key.path.strip_prefix(path).is_some_and(|rest| rest.starts_with('.')))
-}
-
-/// Returns the valid names directly below `prefix`, in table order.
-fn known(prefix: &str) -> Vec<&'static str> {
-    let mut names: Vec<&str> = Vec::new();
-    for key in KEYS {
-        if let Some(name) = key.path.strip_prefix(prefix).and_then(|rest| rest.split('.').next())
-            && !names.contains(&name)
-        {
-            names.push(name);
-        }
-    }
-    names
-}
-
-/// Returns a hint for an unknown key: a similar sibling, the same name in another section, or all valid siblings.
-fn did_you_mean(prefix: &str, name: &str) -> String {
-    let path = format!("{prefix}{name}");
-    if name.contains('.') && (keys::find(&path).is_some() || is_section(&path)) {
-        return format!("write `{path}` as nested YAML keys");
-    }
-    let plain = name.to_lowercase().replace(['-', ' '], "_");
-    let distance = |candidate: &str| strsim::damerau_levenshtein(&plain, candidate);
-    let near = |candidate: &str| distance(candidate) <= (candidate.len() / 3).clamp(1, 3);
-    let siblings = known(prefix);
-    if let Some(sibling) = siblings.iter().filter(|s| near(s)).min_by_key(|s| distance(s)) {
-        return format!("did you mean `{prefix}{sibling}`?");
-    }
-    let elsewhere = KEYS.iter().find(|key| key.path.rsplit('.').next() == Some(plain.as_str()));
-    match elsewhere {
-        Some(key) => format!("did you mean `{}`?", key.path),
-        None => format!("remove the key; valid keys here are {}", siblings.join(", ")),
-    }
-}
-
-/// Parses a key's default like user input. Returns `None` if the key has no fixed default.
-pub(super) fn default_value(key: &Key) -> Option<Value> {
-    let Fallback::Fixed(text) = key.default else { return None };
-    let document = Document::parse(text).ok()?;
-    key.kind.read(&document.root, &|_| None).ok()
+/// Deserializes a configuration that has only this key.
+fn try_key(path: &str, node: &Node) -> Result<(), String> {
+    // Serde would take an optional key without a value as unset.
+    ensure(*node != Node::Null, "has no value", "set a value, or remove the line")?;
+    let mut tree = Mapping::new();
+    keys::insert(&mut tree, path, node.to_value());
+    serde_yaml::from_value::<Config>(tree.into()).map(drop).map_err(|error| error.to_string())
 }

@@ -1,17 +1,29 @@
-//! A secret that no log line, error or debug output can show.
+//! A secret that no log line, error or debug output can show, and its three forms in the file.
 
 use std::fmt;
 
-/// A password. `Debug` and `Display` print `***`. Only [`Secret::reveal`] returns the text.
-#[derive(Clone, PartialEq, Eq)]
+use serde::{Serialize, Serializer};
+
+use super::document::Node;
+use super::value::{ensure, invalid, text};
+
+/// Key suffixes for the three forms of a secret.
+pub(super) const FORMS: [&str; 3] = ["", "_file", "_env"];
+
+/// Looks up an environment variable.
+pub(super) type Environment<'e> = &'e dyn Fn(&str) -> Option<String>;
+
+/// A password. `Debug`, `Display` and `Serialize` give `***`. Only [`Secret::reveal`] returns the text.
+#[derive(Clone, PartialEq, Eq, Default)]
 pub struct Secret {
     text: String,
     origin: SecretOrigin,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum SecretOrigin {
     /// `password`: the configuration file itself.
+    #[default]
     Inline,
     /// `password_file`: the content of that file, without its last line break.
     File(String),
@@ -31,6 +43,53 @@ impl Secret {
 
     pub fn origin(&self) -> &SecretOrigin {
         &self.origin
+    }
+
+    /// Returns `***`, or the name of the file or variable.
+    pub(super) fn masked(&self) -> &str {
+        match &self.origin {
+            SecretOrigin::Inline => "***",
+            SecretOrigin::File(name) | SecretOrigin::Environment(name) => name,
+        }
+    }
+}
+
+/// Returns which of the [`FORMS`] a key is, or `None` if it is not a secret. A secret's field is named `…password`.
+pub(super) fn form_of(key: &str) -> Option<&'static str> {
+    FORMS.into_iter().find(|form| key.ends_with(&format!("password{form}")) && !key.starts_with("tags."))
+}
+
+/// Reads a secret in one of the [`FORMS`]. The error never contains it.
+pub(super) fn read(form: &str, node: &Node, env: Environment<'_>) -> Result<Secret, String> {
+    match (form, node) {
+        ("_file", _) => {
+            let path = text(node)?;
+            let hint = "create the file, readable only by the agent's user";
+            let content =
+                std::fs::read_to_string(path).or_else(|e| invalid(format!("`{path}` cannot be read: {e}"), hint))?;
+            let secret = content.strip_suffix('\n').unwrap_or(&content);
+            let secret = secret.strip_suffix('\r').unwrap_or(secret);
+            ensure(!secret.is_empty(), format!("`{path}` is empty"), "put the password in the file")?;
+            Ok(Secret::new(secret.to_owned(), SecretOrigin::File(path.to_owned())))
+        }
+        ("_env", _) => {
+            let name = text(node)?;
+            let secret = env(name).unwrap_or_default();
+            let hint = "set it for the service (systemd: EnvironmentFile=), or use the _file form";
+            ensure(!secret.is_empty(), format!("the environment variable `{name}` is not set or empty"), hint)?;
+            Ok(Secret::new(secret, SecretOrigin::Environment(name.to_owned())))
+        }
+        (_, Node::Text(secret)) => {
+            ensure(!secret.is_empty(), "is empty", "set the password, or use the _file or _env form")?;
+            Ok(Secret::new(secret.clone(), SecretOrigin::Inline))
+        }
+        _ => invalid(format!("expected a string, found {}", node.kind()), "put the value in quotes"),
+    }
+}
+
+impl Serialize for Secret {
+    fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
+        output.serialize_str("***")
     }
 }
 

@@ -8,7 +8,8 @@ use super::time::Moment;
 pub const ATTEMPTS: u32 = 5;
 
 /// `rejoin.policy`: what a returning server does automatically.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Policy {
     /// Replicate from the new primary unless there are errant transactions.
     #[default]

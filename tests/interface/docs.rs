@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use clap::CommandFactory;
 use mysql_ha_agent::cli::args::Cli;
-use mysql_ha_agent::config::keys::{Fallback, KEYS, OnReload};
 use mysql_ha_agent::core::readiness::Readiness;
 use mysql_ha_agent::model::phase_code::phase_code;
 use mysql_ha_agent::model::reason::Reason;
@@ -84,18 +83,6 @@ fn the_readme_configuration_is_valid() {
     let yaml = readme.split("```").find_map(|block| block.strip_prefix("yaml\n")).expect("a YAML block");
     if let Err(errors) = mysql_ha_agent::config::parse(yaml, "README.md", &|_: &str| None) {
         panic!("{errors}");
-    }
-}
-
-#[test]
-fn every_configuration_key_is_listed_with_its_default() {
-    let page = read("docs/reference/configuration.md");
-    for key in KEYS {
-        let line = row(&page, key.path);
-        if let Fallback::Fixed(value) = key.default {
-            assert!(line.contains(&format!("| `{value}` |")), "the default is {value}: {line}");
-        }
-        assert_eq!(line.contains("| yes |"), key.on_reload == OnReload::Applied, "wrong reload column: {line}");
     }
 }
 

@@ -11,8 +11,7 @@ use serde_yaml::{Mapping, Value};
 
 use super::authority::{self, Identity};
 use crate::cli::args::InitArgs;
-use crate::config::keys::KEYS;
-use crate::config::{self, Config, ConfigError};
+use crate::config::{self, Config, ConfigError, keys};
 
 const EXAMPLE: &str = include_str!("../../../agent.yaml.example");
 
@@ -160,10 +159,11 @@ impl Settings {
     /// Renders the keys in the order of `agent.yaml.example`.
     pub(super) fn yaml(&self) -> String {
         let mut entries: Vec<_> = self.0.iter().collect();
-        entries.sort_by_key(|(key, _)| KEYS.iter().position(|known| known.path == **key).unwrap_or(KEYS.len()));
+        let order = keys::all();
+        entries.sort_by_key(|(key, _)| order.iter().position(|known| known == *key).unwrap_or(order.len()));
         let mut root = Mapping::new();
         for (key, value) in entries {
-            config::insert(&mut root, &config::nesting(key), value.clone());
+            keys::insert(&mut root, key, value.clone());
         }
         serde_yaml::to_string(&root).unwrap_or_default()
     }

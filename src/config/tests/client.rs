@@ -1,13 +1,13 @@
 //! Configurations without a local server, for subcommands that only need ZooKeeper.
 
-use super::super::{Config, ConfigErrors, parse_client};
+use super::super::{Config, ConfigErrors, Program, read};
 use super::MINIMAL;
 use crate::model::records::DurabilityMode;
 
 const TWO_KEYS: &str = "cluster: orders\nzookeeper: {hosts: ['zk1:2181']}\n";
 
 fn client(text: &str) -> Result<Config, ConfigErrors> {
-    parse_client(text, "agent.yaml", &|_| None)
+    read(text, "agent.yaml", &|_| None, Program::Client)
 }
 
 #[test]

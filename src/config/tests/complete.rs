@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::super::keys::{Fallback, KEYS};
 use super::super::sections::{CommandLine, Endpoint, Mode, Readers, RejoinPolicy};
 use super::super::{Differences, HostPort};
 use super::{config_with, minimal_with, read};
@@ -20,8 +19,8 @@ fn minimal_file_has_the_documented_defaults() {
     assert_eq!(config.heartbeat.exit_grace, Duration::ZERO);
     assert_eq!((config.failover.mode, config.failover.durability), (Mode::Automatic, DurabilityMode::Lossless));
     assert_eq!((config.failover.sync_replicas, config.failover.priority), (1, 100));
-    assert_eq!(config.degrade.check_period, Some(Duration::from_secs(2)));
-    assert_eq!(config.degrade.allow_times, Some(10));
+    assert_eq!(config.degrade.check_period, Duration::from_secs(2));
+    assert_eq!(config.degrade.allow_times, 10);
     assert!(config.fencing.kill_connections && config.rejoin.rewind && config.failover.failsafe);
     assert_eq!(config.rejoin.policy, RejoinPolicy::Auto);
     assert_eq!(config.http.listen.map(|a| a.to_string()).as_deref(), Some("127.0.0.1:8008"));
@@ -42,7 +41,7 @@ fn special_value_forms() {
          hooks: {fenced: /bin/tell me, pre_promote: [/bin/ask, 'may I?']}\nheartbeat:\n",
     );
     assert_eq!(config.http.listen, None);
-    assert_eq!((config.degrade.check_period, config.degrade.allow_times), (None, None));
+    assert_eq!((config.degrade.check_period, config.degrade.allow_times), (Duration::ZERO, 0));
     assert_eq!(config.tags["rack.unit"], "1");
     assert_eq!(config.hooks.fenced, Some(CommandLine(vec!["/bin/tell".into(), "me".into()])));
     assert_eq!(config.hooks.pre_promote, Some(CommandLine(vec!["/bin/ask".into(), "may I?".into()])));
@@ -104,11 +103,16 @@ fn reload_applies_passwords_only_with_a_rotation() {
 }
 
 #[test]
-fn key_table_is_consistent() {
-    for (index, key) in KEYS.iter().enumerate() {
-        assert!(KEYS[..index].iter().all(|other| other.path != key.path), "{} is listed twice", key.path);
-        if let Fallback::Fixed(_) = key.default {
-            assert!(super::super::reader::default_value(key).is_some(), "{} has an invalid default", key.path);
-        }
-    }
+fn reload_compares_meanings_and_password_contents() {
+    let old = config_with("hooks: {fenced: a b, timeout: 1m}\n");
+    assert_eq!(old.reload_differences(&config_with("hooks: {fenced: [a, b], timeout: 60s}\n")), Differences::default());
+    let new = read(&minimal_with("hunter2", "other")).unwrap();
+    assert_eq!(config_with("").reload_differences(&new).needs_restart, ["mysql.password"]);
+}
+
+#[test]
+fn sections_may_be_null_and_tags_are_not_secrets() {
+    let config = config_with("heartbeat: ~\nrotation:\ntags: {password: a, 7: b}\n");
+    assert_eq!((config.tags["password"].as_str(), config.tags["7"].as_str()), ("a", "b"));
+    assert!(config.masked_yaml().contains("password: a\n"));
 }

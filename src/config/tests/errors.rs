@@ -77,6 +77,9 @@ fn wrong_types() {
         appended("fencing:\n  kill_connections: yes\n", &[(15, "fencing.kill_connections", "`yes`", "true or false")]),
         appended("fencing:\n  spare_users: bob\n", &[(15, "fencing.spare_users", "expected a list", "use a list")]),
         appended("http:\n  listen: false\n", &[(15, "http.listen", "false", "`off`")]),
+        appended("zone:\n", &[(14, "zone", "no value", "remove the line")]),
+        appended("hooks:\n  fenced: ~\n", &[(15, "hooks.fenced", "no value", "remove the line")]),
+        appended("rotation:\n  stage: reconnected\n", &[(15, "rotation.stage", "`reconnected`", "finished")]),
         appended("tags:\n  rack: 12\n", &[(15, "tags.rack", "number 12", "quotes")]),
     ]);
 }

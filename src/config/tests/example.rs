@@ -1,12 +1,58 @@
-//! Checks that `agent.yaml.example` matches the key table.
+//! Checks that `agent.yaml.example` and the reference page match the structs.
 
 use std::collections::BTreeMap;
 
+use serde_yaml::{Mapping, Value};
+
+use super::super::Config;
 use super::super::document::{Document, Node};
-use super::super::keys::{Fallback, KEYS, OnReload, TAGS, find};
+use super::super::keys;
+use super::super::reader::Reader;
+use super::super::validate::{Program, REQUIRED, validate};
 use super::read;
 
 const EXAMPLE: &str = include_str!("../../../agent.yaml.example");
+const REFERENCE: &str = include_str!("../../../docs/reference/configuration.md");
+
+/// Stands for all tags, which have user-defined names.
+const TAGS: &str = "tags.<name>";
+
+fn is_required(key: &str) -> bool {
+    REQUIRED.iter().any(|(required, _)| *required == key)
+}
+
+/// Returns the keys that have a fixed default.
+fn defaults() -> BTreeMap<String, Value> {
+    let config: Config = serde_yaml::from_str("{}").expect("every key has a default or a placeholder");
+    let is_fixed = |(key, value): &(String, Value)| !value.is_null() && !is_required(key) && key != "name";
+    keys::entries(&config).into_iter().filter(is_fixed).collect()
+}
+
+/// Returns a configuration with only `key` and `rotation.id` set. Errors are ignored.
+fn config_setting(key: &str, value: &str) -> Config {
+    let mut tree = Mapping::new();
+    keys::insert(&mut tree, "rotation.id", "first".into());
+    keys::insert(&mut tree, key, serde_yaml::from_str(value).expect(value));
+    let text = serde_yaml::to_string(&tree).expect(key);
+    let document = Document::parse(&text).expect(&text);
+    let env = |_: &str| Some("secret".to_owned());
+    let (mut reader, mut config) = Reader::read(&document, &env);
+    validate(&mut config, &mut reader, Program::Router);
+    config
+}
+
+/// Changes `key`, and returns whether a reload applies the change.
+fn is_reloadable(key: &str) -> bool {
+    let key = key.replace(TAGS, "tags.rack");
+    let old = config_setting("rotation.id", "first");
+    for value in "7s 7 true false /proc/version a:1 ['a:1'] manual async prepared debug".split(' ') {
+        let changes = old.reload_differences(&config_setting(&key, value));
+        if changes.applied.contains(&key) || changes.needs_restart.contains(&key) {
+            return changes.applied.contains(&key);
+        }
+    }
+    panic!("no sample value changes {key}");
+}
 
 /// Returns every list and scalar by its dotted path.
 fn leaves(text: &str) -> BTreeMap<String, Node> {
@@ -65,7 +111,7 @@ fn example_is_valid_as_shipped_and_fully_uncommented() {
 #[test]
 fn example_lists_exactly_the_known_keys() {
     let mut listed: Vec<String> = leaves(&uncommented(true)).into_keys().collect();
-    let mut known: Vec<String> = KEYS.iter().map(|key| key.path.replace(TAGS, "tags.rack")).collect();
+    let mut known: Vec<String> = keys::all().iter().map(|key| key.replace(TAGS, "tags.rack")).collect();
     listed.sort();
     known.sort();
     assert_eq!(listed, known);
@@ -73,19 +119,28 @@ fn example_lists_exactly_the_known_keys() {
 
 #[test]
 fn example_shows_the_defaults() {
-    let shown = leaves(EXAMPLE);
-    for key in KEYS {
-        match key.default {
-            Fallback::Fixed(text) => {
-                let default = Document::parse(text).unwrap().root;
-                assert_eq!(shown.get(key.path), Some(&default), "{}", key.path);
-            }
-            Fallback::Required => assert!(shown.contains_key(key.path), "{}", key.path),
-            Fallback::Unset | Fallback::Detected(_) => {
-                let sample_of_a_required_secret = key.path.starts_with("mysql.") && key.path.ends_with(".password");
-                assert_eq!(shown.contains_key(key.path), sample_of_a_required_secret, "{}", key.path);
-            }
+    let (shown, defaults) = (leaves(EXAMPLE), defaults());
+    for key in keys::all() {
+        if let Some(default) = defaults.get(&key) {
+            assert_eq!(shown.get(&key).map(Node::to_value).as_ref(), Some(default), "{key}");
+        } else {
+            let sample_of_a_required_secret = key.starts_with("mysql.") && key.ends_with(".password");
+            assert_eq!(shown.contains_key(&key), is_required(&key) || sample_of_a_required_secret, "{key}");
         }
+    }
+}
+
+#[test]
+fn reference_lists_every_key_with_its_default() {
+    let defaults = defaults();
+    for key in keys::all() {
+        let start = format!("| `{key}` |");
+        let line = REFERENCE.lines().find(|line| line.starts_with(&start)).expect(&key);
+        if let Some(default) = defaults.get(&key) {
+            let written = serde_json::to_string(default).unwrap().replace('"', "");
+            assert!(line.contains(&format!("| `{written}` |")), "the default is {written}: {line}");
+        }
+        assert_eq!(line.contains("| yes |"), is_reloadable(&key), "wrong reload column: {line}");
     }
 }
 
@@ -107,12 +162,11 @@ fn example_marks_reloadable_keys() {
                 sections.push((indent, name.to_owned()));
                 continue; // the comment above a group holds for its keys
             }
-            let key = find(&path).unwrap_or_else(|| panic!("{path}"));
-            assert_eq!(above.contains("[reload]"), key.on_reload == OnReload::Applied, "{path}");
+            assert_eq!(above.contains("[reload]"), is_reloadable(&path), "{path}");
             checked += 1;
         } else {
             above.clear();
         }
     }
-    assert_eq!(checked, KEYS.len());
+    assert_eq!(checked, keys::all().len());
 }

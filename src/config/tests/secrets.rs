@@ -35,6 +35,7 @@ fn empty_secret_is_an_error() {
         ("password: ''", "mysql.password", "is empty"),
         ("password:", "mysql.password", "expected a string"),
         ("password: 12345", "mysql.password", "expected a string"),
+        ("password: 1234567890123456789012345", "mysql.password", "expected a string"),
     ] {
         let errors = read(&minimal_with("password: hunter2", form)).unwrap_err();
         assert_eq!(errors.errors.len(), 1, "{errors}");
