@@ -105,19 +105,15 @@ pub(crate) fn open_tree(config: &Config, session_handle: &SessionHandle) -> (Vie
 /// the process.
 pub(crate) fn connect(config: &Config, keep_session: bool) -> SessionHandle {
     let zookeeper = &config.zookeeper;
-    let logins = logins(config);
-    SessionHandle::open_as(
-        session::Options {
-            hosts: zookeeper.hosts.iter().map(ToString::to_string).collect(),
-            session_timeout: zookeeper.session_timeout,
-            op_timeout: zookeeper.op_timeout,
-            auth: logins.first().cloned(),
-            tls: zookeeper.tls.as_ref().map(|tls| files("zookeeper.tls", tls)),
-            keep_session,
-        },
-        logins,
-        clock::now,
-    )
+    let options = session::Options {
+        hosts: zookeeper.hosts.iter().map(ToString::to_string).collect(),
+        session_timeout: zookeeper.session_timeout,
+        op_timeout: zookeeper.op_timeout,
+        logins: logins(config),
+        tls: zookeeper.tls.as_ref().map(|tls| files("zookeeper.tls", tls)),
+        keep_session,
+    };
+    SessionHandle::open(options, clock::now)
 }
 
 /// Returns an identity for each password in `zookeeper.auth`.

@@ -50,7 +50,7 @@ impl WatchOptions {
             hosts: hosts.split(',').map(|host| host.trim().to_owned()).collect(),
             session_timeout: Duration::from_secs(10),
             op_timeout: Duration::from_millis(1200),
-            auth: None,
+            logins: Vec::new(),
             tls: None,
             keep_session: false,
         };
@@ -66,7 +66,7 @@ impl WatchOptions {
     /// Sets digest credentials for one of `zookeeper.auth.readers`. Needed if `topology` is not world-readable.
     #[must_use]
     pub fn user(mut self, user: &str, password: &str) -> Self {
-        self.session.auth = Some(Auth { user: user.into(), password: password.into(), readers: Readers::World });
+        self.session.logins = vec![Auth { user: user.into(), password: password.into(), readers: Readers::World }];
         self
     }
 

@@ -45,7 +45,8 @@ pub(super) enum Writers {
 /// The ACLs that the configuration asks for.
 #[derive(Debug)]
 pub(super) struct Policy {
-    auth: Option<Auth>,
+    /// `None` without `zookeeper.auth`.
+    readers: Option<Readers>,
     logins: watch::Receiver<Vec<Auth>>,
     /// The index in [`ALGORITHMS`] that the server has confirmed.
     algorithm: OnceLock<usize>,
@@ -55,8 +56,8 @@ pub(super) struct Policy {
 
 impl Policy {
     pub(super) fn new(session: &SessionHandle) -> Self {
-        let (auth, logins) = (session.options().auth.clone(), session.logins.subscribe());
-        Self { auth, logins, algorithm: OnceLock::new(), restricted: false.into() }
+        let readers = session.options().logins.first().map(|login| login.readers.clone());
+        Self { readers, logins: session.logins.subscribe(), algorithm: OnceLock::new(), restricted: false.into() }
     }
 
     /// Returns the ACL for `node`.
@@ -65,7 +66,7 @@ impl Policy {
         let is_published = tree.base().starts_with(node)
             || [AGENTS, HISTORY].iter().any(|name| node == tree.directory(name))
             || matches!(tree.path(node), Some(Path::Topology | Path::Agent(_) | Path::History(_)));
-        let readers = match self.auth.as_ref().filter(|_| is_published).map(|auth| &auth.readers) {
+        let readers = match self.readers.as_ref().filter(|_| is_published) {
             None => Vec::new(),
             Some(Readers::World) => vec![AuthId::anyone()],
             Some(Readers::Digest(users)) => users.iter().map(|user| AuthId::new("digest", user)).collect(),

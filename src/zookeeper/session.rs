@@ -40,8 +40,8 @@ pub struct Options {
     pub session_timeout: Duration,
     /// `zookeeper.op_timeout`: the timeout for one call, and for a silent connection.
     pub op_timeout: Duration,
-    /// `zookeeper.auth`.
-    pub auth: Option<Auth>,
+    /// The identities of `zookeeper.auth` with which the session starts. There are two during a rotation.
+    pub logins: Vec<Auth>,
     /// `zookeeper.tls`, or `None` for plaintext. The files are read for each connection.
     pub tls: Option<Files>,
     /// Keeps the session and its ephemeral nodes on exit, so that a restarted agent finds its lease intact. Subcommands
@@ -124,7 +124,7 @@ pub struct SessionHandle {
     state: watch::Receiver<State>,
     /// The connection, identified by [`LiveSession::since`], whose server returned inconsistent data.
     inconsistent: Arc<watch::Sender<Option<Moment>>>,
-    /// The identities that the session presents. There are two during a rotation.
+    /// The identities that the session presents now.
     pub(super) logins: Arc<watch::Sender<Vec<Auth>>>,
     options: Arc<Options>,
 }
@@ -132,13 +132,7 @@ pub struct SessionHandle {
 impl SessionHandle {
     /// Starts connecting in the background on the current tokio runtime.
     pub fn open(options: Options, clock: Clock) -> SessionHandle {
-        let logins = options.auth.iter().cloned().collect();
-        Self::open_as(options, logins, clock)
-    }
-
-    /// Like [`SessionHandle::open`], but authenticates with each of `logins`.
-    pub fn open_as(options: Options, logins: Vec<Auth>, clock: Clock) -> SessionHandle {
-        let logins = Arc::new(watch::Sender::new(logins));
+        let logins = Arc::new(watch::Sender::new(options.logins.clone()));
         let (sender, state) = watch::channel(State::Down { since: clock(), why: "not connected yet".to_owned() });
         let options = Arc::new(options);
         let (report, inconsistent) = watch::channel(None);

@@ -157,7 +157,12 @@ impl Tree {
             hosts: self.members.split(',').map(str::to_owned).collect(),
             session_timeout: Duration::from_secs(10),
             op_timeout: Duration::from_millis(500),
-            auth: self.auth.clone().map(|(user, password)| Auth { user, password, readers: Readers::World }),
+            logins: self
+                .auth
+                .iter()
+                .cloned()
+                .map(|(user, password)| Auth { user, password, readers: Readers::World })
+                .collect(),
             tls: None,
             keep_session: false,
         };

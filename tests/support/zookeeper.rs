@@ -104,7 +104,7 @@ impl Server {
             hosts: vec![format!("127.0.0.1:{}", self.port)],
             session_timeout: Duration::from_secs(20),
             op_timeout: Duration::from_secs(1),
-            auth: None,
+            logins: Vec::new(),
             tls: None,
             keep_session: true,
         }

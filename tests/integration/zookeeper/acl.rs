@@ -16,7 +16,8 @@ pub(super) const TOPOLOGY: &str = "/mysql-ha/orders/topology";
 
 /// Returns the authenticated agent db1 after it has created the cluster's nodes.
 pub(super) async fn primary(options: Options) -> Agent {
-    let mut agent = Agent::new(Options { auth: options.auth.clone().or(Some(auth())), ..options }, "db1").await;
+    let logins = if options.logins.is_empty() { vec![auth()] } else { options.logins.clone() };
+    let mut agent = Agent::new(Options { logins, ..options }, "db1").await;
     agent.writer.prepare().await.unwrap();
     agent.own.claim(&agent.record(), false, &mut agent.view).await.unwrap();
     assert_done(&agent.keeper.commit(&adopt("db1")).await);
@@ -46,7 +47,7 @@ async fn agents_keep_access_with_any_digest_algorithm() {
     for (algorithm, is_known) in [("SHA-256", true), ("SHA3-256", true), ("SHA-224", false)] {
         let server = Server::start_with(|_| format!("DigestAuthenticationProvider.digestAlg={algorithm}\n")).await;
         let auth = Auth { password: "with:colon".into(), ..auth() };
-        let agent = primary(Options { auth: Some(auth), ..server.options() }).await;
+        let agent = primary(Options { logins: vec![auth], ..server.options() }).await;
         assert_eq!(repair(&agent).await.ok(), is_known.then_some(0), "{algorithm}");
         client(&server, Some("ha:with:colon")).await.set_data(TOPOLOGY, b"", None).await.unwrap();
         assert_eq!(client(&server, None).await.set_data(TOPOLOGY, b"", None).await, Err(Error::NoAuth));
@@ -175,7 +176,7 @@ async fn readers_see_the_lag_but_not_the_control_nodes() {
     let listed = Readers::Digest(vec!["reader:TwMYkJISsEPORbrSYGWeRLjeNEk=".into()]);
     for (readers, credentials) in [(Readers::World, None), (listed, Some("reader:secret"))] {
         let server = Server::start().await;
-        let _agent = primary(Options { auth: Some(Auth { readers, ..auth() }), ..server.options() }).await;
+        let _agent = primary(Options { logins: vec![Auth { readers, ..auth() }], ..server.options() }).await;
         let options = WatchOptions::new("orders", &server.options().hosts[0]).with_lag();
         let watcher = ZkWatcher::start(if credentials.is_some() { options.user("reader", "secret") } else { options });
         let db1 = ZkStateDataSource::new(&watcher, "db1", mysql_async::OptsBuilder::default());

@@ -562,7 +562,7 @@ async fn history_and_incidents_are_bounded() {
 async fn with_authentication_others_can_only_read_published_nodes() {
     let server = Server::start().await;
     let mut options = server.options();
-    options.auth = Some(auth());
+    options.logins = vec![auth()];
     let mut a = Agent::new(options, "db1").await;
     a.writer.prepare().await.unwrap();
     a.own.claim(&a.record(), false, &mut a.view).await.unwrap();
@@ -592,7 +592,7 @@ async fn with_authentication_others_can_only_read_published_nodes() {
     assert!(closed.starts_with("creating /mysql-ha/order: permission denied"), "{closed}");
     assert!(misspelt.root_is_closed().await);
     assert!(!outsider.writer.root_is_closed().await, "this cluster exists");
-    let session_handle = SessionHandle::open(Options { auth: Some(auth()), ..server.options() }, clock);
+    let session_handle = SessionHandle::open(Options { logins: vec![auth()], ..server.options() }, clock);
     session_handle.connected(PATIENCE).await.unwrap();
     let same_password = Writer::new(&session_handle, Tree::new("/mysql-ha", "billing"));
     assert!(!same_password.root_is_closed().await);

@@ -50,7 +50,7 @@ impl Secure {
         Options {
             hosts: vec![format!("127.0.0.1:{}", self.port)],
             tls: files,
-            auth: Some(auth()),
+            logins: vec![auth()],
             ..self.server.options()
         }
     }
