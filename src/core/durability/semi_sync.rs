@@ -14,7 +14,6 @@ use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::rehearsals;
 use crate::core::message::incident;
-use crate::core::non_sync;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
@@ -91,7 +90,6 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
 /// would change its source to this server. Neither can a deposed primary, whose last record outlasts it.
 fn running_replicas(ctx: &Context<'_>, topology: &Topology) -> usize {
     let is_deposed = |server: &ServerRecord| topology.reason == Reason::FastTakeover && server.writable;
-    let may_acknowledge = |name: &&String| *name != ctx.me() && !non_sync::is_outside(&ctx.view.snapshot, name);
     let is_late = ctx.view.server.opened.is_some_and(|at| ctx.now.since(at) > ATTACH_TIMEOUT);
     let is_refused = |agent: &AgentRecord, server: &ServerRecord| {
         let source = server.source.as_ref().filter(|source| source.address == ctx.view.config.address);
@@ -103,7 +101,7 @@ fn running_replicas(ctx: &Context<'_>, topology: &Topology) -> usize {
         let is_stuck = rehearsals::has_diverged(server) || is_refused(agent, server);
         !server.healthy || is_deposed(server) || rehearsals::is_excluded(topology, agent) || (is_late && is_stuck)
     };
-    let agents = topology.members.keys().filter(may_acknowledge).filter_map(|name| ctx.agent(name));
+    let agents = rehearsals::allowed_replicas(&ctx.view.snapshot, ctx.me()).into_iter();
     agents.filter(|agent| agent.server.as_ref().is_none_or(|server| !is_lost(agent, server))).count()
 }
 

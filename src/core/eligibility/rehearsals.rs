@@ -58,17 +58,20 @@ pub(crate) fn future_replicas<'a>(snapshot: &'a ClusterSnapshot, candidate: &str
     replicas
 }
 
-/// Returns the running members that could acknowledge the commits of `source`.
+/// Returns the members that have an agent and are allowed to acknowledge the commits of `source`, in any condition.
+pub(crate) fn allowed_replicas<'a>(snapshot: &'a ClusterSnapshot, source: &str) -> Vec<&'a AgentRecord> {
+    let members = snapshot.topology.record().into_iter().flat_map(|topology| topology.members.keys());
+    let allowed = members.filter(|name| *name != source && !non_sync::is_outside(snapshot, name));
+    allowed.filter_map(|name| Some(&snapshot.agents.get(name)?.record)).collect()
+}
+
+/// Returns those of the [`allowed_replicas`] that are in a condition to acknowledge.
 pub(crate) fn possible_replicas<'a>(snapshot: &'a ClusterSnapshot, source: &str) -> Vec<&'a AgentRecord> {
     let Some(topology) = snapshot.topology.record() else { return Vec::new() };
-    let members = topology.members.keys();
-    members
-        .filter(|name| *name != source)
-        .filter(|name| !non_sync::is_outside(snapshot, name))
-        .filter_map(|name| Some(&snapshot.agents.get(name)?.record))
-        .filter(|agent| !is_excluded(topology, agent))
-        .filter(|agent| agent.server.as_ref().is_some_and(|server| server.healthy && !has_diverged(server)))
-        .collect()
+    let is_usable = |server: &ServerRecord| server.healthy && !has_diverged(server);
+    let mut replicas = allowed_replicas(snapshot, source);
+    replicas.retain(|agent| !is_excluded(topology, agent) && agent.server.as_ref().is_some_and(is_usable));
+    replicas
 }
 
 /// Returns a break that would leave `candidate` with fewer replicas than the ack count.

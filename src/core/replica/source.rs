@@ -7,6 +7,7 @@ use super::state::{Replica, SourceChange};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::durability::acks;
+use crate::core::eligibility::rehearsals;
 use crate::core::hooks::pre_promote;
 use crate::core::local_state::LocalState;
 use crate::core::non_sync;
@@ -14,7 +15,7 @@ use crate::core::switchover::Switchover;
 use crate::model::action::{Action, MysqlAction, MysqlKind};
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::reason::Reason;
-use crate::model::records::{Handover, Member, MemberState, Role};
+use crate::model::records::{Handover, MemberState, Role};
 
 /// Delay before a failed attempt is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -199,13 +200,9 @@ fn is_announcing_acks(ctx: &Context<'_>) -> bool {
 
 /// Whether enough servers besides us can acknowledge the first write of `primary`.
 fn enough_others(ctx: &Context<'_>, primary: &str) -> bool {
-    let Some(topology) = ctx.topology() else { return false };
-    let readable = |(name, member): (&String, &Member)| {
-        member.state == MemberState::Read
-            && name != primary
-            && name != ctx.me()
-            && ctx.agent(name).is_some()
-            && !non_sync::is_outside(&ctx.view.snapshot, name)
-    };
-    topology.record.durability.is_enough(topology.record.members.iter().filter(|member| readable(*member)).count())
+    let Some(topology) = ctx.topology().map(|topology| &topology.record) else { return false };
+    let is_readable = |name: &str| topology.members.get(name).is_some_and(|member| member.state == MemberState::Read);
+    let mut others = rehearsals::allowed_replicas(&ctx.view.snapshot, primary);
+    others.retain(|agent| agent.name != ctx.me() && is_readable(&agent.name));
+    topology.durability.is_enough(others.len())
 }
