@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use super::context::Context;
 use super::decision::Outcome;
 use super::eligibility::{candidates, problems, rehearsals};
+use super::message::ACCESS_DENIED;
 use super::recovery::preconditions::count_other_acknowledgers;
 use super::{non_sync, topology};
 use crate::model::action::{Op, Path, Purpose, Record};
@@ -201,8 +202,7 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
 pub(crate) fn needs_operator(snapshot: &ClusterSnapshot, name: &str) -> bool {
     snapshot.agents.get(name).map(|agent| &agent.record).is_some_and(|agent| {
         let reasons = [Reason::WaitingForRejoin, Reason::Diverged, Reason::ReplicationBroken, Reason::NotMember];
-        let is_locked_out = agent.detail.contains("access denied");
-        is_locked_out
+        agent.detail.contains(ACCESS_DENIED)
             || reasons.contains(&agent.reason)
             || (agent.reason == Reason::Following && problems::lacks_data(agent))
     })

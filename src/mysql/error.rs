@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mysql_async::{DriverError, Error, IoError};
 
+use crate::core::message::ACCESS_DENIED;
 use crate::tls::diagnosis;
 use crate::tls::files::Files;
 
@@ -12,9 +13,10 @@ use crate::tls::files::Files;
 pub enum MysqlError {
     /// The server is alive but rejects the login.
     #[error(
-        "{at}: access denied ({message}); \
+        "{at}: {} ({message}); \
          hint: check mysql.user and mysql.password, and that the account is not locked or expired; \
-         hint: if a backup has restored an older password, run 'mysql-ha-agent init' on that host"
+         hint: if a backup has restored an older password, run 'mysql-ha-agent init' on that host",
+        ACCESS_DENIED
     )]
     AccessDenied { at: String, message: String },
     /// A certificate is invalid, or the two sides disagree on using TLS.
