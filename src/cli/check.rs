@@ -82,10 +82,10 @@ async fn promotion(config: &Config, report: &mut Report, snapshot: &ClusterSnaps
     const RULE: &str = "promotion-effects";
     let warnings = super::side_effects::inspect(config, snapshot, None).await;
     if warnings.is_empty() && snapshot.topology.record().is_some() {
-        report.should(RULE, true, "a promotion has no known side effects", "");
+        report.pass(RULE, "a promotion has no known side effects");
     }
     for warning in warnings {
-        report.should(RULE, false, warning.problem, warning.hint);
+        report.warn(RULE, warning.problem, warning.hint);
     }
     security::peers(config, report);
 }
@@ -122,19 +122,9 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
     let mut conn = LazyConnection::new(target.clone());
     match facts::once(&mut conn, &config.heartbeat.schema, QUERY_TIMEOUT).await {
         Ok(Reading::Facts(facts)) => {
-            report.must(
-                "mysql-connection",
-                true,
-                format!("connected to MySQL {} at {}", facts.version, target.location()),
-                "",
-            );
+            report.pass("mysql-connection", format!("connected to MySQL {} at {}", facts.version, target.location()));
             for ineligible in problems::settings(&facts, config.failover.durability) {
-                report.must(
-                    "mysql-server",
-                    false,
-                    ineligible.why,
-                    "correct this so that the server can join the cluster",
-                );
+                report.fail("mysql-server", ineligible.why, "correct this so that the server can join the cluster");
             }
             settings::settings(config, &mut conn, report, &facts).await;
             security::replication(config, &mut conn, report).await;
@@ -145,21 +135,12 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
             Some(*facts)
         }
         Ok(Reading::Unsupported(why)) => {
-            report.must(
-                "mysql-server",
-                false,
-                why,
-                "reconfigure or upgrade MySQL, or do not run an agent on this server",
-            );
+            report.fail("mysql-server", why, "reconfigure or upgrade MySQL, or do not run an agent on this server");
             None
         }
         Err(error) => {
-            report.must(
-                "mysql-connection",
-                false,
-                error.to_string(),
-                "start mysqld, or check mysql.socket, mysql.host, mysql.user and mysql.password",
-            );
+            let hint = "start mysqld, or check mysql.socket, mysql.host, mysql.user and mysql.password";
+            report.fail("mysql-connection", &error, hint);
             // A server that returns an error is reachable, and a missing privilege may be the cause.
             if matches!(error, MysqlError::Server { .. }) {
                 privileges::privileges(config, &mut conn, report).await;
@@ -182,7 +163,7 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
         facts.channel.as_ref().map_or_else(|| config.mysql.advertise.to_string(), |channel| channel.source.clone());
     let target = match own_target(config).account_at(&address, &replication.user, replication.password.reveal()) {
         Ok(target) => target,
-        Err(error) => return report.must(RULE, false, error.to_string(), HINT),
+        Err(error) => return report.fail(RULE, error, HINT),
     };
     let mut conn = LazyConnection::new(target);
     match grants::of_session(&mut conn, QUERY_TIMEOUT).await {
@@ -195,13 +176,13 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
         // The error's own text would blame the agent's account.
         Err(MysqlError::AccessDenied { message, .. }) => {
             let message = format!("{address} denied access to mysql.replication.user ({message})");
-            report.must(RULE, false, message, HINT);
+            report.fail(RULE, message, HINT);
         }
         // A connection error says nothing about the account.
         Err(error @ (MysqlError::Timeout { .. } | MysqlError::Refused { .. } | MysqlError::Lost { .. })) => {
-            report.must(RULE, false, format!("{}: {error}", replication.user), NO_ANSWER);
+            report.fail(RULE, format!("{}: {error}", replication.user), NO_ANSWER);
         }
-        Err(error) => report.must(RULE, false, format!("{}: {error}", replication.user), HINT),
+        Err(error) => report.fail(RULE, format!("{}: {error}", replication.user), HINT),
     }
 }
 
@@ -210,10 +191,10 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
     let mut tree = match session::open(config).await {
         Ok(tree) => tree,
         Err((exit, text)) => {
-            report.must("zookeeper", false, text, "start ZooKeeper, or check zookeeper.hosts");
+            report.fail("zookeeper", text, "start ZooKeeper, or check zookeeper.hosts");
             // Fall back to the local lease file.
             if let Some(remaining) = session::may_write_for(config) {
-                report.should("failsafe", true, session::describe(Some(remaining)), "");
+                report.pass("failsafe", session::describe(Some(remaining)));
             }
             report.unreachable = Some(exit);
             return None;
@@ -221,28 +202,17 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
     };
     let snapshot = tree.now();
     if is_silenced(&snapshot, &config.name) {
-        report.should("maintenance", false, "this member is in maintenance", "mysql-ha-agent maintenance off");
+        report.warn("maintenance", "this member is in maintenance", "mysql-ha-agent maintenance off");
     }
     if let Session::Connected { granted, .. } = snapshot.session {
-        report.must(
-            "zookeeper",
-            true,
-            format!("connected, session timeout granted: {:.1} s", granted.as_secs_f64()),
-            "",
-        );
+        report.pass("zookeeper", format!("connected, session timeout granted: {:.1} s", granted.as_secs_f64()));
         let timing = config.timing(granted);
-        let error = timing.check().err();
-        let message = error.as_ref().map_or_else(
-            || {
-                format!(
-                    "the timeouts need {:.2} s of the {:.2} s session timeout",
-                    timing.sum().as_secs_f64(),
-                    granted.as_secs_f64()
-                )
-            },
-            |error| error.what(),
-        );
-        report.must("timing", error.is_none(), message, error.map(|error| error.hint()).unwrap_or_default());
+        let (needed, available) = (timing.sum().as_secs_f64(), granted.as_secs_f64());
+        let sum = format!("the timeouts need {needed:.2} s of the {available:.2} s session timeout");
+        match timing.check() {
+            Ok(()) => report.pass("timing", sum),
+            Err(error) => report.fail("timing", error.what(), &error.hint()),
+        }
         failsafe(config, report, granted);
     }
     if let Some(facts) = facts {
@@ -271,10 +241,10 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
     }
     let status = status(&config.cluster, &snapshot, &session::ages(config));
     for (problem, hint) in damaged_records(&snapshot) {
-        report.must("zookeeper-records", false, problem, hint);
+        report.fail("zookeeper-records", problem, hint);
     }
     if let Node::Unreadable { why, .. } = &snapshot.topology {
-        report.must("topology", false, format!("cannot read the topology znode: {why}"), UNREADABLE_TOPOLOGY);
+        report.fail("topology", format!("cannot read the topology znode: {why}"), UNREADABLE_TOPOLOGY);
     } else if status.topology.is_some() {
         let message = status
             .primary

@@ -11,9 +11,9 @@ pub(super) fn agent(config: &Config, report: &mut Report, snapshot: Option<&Clus
     match problem(config, snapshot) {
         Some(problem) => {
             let (message, hint) = problem.split_once("; hint: ").unwrap_or((problem.as_str(), ""));
-            report.must("agent", false, message, hint);
+            report.fail("agent", message, hint);
         }
-        None if snapshot.is_some() => report.must("agent", true, "the agent is running", ""),
+        None if snapshot.is_some() => report.pass("agent", "the agent is running"),
         None => {}
     }
 }

@@ -39,8 +39,8 @@ fn is_local_agent(node: &HostIdentity, agent: &AgentRecord) -> bool {
 pub(super) fn name(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
     let Ok(node) = host_identity(config) else { return };
     match name_conflict(&node, snapshot, &facts.server_uuid) {
-        None => report.must("name", true, format!("the name {} is unique", node.name), ""),
-        Some((verdict, message, hint)) => report.add("name", false, verdict, message, hint),
+        None => report.pass("name", format!("the name {} is unique", node.name)),
+        Some((verdict, message, hint)) => report.add("name", verdict, message, &hint),
     }
 }
 
@@ -105,7 +105,7 @@ pub(super) async fn advertise(
     let Ok(target) = own_target(config).at(&address) else { return };
     let result = executed::read(&target, QUERY_TIMEOUT).await.map(|remote| remote.server_uuid);
     let (verdict, message, hint) = advertise_verdict(&address, result, snapshot, &facts.server_uuid);
-    report.add("advertise", verdict == Verdict::Pass, verdict, message, hint);
+    report.add("advertise", verdict, message, hint);
 }
 
 /// `result` is the `server_uuid` found at `address`, and `uuid` is the local server's.
@@ -168,15 +168,13 @@ pub(super) async fn failover_ready(config: &Config, report: &mut Report, tree: &
 
 /// Warns about semi-sync replicas outside the sync set. Fails while the primary's ack count does not cover them.
 pub(super) fn semi_sync_replicas(report: &mut Report, snapshot: &ClusterSnapshot) {
+    const RULE: &str = "semi-sync-replicas";
     let problems = status::unmanaged_replicas(snapshot);
+    if problems.is_empty() {
+        return report.pass(RULE, "no semi-sync replicas reported outside the sync set");
+    }
     let exposed = readiness::unmanaged_on_primary(snapshot).is_some_and(|replicas| !replicas.protected);
-    let verdict = if exposed { Verdict::Fail } else { Verdict::Warn };
-    let message = if problems.is_empty() {
-        "no semi-sync replicas reported outside the sync set".to_owned()
-    } else {
-        problems.join("; ")
-    };
-    report.add("semi-sync-replicas", problems.is_empty(), verdict, message, unmanaged::HINT);
+    report.add(RULE, if exposed { Verdict::Fail } else { Verdict::Warn }, problems.join("; "), unmanaged::HINT);
 }
 
 /// Checks that the replication threads run and use GTID auto-positioning.
@@ -214,9 +212,8 @@ fn thread_problem(running: bool, problem: &str, error: &str) -> String {
 /// an old primary with errant transactions.
 pub(super) fn missing_source(report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
     let Some((primary, _)) = unfollowed_primary(snapshot, facts) else { return };
-    report.should(
+    report.warn(
         "replication",
-        false,
         format!("no replication source is configured; the primary is {primary}"),
         "check 'mysql-ha-agent status', then run 'mysql-ha-agent rejoin' on this host",
     );
@@ -255,7 +252,7 @@ pub(super) async fn errant_transactions(
                 }
                 _ => "mysql.user needs the same password and privileges on every server (packaging/grants.sql)",
             };
-            return report.should(RULE, false, message, hint);
+            return report.warn(RULE, message, hint);
         }
     };
     // Ignore the source's own GTIDs: a replica receives them before the source finishes committing.
@@ -344,7 +341,7 @@ pub(super) fn unique(config: &Config, report: &mut Report, snapshot: &ClusterSna
         uuid.is_none(),
         format!("{}{}", facts.server_uuid, uuid.map(|name| format!(" is also used by {name}")).unwrap_or_default()),
         // The other server may be fine, and this configuration may be a copy that points at it.
-        format!(
+        &format!(
             "if {} runs on this host, correct mysql.socket; otherwise stop the copied server, delete its auto.cnf \
              and start it",
             uuid.unwrap_or("the other server")

@@ -34,7 +34,7 @@ pub(crate) async fn check_within(limit: Duration, config: &Config, path: &Path) 
     if !completed {
         let last = report.findings.last().map_or("none", |finding| finding.rule);
         let message = format!("check timed out after {:.0} s (last completed rule: {last})", limit.as_secs_f64());
-        report.should("unfinished", false, message, "run 'mysql-ha-agent check' without --nagios");
+        report.warn("unfinished", message, "run 'mysql-ha-agent check' without --nagios");
     }
     report
 }

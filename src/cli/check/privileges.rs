@@ -74,14 +74,14 @@ fn missing(grants: &Grants, schema: &str) -> (Verdict, Vec<String>) {
 pub(super) async fn privileges(config: &Config, conn: &mut LazyConnection, report: &mut Report) {
     let grants = match grants::of_session(conn, QUERY_TIMEOUT).await {
         Ok(grants) => grants,
-        Err(error) => return report.must("privileges", false, error.to_string(), RUN_GRANTS),
+        Err(error) => return report.fail("privileges", error, RUN_GRANTS),
     };
     let (verdict, missing) = missing(&grants, &config.heartbeat.schema);
     let message = match missing.is_empty() {
         true => "the agent's account has all required privileges".to_owned(),
         false => format!("missing privileges: {}", missing.join("; ")),
     };
-    report.add("privileges", missing.is_empty(), verdict, message, RUN_GRANTS);
+    report.add("privileges", verdict, message, RUN_GRANTS);
     eviction_privileges(&grants, report);
 }
 

@@ -12,10 +12,10 @@ pub(super) async fn check(config: &Config, conn: &mut LazyConnection, report: &m
     filters(&config.heartbeat.schema, report, facts);
     password_expiry("password-expiry", conn, report).await;
     if let Err(error) = memory_tables(conn, report).await {
-        report.should("memory-tables", false, error.to_string(), RUN_GRANTS);
+        report.warn("memory-tables", error, RUN_GRANTS);
     }
     if let Err(error) = replication_settings(conn, report).await {
-        report.should("binlog-format", false, error.to_string(), RUN_GRANTS);
+        report.warn("binlog-format", error, RUN_GRANTS);
     }
 }
 
@@ -26,13 +26,13 @@ fn filters(schema: &str, report: &mut Report, facts: &ServerFacts) {
         ("replication-filters", replication, heartbeat_not_applied(replication, schema)),
     ] {
         match failure {
-            Some((problem, fix)) => report.must(rule, false, problem, fix),
-            None if filters.is_empty() => report.must(rule, true, "none", ""),
+            Some((problem, fix)) => report.fail(rule, problem, &fix),
+            None if filters.is_empty() => report.pass(rule, "none"),
             None => {
                 let settings = filters.iter().filter_map(|filter| filter.split_once(": "));
                 let settings: Vec<_> = settings.map(|(name, list)| format!("{}={list}", name.to_lowercase())).collect();
                 let message = format!("{}: filtered writes do not survive a failover", settings.join(", "));
-                report.should(rule, false, message, "keep the filters identical in my.cnf on all members, or use none");
+                report.warn(rule, message, "keep the filters identical in my.cnf on all members, or use none");
             }
         }
     }
@@ -41,14 +41,13 @@ fn filters(schema: &str, report: &mut Report, facts: &ServerFacts) {
 /// Warns if the password of the account that `conn` logs in with will expire. Needs no privileges.
 pub(super) async fn password_expiry(rule: &'static str, conn: &mut LazyConnection, report: &mut Report) {
     match password_lifetime(conn).await {
-        Ok((account, None)) => report.should(rule, true, format!("the password of {account} has no time limit"), ""),
-        Ok((account, Some(lifetime))) => report.should(
+        Ok((account, None)) => report.pass(rule, format!("the password of {account} has no time limit")),
+        Ok((account, Some(lifetime))) => report.warn(
             rule,
-            false,
             format!("the password of {account} will expire ({lifetime}); a failover needs new logins"),
-            format!("on the primary: ALTER USER {account} PASSWORD EXPIRE NEVER"),
+            &format!("on the primary: ALTER USER {account} PASSWORD EXPIRE NEVER"),
         ),
-        Err(error) => report.should(rule, false, error.to_string(), RUN_GRANTS),
+        Err(error) => report.warn(rule, error, RUN_GRANTS),
     }
 }
 
@@ -137,11 +136,11 @@ async fn replication_settings(conn: &mut LazyConnection, report: &mut Report) ->
             if let Some(value) = variables.get(*name).filter(|value| !is_safe(value)) {
                 // Statements may hold secrets.
                 let message = if *hint == UNSEEN_SQL { format!("{name} is set") } else { format!("{name}={value}") };
-                report.should(rule, false, message, *hint);
+                report.warn(rule, message, hint);
             }
         }
         if report.findings.len() == before {
-            report.should(rule, true, "no risky value", "");
+            report.pass(rule, "no risky value");
         }
     }
     Ok(())

@@ -48,41 +48,37 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(super) fn add(
-        &mut self,
-        rule: &'static str,
-        passed: bool,
-        severity: Verdict,
-        message: impl Into<String>,
-        hint: impl Into<String>,
-    ) {
-        let (verdict, hint) = if passed { (Verdict::Pass, String::new()) } else { (severity, hint.into()) };
-        debug_assert!(passed || !hint.is_empty(), "{rule} has no hint");
-        let finding = Finding { rule, verdict, message: message.into(), hint };
+    /// Records a finding. The hint of one that passed is dropped.
+    pub(super) fn add(&mut self, rule: &'static str, verdict: Verdict, text: impl ToString, hint: &str) {
+        let hint = if verdict == Verdict::Pass { "" } else { hint };
+        debug_assert!(verdict == Verdict::Pass || !hint.is_empty(), "{rule} has no hint");
+        let finding = Finding { rule, verdict, message: text.to_string(), hint: hint.to_owned() };
         if let Some(progress) = &self.progress {
             let _ = progress.send(finding.clone());
         }
         self.findings.push(finding);
     }
 
-    pub(super) fn must(
-        &mut self,
-        rule: &'static str,
-        passed: bool,
-        message: impl Into<String>,
-        hint: impl Into<String>,
-    ) {
-        self.add(rule, passed, Verdict::Fail, message, hint);
+    pub(super) fn pass(&mut self, rule: &'static str, text: impl ToString) {
+        self.add(rule, Verdict::Pass, text, "");
     }
 
-    pub(super) fn should(
-        &mut self,
-        rule: &'static str,
-        passed: bool,
-        message: impl Into<String>,
-        hint: impl Into<String>,
-    ) {
-        self.add(rule, passed, Verdict::Warn, message, hint);
+    pub(super) fn warn(&mut self, rule: &'static str, text: impl ToString, hint: &str) {
+        self.add(rule, Verdict::Warn, text, hint);
+    }
+
+    pub(super) fn fail(&mut self, rule: &'static str, text: impl ToString, hint: &str) {
+        self.add(rule, Verdict::Fail, text, hint);
+    }
+
+    /// Fails unless `passed`.
+    pub(super) fn must(&mut self, rule: &'static str, passed: bool, text: impl ToString, hint: &str) {
+        self.add(rule, if passed { Verdict::Pass } else { Verdict::Fail }, text, hint);
+    }
+
+    /// Warns unless `passed`.
+    pub(super) fn should(&mut self, rule: &'static str, passed: bool, text: impl ToString, hint: &str) {
+        self.add(rule, if passed { Verdict::Pass } else { Verdict::Warn }, text, hint);
     }
 
     pub(super) fn worst(&self) -> Verdict {

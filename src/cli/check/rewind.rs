@@ -43,17 +43,17 @@ pub(super) async fn rewind(
     let cannot_rewind = |why: &str| format!("prestart cannot rewind, so a crashed primary may need a clone: {why}");
     // These two are the operator's choice, so they are stated without a warning.
     if !config.rejoin.rewind {
-        return report.should(RULE, true, cannot_rewind("rejoin.rewind is false"), "");
+        return report.pass(RULE, cannot_rewind("rejoin.rewind is false"));
     }
     if config.failover.durability != DurabilityMode::Lossless {
-        return report.should(RULE, true, cannot_rewind("failover.durability is async"), "");
+        return report.pass(RULE, cannot_rewind("failover.durability is async"));
     }
     let mut obstacles = Obstacles::default();
     match LazyConnection::new(own_target(config)).row(SETTINGS, QUERY_TIMEOUT).await {
         Ok(settings) => obstacles.check_server(&settings, facts),
         Err(error) => {
             let message = format!("cannot read the settings that a rewind depends on: {error}");
-            return report.should(RULE, false, message, RUN_GRANTS);
+            return report.warn(RULE, message, RUN_GRANTS);
         }
     }
     obstacles.check_files(config, facts);
@@ -63,7 +63,7 @@ pub(super) async fn rewind(
     let possible = obstacles.problems.is_empty();
     let message = if possible { scope(config, facts) } else { cannot_rewind(&obstacles.problems.join("; ")) };
     obstacles.hints.dedup();
-    report.should(RULE, possible, message, obstacles.hints.join("; "));
+    report.should(RULE, possible, message, &obstacles.hints.join("; "));
 }
 
 /// Describes the limits that depend on the circumstances of a crash.

@@ -24,7 +24,7 @@ pub(super) fn host(config: &Config, path: &Path, report: &mut Report) {
     certificates(config, report);
     if let Some(own) = config.rotation.as_ref().filter(|own| own.stage != Stage::Finished) {
         let message = format!("rotation {} is not finished, so the old secrets still work", own.id);
-        report.should("rotation", false, message, "run 'mysql-ha-agent rotate --finish' on each host");
+        report.warn("rotation", message, "run 'mysql-ha-agent rotate --finish' on each host");
     }
 }
 
@@ -85,12 +85,7 @@ fn directories(config: &Config, report: &mut Report) {
     );
     if let Some(parent) = [&config.state_dir, &config.run_dir].into_iter().find_map(|path| foreign_parent(path)) {
         let message = format!("{} belongs to another user, who can replace state_dir or run_dir", parent.display());
-        report.should(
-            "directory-parents",
-            false,
-            message,
-            "move state_dir and run_dir below directories that root owns",
-        );
+        report.warn("directory-parents", message, "move state_dir and run_dir below directories that root owns");
     }
 }
 
@@ -113,7 +108,7 @@ pub(super) async fn replication(config: &Config, conn: &mut LazyConnection, repo
                performance_schema.replication_connection_configuration WHERE SSL_ALLOWED = 'NO') AS plain";
     let row = match conn.row(sql, QUERY_TIMEOUT).await {
         Ok(row) => row,
-        Err(error) => return report.must(RULE, false, error.to_string(), RUN_GRANTS),
+        Err(error) => return report.fail(RULE, error, RUN_GRANTS),
     };
     let Some(tls) = config.mysql.replication.tls else {
         let refused = row.is_on("required") && (row.is_on("plain") || config.mysql.tls.is_none());
@@ -189,7 +184,7 @@ pub(super) async fn acls(config: &Config, tree: &Tree, report: &mut Report) {
     let (verdict, message, hint) = acl_finding(tree)
         .await
         .unwrap_or_else(|why| (Verdict::Warn, why, "check zookeeper.auth and the connection to ZooKeeper".to_owned()));
-    report.add("zookeeper-acl", verdict == Verdict::Pass, verdict, message, hint);
+    report.add("zookeeper-acl", verdict, message, &hint);
 }
 
 /// Returns the verdict, the message and the hint. Fails only for an ACL that the agents cannot repair.

@@ -21,7 +21,7 @@ pub(super) async fn settings(config: &Config, conn: &mut LazyConnection, report:
     let row = match conn.row(SETTINGS, QUERY_TIMEOUT).await {
         Ok(row) => row,
         Err(error) => {
-            return report.must("mysql-settings", false, error.to_string(), RUN_GRANTS);
+            return report.fail("mysql-settings", error, RUN_GRANTS);
         }
     };
     let on = |name: &str| row.is_on(name);
@@ -102,16 +102,15 @@ pub(super) async fn settings(config: &Config, conn: &mut LazyConnection, report:
 async fn semi_sync(conn: &mut LazyConnection, report: &mut Report, loaded: bool) {
     const RULE: &str = "semi-sync";
     if loaded {
-        return report.must(RULE, true, "both semi-sync plugins are loaded", "");
+        return report.pass(RULE, "both semi-sync plugins are loaded");
     }
     let grants = grants::of_session(conn, QUERY_TIMEOUT).await.unwrap_or_default();
     if grants.can_insert("mysql", "plugin") {
         let hint = "let the agent load them, or include packaging/mysql-ha.cnf in my.cnf and restart mysqld";
-        return report.should(RULE, false, "the semi-sync plugins are not loaded yet", hint);
+        return report.warn(RULE, "the semi-sync plugins are not loaded yet", hint);
     }
-    report.must(
+    report.fail(
         RULE,
-        false,
         "the semi-sync plugins are not loaded, and the agent lacks the privilege to load them",
         "run packaging/grants.sql on the primary, or include packaging/mysql-ha.cnf in my.cnf and restart mysqld",
     );
@@ -123,7 +122,7 @@ async fn acknowledgements(conn: &mut LazyConnection, report: &mut Report, writab
                WHERE VARIABLE_NAME LIKE 'rpl_semi_sync_%_enabled' OR VARIABLE_NAME LIKE 'rpl_semi_sync_%_timeout'";
     let rows = match conn.rows(sql, QUERY_TIMEOUT).await {
         Ok(rows) => rows,
-        Err(error) => return report.must("acknowledgements", false, error.to_string(), "see packaging/grants.sql"),
+        Err(error) => return report.fail("acknowledgements", error, "see packaging/grants.sql"),
     };
     let value = |names: [&str; 2]| {
         let named = rows.iter().find(|row| names.contains(&row.text_or_empty("name").as_str()));
@@ -162,14 +161,13 @@ async fn active_role(conn: &mut LazyConnection, report: &mut Report) {
     const RULE: &str = "active-role";
     const HINT: &str = "run packaging/grants.sql on the primary, then restart the agents";
     match grants::active_roles(conn, QUERY_TIMEOUT).await {
-        Ok(Some(roles)) => report.should(RULE, true, format!("the agent's account has the active role {roles}"), HINT),
-        Ok(None) => report.should(
+        Ok(Some(roles)) => report.pass(RULE, format!("the agent's account has the active role {roles}")),
+        Ok(None) => report.warn(
             RULE,
-            false,
             "the agent has no active role and may kill mysqld if CREATE USER or GRANT waits for semi-sync",
             HINT,
         ),
-        Err(error) => report.should(RULE, false, error.to_string(), HINT),
+        Err(error) => report.warn(RULE, error, HINT),
     }
 }
 
@@ -185,12 +183,11 @@ fn durability(config: &Config, report: &mut Report, row: &Row, facts: &ServerFac
             acknowledged writes";
         (format!("sync_binlog={binlog}, innodb_flush_log_at_trx_commit={flush}, innodb_flush_method={method}"), hint)
     };
-    report.add("durable-commits", facts.synced_commits, verdict, message, hint);
+    report.add("durable-commits", if facts.synced_commits { Verdict::Pass } else { verdict }, message, hint);
     let recovery = row.is_on("relay_log_recovery");
     report.add(
         "relay-log-recovery",
-        !recovery,
-        verdict,
+        if recovery { verdict } else { Verdict::Pass },
         format!("relay_log_recovery={}", if recovery { "ON" } else { "OFF" }),
         "set relay_log_recovery=OFF in my.cnf, or a crashed replica discards acknowledged writes",
     );

@@ -14,9 +14,8 @@ pub(super) async fn unit(config: &Config, path: &Path, report: &mut Report) {
     const RULE: &str = "service-unit";
     let Some(unit) = &config.mysql.service_unit else { return };
     match Systemctl::default().settings(unit).await {
-        Err(why) => report.should(
+        Err(why) => report.warn(
             RULE,
-            false,
             format!("mysql.service_unit has no effect because systemd is unavailable: {why}"),
             "if systemd does not run mysqld, remove mysql.service_unit and start mysqld manually after fencing \
              kills it",
@@ -27,12 +26,11 @@ pub(super) async fn unit(config: &Config, path: &Path, report: &mut Report) {
                 restart => format!("Restart={restart}"),
             };
             let text = format!("{unit} is loaded ({restart_policy}); the agent starts it after a fence or clone");
-            report.must(RULE, true, text, "");
+            report.pass(RULE, text);
             drop_ins(config, path, unit, &settings, report);
         }
-        Ok(settings) => report.must(
+        Ok(settings) => report.fail(
             RULE,
-            false,
             format!("{unit} cannot be started: LoadState={}", settings.load),
             "unmask the unit, or correct mysql.service_unit (see 'systemctl list-units --type=service')",
         ),
@@ -64,7 +62,7 @@ fn drop_ins(config: &Config, path: &Path, unit: &str, settings: &Settings, repor
             true => "prestop runs before mysqld stops",
             false => "prestop is not installed: a mysqld shutdown may confirm commits that no replica has",
         },
-        install("mysql-ha-stop.conf"),
+        &install("mysql-ha-stop.conf"),
     );
     if config.rejoin.rewind {
         report.should(
@@ -74,7 +72,7 @@ fn drop_ins(config: &Config, path: &Path, unit: &str, settings: &Settings, repor
                 true => "prestart runs before mysqld starts",
                 false => "prestart is not installed: a crashed primary may need a clone",
             },
-            install("mysql-ha-start.conf"),
+            &install("mysql-ha-start.conf"),
         );
     }
 }
@@ -87,12 +85,7 @@ pub(super) fn birth_times(config: &Config, facts: &ServerFacts, report: &mut Rep
     }
     // Ignore other errors: `check` may run as a different user than the agent.
     if let Err(error @ DatadirError::NoBirthTime { .. }) = datadir::file_id(Path::new(&files.temporary)) {
-        report.should(
-            "birth-time",
-            false,
-            error.to_string(),
-            "keep this file on ext4, XFS or Btrfs so that prestart can rewind",
-        );
+        report.warn("birth-time", error, "keep this file on ext4, XFS or Btrfs so that prestart can rewind");
     }
 }
 
