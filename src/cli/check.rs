@@ -25,7 +25,7 @@ use self::report::{QUERY_TIMEOUT, Report};
 use super::listener;
 use super::session;
 use crate::config::Config;
-use crate::core::eligibility::problems;
+use crate::core::eligibility::requirements::SERVER_RULE;
 use crate::core::report::status::{UNREADABLE_TOPOLOGY, damaged_records, is_silenced, status};
 use crate::host::exit::Exit;
 use crate::host::presence;
@@ -123,9 +123,6 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
     match facts::once(&mut conn, &config.heartbeat.schema, QUERY_TIMEOUT).await {
         Ok(Reading::Facts(facts)) => {
             report.pass("mysql-connection", format!("connected to MySQL {} at {}", facts.version, target.location()));
-            for ineligible in problems::settings(&facts, config.failover.durability) {
-                report.fail("mysql-server", ineligible.why, "correct this so that the server can join the cluster");
-            }
             settings::settings(config, &mut conn, report, &facts).await;
             security::replication(config, &mut conn, report).await;
             security::expiry(config, &mut conn, report).await;
@@ -135,7 +132,7 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
             Some(*facts)
         }
         Ok(Reading::Unsupported(why)) => {
-            report.fail("mysql-server", why, "reconfigure or upgrade MySQL, or do not run an agent on this server");
+            report.fail(SERVER_RULE, why, "reconfigure or upgrade MySQL, or do not run an agent on this server");
             None
         }
         Err(error) => {

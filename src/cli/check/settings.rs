@@ -1,101 +1,82 @@
 //! Checks the server's variables, both now and after a restart.
 
+use std::collections::BTreeMap;
+
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use crate::config::Config;
+use crate::core::eligibility::problems;
+use crate::core::eligibility::requirements::{self, Need, SERVER_RULE};
 use crate::model::facts::ServerFacts;
 use crate::model::records::DurabilityMode;
-use crate::mysql::connect::{LazyConnection, Row};
-use crate::mysql::grants;
+use crate::mysql::connect::LazyConnection;
+use crate::mysql::error::MysqlError;
+use crate::mysql::{grants, setup};
 
-const SETTINGS: &str = "SELECT @@global.sync_binlog AS sync_binlog, @@global.innodb_flush_log_at_trx_commit AS flush, \
-    @@global.relay_log_recovery AS relay_log_recovery, @@global.replica_net_timeout AS net_timeout, @@global.skip_name_resolve AS skip_names, \
-    @@global.enforce_gtid_consistency AS consistency, @@global.gtid_mode AS gtid_mode, @@global.log_bin AS log_bin, \
-    @@global.log_replica_updates AS log_replica_updates, @@global.innodb_flush_method AS method, \
-    (SELECT VARIABLE_VALUE FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Innodb_redo_log_enabled') AS redo, \
-    (SELECT GROUP_CONCAT(VARIABLE_NAME) FROM performance_schema.variables_info WHERE VARIABLE_SOURCE = 'COMMAND_LINE' \
-     AND (VARIABLE_NAME IN ('super_read_only', 'read_only') OR (VARIABLE_NAME = 'skip_replica_start' AND NOT @@global.skip_replica_start))) \
-     AS command_line, \
-    (SELECT COUNT(*) FROM information_schema.PLUGINS WHERE PLUGIN_NAME LIKE 'rpl_semi_sync_%' AND PLUGIN_STATUS='ACTIVE') AS semisync";
+type Variables = BTreeMap<String, String>;
 
 pub(super) async fn settings(config: &Config, conn: &mut LazyConnection, report: &mut Report, facts: &ServerFacts) {
-    let row = match conn.row(SETTINGS, QUERY_TIMEOUT).await {
-        Ok(row) => row,
-        Err(error) => {
-            return report.fail("mysql-settings", error, RUN_GRANTS);
-        }
+    let durability = config.failover.durability;
+    for ineligible in problems::settings(facts, durability) {
+        report.fail(SERVER_RULE, ineligible.why, "correct this so that the server can join the cluster");
+    }
+    let (variables, command_line) = match read(conn).await {
+        Ok(settings) => settings,
+        Err(error) => return report.fail("mysql-settings", error, RUN_GRANTS),
     };
-    let on = |name: &str| row.is_on(name);
-    let gtid = row.text_or_empty("gtid_mode") == "ON" && row.text_or_empty("consistency") == "ON";
-    report.must(
-        "gtid-mode",
-        gtid,
-        format!(
-            "gtid_mode={}, enforce_gtid_consistency={}",
-            row.text_or_empty("gtid_mode"),
-            row.text_or_empty("consistency")
-        ),
-        "set both to ON in my.cnf",
-    );
-    report.must(
-        "binary-log",
-        on("log_bin") && on("log_replica_updates"),
-        format!(
-            "log_bin={}, log_replica_updates={}",
-            row.text_or_empty("log_bin"),
-            row.text_or_empty("log_replica_updates")
-        ),
-        "set both to ON in my.cnf and restart mysqld",
-    );
-    durability(config, report, &row, facts);
-    let on_command_line = row.text_or_empty("command_line");
-    report.must(
-        "read-only-command-line",
-        on_command_line.is_empty(),
-        if on_command_line.is_empty() {
-            "mysqld's command line does not override the read-only startup settings".to_owned()
-        } else {
-            format!("mysqld's command line overrides the persisted value of {on_command_line}")
-        },
-        "remove these options from mysqld's command line",
-    );
-    report.should(
-        "read-only-at-boot",
-        facts.persisted_read_only,
-        if facts.persisted_read_only {
-            "mysqld restarts read-only with replication stopped"
-        } else {
-            "mysqld may restart writable: super_read_only and skip_replica_start are not persisted or not loaded"
-        },
-        "let the agent manage this server, and remove any persisted_globals_load=OFF from my.cnf",
-    );
-    let net_timeout = row.number("net_timeout").unwrap_or(60);
-    report.should(
-        "replica-net-timeout",
-        net_timeout <= 10,
-        format!("replica_net_timeout={net_timeout} s"),
-        "set replica_net_timeout=5 in my.cnf to detect an unresponsive source sooner",
-    );
-    report.should(
-        "name-resolution",
-        on("skip_names"),
-        format!("skip_name_resolve={}", if on("skip_names") { "ON" } else { "OFF" }),
-        "define accounts by IP address, set skip_name_resolve=ON in my.cnf and restart mysqld, so that a DNS outage \
-         cannot delay logins",
-    );
-    report.must(
-        "server-id",
-        facts.server_id > 0,
-        format!("server_id={}", facts.server_id),
-        "give each server its own server_id in my.cnf",
-    );
-    let plugins = row.number("semisync").unwrap_or(0) >= 2;
-    if config.failover.durability == DurabilityMode::Lossless {
+    required_values(report, &variables, durability);
+    read_only_at_boot(report, &variables, &command_line, facts);
+    if durability == DurabilityMode::Lossless {
+        let plugins = facts.semi_sync.source.is_some() && facts.semi_sync.replica.is_some();
         semi_sync(conn, report, plugins).await;
         if plugins {
-            acknowledgements(conn, report, facts.writable()).await;
+            acknowledgements(report, &variables, &command_line, facts.writable());
             active_role(conn, report).await;
         }
     }
+}
+
+/// Returns the global variables, and the names of those that mysqld's command line sets.
+async fn read(conn: &mut LazyConnection) -> Result<(Variables, Vec<String>), MysqlError> {
+    let sql = "SELECT VARIABLE_NAME AS name FROM performance_schema.variables_info \
+               WHERE VARIABLE_SOURCE = 'COMMAND_LINE'";
+    let command_line = conn.rows(sql, QUERY_TIMEOUT).await?.iter().map(|row| row.text_or_empty("name")).collect();
+    Ok((setup::variables(conn.open(QUERY_TIMEOUT).await?, QUERY_TIMEOUT).await?, command_line))
+}
+
+/// Reports each unsuitable value, and each rule that has none. [`problems::settings`] has covered [`SERVER_RULE`].
+fn required_values(report: &mut Report, variables: &Variables, durability: DurabilityMode) {
+    let rules = requirements::ALL.chunk_by(|one, next| one.rule == next.rule);
+    for rows in rules.filter(|rows| rows[0].rule != SERVER_RULE) {
+        let unmet: Vec<_> = rows.iter().filter(|row| row.is_unmet(variables)).collect();
+        if unmet.is_empty() {
+            report.pass(rows[0].rule, "no risky value");
+        }
+        for row in unmet {
+            let is_required = row.need != Need::Advised && row.applies(durability);
+            let verdict = if is_required { Verdict::Fail } else { Verdict::Warn };
+            report.add(row.rule, verdict, row.describe(variables), row.hint);
+        }
+    }
+}
+
+fn read_only_at_boot(report: &mut Report, variables: &Variables, command_line: &[String], facts: &ServerFacts) {
+    let overrides = |name: &&str| match *name {
+        "skip_replica_start" => variables.get(*name).is_some_and(|value| value == "OFF"),
+        name => name == "read_only" || name == "super_read_only",
+    };
+    let overridden: Vec<&str> = command_line.iter().map(String::as_str).filter(overrides).collect();
+    let message = match overridden.is_empty() {
+        true => "mysqld's command line does not override the read-only startup settings".to_owned(),
+        false => format!("mysqld's command line overrides the persisted value of {}", overridden.join(",")),
+    };
+    let hint = "remove these options from mysqld's command line";
+    report.must("read-only-command-line", overridden.is_empty(), message, hint);
+    let message = match facts.persisted_read_only {
+        true => "mysqld restarts read-only with replication stopped",
+        false => "mysqld may restart writable: super_read_only and skip_replica_start are not persisted or not loaded",
+    };
+    let hint = "let the agent manage this server, and remove any persisted_globals_load=OFF from my.cnf";
+    report.should("read-only-at-boot", facts.persisted_read_only, message, hint);
 }
 
 /// Missing plugins are only a warning if the agent has the privilege to load them.
@@ -117,17 +98,8 @@ async fn semi_sync(conn: &mut LazyConnection, report: &mut Report, loaded: bool)
 }
 
 /// In `lossless` mode the primary must wait indefinitely for acknowledgements, and only the agent may enable them.
-async fn acknowledgements(conn: &mut LazyConnection, report: &mut Report, writable: bool) {
-    let sql = "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS value FROM performance_schema.global_variables \
-               WHERE VARIABLE_NAME LIKE 'rpl_semi_sync_%_enabled' OR VARIABLE_NAME LIKE 'rpl_semi_sync_%_timeout'";
-    let rows = match conn.rows(sql, QUERY_TIMEOUT).await {
-        Ok(rows) => rows,
-        Err(error) => return report.fail("acknowledgements", error, "see packaging/grants.sql"),
-    };
-    let value = |names: [&str; 2]| {
-        let named = rows.iter().find(|row| names.contains(&row.text_or_empty("name").as_str()));
-        named.map(|row| row.text_or_empty("value")).unwrap_or_default()
-    };
+fn acknowledgements(report: &mut Report, variables: &Variables, command_line: &[String], writable: bool) {
+    let value = |names: [&str; 2]| names.into_iter().find_map(|name| variables.get(name)).cloned().unwrap_or_default();
     let source = value(["rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabled"]);
     let timeout = value(["rpl_semi_sync_source_timeout", "rpl_semi_sync_master_timeout"]);
     // With a timeout below one day, assume that the source can fall back to asynchronous replication.
@@ -140,10 +112,8 @@ async fn acknowledgements(conn: &mut LazyConnection, report: &mut Report, writab
             "connect enough replicas for the agent to enable semi-sync; until then writes can be lost",
         );
     }
-    let sql = "SELECT VARIABLE_SOURCE AS source FROM performance_schema.variables_info \
-               WHERE VARIABLE_NAME IN ('rpl_semi_sync_replica_enabled', 'rpl_semi_sync_slave_enabled') \
-               AND VARIABLE_SOURCE = 'COMMAND_LINE'";
-    let on_command_line = conn.rows(sql, QUERY_TIMEOUT).await.is_ok_and(|rows| !rows.is_empty());
+    let names = ["rpl_semi_sync_replica_enabled", "rpl_semi_sync_slave_enabled"];
+    let on_command_line = command_line.iter().any(|name| names.contains(&name.as_str()));
     report.must(
         "acknowledges-by-itself",
         !on_command_line,
@@ -169,26 +139,4 @@ async fn active_role(conn: &mut LazyConnection, report: &mut Report) {
         ),
         Err(error) => report.warn(RULE, error, HINT),
     }
-}
-
-fn durability(config: &Config, report: &mut Report, row: &Row, facts: &ServerFacts) {
-    let lossless = config.failover.durability == DurabilityMode::Lossless;
-    let verdict = if lossless { Verdict::Fail } else { Verdict::Warn };
-    let [binlog, flush, method] = ["sync_binlog", "flush", "method"].map(|column| row.text_or_empty(column));
-    let (message, hint) = if row.text_or_empty("redo") == "OFF" {
-        let hint = "run ALTER INSTANCE ENABLE INNODB REDO_LOG, or mysqld cannot start after a crash";
-        ("the InnoDB redo log is disabled".to_owned(), hint)
-    } else {
-        let hint = "set the first two to 1 in my.cnf and use a flush method that syncs, or a host crash can lose \
-            acknowledged writes";
-        (format!("sync_binlog={binlog}, innodb_flush_log_at_trx_commit={flush}, innodb_flush_method={method}"), hint)
-    };
-    report.add("durable-commits", if facts.synced_commits { Verdict::Pass } else { verdict }, message, hint);
-    let recovery = row.is_on("relay_log_recovery");
-    report.add(
-        "relay-log-recovery",
-        if recovery { verdict } else { Verdict::Pass },
-        format!("relay_log_recovery={}", if recovery { "ON" } else { "OFF" }),
-        "set relay_log_recovery=OFF in my.cnf, or a crashed replica discards acknowledged writes",
-    );
 }

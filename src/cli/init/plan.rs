@@ -14,6 +14,7 @@ use super::layout::{self, Read, config_option};
 use super::settings::{replication_user, secrets_path};
 use crate::cli::args::InitArgs;
 use crate::config::{Config, Secret};
+use crate::core::eligibility::requirements::{self, Init};
 use crate::model::records::{AgentRecord, DurabilityMode, Mode, Stage};
 use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::mysql::connect::literal;
@@ -328,19 +329,19 @@ fn check_role_change(input: &Input<'_>, role: Role) -> Result<(), String> {
 
 /// Lists all the settings that need a restart of mysqld at once.
 fn check_startup_options(input: &Input<'_>) -> Result<(), String> {
-    let (server, lossless) = (input.server, is_lossless(input.config));
+    let server = input.server;
     let is_loopback = |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     let hidden =
         server.variable("bind_address").split(',').all(is_loopback) && !is_loopback(&input.config.mysql.advertise.host);
-    let changes = [
-        (!server.is_on("log_bin"), "remove skip_log_bin"),
-        (!server.is_on("log_replica_updates"), "set log_replica_updates=ON"),
-        (lossless && !server.is_on("performance_schema"), "set performance_schema=ON"),
-        (lossless && server.is_on("relay_log_recovery"), "set relay_log_recovery=OFF"),
-        (server.is_on("skip_networking"), "remove skip_networking"),
-        (hidden, "set bind_address to an address that the other hosts reach"),
-    ];
-    let changes: Vec<&str> = changes.into_iter().filter_map(|(needed, change)| needed.then_some(change)).collect();
+    let mut changes = Vec::new();
+    for (_, init) in requirements::for_init(&server.variables, input.config.failover.durability) {
+        if let Init::Refuse(change) = init {
+            changes.push(change);
+        }
+    }
+    // `check` needs no rule for these two, because it connects to `mysql.advertise`.
+    changes.extend(server.is_on("skip_networking").then_some("remove skip_networking"));
+    changes.extend(hidden.then_some("set bind_address to an address that the other hosts reach"));
     match changes.join(", ").as_str() {
         "" => Ok(()),
         changes => Err(format!("mysqld needs other startup options; hint: in my.cnf, {changes}, then restart mysqld")),
@@ -447,13 +448,10 @@ impl Plan {
     fn variables(&mut self, input: &Input<'_>) -> Result<(), String> {
         let server = input.server;
         self.gtids(server)?;
-        for name in ["sync_binlog", "innodb_flush_log_at_trx_commit"] {
-            if is_lossless(input.config) && server.variable(name) != "1" {
-                self.statement(format!("SET PERSIST {name}=1"));
+        for (name, init) in requirements::for_init(&server.variables, input.config.failover.durability) {
+            if let Init::Persist(value) = init {
+                self.statement(format!("SET PERSIST {name}={value}"));
             }
-        }
-        if server.variable("replica_net_timeout").parse().is_ok_and(|seconds: u64| seconds > 10) {
-            self.statement("SET PERSIST replica_net_timeout=5".to_owned());
         }
         // MHA turns this off and purges from cron. It still needs the relay logs while we only observe.
         if server.variable("relay_log_purge") == "OFF" && input.config.failover.mode != Mode::Observe {

@@ -5,3 +5,4 @@ pub mod filters;
 pub mod no_ops;
 pub mod problems;
 pub(crate) mod rehearsals;
+pub(crate) mod requirements;

@@ -17,6 +17,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::requirements::{LOG_BIN, LOG_REPLICA_UPDATES, PERFORMANCE_SCHEMA};
 use super::{filters, rehearsals};
 use crate::core::context::Context;
 use crate::core::message::plural;
@@ -147,12 +148,16 @@ impl ReplicationProgress {
 /// Returns the settings that make a server unsuitable for any role in a cluster.
 pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Ineligibility> {
     let mut problems = Vec::new();
-    if facts.no_binary_log {
-        let why = "binary logging is disabled; hint: remove skip_log_bin from my.cnf and restart mysqld";
-        problems.push(Ineligibility::new(IneligibleKind::BinaryLog, why));
-    } else if facts.no_replica_updates {
-        let why = "log_replica_updates is OFF; hint: set log_replica_updates=ON in my.cnf and restart mysqld";
-        problems.push(Ineligibility::new(IneligibleKind::BinaryLog, why));
+    for (is_off, requirement, kind) in [
+        (facts.no_binary_log, LOG_BIN, IneligibleKind::BinaryLog),
+        // `skip_log_bin` turns it off too.
+        (facts.no_replica_updates && !facts.no_binary_log, LOG_REPLICA_UPDATES, IneligibleKind::BinaryLog),
+        (facts.no_performance_schema, PERFORMANCE_SCHEMA, IneligibleKind::PerformanceSchema),
+    ] {
+        if is_off && requirement.applies(durability) {
+            let why = format!("{} is OFF; hint: {}", requirement.variable, requirement.hint);
+            problems.push(Ineligibility::new(kind, why));
+        }
     }
     if !facts.channels.is_empty() {
         let why = format!(
@@ -161,11 +166,6 @@ pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Ineligib
             facts.channels.join(", ")
         );
         problems.push(Ineligibility::new(IneligibleKind::SeveralSources, why));
-    }
-    if durability == DurabilityMode::Lossless && facts.no_performance_schema {
-        let why = "performance_schema is OFF, but lossless durability requires it; \
-             hint: set performance_schema=ON in my.cnf and restart mysqld";
-        problems.push(Ineligibility::new(IneligibleKind::PerformanceSchema, why));
     }
     problems
 }
