@@ -26,7 +26,7 @@ use super::listener;
 use super::session;
 use crate::config::Config;
 use crate::core::eligibility::requirements::SERVER_RULE;
-use crate::core::report::status::{UNREADABLE_TOPOLOGY, damaged_records, is_silenced, status};
+use crate::core::report::status::{UNREADABLE_TOPOLOGY, damaged_records, is_silenced};
 use crate::host::exit::Exit;
 use crate::host::presence;
 use crate::host::process::FindError;
@@ -236,18 +236,16 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
             "use the primary's failover.durability and failover.sync_replicas on all hosts, then reload",
         );
     }
-    let status = status(&config.cluster, &snapshot, &session::ages(config));
     for (problem, hint) in damaged_records(&snapshot) {
         report.fail("zookeeper-records", problem, hint);
     }
     if let Node::Unreadable { why, .. } = &snapshot.topology {
         report.fail("topology", format!("cannot read the topology znode: {why}"), UNREADABLE_TOPOLOGY);
-    } else if status.topology.is_some() {
-        let message = status
-            .primary
-            .as_ref()
-            .map_or_else(|| "no writable primary".to_owned(), |name| format!("primary {name}, epoch {}", status.epoch));
-        report.must("topology", status.primary.is_some(), message, "run 'mysql-ha-agent status' for the cause");
+    } else if let Some(topology) = snapshot.topology.record() {
+        match &topology.primary {
+            Some(name) => report.pass("topology", format!("primary {name}, epoch {}", topology.epoch)),
+            None => report.fail("topology", "no writable primary", "run 'mysql-ha-agent status' for the cause"),
+        }
         members::semi_sync_replicas(report, &snapshot);
         members::failover_ready(config, report, &mut tree).await;
     } else {

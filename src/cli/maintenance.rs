@@ -74,7 +74,7 @@ pub(super) async fn on(config: &Config, args: &MaintenanceArgs) -> Result<String
 
     let mut wait = Wait::new(args.member.timeout);
     // The operator has chosen not to fail over automatically in these cases.
-    let chosen = [Readiness::Paused, Readiness::NotAutomatic].map(Readiness::code);
+    let chosen = [Readiness::Paused, Readiness::NotAutomatic];
     // Routers give running statements this long after the last read. It must not use up a short request.
     let drain = config.route.drain.min(args.length.unwrap_or(Duration::MAX).min(args.member.timeout) / 4);
     let gets_reads = |snapshot: &ClusterSnapshot| {
@@ -89,17 +89,17 @@ pub(super) async fn on(config: &Config, args: &MaintenanceArgs) -> Result<String
         if snapshot.maintenance_of(name) != Some(&entry) {
             return Err((Exit::No, format!("{done}the request has expired, or another one has replaced it\n")));
         }
-        let why = match (maintenance::why_not_out(&snapshot, name), forecast(config, &node, &mut tree).await) {
+        let why = match (maintenance::why_not_out(&snapshot, name), session::status(&mut tree, &node).await.failover) {
             (Some(why), _) => why,
-            (None, Some(forecast)) if needs_failover && !forecast.ready && !chosen.contains(&forecast.reason) => {
-                describe(&forecast)
+            (None, Some(forecast)) if needs_failover && !forecast.ready && !forecast.is_one_of(&chosen) => {
+                forecast.summary()
             }
             (None, _) if last_read.is_some_and(|at| at.elapsed() < drain) => {
                 "running reads get route.drain to finish".to_owned()
             }
             (None, forecast) => {
                 let until = entry.until.map(|until| format!(" until {}", until.0)).unwrap_or_default();
-                let failover = forecast.as_ref().map(describe).unwrap_or_default();
+                let failover = forecast.as_ref().map(Forecast::summary).unwrap_or_default();
                 return Ok(format!("{done}{name} is in maintenance{until}, and can be stopped\n{failover}\n"));
             }
         };
@@ -132,9 +132,9 @@ pub(super) async fn off(config: &Config, args: &MemberArgs) -> Result<String, Ex
     }
     let mut wait = Wait::new(PROOF_TIMEOUT);
     loop {
-        let forecast = forecast(config, &node, &mut tree).await;
-        let failover = forecast.as_ref().map(describe).unwrap_or_default();
-        let is_unproven = forecast.is_some_and(|forecast| forecast.reason == Readiness::Unproven.code());
+        let forecast = session::status(&mut tree, &node).await.failover;
+        let failover = forecast.as_ref().map(Forecast::summary).unwrap_or_default();
+        let is_unproven = forecast.is_some_and(|forecast| forecast.is_one_of(&[Readiness::Unproven]));
         if !is_unproven || !wait.goes_on(&mut tree, &failover).await {
             return Ok(format!("{name} is in service\n{failover}\n"));
         }
@@ -257,14 +257,6 @@ async fn withdraw(tree: &Tree, name: &str, entry: &Maintenance, previous: Option
         if snapshot.maintenance_of(name) == Some(entry) { Ok(()) } else { Err(String::new()) }
     };
     store(tree, name, previous, is_ours).await.is_ok()
-}
-
-async fn forecast(config: &Config, node: &NodeConfig, tree: &mut Tree) -> Option<Forecast> {
-    session::status(tree, node, &session::ages(config)).await.failover
-}
-
-fn describe(forecast: &Forecast) -> String {
-    format!("{}: {}", forecast.verdict(), forecast.text)
 }
 
 /// A wait that reports its progress.

@@ -305,7 +305,7 @@ async fn status_command(config: &Config, json: bool, watch: bool) -> Result<Exit
     let node = session::node_config(config, "status")?;
     let screen = Screen::of_stdout(watch && !json);
     loop {
-        let status = session::status(&mut tree, &node, &session::ages(config)).await;
+        let status = session::status(&mut tree, &node).await;
         let text = if json { to_json(&status) } else { status::text(&status, screen.colours) };
         // Stop on a closed pipe (`| head`).
         if screen.show(&text).is_err() || !watch {

@@ -11,7 +11,7 @@ use crate::agent::coordination;
 use crate::config::Config;
 use crate::core::context::Context;
 use crate::core::readiness::{self, Ages};
-use crate::core::report::status::{self, Status};
+use crate::core::report::status::Status;
 use crate::host::clock;
 use crate::host::exit::Exit;
 use crate::host::lease_file::{self, LeaseFile, LeaseState};
@@ -172,17 +172,17 @@ pub(super) fn view(node: &NodeConfig, snapshot: &ClusterSnapshot) -> View {
 }
 
 /// Returns the cluster's status. If ZooKeeper is unavailable, returns the last known status, marked as such.
-pub(super) async fn status(tree: &mut Tree, node: &NodeConfig, ages: &Ages) -> Status {
-    let snapshot = tree.now();
+pub(super) async fn status(tree: &mut Tree, node: &NodeConfig) -> Status {
+    let (ages, snapshot) = (clock::ages(node.renew_interval, node.op_timeout), tree.now());
     let newest = if snapshot.is_usable() { tree.writer.history(1).await.unwrap_or_default() } else { Vec::new() };
     // A misspelled `cluster` looks like a replica set that has not been adopted yet.
     let unknown = matches!(snapshot.topology, Node::Absent) && snapshot.agents.is_empty() && snapshot.is_usable();
     let misnamed = if unknown { tree.writer.misnamed().await } else { None };
-    let mut status = status_of(node, &snapshot, newest.last(), ages);
+    let mut status = status_of(node, &snapshot, newest.last(), &ages);
     if let Some(why) = misnamed {
         status.problems = vec![why];
     }
-    if snapshot.is_usable() { status } else { status.mark_stale(snapshot.lost_for(clock::now())) }
+    status
 }
 
 /// Computes the status of `node.cluster` from its records. `newest` is its last role change.
@@ -194,9 +194,7 @@ pub(super) fn status_of(
 ) -> Status {
     let view = view(node, snapshot);
     let ctx = Context { view: &view, now: clock::now() };
-    status::status(&node.cluster, snapshot, ages)
-        .with_history(newest)
-        .with_failover(readiness::forecast(&ctx, readiness::estimate_cooldown(&ctx, ages, newest)))
+    Status::of(&ctx, ages, newest, readiness::estimate_cooldown(&ctx, ages, newest))
 }
 
 /// Returns the current time and the threshold for judging the age of records.

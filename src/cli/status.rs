@@ -29,7 +29,7 @@ pub(super) fn text(status: &Status, colours: bool) -> String {
     if let Some(forecast) = &status.failover {
         let (level, verdict) = (Level::of_forecast(forecast), forecast.verdict());
         if forecast.ready {
-            page.add(level, &format!("{verdict}: {}", forecast.text));
+            page.add(level, &forecast.summary());
             page.add(level, &forecast.describe_estimate());
         } else if !status.warnings.iter().any(|warning| warning.starts_with(&verdict)) {
             // Without a warning, the cause is among the problems.

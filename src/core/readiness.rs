@@ -131,6 +131,15 @@ impl Forecast {
         }
     }
 
+    /// Returns the verdict with its explanation.
+    pub(crate) fn summary(&self) -> String {
+        format!("{}: {}", self.verdict(), self.text)
+    }
+
+    pub(crate) fn is_one_of(&self, reasons: &[Readiness]) -> bool {
+        reasons.iter().any(|readiness| readiness.code() == self.reason)
+    }
+
     /// Returns whether a failover would succeed, but after a long or unknown time.
     pub fn may_be_slow(&self) -> bool {
         self.ready && self.estimated_ms.is_none_or(|ms| ms > SLOW_FAILOVER_MS)

@@ -7,7 +7,7 @@ use super::metrics::Metrics;
 use super::query::replica_filter;
 use super::response::{Response, json, read_only, text};
 use super::ui;
-use crate::core::readiness::{self, Ages};
+use crate::core::readiness::Ages;
 use crate::core::report::dashboard::Dashboard;
 use crate::core::report::health_checks::{HealthCheck, LoopSnapshot, ReplicaFilter, Verdict};
 use crate::core::report::status::{self, Status};
@@ -94,11 +94,7 @@ fn cluster_status(state: &AgentState<'_>) -> Response {
 }
 
 fn status_of(state: &AgentState<'_>, health: &HealthCheck<'_>) -> Status {
-    let view = &health.last_cycle.view;
-    let status = status::status(&view.config.cluster, &view.snapshot, state.ages)
-        .with_history(state.history.and_then(<[_]>::last))
-        .with_failover(readiness::forecast(&health.context(), health.cooldown_left()));
-    if view.snapshot.is_usable() { status } else { status.mark_stale(view.snapshot.lost_for(state.now)) }
+    Status::of(&health.context(), state.ages, state.history.and_then(<[_]>::last), health.cooldown_left())
 }
 
 /// Returns the dashboard's content. Stale content has status 200 too, because a proxy may replace the body of a 503.

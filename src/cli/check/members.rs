@@ -156,10 +156,10 @@ fn blocked(snapshot: &ClusterSnapshot, server_uuid: &str) -> Option<Option<Strin
 /// Checks failover readiness as `status` does. The `topology` rule reports a missing primary.
 pub(super) async fn failover_ready(config: &Config, report: &mut Report, tree: &mut Tree) {
     let Ok(node) = crate::agent::run::node_config(config, "check", false) else { return };
-    let status = session::status(tree, &node, &session::ages(config)).await;
+    let status = session::status(tree, &node).await;
     let (Some(forecast), Some(_)) = (status.failover, status.primary) else { return };
     // Do not warn about a cooldown, which expires, or about a mode that the operator chose.
-    let expected = [Readiness::Cooldown, Readiness::NotAutomatic].map(Readiness::code).contains(&forecast.reason);
+    let expected = forecast.is_one_of(&[Readiness::Cooldown, Readiness::NotAutomatic]);
     let passed = (forecast.ready && !forecast.may_be_slow()) || expected || config.failover.mode == Mode::Observe;
     let text = if forecast.may_be_slow() { forecast.describe_estimate() } else { forecast.text };
     let hint = "see 'mysql-ha-agent status' and 'promote --dry-run'; if paused, run 'resume'";

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::core::context::Context;
 use crate::core::durability::eviction;
 use crate::core::durability::unmanaged::HINT;
 use crate::core::eligibility::{candidates, rehearsals};
 use crate::core::message::with_hint;
-use crate::core::readiness::{Ages, Forecast, Readiness};
+use crate::core::readiness::{self, Ages, Forecast, Readiness};
 use crate::core::{maintenance, non_sync, policy};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
@@ -516,11 +517,25 @@ const ALREADY_REPORTED: [Readiness; 5] =
     [Readiness::NoZookeeper, Readiness::NotAdopted, Readiness::NoPrimary, Readiness::Paused, Readiness::Degraded];
 
 impl Status {
+    /// Builds the whole report, for the subcommands, `/status` and the dashboard. `newest` is the last role change, and
+    /// `cooldown` the rest of `failover.cooldown`.
+    pub(crate) fn of(
+        ctx: &Context<'_>,
+        ages: &Ages,
+        newest: Option<&HistoryRecord>,
+        cooldown: Option<Duration>,
+    ) -> Self {
+        let snapshot = &ctx.view.snapshot;
+        let status = status(&ctx.view.config.cluster, snapshot, ages).with_history(newest);
+        let status = status.with_failover(readiness::forecast(ctx, cooldown));
+        if snapshot.is_usable() { status } else { status.mark_stale(snapshot.lost_for(ctx.now)) }
+    }
+
     /// Adds failover readiness. An obstacle that is not yet reported becomes the first warning.
     #[must_use]
     pub fn with_failover(mut self, forecast: Forecast) -> Self {
-        if !forecast.ready && ALREADY_REPORTED.iter().all(|readiness| readiness.code() != forecast.reason) {
-            self.warnings.insert(0, format!("{}: {}", forecast.verdict(), forecast.text));
+        if !forecast.ready && !forecast.is_one_of(&ALREADY_REPORTED) {
+            self.warnings.insert(0, forecast.summary());
         }
         if forecast.may_be_slow() {
             let hint = "check the replicas for locks, large transactions or overload";
@@ -539,8 +554,7 @@ impl Status {
     }
 
     /// Adds the lost transactions from the newest history record, if it belongs to the current epoch.
-    #[must_use]
-    pub fn with_history(mut self, newest: Option<&HistoryRecord>) -> Self {
+    fn with_history(mut self, newest: Option<&HistoryRecord>) -> Self {
         let Some(record) = newest.filter(|record| record.epoch == self.epoch && !record.lost.is_empty()) else {
             return self;
         };
