@@ -9,6 +9,7 @@ use crate::core::readiness::{self, Readiness};
 use crate::core::report::status;
 use crate::local::target::own_target;
 use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::node_config::NodeConfig;
 use crate::model::records::{AgentRecord, DurabilityMode, Mode};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connect::LazyConnection;
@@ -17,27 +18,14 @@ use crate::mysql::{accounts, executed};
 
 const UNIQUE_NAME: &str = "set a unique `name` in this host's configuration (default: the host name)";
 
-/// The identity that this host's agent registers with.
-struct HostIdentity {
-    name: String,
-    address: String,
-    boot_id: String,
-    home: Option<String>,
-}
-
-fn host_identity(config: &Config) -> std::io::Result<HostIdentity> {
-    let node = crate::agent::run::node_config(config, "check", false)?;
-    Ok(HostIdentity { name: node.name, address: node.address, boot_id: node.boot_id, home: node.home })
-}
-
 /// Compares `state_dir` as well as the boot id, because containers on one host share the boot id.
-fn is_local_agent(node: &HostIdentity, agent: &AgentRecord) -> bool {
+fn is_local_agent(node: &NodeConfig, agent: &AgentRecord) -> bool {
     agent.boot_id == node.boot_id && (agent.home.is_none() || agent.home == node.home)
 }
 
 /// Checks that `name` belongs to this server. This catches a configuration copied from another host.
 pub(super) fn name(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
-    let Ok(node) = host_identity(config) else { return };
+    let Ok(node) = session::node_config(config, "check") else { return };
     match name_conflict(&node, snapshot, &facts.server_uuid) {
         None => report.pass("name", format!("the name {} is unique", node.name)),
         Some((verdict, message, hint)) => report.add("name", verdict, message, &hint),
@@ -46,7 +34,7 @@ pub(super) fn name(config: &Config, report: &mut Report, snapshot: &ClusterSnaps
 
 /// Returns the verdict, problem and hint for a name conflict, if any.
 fn name_conflict(
-    node: &HostIdentity,
+    node: &NodeConfig,
     snapshot: &ClusterSnapshot,
     server_uuid: &str,
 ) -> Option<(Verdict, String, String)> {
@@ -155,7 +143,7 @@ fn blocked(snapshot: &ClusterSnapshot, server_uuid: &str) -> Option<Option<Strin
 
 /// Checks failover readiness as `status` does. The `topology` rule reports a missing primary.
 pub(super) async fn failover_ready(config: &Config, report: &mut Report, tree: &mut Tree) {
-    let Ok(node) = crate::agent::run::node_config(config, "check", false) else { return };
+    let Ok(node) = session::node_config(config, "check") else { return };
     let status = session::status(tree, &node).await;
     let (Some(forecast), Some(_)) = (status.failover, status.primary) else { return };
     // Do not warn about a cooldown, which expires, or about a mode that the operator chose.
@@ -328,7 +316,7 @@ pub(super) async fn locked_accounts(config: &Config, report: &mut Report, snapsh
 
 /// Checks that `server_uuid` and `server_id` are unique in the cluster.
 pub(super) fn unique(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
-    let node = host_identity(config);
+    let node = session::node_config(config, "check");
     let others = || {
         let agents = snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.name != config.name);
         // This server under another name is not a duplicate. The `name` rule covers that.
@@ -370,9 +358,10 @@ mod tests {
 
     const LOCAL_UUID: &str = "uuid-of-this-server";
 
-    fn host_identity() -> HostIdentity {
+    fn host_identity() -> NodeConfig {
+        let node = session::node_config(&crate::config::tests::config_with(""), "check").unwrap();
         let home = Some("home".into());
-        HostIdentity { name: "db1".into(), address: "10.0.0.1:3306".into(), boot_id: "boot".into(), home }
+        NodeConfig { name: "db1".into(), address: "10.0.0.1:3306".into(), boot_id: "boot".into(), home, ..node }
     }
 
     fn agent(name: &str, address: &str, boot_id: &str, home: &str, uuid: &str) -> AgentRecord {
