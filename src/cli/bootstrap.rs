@@ -28,15 +28,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the promotion, which may have to wait for an old lease to expire.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Makes the local server the first primary. Returns the exit code and a message.
-pub(super) async fn bootstrap(config: &Config) -> (Exit, String) {
-    match try_bootstrap(config).await {
-        Ok(text) => (Exit::Done, text),
-        Err(failure) => failure,
-    }
-}
-
-async fn try_bootstrap(config: &Config) -> Result<String, (Exit, String)> {
+/// Makes the local server the first primary.
+pub(super) async fn bootstrap(config: &Config) -> Result<String, (Exit, String)> {
     trusted_directories(config).map_err(|(_, why)| refused(why))?;
     let mut tree = session::open(config).await?;
     let facts = read_facts(config).await?;
@@ -59,12 +52,7 @@ async fn try_bootstrap(config: &Config) -> Result<String, (Exit, String)> {
             return Err(refused(format!("the topology was created concurrently ({why}); hint: mysql-ha-agent status")));
         }
         Outcome::NotDone { why } => return Err((Exit::ZooKeeperUnreachable, format!("nothing was changed: {why}\n"))),
-        Outcome::Unknown { why } => {
-            return Err((
-                Exit::Unknown,
-                format!("outcome unknown: no response from ZooKeeper ({why}); hint: mysql-ha-agent status\n"),
-            ));
-        }
+        Outcome::Unknown { why } => return Err(session::unanswered(&why, "mysql-ha-agent status")),
     }
     wait_for_promotion(config, &mut tree).await
 }

@@ -22,7 +22,7 @@ use super::remove::secrets_left_on;
 use super::session::{self, Tree};
 use crate::config::Config;
 use crate::core::admin::membership::{self, commits_would_block};
-use crate::host::exit::{Exit, refused};
+use crate::host::exit::{Exit, ExitMessage, refused};
 use crate::local::target::own_target;
 use crate::model::records::Member;
 use crate::model::snapshot::ClusterSnapshot;
@@ -33,21 +33,12 @@ use crate::store::{self, StateDir, StoreError, cluster_mismatch};
 /// Timeout for one query or wait.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Failure = (Exit, String);
-
-fn mysql_error(error: impl std::fmt::Display) -> Failure {
+fn mysql_error(error: impl std::fmt::Display) -> ExitMessage {
     (Exit::MysqlUnreachable, format!("{error}\n"))
 }
 
-/// Leaves the cluster. Returns the exit code and a message.
-pub(super) async fn leave(config: &Config) -> (Exit, String) {
-    match try_leave(config).await {
-        Ok(text) => (Exit::Done, text),
-        Err(failure) => failure,
-    }
-}
-
-async fn try_leave(config: &Config) -> Result<String, Failure> {
+/// Leaves the cluster.
+pub(super) async fn leave(config: &Config) -> Result<String, ExitMessage> {
     // In the wrong cluster's tree the server would look like a non-member and lose its read-only settings.
     if let Some(why) = cluster_mismatch(&config.state_dir, &config.cluster) {
         return Err(refused(why));
@@ -115,7 +106,7 @@ async fn try_leave(config: &Config) -> Result<String, Failure> {
     ))
 }
 
-async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnection) -> Result<String, Failure> {
+async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnection) -> Result<String, ExitMessage> {
     let snapshot = tree.now();
     let Some(topology) = snapshot.topology.present() else { return Err(refused("cannot read the topology")) };
     if topology.record.members.len() == 1 {
@@ -150,7 +141,7 @@ async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnecti
 }
 
 /// Waits until others have everything that only this server acknowledged, then removes it from `topology`.
-async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<(), Failure> {
+async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<(), ExitMessage> {
     let target = own_target(config).at(&primary.address).map_err(mysql_error)?;
     let mut primary_conn = LazyConnection::new(target);
     if leave::server_uuid(&mut primary_conn).await.map_err(mysql_error)? != primary.server_uuid {

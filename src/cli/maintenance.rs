@@ -237,10 +237,7 @@ async fn store(
                 let refreshed = tree.viewer.refresh(vec![Path::Maintenance]).await;
                 return refreshed.map_err(|error| (Exit::Unknown, format!("{error}; hint: repeat the command")));
             }
-            Outcome::Unknown { why } => (
-                Exit::Unknown,
-                format!("outcome unknown: no response from ZooKeeper ({why}); hint: repeat the command"),
-            ),
+            Outcome::Unknown { why } => session::unanswered(&why, "repeat the command"),
             // An earlier attempt may still be applied.
             _ if failure.0 == Exit::Unknown => failure,
             Outcome::Rejected { why, .. } => (Exit::Refused, format!("ZooKeeper rejected the request: {why}")),

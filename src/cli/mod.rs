@@ -169,13 +169,13 @@ async fn run_subcommand(cli: Cli, config: Config) -> Result<ExitCode, ExitMessag
         }
         CliCommand::Config(ConfigCommand::Test) => print_result(json, would_start::would_start(&config)),
         CliCommand::Maintenance(MaintenanceCommand::On(args)) => {
-            print_result(json, (Exit::Done, maintenance::on(&config, &args).await?))
+            print_done(json, &maintenance::on(&config, &args).await?)
         }
         CliCommand::Maintenance(MaintenanceCommand::Off(args)) => {
-            print_result(json, (Exit::Done, maintenance::off(&config, &args).await?))
+            print_done(json, &maintenance::off(&config, &args).await?)
         }
         CliCommand::Maintenance(MaintenanceCommand::Shutdown) => {
-            print_result(json, (Exit::Done, maintenance::before_shutdown(&config).await))
+            print_done(json, &maintenance::before_shutdown(&config).await)
         }
         CliCommand::Pause(args) => {
             let mut tree = session::open(&config).await?;
@@ -202,18 +202,18 @@ async fn run_subcommand(cli: Cli, config: Config) -> Result<ExitCode, ExitMessag
         }
         CliCommand::Prestop => print_result(json, prestop::prestop(&config).await),
         CliCommand::Preremove => print_result(json, preremove::preremove(&config)),
-        CliCommand::Leave => print_result(json, leave::leave(&config).await),
+        CliCommand::Leave => print_done(json, &leave::leave(&config).await?),
         CliCommand::Rotate(args) => {
             let say = |text: &str| {
                 if !json {
                     let _ = Screen::default().show(text);
                 }
             };
-            print_result(json, init::rotate::rotate(&args, config, &cli.config, &say).await)
+            print_done(json, &init::rotate::rotate(&args, config, &cli.config, &say).await?)
         }
         CliCommand::Unfence => print_result(json, fence::unfence(&config)),
-        CliCommand::Bootstrap => print_result(json, bootstrap::bootstrap(&config).await),
-        CliCommand::Remove(args) => print_result(json, remove::remove(&config, &args.names).await),
+        CliCommand::Bootstrap => print_done(json, &bootstrap::bootstrap(&config).await?),
+        CliCommand::Remove(args) => print_done(json, &remove::remove(&config, &args.names).await?),
         CliCommand::Handover => promote_command(&config, json, &PromoteArgs::for_best_candidate(), true).await?,
         CliCommand::Rejoin(args) => print_result(json, rejoin::rejoin(&config, &args).await),
         CliCommand::Init(_) | CliCommand::Route | CliCommand::Documents(_) => {
@@ -259,15 +259,12 @@ fn to_json(value: &impl Serialize) -> String {
 
 /// Prints a text result: to stdout on success, otherwise to stderr.
 fn print_result(json: bool, (exit, text): ExitMessage) -> ExitCode {
-    if exit != Exit::Done {
-        return fail((exit, text));
-    }
-    #[derive(Serialize)]
-    struct TextResult<'a> {
-        done: &'a str,
-    }
-    show(json, &TextResult { done: text.trim_end() }, || text.clone());
-    exit.into()
+    if exit == Exit::Done { print_done(json, &text) } else { fail((exit, text)) }
+}
+
+fn print_done(json: bool, text: &str) -> ExitCode {
+    show(json, &serde_json::json!({ "done": text.trim_end() }), || text.to_owned());
+    Exit::Done.into()
 }
 
 fn fail((exit, text): ExitMessage) -> ExitCode {

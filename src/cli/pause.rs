@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::session::Tree;
+use super::session::{Tree, unanswered};
 use crate::config::Config;
 use crate::host::clock;
 use crate::host::exit::Exit;
@@ -128,13 +128,7 @@ pub(super) async fn resume(config: &Config, tree: &mut Tree) -> (Exit, String) {
                 |snapshot: &ClusterSnapshot| (snapshot.is_usable() && snapshot.pause.version().is_none()).then_some(());
             match tree.wait(ack_timeout(config), gone).await {
                 Some(()) => wait_until_resumed(config, tree, unpaused).await,
-                None => (
-                    Exit::Unknown,
-                    format!(
-                        "outcome unknown: no response from ZooKeeper ({why}); \
-                     hint: run 'mysql-ha-agent resume' again\n"
-                    ),
-                ),
+                None => unanswered(&why, "run 'mysql-ha-agent resume' again"),
             }
         }
         Outcome::Rejected { why, .. } => (

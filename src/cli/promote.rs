@@ -394,11 +394,7 @@ async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), (Exi
             // If the request was stored, it will be executed whether or not we wait.
             let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
             let stored = tree.now().switchover.record().is_some_and(|current| current.operation == request.operation);
-            stored.then_some(()).ok_or_else(|| {
-                let text =
-                    format!("outcome unknown: no response from ZooKeeper ({why}); hint: mysql-ha-agent status\n");
-                (Exit::Unknown, text)
-            })
+            stored.then_some(()).ok_or_else(|| session::unanswered(&why, "mysql-ha-agent status"))
         }
         Outcome::NotDone { why } => Err((Exit::ZooKeeperUnreachable, format!("cannot send the request: {why}\n"))),
     }

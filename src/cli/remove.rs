@@ -13,10 +13,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::session;
+use super::session::{self, unanswered};
 use crate::config::Config;
 use crate::core::admin::membership;
-use crate::host::exit::{Exit, refused};
+use crate::host::exit::{Exit, ExitMessage, refused};
 use crate::local::target::own_target;
 use crate::model::records::Topology;
 use crate::model::snapshot::{ClusterSnapshot, Versioned};
@@ -38,45 +38,32 @@ pub(super) fn secrets_left_on(config: &Config, hosts: &str) -> String {
     )
 }
 
-/// Removes the members. Returns the exit code and a message.
-pub(super) async fn remove(config: &Config, names: &[String]) -> (Exit, String) {
-    let tree = match session::open(config).await {
-        Ok(tree) => tree,
-        Err(failure) => return failure,
-    };
+/// Removes the members.
+pub(super) async fn remove(config: &Config, names: &[String]) -> Result<String, ExitMessage> {
+    let tree = session::open(config).await?;
     for _ in 0..5 {
         let snapshot = tree.now();
         let Some(topology) = snapshot.topology.present() else {
-            return refused("the topology is missing or unreadable; hint: mysql-ha-agent status");
+            return Err(refused("the topology is missing or unreadable; hint: mysql-ha-agent status"));
         };
         for name in names {
-            let checked = match membership::check_removable(&topology.record, &snapshot, name) {
-                Ok(Some(users)) => check_locked_everywhere(config, topology, &snapshot, (name, names), users).await,
-                result => result.map(drop),
-            };
-            if let Err(why) = checked {
-                return refused(why);
+            if let Some(users) = membership::check_removable(&topology.record, &snapshot, name).map_err(refused)? {
+                check_locked_everywhere(config, topology, &snapshot, (name, names), users).await.map_err(refused)?;
             }
         }
         match tree.writer.commit(&membership::remove(topology, &snapshot, names)).await {
             Outcome::Done { .. } => {
                 let secrets = secrets_left_on(config, if let [name] = names { name.as_str() } else { "each of them" });
-                return (Exit::Done, format!("removed from the cluster: {}\n{secrets}", names.join(", ")));
+                return Ok(format!("removed from the cluster: {}\n{secrets}", names.join(", ")));
             }
             Outcome::Unknown { why } => {
-                return (
-                    Exit::Unknown,
-                    format!(
-                        "outcome unknown: no response from ZooKeeper ({why}); \
-                     hint: check 'mysql-ha-agent status' and try again\n"
-                    ),
-                );
+                return Err(unanswered(&why, "check 'mysql-ha-agent status' and try again"));
             }
             // The topology may have changed, so reread it and retry.
             Outcome::Rejected { .. } | Outcome::NotDone { .. } => drop(tree.viewer.refresh_all().await),
         }
     }
-    (Exit::No, "nothing was changed: the topology kept changing; hint: try again\n".to_owned())
+    Err((Exit::No, "nothing was changed: the topology kept changing; hint: try again\n".to_owned()))
 }
 
 /// Verifies that no remaining member accepts the evicted member's accounts, since any could become the primary.

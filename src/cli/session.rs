@@ -55,6 +55,11 @@ pub(super) async fn open(config: &Config) -> Result<Tree, (Exit, String)> {
     Ok(Tree { viewer, writer, view })
 }
 
+/// Returns the result of a subcommand whose write may or may not have been applied.
+pub(super) fn unanswered(why: &str, hint: &str) -> (Exit, String) {
+    (Exit::Unknown, format!("outcome unknown: no response from ZooKeeper ({why}); hint: {hint}"))
+}
+
 /// Returns how much longer the local lease file allows writes, or `None` if it does not. Needs no ZooKeeper.
 pub(super) fn may_write_for(config: &Config) -> Option<Duration> {
     let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);

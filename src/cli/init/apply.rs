@@ -63,7 +63,7 @@ impl Executor<'_> {
             }
             Action::Bootstrap => {
                 self.await_agent().await?;
-                succeeded(bootstrap::bootstrap(self.config).await)
+                bootstrap::bootstrap(self.config).await.map(drop).or_else(succeeded)
             }
             Action::Rejoin { donor } => {
                 self.await_agent().await?;

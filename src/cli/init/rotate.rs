@@ -16,14 +16,15 @@ use std::path::Path;
 use self::host::Host;
 use crate::cli::args::RotateArgs;
 use crate::config::Config;
-use crate::host::exit::{Exit, ExitMessage};
+use crate::host::exit::ExitMessage;
 
 /// Runs one round on this host. `say` gets each step that is done.
-pub(in crate::cli) async fn rotate(args: &RotateArgs, config: Config, path: &Path, say: &dyn Fn(&str)) -> ExitMessage {
-    let result = match Host::open(config, path, say).await {
-        Ok(mut host) if args.finish => finish::finish(&mut host).await,
-        Ok(mut host) => prepare::prepare(&mut host, args).await,
-        Err(failure) => Err(failure),
-    };
-    result.map_or_else(|failure| failure, |text| (Exit::Done, text))
+pub(in crate::cli) async fn rotate(
+    args: &RotateArgs,
+    config: Config,
+    path: &Path,
+    say: &dyn Fn(&str),
+) -> Result<String, ExitMessage> {
+    let mut host = Host::open(config, path, say).await?;
+    if args.finish { finish::finish(&mut host).await } else { prepare::prepare(&mut host, args).await }
 }
