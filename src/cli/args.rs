@@ -64,8 +64,8 @@ Examples:
   mysql-ha-agent rotate --join agent.secrets.new    # on each other host
   mysql-ha-agent rotate --finish                    # then on every host";
 
-/// The headings of the top-level help and man page, each with its subcommands.
-pub(super) const HELP_GROUPS: [(&str, &[&str]); 3] = [
+/// The headings of the top-level help, each with its subcommands.
+const HELP_GROUPS: [(&str, &[&str]); 3] = [
     (
         "Cluster commands (on any host that reaches ZooKeeper)",
         &["status", "history", "promote", "maintenance", "pause", "resume"],

@@ -8,9 +8,8 @@ use std::path::Path;
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
 use clap_mangen::Man;
-use clap_mangen::roff::{Roff, bold, roman};
 
-use super::args::{Cli, HELP_GROUPS};
+use super::args::Cli;
 use crate::host::exit::Exit;
 
 /// System administration (`man 8 mysql-ha-agent`).
@@ -32,8 +31,7 @@ fn write(dir: &Path) -> io::Result<()> {
     command.build();
     let pages = dir.join("man");
     fs::create_dir_all(&pages)?;
-    write_main_page(&command, &pages)?;
-    write_subcommand_pages(&command, &pages)?;
+    write_pages(&command, &pages)?;
     for (shell, name) in SHELLS {
         let dir = dir.join(shell.to_string());
         fs::create_dir_all(&dir)?;
@@ -42,41 +40,11 @@ fn write(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn page(command: &Command) -> Man {
-    Man::new(command.clone()).section(SECTION).manual("MySQL failover agent")
-}
-
-/// Writes the program's page, with the subcommands grouped as in `--help`.
-fn write_main_page(command: &Command, dir: &Path) -> io::Result<()> {
-    let mut commands = Roff::new();
-    commands.control("SH", ["COMMANDS"]);
-    for (heading, names) in HELP_GROUPS {
-        commands.control("SS", [heading]);
-        for subcommand in names.iter().filter_map(|name| command.find_subcommand(name)) {
-            let name = format!("{}-{}", command.get_name(), subcommand.get_name());
-            commands.control("TP", []).text([bold(name), roman(format!("({SECTION})"))]);
-            commands.text([roman(subcommand.get_about().map(ToString::to_string).unwrap_or_default())]);
-        }
-    }
-    let page = page(command);
-    let file = &mut File::create(dir.join(page.get_filename()))?;
-    page.render_title(file)?;
-    page.render_name_section(file)?;
-    page.render_synopsis_section(file)?;
-    page.render_description_section(file)?;
-    commands.to_writer(file)?;
-    page.render_options_section(file)?;
-    page.render_extra_section(file)?;
-    page.render_version_section(file)
-}
-
-/// Writes one page per subcommand, such as `mysql-ha-agent-promote`.
-fn write_subcommand_pages(command: &Command, dir: &Path) -> io::Result<()> {
-    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
-        page(subcommand).generate_to(dir)?;
-        write_subcommand_pages(subcommand, dir)?;
-    }
-    Ok(())
+/// Writes the page of `command` and one per subcommand, such as `mysql-ha-agent-promote`.
+fn write_pages(command: &Command, dir: &Path) -> io::Result<()> {
+    Man::new(command.clone()).section(SECTION).manual("MySQL failover agent").generate_to(dir)?;
+    let mut subcommands = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+    subcommands.try_for_each(|subcommand| write_pages(subcommand, dir))
 }
 
 #[cfg(test)]
@@ -97,19 +65,6 @@ mod tests {
         assert!(read("man/mysql-ha-agent.8").contains("Exit codes"), "the exit codes are missing");
         assert!(read("man/mysql-ha-agent-promote.8").contains("allow\\-data\\-loss"), "options are missing");
         assert!(read("man/mysql-ha-agent-check.8").contains("\\-\\-brief"), "the alias is missing");
-    }
-
-    #[test]
-    fn the_main_page_groups_the_subcommands() {
-        let dir = tempfile::tempdir().unwrap();
-        assert_eq!(documents(dir.path()).0, Exit::Done);
-        let page = fs::read_to_string(dir.path().join("man/mysql-ha-agent.8")).unwrap().replace("\\-", "-");
-        let groups: Vec<&str> = page.split("\n.SS ").skip(1).collect();
-        assert_eq!(groups.len(), HELP_GROUPS.len(), "{page}");
-        for (group, (heading, names)) in groups.iter().zip(HELP_GROUPS) {
-            assert!(group.contains(heading), "{group}");
-            assert!(names.iter().all(|name| group.contains(&format!("mysql-ha-agent-{name}"))), "{group}");
-        }
     }
 
     #[test]
