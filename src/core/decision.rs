@@ -102,6 +102,23 @@ macro_rules! try_rule {
     };
 }
 
+/// The result of a check that guards a dangerous step: its evidence, or what to do instead of that step.
+///
+/// Evidence has private fields and the step takes it as an argument, so the check cannot be skipped. Unlike in a rule
+/// that returns an `Option`, `?` cannot turn missing data into a pass.
+pub(crate) type Checked<Evidence> = Result<Evidence, Outcome>;
+
+/// Evaluates to the evidence of a check. Returns from the step function if the check does not pass.
+macro_rules! require {
+    ($rule:expr, $check:expr) => {
+        match $check {
+            Ok(evidence) => evidence,
+            Err(outcome) => return outcome.by($rule).into(),
+        }
+    };
+}
+
+pub(crate) use require;
 pub(crate) use try_rule;
 
 /// The decision of one step.

@@ -20,7 +20,7 @@
 //! 5. **P shrinks after a configuration change, and the reply is lost.** The holder assumes the smaller P from the
 //!    moment it sends it (`LocalLease::proof`). **A winner replaces the lease of a still writable primary and
 //!    dies.** The next winner reads the new lease, so that keeps the larger P until its holder enables writes
-//!    (`core::election::leader`, [`super::lease::Renew`]).
+//!    (`core::election::claim`, [`super::lease::Renew`]).
 //! 6. **The primary reconnects after its lease expired.** If its session survived, it just renews. Otherwise rule P12
 //!    rewrites `topology` and recreates `master` in the same epoch, in one transaction that checks the `topology` and
 //!    `lease` versions. If a claim comes first, the primary sees the new epoch and fences (S4). It publishes nothing

@@ -7,7 +7,6 @@ use super::context::Context;
 use super::eligibility::{filters, no_ops, problems};
 use super::non_sync;
 use super::quorum::{self, Lock};
-use crate::model::action::{Op, Path, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Handover, Member, MemberState, Mode, Topology};
@@ -118,7 +117,7 @@ pub(super) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) ->
     next.reason = reason;
     next.handover = None;
     next.last_writer = ctx.last_writer().map(str::to_owned);
-    // `mark_forced` clears this for a forced promotion.
+    // A forced claim clears this.
     next.kept_since = match topology.durability.mode {
         DurabilityMode::Lossless => topology.kept_since.or(Some(topology.epoch)),
         DurabilityMode::Async => None,
@@ -207,16 +206,6 @@ pub(super) fn extra_on_replica(ctx: &Context<'_>, name: &str) -> Option<GtidSet>
 /// checks this itself, because a newly started agent may not have compared its GTIDs yet.
 pub(super) fn has_no_errant(ctx: &Context<'_>, name: &str) -> bool {
     extra_on_replica(ctx, name).is_some_and(|extra| extra.is_empty())
-}
-
-/// Marks the epoch that `ops` starts as forced, meaning that it may lack acknowledged writes.
-pub(super) fn mark_forced(ops: &mut [Op], epoch: u64) {
-    for op in ops {
-        if let Op::Set(Path::Topology, Record::Topology(topology), _) = op {
-            topology.forced = Some(epoch);
-            topology.kept_since = None;
-        }
-    }
 }
 
 /// Returns the topology that names this now writable server as the primary.

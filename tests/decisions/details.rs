@@ -61,7 +61,7 @@ fn claim_over_an_unreleased_lease_does_not_enable_writes() {
     let opened =
         write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, Record::Lease(l), _) if l.opened));
     assert!(!opened, "the claim must not record `opened` before the wait ends");
-    assert_eq!(world.election().claim.unwrap().wait_until, NOW + Duration::from_secs(9));
+    assert_eq!(world.election().claim.as_ref().unwrap().wait_until, NOW + Duration::from_secs(9));
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn a_later_claim_never_waits_shorter_than_an_earlier_one() {
     world.step();
     world.lease().released = true;
     world.step();
-    assert_eq!(world.election().claim.unwrap().wait_until, NOW + Duration::from_secs(9));
+    assert_eq!(world.election().claim.as_ref().unwrap().wait_until, NOW + Duration::from_secs(9));
 }
 
 #[test]

@@ -386,7 +386,7 @@ fn waits(change: impl FnOnce(&mut World)) -> Duration {
     });
     change(&mut world);
     assert_eq!(names(&world.step()), ["Claim"]);
-    world.election().claim.unwrap().wait_until.until(NOW)
+    world.election().claim.as_ref().unwrap().wait_until.until(NOW)
 }
 
 #[test]

@@ -230,6 +230,9 @@ fn too_far_behind(case: Add<'_>) {
         "async, has all that was published: its heartbeat is old by the clocks alone",
         behind(voted()).with(|w| w.lease().watermark = gtids(9)),
     );
+    case("R10", "too_far_behind", "", "async, behind, and the lease node was deleted", {
+        behind(voted()).with(|w| w.view.snapshot.lease = Node::Absent)
+    });
     case("R14", "mysql_down", "Claim", "async, behind, and the last writer has voted: nothing is missing", {
         behind(vacant().lock(1, "db2", 9).lock(2, "db1", 9).lock(3, "db3", 9))
     });

@@ -458,7 +458,7 @@ fn history_lists_the_loss_of_a_forced_promotion() {
         w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
     });
     world.step();
-    assert_eq!(world.election().expected, gtids(20));
+    assert_eq!(world.election().claim.as_ref().unwrap().expected, gtids(20));
 }
 
 #[test]

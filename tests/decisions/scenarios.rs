@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::adoption::Unadopted;
 use mysql_ha_agent::core::controller::State;
+use mysql_ha_agent::core::election::state::{Phase, Requeue};
 use mysql_ha_agent::core::switchover::{Attempt, FailedAttempt};
 use mysql_ha_agent::model::action::MysqlKind;
 use mysql_ha_agent::model::facts::IoThread;
@@ -1088,7 +1089,7 @@ fn election(case: Add<'_>) {
     case("R13", "fetching", "Fetch", "the same, and it has given way already", {
         voted().with(far_behind).after_both_yielded().with(|w| {
             w.step();
-            w.election().requeued = Some((0, NOW));
+            w.election().requeued = Some(Requeue { lock: 0, at: NOW, rivals: 1 });
         })
     });
     case(
@@ -1100,7 +1101,8 @@ fn election(case: Add<'_>) {
             voted().with(far_behind).after_both_yielded().with(|w| {
                 w.step();
                 let (election, long_ago) = (w.election(), NOW - Duration::from_secs(10));
-                (election.requeued, election.led) = (Some((0, long_ago)), Some(long_ago));
+                election.requeued = Some(Requeue { lock: 0, at: long_ago, rivals: 1 });
+                election.phase = Phase::Leading { since: long_ago };
             })
         },
     );
@@ -1183,6 +1185,7 @@ fn election(case: Add<'_>) {
         "an ineligible voter has received more",
         vacant().lock(1, "db2", 9).lock(2, "db3", 11).only_candidate(),
     );
+    case("R13", "fetching", "", "only our own vote has what this server lacks", voted().lock(1, "db2", 11));
     case("R14", "mysql_down", "Claim", "everything is here", voted());
     case(
         "R14",

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::controller::{Controller, State};
 use mysql_ha_agent::core::decision::Decision;
-use mysql_ha_agent::core::election::state::{Claim, Election};
+use mysql_ha_agent::core::election::state::Election;
 use mysql_ha_agent::core::execution::{Execution, ReadBack};
 use mysql_ha_agent::core::local_state::{DurableState, LocalState};
 use mysql_ha_agent::core::policy::OpenedEpoch;
@@ -572,8 +572,8 @@ impl World {
         let mut before = vacant().lock(1, "db2", 9).lock(2, "db3", 9);
         before.step();
         let mut election = before.election().clone();
-        let (wait_until, lease_over) = (NOW + rest, NOW + rest);
-        election.claim = Some(Claim { at: NOW, wait_until, lease_over, released: true });
+        let claim = election.claim.as_mut().unwrap();
+        (claim.wait_until, claim.lease_over) = (NOW + rest, NOW + rest);
         election.from = Some("db3".into());
         *self.state() = State::Candidate(election);
         self

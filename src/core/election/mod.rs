@@ -1,4 +1,7 @@
 //! The candidate role: from the loss of the primary to the claim of a new epoch.
+//!
+//! The two step functions list the rules in order. Every step repeats all checks, because votes come and go. Each check
+//! returns evidence that a later one takes, so an order that skips a check does not compile.
 
 mod applier;
 mod claim;
@@ -8,11 +11,13 @@ mod remote_fence;
 pub mod state;
 pub(super) mod vacancy;
 mod voting;
+mod yielding;
 
 use crate::core::context::Context;
-use crate::core::decision::{Ruling, try_rule};
-use crate::core::election::state::Election;
+use crate::core::decision::{Ruling, require, try_rule};
+use crate::core::election::state::{Candidate, Election};
 use crate::core::local_state::LocalState;
+use crate::core::quorum;
 use crate::core::recovery::restart;
 use crate::model::reason::Reason;
 use crate::model::rule::Rule;
@@ -25,26 +30,36 @@ pub(super) fn step_without_vote(
     cause: Reason,
 ) -> Option<Ruling> {
     try_rule!(Rule::ClearPrimary, vacancy::clear_primary(ctx, cause));
-    try_rule!(Rule::AcceptHandover, handover::accept(ctx, election, cause));
-    try_rule!(Rule::ReclaimHandover, handover::reclaim(ctx, election, local));
+    if let Some(offer) = handover::offered(ctx) {
+        let applied = require!(Rule::AcceptHandover, handover::accept(ctx, election, offer));
+        return Some(claim::after_handover(ctx, election, cause, applied).by(Rule::AcceptHandover));
+    }
+    if let Some(applied) = handover::reclaimable(ctx, local) {
+        election.cause = Reason::SwitchoverUndone;
+        return Some(claim::after_handover(ctx, election, Reason::SwitchoverUndone, applied).by(Rule::ReclaimHandover));
+    }
     try_rule!(Rule::StartWithoutPrimary, restart::without_primary(ctx, &mut local.restart));
     try_rule!(Rule::Abstain, voting::abstain(ctx, local));
     None
 }
 
-/// Votes, and claims the primary role if this member leads (`docs/protocol.md#election`).
+/// Votes, and claims the primary role if this member leads (`docs/protocol.md#election`). `None`, which
+/// makes the controller wait, if `topology` or the local server has not been read.
 pub(super) fn step(ctx: &Context<'_>, election: &mut Election, local: &LocalState, cause: Reason) -> Option<Ruling> {
+    let (votes, topology) = quorum::current_votes(ctx)?;
+    let candidate = Candidate { ctx, facts: ctx.facts()?, topology, votes: &votes };
+
     try_rule!(Rule::FencePausedPrimary, remote_fence::paused_primary(ctx, election));
     try_rule!(Rule::FenceBeforeVoting, remote_fence::before_voting(ctx, election, cause));
-    try_rule!(Rule::StopIoThread, voting::stop_io_thread(ctx, election, local, cause));
-    try_rule!(Rule::Vote, voting::vote(ctx, election, local));
-    try_rule!(Rule::AwaitLeader, voting::await_leader(ctx, election, local));
-    // From here on, this member is the leader.
-    try_rule!(Rule::AwaitQuorum, leader::await_quorum(ctx, election));
-    try_rule!(Rule::Yield, leader::yield_if_behind(ctx, election, local));
-    try_rule!(Rule::ApplyRelayLog, leader::catch_up(ctx, local));
-    try_rule!(Rule::Fetch, leader::fetch(ctx, election));
-    try_rule!(Rule::AwaitHook, leader::await_hook(ctx, election, local));
-    try_rule!(Rule::Claim, claim::claim_as_leader(ctx, election));
-    None
+    let stopped = require!(Rule::StopIoThread, voting::stop_io_thread(candidate, election, local, cause));
+    let voted = require!(Rule::Vote, voting::vote(candidate, election, local, stopped));
+    let leads = require!(Rule::AwaitLeader, voting::await_leader(candidate, election, local, voted));
+
+    let mandate = require!(Rule::AwaitQuorum, leader::await_quorum(candidate, election, leads));
+    try_rule!(Rule::Yield, yielding::if_behind(candidate, election, local));
+    let applied = require!(Rule::ApplyRelayLog, leader::apply_relay_log(candidate, local));
+    let caught_up = require!(Rule::Fetch, leader::fetch(candidate, election, applied));
+    let approved = require!(Rule::AwaitHook, leader::await_hook(candidate, election, local));
+
+    Some(claim::as_leader(ctx, election, mandate, caught_up, approved).by(Rule::Claim))
 }

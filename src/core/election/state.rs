@@ -5,16 +5,29 @@ use std::time::Duration;
 
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
-use crate::core::quorum;
+use crate::core::quorum::{self, Lock};
 use crate::model::action::MysqlAction;
-use crate::model::facts::IoThread;
+use crate::model::backlog::Backlog;
+use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::Role;
+use crate::model::records::{Role, Topology, Vote};
+use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// Timeout for a single wait on MySQL. The rule repeats it as needed.
 pub(super) const WAIT_SLICE: Duration = Duration::from_millis(500);
+
+/// How far this member has come. A phase only times things. It permits nothing, because every step checks anew.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// It votes, and waits for a leader or a quorum. A leader that yields returns here.
+    Voting,
+    /// It leads with a quorum, or is the target of a switchover, and catches up.
+    Leading { since: Moment },
+    /// It has caught up and claims `master`. `led` is when the previous phase began.
+    Claiming { led: Moment, since: Moment },
+}
 
 /// The role of a member in an election.
 #[derive(Debug, Clone, PartialEq)]
@@ -24,15 +37,8 @@ pub struct Election {
     pub(super) cause: Reason,
     /// The previous primary.
     pub from: Option<String>,
-    /// When this agent became the leader with a quorum.
-    pub led: Option<Moment>,
-    /// The local received set at that time.
-    pub(crate) received: GtidSet,
-    /// When the local server had applied everything.
-    pub(crate) caught_up: Option<Moment>,
-    /// The GTIDs known to be acknowledged by the last primary. Any that the winner lacks are lost.
-    pub expected: GtidSet,
-    /// The latest attempt to claim `master`.
+    pub phase: Phase,
+    /// The latest attempt to claim `master`. It outlasts its phase, because it may still succeed after we yield.
     pub claim: Option<Claim>,
     /// When a fetch from another voter was last requested.
     pub(super) fetching: Option<Moment>,
@@ -40,11 +46,8 @@ pub struct Election {
     pub(super) proving: Option<Moment>,
     /// Whether that proof succeeded.
     pub(super) proven: bool,
-    /// The lock that we withdrew in order to requeue, and when. The requeue is incomplete while that lock exists,
-    /// because a busy executor drops writes.
-    pub requeued: Option<(i64, Moment)>,
-    /// How many other members could have led at that time.
-    pub(super) rivals: usize,
+    /// The last time that we gave the other candidates a turn.
+    pub requeued: Option<Requeue>,
     /// The better voters that we yielded to, each with the sequence of the lock we withdrew.
     /// `None` for a voter that was ahead but not eligible.
     pub(super) yielded_to: BTreeMap<String, Option<i64>>,
@@ -60,16 +63,12 @@ impl Election {
             noticed: ctx.now,
             cause,
             from: published.or(ctx.last_writer()).map(str::to_owned),
-            led: None,
-            received: GtidSet::new(),
-            caught_up: None,
-            expected: GtidSet::new(),
+            phase: Phase::Voting,
             claim: None,
             fetching: None,
             proving: None,
             proven: false,
             requeued: None,
-            rivals: 0,
             yielded_to: BTreeMap::new(),
             closing: None,
         }
@@ -77,13 +76,50 @@ impl Election {
 
     /// Returns when the election began, if this agent leads it with a quorum.
     pub fn leading(&self) -> Option<Moment> {
-        self.led.map(|_| self.noticed)
+        self.led().map(|_| self.noticed)
     }
+
+    /// Returns when this agent took the lead.
+    pub(super) fn led(&self) -> Option<Moment> {
+        match self.phase {
+            Phase::Voting => None,
+            Phase::Leading { since: led } | Phase::Claiming { led, .. } => Some(led),
+        }
+    }
+
+    pub(super) fn take_lead(&mut self, now: Moment) {
+        if self.phase == Phase::Voting {
+            self.phase = Phase::Leading { since: now };
+        }
+    }
+
+    /// Records a claim. An earlier one may yet succeed, so the longer waits apply. Returns the end of the wait.
+    pub(super) fn record_claim(&mut self, mut claim: Claim) -> Moment {
+        if let Some(earlier) = &self.claim {
+            claim.wait_until = claim.wait_until.max(earlier.wait_until);
+            claim.lease_over = claim.lease_over.max(earlier.lease_over);
+            claim.released &= earlier.released;
+        }
+        if !matches!(self.phase, Phase::Claiming { .. }) {
+            self.phase = Phase::Claiming { led: self.led().unwrap_or(self.noticed), since: claim.at };
+        }
+        self.claim.insert(claim).wait_until
+    }
+}
+
+/// A move of our vote to the back of the queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Requeue {
+    /// The lock that we withdrew. The move is incomplete while it exists, because a busy executor drops writes.
+    pub lock: i64,
+    pub at: Moment,
+    /// How many other members could have led at that time.
+    pub rivals: usize,
 }
 
 /// An attempt to claim `master`. The transaction checks the version of `lease`, so if it succeeds, the wait computed
 /// from that version is correct. A later attempt computes its own wait.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Claim {
     /// When the claim was requested.
     pub at: Moment,
@@ -93,6 +129,54 @@ pub struct Claim {
     pub lease_over: Moment,
     /// Whether the holder released the lease, which proves that its server is read-only or dead.
     pub released: bool,
+    /// What this server had received, for the history record.
+    pub received: GtidSet,
+    /// The GTIDs known to be acknowledged by the last primary. Any that the winner lacks are lost.
+    pub expected: GtidSet,
+}
+
+/// What a member that takes part in the election knows in this step. No rule has to handle the absence of these.
+#[derive(Clone, Copy)]
+pub(super) struct Candidate<'a> {
+    pub ctx: &'a Context<'a>,
+    pub facts: &'a ServerFacts,
+    pub topology: &'a Versioned<Topology>,
+    /// The valid votes, lowest sequence first.
+    pub votes: &'a [Lock<'a>],
+}
+
+impl<'a> Candidate<'a> {
+    pub(super) fn has_vote_of(self, name: &str) -> bool {
+        self.votes.iter().any(|(_, lock)| lock.record.name == name)
+    }
+
+    /// Returns the votes of the other eligible candidates.
+    pub(super) fn rivals(self) -> impl Iterator<Item = &'a Vote> {
+        let me = self.ctx.me();
+        self.votes.iter().map(|(_, lock)| &lock.record).filter(move |vote| vote.name != me && vote.priority > 0)
+    }
+
+    /// Returns the GTIDs that the votes have and the local server has not received.
+    pub(super) fn missing(self) -> GtidSet {
+        quorum::received(self.votes).subtract(&self.facts.received())
+    }
+
+    /// Returns the vote and address of the member to fetch [`Self::missing`] from.
+    pub(super) fn source(self) -> Option<(&'a Vote, &'a str)> {
+        let (_, lock) = quorum::best_source(self.votes, self.ctx.me(), &self.missing())?;
+        Some((&lock.record, self.topology.record.members.get(&lock.record.name)?.address.as_str()))
+    }
+
+    /// Returns the part of `required` that the local server has not executed.
+    pub(super) fn backlog(self, required: &GtidSet) -> Backlog {
+        let transactions = required.subtract(&self.facts.executed).count();
+        Backlog { transactions, rate: self.ctx.view.server.apply_rate.per_second() }
+    }
+}
+
+/// Returns an outcome that holds the election at the current rule.
+pub(super) fn wait(reason: Reason, text: impl Into<String>) -> Outcome {
+    Outcome::wait(Role::Replica, reason, text).urgent()
 }
 
 /// Stops the fetch of an election that another member has won. It may use the agent's own account and never compared
@@ -108,16 +192,11 @@ pub(crate) fn stop_fetch(ctx: &Context<'_>, election: &Election) -> Option<Outco
 ///
 /// MySQL resumes only at transaction boundaries, so stopping the thread discards the transaction in transit. Our vote
 /// stays valid meanwhile: the source is a read-only voter, and we acknowledge nothing.
-pub(super) fn is_fetching(ctx: &Context<'_>, election: &Election) -> bool {
-    let needed = || {
-        election.fetching?;
-        let facts = ctx.facts().filter(|facts| !facts.semi_sync.may_acknowledge())?;
-        let channel = facts.channel.as_ref().filter(|channel| channel.io != IoThread::No)?;
-        let (counted, topology) = quorum::current_votes(ctx)?;
-        quorum::leader(&counted).filter(|(_, lock)| lock.record.name == ctx.me())?;
-        let missing = quorum::received(&counted).subtract(&facts.received());
-        let (_, source) = quorum::best_source(&counted, ctx.me(), &missing)?;
-        Some(topology.record.members.get(&source.record.name)?.address == channel.source)
-    };
-    needed().unwrap_or(false)
+pub(super) fn is_fetching(candidate: Candidate<'_>, election: &Election) -> bool {
+    let Candidate { ctx, facts, votes, .. } = candidate;
+    let channel = facts.channel.as_ref().filter(|channel| channel.io != IoThread::No);
+    election.fetching.is_some()
+        && !facts.semi_sync.may_acknowledge()
+        && quorum::leader(votes).is_some_and(|(_, lock)| lock.record.name == ctx.me())
+        && channel.zip(candidate.source()).is_some_and(|(channel, (_, address))| channel.source == address)
 }

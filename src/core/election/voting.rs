@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use super::state::{self, Election};
+use super::state::{self, Candidate, Election, wait};
 use super::{applier, vacancy};
 use crate::core::context::Context;
-use crate::core::decision::Outcome;
+use crate::core::decision::{Checked, Outcome};
 use crate::core::eligibility::{candidates, no_ops, problems};
 use crate::core::local_state::LocalState;
 use crate::core::message::describe_errant;
@@ -18,7 +18,7 @@ use crate::model::backlog::Backlog;
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{Role, ServerRecord, Vote};
+use crate::model::records::{ServerRecord, Vote};
 use crate::model::server::{Enabling, Health};
 use crate::model::snapshot::{Session, Versioned};
 use crate::model::time::milliseconds;
@@ -28,6 +28,15 @@ const RANK_DELAY: Duration = Duration::from_millis(25);
 
 /// How long a replica keeps its delay or `UNTIL`, in case another voter has the same transactions.
 const KEEP_DELAY_FOR: Duration = Duration::from_secs(2);
+
+/// Evidence that the local server neither commits nor acknowledges, so that its received set is valid as a vote.
+pub(super) struct IoStopped(());
+
+/// Evidence that this member has exactly one vote, and that it is up to date.
+pub(super) struct Voted(());
+
+/// Evidence that this member's vote is the first eligible one.
+pub(super) struct Leads(());
 
 /// Returns the priority for this agent's vote, or 0 if it must not lead now.
 fn priority(ctx: &Context<'_>, local: &LocalState) -> u32 {
@@ -63,7 +72,7 @@ pub(super) fn abstain(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> 
     } else {
         return None;
     };
-    Some(vacancy::with_vote_withdrawn(ctx, Outcome::wait(Role::Replica, reason, text).urgent()))
+    Some(vacancy::with_vote_withdrawn(ctx, wait(reason, text)))
 }
 
 fn why_unhealthy<'a>(ctx: &Context<'a>) -> &'a str {
@@ -109,17 +118,17 @@ fn errant_transactions(ctx: &Context<'_>) -> Option<GtidSet> {
 /// Stops receiving and acknowledging. Only then is the received set valid as a vote
 /// (`docs/hazards.md#4-ack-after-vote`).
 pub(super) fn stop_io_thread(
-    ctx: &Context<'_>,
+    candidate: Candidate<'_>,
     election: &Election,
     local: &LocalState,
     cause: Reason,
-) -> Option<Outcome> {
-    let facts = ctx.facts()?;
+) -> Checked<IoStopped> {
+    let Candidate { ctx, facts, .. } = candidate;
     // A writable server must not vote, because its later commits would be in no vote. That can happen if `master` was
     // deleted externally. If this incarnation was writable, commits may finish until our fence completes.
     if !facts.super_read_only || local.may_still_commit(ctx) {
         let text = "no primary; fencing this server before voting, because it may still commit";
-        return Some(Outcome::wait(Role::Replica, cause, text).act(Action::Fence(cause)).urgent());
+        return Err(wait(cause, text).act(Action::Fence(cause)));
     }
     let channel = facts.channel.as_ref();
     let stopped = channel.is_none_or(|channel| channel.io == IoThread::No);
@@ -128,81 +137,50 @@ pub(super) fn stop_io_thread(
     // include them (`docs/hazards.md#13-last-writer-lockout`). A pending action that enables semi-sync starts the IO
     // thread last, so a stopped thread proves nothing until that action returns (`docs/hazards.md#4-ack-after-vote`).
     let settled = ctx.view.server.enabling == Enabling::No;
-    let fetching = state::is_fetching(ctx, election);
-    if (stopped || fetching) && settled && ctx.facts_at()? >= election.noticed && ctx.read_since_fence() {
-        return None;
+    let fetching = state::is_fetching(candidate, election);
+    if (stopped || fetching) && settled && ctx.facts_at() >= Some(election.noticed) && ctx.read_since_fence() {
+        return Ok(IoStopped(()));
     }
-    Some(
-        Outcome::wait(Role::Replica, Reason::Racing, "no primary; stopping the IO thread")
-            .mysql(MysqlAction::StopIo)
-            .urgent(),
-    )
+    Err(wait(Reason::Racing, "no primary; stopping the IO thread").mysql(MysqlAction::StopIo))
 }
 
 /// Casts one vote under the current `topology` version, and withdraws outdated ones.
-pub(super) fn vote(ctx: &Context<'_>, election: &Election, local: &LocalState) -> Option<Outcome> {
-    let topology = ctx.topology()?;
-    let mut own_locks: Vec<Lock<'_>> = ctx.own_locks().collect();
-    let priority = priority(ctx, local);
-    let valid = |lock: &Versioned<Vote>| {
+pub(super) fn vote(candidate: Candidate<'_>, election: &Election, local: &LocalState, _: IoStopped) -> Checked<Voted> {
+    let Candidate { ctx, facts, topology, votes } = candidate;
+    let is_valid = |lock: &Versioned<Vote>| {
         let vote = &lock.record;
         // The vote must reflect our current eligibility and incarnation. A new incarnation may have less data
         // (`docs/hazards.md#7-relay-log-loss`).
-        let same_incarnation = ctx.facts().is_none_or(|facts| facts.data_incarnation() == vote.incarnation);
+        let current = vote.topology_version == topology.version && vote.priority == priority(ctx, local);
+        let same_incarnation = facts.data_incarnation() == vote.incarnation;
         // A no-op that the vote omits may have entered the watermark since.
-        let complete = ctx.facts().is_none_or(|facts| {
-            let own = facts.executed.of_server(&facts.server_uuid);
-            vote.received.contains(&own.intersection(&topology::acknowledged(&topology.record, ctx)))
-        });
-        let current = vote.topology_version == topology.version && vote.priority == priority;
+        let own = facts.executed.of_server(&facts.server_uuid);
+        let complete = vote.received.contains(&own.intersection(&topology::acknowledged(&topology.record, ctx)));
         current && same_incarnation && complete && is_ours(ctx, lock)
     };
-    if own_locks.last().is_some_and(|(_, lock)| valid(lock)) {
-        own_locks.pop();
-    } else {
-        let facts = ctx.facts()?;
-        let (voted, _) = quorum::current_votes(ctx)?;
-        let rank = rank(ctx, facts);
-        // The delay only orders the votes, so it ends once the higher-ranked members have voted.
-        let all_ahead_voted = u32::try_from(voted.len()).is_ok_and(|voted| voted >= rank);
-        if own_locks.is_empty() && !all_ahead_voted && ctx.now < election.noticed + RANK_DELAY * rank {
-            let text = "waiting briefly for a higher-ranked replica to vote first";
-            return Some(Outcome::wait(Role::Replica, Reason::Racing, text).urgent());
+    let own_locks: Vec<Lock<'_>> = ctx.own_locks().collect();
+    match own_locks[..] {
+        [(_, lock)] if is_valid(lock) => Ok(Voted(())),
+        [(sequence, lock), ..] => {
+            let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
+            Err(wait(Reason::Racing, "withdrawing an outdated vote").write(Purpose::Withdraw, ops))
         }
-        if own_locks.is_empty() {
-            return Some(
-                Outcome::wait(Role::Replica, Reason::Racing, "voting in the election")
-                    .write(Purpose::Vote, vote_ops(ctx, election, local)?)
-                    .urgent(),
-            );
+        [] => {
+            let rank = rank(ctx, facts);
+            // The delay only orders the votes, so it ends once the higher-ranked members have voted.
+            let all_ahead_voted = u32::try_from(votes.len()).is_ok_and(|voted| voted >= rank);
+            if !all_ahead_voted && ctx.now < election.noticed + RANK_DELAY * rank {
+                return Err(wait(Reason::Racing, "waiting briefly for a higher-ranked replica to vote first"));
+            }
+            let ops = vote_ops(candidate, election, local);
+            Err(wait(Reason::Racing, "voting in the election").write(Purpose::Vote, ops))
         }
     }
-    let (sequence, lock) = own_locks.first()?;
-    let ops = vec![Op::Delete(Path::Lock(*sequence), lock.version)];
-    Some(
-        Outcome::wait(Role::Replica, Reason::Racing, "withdrawing an outdated vote")
-            .write(Purpose::Withdraw, ops)
-            .urgent(),
-    )
 }
 
 /// Returns true if our current session owns the lock. A previous session's lock will disappear.
 fn is_ours(ctx: &Context<'_>, lock: &Versioned<Vote>) -> bool {
     matches!(ctx.view.snapshot.session, Session::Connected { id, .. } if id == lock.owner)
-}
-
-fn own_vote(ctx: &Context<'_>, election: &Election, local: &LocalState) -> Option<Vote> {
-    let facts = ctx.facts()?;
-    Some(Vote {
-        name: ctx.me().to_owned(),
-        received: no_ops::offered(&ctx.view.server, facts, &topology::acknowledged(&ctx.topology()?.record, ctx)),
-        priority: priority(ctx, local),
-        topology_version: ctx.topology()?.version,
-        incarnation: facts.data_incarnation(),
-        frozen: true,
-        frozen_ms: milliseconds(failsafe::io_stopped_for(ctx, &local.receiver)),
-        yielded: election.requeued.is_some(),
-    })
 }
 
 fn rank(ctx: &Context<'_>, facts: &ServerFacts) -> u32 {
@@ -222,23 +200,38 @@ fn rank(ctx: &Context<'_>, facts: &ServerFacts) -> u32 {
 /// Creates our lock, conditional on the records that the decision was based on. Otherwise a delayed vote could arrive
 /// after the primary has renewed its lease and re-enabled writes. That does not rewrite `topology`, so the vote would
 /// count although this member has resumed acknowledging (`docs/hazards.md#3-stale-votes`).
-pub(super) fn vote_ops(ctx: &Context<'_>, election: &Election, local: &LocalState) -> Option<Vec<Op>> {
-    let vote = own_vote(ctx, election, local)?;
-    let mut ops = vec![Op::Check(Path::Topology, ctx.topology()?.version)];
+pub(super) fn vote_ops(candidate: Candidate<'_>, election: &Election, local: &LocalState) -> Vec<Op> {
+    let Candidate { ctx, facts, topology, .. } = candidate;
+    let vote = Vote {
+        name: ctx.me().to_owned(),
+        received: no_ops::offered(&ctx.view.server, facts, &topology::acknowledged(&topology.record, ctx)),
+        priority: priority(ctx, local),
+        topology_version: topology.version,
+        incarnation: facts.data_incarnation(),
+        frozen: true,
+        frozen_ms: milliseconds(failsafe::io_stopped_for(ctx, &local.receiver)),
+        yielded: election.requeued.is_some(),
+    };
+    let mut ops = vec![Op::Check(Path::Topology, topology.version)];
     ops.extend(ctx.lease_node().map(|lease| Op::Check(Path::Lease, lease.version)));
     ops.push(Op::Create(Path::NewLock, Record::Vote(vote)));
-    Some(ops)
+    ops
 }
 
 /// Waits while another candidate leads, and applies the relay log so that the leader can fetch from our binlog.
 ///
 /// The applier may be stopped after a restart or by an operator. The leader would then wait forever for transactions
 /// that are only in our relay log. Applying receives nothing new, so the vote stays valid.
-pub(super) fn await_leader(ctx: &Context<'_>, election: &Election, local: &LocalState) -> Option<Outcome> {
-    let (counted, _) = quorum::current_votes(ctx)?;
-    let leader = quorum::leader(&counted);
+pub(super) fn await_leader(
+    candidate: Candidate<'_>,
+    election: &Election,
+    local: &LocalState,
+    _: Voted,
+) -> Checked<Leads> {
+    let Candidate { ctx, votes, .. } = candidate;
+    let leader = quorum::leader(votes);
     let text = match leader {
-        Some((_, lock)) if lock.record.name == ctx.me() => return None,
+        Some((_, lock)) if lock.record.name == ctx.me() => return Ok(Leads(())),
         Some((_, lock)) => format!("{} leads the election", lock.record.name),
         None => match candidates::deprioritized(ctx, &local.eligibility) {
             Some(why) => format!("no eligible candidate; this server cannot be promoted: {why}"),
@@ -248,19 +241,19 @@ pub(super) fn await_leader(ctx: &Context<'_>, election: &Election, local: &Local
     // Kill blocking sessions, such as a backup, only if that can lead to a promotion.
     let may_kill_blockers = || {
         let forced = policy::manual_promotion(ctx).is_some_and(|request| request.record.force);
-        forced || quorum::votes_missing(ctx, &counted).is_none()
+        forced || quorum::votes_missing(ctx, votes).is_none()
     };
     // An operator's delay, `UNTIL` or backup is overridden only for transactions that no other voter has.
     let is_needed = || {
-        leader.is_some() && ctx.now >= election.noticed + KEEP_DELAY_FOR && applier::has_unique_unapplied(ctx, &counted)
+        leader.is_some() && ctx.now >= election.noticed + KEEP_DELAY_FOR && applier::has_unique_unapplied(ctx, votes)
     };
     let reason = match leader {
         Some(_) => Reason::AnotherLeads,
         None if candidates::deprioritized(ctx, &local.eligibility).is_some() => Reason::NotTrusted,
         None => Reason::NeverPromoted,
     };
-    let outcome = Outcome::wait(Role::Replica, reason, text).urgent();
-    Some(if ctx.channel().is_some_and(|channel| !channel.delay.is_zero()) && is_needed() {
+    let outcome = wait(reason, text);
+    Err(if ctx.channel().is_some_and(|channel| !channel.delay.is_zero()) && is_needed() {
         outcome.mysql(MysqlAction::LiftDelay)
     } else if ctx.channel().is_some_and(|channel| channel.until || channel.backup.is_some()) && !is_needed() {
         outcome

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{old_primary, steady, step_down, writes};
 use crate::core::context::{Context, Term};
 use crate::core::decision::{Outcome, Ruling, try_rule};
-use crate::core::election::state::Election;
+use crate::core::election::state::{Election, Phase as ElectionPhase};
 use crate::core::eligibility::candidates;
 use crate::core::local_state::LocalState;
 use crate::core::message::{incident, plural};
@@ -61,17 +61,20 @@ impl Promotion {
     /// Starts the promotion for `term`. Without the election that won it, as after a restart, the full wait applies.
     pub fn new(ctx: &Context<'_>, term: Term<'_>, election: Option<&Election>) -> Self {
         let topology = &term.topology.record;
-        let claim = election.and_then(|election| election.claim);
+        let claim = election.and_then(|election| election.claim.as_ref());
         let failsafe_window = Duration::from_millis(ctx.lease_node().map_or(0, |lease| lease.record.proof_ms));
         let noticed = election.map_or(ctx.now, |election| election.noticed);
-        let led = election.and_then(|election| election.led).unwrap_or(noticed);
-        let caught_up = election.and_then(|election| election.caught_up).unwrap_or(led);
+        let (led, caught_up) = match election.map(|election| election.phase) {
+            Some(ElectionPhase::Claiming { led, since }) => (led, since),
+            Some(ElectionPhase::Leading { since }) => (since, since),
+            Some(ElectionPhase::Voting) | None => (noticed, noticed),
+        };
         Self {
             epoch: topology.epoch,
             cause: topology.reason,
             from: election.and_then(|election| election.from.clone()).or_else(|| topology.last_writer.clone()),
-            received: election.map(|election| election.received.clone()).unwrap_or_default(),
-            expected: election.map_or_else(|| topology.lost.clone(), |election| election.expected.clone()),
+            received: claim.map(|claim| claim.received.clone()).unwrap_or_default(),
+            expected: claim.map_or(&topology.lost, |claim| &claim.expected).clone(),
             wait_until: claim.map_or(ctx.now + term.ttl.max(failsafe_window), |claim| claim.wait_until),
             lease_over: claim.map_or(ctx.now + term.ttl, |claim| claim.lease_over),
             released: claim.is_some_and(|claim| claim.released),
