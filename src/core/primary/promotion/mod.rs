@@ -1,10 +1,15 @@
 //! The promoting role: from the claim of `master` until the new primary is published.
+//!
+//! [`Promotion::step`] lists the rules in order, and the functions below follow that order.
+
+mod old_lease;
 
 use std::time::Duration;
 
-use super::{old_primary, steady, step_down, writes};
+use self::old_lease::{OldLease, OldPrimaryFenced};
+use super::{steady, step_down, writes};
 use crate::core::context::{Context, Term};
-use crate::core::decision::{Outcome, Ruling, try_rule};
+use crate::core::decision::{Outcome, Ruling, require, try_rule};
 use crate::core::election::state::{Election, Phase as ElectionPhase};
 use crate::core::eligibility::candidates;
 use crate::core::local_state::LocalState;
@@ -19,14 +24,26 @@ use crate::model::rule::Rule;
 use crate::model::snapshot::Versioned;
 use crate::model::time::{Moment, in_ms};
 
-/// Timeout for remotely fencing the old primary when nothing else delays the promotion.
-const FENCE_TIMEOUT: Duration = Duration::from_millis(200);
-
 /// How long to try enabling writes before yielding the role.
 const ENABLE_WRITES_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Retry interval for the remote fence while the promotion waits for it.
-const FENCE_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How far the promotion has come. A phase only times things. Every step checks the old lease anew.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// This agent holds `master`, and the old primary may still accept writes.
+    AwaitingOldLease { since: Moment },
+    /// The lease records `opened`, and then the server becomes writable.
+    EnablingWrites { since: Moment },
+    /// The server has become writable, and `topology` does not name it yet.
+    Publishing { since: Moment },
+}
+
+impl Phase {
+    fn since(self) -> Moment {
+        let (Self::AwaitingOldLease { since } | Self::EnablingWrites { since } | Self::Publishing { since }) = self;
+        since
+    }
+}
 
 /// The role between claiming `master` and being published as the primary.
 #[derive(Debug, Clone, PartialEq)]
@@ -35,26 +52,16 @@ pub struct Promotion {
     cause: Reason,
     /// The previous primary.
     from: Option<String>,
-    /// The local received set when this agent became the leader.
+    phase: Phase,
+    old_lease: OldLease,
+    /// The local received set at the claim.
     received: GtidSet,
     /// The GTIDs known to be acknowledged by the last primary.
     expected: GtidSet,
-    /// The server stays read-only until then.
-    wait_until: Moment,
-    /// When the replaced lease expires. Any further wait is for the failsafe window.
-    lease_over: Moment,
-    /// Whether the old primary released its lease, which proves that it is read-only or dead.
-    released: bool,
     /// When the newest heartbeat on this server was written, converted to the local monotonic clock.
     heartbeat: Option<Moment>,
-    /// The end of the last finished phase.
-    last: Moment,
-    /// Durations so far.
-    phases: Phases,
-    /// When the remote fence of the old primary was first requested.
-    remote_fence: Option<Moment>,
-    /// The last completed stage.
-    reached: Stage,
+    /// The durations of the finished phases, including the election's.
+    durations: Phases,
 }
 
 impl Promotion {
@@ -62,7 +69,6 @@ impl Promotion {
     pub fn new(ctx: &Context<'_>, term: Term<'_>, election: Option<&Election>) -> Self {
         let topology = &term.topology.record;
         let claim = election.and_then(|election| election.claim.as_ref());
-        let failsafe_window = Duration::from_millis(ctx.lease_node().map_or(0, |lease| lease.record.proof_ms));
         let noticed = election.map_or(ctx.now, |election| election.noticed);
         let (led, caught_up) = match election.map(|election| election.phase) {
             Some(ElectionPhase::Claiming { led, since }) => (led, since),
@@ -73,21 +79,17 @@ impl Promotion {
             epoch: topology.epoch,
             cause: topology.reason,
             from: election.and_then(|election| election.from.clone()).or_else(|| topology.last_writer.clone()),
+            phase: Phase::AwaitingOldLease { since: ctx.now },
+            old_lease: OldLease::new(ctx, term, claim),
             received: claim.map(|claim| claim.received.clone()).unwrap_or_default(),
             expected: claim.map_or(&topology.lost, |claim| &claim.expected).clone(),
-            wait_until: claim.map_or(ctx.now + term.ttl.max(failsafe_window), |claim| claim.wait_until),
-            lease_over: claim.map_or(ctx.now + term.ttl, |claim| claim.lease_over),
-            released: claim.is_some_and(|claim| claim.released),
             heartbeat: newest_heartbeat(ctx),
-            last: ctx.now,
-            phases: Phases {
+            durations: Phases {
                 elected: in_ms(led.since(noticed)),
                 caught_up: in_ms(caught_up.since(led)),
                 claimed: in_ms(ctx.now.since(caught_up)),
                 ..Phases::default()
             },
-            remote_fence: None,
-            reached: Stage::Claimed,
         }
     }
 
@@ -98,7 +100,7 @@ impl Promotion {
 
     /// Returns whether this promotion has made the server writable.
     pub fn enabled_writes(&self) -> bool {
-        self.reached == Stage::Opened
+        matches!(self.phase, Phase::Publishing { .. })
     }
 
     /// Waits for the old lease, enables writes and publishes the new primary.
@@ -110,23 +112,14 @@ impl Promotion {
         if let Some(ruling) = step_down::step(ctx, local, term) {
             return ruling;
         }
-        try_rule!(Rule::AwaitOldLease, await_old_lease(ctx, self, local, term));
-        try_rule!(Rule::EnableWrites, enable_writes(ctx, self, local, term.topology));
-        try_rule!(Rule::Publish, publish(ctx, self, local, term.topology));
+        let old = self.from.as_deref().filter(|name| *name != ctx.me());
+        let fenced = require!(Rule::AwaitOldLease, self.old_lease.await_end(ctx, local, term, old, self.cause));
+        try_rule!(Rule::EnableWrites, enable_writes(ctx, self, local, term.topology, &fenced));
+        try_rule!(Rule::Publish, publish(ctx, self, local, term.topology, &fenced));
         try_rule!(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
         try_rule!(Rule::ExpirePause, steady::expire_pause(ctx, local));
         steady::maintain(ctx, local, term.topology, None).by(Rule::SteadyPrimary)
     }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Stage {
-    /// This agent holds `master`.
-    Claimed,
-    /// The old lease cannot be in use any more.
-    Waited,
-    /// The server is writable.
-    Opened,
 }
 
 /// Returns whether the holder of the lease must still enable writes and publish itself.
@@ -140,120 +133,29 @@ fn newest_heartbeat(ctx: &Context<'_>) -> Option<Moment> {
     (read_at.since(Moment(0)) > age).then(|| read_at - age)
 }
 
-/// Returns the request for the promotion that began this epoch.
-fn executed_request<'a>(ctx: &Context<'a>, epoch: u64) -> Option<&'a SwitchoverRequest> {
-    let request = ctx.view.snapshot.switchover.record()?;
-    let executed = matches!(request.progress, Progress::Released | Progress::Done);
-    (executed && request.to == ctx.me() && request.epoch + 1 == epoch).then_some(request)
-}
-
-/// Ends a phase of the promotion now.
-fn complete_stage(promotion: &mut Promotion, reached: Stage, now: Moment) {
-    if promotion.reached >= reached {
-        return;
-    }
-    let length = in_ms(now.since(promotion.last));
-    match reached {
-        Stage::Claimed => {}
-        Stage::Waited => promotion.phases.waited = length,
-        Stage::Opened => promotion.phases.promoted = length,
-    }
-    promotion.reached = reached;
-    promotion.last = now;
-}
-
-/// Keeps the winner read-only until the previous lease can no longer be in use.
-///
-/// An unreleased lease has usually expired along with its holder's session. That does not prove the old primary
-/// read-only, so we try to fence it remotely before enabling writes.
-///
-/// The old primary may stay writable for one failsafe window after our quorum stopped its IO threads
-/// (`docs/protocol.md#failsafe`). The wait ends early if a fence that began after its lease expired proves it
-/// read-only. Nothing re-enables writes after that.
-fn await_old_lease(
-    ctx: &Context<'_>,
-    promotion: &mut Promotion,
-    local: &mut LocalState,
-    Term { topology, lease, .. }: Term<'_>,
-) -> Option<Outcome> {
-    let proven = proven_after_lease(ctx, promotion);
-    let waits = !lease.opened && ctx.now < promotion.wait_until && !proven;
-    let for_proof = waits && ctx.now >= promotion.lease_over;
-    let old = promotion.from.clone().filter(|name| name != ctx.me());
-    // A revoked primary is unreachable and cannot commit. It is fenced after writes are enabled.
-    if !waits && promotion.cause == Reason::FastTakeover {
-        local.unfenced = old;
-        return None;
-    }
-    // Time out before the wait ends, so that the executor is free to enable writes.
-    let remaining = promotion.wait_until.until(ctx.now);
-    let limit = if waits { (remaining * 3 / 4).min(Duration::from_secs(1)) } else { FENCE_TIMEOUT };
-    let asked = promotion.remote_fence;
-    // A busy executor drops actions, so repeat the request until it completes or times out.
-    let tried =
-        asked.is_some_and(|asked| old_primary::fence_result(ctx, asked).is_some() || ctx.now >= asked + limit * 2);
-    let again =
-        asked.is_some_and(|asked| asked < promotion.lease_over || (tried && ctx.now >= asked + FENCE_RETRY_DELAY));
-    let tried = tried && !(for_proof && again);
-    promotion.remote_fence = asked.filter(|_| tried || !(for_proof && again));
-    // This includes manual promotions, where the old server may be running without its agent and guard.
-    let unproven = !proven && !promotion.released && !ctx.writable() && ctx.healthy();
-    let old = old.filter(|_| !tried).and_then(|name| Some((name.clone(), topology.record.members.get(&name)?)));
-    if !waits && (old.is_none() || !unproven) {
-        return None;
-    }
-    let text = match waits {
-        true if for_proof => format!(
-            "promotion: waiting up to {:.1} s until the old primary is fenced or its failsafe window ends",
-            remaining.as_secs_f64()
-        ),
-        true => format!("promotion: waiting {:.1} s for the old primary's lease to expire", remaining.as_secs_f64()),
-        false => "promotion: the old primary did not release its lease; fencing it remotely".to_owned(),
-    };
-    let outcome = Outcome::wait(Role::Replica, Reason::WaitingOldLease, text).urgent();
-    Some(match old {
-        // An agent that died may have left it writable.
-        Some((name, old)) => {
-            promotion.remote_fence.get_or_insert(ctx.now);
-            local.unfenced = Some(name);
-            outcome.mysql(old_primary::fence_action(old, limit))
-        }
-        None => outcome,
-    })
-}
-
-/// Returns true if a remote fence that began after the lease expired made the last writer read-only (case 9 in
-/// [`crate::core::failsafe`]).
-fn proven_after_lease(ctx: &Context<'_>, promotion: &Promotion) -> bool {
-    let last_writer = ctx.topology().and_then(|topology| {
-        let topology = &topology.record;
-        topology.members.get(topology.last_writer.as_ref()?)
-    });
-    let proven = ctx.view.server.fenced_remote.as_ref();
-    proven.zip(last_writer).is_some_and(|((uuid, started), last)| {
-        uuid.eq_ignore_ascii_case(&last.server_uuid) && *started >= promotion.lease_over
-    })
-}
-
 /// Enables writes after `opened` is recorded in the lease. The statement carries the lease's deadline.
 fn enable_writes(
     ctx: &Context<'_>,
     promotion: &mut Promotion,
     local: &mut LocalState,
     topology: &Versioned<Topology>,
+    _: &OldPrimaryFenced,
 ) -> Option<Outcome> {
     if ctx.accepts_writes() || !ctx.healthy() {
         return None;
     }
     let now = ctx.now;
-    complete_stage(promotion, Stage::Waited, now);
+    if let Phase::AwaitingOldLease { since } = promotion.phase {
+        promotion.durations.waited = in_ms(now.since(since));
+        promotion.phase = Phase::EnablingWrites { since: now };
+    }
     // A switchover target may have claimed with an older probe. Use the one taken after it caught up.
-    if promotion.reached < Stage::Opened {
+    if !promotion.enabled_writes() {
         promotion.heartbeat = newest_heartbeat(ctx);
     }
-    let failed = ctx.view.server.result_of(MysqlKind::Open, promotion.last).and_then(Result::err);
+    let failed = ctx.view.server.result_of(MysqlKind::Open, promotion.phase.since()).and_then(Result::err);
     let text = match failed {
-        Some(failure) if now >= promotion.last + ENABLE_WRITES_TIMEOUT => {
+        Some(failure) if now >= promotion.phase.since() + ENABLE_WRITES_TIMEOUT => {
             if candidates::other_eligible(ctx, &topology.record).is_some() {
                 local.eligibility.write_enable_failure = Some((now, failure.why.clone()));
                 return give_up(ctx, topology, &failure.why);
@@ -286,6 +188,7 @@ fn publish(
     promotion: &mut Promotion,
     local: &mut LocalState,
     topology: &Versioned<Topology>,
+    _: &OldPrimaryFenced,
 ) -> Option<Outcome> {
     // Require a lease. Under the failsafe alone, other members would keep clearing what we publish.
     if !ctx.accepts_writes() || !ctx.leased() {
@@ -293,7 +196,10 @@ fn publish(
     }
     local.opened_incarnation = ctx.facts().map(|facts| facts.incarnation.clone());
     local.switchover.demoted_at = None;
-    complete_stage(promotion, Stage::Opened, ctx.now);
+    if !promotion.enabled_writes() {
+        promotion.durations.promoted = in_ms(ctx.now.since(promotion.phase.since()));
+        promotion.phase = Phase::Publishing { since: ctx.now };
+    }
     let next = topology::published(&topology.record, ctx);
     let mut ops = vec![Op::set_topology(next, topology.version)];
     ops.extend(finished_request(ctx));
@@ -330,8 +236,8 @@ pub(crate) fn record_history(
         return None;
     }
     let mut promotion = promotion.clone();
-    promotion.phases.published = in_ms(ctx.now.since(promotion.last));
-    let writes_stopped_ms = promotion.heartbeat.map(|heartbeat| in_ms(promotion.last.since(heartbeat)));
+    promotion.durations.published = in_ms(ctx.now.since(promotion.phase.since()));
+    let writes_stopped_ms = promotion.heartbeat.map(|heartbeat| in_ms(promotion.phase.since().since(heartbeat)));
     let executed = ctx.facts()?.executed.clone();
     let request = executed_request(ctx, promotion.epoch);
     let record = HistoryRecord {
@@ -340,7 +246,7 @@ pub(crate) fn record_history(
         cause: promotion.cause,
         from: promotion.from,
         to: ctx.me().to_owned(),
-        phases: promotion.phases,
+        phases: promotion.durations,
         received: promotion.received,
         lost: promotion.expected.subtract(&executed),
         executed,
@@ -366,4 +272,11 @@ pub(crate) fn record_history(
         Some(incident_op) => outcome.write(Purpose::Incident, vec![incident_op]),
         None => outcome,
     })
+}
+
+/// Returns the request for the promotion that began this epoch.
+fn executed_request<'a>(ctx: &Context<'a>, epoch: u64) -> Option<&'a SwitchoverRequest> {
+    let request = ctx.view.snapshot.switchover.record()?;
+    let executed = matches!(request.progress, Progress::Released | Progress::Done);
+    (executed && request.to == ctx.me() && request.epoch + 1 == epoch).then_some(request)
 }
