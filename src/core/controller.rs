@@ -169,7 +169,7 @@ impl Controller {
         try_rule!(Rule::DuplicateUuid, safety::duplicate_uuid(ctx));
         try_rule!(Rule::WritableNonMember, safety::writable_non_member(ctx));
         try_rule!(Rule::WritableWithoutLease, safety::writable_without_lease(ctx, local, adopting));
-        if !local.switchover.is_closing() {
+        if !local.switchover.is_disabling_writes() {
             try_rule!(Rule::RaiseAckCount, unmanaged::raise_ack_count(ctx, &local.unmanaged));
         }
         if let State::Replica(replica) = state
@@ -227,7 +227,7 @@ impl Controller {
         Decision {
             rule: rule.id(),
             epoch: lease.map_or(0, |lease| lease.epoch),
-            heartbeat_write: ctx.may_write() && ctx.writable() && !self.local.switchover.is_closing(),
+            heartbeat_write: ctx.may_write() && ctx.writable() && !self.local.switchover.is_disabling_writes(),
             // The lease keeper never clears `opened` during a lease, so a decision that predates the lease is harmless.
             // An inherited lease must not count, or a new claim would be marked opened before the old lease expires.
             want_opened: outcome.opens_lease || lease.is_some_and(|lease| lease.opened && !lease.inherited),

@@ -11,7 +11,6 @@ pub mod context;
 pub mod controller;
 pub mod decision;
 pub mod dispatcher;
-pub mod drain;
 pub mod durability;
 pub mod election;
 pub mod eligibility;

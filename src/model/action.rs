@@ -200,7 +200,8 @@ pub enum MysqlAction {
     /// Check whether a session would block [`MysqlAction::Close`], and record the disabled scheduled events. Clients
     /// are not affected.
     CheckBlockers,
-    /// Wait up to `limit` for the transactions that began before a switchover was announced ([`crate::core::drain`]).
+    /// Wait up to `limit` for the transactions that began before a switchover was announced
+    /// ([`crate::core::switchover::drain`]).
     /// Changes nothing. The next step repeats the action if necessary.
     Drain {
         /// When the announcement was first seen. Actions with the same value continue the same drain.

@@ -1,4 +1,5 @@
-//! Waits for open transactions before a switchover disables writes. [`crate::core::drain`] decides which.
+//! Waits for open transactions before a switchover disables writes.
+//! [`crate::core::switchover::drain`] decides which.
 //!
 //! The source is `performance_schema.events_transactions_current`, which is enabled by default since 8.0.
 //! `information_schema.INNODB_TRX` is cached for 100 ms, and lacks a transaction that has only run `BEGIN`.
@@ -11,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::connect::{LazyConnection, Row, STATEMENT_TIMEOUT, literal};
 use super::error::MysqlError;
 use super::outcome::ActionResult;
-use crate::core::drain::{Drain, NOTICE, Transaction};
+use crate::core::switchover::drain::{Drain, NOTICE, Transaction};
 use crate::model::time::Moment;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);

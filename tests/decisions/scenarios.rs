@@ -5,7 +5,7 @@ use std::time::Duration;
 use mysql_ha_agent::core::adoption::Unadopted;
 use mysql_ha_agent::core::controller::State;
 use mysql_ha_agent::core::election::state::{Phase, Requeue};
-use mysql_ha_agent::core::switchover::{Attempt, FailedAttempt};
+use mysql_ha_agent::core::switchover::state::Phase as SwitchoverPhase;
 use mysql_ha_agent::model::action::MysqlKind;
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::reason::Reason;
@@ -675,7 +675,7 @@ fn switchover(case: Add<'_>) {
     case("W4", "switchover", "CheckBlockers", "the target has caught up", asked().with(read_since));
     let after_check = |result: Result<(), &str>| {
         asked().with(read_since).with(|w| {
-            w.local().switchover.switch.as_mut().unwrap().attempt = Some(Attempt::new(NOW));
+            w.local().switchover.switch.as_mut().unwrap().phase = SwitchoverPhase::Preparing { since: NOW };
             let kind = MysqlKind::CheckBlockers;
             match result {
                 Ok(()) => w.view.server.success = success(MysqlKind::CheckBlockers, NOW),
@@ -704,34 +704,25 @@ fn switchover(case: Add<'_>) {
             w.topology().closing = true;
         })
     });
-    let failed_before = |tries, again| FailedAttempt { why: "a long statement".into(), tries, again };
-    case("W2", "switchover", "", "not yet again", {
+    let failed_before = |tries, until| {
         asked().with(read_since).with(|w| {
-            w.local().switchover.switch.as_mut().unwrap().failed =
-                Some(failed_before(1, NOW + Duration::from_millis(1)));
+            let switch = w.local().switchover.switch.as_mut().unwrap();
+            (switch.failure, switch.tries) = (Some("a long statement".into()), tries);
+            switch.phase = SwitchoverPhase::BackingOff { until };
         })
-    });
-    case("W4", "switchover", "CheckBlockers", "tried again", {
-        asked()
-            .with(read_since)
-            .with(|w| w.local().switchover.switch.as_mut().unwrap().failed = Some(failed_before(1, NOW)))
-    });
+    };
+    case("W2", "switchover", "", "not yet again", failed_before(1, NOW + Duration::from_millis(1)));
+    case("W4", "switchover", "CheckBlockers", "tried again", failed_before(1, NOW));
     for (tries, reason, name) in [
         (1, "switchover_undone", "tried until its time was over: undone"),
         (0, "switchover_refused", "blocked until the timeout: refused"),
     ] {
         case("W1", reason, "Progress", name, {
-            asked().with(read_since).with(|w| {
-                let switch = w.local().switchover.switch.as_mut().unwrap();
-                (switch.deadline, switch.failed) = (NOW, Some(failed_before(tries, NOW)));
-            })
+            failed_before(tries, NOW).with(|w| w.local().switchover.switch.as_mut().unwrap().deadline = NOW)
         });
     }
     case("W1", "switchover_undone", "Progress", "the target fails after a try", {
-        asked().with(read_since).with(|w| {
-            w.local().switchover.switch.as_mut().unwrap().failed = Some(failed_before(1, NOW));
-            w.agent("db2").healthy = false;
-        })
+        failed_before(1, NOW).with(|w| w.agent("db2").healthy = false)
     });
     let blocked = |w: &mut World| {
         w.view.server.health = Health::Blocked { by: "a read lock".into() };

@@ -10,15 +10,15 @@ use mysql_ha_agent::core::execution::{Execution, ReadBack};
 use mysql_ha_agent::core::local_state::{DurableState, LocalState};
 use mysql_ha_agent::core::policy::OpenedEpoch;
 use mysql_ha_agent::core::primary::Primary;
-use mysql_ha_agent::core::switchover::{ActiveSwitchover, Attempt};
+use mysql_ha_agent::core::switchover::state::{ActiveSwitchover, Phase};
 use mysql_ha_agent::model::action::{Action, ActionId, ActionResult, MysqlAction, MysqlKind, Write};
 use mysql_ha_agent::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::node_config::{NodeConfig, Policy};
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{
-    AgentRecord, Durability, DurabilityMode, DurabilitySettings, Handover, Lease, Master, Member, MemberState, Mode,
-    Progress, Role, ServerRecord, SourceRecord, SwitchoverRequest, Topology, Vote,
+    AgentRecord, DrainRecord, Durability, DurabilityMode, DurabilitySettings, Handover, Lease, Master, Member,
+    MemberState, Mode, Progress, Role, ServerRecord, SourceRecord, SwitchoverRequest, Topology, Vote,
 };
 use mysql_ha_agent::model::server::{Failure, Health, Heartbeat, Process, Server, Success};
 use mysql_ha_agent::model::snapshot::{ClusterSnapshot, Node, Session, Versioned};
@@ -191,14 +191,16 @@ pub fn request(progress: Progress) -> SwitchoverRequest {
 }
 
 pub fn switch(closing: Option<Moment>) -> ActiveSwitchover {
+    let drain = DrainRecord { ms: 0, timed_out: false };
     ActiveSwitchover {
         operation: "op".into(),
         to: "db2".into(),
         started: NOW - Duration::from_secs(2),
         deadline: NOW + Duration::from_secs(20),
-        attempt: closing.map(Attempt::new),
-        closing,
-        failed: None,
+        phase: closing.map_or(Phase::AwaitingTarget, |since| Phase::DisablingWrites { since, drain }),
+        demotion: None,
+        failure: None,
+        tries: 0,
     }
 }
 

@@ -76,7 +76,6 @@ impl Primary {
             }
             return Some(outcome.by(Rule::ValidateSwitchover));
         }
-        try_rule!(Rule::DrainClients, switchover::drain_clients(ctx, &mut local.switchover));
         switchover::hand_over(ctx, &mut local.switchover)
     }
 

@@ -25,7 +25,7 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
         return None;
     }
     // A switchover has disabled writes, or is about to.
-    if local.switchover.is_closing() {
+    if local.switchover.is_disabling_writes() {
         return None;
     }
     if writes::is_manually_read_only(&topology.record)

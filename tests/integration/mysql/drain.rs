@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::drain::NOTICE;
+use mysql_ha_agent::core::switchover::drain::NOTICE;
 use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::mysql::control::{ActionResult, Control};

@@ -1,0 +1,69 @@
+//! The old primary's side of a switchover (`docs/protocol.md#switchover`). [`validate`] and [`hand_over`] list its
+//! steps, and `docs/architecture.md#one-switchover` adds those of the other members.
+//!
+//! A request from an earlier epoch is void. If the target dies after the release, we reclaim `master` after the
+//! deadline and then enable writes. If we die after the release, the others hold an election once the hold has expired
+//! on their clocks. If a long statement blocks read-only, the switchover is undone before anything else has changed.
+//!
+//! Each attempt checks for blockers, runs `hooks.pre_demote`, announces itself in `topology` and waits for open
+//! transactions ([`drain`]). Clients finish their work and hold new work, instead of seeing error 1290.
+//!
+//! The request's timeout covers the whole switchover, which mostly waits for the target or for locks. Writes block only
+//! briefly. Each attempt to disable them gets `DISABLE_WRITES_TIMEOUT`, and they resume if it fails. The target must
+//! take over within `HANDOVER_TIMEOUT`, or the switchover is rolled back.
+
+pub mod drain;
+mod handover;
+mod prepare;
+pub mod state;
+mod target;
+mod validation;
+
+pub(super) use self::state::Switchover;
+pub(super) use self::target::max_target_lag;
+pub use self::target::{Obstacle, obstacle};
+
+use self::state::Request;
+use super::context::Context;
+use super::decision::{Outcome, Ruling, require, try_rule};
+use crate::model::records::Progress;
+use crate::model::rule::Rule;
+
+/// Refuses a request that cannot succeed, and waits while its target is not ready. `None` if there is no request, or
+/// if [`hand_over`] may run.
+pub(super) fn validate(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> {
+    validation::refuse_or_wait(Request::pending(ctx)?, state)
+}
+
+/// Drains the clients, disables writes and releases the lease. The release is repeated until ZooKeeper shows it.
+pub(super) fn hand_over(ctx: &Context<'_>, state: &mut Switchover) -> Option<Ruling> {
+    let (request, switch) = (Request::pending(ctx)?, state.switch.as_mut()?);
+    try_rule!(Rule::DrainClients, prepare::drain_clients(request, switch));
+    let disabled = require!(Rule::DisableWrites, handover::disable_writes(request, switch));
+    Some(handover::release(request, switch, disabled)?.by(Rule::HandOver))
+}
+
+/// Clears the state of a finished or abandoned switchover.
+pub(super) fn clear_if_finished(ctx: &Context<'_>, state: &mut Switchover) {
+    let Some(switch) = &state.switch else { return };
+    let is_published = ctx.topology().is_some_and(|topology| topology.record.primary.as_deref() == Some(ctx.me()));
+    if !is_published && !state.is_disabling_writes() && ctx.own_master().is_some() {
+        // The server became read-only for another reason, which `primary::read_only` handles.
+        state.switch = None;
+        return;
+    }
+    let request = ctx.view.snapshot.switchover.record();
+    let finished = request.is_none_or(|request| {
+        request.operation != switch.operation
+            || matches!(request.progress, Progress::Done | Progress::Refused | Progress::Undone)
+    });
+    if finished {
+        // Disconnect clients only now, so that they find the new primary at once and do not slow its promotion.
+        let has_successor = ctx
+            .topology()
+            .is_some_and(|topology| topology.record.primary.as_deref().is_some_and(|primary| primary != ctx.me()));
+        let disconnect = has_successor && state.is_disabling_writes() && ctx.view.config.kill_connections;
+        state.demoted_at = disconnect.then_some(ctx.now);
+        state.switch = None;
+    }
+}

@@ -1,0 +1,146 @@
+//! The old primary's state during a switchover, and the request that it serves.
+
+use std::time::Duration;
+
+use crate::core::context::Context;
+use crate::core::decision::Outcome;
+use crate::model::action::{Demotion, Op, Path, Purpose, Record};
+use crate::model::reason::Reason;
+use crate::model::records::{DrainRecord, Handover, Progress, Role, SwitchoverRequest, Topology};
+use crate::model::snapshot::Versioned;
+use crate::model::time::Moment;
+
+/// Delay between attempts to disable writes.
+const RETRY_DELAY: Duration = Duration::from_secs(4);
+
+/// Retry delay if a blocking session was found before writes were affected.
+const RECHECK_DELAY: Duration = Duration::from_millis(500);
+
+/// How far a switchover has come. An attempt runs from `Preparing` to `DisablingWrites`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// The target is not ready. An attempt returns here if that changes before it disables writes.
+    AwaitingTarget,
+    /// Checking for blocking sessions, running `hooks.pre_demote` and announcing the attempt.
+    Preparing { since: Moment },
+    /// Waiting for open transactions. `announced` is when `topology` first showed the announcement, which clients see
+    /// at about the same time. `prepared` is when the previous phase began.
+    Draining { prepared: Moment, announced: Moment },
+    /// The server was asked to become read-only. This lasts through the release until the request is answered, because
+    /// only ZooKeeper can tell whether the release has happened.
+    DisablingWrites { since: Moment, drain: DrainRecord },
+    /// The attempt has failed. Writes continue until the next one.
+    BackingOff { until: Moment },
+}
+
+/// This agent's side of a switchover away from its server. It outlasts the primary role.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Switchover {
+    pub switch: Option<ActiveSwitchover>,
+    /// When a switchover demoted this server, if its clients must still be disconnected.
+    pub(crate) demoted_at: Option<Moment>,
+}
+
+impl Switchover {
+    /// Returns whether the switchover has begun to disable writes.
+    pub fn is_disabling_writes(&self) -> bool {
+        self.switch.as_ref().is_some_and(|switch| matches!(switch.phase, Phase::DisablingWrites { .. }))
+    }
+
+    /// Like [`Self::is_disabling_writes`], but only until the switchover's deadline.
+    pub fn is_handing_over(&self, now: Moment) -> bool {
+        self.is_disabling_writes() && self.switch.as_ref().is_some_and(|switch| now < switch.deadline)
+    }
+
+    /// Returns the attempt in progress, if it has hooks.
+    pub(crate) fn demotion(&self, now: Moment) -> Option<&Demotion> {
+        self.switch.as_ref().filter(|switch| now < switch.deadline)?.demotion.as_ref()
+    }
+
+    /// Ends an attempt that cannot proceed because ZooKeeper, the lease or the server is lost.
+    pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
+        if !(ctx.connected().is_some() && ctx.may_write() && ctx.writable()) {
+            self.end_preparation();
+        }
+    }
+
+    /// Ends the current attempt, unless it has begun to disable writes.
+    pub(super) fn end_preparation(&mut self) {
+        if let Some(switch) = &mut self.switch
+            && matches!(switch.phase, Phase::Preparing { .. } | Phase::Draining { .. })
+        {
+            (switch.phase, switch.demotion) = (Phase::AwaitingTarget, None);
+        }
+    }
+
+    /// Returns the switchover in progress if it led to this handover.
+    pub fn source_of(&self, handover: &Handover) -> Option<&ActiveSwitchover> {
+        self.switch.as_ref().filter(|switch| switch.operation == handover.operation)
+    }
+}
+
+/// The old primary's state during a switchover.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ActiveSwitchover {
+    pub operation: String,
+    pub to: String,
+    /// When the request was first seen.
+    pub started: Moment,
+    /// The switchover is rolled back after this time.
+    pub deadline: Moment,
+    pub phase: Phase,
+    /// The argument of the current attempt's hooks, once its check for blockers has passed. `None` without hooks.
+    pub demotion: Option<Demotion>,
+    /// Why the last attempt failed.
+    pub failure: Option<String>,
+    /// The number of failed attempts that blocked writes.
+    pub tries: u32,
+}
+
+impl ActiveSwitchover {
+    /// Ends a failed attempt and schedules the next. `touched` means that it blocked writes.
+    pub(super) fn back_off(&mut self, why: &str, touched: bool, now: Moment) {
+        self.phase = Phase::BackingOff { until: now + if touched { RETRY_DELAY } else { RECHECK_DELAY } };
+        (self.demotion, self.failure) = (None, Some(why.to_owned()));
+        self.tries += u32::from(touched);
+    }
+}
+
+/// An unanswered request for a switchover, on the published primary.
+#[derive(Clone, Copy)]
+pub(super) struct Request<'a> {
+    pub ctx: &'a Context<'a>,
+    pub node: &'a Versioned<SwitchoverRequest>,
+    pub topology: &'a Versioned<Topology>,
+}
+
+impl<'a> Request<'a> {
+    pub(super) fn pending(ctx: &'a Context<'a>) -> Option<Self> {
+        ctx.own_master()?;
+        let (node, topology) = (ctx.view.snapshot.switchover.present()?, ctx.topology()?);
+        let is_pending =
+            node.record.progress == Progress::Requested && topology.record.primary.as_deref() == Some(ctx.me());
+        is_pending.then_some(Self { ctx, node, topology })
+    }
+
+    /// Returns an outcome that reports what the switchover is doing.
+    pub(super) fn report(self, text: &str) -> Outcome {
+        Outcome::wait(Role::Primary, Reason::Switchover, format!("switchover to {}: {text}", self.node.record.to))
+            .urgent()
+    }
+
+    /// Returns the write that ends the request.
+    pub(super) fn answer(self, progress: Progress, detail: String) -> Op {
+        let record = SwitchoverRequest { progress, detail, ..self.node.record.clone() };
+        Op::Set(Path::Switchover, Record::Switchover(record), self.node.version)
+    }
+
+    /// Adds the write that tells clients to drain, or to resume, unless `topology` says so already.
+    pub(super) fn announce(self, outcome: Outcome, closing: bool) -> Outcome {
+        if self.topology.record.closing == closing {
+            return outcome;
+        }
+        let next = Topology { closing, ..self.topology.record.clone() };
+        outcome.write(Purpose::Members, vec![Op::set_topology(next, self.topology.version)])
+    }
+}
