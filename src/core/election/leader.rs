@@ -8,7 +8,6 @@ use super::{applier, yielding};
 use crate::core::decision::Checked;
 use crate::core::eligibility::candidates;
 use crate::core::hooks::pre_promote::{self, HOOK_RETRY_INTERVAL, PrePromoteState};
-use crate::core::local_state::LocalState;
 use crate::core::message::plural;
 use crate::core::quorum::{self, Lock};
 use crate::core::{flushing, policy, topology};
@@ -55,7 +54,7 @@ pub(super) struct Approved(());
 
 /// Makes the leader wait until it has a quorum and the votes cover all acknowledged transactions.
 pub(super) fn await_quorum<'a>(candidate: Candidate<'a>, election: &mut Election, _: Leads) -> Checked<Mandate<'a>> {
-    let Candidate { ctx, facts, topology, votes } = candidate;
+    let Candidate { ctx, facts, topology, votes, .. } = candidate;
     let request = policy::promotion_for_us(ctx);
     if request.is_some_and(|request| request.record.force) {
         await_likely_voters(candidate, election)?;
@@ -122,8 +121,8 @@ fn check_lag(candidate: Candidate<'_>, election: &Election) -> Checked<()> {
 }
 
 /// Applies the relay log.
-pub(super) fn apply_relay_log(candidate: Candidate<'_>, local: &LocalState) -> Checked<RelayLogApplied> {
-    let Candidate { ctx, facts, votes, .. } = candidate;
+pub(super) fn apply_relay_log(candidate: Candidate<'_>) -> Checked<RelayLogApplied> {
+    let Candidate { ctx, local, facts, votes, .. } = candidate;
     let received = facts.received();
     if facts.executed.contains(&received) {
         return Ok(RelayLogApplied(()));
@@ -176,7 +175,7 @@ pub(super) fn fetch(candidate: Candidate<'_>, election: &mut Election, _: RelayL
 }
 
 /// Waits for the `pre_promote` hook. If it refuses, yields once. If all candidates refuse, the hooks are retried.
-pub(super) fn await_hook(candidate: Candidate<'_>, election: &mut Election, local: &LocalState) -> Checked<Approved> {
+pub(super) fn await_hook(candidate: Candidate<'_>, election: &mut Election) -> Checked<Approved> {
     let why = match pre_promote::for_election(candidate.ctx, election.noticed) {
         PrePromoteState::Approved => return Ok(Approved(())),
         PrePromoteState::Pending => {
@@ -185,7 +184,7 @@ pub(super) fn await_hook(candidate: Candidate<'_>, election: &mut Election, loca
         PrePromoteState::Refused(why) => format!("hooks.pre_promote refused the promotion: {why}"),
     };
     if yielding::can_yield(candidate, election) {
-        return Err(yielding::yield_once(candidate, election, local, Reason::HookFailed, &why));
+        return Err(yielding::yield_once(candidate, election, Reason::HookFailed, &why));
     }
     let text = format!("no other candidate can take over, retrying every {} s: {why}", HOOK_RETRY_INTERVAL.as_secs());
     Err(wait(Reason::HookFailed, text))

@@ -47,19 +47,19 @@ pub(super) fn step_without_vote(
 /// makes the controller wait, if `topology` or the local server has not been read.
 pub(super) fn step(ctx: &Context<'_>, election: &mut Election, local: &LocalState, cause: Reason) -> Option<Ruling> {
     let (votes, topology) = quorum::current_votes(ctx)?;
-    let candidate = Candidate { ctx, facts: ctx.facts()?, topology, votes: &votes };
+    let candidate = Candidate { ctx, local, facts: ctx.facts()?, topology, votes: &votes };
 
     try_rule!(Rule::FencePausedPrimary, remote_fence::paused_primary(ctx, election));
     try_rule!(Rule::FenceBeforeVoting, remote_fence::before_voting(ctx, election, cause));
-    let stopped = require!(Rule::StopIoThread, voting::stop_io_thread(candidate, election, local, cause));
-    let voted = require!(Rule::Vote, voting::vote(candidate, election, local, stopped));
-    let leads = require!(Rule::AwaitLeader, voting::await_leader(candidate, election, local, voted));
+    let stopped = require!(Rule::StopIoThread, voting::stop_io_thread(candidate, election, cause));
+    let voted = require!(Rule::Vote, voting::vote(candidate, election, stopped));
+    let leads = require!(Rule::AwaitLeader, voting::await_leader(candidate, election, voted));
 
     let mandate = require!(Rule::AwaitQuorum, leader::await_quorum(candidate, election, leads));
-    try_rule!(Rule::Yield, yielding::if_behind(candidate, election, local));
-    let applied = require!(Rule::ApplyRelayLog, leader::apply_relay_log(candidate, local));
+    try_rule!(Rule::Yield, yielding::if_behind(candidate, election));
+    let applied = require!(Rule::ApplyRelayLog, leader::apply_relay_log(candidate));
     let caught_up = require!(Rule::Fetch, leader::fetch(candidate, election, applied));
-    let approved = require!(Rule::AwaitHook, leader::await_hook(candidate, election, local));
+    let approved = require!(Rule::AwaitHook, leader::await_hook(candidate, election));
 
     Some(claim::as_leader(ctx, election, mandate, caught_up, approved).by(Rule::Claim))
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
+use crate::core::local_state::LocalState;
 use crate::core::quorum::{self, Lock};
 use crate::model::action::MysqlAction;
 use crate::model::backlog::Backlog;
@@ -139,6 +140,7 @@ pub struct Claim {
 #[derive(Clone, Copy)]
 pub(super) struct Candidate<'a> {
     pub ctx: &'a Context<'a>,
+    pub local: &'a LocalState,
     pub facts: &'a ServerFacts,
     pub topology: &'a Versioned<Topology>,
     /// The valid votes, lowest sequence first.

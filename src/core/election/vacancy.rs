@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::state::wait;
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::failsafe::Growth;
@@ -74,14 +75,7 @@ pub(crate) fn await_renewal(ctx: &Context<'_>, growth: &Growth) -> Option<Outcom
     if released || settled || takeover::is_deposed(ctx) || ctx.last_writer() == Some(ctx.me()) {
         return None;
     }
-    Some(
-        Outcome::wait(
-            Role::Replica,
-            Reason::Settling,
-            "just connected to ZooKeeper; giving the primary time to renew its lease",
-        )
-        .urgent(),
-    )
+    Some(wait(Reason::Settling, "just connected to ZooKeeper; giving the primary time to renew its lease"))
 }
 
 /// The first agent that notices the loss of the primary clears `topology.primary` (`docs/protocol.md#guarantees`).
@@ -100,11 +94,8 @@ pub(super) fn clear_primary(ctx: &Context<'_>, cause: Reason) -> Option<Outcome>
     };
     ops.extend(ctx.lease_node().map(|lease| Op::Check(Path::Lease, lease.version)));
     ops.extend([Op::set_topology(next, topology.version), incident(ctx, cause, &lost, detail)]);
-    Some(
-        Outcome::wait(Role::Replica, cause, format!("lost the primary {lost}; publishing that there is no primary"))
-            .write(Purpose::Members, ops)
-            .urgent(),
-    )
+    let text = format!("lost the primary {lost}; publishing that there is no primary");
+    Some(wait(cause, text).write(Purpose::Members, ops))
 }
 
 /// Returns operations that fail if `master` exists. They do not need a reachable MySQL server.

@@ -117,13 +117,8 @@ fn errant_transactions(ctx: &Context<'_>) -> Option<GtidSet> {
 
 /// Stops receiving and acknowledging. Only then is the received set valid as a vote
 /// (`docs/hazards.md#4-ack-after-vote`).
-pub(super) fn stop_io_thread(
-    candidate: Candidate<'_>,
-    election: &Election,
-    local: &LocalState,
-    cause: Reason,
-) -> Checked<IoStopped> {
-    let Candidate { ctx, facts, .. } = candidate;
+pub(super) fn stop_io_thread(candidate: Candidate<'_>, election: &Election, cause: Reason) -> Checked<IoStopped> {
+    let Candidate { ctx, local, facts, .. } = candidate;
     // A writable server must not vote, because its later commits would be in no vote. That can happen if `master` was
     // deleted externally. If this incarnation was writable, commits may finish until our fence completes.
     if !facts.super_read_only || local.may_still_commit(ctx) {
@@ -145,8 +140,8 @@ pub(super) fn stop_io_thread(
 }
 
 /// Casts one vote under the current `topology` version, and withdraws outdated ones.
-pub(super) fn vote(candidate: Candidate<'_>, election: &Election, local: &LocalState, _: IoStopped) -> Checked<Voted> {
-    let Candidate { ctx, facts, topology, votes } = candidate;
+pub(super) fn vote(candidate: Candidate<'_>, election: &Election, _: IoStopped) -> Checked<Voted> {
+    let Candidate { ctx, local, facts, topology, votes } = candidate;
     let is_valid = |lock: &Versioned<Vote>| {
         let vote = &lock.record;
         // The vote must reflect our current eligibility and incarnation. A new incarnation may have less data
@@ -172,7 +167,7 @@ pub(super) fn vote(candidate: Candidate<'_>, election: &Election, local: &LocalS
             if !all_ahead_voted && ctx.now < election.noticed + RANK_DELAY * rank {
                 return Err(wait(Reason::Racing, "waiting briefly for a higher-ranked replica to vote first"));
             }
-            let ops = vote_ops(candidate, election, local);
+            let ops = vote_ops(candidate, election);
             Err(wait(Reason::Racing, "voting in the election").write(Purpose::Vote, ops))
         }
     }
@@ -200,8 +195,8 @@ fn rank(ctx: &Context<'_>, facts: &ServerFacts) -> u32 {
 /// Creates our lock, conditional on the records that the decision was based on. Otherwise a delayed vote could arrive
 /// after the primary has renewed its lease and re-enabled writes. That does not rewrite `topology`, so the vote would
 /// count although this member has resumed acknowledging (`docs/hazards.md#3-stale-votes`).
-pub(super) fn vote_ops(candidate: Candidate<'_>, election: &Election, local: &LocalState) -> Vec<Op> {
-    let Candidate { ctx, facts, topology, .. } = candidate;
+pub(super) fn vote_ops(candidate: Candidate<'_>, election: &Election) -> Vec<Op> {
+    let Candidate { ctx, local, facts, topology, .. } = candidate;
     let vote = Vote {
         name: ctx.me().to_owned(),
         received: no_ops::offered(&ctx.view.server, facts, &topology::acknowledged(&topology.record, ctx)),
@@ -222,13 +217,8 @@ pub(super) fn vote_ops(candidate: Candidate<'_>, election: &Election, local: &Lo
 ///
 /// The applier may be stopped after a restart or by an operator. The leader would then wait forever for transactions
 /// that are only in our relay log. Applying receives nothing new, so the vote stays valid.
-pub(super) fn await_leader(
-    candidate: Candidate<'_>,
-    election: &Election,
-    local: &LocalState,
-    _: Voted,
-) -> Checked<Leads> {
-    let Candidate { ctx, votes, .. } = candidate;
+pub(super) fn await_leader(candidate: Candidate<'_>, election: &Election, _: Voted) -> Checked<Leads> {
+    let Candidate { ctx, local, votes, .. } = candidate;
     let leader = quorum::leader(votes);
     let text = match leader {
         Some((_, lock)) if lock.record.name == ctx.me() => return Ok(Leads(())),

@@ -6,7 +6,6 @@ use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::no_ops;
 use crate::core::hooks::pre_promote::HOOK_RETRY_INTERVAL;
-use crate::core::local_state::LocalState;
 use crate::core::{policy, quorum};
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose};
 use crate::model::backlog::Backlog;
@@ -16,24 +15,24 @@ use crate::model::time::Moment;
 
 /// Yields if another candidate is ahead or this server cannot catch up. If none can, each yields at most once per
 /// `HOOK_RETRY_INTERVAL`.
-pub(super) fn if_behind(candidate: Candidate<'_>, election: &mut Election, local: &LocalState) -> Option<Outcome> {
+pub(super) fn if_behind(candidate: Candidate<'_>, election: &mut Election) -> Option<Outcome> {
     let Candidate { ctx, facts, votes, .. } = candidate;
     if let Some(why) = better_voter(candidate, election) {
-        return Some(requeue(candidate, election, local, Reason::CatchingUp, &why));
+        return Some(requeue(candidate, election, Reason::CatchingUp, &why));
     }
     let may_yield = can_yield(candidate, election);
     if may_yield && !state::is_fetching(candidate, election) {
         let failure = ctx.view.server.failure_of(MysqlKind::RestoreFlushing);
         if let Some(why) = far_ahead(candidate).or_else(|| failure.map(|failure| failure.why.clone())) {
-            return Some(yield_once(candidate, election, local, Reason::CatchingUp, &why));
+            return Some(yield_once(candidate, election, Reason::CatchingUp, &why));
         }
     }
     if facts.executed.contains(&facts.received()) {
-        return cannot_fetch(candidate, election, local);
+        return cannot_fetch(candidate, election);
     }
     let channel = facts.channel.as_ref()?;
     let broken = !channel.sql_running && !channel.sql_error.is_empty();
-    let last_received = local.receiver.growth.grew().unwrap_or(Moment(0));
+    let last_received = candidate.local.receiver.growth.grew().unwrap_or(Moment(0));
     // Time spent fetching does not count. Yielding gains nothing if the next leader needs our applier to finish.
     let timed_out =
         election.led().is_some_and(|led| ctx.now.since(led.max(last_received)) > ctx.view.config.catch_up_timeout)
@@ -51,7 +50,7 @@ pub(super) fn if_behind(candidate: Candidate<'_>, election: &mut Election, local
         (Reason::CatchingUp, "this server did not catch up within failover.catch_up_timeout".to_owned())
     };
     if may_yield {
-        return Some(yield_once(candidate, election, local, reason, &why));
+        return Some(yield_once(candidate, election, reason, &why));
     }
     // With no alternative, a working applier continues past the timeout.
     broken.then(|| wait(reason, format!("{why}; no other candidate can take over")))
@@ -117,7 +116,7 @@ fn far_ahead(candidate: Candidate<'_>) -> Option<String> {
 ///
 /// If another candidate has everything, always yield, which moves it up the queue. Otherwise let the others try once,
 /// then resume fetching.
-fn cannot_fetch(candidate: Candidate<'_>, election: &mut Election, local: &LocalState) -> Option<Outcome> {
+fn cannot_fetch(candidate: Candidate<'_>, election: &mut Election) -> Option<Outcome> {
     let Candidate { ctx, facts, votes, .. } = candidate;
     let all = quorum::received(votes);
     if facts.received().contains(&all) {
@@ -126,9 +125,9 @@ fn cannot_fetch(candidate: Candidate<'_>, election: &mut Election, local: &Local
     let failure = ctx.view.server.result_of(MysqlKind::Fetch, election.led()?)?.err()?;
     let why = format!("cannot fetch missing transactions: {}", failure.why);
     if candidate.rivals().any(|vote| vote.received.contains(&all)) {
-        return Some(requeue(candidate, election, local, Reason::Fetching, &why));
+        return Some(requeue(candidate, election, Reason::Fetching, &why));
     }
-    can_yield(candidate, election).then(|| yield_once(candidate, election, local, Reason::Fetching, &why))
+    can_yield(candidate, election).then(|| yield_once(candidate, election, Reason::Fetching, &why))
 }
 
 fn own_lock(ctx: &Context<'_>) -> Option<i64> {
@@ -136,16 +135,10 @@ fn own_lock(ctx: &Context<'_>) -> Option<i64> {
 }
 
 /// Moves our vote to the back of the queue and records that for [`can_yield`].
-pub(super) fn yield_once(
-    candidate: Candidate<'_>,
-    election: &mut Election,
-    local: &LocalState,
-    reason: Reason,
-    why: &str,
-) -> Outcome {
+pub(super) fn yield_once(candidate: Candidate<'_>, election: &mut Election, reason: Reason, why: &str) -> Outcome {
     let (at, rivals) = (candidate.ctx.now, candidate.rivals().count());
     election.requeued = own_lock(candidate.ctx).map(|lock| Requeue { lock, at, rivals });
-    requeue(candidate, election, local, reason, why)
+    requeue(candidate, election, reason, why)
 }
 
 /// Returns true if there is another candidate, unless we yielded recently and their number has not grown since.
@@ -164,14 +157,8 @@ pub(super) fn can_yield(candidate: Candidate<'_>, election: &Election) -> bool {
 
 /// Moves our vote to the back of the queue atomically. In `async` mode, a gap would let the next leader claim without
 /// the transactions that only we have.
-fn requeue(
-    candidate: Candidate<'_>,
-    election: &mut Election,
-    local: &LocalState,
-    reason: Reason,
-    why: &str,
-) -> Outcome {
-    let mut ops = voting::vote_ops(candidate, election, local);
+fn requeue(candidate: Candidate<'_>, election: &mut Election, reason: Reason, why: &str) -> Outcome {
+    let mut ops = voting::vote_ops(candidate, election);
     ops.extend(candidate.ctx.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
     election.phase = Phase::Voting;
     wait(reason, format!("yielding to the next candidate: {why}")).write(Purpose::Withdraw, ops)
