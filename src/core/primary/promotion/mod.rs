@@ -75,12 +75,13 @@ impl Promotion {
             Some(ElectionPhase::Leading { since }) => (since, since),
             Some(ElectionPhase::Voting) | None => (noticed, noticed),
         };
+        let from = election.and_then(|election| election.from.as_deref()).or(topology.last_writer.as_deref());
         Self {
             epoch: topology.epoch,
             cause: topology.reason,
-            from: election.and_then(|election| election.from.clone()).or_else(|| topology.last_writer.clone()),
+            from: from.map(str::to_owned),
             phase: Phase::AwaitingOldLease { since: ctx.now },
-            old_lease: OldLease::new(ctx, term, claim),
+            old_lease: OldLease::new(ctx, term, from, claim),
             received: claim.map(|claim| claim.received.clone()).unwrap_or_default(),
             expected: claim.map_or(&topology.lost, |claim| &claim.expected).clone(),
             heartbeat: newest_heartbeat(ctx),
@@ -112,8 +113,7 @@ impl Promotion {
         if let Some(ruling) = step_down::step(ctx, local, term) {
             return ruling;
         }
-        let old = self.from.as_deref().filter(|name| *name != ctx.me());
-        let fenced = require!(Rule::AwaitOldLease, self.old_lease.await_end(ctx, local, term, old, self.cause));
+        let fenced = require!(Rule::AwaitOldLease, self.old_lease.await_end(ctx, local, term));
         try_rule!(Rule::EnableWrites, enable_writes(ctx, self, local, term.topology, &fenced));
         try_rule!(Rule::Publish, publish(ctx, self, local, term.topology, &fenced));
         try_rule!(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
@@ -204,11 +204,8 @@ fn publish(
     let mut ops = vec![Op::set_topology(next, topology.version)];
     ops.extend(finished_request(ctx));
     ops.extend(ctx.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
-    Some(
-        Outcome::wait(Role::Primary, Reason::Opening, "writes are enabled; publishing the new primary")
-            .write(Purpose::Publish, ops)
-            .urgent(),
-    )
+    let text = "writes are enabled; publishing the new primary";
+    Some(Outcome::wait(Role::Primary, Reason::Opening, text).write(Purpose::Publish, ops).urgent())
 }
 
 /// Marks a released switchover request as done or undone, in the transaction that publishes the primary.

@@ -26,12 +26,16 @@ pub(super) struct OldPrimaryFenced(());
 /// The lease that our claim replaced.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct OldLease {
+    /// The old primary, unless it is this server.
+    holder: Option<String>,
     /// When it expires.
     lease_over: Moment,
     /// When its failsafe window has ended too. The server stays read-only until then.
     wait_until: Moment,
     /// Whether its holder released it, which proves that the old primary is read-only or dead.
     released: bool,
+    /// Whether a fast takeover revoked it.
+    revoked: bool,
     /// When the remote fence of the old primary was first requested.
     remote_fence: Option<Moment>,
 }
@@ -50,25 +54,24 @@ enum Risk {
 
 impl OldLease {
     /// Takes the waits from our claim. Without one, as after a restart, they apply in full.
-    pub(super) fn new(ctx: &Context<'_>, term: Term<'_>, claim: Option<&Claim>) -> Self {
+    pub(super) fn new(ctx: &Context<'_>, term: Term<'_>, holder: Option<&str>, claim: Option<&Claim>) -> Self {
         let failsafe_window = Duration::from_millis(ctx.lease_node().map_or(0, |lease| lease.record.proof_ms));
         Self {
+            holder: holder.filter(|name| *name != ctx.me()).map(str::to_owned),
             lease_over: claim.map_or(ctx.now + term.ttl, |claim| claim.lease_over),
             wait_until: claim.map_or(ctx.now + term.ttl.max(failsafe_window), |claim| claim.wait_until),
             released: claim.is_some_and(|claim| claim.released),
+            revoked: term.topology.record.reason == Reason::FastTakeover,
             remote_fence: None,
         }
     }
 
-    /// Waits until this lease can no longer be in use, and tries to fence the old primary meanwhile. `old` is its name,
-    /// unless that is our own.
+    /// Waits until this lease can no longer be in use, and tries to fence the old primary meanwhile.
     pub(super) fn await_end(
         &mut self,
         ctx: &Context<'_>,
         local: &mut LocalState,
         term: Term<'_>,
-        old: Option<&str>,
-        cause: Reason,
     ) -> Checked<OldPrimaryFenced> {
         let waiting = |text: String| Outcome::wait(Role::Replica, Reason::WaitingOldLease, text).urgent();
         let fenced_remotely = self.is_fenced_after_expiry(ctx, term);
@@ -82,11 +85,11 @@ impl OldLease {
                 (Risk::Failsafe, format!("up to {seconds:.1} s {until}"))
             };
             let outcome = waiting(format!("promotion: waiting {text}"));
-            return Err(self.fence(ctx, local, term, old, risk).into_iter().fold(outcome, Outcome::mysql));
+            return Err(self.fence(ctx, local, term, risk).into_iter().fold(outcome, Outcome::mysql));
         }
-        if cause == Reason::FastTakeover {
+        if self.revoked {
             // A revoked primary is unreachable and cannot commit. It is fenced after writes are enabled.
-            local.unfenced = old.map(str::to_owned);
+            local.unfenced.clone_from(&self.holder);
             return Ok(OldPrimaryFenced(()));
         }
         // An expired lease does not prove the old primary read-only, in a manual promotion either.
@@ -94,7 +97,7 @@ impl OldLease {
         let will_enable_writes = ctx.healthy() && !ctx.writable();
         if !is_confirmed
             && will_enable_writes
-            && let Some(fence) = self.fence(ctx, local, term, old, Risk::Unconfirmed)
+            && let Some(fence) = self.fence(ctx, local, term, Risk::Unconfirmed)
         {
             let text = "promotion: the old primary did not release its lease; fencing it remotely";
             return Err(waiting(text.to_owned()).mysql(fence));
@@ -115,14 +118,7 @@ impl OldLease {
 
     /// Returns the remote fence of the old primary, if one is due. It is tried once, and repeated only while a success
     /// would end the wait.
-    fn fence(
-        &mut self,
-        ctx: &Context<'_>,
-        local: &mut LocalState,
-        term: Term<'_>,
-        old: Option<&str>,
-        risk: Risk,
-    ) -> Option<MysqlAction> {
+    fn fence(&mut self, ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>, risk: Risk) -> Option<MysqlAction> {
         let limit = match risk {
             // Time out before the wait ends, so that the executor is free to enable writes.
             Risk::Lease | Risk::Failsafe => (self.wait_until.until(ctx.now) * 3 / 4).min(Duration::from_secs(1)),
@@ -138,9 +134,9 @@ impl OldLease {
                 return None;
             }
         }
-        let member = term.topology.record.members.get(old?)?;
+        let member = term.topology.record.members.get(self.holder.as_ref()?)?;
         self.remote_fence.get_or_insert(ctx.now);
-        local.unfenced = old.map(str::to_owned);
+        local.unfenced.clone_from(&self.holder);
         Some(old_primary::fence_action(member, limit))
     }
 }
