@@ -55,7 +55,7 @@ pub(super) fn refuse_or_wait(request: Request<'_>, state: &mut Switchover) -> Op
 }
 
 fn check(Request { ctx, node, topology }: Request<'_>, switch: &ActiveSwitchover) -> Result<(), Objection> {
-    let (record, me, to) = (&node.record, ctx.me(), &switch.to);
+    let (record, me, to) = (&node.record, ctx.me(), &node.record.to);
     if matches!(switch.phase, Phase::DisablingWrites { .. }) {
         return Ok(());
     }
@@ -88,12 +88,12 @@ fn check(Request { ctx, node, topology }: Request<'_>, switch: &ActiveSwitchover
     if let Health::Blocked { by } | Health::Slow { why: by } = &ctx.view.server.health {
         return Err(Objection::Transient(format!("a write on {me} is blocked: {by}")));
     }
-    check_catch_up(ctx, switch)
+    check_catch_up(ctx, switch, to)
 }
 
 /// Passes if the target has caught up before the request's timeout.
-fn check_catch_up(ctx: &Context<'_>, switch: &ActiveSwitchover) -> Result<(), Objection> {
-    let (to, late) = (&switch.to, ctx.now >= switch.deadline);
+fn check_catch_up(ctx: &Context<'_>, switch: &ActiveSwitchover, to: &str) -> Result<(), Objection> {
+    let late = ctx.now >= switch.deadline;
     // Require a probe taken after the request. A record published within one heartbeat interval may predate it.
     let fresh = switch.started + ctx.view.config.heartbeat_interval;
     if ctx.view.snapshot.agents.get(to).is_none_or(|agent| agent.first_seen <= fresh) && !late {
