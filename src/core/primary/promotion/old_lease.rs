@@ -18,9 +18,8 @@ const FENCE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Retry interval for the remote fence while the promotion waits for it.
 const FENCE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Evidence that the old primary is fenced as far as the protocol requires. Its lease was released or revoked, or has
-/// expired. Its failsafe window is over too, unless a remote fence has succeeded. Only a forced promotion over a paused
-/// lease waives this, in its claim.
+/// Evidence that the old primary is fenced as far as the protocol requires: the wait that the claim computed is over,
+/// or a remote fence has succeeded since the old lease expired. A forced promotion may still leave a second writer.
 pub(super) struct OldPrimaryFenced(());
 
 /// The lease that our claim replaced.
