@@ -182,7 +182,7 @@ impl Agent {
         if !server.down && std::mem::take(&mut server.writable) {
             self.measurements.fences.fetch_add(1, Ordering::Relaxed);
             self.shared.server.update(|server| {
-                server.fence_begins_for(reason, now());
+                server.fence.begin(Some(reason), now());
                 server.fence_returned(reason, now());
                 server.take_reading(mysql.facts(self.host), now(), None, now());
             });

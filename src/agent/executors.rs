@@ -322,5 +322,5 @@ impl MysqlExecutor {
 fn fails_again(server: &Server, kind: MysqlKind) -> bool {
     let remote = matches!(kind, MysqlKind::FenceRemote | MysqlKind::Reach);
     let accounts = matches!(kind, MysqlKind::Evict | MysqlKind::Readmit);
-    server.failure_of(kind).is_some_and(|failure| remote || (accounts && !failure.touched))
+    server.actions.failure_of(kind).is_some_and(|failure| remote || (accounts && !failure.touched))
 }

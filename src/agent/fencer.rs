@@ -110,7 +110,7 @@ impl Fencer {
         let budget = time_for(self.shared.config.borrow().fencing_budget, until, started);
         warn!(event = "fencing", %reason, "fencing: making the server read-only");
         // Record the start: the first steps take effect even if the fence is cancelled.
-        self.shared.server.update(|server| server.fence_begins_for(reason, started));
+        self.shared.server.update(|server| server.fence.begin(Some(reason), started));
         // A renewal cancels a fence for lease expiry, but no other fence.
         let deadline = self.deadline.clone();
         let needed = || reason != Reason::LeaseLost || deadline.get() <= until;

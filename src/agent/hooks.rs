@@ -20,7 +20,7 @@ use crate::host::hook::Hook;
 use crate::model::action::{AwaitedHook, Demotion, Op, Path, Purpose, Record, Write};
 use crate::model::reason::Reason;
 use crate::model::records::{Incident, Mode};
-use crate::model::server::HookRun;
+use crate::model::results::HookRun;
 use crate::store::{self, InBoot, Persisted};
 
 /// A request from another task.
@@ -91,7 +91,7 @@ pub fn ask(requests: &mpsc::Sender<HookRequest>, server: &ServerCell, hook: Awai
     let Ok(permit) = requests.try_reserve() else { return };
     let hook_run = HookRun { occasion: hook.occasion(), at: now(), answer: None };
     // Record before sending. Otherwise a fast hook's result would find no request and be lost.
-    server.update(|server| *server.hook_run(&hook) = Some(hook_run.clone()));
+    server.update(|server| *server.actions.hook_run(&hook) = Some(hook_run.clone()));
     permit.send(HookRequest::Ask(hook, hook_run));
 }
 
@@ -164,7 +164,7 @@ fn record_result(shared: &Shared, hook_run: Option<(AwaitedHook, HookRun)>, resu
     let Some((hook, finished)) = hook_run else { return };
     shared.server.update(|server| {
         // Ignore the result of a superseded request.
-        if let Some(hook_run) = server.hook_run(&hook).as_mut().filter(|hook_run| **hook_run == finished) {
+        if let Some(hook_run) = server.actions.hook_run(&hook).as_mut().filter(|hook_run| **hook_run == finished) {
             hook_run.answer = Some((result, now()));
         }
     });
@@ -243,7 +243,7 @@ mod tests {
 
     impl Wake for InstantHook {
         fn wake(self: Arc<Self>) {
-            self.found.store(self.server.inspect(|server| server.asked.is_some()), Ordering::Relaxed);
+            self.found.store(self.server.inspect(|server| server.actions.pre_promote.is_some()), Ordering::Relaxed);
         }
     }
 
@@ -259,6 +259,6 @@ mod tests {
 
         // The queue is still full, so the next step must ask again.
         ask(&requests, &server, AwaitedHook::PrePromote("epoch 9".to_owned()));
-        assert_eq!(server.get().asked.map(|hook_run| hook_run.occasion), Some("epoch 8".to_owned()));
+        assert_eq!(server.get().actions.pre_promote.map(|hook_run| hook_run.occasion), Some("epoch 8".to_owned()));
     }
 }

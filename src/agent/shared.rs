@@ -16,6 +16,7 @@ use crate::host::background_io::BackgroundIo;
 use crate::host::{clock, presence};
 use crate::http::metrics::Metrics;
 use crate::model::facts::ServerFacts;
+use crate::model::fence::FenceStatus;
 use crate::model::filtered::FilteredData;
 use crate::model::gtid::GtidSet;
 use crate::model::high_water_mark::HighWaterMark;
@@ -27,7 +28,7 @@ use crate::store::{self, FenceState, Persisted};
 
 /// Returns the fence state to persist.
 fn fence_state(server: &Server) -> Option<FenceState> {
-    server.fenced.map(FenceState::Fenced).or(server.fence_begun.map(|_| FenceState::Begun))
+    server.fence.completed().map(FenceState::Fenced).or(server.fence.is_active().then_some(FenceState::Begun))
 }
 
 /// The local server's latest state. The watcher updates health and process. Any task that reads the server updates the
@@ -68,8 +69,8 @@ impl ServerCell {
     pub fn new(fence: Option<FenceState>, high_water: HighWaterMark, writers: Option<ServerWriters>) -> Self {
         let mut server = Server { high_water, ..Server::default() };
         match fence {
-            Some(FenceState::Begun) => server.fence_begins(now()),
-            Some(FenceState::Fenced(reason)) => server.fenced = Some(reason),
+            Some(FenceState::Begun) => server.fence.begin(None, now()),
+            Some(FenceState::Fenced(reason)) => server.fence = FenceStatus::restore(reason),
             None => {}
         }
         Self { sender: Arc::new(watch::Sender::new(server)), writers }
@@ -84,12 +85,12 @@ impl ServerCell {
     /// fenced, because a restarted agent that cannot log in still inherits the lease.
     pub fn may_be_writable(&self) -> bool {
         let server = self.sender.borrow();
-        server.facts.as_ref().map_or(server.fenced.is_none(), |(facts, _)| facts.writable())
+        server.facts.as_ref().map_or(!server.fence.is_complete(), |(facts, _)| facts.writable())
     }
 
     /// Returns whether we fenced the server.
     pub fn is_fenced(&self) -> bool {
-        self.sender.borrow().fenced.is_some()
+        self.sender.borrow().fence.is_complete()
     }
 
     /// Returns whether a restarted agent would read the current fence state.

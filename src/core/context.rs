@@ -7,6 +7,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::records::{
     AgentRecord, Durability, DurabilityMode, Lease, Master, Member, ServerRecord, Topology, Vote,
 };
+use crate::model::results::ActionResults;
 use crate::model::server::{Heartbeat, Process};
 use crate::model::snapshot::{Session, Versioned};
 use crate::model::time::Moment;
@@ -84,6 +85,11 @@ impl<'a> Context<'a> {
         self.facts()?.channel.as_ref()
     }
 
+    /// Returns the results of our actions.
+    pub fn actions(&self) -> &'a ActionResults {
+        &self.view.server.actions
+    }
+
     /// Returns when the latest reading started.
     pub fn facts_at(&self) -> Option<Moment> {
         self.view.server.facts.as_ref().map(|(_, at)| *at)
@@ -97,14 +103,14 @@ impl<'a> Context<'a> {
     /// Returns whether the latest reading started after the last fence completed. Only such a reading includes the
     /// commits that the fence waited for, so votes and handovers require one.
     pub fn read_since_fence(&self) -> bool {
-        self.facts_at() >= self.view.server.fenced_at
+        self.facts_at() >= self.view.server.fence.completed_at()
     }
 
     /// Returns true if our server had writes enabled, is fenced and will stay read-only, so that its lease can be
     /// released (`docs/hazards.md#2-early-release`). Our statement that enables writes may still be in flight (case 12
     /// in [`crate::core::fencing::tracking`]).
     pub fn stays_fenced(&self, lease: &LocalLease) -> bool {
-        lease.opened && self.view.server.opening.is_none_or(|until| self.facts_at() > Some(until))
+        lease.opened && self.actions().opening.is_none_or(|until| self.facts_at() > Some(until))
     }
 
     /// Returns the `master` record if another agent holds it for the current epoch.

@@ -124,12 +124,6 @@ impl Controller {
         policy::cooldown_left(ctx, &self.local.epochs)
     }
 
-    /// Lets tests start from a given state.
-    #[doc(hidden)]
-    pub fn state_for_tests(&mut self) -> (&mut State, &mut LocalState) {
-        (&mut self.state, &mut self.local)
-    }
-
     /// Decides what to do next, given the current observations.
     ///
     /// # Panics

@@ -5,7 +5,8 @@ use crate::model::action::{ActionError, ActionId, ActionResult, MysqlAction, Mys
 use crate::model::facts::ServerFacts;
 use crate::model::gtid::GtidSet;
 use crate::model::records::Stage;
-use crate::model::server::{AccountChange, Enabling, Failure, LockedFor, Server, Success};
+use crate::model::results::{AccountChange, Enabling, Failure, LockedFor};
+use crate::model::server::Server;
 use crate::model::time::Moment;
 
 /// A running action. Call [`Self::start`], [`Self::confirm`] if the statements succeed, and then [`Self::finish`].
@@ -14,7 +15,7 @@ pub struct Execution {
     id: ActionId,
     action: MysqlAction,
     started: Moment,
-    /// The previous [`Server::opening`]. An earlier action may still enable writes, even if this one fails.
+    /// The previous `ActionResults::opening`. An earlier action may still enable writes, even if this one fails.
     earlier_opening: Option<Moment>,
     /// The executor had a rotation's new secrets before this action started.
     has_new_secrets: bool,
@@ -35,15 +36,15 @@ impl Execution {
     /// Records that the action may take effect from now on. Call before the next step, so that no decision relies on
     /// state that the action is about to undo.
     pub fn start(server: &mut Server, id: ActionId, action: MysqlAction, now: Moment) -> Self {
-        let earlier_opening = server.opening;
+        let earlier_opening = server.actions.opening;
         match action {
             // A member that is being readmitted must never count as evicted.
-            MysqlAction::Evict { .. } | MysqlAction::Readmit { .. } => server.accounts = None,
-            MysqlAction::Open { not_after, .. } => server.opening = Some(not_after),
+            MysqlAction::Evict { .. } | MysqlAction::Readmit { .. } => server.actions.accounts = None,
+            MysqlAction::Open { not_after, .. } => server.actions.opening = Some(not_after),
             // The statement can take effect after a timeout or an agent crash.
-            MysqlAction::Close { .. } => server.fence_begins(now),
+            MysqlAction::Close { .. } => server.fence.begin(None, now),
             MysqlAction::RelaxFlushing { ref boot_id } => server.relaxed_in = Some(boot_id.clone()),
-            _ if action.enables() => server.enabling = Enabling::UnderWay,
+            _ if action.enables() => server.actions.enabling = Enabling::UnderWay,
             _ => {}
         }
         let has_new_secrets = server.is_switching_secrets();
@@ -66,13 +67,13 @@ impl Execution {
                 if let Some((facts, at)) = &mut server.facts {
                     (facts.read_only, facts.super_read_only, facts.executed, *at) = (true, true, executed.clone(), now);
                 }
-                server.closed_for_switchover();
+                server.fence.complete_for_switchover();
             }
             (MysqlAction::Open { .. }, ActionResult::Done) => {
                 if let Some((facts, at)) = &mut server.facts {
                     (facts.read_only, facts.super_read_only, facts.offline_mode, *at) = (false, false, false, now);
                 }
-                server.lift_fence(self.started);
+                server.fence.lift(self.started);
             }
             (MysqlAction::WaitApplied { set, .. }, ActionResult::Done) => {
                 if let Some((facts, _)) = &mut server.facts {
@@ -86,8 +87,8 @@ impl Execution {
     /// Records the result together with the reading that shows its effect.
     pub fn finish(self, server: &mut Server, result: Result<ActionResult, ActionError>, read: ReadBack, now: Moment) {
         let kind = self.action.kind();
-        if server.enabling == Enabling::UnderWay {
-            server.enabling = Enabling::Returned(read.sent);
+        if server.actions.enabling == Enabling::UnderWay {
+            server.actions.enabling = Enabling::Returned(read.sent);
         }
         let follows = kind == MysqlKind::Follow && result == Ok(ActionResult::Done);
         match result {
@@ -99,7 +100,7 @@ impl Execution {
         // former primary without a source, and fence it. Keep the fence after `FollowTarget`: an undone switchover or
         // an election needs what `Close` recorded.
         if follows {
-            server.lift_fence(self.started);
+            server.fence.lift(self.started);
         }
         server.take_reading(facts, read.sent, read.fence_report.as_ref(), now);
     }
@@ -107,24 +108,23 @@ impl Execution {
     fn record_failure(&self, server: &mut Server, error: ActionError, now: Moment) {
         let kind = self.action.kind();
         if kind == MysqlKind::Open && !error.may_still_act {
-            server.opening = self.earlier_opening;
+            server.actions.opening = self.earlier_opening;
         }
-        let last = if kind == MysqlKind::FenceRemote { &mut server.remote_failure } else { &mut server.failure };
-        *last = Some(Failure { id: self.id, kind, why: error.why, at: now, touched: error.touched });
+        server.actions.record_failure(Failure { id: self.id, kind, why: error.why, at: now, touched: error.touched });
     }
 
     fn record_success(&self, server: &mut Server, result: ActionResult, now: Moment) {
         let Self { id, action, started, .. } = self;
-        (server.failure, server.remote_failure) = (None, None);
-        server.success = Some(Success { id: *id, kind: action.kind(), at: now });
+        let actions = &mut server.actions;
+        actions.record_success(*id, action.kind(), now);
         let account_change = || Some(AccountChange { action: action.clone(), begun: *started, ended: now });
         match (action, result) {
             (_, ActionResult::Diverged { extra }) => server.errant = extra.subtract(&server.no_ops),
-            (_, ActionResult::Locked { members }) => server.locked = Some(LockedFor { members, begun: *started }),
+            (_, ActionResult::Locked { members }) => actions.locked = Some(LockedFor { members, begun: *started }),
             // A writable server's data is authoritative. GTIDs found errant against an earlier, unfinished promotion
             // would otherwise exclude it from the next election.
             (MysqlAction::Open { .. }, _) => {
-                (server.opened, server.opening, server.errant) = (Some(now), None, GtidSet::new());
+                (actions.opened, actions.opening, server.errant) = (Some(now), None, GtidSet::new());
             }
             (MysqlAction::Follow { .. } | MysqlAction::FollowVia { .. } | MysqlAction::FollowTarget { .. }, _) => {
                 server.errant = GtidSet::new();
@@ -133,18 +133,18 @@ impl Execution {
                     rotation.stage = Stage::Reconnected;
                 }
             }
-            (MysqlAction::Drain { announced, .. }, ActionResult::Done) => server.drained = Some(*announced),
+            (MysqlAction::Drain { announced, .. }, ActionResult::Done) => actions.drained = Some(*announced),
             (MysqlAction::RestoreFlushing, _) => server.relaxed_in = None,
-            (MysqlAction::StartApplier, _) => server.applier_started = Some(now),
-            (MysqlAction::Evict { .. }, _) => server.accounts = account_change(),
+            (MysqlAction::StartApplier, _) => actions.applier_started = Some(now),
+            (MysqlAction::Evict { .. }, _) => actions.accounts = account_change(),
             (MysqlAction::Readmit { member }, _) => {
-                server.accounts = account_change();
-                if let Some(locked) = &mut server.locked {
+                actions.accounts = account_change();
+                if let Some(locked) = &mut actions.locked {
                     locked.members.remove(member);
                 }
             }
             (MysqlAction::FenceRemote { server_uuid, .. }, _) => {
-                server.fenced_remote = Some((server_uuid.clone(), *started));
+                actions.fenced_remote = Some((server_uuid.clone(), *started));
             }
             (MysqlAction::ReconcileHeartbeats { set, .. }, _) => {
                 server.errant = server.errant.subtract(set);

@@ -112,14 +112,14 @@ impl LocalState {
     /// Returns whether mysqld has restarted since it was last writable.
     pub fn has_restarted(&self, ctx: &Context<'_>) -> bool {
         let is_another = |(facts, opened): (&ServerFacts, &String)| facts.incarnation != *opened;
-        ctx.view.server.lifted.is_some_and(|at| ctx.started_after(at))
+        ctx.view.server.fence.lifted_at().is_some_and(|at| ctx.started_after(at))
             || ctx.facts().zip(self.opened_incarnation.as_ref()).is_some_and(is_another)
     }
 
     /// Returns whether we enabled writes in this mysqld process and no fence has completed since. Commits may then
     /// still succeed, even if `super_read_only` reads ON.
     pub fn may_still_commit(&self, ctx: &Context<'_>) -> bool {
-        let incarnation = ctx.facts().map(|facts| facts.incarnation.as_str());
-        incarnation.is_some() && self.opened_incarnation.as_deref() == incarnation && ctx.view.server.fenced.is_none()
+        let is_opened = |facts: &ServerFacts| self.opened_incarnation.as_ref() == Some(&facts.incarnation);
+        ctx.facts().is_some_and(is_opened) && !ctx.view.server.fence.is_complete()
     }
 }

@@ -154,7 +154,7 @@ pub(super) fn promotion_blocker(ctx: &Context<'_>, epochs: &Epochs) -> Option<Bl
     }
     if ctx.last_writer() == Some(ctx.me()) {
         // This applies only until another member takes over and becomes the last writer.
-        return (ctx.view.server.fenced == Some(Reason::ReadOnlyByHand)).then(|| {
+        return (ctx.view.server.fence.completed() == Some(Reason::ReadOnlyByHand)).then(|| {
             let text = format!(
                 "the server was manually set read-only and no other member took over; \
                  hint: SET GLOBAL super_read_only=OFF, read_only=OFF, or run 'promote {}'",

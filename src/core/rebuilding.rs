@@ -73,7 +73,7 @@ fn phase_before_start<'a>(ctx: &Context<'a>, last: Option<&Attempt>, copy: &Clon
     }
     let Some(seen) = ctx.view.server.cloning.as_ref().filter(|_| ctx.healthy()) else { return Phase::Unknown };
     let asked = last.filter(|asked| asked.number == copy.attempt && asked.operation == copy.operation);
-    match asked.map(|asked| (asked, ctx.view.server.result_of(MysqlKind::Clone, asked.asked))) {
+    match asked.map(|asked| (asked, ctx.actions().result_of(MysqlKind::Clone, asked.asked))) {
         Some((_, Some(Err(failure)))) => Phase::Broken(failure.why.clone()),
         // The clone started after the last probe. A restarted mysqld would report it.
         Some((asked, Some(Ok(_))))
@@ -247,6 +247,6 @@ fn handle_restored_backup(
 
 /// Returns true if the clone action just failed, even before it could record the new attempt.
 fn failed_just_now(ctx: &Context<'_>) -> bool {
-    let failure = ctx.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Clone);
+    let failure = ctx.actions().failure_of(MysqlKind::Clone);
     failure.is_some_and(|failure| ctx.now.since(failure.at) < RETRY_DELAY)
 }

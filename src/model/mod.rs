@@ -10,6 +10,8 @@ pub mod duration;
 #[doc(hidden)]
 pub mod facts;
 #[doc(hidden)]
+pub mod fence;
+#[doc(hidden)]
 pub mod filtered;
 pub mod gtid;
 #[doc(hidden)]
@@ -22,6 +24,8 @@ pub mod reason;
 pub mod records;
 #[doc(hidden)]
 pub mod rejoin;
+#[doc(hidden)]
+pub mod results;
 #[doc(hidden)]
 pub mod rule;
 #[doc(hidden)]

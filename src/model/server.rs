@@ -1,22 +1,27 @@
-//! What the agent knows about its own server: readings, health, fences and the results of actions.
+//! What the agent knows about its own server.
 
 use std::collections::BTreeSet;
 
-use super::action::{ActionId, AwaitedHook, MysqlAction, MysqlKind};
 use super::backlog::ApplyRate;
 use super::facts::ServerFacts;
+use super::fence::FenceStatus;
 use super::filtered::FilteredData;
 use super::gtid::GtidSet;
 use super::high_water_mark::HighWaterMark;
-use super::reason::Reason;
 use super::records::{DivergenceRecord, Rehearsals, Rotation, Stage};
 use super::rejoin::{CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
+use super::results::ActionResults;
 use super::time::Moment;
 use super::unit::{Start, Termination, UnitObservation};
 
-/// Our own server as last seen.
+/// Our own server as last seen. Apart from `fence` and `actions`, the fields are observations that probes and
+/// background tasks fill in.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Server {
+    /// Whether the agent or the guard has fenced the server.
+    pub fence: FenceStatus,
+    /// The results of the controller's actions.
+    pub actions: ActionResults,
     /// The failure detector's verdict.
     pub health: Health,
     /// The process behind the socket.
@@ -63,19 +68,6 @@ pub struct Server {
     pub recovering: bool,
     /// Why this agent cannot manage the server (MariaDB, Group Replication, `gtid_mode` not ON).
     pub unsupported: Option<String>,
-    /// This process, its predecessor or the guard made the server read-only, and the statement has returned. Otherwise
-    /// a read-only primary is attributed to an operator (`docs/hazards.md#13-last-writer-lockout`). See
-    /// [`crate::core::fencing::tracking`].
-    pub fenced: Option<Reason>,
-    /// When the agent or the guard began a fence, if writes have not been enabled since. A read-only state is then
-    /// attributed to that fence, but does not prove that it finished.
-    pub fence_begun: Option<Moment>,
-    /// The cause of that fence, if any. If the fence kills mysqld, the exit is not a crash.
-    pub fence_for: Option<Reason>,
-    /// When a fence was last known to have returned. Earlier probes lack the commits that it waited for.
-    pub fenced_at: Option<Moment>,
-    /// When a fence was last lifted: the server was made writable, made a replica, or seen to be writable.
-    pub lifted: Option<Moment>,
     /// The last heartbeat that returned, acknowledged or not.
     pub heartbeat: Option<Heartbeat>,
     /// The heartbeats before it, newest first and without GTID sets. The failsafe relies on them while the ack count
@@ -85,27 +77,6 @@ pub struct Server {
     pub unacknowledged: Option<Moment>,
     /// The `fence` subcommand has left its marker in `state_dir`.
     pub manually_fenced: bool,
-    /// The last action on MySQL that succeeded.
-    pub success: Option<Success>,
-    /// When the agent last enabled writes.
-    pub opened: Option<Moment>,
-    /// Until when a pending statement that enables writes may take effect. `None` once it has been answered.
-    pub opening: Option<Moment>,
-    /// When the agent last started the applier.
-    pub applier_started: Option<Moment>,
-    /// The last failed MySQL action other than a remote fence. Cleared when an action succeeds.
-    pub failure: Option<Failure>,
-    /// The last failed remote fence. Cleared when an action succeeds. It is retried for as long as the host is down. If
-    /// it shared `failure` with another failing action, each would reset the other's backoff.
-    pub remote_failure: Option<Failure>,
-    /// The last successful remote fence: the UUID of the server proven read-only, and when the action *started*.
-    pub fenced_remote: Option<(String, Moment)>,
-    /// The last local change to a member's accounts. Cleared when another starts.
-    pub accounts: Option<AccountChange>,
-    /// The members whose accounts are locked locally, from the last `MysqlAction::FindLocked`.
-    pub locked: Option<LockedFor>,
-    /// Whether an action may currently be enabling semi-sync acknowledgements.
-    pub enabling: Enabling,
     /// The pending `rejoin` request on this host.
     pub rejoin: Option<RejoinRequest>,
     /// A clone that has started. While it is set, the local data must not be relied on.
@@ -120,29 +91,12 @@ pub struct Server {
     pub unit: Option<UnitObservation>,
     /// The result of the last attempt to start the unit.
     pub start: Start,
-    /// The last invocation of the `pre_promote` hook.
-    pub asked: Option<HookRun>,
-    /// The last invocation of the `pre_demote` hook.
-    pub pre_demote: Option<HookRun>,
-    /// The last invocation of the `switchover_aborted` hook.
-    pub switchover_aborted: Option<HookRun>,
-    /// The announcement of the last `MysqlAction::Drain` that completed.
-    pub drained: Option<Moment>,
 }
 
 impl Server {
     /// Returns whether the replication channel has yet to get the secrets of a rotation.
     pub fn is_switching_secrets(&self) -> bool {
         self.rotation.as_ref().is_some_and(|rotation| rotation.stage == Stage::Switching)
-    }
-
-    /// Returns the last invocation of this kind of hook.
-    pub fn hook_run(&mut self, hook: &AwaitedHook) -> &mut Option<HookRun> {
-        match hook {
-            AwaitedHook::PrePromote(_) => &mut self.asked,
-            AwaitedHook::PreDemote(_) => &mut self.pre_demote,
-            AwaitedHook::SwitchoverAborted(_) => &mut self.switchover_aborted,
-        }
     }
 
     /// Records a heartbeat that has returned.
@@ -154,48 +108,21 @@ impl Server {
         }
     }
 
-    /// Returns when a local action last failed. A failed remote fence says nothing about this server.
-    #[must_use]
-    pub fn failed_at(&self) -> Option<Moment> {
-        self.failure.as_ref().map(|failure| failure.at)
+    /// Records that `incarnation` is running, and forgets the termination of any other.
+    pub fn found_incarnation(&mut self, incarnation: &str) {
+        if self.termination.as_ref().is_some_and(|end| end.incarnation != incarnation) {
+            (self.termination, self.unit, self.start) = (None, None, Start::None);
+        }
     }
 
-    /// Returns the last failure of this kind, unless a later result has replaced it.
+    /// Whether mysqld appears to be down: it was seen to exit, or has not answered since this agent started.
     #[must_use]
-    pub fn failure_of(&self, kind: MysqlKind) -> Option<&Failure> {
-        let last = if kind == MysqlKind::FenceRemote { &self.remote_failure } else { &self.failure };
-        last.as_ref().filter(|failure| failure.kind == kind)
-    }
-
-    /// Returns when an action last returned, successfully or not.
-    #[must_use]
-    pub fn returned_at(&self) -> Option<Moment> {
-        let remote = self.remote_failure.as_ref().map(|failure| failure.at);
-        self.success.map(|success| success.at).max(self.failed_at()).max(remote)
-    }
-
-    /// Returns when the last successful action returned, if it was of this kind.
-    #[must_use]
-    pub fn succeeded_at(&self, kind: MysqlKind) -> Option<Moment> {
-        self.success.filter(|success| success.kind == kind).map(|success| success.at)
-    }
-
-    /// Returns the result of an action that a rule first requested at `requested`: its time of success, or its failure.
-    /// A busy executor drops requests, so the action may have been started by a later step. One that was already
-    /// running does not count, so `requested` must not move until there is a result.
-    #[must_use]
-    pub fn result_of(&self, kind: MysqlKind, requested: Moment) -> Option<Result<Moment, &Failure>> {
-        let first = ActionId(requested);
-        // A success clears the previous failure, so if both are set the failure is newer.
-        let failure = self.failure_of(kind).filter(|failure| failure.id >= first);
-        let success = self.success.filter(|success| success.kind == kind && success.id >= first);
-        failure.map(Err).or(success.map(|success| Ok(success.at)))
-    }
-
-    /// Returns whether an action of this kind has returned since `since`, whenever it started. For backoffs.
-    #[must_use]
-    pub fn returned_since(&self, kind: MysqlKind, since: Moment) -> bool {
-        self.succeeded_at(kind).max(self.failure_of(kind).map(|failure| failure.at)) >= Some(since)
+    pub fn is_down(&self) -> bool {
+        match self.process {
+            Process::Exited { .. } => true,
+            Process::Unknown => self.facts.is_none(),
+            Process::Alive | Process::Started => false,
+        }
     }
 }
 
@@ -273,66 +200,6 @@ pub struct Heartbeat {
     pub ack_senders: BTreeSet<String>,
 }
 
-/// An action on MySQL that succeeded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Success {
-    /// The execution.
-    pub id: ActionId,
-    /// Its kind.
-    pub kind: MysqlKind,
-    /// When it returned.
-    pub at: Moment,
-}
-
-/// An action on MySQL that failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
-    /// The execution.
-    pub id: ActionId,
-    /// Its kind.
-    pub kind: MysqlKind,
-    /// The error message.
-    pub why: String,
-    /// When it failed.
-    pub at: Moment,
-    /// Whether anything may have been changed on the server before it failed.
-    pub touched: bool,
-}
-
-/// Tracks an action that enables semi-sync. On a stalled server it takes effect when the server resumes, whatever
-/// earlier probes showed. The member therefore counts as acknowledging until a probe starts after the action has
-/// returned (`docs/hazards.md#18-stale-membership`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Enabling {
-    /// No such action has run.
-    #[default]
-    No,
-    /// The action is running.
-    UnderWay,
-    /// The action returned at this time, with or without an answer.
-    Returned(Moment),
-}
-
-/// A completed eviction or readmission of a member.
-#[derive(Debug, Clone, PartialEq)]
-pub struct AccountChange {
-    /// The action, which identifies the member and its accounts.
-    pub action: MysqlAction,
-    /// When it started.
-    pub begun: Moment,
-    /// When it finished.
-    pub ended: Moment,
-}
-
-/// The members whose accounts are locked on this server, minus those readmitted since the query.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LockedFor {
-    /// The members.
-    pub members: BTreeSet<String>,
-    /// When the query started.
-    pub begun: Moment,
-}
-
 /// Disk space.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskSpace {
@@ -343,39 +210,6 @@ pub struct DiskSpace {
     /// Total space in bytes.
     pub total: u64,
 }
-
-impl Server {
-    /// Records that `incarnation` is running, and forgets the termination of any other.
-    pub fn found_incarnation(&mut self, incarnation: &str) {
-        if self.termination.as_ref().is_some_and(|end| end.incarnation != incarnation) {
-            (self.termination, self.unit, self.start) = (None, None, Start::None);
-        }
-    }
-
-    /// Whether mysqld appears to be down: it was seen to exit, or has not answered since this agent started.
-    #[must_use]
-    pub fn is_down(&self) -> bool {
-        match self.process {
-            Process::Exited { .. } => true,
-            Process::Unknown => self.facts.is_none(),
-            Process::Alive | Process::Started => false,
-        }
-    }
-}
-
-/// One run of a hook.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HookRun {
-    /// See [`AwaitedHook::occasion`].
-    pub occasion: String,
-    /// When the run was requested.
-    pub at: Moment,
-    /// The result and its time, or `None` while the hook runs.
-    pub answer: Option<(Answer, Moment)>,
-}
-
-/// The hook's result. The error is the reason for the veto.
-pub type Answer = Result<(), String>;
 
 /// The result of examining and saving errant transactions.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use mysql_ha_agent::model::action::{MysqlAction, MysqlKind};
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, IneligibleKind};
 use mysql_ha_agent::model::time::Wall;
-use support::world::{NOW, World, failure, gtids, handed_over, names, primary, promoted, replica, vacant, voted};
+use support::world::{NOW, World, gtids, handed_over, names, primary, promoted, replica, vacant, voted};
 
 const RECEIVED: u64 = 30_000;
 
@@ -162,7 +162,7 @@ fn flushing_is_restored_however_the_catch_up_ends() {
 #[test]
 fn a_leader_that_cannot_flush_yields() {
     let mut world = voted().with(relax);
-    world.view.server.failure = failure(MysqlKind::RestoreFlushing, "the disk is full", NOW, true);
+    world.failed(MysqlKind::RestoreFlushing, "the disk is full", NOW, true);
     assert_eq!(names(&world.step()), ["Withdraw"]);
 }
 

@@ -10,8 +10,8 @@ use mysql_ha_agent::model::records::{DurabilityMode, MemberState, Progress, Topo
 use mysql_ha_agent::model::server::Heartbeat;
 use mysql_ha_agent::model::snapshot::Node;
 use support::world::{
-    NOW, VERSION, World, asked, beat_at, failure, gtids, led_away, names, primary, promoted, replica, request, seen,
-    switch, vacant, voted, write,
+    NOW, VERSION, World, asked, beat_at, disabling_writes, gtids, led_away, names, primary, promoted, replica, request,
+    seen, switching, vacant, voted, write,
 };
 
 use super::durability::settled;
@@ -61,7 +61,24 @@ fn claim_over_an_unreleased_lease_does_not_enable_writes() {
     let opened =
         write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, Record::Lease(l), _) if l.opened));
     assert!(!opened, "the claim must not record `opened` before the wait ends");
-    assert_eq!(world.election().claim.as_ref().unwrap().wait_until, NOW + Duration::from_secs(9));
+    assert_eq!(wait_after_claim(world, &decision), Duration::from_secs(9));
+}
+
+/// Returns how long the winner waits after its claim at `NOW`, if every remote fence fails.
+pub(super) fn wait_after_claim(mut world: World, claim: &Decision) -> Duration {
+    assert_eq!(names(claim), ["Claim"]);
+    world.commit(claim);
+    // Steps 1 ms before each tenth of a second too, so that a wait that ends early is noticed.
+    for length in [99, 1].repeat(100) {
+        if names(&world.step()) == ["FenceRemote"] {
+            world.failed(MysqlKind::FenceRemote, "no answer", world.now, true);
+        }
+        if world.step().want_opened {
+            return world.now.since(NOW);
+        }
+        world.wait(Duration::from_millis(length));
+    }
+    panic!("the winner still waits after 10 s");
 }
 
 #[test]
@@ -70,8 +87,8 @@ fn a_later_claim_never_waits_shorter_than_an_earlier_one() {
     world.lease().released = false;
     world.step();
     world.lease().released = true;
-    world.step();
-    assert_eq!(world.election().claim.as_ref().unwrap().wait_until, NOW + Duration::from_secs(9));
+    let claim = world.step();
+    assert_eq!(wait_after_claim(world, &claim), Duration::from_secs(9));
 }
 
 #[test]
@@ -186,7 +203,7 @@ fn semi_sync_timeout_is_repaired_and_proves_nothing() {
         w.view.server.heartbeat = Some(beat_at(NOW + Duration::from_millis(1)));
         weak(w);
         // A recent failed repair lets the later rules run.
-        w.view.server.failure = failure(MysqlKind::AwaitAcknowledgements, "no", NOW, true);
+        w.failed(MysqlKind::AwaitAcknowledgements, "no", NOW, true);
     });
     assert_eq!(removing.step().rule, "P11");
 }
@@ -250,7 +267,7 @@ fn history_records_lost_transactions() {
     let claimed = next_topology(&world.step());
     assert_eq!(claimed.lost, gtids(12).subtract(&gtids(9)));
 
-    let mut restarted = promoted().with(|w| w.leave_role());
+    let mut restarted = promoted().with(World::restart_agent);
     restarted.topology().lost = claimed.lost.clone();
     restarted.step();
     restarted.topology().primary = Some("db1".into());
@@ -321,9 +338,7 @@ fn leader_clears_the_primary_in_the_topology() {
 /// The switchover timeout only limits waiting. Writes block for a few seconds at most, whatever the timeout.
 #[test]
 fn switchover_blocks_writes_for_seconds_at_most() {
-    let mut world = asked().with(|w| {
-        w.local().switchover.switch = Some(switch(None));
-        w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
+    let mut world = switching().with(|w| {
         w.local_lease().until = NOW + Duration::from_secs(60);
         led_away(w);
     });
@@ -334,7 +349,7 @@ fn switchover_blocks_writes_for_seconds_at_most() {
     });
     assert_eq!(limit, Some(Duration::from_secs(1)));
     // If disabling writes fails, heartbeats and client writes continue. The final result names the blocker.
-    world.view.server.failure = failure(MysqlKind::Close, "a lock of app", world.now, true);
+    world.failed(MysqlKind::Close, "a lock of app", world.now, true);
     assert!(world.step().heartbeat_write);
     let mut closed_at = Vec::new();
     for _ in 0..150 {
@@ -345,43 +360,45 @@ fn switchover_blocks_writes_for_seconds_at_most() {
                 let running = world.start(MysqlAction::CheckBlockers, at);
                 world.succeed(running, at);
             }
-            "Drain" => world.view.server.drained = Some(at),
+            "Drain" => world.view.server.actions.drained = Some(at),
             "Members" => world.topology().closing = next_topology(&decision).closing,
             "Close" => {
                 closed_at.push(at.since(NOW).as_secs());
-                world.view.server.failure = failure(MysqlKind::Close, "a lock", at, true);
+                world.failed(MysqlKind::Close, "a lock", at, true);
             }
             _ => {}
         }
     }
     assert_eq!(closed_at, [4, 8, 13]);
-    world.now = world.local().switchover.switch.as_ref().unwrap().deadline;
+    world.now = NOW + Duration::from_secs(20);
     let decision = world.step();
     assert!(decision.outcome.detail.contains("rolled back: tried 4 times: a lock"), "{}", decision.outcome.detail);
     // If the result is lost, the next step repeats it.
     let again = world.step();
     assert_eq!((again.rule, &again.outcome.detail), ("W1", &decision.outcome.detail));
     // After the release, the other members also wait only a few seconds.
-    let mut closed = asked().with(|w| {
-        w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
+    let mut closed = disabling_writes().with(|w| {
         w.facts().super_read_only = true;
-        w.view.server.fenced = Some(Reason::Switchover);
+        w.view.server.fence.complete_for_switchover();
     });
     let released = closed.step();
     let hold = next_topology(&released).handover.unwrap().hold_ms;
     let own = closed.view.config.op_timeout * 2;
     assert_eq!(Duration::from_millis(hold), Duration::from_secs(4) + own);
-    assert_eq!(closed.local().switchover.switch.as_ref().unwrap().deadline, NOW + Duration::from_secs(4));
+    closed.commit(&released);
+    closed.wait(Duration::from_millis(3999));
+    assert_eq!(closed.step().rule, "R3");
+    closed.wait(Duration::from_millis(1));
+    assert_eq!(closed.step().rule, "R5", "the old primary must reclaim its role before the hold ends");
 }
 
 /// The server became read-only, but unfinished XA transactions abort the switchover.
 #[test]
 fn failed_switchover_enables_writes_again() {
-    let mut world = asked().with(|w| {
-        w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
+    let mut world = disabling_writes().with(|w| {
         w.facts().super_read_only = true;
-        w.view.server.fence_begun = Some(NOW - Duration::from_secs(1));
-        w.view.server.failure = failure(MysqlKind::Close, "two-phase commits", NOW, true);
+        w.view.server.fence.begin(None, NOW - Duration::from_secs(1));
+        w.failed(MysqlKind::Close, "two-phase commits", NOW, true);
     });
     assert_eq!(world.step().rule, "W2");
     let undone = world.step();
@@ -394,26 +411,20 @@ fn failed_switchover_enables_writes_again() {
 
 #[test]
 fn answered_switchover_is_forgotten() {
-    let mut world = primary();
-    world.local().switchover.switch = Some(switch(None));
+    let mut world = switching();
+    assert_eq!(world.clone().step().rule, "W4", "W0 must not cancel a switchover in progress");
     world.view.snapshot.switchover = Node::Present(seen(request(Progress::Refused), 0, Duration::ZERO));
     world.step();
-    assert_eq!(world.local().switchover.switch, None, "W0");
-    let mut world = asked();
-    world.step();
-    assert!(world.local().switchover.switch.is_some(), "W0 must not cancel a switchover in progress");
+    // The same request starts over, and waits for a new report from its target.
+    world.view.snapshot.switchover = asked().view.snapshot.switchover;
+    assert_eq!(world.step().rule, "W1", "W0");
 }
 
 #[test]
 fn heartbeat_needs_a_lease_and_stops_while_disabling_writes() {
     assert!(primary().step().heartbeat_write);
     assert!(!vacant().step().heartbeat_write);
-    let mut closing = asked().with(|w| {
-        w.local().switchover.switch = Some(switch(None));
-        w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
-        led_away(w);
-    });
-    assert!(!closing.step().heartbeat_write);
+    assert!(!switching().with(led_away).step().heartbeat_write);
 }
 
 #[test]

@@ -14,9 +14,9 @@ fn result_of_an_action_that_was_already_running_does_not_answer_a_later_request(
     let running = world.start(MysqlAction::CheckBlockers, NOW);
     world.succeed(running, NOW + ms(20));
     let server = &world.view.server;
-    assert_eq!(server.result_of(MysqlKind::CheckBlockers, NOW), Some(Ok(NOW + ms(20))));
-    assert_eq!(server.result_of(MysqlKind::CheckBlockers, NOW + ms(10)), None);
-    assert!(server.returned_since(MysqlKind::CheckBlockers, NOW + ms(10)));
+    assert_eq!(server.actions.result_of(MysqlKind::CheckBlockers, NOW), Some(Ok(NOW + ms(20))));
+    assert_eq!(server.actions.result_of(MysqlKind::CheckBlockers, NOW + ms(10)), None);
+    assert!(server.actions.returned_since(MysqlKind::CheckBlockers, NOW + ms(10)));
 }
 
 #[test]

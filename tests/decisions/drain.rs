@@ -6,9 +6,10 @@ use mysql_ha_agent::core::controller::Controller;
 use mysql_ha_agent::model::action::{Action, AwaitedHook, MysqlAction, MysqlKind, Op, Record};
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DrainRecord, Progress};
-use mysql_ha_agent::model::server::{Answer, Health, HookRun};
+use mysql_ha_agent::model::results::{Answer, HookRun};
+use mysql_ha_agent::model::server::Health;
 use mysql_ha_agent::model::snapshot::{Node, Session};
-use support::world::{NOW, World, asked, failure, names, request, seen, success, switch, write};
+use support::world::{NOW, World, names, request, seen, switching, switching_until, write};
 
 use super::details::next_topology;
 
@@ -16,19 +17,19 @@ fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// Returns a switchover to db2 whose check for blockers has passed.
-fn checked() -> World {
-    let mut world = asked();
-    world.local().switchover.switch = Some(switch(None));
-    world.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
+/// Lets a switchover's check for blockers pass.
+fn checked(mut world: World) -> World {
     world.local_lease().until = NOW + Duration::from_secs(60);
     assert_eq!(actions(&mut world), "CheckBlockers");
-    world.view.server.success = success(MysqlKind::CheckBlockers, NOW);
+    world.succeeded(MysqlKind::CheckBlockers, NOW);
     world
 }
 
 fn draining() -> World {
-    let mut world = checked();
+    announced(checked(switching()))
+}
+
+fn announced(mut world: World) -> World {
     world.topology().closing = next_topology(&world.step()).closing;
     assert_eq!(actions(&mut world), "Drain");
     world
@@ -44,7 +45,7 @@ fn recorded_drain(world: &mut World) -> Option<DrainRecord> {
     world.now = world.now + ms(1);
     world.facts().super_read_only = true;
     world.view.server.facts.as_mut().unwrap().1 = world.now;
-    world.view.server.fenced = Some(Reason::Switchover);
+    world.view.server.fence.complete_for_switchover();
     write(&world.step()).ops.iter().find_map(|op| match op {
         Op::Set(_, Record::Switchover(request), _) => request.drain,
         _ => None,
@@ -54,11 +55,11 @@ fn recorded_drain(world: &mut World) -> Option<DrainRecord> {
 #[test]
 fn drain_ends_with_the_last_transaction() {
     let mut world = draining();
-    world.view.server.drained = Some(NOW - ms(5_000));
+    world.view.server.actions.drained = Some(NOW - ms(5_000));
     let decision = world.step();
     assert_eq!(names(&decision), ["Drain"], "the result of an earlier drain does not count");
     assert!(decision.heartbeat_write, "the server is still the writable primary");
-    (world.now, world.view.server.drained) = (NOW + ms(7), Some(NOW));
+    (world.now, world.view.server.actions.drained) = (NOW + ms(7), Some(NOW));
     assert_eq!(recorded_drain(&mut world), Some(DrainRecord { ms: 7, timed_out: false }));
 }
 
@@ -73,9 +74,8 @@ fn drain_ends_at_its_timeout() {
 
 #[test]
 fn drain_leaves_time_for_the_handover() {
-    let mut world = draining();
+    let mut world = announced(checked(switching_until(NOW + ms(400))));
     world.view.config.drain_timeout = Duration::from_secs(300);
-    world.local().switchover.switch.as_mut().unwrap().deadline = NOW + ms(400);
     world.now = NOW + ms(200);
     assert_eq!(actions(&mut world), "Close");
 }
@@ -103,17 +103,18 @@ fn start_hook(world: &mut World) -> Option<AwaitedHook> {
         Action::RunHook(hook) => Some(hook),
         _ => None,
     })?;
-    *world.view.server.hook_run(&hook) = Some(HookRun { occasion: hook.occasion(), at: world.now, answer: None });
+    *world.view.server.actions.hook_run(&hook) =
+        Some(HookRun { occasion: hook.occasion(), at: world.now, answer: None });
     Some(hook)
 }
 
 fn finish_hook(world: &mut World, hook: &AwaitedHook, answer: Answer) {
-    world.view.server.hook_run(hook).as_mut().unwrap().answer = Some((answer, world.now));
+    world.view.server.actions.hook_run(hook).as_mut().unwrap().answer = Some((answer, world.now));
 }
 
 /// Returns a switchover whose `pre_demote` has started, that hook, and the `switchover_aborted` that would undo it.
 fn in_pre_demote() -> (World, AwaitedHook, AwaitedHook) {
-    let mut world = checked();
+    let mut world = checked(switching());
     world.view.config.demotion_hooks = true;
     let hook = start_hook(&mut world).unwrap();
     let demotion = world.controller.persisted().demotion.expect("the attempt is persisted with the hook's start");
@@ -136,7 +137,7 @@ fn failed_or_slow_pre_demote_refuses_the_switchover_and_is_undone() {
         let (mut world, pre_demote, aborted) = in_pre_demote();
         match fails {
             true => finish_hook(&mut world, &pre_demote, Err("exit 1".into())),
-            false => world.local().switchover.switch.as_mut().unwrap().deadline = NOW,
+            false => world.wait(Duration::from_secs(20)),
         }
         let outcome = world.step().outcome;
         assert!(outcome.reason == Reason::SwitchoverRefused && outcome.detail.contains(expected), "{outcome:?}");
@@ -150,7 +151,7 @@ fn next_attempt_waits_for_switchover_aborted() {
     finish_hook(&mut world, &pre_demote, Ok(()));
     support::world::led_away(&mut world);
     assert_eq!(actions(&mut world), "Close");
-    world.view.server.failure = failure(MysqlKind::Close, "a lock", NOW, true);
+    world.failed(MysqlKind::Close, "a lock", NOW, true);
     assert_eq!(start_hook(&mut world), Some(aborted.clone()));
     world.now = NOW + ms(4_000);
     assert_eq!(start_hook(&mut world), None);

@@ -2,18 +2,15 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::controller::State;
 use mysql_ha_agent::core::decision::Decision;
 use mysql_ha_agent::core::durability::counters::Counters;
-use mysql_ha_agent::core::durability::state::AckCountChange;
 use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::facts::{DumpThread, SemiSyncReplica};
 use mysql_ha_agent::model::records::{Durability, DurabilityMode, MemberState, Mode};
 use mysql_ha_agent::model::server::Heartbeat;
 use mysql_ha_agent::model::snapshot::Node;
 use support::world::{
-    NOW, T, VERSION, World, beat_at, failure, gtids, names, primary, promoted, replica, success, unadopted, uuid,
-    vacant, voted, write,
+    NOW, T, VERSION, World, beat_at, gtids, names, primary, promoted, replica, unadopted, uuid, vacant, voted, write,
 };
 
 use super::scenarios::Add;
@@ -25,13 +22,27 @@ pub(crate) fn scenarios(case: Add<'_>) {
     incarnations(case);
 }
 
-/// The ack count was set to `count` a second ago, and a probe has confirmed it.
+/// The controller set the ack count to `count` a second ago, and a probe has confirmed it.
 pub(crate) fn settled(w: &mut World, count: u32) {
-    let asked = NOW - Duration::from_secs(1);
-    w.primary_state().sync.setting = Some(AckCountChange { count, asked, since: None });
-    w.view.server.success = success(MysqlKind::AwaitAcknowledgements, asked);
+    assert_eq!(names(&w.step_at(NOW - Duration::from_secs(1), |_| {})), ["AwaitAcknowledgements"]);
+    set_earlier(w, count);
+}
+
+/// Like `settled`, by an action that the controller does not remember.
+fn set_earlier(w: &mut World, count: u32) {
+    w.succeeded(MysqlKind::AwaitAcknowledgements, NOW - Duration::from_secs(1));
     let source = w.facts().semi_sync.source.as_mut().unwrap();
     (source.on, source.count) = (count > 0, count.max(1));
+}
+
+/// The primary is configured for `async`, and has recorded `degraded` for that.
+fn giving_up() -> World {
+    let mut world = primary().with(|w| w.view.config.durability = DurabilityMode::Async);
+    world.step_at(NOW - Duration::from_millis(1500), |past| {
+        let Node::Present(topology) = &mut past.view.snapshot.topology else { panic!("no topology") };
+        topology.version = VERSION - 1;
+    });
+    world.with(|w| w.topology().durability.degraded = true)
 }
 
 /// The primary's configured durability differs from the recorded one.
@@ -45,7 +56,7 @@ fn durability_settings(case: Add<'_>) {
     case("P11", "primary", "", "the same, set, and no reading since", {
         wants(2).with(|w| {
             settled(w, 2);
-            w.view.server.success = success(MysqlKind::AwaitAcknowledgements, NOW);
+            w.succeeded(MysqlKind::AwaitAcknowledgements, NOW);
         })
     });
     case(
@@ -53,12 +64,7 @@ fn durability_settings(case: Add<'_>) {
         "durability_changed",
         "AwaitAcknowledgements",
         "two are waited for, by a reading from before our action",
-        {
-            wants(2).with(|w| {
-                settled(w, 2);
-                w.primary_state().sync.setting = None;
-            })
-        },
+        wants(2).with(|w| set_earlier(w, 2)),
     );
     case("P11", "primary", "", "two are waited for, and the last heartbeat is from before", {
         wants(2).with(|w| {
@@ -129,13 +135,9 @@ fn durability_settings(case: Add<'_>) {
         "was degraded, and the restore may still be applied: superseded first",
         degraded(),
     );
-    let giving_up = || degraded().with(|w| w.primary_state().sync.degraded_over = Some(VERSION - 1));
     case("D7", "durability_changed", "AwaitAcknowledgements", "then commits stop waiting", giving_up());
     case("D7", "durability_changed", "AwaitAcknowledgements", "off by a reading from before our action", {
-        giving_up().with(|w| {
-            settled(w, 0);
-            w.primary_state().sync.setting = None;
-        })
+        giving_up().with(|w| set_earlier(w, 0))
     });
     case("D7", "primary", "Members", "then async is recorded", giving_up().with(|w| settled(w, 0)));
     case("D2", "degraded", "AwaitAcknowledgements", "the file is back at lossless in between: restored", {
@@ -165,7 +167,7 @@ fn sync_set(case: Add<'_>) {
     let degraded = || primary().with(|w| w.topology().durability.degraded = true);
     case("D2", "degraded", "AwaitAcknowledgements", "degraded, enough acknowledge", degraded().with(source_off));
     case("P11", "degraded", "", "the same after a restart of our agent: successes are counted first", {
-        degraded().with(source_off).with(|w| w.primary_state().sync.degrade = Counters::default())
+        degraded().with(source_off).with(World::restart_agent)
     });
     case("P11", "degraded", "", "degraded, no replica acknowledges", {
         degraded().with(source_off).with(|w| {
@@ -234,24 +236,34 @@ fn sync_set(case: Add<'_>) {
         {
             degraded_since().with(|w| {
                 let (kind, why) = (MysqlKind::FenceRemote, "no answer");
-                w.view.server.remote_failure = failure(kind, why, w.now, true);
+                w.failed(kind, why, w.now, true);
             })
         },
     );
+    // Without `allow_times`, the restore needs no successes first.
+    let restore_sent = |w: &mut World| {
+        let times = w.view.config.degrade.times.take();
+        w.assert_step(&["AwaitAcknowledgements"]);
+        w.succeeded(MysqlKind::AwaitAcknowledgements, w.now);
+        w.wait(Duration::from_millis(1));
+        w.view.server.heartbeat = Some(beat_at(w.now + Duration::from_millis(1)));
+        w.assert_step(&["Members"]);
+        w.view.config.degrade.times = times;
+    };
     case("D5", "primary", "Members", "its end was recorded on this topology and may land: replaced first", {
-        degraded_since().with(|w| w.primary_state().sync.restored_over = Some(VERSION + 1))
+        degraded_since().with(restore_sent)
     });
     case("D5", "degraded", "AwaitAcknowledgements", "the same, replaced", {
-        degraded_since().with(|w| w.primary_state().sync.restored_over = Some(VERSION + 1)).with(recorded)
+        degraded_since().with(restore_sent).with(recorded)
     });
     case("D5", "primary", "Members", "degraded before the agent restarted: its pending actions are unknown", {
-        degraded_since().with(|w| w.primary_state().sync.degraded_over = None)
+        degraded_since().with(World::restart_agent)
     });
     case("P11", "primary", "", "degrade.allow_times 0: blocks", {
         unacknowledged(2).with(|w| {
             w.view.config.degrade.times = None;
             w.step();
-            w.view.server.success = success(MysqlKind::CommitMarker, w.now);
+            w.succeeded(MysqlKind::CommitMarker, w.now);
             w.step();
             w.now = w.now + Duration::from_secs(2);
         })
@@ -268,7 +280,7 @@ fn sync_set(case: Add<'_>) {
     case("P11", "primary", "", "the same, and the marker is committed", {
         came_back().with(|w| {
             w.step();
-            w.view.server.success = success(MysqlKind::CommitMarker, w.now);
+            w.succeeded(MysqlKind::CommitMarker, w.now);
         })
     });
 
@@ -279,9 +291,7 @@ fn sync_set(case: Add<'_>) {
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
         })
     };
-    let missed = |since: Duration| {
-        failing(primary()).with(|w| w.primary_state().sync.missed = [("db3".into(), NOW - since)].into())
-    };
+    let missed = |since: Duration| failing(primary()).with(|w| drop(w.step_at(NOW - since, |_| {})));
     case("P11", "primary", "", "a sync set member fails for less than the lease TTL", missed(T));
     case(
         "D3",
@@ -331,7 +341,7 @@ fn sync_set(case: Add<'_>) {
     };
     case("D4", "primary", "DisconnectReplicas", "its old semi-sync dump thread remains", still_listed(true));
     case("P11", "primary", "", "that thread was just killed", {
-        still_listed(true).with(|w| w.view.server.success = success(MysqlKind::DisconnectReplicas, w.now))
+        still_listed(true).with(|w| w.succeeded(MysqlKind::DisconnectReplicas, w.now))
     });
     case("D4", "primary", "Members", "only its asynchronous dump thread remains", still_listed(false));
     case("P11", "primary", "", "confirmed and acknowledged, but its agent is gone again", {
@@ -415,7 +425,6 @@ fn incarnations(case: Add<'_>) {
         rebooted_member().with(|w| {
             acknowledged(w, 1, 9);
             w.topology().durability.degraded = true;
-            w.primary_state().sync.degraded_over = Some(VERSION - 1);
         })
     });
     case("P11", "primary", "Members", "an agent of an earlier version has come back: counted as it always was", {
@@ -494,7 +503,7 @@ fn incarnations(case: Add<'_>) {
     case("R14", "fetching", "", "whose vote promised more is gone: the fetch may be under way still", fetches());
     case("R14", "mysql_down", "Claim", "the fetch has returned, and its result has been read", {
         fetches().with(|w| {
-            w.view.server.success = success(MysqlKind::Fetch, w.now);
+            w.succeeded(MysqlKind::Fetch, w.now);
             w.view.server.facts.as_mut().unwrap().1 = w.now;
         })
     });
@@ -527,7 +536,7 @@ fn in_zones(world: World) -> World {
 
 /// The sync set excludes the primary's zone (`docs/protocol.md#zones`).
 fn zones(case: Add<'_>) {
-    let long = |w: &mut World| w.primary_state().sync.remote_since = Some(NOW - T - Duration::from_millis(1));
+    let long = |w: &mut World| drop(w.step_at(NOW - T - Duration::from_millis(1), |_| {}));
     let db3_fails = |w: &mut World| {
         w.agent("db3").source.as_mut().unwrap().io_running = false;
     };
@@ -642,12 +651,7 @@ fn ack_count_is_raised_with_a_floor_and_lowered_without() {
 /// See `docs/hazards.md#5-quorum-change`.
 #[test]
 fn async_empties_the_sync_set_and_lossless_fills_it() {
-    let mut world = primary().with(|w| {
-        w.view.config.durability = DurabilityMode::Async;
-        w.topology().durability.degraded = true;
-        w.primary_state().sync.degraded_over = Some(VERSION - 1);
-        settled(w, 0);
-    });
+    let mut world = giving_up().with(|w| settled(w, 0));
     let next = recorded(&world.step());
     assert_eq!((next.mode, next.degraded, next.sync.len()), (DurabilityMode::Async, false, 0));
     let mut world = primary().with(|w| {
@@ -677,14 +681,14 @@ fn adoption_and_promotion_need_no_prior_successes() {
         // ZooKeeper now shows this server as the primary.
         world.view = primary().view;
         world.step();
-        let State::Primary(primary) = world.state() else { panic!("{rule} did not lead to the primary role") };
-        assert!(primary.sync.degrade.may_restore(primary_policy), "{rule}");
+        world.topology().durability.degraded = true;
+        assert_eq!(world.step().rule, "D2", "{rule}");
     }
 }
 
 #[test]
 fn zone_change_asks_before_removing_and_records_before_adding() {
-    let mut leaves = in_zones(primary()).with(|w| w.primary_state().sync.remote_since = Some(NOW - T * 2));
+    let mut leaves = in_zones(primary()).with(|w| drop(w.step_at(NOW - T * 2, |_| {})));
     let next = recorded(&leaves.step());
     assert_eq!((next.sync, next.retiring), (vec!["db2".to_owned(), "db3".to_owned()], vec!["db2".to_owned()]));
     let mut joins = in_zones(primary()).with(|w| {

@@ -8,7 +8,7 @@ use mysql_ha_agent::core::eligibility::candidates::why_not_promotable;
 use mysql_ha_agent::core::eligibility::filters;
 use mysql_ha_agent::core::readiness::{Ages, estimate_cooldown, forecast};
 use mysql_ha_agent::core::switchover::obstacle;
-use mysql_ha_agent::model::action::{Action, Op, Path, Record};
+use mysql_ha_agent::model::action::{Action, MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::filtered::FilteredData;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{
@@ -16,7 +16,7 @@ use mysql_ha_agent::model::records::{
 };
 use mysql_ha_agent::model::server::{DiskSpace, Examined, Verdict};
 use mysql_ha_agent::model::snapshot::Node;
-use mysql_ha_agent::model::time::{Moment, Wall};
+use mysql_ha_agent::model::time::Wall;
 use support::world::{
     NOW, World, address, asked, gtids, names, primary, replica, request, seen, unadopted, uuid, vacant, voted,
 };
@@ -133,7 +133,7 @@ fn stalled_applier_is_handled() {
         later(&mut world, seconds);
         assert_eq!(names(&world.step()), [expected], "after {seconds} s");
     }
-    world.view.server.applier_started = Some(world.now);
+    world.view.server.actions.applier_started = Some(world.now);
     assert_eq!(names(&world.step()), ["WaitApplied"], "the action must not repeat on every step");
 }
 
@@ -160,7 +160,7 @@ fn replica_stays_readable_during_an_agent_restart() {
     let back = primary().with(|world| world.view.snapshot.agents.get_mut("db3").unwrap().record.server = None);
     for mut world in [gone, back] {
         assert!(topology(&world.step()).is_none_or(|next| next.members["db3"].state == MemberState::Read));
-        *world.primary_state().unreported_since.get_mut("db3").unwrap() = NOW - Duration::from_secs(4);
+        world.wait(Duration::from_secs(4));
         assert_eq!(topology(&world.step()).unwrap().members["db3"].state, MemberState::Na);
     }
 }
@@ -168,16 +168,23 @@ fn replica_stays_readable_during_an_agent_restart() {
 /// This applies even if the server already counts as the last writer.
 #[test]
 fn failure_to_enable_writes_defers_to_other_candidates() {
-    let gave_up = |w: &mut World| {
-        w.local().eligibility.write_enable_failure = Some((NOW, "no plugin".into()));
-        w.topology().last_writer = Some("db2".into());
+    let mut gave_up = voted();
+    let claim = gave_up.step();
+    gave_up.commit(&claim);
+    gave_up.assert_step(&["Open"]);
+    gave_up.wait(Duration::from_secs(5));
+    gave_up.failed(MysqlKind::Open, "no plugin", gave_up.now, true);
+    gave_up.assert_step(&["Release"]);
+    gave_up.view = vacant().view;
+    gave_up.restore_fence(Reason::CannotOpen);
+    gave_up.topology().last_writer = Some("db2".into());
+    let priority_after = |mut world: World, seconds| {
+        world.wait(Duration::from_secs(seconds));
+        vote(&world.step()).unwrap().priority
     };
-    assert_eq!(vote(&votes(vacant().with(gave_up)).step()).unwrap().priority, 0);
-    let alone = votes(vacant().with(gave_up)).with(|w| w.agent("db3").healthy = false);
-    assert_eq!(vote(&alone.clone().step()).unwrap().priority, 100);
-    let later = votes(vacant().with(gave_up))
-        .with(|w| w.local().eligibility.write_enable_failure.as_mut().unwrap().0 = Moment(0));
-    assert_eq!(vote(&later.clone().step()).unwrap().priority, 100);
+    assert_eq!(priority_after(gave_up.clone(), 1), 0);
+    assert_eq!(priority_after(gave_up.clone().with(|w| w.agent("db3").healthy = false), 1), 100);
+    assert_eq!(priority_after(gave_up, 60), 100);
 }
 
 /// An election must not wait out `SOURCE_DELAY` for transactions that only the delayed replica has. If other voters

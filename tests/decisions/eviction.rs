@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mysql_ha_agent::core::decision::Decision;
-use mysql_ha_agent::core::durability::eviction::Eviction;
 use mysql_ha_agent::model::action::{MysqlAction, MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::records::{DurabilityMode, MemberState, Pause, Topology};
-use mysql_ha_agent::model::server::{AccountChange, LockedFor};
+use mysql_ha_agent::model::results::{AccountChange, LockedFor};
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
 use support::world::{
-    NOW, T, VERSION, World, account, address, beat_at, failure, gtids, primary, replica, seen, uuid, voted, write,
+    NOW, T, VERSION, World, account, address, beat_at, gtids, names, old_primary_unfenced, primary, replica, seen,
+    uuid, voted, write,
 };
 
 use super::scenarios::Add;
@@ -63,7 +63,11 @@ fn gone(since: Duration) -> World {
         let topology = w.topology();
         topology.members.get_mut("db3").unwrap().state = MemberState::Na;
         topology.durability.retiring = vec!["db3".into()];
-        w.primary_state().evictions.absent = [("db3".into(), NOW - since)].into();
+        // The cluster was degraded then. Otherwise db3 would also be due to retire.
+        w.step_at(NOW - since, |past| {
+            past.topology().durability.degraded = true;
+            past.agent("db2").acknowledging = false;
+        });
     })
 }
 
@@ -73,29 +77,48 @@ fn long_gone() -> World {
 
 /// `topology` records that db1 evicts db3.
 fn recorded() -> World {
-    long_gone().with(|w| w.topology().durability.evicted = [("db3".into(), one("db1"))].into())
+    gone(T * 2).with(|w| w.topology().durability.evicted = [("db3".into(), one("db1"))].into())
+}
+
+/// Like `recorded`, 2 s after db1 asked to lock the account in `epoch`.
+fn locking(epoch: u64) -> World {
+    let mut world = recorded();
+    assert_eq!(names(&world.step_at(NOW - ms(2_000), in_epoch(epoch))), ["Evict"]);
+    world
+}
+
+/// Moves db1's term to `epoch`.
+fn in_epoch(epoch: u64) -> impl FnOnce(&mut World) {
+    move |w| {
+        let Node::Present(master) = &mut w.view.snapshot.master else { panic!("no master") };
+        master.record.epoch = epoch;
+        (w.topology().epoch, w.lease().epoch, w.local_lease().epoch) = (epoch, epoch, epoch);
+    }
 }
 
 fn evicted(users: BTreeSet<String>) -> MysqlAction {
     MysqlAction::Evict { member: "db3".into(), users }
 }
 
-/// Records an account change that was requested 2 s ago. `begun` and `ended` are in ms before `NOW`.
+/// Records an account change. `begun` and `ended` are in ms before `NOW`.
 fn changed(w: &mut World, action: MysqlAction, begun: u64, ended: u64) {
-    w.primary_state().evictions.eviction = Some(Eviction { member: "db3".into(), epoch: 7, asked: NOW - ms(2_000) });
-    w.view.server.accounts = Some(AccountChange { action, begun: NOW - ms(begun), ended: NOW - ms(ended) });
+    w.view.server.actions.accounts = Some(AccountChange { action, begun: NOW - ms(begun), ended: NOW - ms(ended) });
 }
 
 /// db3's account was locked in this epoch, and a heartbeat was sent `beat` ms ago.
 fn done(beat: u64) -> World {
-    recorded().with(|w| {
+    done_in(7, beat)
+}
+
+fn done_in(epoch: u64, beat: u64) -> World {
+    locking(epoch).with(|w| {
         changed(w, evicted(one(&account("db3"))), 1_000, 500);
         w.view.server.heartbeat = Some(beat_at(NOW - ms(beat)));
     })
 }
 
 fn failed(w: &mut World, age: Duration) {
-    w.view.server.failure = failure(MysqlKind::Evict, "denied", NOW - age, true);
+    w.failed(MysqlKind::Evict, "denied", NOW - age, true);
 }
 
 fn eviction(case: Add<'_>) {
@@ -141,14 +164,11 @@ fn eviction(case: Add<'_>) {
     case("P11", "primary", "", "it has failed just now", recorded().with(|w| failed(w, ms(5_001))));
     // The two actions have independent retry delays.
     let both_fail = |kinds: [MysqlKind; 2]| {
-        recorded().with(move |w| {
-            w.local().unfenced = Some("db3".into());
+        World { view: recorded().view, ..old_primary_unfenced() }.with(move |w| {
+            w.step();
+            w.wait(T + ms(1));
             for (kind, age) in kinds.into_iter().zip([900, 400]) {
-                let why = "no answer";
-                let server = &mut w.view.server;
-                let last =
-                    if kind == MysqlKind::FenceRemote { &mut server.remote_failure } else { &mut server.failure };
-                *last = failure(kind, why, NOW - ms(age), true);
+                w.failed(kind, "no answer", w.now - ms(age), true);
             }
         })
     };
@@ -160,13 +180,11 @@ fn eviction(case: Add<'_>) {
     });
     case("D10", "shut_out", "Evict", "it has failed a minute ago", recorded().with(|w| failed(w, ms(60_001))));
     case("D10", "shut_out", "Evict", "done before it was recorded: done again", {
-        recorded().with(|w| changed(w, evicted(one(&account("db3"))), 2_001, 500))
+        locking(7).with(|w| changed(w, evicted(one(&account("db3"))), 2_001, 500))
     });
-    case("D10", "shut_out", "Evict", "done in an earlier epoch", {
-        done(400).with(|w| w.primary_state().evictions.eviction.as_mut().unwrap().epoch = 6)
-    });
+    case("D10", "shut_out", "Evict", "done in an earlier epoch", done_in(6, 400));
     case("D10", "shut_out", "Evict", "another account was locked", {
-        recorded().with(|w| changed(w, evicted(one("repl")), 1_000, 500))
+        locking(7).with(|w| changed(w, evicted(one("repl")), 1_000, 500))
     });
     case("D10", "shut_out", "Evict", "readmitted since", {
         done(400).with(|w| changed(w, MysqlAction::Readmit { member: "db3".into() }, 300, 200))
@@ -260,19 +278,20 @@ fn refused() -> World {
 
 /// Like `refused`, after a lookup has found the accounts of `members` locked.
 fn found(members: &[&str]) -> World {
+    found_in(7, members)
+}
+
+fn found_in(epoch: u64, members: &[&str]) -> World {
     refused().with(|w| {
         let members = members.iter().map(|name| (*name).to_owned()).collect();
-        w.primary_state().evictions.lock_search = Some((w.topology().epoch, NOW - ms(500)));
-        w.view.server.locked = Some(LockedFor { members, begun: NOW - ms(400) });
+        assert_eq!(names(&w.step_at(NOW - ms(500), in_epoch(epoch))), ["FindLocked"]);
+        w.view.server.actions.locked = Some(LockedFor { members, begun: NOW - ms(400) });
     })
 }
 
 fn locks_taken_over(case: Add<'_>) {
     case("D13", "primary", "FindLocked", "a replica is refused: is it locked out here?", refused());
-    case("D13", "primary", "FindLocked", "locked accounts were listed in an earlier term", {
-        found(&["db3"])
-            .with(|w| w.primary_state().evictions.lock_search = Some((w.topology().epoch - 1, NOW - ms(500))))
-    });
+    case("D13", "primary", "FindLocked", "locked accounts were listed in an earlier term", found_in(6, &["db3"]));
     case("D13", "primary", "Members", "locked, but not recorded", found(&["db3"]));
     case("P11", "primary", "", "not locked by an agent: the operator's lock stays", found(&[]));
     case("P11", "primary", "", "locked, and may acknowledge outside the sync set", {
@@ -313,7 +332,7 @@ fn used_as_recorded(case: Add<'_>) {
     case("F7", "following", "Follow", "the file names another account, and both are recorded", both());
     case("F7", "following", "", "the same, and not readmitted by this server", {
         both().with(|w| {
-            w.view.server.failure = failure(MysqlKind::Follow, "denied", NOW - ms(60_000), true);
+            w.failed(MysqlKind::Follow, "denied", NOW - ms(60_000), true);
         })
     });
 }
@@ -400,5 +419,9 @@ fn readmitted_member_is_no_longer_locked() {
     let readmit = MysqlAction::Readmit { member: "db3".into() };
     let running = w.start(readmit, NOW - ms(2));
     w.succeed(running, NOW - ms(1));
-    assert_eq!(w.view.server.locked.unwrap().members, one("db4"), "the member would otherwise be recorded again");
+    assert_eq!(
+        w.view.server.actions.locked.unwrap().members,
+        one("db4"),
+        "the member would otherwise be recorded again"
+    );
 }

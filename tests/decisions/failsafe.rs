@@ -2,19 +2,18 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::failsafe::{Growth, IoStop};
 use mysql_ha_agent::model::action::{Action, MysqlAction, MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::facts::IoThread;
-use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::records::{DurabilityMode, Lease, Progress, SwitchoverRequest, Topology};
-use mysql_ha_agent::model::server::{Failure, Heartbeat};
+use mysql_ha_agent::model::server::Heartbeat;
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Moment;
 use support::world::{
-    NOW, T, VERSION, World, beat_at, failure, gtids, master, names, primary, promoted, replica, request, seen, success,
-    uuid, vacant, voted, write,
+    NOW, T, VERSION, World, beat_at, gtids, master, names, primary, promoted_after, replica, request, seen, uuid,
+    vacant, voted, write,
 };
 
+use super::details::wait_after_claim;
 use super::scenarios::Add;
 
 const P: Duration = Duration::from_secs(4);
@@ -76,16 +75,19 @@ fn cut_off() -> World {
     })
 }
 
-fn failed(kind: MysqlKind, at: Moment) -> Option<Failure> {
-    failure(kind, "no answer", at, true)
+fn no_answer(world: &mut World, kind: MysqlKind, at: Moment) {
+    world.failed(kind, "no answer", at, true);
 }
 
-/// The received set last grew at `at`.
-fn grew(at: Moment) -> Growth {
-    let mut growth = Growth::default();
-    growth.observe(GtidSet::new, at - ms(1));
-    growth.observe(|| gtids(9), at);
-    growth
+/// Lets db2's received set grow at `at`. Its snapshot was incomplete then, so that no role has decided anything.
+fn grew(world: &mut World, at: Moment) {
+    for (at, received) in [(at - ms(1), 8), (at, 9)] {
+        world.step_at(at, |past| {
+            past.view.snapshot.complete = false;
+            past.facts().executed = gtids(received);
+            past.channel().retrieved = gtids(received);
+        });
+    }
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
@@ -129,21 +131,25 @@ fn entered_at(case: Add<'_>) {
         w.view.snapshot.agents.remove("db1");
     });
     case("S4", "lease_lost", "Fence", "the next epoch, read in a session in which our name is not taken", new_session);
-    let lost_again = || {
-        outage().with(|w| {
-            w.view.config.managed = false;
-            w.view.lease = None;
-            w.view.snapshot.complete = false;
-        })
+    let lost = |w: &mut World| {
+        w.view.config.managed = false;
+        w.view.lease = None;
+        w.view.snapshot.complete = false;
     };
     case(
         "S4",
         "writable_without_lease",
         "Fence",
         "the lease is found lost, and ZooKeeper is lost before anything is read",
-        lost_again().with(|w| w.local().had_lease = true),
+        outage().with(|w| drop(w.step())).with(lost),
     );
-    case("S5", "no_zookeeper", "", "the same without ever having held one: perhaps a second agent", lost_again());
+    case(
+        "S5",
+        "no_zookeeper",
+        "",
+        "the same without ever having held one: perhaps a second agent",
+        outage().with(lost),
+    );
     let read_only = outage().with(|w| w.facts().super_read_only = true);
     case("S5", "no_zookeeper", "", "read-only, once come, is not undone by a proof", read_only);
 }
@@ -169,8 +175,8 @@ fn zookeeper_is_back(case: Add<'_>) {
     });
     case("P11", "primary", "", "its session is alive: a failing member is not recorded yet", resumed.clone());
     let renewed = resumed.with(|w| {
+        w.step();
         w.local_lease().until = NOW + ms(9000);
-        w.local().failsafe.entered_at = Some(NOW - T);
     });
     case("P11", "primary", "Incident Members", "renewed: the outage is written down", renewed);
     let offline = with_failsafe(primary()).with(|w| {
@@ -181,72 +187,58 @@ fn zookeeper_is_back(case: Add<'_>) {
 }
 
 fn the_others(case: Add<'_>) {
-    let back_since = |since: u64, growth: Growth| {
+    let back_since = |since: u64, growth: Option<Moment>| {
         cut_off().with(move |w| {
             w.topology().primary = Some("db1".into());
             w.view.snapshot.session = Session::Connected { since: NOW - ms(since), granted: T, id: 2 };
             first_seen(w, NOW - T * 6);
-            w.local().receiver.growth = growth;
+            if let Some(at) = growth {
+                grew(w, at);
+            }
         })
     };
-    let wrote = || grew(NOW - ms(800));
-    case(
-        "R1",
-        "settling",
-        "",
-        "ZooKeeper is back: 1 s + 2 × 1.2 s for the primary",
-        back_since(3300, Growth::default()),
-    );
-    case("R2", "agent_lost", "Members", "and no more", back_since(3400, Growth::default()));
-    case("R1", "settling", "", "the primary keeps sending: it gets the full lease TTL", back_since(9900, wrote()));
-    case("R2", "agent_lost", "Members", "and no more than the lease TTL", back_since(10_000, wrote()));
+    let wrote = Some(NOW - ms(800));
+    case("R1", "settling", "", "ZooKeeper is back: 1 s + 2 × 1.2 s for the primary", back_since(3300, None));
+    case("R2", "agent_lost", "Members", "and no more", back_since(3400, None));
+    case("R1", "settling", "", "the primary keeps sending: it gets the full lease TTL", back_since(9900, wrote));
+    case("R2", "agent_lost", "Members", "and no more than the lease TTL", back_since(10_000, wrote));
 
     case("R15", "agent_lost", "FenceRemote", "the old primary is fenced before the IO thread stops", cut_off());
-    let answered = |failure| {
-        cut_off().with(move |w| {
+    let asked = || {
+        cut_off().with(|w| {
             w.step();
             w.now = NOW + ms(50);
-            w.view.server.remote_failure = failure;
         })
     };
-    case(
-        "R7",
-        "racing",
-        "StopIo",
-        "the old primary could not be fenced",
-        answered(failed(MysqlKind::FenceRemote, NOW + ms(40))),
-    );
-    case("R15", "agent_lost", "FenceRemote", "no answer yet", answered(None));
-    case("R7", "racing", "StopIo", "none at all", answered(None).with(|w| w.now = NOW + ms(900)));
+    case("R7", "racing", "StopIo", "the old primary could not be fenced", {
+        asked().with(|w| no_answer(w, MysqlKind::FenceRemote, NOW + ms(40)))
+    });
+    case("R15", "agent_lost", "FenceRemote", "no answer yet", asked());
+    case("R7", "racing", "StopIo", "none at all", asked().with(|w| w.now = NOW + ms(900)));
     let plain = cut_off().with(|w| w.lease().proof_ms = 0);
     case("R7", "racing", "StopIo", "without a failsafe it has fenced itself by then", plain);
 
     case("F7", "following", "", "unrenewed, not for long enough", unrenewed(ms(5699)));
     case("F10", "following", "Reach", "lease TTL minus the failsafe window and one check", unrenewed(ms(5700)));
     case("F7", "following", "", "the same without a failsafe", unrenewed(ms(5700)).with(|w| w.lease().proof_ms = 0));
-    let after_check = |growth: Option<u64>, silent: bool| {
+    // `growth` is the time since the last transaction arrived.
+    let after_check = |growth: u64, silent: bool| {
         unrenewed(ms(6000)).with(move |w| {
+            grew(w, NOW + ms(500) - ms(growth));
             w.step();
             w.now = NOW + ms(500);
             match silent {
-                true => w.view.server.failure = failed(MysqlKind::Reach, w.now),
-                false => w.view.server.success = success(MysqlKind::Reach, w.now),
+                true => no_answer(w, MysqlKind::Reach, w.now),
+                false => w.succeeded(MysqlKind::Reach, w.now),
             }
-            w.local().receiver.growth = growth.map(|age| grew(w.now - ms(age))).unwrap_or_default();
         })
     };
-    case("F10", "frozen_early", "StopIo", "its server does not answer", after_check(Some(1000), true));
-    case("F10", "following", "", "a lost packet is no silence while something comes", after_check(Some(999), true));
-    case(
-        "F7",
-        "following",
-        "",
-        "the primary's server answers: the IO thread keeps running",
-        after_check(Some(5000), false),
-    );
-    let again = after_check(Some(5000), false).with(|w| w.now = NOW + ms(1000));
+    case("F10", "frozen_early", "StopIo", "its server does not answer", after_check(1000, true));
+    case("F10", "following", "", "a lost packet is no silence while something comes", after_check(999, true));
+    case("F7", "following", "", "the primary's server answers: the IO thread keeps running", after_check(5000, false));
+    let again = after_check(5000, false).with(|w| w.now = NOW + ms(1000));
     case("F10", "following", "Reach", "and is checked again", again);
-    let frozen = after_check(Some(1000), true).with(|w| {
+    let frozen = after_check(1000, true).with(|w| {
         w.step();
         w.channel().io = IoThread::No;
     });
@@ -271,13 +263,12 @@ fn the_others(case: Add<'_>) {
         w.view.snapshot.complete = false;
     };
     case("F11", "following", "Reach", "the same as it loses ZooKeeper too", unrenewed(ms(5700)).with(blind));
-    case("F11", "following", "Reach", "one failed check is not enough", after_check(Some(5000), true).with(blind));
+    case("F11", "following", "Reach", "one failed check is not enough", after_check(5000, true).with(blind));
     let twice = |growth: u64| {
-        after_check(Some(growth), true).with(blind).with(move |w| {
+        after_check(growth - 400, true).with(blind).with(move |w| {
             w.step();
             w.now = NOW + ms(900);
-            w.view.server.failure = failed(MysqlKind::Reach, w.now);
-            w.local().receiver.growth = grew(w.now - ms(growth));
+            no_answer(w, MysqlKind::Reach, w.now);
         })
     };
     case("F11", "following", "", "two, while something came lately", twice(1999));
@@ -289,13 +280,12 @@ fn the_others(case: Add<'_>) {
         }
     };
     case("F10", "following", "Reach", "after a gap, one check is not enough", {
-        after_check(Some(5000), true).with(broken_off)
+        after_check(5000, true).with(broken_off)
     });
-    let checked_twice = after_check(Some(5000), true).with(broken_off).with(|w| {
+    let checked_twice = after_check(5000, true).with(broken_off).with(|w| {
         w.step();
         w.now = NOW + ms(900);
-        w.view.server.failure = failed(MysqlKind::Reach, w.now);
-        w.local().receiver.growth = grew(w.now - ms(5000));
+        no_answer(w, MysqlKind::Reach, w.now);
     });
     case("F10", "frozen_early", "StopIo", "two are", checked_twice);
     let stopped = twice(2000).with(|w| {
@@ -305,13 +295,13 @@ fn the_others(case: Add<'_>) {
     case("F11", "frozen_early", "", "the IO thread stays stopped", stopped.clone());
     let over = |w: &mut World| {
         w.now = NOW + ms(4000);
-        w.view.server.failure = None;
+        w.view.server.actions = Default::default();
     };
     case("F11", "frozen_early", "Reach", "and keeps checking after the lease expires", stopped.clone().with(over));
     let back = stopped.with(over).with(|w| {
         w.step();
         w.now = w.now + ms(100);
-        w.view.server.success = success(MysqlKind::Reach, w.now);
+        w.succeeded(MysqlKind::Reach, w.now);
     });
     case("F11", "following", "Follow", "the primary answers again: replicates, with or without ZooKeeper", back);
     case("F11", "frozen_early", "", "stopped during a session: waits for a new session", frozen.clone().with(blind));
@@ -320,16 +310,18 @@ fn the_others(case: Add<'_>) {
     let not_yet = |w: &mut World| w.view.config.instance = "another".into();
     case("S5", "no_zookeeper", "", "nor before its name is taken", unrenewed(ms(6000)).with(blind).with(not_yet));
     let cooling = unrenewed(ms(6000)).with(|w| {
-        let opened = w.local().epochs.opened.as_mut().unwrap();
-        (opened.failover, opened.at) = (true, NOW);
+        w.restart_with(|files| {
+            let opened = files.opened_epoch.as_mut().unwrap();
+            (opened.failover, opened.at) = (true, NOW);
+        });
     });
     case("F7", "following", "", "no IO thread stops before a candidate may lead", cooling);
 
     // The old lease has expired, but the failsafe window has not.
-    let waiting = promoted().with(|w| {
-        w.not_released();
-        let claim = w.election().claim.as_mut().unwrap();
-        (claim.wait_until, claim.lease_over) = (NOW + ms(3000), NOW - ms(1));
+    let waiting = promoted_after(|w| {
+        (w.lease().released, w.lease().proof_ms) = (false, 4000);
+        first_seen(w, NOW - T - ms(1));
+        (w.vote(1).frozen_ms, w.vote(2).frozen_ms) = (1000, 1000);
     });
     case(
         "P4",
@@ -338,7 +330,8 @@ fn the_others(case: Add<'_>) {
         "waits for the failsafe window, and requests the proof that ends the wait",
         waiting.clone(),
     );
-    let proven = |begun| waiting.clone().with(move |w| w.view.server.fenced_remote = Some((uuid("db3"), begun)));
+    let proven =
+        |begun| waiting.clone().with(move |w| w.view.server.actions.fenced_remote = Some((uuid("db3"), begun)));
     case("P7", "opening", "", "proven read-only, begun after its lease was over", proven(NOW));
     case(
         "P4",
@@ -347,7 +340,7 @@ fn the_others(case: Add<'_>) {
         "started earlier: writes may have been enabled again",
         proven(NOW - ms(2)),
     );
-    let foreign = waiting.clone().with(|w| w.view.server.fenced_remote = Some((uuid("db2"), NOW)));
+    let foreign = waiting.clone().with(|w| w.view.server.actions.fenced_remote = Some((uuid("db2"), NOW)));
     case("P4", "waiting_old_lease", "FenceRemote", "another server than the last writer's", foreign);
 }
 
@@ -385,8 +378,8 @@ fn waits(change: impl FnOnce(&mut World)) -> Duration {
         first_seen(w, NOW - T);
     });
     change(&mut world);
-    assert_eq!(names(&world.step()), ["Claim"]);
-    world.election().claim.as_ref().unwrap().wait_until.until(NOW)
+    let claim = world.step();
+    wait_after_claim(world, &claim)
 }
 
 #[test]
@@ -449,10 +442,25 @@ fn frozen_since(readings: &[Reading]) -> Option<Moment> {
         world.now = NOW + ms(*at);
         world.view.server.facts.as_mut().unwrap().1 = world.now;
         world.channel().io = *io;
-        world.view.server.success = done.and_then(|(kind, at)| success(kind, NOW + ms(at)));
+        if let Some((kind, at)) = done {
+            world.succeeded(*kind, NOW + ms(*at));
+        }
         world.step();
     }
-    world.local().receiver.io_stop.since.as_ref().map(|(since, _)| *since)
+    stopped_since(&world)
+}
+
+/// Returns since when db2's IO thread is stopped according to the vote that it would cast a second from now.
+fn stopped_since(world: &World) -> Option<Moment> {
+    let mut voter = world.clone();
+    voter.view.snapshot = vacant().view.snapshot;
+    voter.wait(ms(1000));
+    let stopped_for = write(&voter.step()).ops.iter().find_map(|op| match op {
+        Op::Create(Path::NewLock, Record::Vote(vote)) => Some(ms(vote.frozen_ms)),
+        _ => None,
+    });
+    let stopped_for = stopped_for.expect("a vote");
+    (!stopped_for.is_zero()).then(|| voter.now - stopped_for)
 }
 
 #[test]
@@ -475,25 +483,29 @@ fn stop_time_counts_only_after_every_possible_io_thread_start() {
 fn stop_time_resets_before_an_action_that_may_start_the_io_thread() {
     let mut world = replica().with(|w| {
         w.channel().io = IoThread::No;
-        w.local().receiver.io_stop = IoStop { since: Some((NOW - T, "db2/1".into())), last_running: None };
+        w.succeeded(MysqlKind::StopIo, NOW - T);
     });
+    assert_eq!(stopped_since(&world), Some(NOW - T));
     let decision = world.step();
     assert!(matches!(names(&decision).as_slice(), [only] if only == "Follow"), "{decision:?}");
-    assert_eq!(world.local().receiver.io_stop, IoStop { since: None, last_running: Some(NOW) });
+    assert_eq!(stopped_since(&world), None);
+    for (stop, expected) in [(NOW, None), (NOW + ms(1), Some(NOW + ms(1)))] {
+        world.succeeded(MysqlKind::StopIo, stop);
+        assert_eq!(stopped_since(&world), expected, "only a stop after that decision counts");
+    }
 }
 
 #[test]
 fn new_incarnation_needs_its_own_io_thread_stop() {
     let mut world = cut_off().with(|w| {
         w.channel().io = IoThread::No;
-        w.local().receiver.io_stop = IoStop { since: Some((NOW - T, "db2/1".into())), last_running: None };
-        w.view.server.success = success(MysqlKind::StopIo, NOW - T);
+        w.succeeded(MysqlKind::StopIo, NOW - T);
     });
     world.step();
-    assert_eq!(world.local().receiver.io_stop.since.as_ref().map(|(since, _)| *since), Some(NOW - T));
+    assert_eq!(stopped_since(&world), Some(NOW - T));
     world.facts().incarnation = "db2/2".into();
     world.step();
-    assert_eq!(world.local().receiver.io_stop.since, None);
+    assert_eq!(stopped_since(&world), None);
 }
 
 #[test]

@@ -6,11 +6,13 @@ use mysql_ha_agent::model::action::{MysqlAction, Op, Path};
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, MemberState, Progress, SwitchoverRequest};
-use mysql_ha_agent::model::server::{Enabling, Health, Process};
+use mysql_ha_agent::model::results::Enabling;
+use mysql_ha_agent::model::server::{Health, Process};
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::unit::{Termination, Terminator};
 use support::world::{
-    NOW, T, World, asked, gtids, led_away, master, primary, replica, request, seen, switch, vacant, voted, write,
+    NOW, T, World, asked, disabling_writes, gtids, led_away, master, primary, replica, request, seen, switching,
+    vacant, voted, write,
 };
 
 use super::scenarios::Add;
@@ -24,9 +26,8 @@ fn read_at(world: &mut World, age: Duration) {
 /// db2 was writable, and its fence completed at `NOW`.
 fn voter_of_before_the_fence() -> World {
     vacant().with(|w| {
-        w.local().opened_incarnation = Some("db2/1".into());
-        w.view.server.fenced = Some(Reason::LeaseLost);
-        w.view.server.fenced_at = Some(NOW);
+        w.restart_with(|files| files.opened_incarnation = Some("db2/1".into()));
+        w.view.server.fence_returned(Reason::LeaseLost, NOW);
     })
 }
 
@@ -45,16 +46,14 @@ fn readings(case: Add<'_>) {
         voter_of_before_the_fence().with(|w| {
             w.step();
             w.now = NOW + MOMENT;
-            w.view.server.fenced_at = Some(w.now);
+            w.view.server.fence_returned(Reason::LeaseLost, w.now);
         })
     });
     case("R8", "racing", "Vote", "the same, read again", voter_of_before_the_fence());
     let closed = |fenced_at| {
-        asked().with(|w| {
-            w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
+        disabling_writes().with(|w| {
             w.facts().super_read_only = true;
-            w.view.server.fenced = Some(Reason::Switchover);
-            w.view.server.fenced_at = Some(fenced_at);
+            w.view.server.fence_returned(Reason::Switchover, fenced_at);
         })
     };
     case("W2", "switchover", "Close", "read-only by a fence, the final set read before", closed(NOW + MOMENT));
@@ -64,15 +63,14 @@ fn readings(case: Add<'_>) {
             w.view.server.health = Health::Failed { since: NOW - Duration::from_secs(1), why: "no answer".into() };
             read_at(w, Duration::from_secs(5));
             w.facts().super_read_only = true;
-            w.view.server.fenced = Some(Reason::MysqlSilent);
-            w.view.server.fenced_at = Some(NOW);
+            w.view.server.fence_returned(Reason::MysqlSilent, NOW);
         })
     });
     case("P3", "mysql_silent", "Fence", "silent, and the guard has begun to fence it: that proves nothing", {
         primary().with(|w| {
             w.view.server.health = Health::Failed { since: NOW - Duration::from_secs(1), why: "no answer".into() };
             w.facts().super_read_only = true;
-            w.view.server.fence_begun = Some(w.now);
+            w.view.server.fence.begin(None, w.now);
         })
     });
 }
@@ -91,7 +89,7 @@ fn not_manually(case: Add<'_>) {
     case("P6", "opening", "Open", "a fence of ours has begun: its first rungs are not an operator's", {
         primary().with(|w| {
             w.facts().super_read_only = true;
-            w.view.server.fence_begun = Some(w.now);
+            w.view.server.fence.begin(None, w.now);
         })
     });
     case("P6", "opening", "Open", "read-only for a switchover whose agent died while the statement waited", {
@@ -103,7 +101,7 @@ fn not_manually(case: Add<'_>) {
     let opened = |ago: u64| {
         primary().with(|w| {
             w.facts().super_read_only = true;
-            w.view.server.opened = Some(NOW - Duration::from_secs(ago));
+            w.view.server.actions.opened = Some(NOW - Duration::from_secs(ago));
         })
     };
     case(
@@ -136,7 +134,7 @@ fn not_manually(case: Add<'_>) {
 /// Transitional states: a vote that waits for a running action, a refused login after a restart, and a new epoch.
 fn not_settled(case: Add<'_>) {
     case("R7", "racing", "StopIo", "an action that is to acknowledge is under way: it starts the IO thread last", {
-        vacant().with(|w| w.view.server.enabling = Enabling::UnderWay)
+        vacant().with(|w| w.view.server.actions.enabling = Enabling::UnderWay)
     });
     let refused = || {
         primary().with(|w| {
@@ -165,7 +163,7 @@ fn back_as_a_replica(case: Add<'_>) {
         replica().with(|w| {
             w.channel().io = IoThread::No;
             w.channel().source = "db3:3306".into();
-            w.local().opened_incarnation = Some("db2/1".into());
+            w.restart_with(|files| files.opened_incarnation = Some("db2/1".into()));
         })
     };
     case(
@@ -176,7 +174,7 @@ fn back_as_a_replica(case: Add<'_>) {
         was_writable(),
     );
     case("F5", "repointing", "Follow", "the same, fenced", {
-        was_writable().with(|w| w.view.server.fenced = Some(Reason::LeaseLost))
+        was_writable().with(|w| w.restore_fence(Reason::LeaseLost))
     });
     case("F5", "repointing", "Follow", "the same, mysqld was restarted", {
         was_writable().with(|w| w.facts().incarnation = "db2/2".into())
@@ -186,22 +184,20 @@ fn back_as_a_replica(case: Add<'_>) {
 /// A switchover was requested while the primary became read-only for another reason.
 fn left_over(case: Add<'_>) {
     let manual = |w: &mut World| {
-        w.local().switchover.switch = Some(switch(None));
         w.topology().primary = None;
         w.topology().reason = Reason::ReadOnlyByHand;
         w.topology().members.get_mut("db1").unwrap().state = MemberState::Read;
     };
     case("P6", "opening", "Open", "a switchover is requested, but the server has been fenced", {
-        asked().with(manual).with(|w| {
+        switching().with(manual).with(|w| {
             w.facts().super_read_only = true;
-            w.view.server.fenced = Some(Reason::LeaseLost);
+            w.restore_fence(Reason::LeaseLost);
         })
     });
     case("W1", "switchover_refused", "Progress", "named again long after it was asked for", {
         asked().with(|w| {
             let age = Duration::from_millis(request(Progress::Requested).timeout_ms);
             w.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, age));
-            w.local().switchover.switch = None;
             w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW + MOMENT;
         })
     });
@@ -279,7 +275,7 @@ fn lease_is_not_released_while_writes_are_being_enabled() {
     for (rule, cause) in causes {
         let mut world = primary().with(cause).with(|w| {
             w.facts().super_read_only = true;
-            w.view.server.fenced = Some(Reason::Fenced);
+            w.restore_fence(Reason::Fenced);
         });
         assert!(releases(&world, rule), "{rule}");
         let open = MysqlAction::Open { not_after: NOW + Duration::from_secs(8), acknowledgements: 1 };

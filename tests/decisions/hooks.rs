@@ -7,7 +7,8 @@ use mysql_ha_agent::core::hooks::events::{Call, Event, HookTracker};
 use mysql_ha_agent::core::hooks::pre_promote::HOOK_RETRY_INTERVAL;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{MemberState, PrePromoteRecord, Progress};
-use mysql_ha_agent::model::server::{Answer, HookRun, Process};
+use mysql_ha_agent::model::results::{Answer, HookRun};
+use mysql_ha_agent::model::server::Process;
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Moment;
 use support::world::{
@@ -25,7 +26,7 @@ fn hook_ran(occasion: &str, answer: Option<Answer>) -> impl FnOnce(&mut World) {
     let asked = HookRun { occasion: occasion.into(), at: NOW, answer: answer.map(|answer| (answer, NOW)) };
     |world| {
         with_hook(world);
-        world.view.server.asked = Some(asked);
+        world.view.server.actions.pre_promote = Some(asked);
     }
 }
 
@@ -165,7 +166,9 @@ fn primary_runs_post_promote_and_post_demote() {
     // An agent restart does not rerun the hook.
     assert_eq!(hook_call(&mut HookTracker::new(tracker.term()), &mut world), None);
     // A fence undid the hook's work. The hook reruns once the server is writable again in the same epoch.
-    world.view.server.fenced_at = Some(NOW);
+    world.view.server.fence_returned(Reason::LeaseLost, NOW);
+    world.view.server.fence.lift(NOW);
+    (world.facts().read_only, world.facts().super_read_only) = (false, false);
     assert_eq!(hook_call(&mut tracker, &mut world).map(|call| call.event), Some(Event::PostPromote));
     // Read-only under a valid lease is no demotion. It may be manual, or a switchover that can still roll back.
     world.facts().super_read_only = true;

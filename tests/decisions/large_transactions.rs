@@ -69,7 +69,7 @@ fn fetch_stops_when_it_is_unneeded_or_unsafe() {
     stops("another voter leads", |w| *w = w.clone().lock(0, "db1", 9));
     stops("wrong source", |w| w.channel().source = address("db1"));
     stops("semi-sync is on", |w| w.facts().semi_sync.replica.as_mut().unwrap().enabled = true);
-    stops("the agent restarted", |w| w.leave_role());
+    stops("the agent restarted", World::restart_agent);
     stops("the source was promoted", |w| {
         w.view.snapshot.master = Node::Present(seen(master("db3", 7), 3, Duration::ZERO));
         w.lease().released = false;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use mysql_ha_agent::core::context::Context;
-use mysql_ha_agent::core::primary::Primary;
 use mysql_ha_agent::core::readiness::{Ages, ExpectedVotes, best_candidate, forecast};
 use mysql_ha_agent::core::report::status::{Status, status};
 use mysql_ha_agent::model::action::{Action, MysqlAction, MysqlKind, Op, Record};
@@ -16,7 +15,7 @@ use mysql_ha_agent::model::rejoin::Policy;
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
 use support::world::{
-    NOW, T, World, address, asked, failure, handed_over, primary, replica, request, seen, unadopted, uuid, vacant,
+    NOW, T, World, address, asked, handed_over, primary, promoted, replica, request, seen, unadopted, uuid, vacant,
     write,
 };
 
@@ -211,7 +210,7 @@ fn cascade_stays_on_the_primary_if_the_change_of_source_fails() {
     let mut world = direct();
     for _ in 0..3 {
         assert_eq!(next_source(&mut world), Some(address("db3")));
-        world.view.server.failure = failure(MysqlKind::Follow, "no route to db3", world.now, false);
+        world.failed(MysqlKind::Follow, "no route to db3", world.now, false);
         for seconds in [1, 29] {
             wait(&mut world, seconds);
             let outcome = world.step().outcome;
@@ -316,8 +315,7 @@ fn absent_non_sync_replica_stays_out_of_later_sync_sets() {
 
 #[test]
 fn new_primary_with_only_non_sync_replicas_degrades_at_once() {
-    let mut world = primary().with(|w| ["db2", "db3"].into_iter().for_each(|name| leave(w, name)));
-    *world.primary_state() = Primary::promoted();
+    let mut world = promoted().published().with(|w| ["db2", "db3"].into_iter().for_each(|name| leave(w, name)));
     assert!(next_topology(&mut world).durability.degraded);
 }
 

@@ -13,8 +13,7 @@ use mysql_ha_agent::model::server::{Health, Process};
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Wall;
 use support::world::{
-    NOW, T, VERSION, World, failure, gtids, names, primary, promoted, replica, request, seen, success, unadopted,
-    vacant, voted, write,
+    NOW, T, VERSION, World, gtids, names, primary, promoted, replica, request, seen, unadopted, vacant, voted, write,
 };
 
 use super::scenarios::Add;
@@ -53,7 +52,8 @@ fn request_promotion(world: &mut World, to: &str, force: bool) {
 }
 
 fn failover_seen(world: &mut World, age: Duration) {
-    world.local().epochs.opened = Some(OpenedEpoch { epoch: 7, primary: "db1".into(), at: NOW - age, failover: true });
+    let opened = OpenedEpoch { epoch: 7, primary: "db1".into(), at: NOW - age, failover: true };
+    world.restart_with(|files| files.opened_epoch = Some(opened));
 }
 
 fn mysqld_exited(world: &mut World) {
@@ -65,7 +65,7 @@ fn mysqld_exited(world: &mut World) {
 fn fenced() -> World {
     primary().with(|w| {
         w.view.server.manually_fenced = true;
-        w.view.server.fenced = Some(Reason::FencedByHand);
+        w.restore_fence(Reason::FencedByHand);
         w.facts().super_read_only = true;
     })
 }
@@ -131,8 +131,7 @@ fn manual(case: Add<'_>) {
         lost().with(manual).with(|w| {
             w.topology().last_writer = Some("db2".into());
             w.lease().name = "db2".into();
-            w.local().opened_incarnation = Some("db2/1".into());
-            w.view.server.fenced = None;
+            w.restart_with(|files| files.opened_incarnation = Some("db2/1".into()));
         })
     });
     case("P2", "not_automatic", "Members", "manual, mysqld exited: keeps the role, and clears the primary", {
@@ -173,7 +172,7 @@ fn cooldown(case: Add<'_>) {
     case("R8", "racing", "Vote", "the observed promotion was not a failover", {
         lost().with(|w| {
             failover_seen(w, secs(10));
-            w.local().epochs.opened.as_mut().unwrap().failover = false;
+            w.restart_with(|files| files.opened_epoch.as_mut().unwrap().failover = false);
         })
     });
     case(
@@ -181,7 +180,7 @@ fn cooldown(case: Add<'_>) {
         "not_automatic",
         "",
         "started while no server is writable: counts from now",
-        lost().with(|w| w.local().epochs.opened = None),
+        lost().with(|w| w.restart_with(|files| files.opened_epoch = None)),
     );
     case("R8", "racing", "Vote", "a manual promotion does not wait", {
         lost().with(|w| {
@@ -203,7 +202,7 @@ fn cooldown(case: Add<'_>) {
     });
     case("R8", "racing", "Vote", "a winner lost before it was published is replaced at once", {
         vacant().with(|w| {
-            w.local().epochs.opened.as_mut().unwrap().epoch = 6;
+            w.restart_with(|files| files.opened_epoch.as_mut().unwrap().epoch = 6);
             w.lease().name = "db3".into();
         })
     });
@@ -271,7 +270,7 @@ fn pauses(case: Add<'_>) {
             past_pause(w);
             request_promotion(w, "db2", false);
             w.step();
-            w.view.server.success = success(MysqlKind::FenceRemote, NOW);
+            w.succeeded(MysqlKind::FenceRemote, NOW);
         })
     });
     case("R14", "promoted_by_hand", "Claim", "proven read-only and proven again later", {
@@ -280,14 +279,14 @@ fn pauses(case: Add<'_>) {
             request_promotion(w, "db2", false);
             w.step();
             w.now = NOW + OPEN_WITHIN;
-            w.view.server.success = success(MysqlKind::FenceRemote, w.now);
+            w.succeeded(MysqlKind::FenceRemote, w.now);
         })
     });
     case("O8", "paused", "", "the old primary is unreachable: not promoted", {
         voted().with(|w| {
             past_pause(w);
             request_promotion(w, "db2", false);
-            w.view.server.remote_failure = failure(MysqlKind::FenceRemote, "no route", NOW, false);
+            w.failed(MysqlKind::FenceRemote, "no route", NOW, false);
         })
     });
 }
@@ -306,7 +305,7 @@ fn fences(case: Add<'_>) {
     case("O3", "fenced_by_hand", "Release", "promoted but still read-only: steps down without enabling writes", {
         promoted().with(|w| {
             w.view.server.manually_fenced = true;
-            w.view.server.fenced = Some(Reason::FencedByHand);
+            w.restore_fence(Reason::FencedByHand);
         })
     });
     case(
@@ -344,7 +343,7 @@ fn fences(case: Add<'_>) {
 /// An operator made the primary read-only. Its agent fenced it for a promotion that then did not happen.
 fn manually_closed(case: Add<'_>) {
     let closed = |w: &mut World| {
-        w.view.server.fenced = Some(Reason::ReadOnlyByHand);
+        w.restore_fence(Reason::ReadOnlyByHand);
         w.facts().offline_mode = true;
         w.facts().super_read_only = true;
     };
@@ -367,8 +366,8 @@ fn manually_closed(case: Add<'_>) {
     case("P6", "read_only_by_hand", "", "the request expired before the lease was released: stays read-only", lapsed());
     case("P6", "read_only_by_hand", "", "the same, and the fence has not returned yet", {
         lapsed().with(|w| {
-            w.view.server.fenced = None;
-            w.view.server.fence_begins_for(Reason::ReadOnlyByHand, NOW);
+            w.view.server.fence.lift(NOW);
+            w.view.server.fence.begin(Some(Reason::ReadOnlyByHand), NOW);
         })
     });
 }
@@ -457,8 +456,16 @@ fn history_lists_the_loss_of_a_forced_promotion() {
         w.lease().watermark = gtids(20);
         w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
     });
+    let claim = world.step();
+    world.commit(&claim);
     world.step();
-    assert_eq!(world.election().claim.as_ref().unwrap().expected, gtids(20));
+    world.topology().primary = Some("db2".into());
+    (world.facts().read_only, world.facts().super_read_only) = (false, false);
+    let lost = write(&world.step()).ops.iter().find_map(|op| match op {
+        Op::Create(Path::History(_), Record::History(history)) => Some(history.lost.clone()),
+        _ => None,
+    });
+    assert_eq!(lost, Some(gtids(20).subtract(&gtids(9))));
 }
 
 #[test]
@@ -516,11 +523,11 @@ fn only_failovers_to_another_server_count() {
     ] {
         let mut world = replica().with(|w| {
             w.topology().reason = reason;
-            w.local().epochs.opened =
-                Some(OpenedEpoch { epoch: 6, primary: primary_before.into(), at: NOW - T, failover: false });
+            let opened = OpenedEpoch { epoch: 6, primary: primary_before.into(), at: NOW - T, failover: false };
+            w.restart_with(|files| files.opened_epoch = Some(opened));
         });
         world.step();
-        let observed = world.local().epochs.opened.clone().unwrap();
+        let observed = world.controller.persisted().opened_epoch.unwrap();
         assert_eq!((observed.epoch, observed.at, observed.failover), (7, NOW, counts), "{reason}");
     }
 }

@@ -4,7 +4,7 @@ use mysql_ha_agent::core::decision::Decision;
 use mysql_ha_agent::model::action::{Action, MysqlAction, MysqlKind};
 use mysql_ha_agent::model::facts::{SemiSync, SemiSyncReplica};
 use mysql_ha_agent::model::records::{DurabilityMode, Ineligibility, IneligibleKind};
-use support::world::{World, failure, names, primary, replica};
+use support::world::{World, names, primary, replica};
 
 use super::eligibility::later;
 
@@ -24,7 +24,7 @@ fn without() -> World {
 /// Fails the load. `touched` is false if another session's lock prevented the attempt.
 fn fails(world: &mut World, touched: bool) {
     let why = "no such library";
-    world.view.server.failure = failure(MysqlKind::LoadSemiSync, why, world.now, touched);
+    world.failed(MysqlKind::LoadSemiSync, why, world.now, touched);
 }
 
 #[test]

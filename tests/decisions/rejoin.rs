@@ -15,7 +15,7 @@ use mysql_ha_agent::model::rejoin::{
 use mysql_ha_agent::model::server::{Examined, Health, Process, Verdict};
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
-use support::world::{NOW, World, address, failure, gtids, names, primary, replica, success, uuid, vacant};
+use support::world::{NOW, World, address, gtids, names, primary, replica, uuid, vacant};
 
 use super::scenarios::Add;
 
@@ -34,7 +34,7 @@ fn rejoin_fails_with_a_reason_if_the_primary_refuses_the_login() {
         }
     };
     later(&mut world, 2);
-    world.view.server.success = success(MysqlKind::Follow, world.now);
+    world.succeeded(MysqlKind::Follow, world.now);
     (world.channel().io, world.channel().io_error) = (IoThread::Connecting, locked.into());
     let decision = world.step();
     assert_eq!(decision.rule, "C3");
@@ -247,20 +247,14 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "requested without a clone",
         asked(false).with(|world| world.channel().io = IoThread::No),
     );
-    case(
-        "C3",
-        "following",
-        "Rejoined",
-        "follows",
-        asked(false).with(|world| world.view.server.success = success(MysqlKind::Follow, NOW)),
-    );
+    case("C3", "following", "Rejoined", "follows", asked(false).with(|world| world.succeeded(MysqlKind::Follow, NOW)));
     case(
         "C3",
         "diverged",
         "Rejoined",
         "requested, but needs a clone",
         asked(false).with(|world| {
-            world.view.server.success = success(MysqlKind::Follow, NOW);
+            world.succeeded(MysqlKind::Follow, NOW);
             diverge(world, false);
         }),
     );
@@ -277,7 +271,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "",
         "requested, and the errant transactions are not analysed yet",
         asked(false).with(|world| {
-            world.view.server.success = success(MysqlKind::Follow, NOW);
+            world.succeeded(MysqlKind::Follow, NOW);
             world.view.server.errant = gtids(3);
         }),
     );
@@ -447,8 +441,11 @@ fn policy_never_discards_the_only_copy() {
             (world.view.server.errant, world.view.server.examined) = (gtids(2), known);
         });
         change(&mut world);
-        world.step();
-        world.local().diverged.as_mut().expect("F4 recorded the divergence").reported = true;
+        // The incident waits 10 s for the scan.
+        if world.view.server.examined.is_none() {
+            world.step_at(NOW - SECOND * 11, |_| {});
+        }
+        assert!(names(&world.step()).contains(&"Incident".to_owned()), "F4 must report the divergence");
         let decision = world.step();
         (from(&decision).is_some(), decision.outcome.detail)
     };
@@ -567,7 +564,7 @@ fn restored_backup_is_not_discarded_automatically() {
 fn clone_unknown_to_a_restarted_mysqld_is_not_awaited() {
     let mut world = ready();
     assert!(from(&world.step()).is_some());
-    world.view.server.success = success(MysqlKind::Clone, NOW);
+    world.succeeded(MysqlKind::Clone, NOW);
     world.view.server.clone_record = Some(CloneRecord { before: None, ..copy(1) });
     let silent = |incarnation: &str| {
         Some(CloneProgress { incarnation: incarnation.into(), status: CloneStatus::default(), grew: NOW })
@@ -599,7 +596,7 @@ fn starting_clone_is_not_interrupted() {
     );
     // The action failed and left the data intact.
     let why = "access denied".to_owned();
-    world.view.server.failure = failure(MysqlKind::Clone, why, world.now, true);
+    world.failed(MysqlKind::Clone, why, world.now, true);
     assert_eq!(world.step().rule, "S4", "the server is writable after the clone returned");
     world.facts().super_read_only = true;
     let mut earlier = progress_in(CloneState::None);
@@ -671,7 +668,7 @@ fn manual_policy_holds_only_returning_servers() {
     assert_eq!(
         moved(|world| {
             world.facts().channel = None;
-            world.view.server.fenced = Some(Reason::Switchover);
+            world.view.server.fence.complete_for_switchover();
         }),
         "F5"
     );
@@ -729,13 +726,14 @@ fn errant_heartbeats_are_published_before_they_are_reconciled() {
 fn failed_heartbeat_reconciliation_is_retried() {
     let mut world = returned().with(|world| diverge(world, true));
     assert_eq!(names(&world.step()), ["ReconcileHeartbeats", "Incident"]);
-    world.view.server.failure = failure(MysqlKind::ReconcileHeartbeats, "no answer", NOW, true);
+    world.failed(MysqlKind::ReconcileHeartbeats, "no answer", NOW, true);
     let rests = world.step();
     assert_eq!((rests.rule, names(&rests)), ("F16", Vec::new()));
     assert!(rests.outcome.detail.contains("no answer"), "{}", rests.outcome.detail);
     let mut asked = world.clone();
     asked.view.server.rejoin = Some(request(false));
-    asked.view.server.success = success(MysqlKind::Follow, NOW);
+    asked.succeeded(MysqlKind::Follow, NOW);
+    asked.failed(MysqlKind::ReconcileHeartbeats, "no answer", NOW, true);
     assert_eq!(asked.step().rule, "C3");
     // Retry soon: with two servers, the primary's commits are waiting for this one.
     world.now = NOW + SECOND;

@@ -76,7 +76,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     // An IO thread that the agent stopped is not a fault, and restarts immediately.
     let frozen = |w: &mut World| {
         w.channel().io = IoThread::No;
-        w.local().receiver.io_stop.since = Some((NOW + Duration::from_secs(1), w.facts().incarnation.clone()));
+        w.succeeded(MysqlKind::StopIo, NOW + Duration::from_secs(1));
         later(w, Duration::from_secs(2));
     };
     case("F5", "repointing", "Follow", "its IO thread was stopped by us", ran().with(frozen));
@@ -108,7 +108,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "read_only_by_hand",
         "Release",
         "the same, and proven",
-        primary().with(promoted).with(|w| w.view.server.fenced = Some(Reason::ReadOnlyByHand)),
+        primary().with(promoted).with(|w| w.restore_fence(Reason::ReadOnlyByHand)),
     );
 }
 
@@ -214,8 +214,7 @@ fn cleanly_stopped_thread_gets_a_grace_period() {
     // The agent died while it turned the old primary into a replica.
     let half_way = |w: &mut World| {
         w.channel().sql_running = false;
-        w.leave_role();
-        w.local().opened_incarnation = Some("db2/1".into());
+        w.restart_with(|files| files.opened_incarnation = Some("db2/1".into()));
     };
     assert_eq!(first(half_way), Duration::from_secs(2));
     assert_eq!(first(|w| w.channel().io = IoThread::No), Duration::from_secs(2));

@@ -246,10 +246,12 @@ fn attempts_back_off_are_recorded_and_give_up() {
     world.view.server.process = Process::Alive;
     world.view.server.health = Health::Healthy;
     world.step();
-    assert!(world.local().restart.is_some());
+    let has_given_up =
+        |world: &World| down(world.clone(), Terminator::Fence).step().outcome.detail.contains("repeated starts");
+    assert!(has_given_up(&world));
     later(&mut world, Duration::from_secs(61));
     world.step();
-    assert_eq!(world.local().restart, None);
+    assert!(!has_given_up(&world));
 }
 
 /// A unit that is in transition or was stopped manually is left alone (cases 1 and 2 in `core::recovery::restart`).

@@ -2,10 +2,6 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::adoption::Unadopted;
-use mysql_ha_agent::core::controller::State;
-use mysql_ha_agent::core::election::state::{Phase, Requeue};
-use mysql_ha_agent::core::switchover::state::Phase as SwitchoverPhase;
 use mysql_ha_agent::model::action::MysqlKind;
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::reason::Reason;
@@ -15,8 +11,9 @@ use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::model::view::LocalLease;
 use support::world::{
-    NOW, T, VERSION, World, asked, failure, gtids, handed_over, led_away, master, primary, promoted, replica, request,
-    seen, success, switch, unadopted, uuid, vacant, voted,
+    NOW, T, VERSION, World, asked, disabling_writes, gtids, handed_over, led_away, master, old_primary_unfenced,
+    primary, primary_since, promoted, promoted_over_lease, replica, request, seen, switching, switching_until,
+    unadopted, uuid, vacant, voted,
 };
 
 /// A state and its expected decision.
@@ -131,12 +128,7 @@ fn before_roles(case: Add<'_>) {
             w.view.server.process = Process::Started;
         }),
     );
-    let adopted = |since: Moment| {
-        primary().with(|w| {
-            w.view.lease = None;
-            *w.state() = State::Unadopted(Unadopted { adopting: Some(since) });
-        })
-    };
+    let adopted = |since: Moment| primary_since(since).with(|w| w.view.lease = None);
     case("S4", "adopted", "", "its adoption stands in ZooKeeper, and the answer to it is still to come", adopted(NOW));
     case("S4", "writable_without_lease", "Fence", "the same, and no answer comes", {
         adopted(NOW - Duration::from_secs(60))
@@ -309,7 +301,7 @@ fn holder(case: Add<'_>) {
     );
     case("P2", "mysql_down", "Release", "mysqld of the primary has exited", primary().with(exited));
     case("P2", "mysql_silent", "Release", "unresponsive, and killed by the fence", {
-        primary().with(exited).with(|w| w.view.server.fence_begins_for(Reason::MysqlSilent, NOW))
+        primary().with(exited).with(|w| w.view.server.fence.begin(Some(Reason::MysqlSilent), NOW))
     });
     case("P2", "fenced_by_hand", "Release", "killed by a manual fence", {
         primary().with(exited).with(|w| w.view.server.manually_fenced = true)
@@ -332,7 +324,7 @@ fn holder(case: Add<'_>) {
         primary().with(|w| {
             w.view.server.health = failed();
             w.facts().super_read_only = true;
-            w.view.server.fenced = Some(Reason::MysqlSilent);
+            w.restore_fence(Reason::MysqlSilent);
         }),
     );
     case(
@@ -357,41 +349,30 @@ fn holder(case: Add<'_>) {
         }),
     );
     case("P4", "waiting_old_lease", "FenceRemote", "claimed, the old lease may be in use", {
-        promoted().after_claim(Duration::from_secs(5))
+        promoted_over_lease(Duration::from_secs(5))
     });
     case(
         "P4",
         "waiting_old_lease",
         "FenceRemote",
         "claimed by a process that died: waits the full lease TTL",
-        promoted().with(|w| {
-            w.leave_role();
-        }),
+        promoted().with(World::restart_agent),
     );
     case(
         "P4",
         "waiting_old_lease",
         "FenceRemote",
         "the old lease has expired, and its server is not confirmed read-only",
-        {
-            promoted().with(|w| {
-                w.not_released();
-                w.local_lease().opened = true;
-            })
-        },
+        promoted_over_lease(Duration::ZERO).with(|w| w.local_lease().opened = true),
     );
     case("P4", "waiting_old_lease", "FenceRemote", "the same, and a person has asked for the promotion", {
-        promoted().with(|w| {
-            w.not_released();
+        promoted_over_lease(Duration::ZERO).with(|w| {
             w.topology().reason = Reason::PromotedByHand;
             w.local_lease().opened = true;
         })
     });
     let fencing = || {
-        let mut world = promoted().with(|w| {
-            w.not_released();
-            w.local_lease().opened = true;
-        });
+        let mut world = promoted_over_lease(Duration::ZERO).with(|w| w.local_lease().opened = true);
         world.step();
         world
     };
@@ -402,7 +383,7 @@ fn holder(case: Add<'_>) {
         "opening",
         "Open",
         "fenced over the network",
-        fencing().with(|w| w.view.server.success = success(MysqlKind::FenceRemote, NOW)),
+        fencing().with(|w| w.succeeded(MysqlKind::FenceRemote, NOW)),
     );
     case(
         "P7",
@@ -430,13 +411,14 @@ fn holder(case: Add<'_>) {
         primary().with(|w| {
             w.facts().super_read_only = true;
             w.facts().uptime = Some(Duration::from_secs(seconds));
-            w.view.server.lifted = Some(NOW - Duration::from_secs(60));
+            w.view.server.fence.lift(NOW - Duration::from_secs(60));
         })
     };
     case("P6", "opening", "Open", "fenced over the network just as ZooKeeper returned", {
         primary().with(|w| {
+            w.step_at(NOW - Duration::from_secs(1), |past| past.view = super::failsafe::outage().view);
+            w.step_at(NOW - Duration::from_secs(1), |_| {});
             w.facts().super_read_only = true;
-            w.local().failsafe.resumed = Some(NOW - Duration::from_secs(1));
         })
     });
     case("P6", "opening", "Open", "mysqld was restarted, and its process is not known", without_process(2));
@@ -463,7 +445,7 @@ fn holder(case: Add<'_>) {
         "read-only by a fence of ours",
         primary().with(|w| {
             w.facts().super_read_only = true;
-            w.view.server.fenced = Some(Reason::LeaseLost);
+            w.restore_fence(Reason::LeaseLost);
         }),
     );
     case(
@@ -484,7 +466,7 @@ fn holder(case: Add<'_>) {
         world.now = NOW + Duration::from_secs(seconds);
         world.local_lease().until = world.now + Duration::from_secs(3);
         let (kind, why, at) = (MysqlKind::Open, "no plugin", world.now - Duration::from_millis(100));
-        world.view.server.failure = failure(kind, why, at, true);
+        world.failed(kind, why, at, true);
         world
     };
     case("P7", "opening", "Open", "failed for a moment", fails(4));
@@ -512,22 +494,20 @@ fn holder(case: Add<'_>) {
         w
     });
     case("P10", "primary", "Withdraw", "its election lock remains", primary().lock(1, "db1", 9));
-    let unfenced = || primary().with(|w| w.local().unfenced = Some("db3".into()));
     case("P11", "old_primary_unfenced", "FenceRemote", "the old primary is not confirmed read-only", {
-        unfenced().with(|w| {
+        old_primary_unfenced().with(|w| {
             w.view.snapshot.agents.remove("db3");
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
         })
     });
     case("P11", "old_primary_unfenced", "", "the same, tried a moment ago", {
-        unfenced().with(|w| {
+        old_primary_unfenced().with(|w| {
             w.view.snapshot.agents.remove("db3");
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
-            w.view.server.remote_failure =
-                failure(MysqlKind::FenceRemote, "no answer", NOW - Duration::from_millis(500), true);
+            w.failed(MysqlKind::FenceRemote, "no answer", NOW - Duration::from_millis(500), true);
         })
     });
-    case("P11", "primary", "", "the old primary's agent is back and reports read-only", unfenced());
+    case("P11", "primary", "", "the old primary's agent is back and reports read-only", old_primary_unfenced());
     case("P11", "primary", "", "steady", primary());
     case(
         "P11",
@@ -536,7 +516,7 @@ fn holder(case: Add<'_>) {
         "a replica's agent has gone, and is not back in a moment",
         primary().with(|w| {
             w.view.snapshot.agents.remove("db3");
-            w.primary_state().unreported_since.insert("db3".into(), NOW - Duration::from_secs(4));
+            w.step_at(NOW - Duration::from_secs(4), |_| {});
         }),
     );
     case(
@@ -617,17 +597,13 @@ fn switchover(case: Add<'_>) {
             w.agent("db2").healthy = false;
         }),
     );
-    let written = || {
-        asked().with(|w| w.agent("db2").executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap())
-    };
+    let written =
+        |w: &mut World| w.agent("db2").executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap();
     case("W1", "switchover", "", "to a server whose errant transaction is not classified yet", {
-        written().with(|w| {
-            w.local().switchover.switch = Some(switch(None));
-            w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
-        })
+        switching().with(written)
     });
     case("W1", "switchover_refused", "Progress", "to a server with manual writes", {
-        written().with(|w| w.agent("db2").errant = format!("{}:1", uuid("db2")).parse().unwrap())
+        asked().with(written).with(|w| w.agent("db2").errant = format!("{}:1", uuid("db2")).parse().unwrap())
     });
     // A returning server reports `Repointing`, and then `Following` while its IO thread connects.
     let returning = |reason| {
@@ -641,10 +617,7 @@ fn switchover(case: Add<'_>) {
         case("W1", "switchover", "", "to a server that is just being pointed at us", asked().with(returning(reason)));
     }
     case("W1", "switchover_refused", "Progress", "which it was not before its time was over", {
-        asked().with(returning(Reason::Repointing)).with(|w| {
-            w.local().switchover.switch = Some(switch(None));
-            w.local().switchover.switch.as_mut().unwrap().deadline = NOW;
-        })
+        switching_until(NOW).with(returning(Reason::Repointing))
     });
     for reason in [Reason::ReplicationBroken, Reason::WaitingForRejoin] {
         case(
@@ -661,39 +634,30 @@ fn switchover(case: Add<'_>) {
         "switchover_refused",
         "Progress",
         "behind at the deadline",
-        asked().with(|w| {
-            w.agent("db2").lag_ms = None;
-            w.local().switchover.switch = Some(switch(None));
-            w.local().switchover.switch.as_mut().unwrap().deadline = NOW;
-        }),
+        switching_until(NOW).with(|w| w.agent("db2").lag_ms = None),
     );
     case("W1", "switchover", "", "the target's record predates the request", asked());
-    let read_since = |w: &mut World| {
-        w.local().switchover.switch = Some(switch(None));
-        w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
-    };
-    case("W4", "switchover", "CheckBlockers", "the target has caught up", asked().with(read_since));
+    case("W4", "switchover", "CheckBlockers", "the target has caught up", switching());
     let after_check = |result: Result<(), &str>| {
-        asked().with(read_since).with(|w| {
-            w.local().switchover.switch.as_mut().unwrap().phase = SwitchoverPhase::Preparing { since: NOW };
+        switching().with(|w| {
+            w.assert_step(&["CheckBlockers"]);
             let kind = MysqlKind::CheckBlockers;
             match result {
-                Ok(()) => w.view.server.success = success(MysqlKind::CheckBlockers, NOW),
-                Err(why) => w.view.server.failure = failure(kind, why, NOW, false),
+                Ok(()) => w.succeeded(MysqlKind::CheckBlockers, NOW),
+                Err(why) => w.failed(kind, why, NOW, false),
             }
         })
     };
     case("W4", "switchover", "Members", "no blocking session: clients are drained", after_check(Ok(())));
     case("W2", "switchover", "", "a blocking session: clients stay", after_check(Err("LOCK TABLES")));
     case("W4", "switchover", "Drain", "clients finish their transactions", {
-        asked().with(read_since).with(|w| w.topology().closing = true)
+        switching().with(|w| w.topology().closing = true)
     });
-    case("W2", "switchover", "Close", "they have finished", asked().with(read_since).with(led_away));
+    case("W2", "switchover", "Close", "they have finished", switching().with(led_away));
     let failed = |touched| {
-        asked().with(read_since).with(|w| {
-            w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
+        disabling_writes().with(|w| {
             let why = "a long statement";
-            w.view.server.failure = failure(MysqlKind::Close, why, NOW, touched);
+            w.failed(MysqlKind::Close, why, NOW, touched);
         })
     };
     case("W2", "switchover", "", "read-only did not come: writes go on for a while", failed(true));
@@ -704,64 +668,52 @@ fn switchover(case: Add<'_>) {
             w.topology().closing = true;
         })
     });
-    let failed_before = |tries, until| {
-        asked().with(read_since).with(|w| {
-            let switch = w.local().switchover.switch.as_mut().unwrap();
-            (switch.failure, switch.tries) = (Some("a long statement".into()), tries);
-            switch.phase = SwitchoverPhase::BackingOff { until };
-        })
+    // After an attempt that has blocked writes, the next is due in 4 s.
+    let failed_before = |world: World, ago_ms: u64, touched: bool| {
+        let at = NOW - Duration::from_millis(ago_ms);
+        let mut world = world.disabling_writes_since(at);
+        world.failed(MysqlKind::Close, "a long statement", at, touched);
+        world.step_at(at, |_| {});
+        world
     };
-    case("W2", "switchover", "", "not yet again", failed_before(1, NOW + Duration::from_millis(1)));
-    case("W4", "switchover", "CheckBlockers", "tried again", failed_before(1, NOW));
-    for (tries, reason, name) in [
-        (1, "switchover_undone", "tried until its time was over: undone"),
-        (0, "switchover_refused", "blocked until the timeout: refused"),
+    case("W2", "switchover", "", "not yet again", failed_before(switching(), 3999, true));
+    case("W4", "switchover", "CheckBlockers", "tried again", failed_before(switching(), 4000, true));
+    for (touched, reason, name) in [
+        (true, "switchover_undone", "tried until its time was over: undone"),
+        (false, "switchover_refused", "blocked until the timeout: refused"),
     ] {
-        case("W1", reason, "Progress", name, {
-            failed_before(tries, NOW).with(|w| w.local().switchover.switch.as_mut().unwrap().deadline = NOW)
-        });
+        case("W1", reason, "Progress", name, failed_before(switching_until(NOW), 4000, touched));
     }
     case("W1", "switchover_undone", "Progress", "the target fails after a try", {
-        failed_before(1, NOW).with(|w| w.agent("db2").healthy = false)
+        failed_before(switching(), 4000, true).with(|w| w.agent("db2").healthy = false)
     });
     let blocked = |w: &mut World| {
         w.view.server.health = Health::Blocked { by: "a read lock".into() };
         w.agent("db2").lag_ms = Some(60_000);
     };
-    case("W1", "switchover", "", "local writes do not finish: waits and reports it", {
-        asked().with(read_since).with(blocked)
-    });
+    case("W1", "switchover", "", "local writes do not finish: waits and reports it", switching().with(blocked));
     case("W1", "switchover", "CommitMarker", "for want of an acknowledgement: it sees to that itself", {
-        asked().with(read_since).with(blocked).with(|w| w.view.server.unacknowledged = Some(NOW))
+        switching().with(blocked).with(|w| w.view.server.unacknowledged = Some(NOW))
     });
     case("W1", "switchover_refused", "Progress", "they did not until its time was over", {
-        asked().with(read_since).with(blocked).with(|w| w.local().switchover.switch.as_mut().unwrap().deadline = NOW)
+        switching_until(NOW).with(blocked)
     });
     let closed = |w: &mut World| {
-        w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
         w.facts().super_read_only = true;
-        w.view.server.fenced = Some(Reason::Switchover);
+        w.view.server.fence.complete_for_switchover();
     };
-    case("W3", "switchover", "Release", "read-only", asked().with(closed));
+    let overdue = || switching_until(NOW).disabling_writes_since(NOW - Duration::from_secs(1)).with(closed);
+    case("W3", "switchover", "Release", "read-only", disabling_writes().with(closed));
     case(
         "W2",
         "switchover",
         "Close",
         "reads read-only while the statement still waits for commits in flight",
-        asked().with(closed).with(|w| w.view.server.fenced = None),
+        disabling_writes().with(|w| w.facts().super_read_only = true),
     );
-    case(
-        "W3",
-        "switchover_undone",
-        "Progress",
-        "read-only past the deadline",
-        asked().with(closed).with(|w| w.local().switchover.switch.as_mut().unwrap().deadline = NOW),
-    );
+    case("W3", "switchover_undone", "Progress", "read-only past the deadline", overdue());
     case("W1", "switchover_undone", "Progress", "the same where that answer did not get out", {
-        asked().with(closed).with(|w| {
-            w.local().switchover.switch.as_mut().unwrap().deadline = NOW;
-            w.step();
-        })
+        overdue().with(|w| drop(w.step()))
     });
 }
 
@@ -787,7 +739,6 @@ fn election(case: Add<'_>) {
             w.facts().executed = gtids(9);
             w.channel().retrieved = gtids(9);
             w.step();
-            w.leave_role();
             w.view.server.facts.as_mut().unwrap().1 = NOW;
             w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 2 };
             w.view.snapshot.master = Node::Present(seen(master("db1", 7), 1, T));
@@ -841,7 +792,7 @@ fn election(case: Add<'_>) {
     let giver = || {
         vacant().with(|w| {
             w.topology().handover = handed_over("db3").topology().handover.clone();
-            w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
+            w.controller = disabling_writes().controller;
             w.view.snapshot.switchover = Node::Present(seen(request(Progress::Released), 0, T));
             w.facts().channel = None;
         })
@@ -879,8 +830,7 @@ fn election(case: Add<'_>) {
         "Claim",
         "switchover from this server, past its deadline",
         handed_over("db3").with(|w| {
-            w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(9))));
-            w.local().switchover.switch.as_mut().unwrap().deadline = NOW;
+            w.controller = switching_until(NOW).disabling_writes_since(NOW - Duration::from_secs(1)).controller;
             w.view.snapshot.switchover = Node::Present(seen(request(Progress::Released), 0, T));
         }),
     );
@@ -1077,23 +1027,18 @@ fn election(case: Add<'_>) {
             w.channel().retrieved = gtids(2000);
         })
     });
-    case("R13", "fetching", "Fetch", "the same, and it has given way already", {
-        voted().with(far_behind).after_both_yielded().with(|w| {
-            w.step();
-            w.election().requeued = Some(Requeue { lock: 0, at: NOW, rivals: 1 });
-        })
-    });
+    // It yields once because db3 has received more, and once because db3 will finish sooner.
+    let yielded = || voted().with(far_behind).after_both_yielded().after_both_yielded();
+    case("R13", "fetching", "Fetch", "the same, and it has given way already", yielded());
     case(
         "R11",
         "catching_up",
         "Withdraw",
         "the same, long ago: the other leader has voted again behind this server",
         {
-            voted().with(far_behind).after_both_yielded().with(|w| {
+            yielded().with(|w| {
                 w.step();
-                let (election, long_ago) = (w.election(), NOW - Duration::from_secs(10));
-                election.requeued = Some(Requeue { lock: 0, at: long_ago, rivals: 1 });
-                election.phase = Phase::Leading { since: long_ago };
+                w.wait(Duration::from_secs(10));
             })
         },
     );
@@ -1113,22 +1058,22 @@ fn election(case: Add<'_>) {
     case("R11", "applier_broken", "Withdraw", "the same, and it fails again after a while", {
         voted().with(passing).with(|w| {
             w.step();
-            w.view.server.applier_started = Some(NOW);
-            w.view.server.success = success(MysqlKind::WaitApplied, NOW);
+            w.view.server.actions.applier_started = Some(NOW);
+            w.succeeded(MysqlKind::WaitApplied, NOW);
         })
     });
     case("R11", "applier_broken", "Withdraw", "the same, and a restart did not help", {
         voted().with(passing).with(|w| {
             w.step();
             let why = "lock wait timeout".to_owned();
-            w.view.server.failure = failure(MysqlKind::StartApplier, why, NOW, true);
+            w.failed(MysqlKind::StartApplier, why, NOW, true);
         })
     });
     let unfetched = |world: World| {
         world.with(|w| {
             w.step();
             let why = "the source purged required binary logs".to_owned();
-            w.view.server.failure = failure(MysqlKind::Fetch, why, NOW, true);
+            w.failed(MysqlKind::Fetch, why, NOW, true);
         })
     };
     case(
@@ -1244,7 +1189,7 @@ fn replicas(case: Add<'_>) {
     case("F7", "following", "", "the same, and compared a moment ago", {
         manual().with(|w| {
             w.step();
-            w.view.server.success = success(MysqlKind::Compare, NOW);
+            w.succeeded(MysqlKind::Compare, NOW);
         })
     });
     case("F7", "following", "", "has received a transaction that the primary is still committing", {
@@ -1305,7 +1250,7 @@ fn replicas(case: Add<'_>) {
     case("F6", "replication_broken", "", "tried it a moment ago", refused().with(|w| drop(w.step())));
     let given = |named: bool| {
         replica().with(|w| {
-            w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
+            w.controller = disabling_writes().controller;
             w.view.snapshot.switchover = Node::Present(seen(request(Progress::Released), 0, T));
             w.topology().primary = named.then(|| "db1".into());
             if named {
@@ -1327,7 +1272,7 @@ fn replicas(case: Add<'_>) {
         "repointing",
         "Follow",
         "the same, and the clients have been ended",
-        given(true).with(|w| w.view.server.success = success(MysqlKind::DisconnectClients, NOW)),
+        given(true).with(|w| w.succeeded(MysqlKind::DisconnectClients, NOW)),
     );
     let cleared = |age| {
         given(false).with(|w| {
@@ -1351,13 +1296,7 @@ fn replicas(case: Add<'_>) {
         })
     };
     case("F7", "following", "FlushBinaryLog", "a switchover to this server is requested", named());
-    case(
-        "F7",
-        "following",
-        "",
-        "the same, prepared",
-        named().with(|w| w.view.server.success = success(MysqlKind::FlushBinaryLog, NOW)),
-    );
+    case("F7", "following", "", "the same, prepared", named().with(|w| w.succeeded(MysqlKind::FlushBinaryLog, NOW)));
     case("F7", "following", "", "steady", replica());
     case(
         "F7",

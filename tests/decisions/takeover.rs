@@ -12,7 +12,7 @@ use mysql_ha_agent::model::records::{DurabilityMode, Mode, Progress, Report, Swi
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Wall;
 use support::world::{
-    NOW, T, VERSION, World, failure, primary, promoted, replica, request, seen, success, voted, write,
+    NOW, T, VERSION, World, names, primary, promoted_over_lease, replica, request, seen, voted, write,
 };
 
 use super::scenarios::Add;
@@ -33,10 +33,9 @@ fn check(world: &mut World, reachable: bool) {
     let asked = world.now;
     world.now = asked + Duration::from_millis(125);
     world.view.server.facts.as_mut().unwrap().1 = world.now;
-    let server = &mut world.view.server;
     match reachable {
-        true => (server.success, server.failure) = (success(MysqlKind::Reach, asked), None),
-        false => server.failure = failure(MysqlKind::Reach, "timed out", asked, false),
+        true => world.succeeded(MysqlKind::Reach, asked),
+        false => world.failed(MysqlKind::Reach, "timed out", asked, false),
     }
 }
 
@@ -77,10 +76,15 @@ pub(crate) fn scenarios(case: Add<'_>) {
     steady("paused", agreed().with(|w| w.lease().paused = Some("op".into())));
     steady("manual mode", agreed().with(|w| w.view.config.mode = Mode::Manual));
     steady("cooldown", {
-        agreed().with(|w| {
-            let opened = w.local().epochs.opened.as_mut().unwrap();
+        // The checks run before the cooldown is configured.
+        let mut world = overdue().with(|w| w.view.config.cooldown = Duration::ZERO);
+        world.restart_with(|files| {
+            let opened = files.opened_epoch.as_mut().unwrap();
             (opened.at, opened.failover) = (NOW - T, true);
-        })
+        });
+        (0..2).for_each(|_| check(&mut world, false));
+        (world.view.snapshot, world.view.config) = (agreed().view.snapshot, agreed().view.config);
+        world
     });
     steady("the vote of db3 would not count", agreed().with(|w| w.agent("db3").incarnation = Some("new".into())));
     steady("an unmanaged replica can acknowledge alone", {
@@ -150,9 +154,11 @@ fn winner_skips_the_wait_only_if_the_votes_revoke_the_lease() {
 
 #[test]
 fn old_primary_is_fenced_after_writes_are_enabled() {
-    let mut world = promoted().with(World::not_released).with(|w| w.topology().reason = Reason::FastTakeover);
+    let mut world = promoted_over_lease(Duration::ZERO).with(|w| w.topology().reason = Reason::FastTakeover);
     assert_eq!(world.step().rule, "P7");
-    assert_eq!(world.local().unfenced.as_deref(), Some("db3"));
+    let decision = world.published().with(|w| drop(w.view.snapshot.agents.remove("db3"))).step();
+    assert_eq!(names(&decision), ["FenceRemote"]);
+    assert!(decision.outcome.detail.contains("the old primary db3"), "{decision:?}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::durability::unmanaged::RETENTION;
+use mysql_ha_agent::core::durability::unmanaged::{RETENTION, Tracker};
 use mysql_ha_agent::model::action::{Action, MysqlAction};
 use mysql_ha_agent::model::facts::DumpThread;
 use mysql_ha_agent::model::server::Heartbeat;
@@ -24,7 +24,7 @@ fn probe_after(world: &mut World, delay: Duration) {
 
 fn ack_count(mut world: World) -> u32 {
     world.step();
-    world.local().unmanaged.ack_count(1)
+    Tracker::restore(&world.controller.persisted().unmanaged.unwrap_or_default()).ack_count(1)
 }
 
 /// db4 and db5 are connected, and the count is raised.

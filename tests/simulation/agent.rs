@@ -14,7 +14,8 @@ use mysql_ha_agent::core::report::agent_record::agent_record;
 use mysql_ha_agent::model::action::{ActionId, AwaitedHook, MysqlAction, Path, Record, Write};
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::node_config::{NodeConfig, Policy};
-use mysql_ha_agent::model::server::{Heartbeat, HookRun, Process, Server};
+use mysql_ha_agent::model::results::HookRun;
+use mysql_ha_agent::model::server::{Heartbeat, Process, Server};
 use mysql_ha_agent::model::snapshot::{ClusterSnapshot, Session};
 use mysql_ha_agent::model::time::{Moment, Wall};
 use mysql_ha_agent::model::view::{LocalLease, View};
@@ -423,7 +424,7 @@ impl World {
             .guard_report
             .fence_report
             .clone()
-            .filter(|_| facts.super_read_only && server.fenced.is_none());
+            .filter(|_| facts.super_read_only && !server.fence.is_complete());
         ReadBack { sent, facts: Some(facts), fence_report }
     }
 

@@ -105,7 +105,8 @@ impl World {
     /// Runs one tick of the agent's file writers, which retry until they succeed.
     pub(crate) fn write_state_files(&mut self, i: usize) {
         let (agent, disk) = (&mut self.agents[i], &mut self.hosts[i].disk);
-        (agent.files.fenced, agent.files.fence_begun) = (agent.server.fenced, agent.server.fence_begun.is_some());
+        (agent.files.fenced, agent.files.fence_begun) =
+            (agent.server.fence.completed(), agent.server.fence.is_active());
         agent.files.relaxed_in.clone_from(&agent.server.relaxed_in);
         match disk.fault.filter(|(_, until)| self.t < *until) {
             None if disk.journal.is_some() || disk.state_dir != agent.files => {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::dispatcher::Dispatcher;
 use mysql_ha_agent::core::fencing::tracking::GuardReport;
+use mysql_ha_agent::model::fence::FenceStatus;
 use mysql_ha_agent::model::view::LocalLease;
 
 use super::agent::Agent;
@@ -293,10 +294,10 @@ impl World {
         let mut agent = Agent::new(i, host.instances, host.boot, &self.plan, self.t);
         agent.files = host.disk.read();
         agent.config.managed = agent.files.managed;
-        agent.server.fenced = agent.files.fenced;
+        agent.server.fence = agent.files.fenced.map(FenceStatus::restore).unwrap_or_default();
         agent.server.relaxed_in = agent.files.relaxed_in.clone();
         if agent.files.fence_begun && agent.files.fenced.is_none() {
-            agent.server.fence_begins(now);
+            agent.server.fence.begin(None, now);
         }
         let until = host.lease_file.as_ref().and_then(|lease| lease.until).filter(|until| *until > now);
         let inherited = until.map(|until| LocalLease {

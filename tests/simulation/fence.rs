@@ -73,7 +73,7 @@ impl World {
         let until = self.agents[i].deadline();
         let escalation = self.begin_escalation(i, BUDGET);
         let now = self.now(i);
-        self.agents[i].server.fence_begins_for(reason, now);
+        self.agents[i].server.fence.begin(Some(reason), now);
         self.agents[i].fencing = Some(Fencing { reason, escalation, until });
     }
 

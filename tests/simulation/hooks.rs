@@ -2,7 +2,7 @@
 
 use mysql_ha_agent::model::action::AwaitedHook;
 use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::model::server::HookRun;
+use mysql_ha_agent::model::results::HookRun;
 
 use super::world::World;
 
@@ -19,7 +19,7 @@ impl World {
     /// Queues the hook.
     pub(crate) fn ask_hook(&mut self, i: usize, hook: AwaitedHook) {
         let run = HookRun { occasion: hook.occasion(), at: self.now(i), answer: None };
-        *self.agents[i].server.hook_run(&hook) = Some(run.clone());
+        *self.agents[i].server.actions.hook_run(&hook) = Some(run.clone());
         self.agents[i].hooks.push_back((hook, run));
     }
 
@@ -58,7 +58,7 @@ impl World {
         let now = self.now(i);
         let agent = &mut self.agents[i];
         let (hook, finished) = agent.hooks.pop_front().unwrap();
-        if let Some(run) = agent.server.hook_run(&hook).as_mut().filter(|run| **run == finished) {
+        if let Some(run) = agent.server.actions.hook_run(&hook).as_mut().filter(|run| **run == finished) {
             run.answer = Some((answer, now));
         }
         (agent.hook_exits, agent.dirty) = (None, true);

@@ -1,28 +1,29 @@
 //! Builds inputs for the decision core, so that a test specifies only what differs from the defaults.
+//!
+//! The controller's state is private. A fixture reaches a state by stepping, often in the past ([`World::step_at`]).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mysql_ha_agent::core::controller::{Controller, State};
+use mysql_ha_agent::core::controller::Controller;
 use mysql_ha_agent::core::decision::Decision;
-use mysql_ha_agent::core::election::state::Election;
 use mysql_ha_agent::core::execution::{Execution, ReadBack};
-use mysql_ha_agent::core::local_state::{DurableState, LocalState};
+use mysql_ha_agent::core::local_state::DurableState;
 use mysql_ha_agent::core::policy::OpenedEpoch;
-use mysql_ha_agent::core::primary::Primary;
-use mysql_ha_agent::core::switchover::state::{ActiveSwitchover, Phase};
-use mysql_ha_agent::model::action::{Action, ActionId, ActionResult, MysqlAction, MysqlKind, Write};
+use mysql_ha_agent::model::action::{Action, ActionId, ActionResult, MysqlAction, MysqlKind, Op, Path, Record, Write};
 use mysql_ha_agent::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
+use mysql_ha_agent::model::fence::FenceStatus;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::node_config::{NodeConfig, Policy};
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{
-    AgentRecord, DrainRecord, Durability, DurabilityMode, DurabilitySettings, Handover, Lease, Master, Member,
-    MemberState, Mode, Progress, Role, ServerRecord, SourceRecord, SwitchoverRequest, Topology, Vote,
+    AgentRecord, Durability, DurabilityMode, DurabilitySettings, Handover, Lease, Master, Member, MemberState, Mode,
+    Progress, Role, ServerRecord, SourceRecord, SwitchoverRequest, Topology, Vote,
 };
-use mysql_ha_agent::model::server::{Failure, Health, Heartbeat, Process, Server, Success};
+use mysql_ha_agent::model::results::Failure;
+use mysql_ha_agent::model::server::{Health, Heartbeat, Process, Server};
 use mysql_ha_agent::model::snapshot::{ClusterSnapshot, Node, Session, Versioned};
-use mysql_ha_agent::model::time::{Moment, Wall};
+use mysql_ha_agent::model::time::{Moment, Wall, milliseconds};
 use mysql_ha_agent::model::view::{LocalLease, View};
 
 /// The lease TTL in every scenario.
@@ -102,7 +103,14 @@ pub fn replica() -> World {
 
 /// db1 is the primary and holds the lease.
 pub fn primary() -> World {
-    let mut world = running("db1");
+    primary_since(NOW - T * 60)
+}
+
+/// Like `primary`. db1 adopted the replica set at `at`, and its controller has not stepped since.
+pub fn primary_since(at: Moment) -> World {
+    let mut adoption = unadopted("db1");
+    assert_eq!(names(&adoption.step_at(at, |_| {})), ["Adopt"]);
+    let mut world = World { controller: adoption.controller, ..running("db1") };
     world.view.lease = Some(LocalLease {
         epoch: 7,
         until: NOW + Duration::from_secs(9),
@@ -111,21 +119,51 @@ pub fn primary() -> World {
         failsafe_window: Duration::ZERO,
     });
     world.view.snapshot.agents.values_mut().for_each(|agent| agent.first_seen = NOW - Duration::from_secs(3));
-    world.local().opened_incarnation = Some("db1/1".into());
-    *world.state() = State::Primary(Primary::adopted());
     world
 }
 
 /// db1 has claimed epoch 7 and may enable writes without waiting.
 pub fn promoted() -> World {
-    let mut world = primary();
-    world.local().opened_incarnation = None;
+    promoted_after(|_| {})
+}
+
+/// Like `promoted`, but db3 did not release its lease, which is valid for another `rest`.
+pub fn promoted_over_lease(rest: Duration) -> World {
+    promoted_after(|election| {
+        let Node::Present(lease) = &mut election.view.snapshot.lease else { panic!("no lease") };
+        (lease.record.released, lease.first_seen) = (false, NOW + rest - T);
+    })
+}
+
+/// db1 has claimed epoch 7 with the votes of db1 and db2, after db3 released its lease. `change` alters that election.
+pub fn promoted_after(change: impl FnOnce(&mut World)) -> World {
+    let mut election = running("db1").lock(1, "db1", 9).lock(2, "db2", 9);
+    election.view.snapshot.master = Node::Absent;
+    *election.lease() = Lease { epoch: 6, released: true, ..lease("db3") };
+    let topology = election.topology();
+    (topology.epoch, topology.primary, topology.reason) = (6, None, Reason::MysqlDown);
+    topology.last_writer = Some("db3".into());
+    topology.members.get_mut("db3").unwrap().state = MemberState::Na;
+    topology.durability.sync = vec!["db1".into(), "db2".into()];
+    topology.durability.incarnations.insert("db1".into(), "db1".into());
+    election.agent("db3").healthy = false;
+    *election.facts() = ServerFacts { server_uuid: uuid("db1"), incarnation: "db1/1".into(), ..facts("db2") };
+    let channel = election.channel();
+    (channel.source, channel.source_uuid, channel.io) = (address("db3"), uuid("db3"), IoThread::No);
+    change(&mut election);
+    election.assert_step(&["Claim"]);
+
+    let mut world = World { controller: election.controller, ..primary() };
     world.topology().primary = None;
     world.topology().last_writer = Some("db3".into());
     world.facts().super_read_only = true;
     world.local_lease().opened = false;
+    world
+}
 
-    world.after_claim(Duration::ZERO)
+/// db1 has become the primary without proof that db3 is read-only.
+pub fn old_primary_unfenced() -> World {
+    promoted_over_lease(Duration::ZERO).with(|w| w.assert_step(&["FenceRemote"])).published()
 }
 
 /// db2 sees that db1 has released its lease. Its IO thread has stopped, and no member has voted.
@@ -162,6 +200,28 @@ pub fn asked() -> World {
     world
 }
 
+/// db1 is handing over to db2, which has caught up. The request times out in 20 s.
+pub fn switching() -> World {
+    switching_until(NOW + Duration::from_secs(20))
+}
+
+/// Like `switching`, for a request that times out at `deadline`. db1 saw it 8 s ago, and has only waited for db2 since.
+pub fn switching_until(deadline: Moment) -> World {
+    let age = Duration::from_secs(8);
+    let timeout_ms = milliseconds(deadline.since(NOW - age));
+    let request = SwitchoverRequest { timeout_ms, ..request(Progress::Requested) };
+    let reported = |world: &mut World| world.view.snapshot.agents.get_mut("db2").unwrap().first_seen = world.now;
+    let mut world = primary();
+    world.view.snapshot.switchover = Node::Present(seen(request, 0, age));
+    world.step_at(NOW - age, reported);
+    world.with(reported)
+}
+
+/// Like `switching`, a second after db1 began to disable writes.
+pub fn disabling_writes() -> World {
+    switching().disabling_writes_since(NOW - Duration::from_secs(1))
+}
+
 /// No `topology`: the agents have just been started on a running replica set.
 pub fn unadopted(me: &'static str) -> World {
     let mut world = running(me);
@@ -190,23 +250,9 @@ pub fn request(progress: Progress) -> SwitchoverRequest {
     }
 }
 
-pub fn switch(closing: Option<Moment>) -> ActiveSwitchover {
-    let drain = DrainRecord { ms: 0, timed_out: false };
-    ActiveSwitchover {
-        operation: "op".into(),
-        to: "db2".into(),
-        started: NOW - Duration::from_secs(2),
-        deadline: NOW + Duration::from_secs(20),
-        phase: closing.map_or(Phase::AwaitingTarget, |since| Phase::DisablingWrites { since, drain }),
-        demotion: None,
-        failure: None,
-        tries: 0,
-    }
-}
-
 /// Records that the clients of db1 have drained, if the next step is the first to see the announcement.
 pub fn led_away(world: &mut World) {
-    world.view.server.drained = Some(world.now);
+    world.view.server.actions.drained = Some(world.now);
     world.topology().closing = true;
 }
 
@@ -443,16 +489,6 @@ fn agent(name: &str) -> AgentRecord {
     }
 }
 
-/// An action that was requested and succeeded at `at`.
-pub fn success(kind: MysqlKind, at: Moment) -> Option<Success> {
-    Some(Success { id: ActionId(at), kind, at })
-}
-
-/// An action that was requested and failed at `at`.
-pub fn failure(kind: MysqlKind, why: impl Into<String>, at: Moment, touched: bool) -> Option<Failure> {
-    Some(Failure { id: ActionId(at), kind, why: why.into(), at, touched })
-}
-
 impl World {
     /// Records that `action` starts at `at`.
     pub fn start(&mut self, action: MysqlAction, at: Moment) -> Execution {
@@ -465,36 +501,36 @@ impl World {
         execution.finish(&mut self.view.server, Ok(ActionResult::Done), read, at);
     }
 
+    /// Records an action that was requested and succeeded at `at`.
+    pub fn succeeded(&mut self, kind: MysqlKind, at: Moment) {
+        self.view.server.actions.record_success(ActionId(at), kind, at);
+    }
+
+    /// Records an action that was requested and failed at `at`.
+    pub fn failed(&mut self, kind: MysqlKind, why: impl Into<String>, at: Moment, touched: bool) {
+        self.view.server.actions.record_failure(Failure { id: ActionId(at), kind, why: why.into(), at, touched });
+    }
+
+    /// Records a fence that the previous agent process completed.
+    pub fn restore_fence(&mut self, reason: Reason) {
+        self.view.server.fence = FenceStatus::restore(reason);
+    }
+
     pub fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
         change(&mut self);
         self
     }
 
-    pub fn state(&mut self) -> &mut State {
-        self.controller.state_for_tests().0
+    /// Restarts the controller from its state files.
+    pub fn restart_agent(&mut self) {
+        self.restart_with(|_| {});
     }
 
-    pub fn local(&mut self) -> &mut LocalState {
-        self.controller.state_for_tests().1
-    }
-
-    /// Drops the state of the current role, as an agent restart does.
-    pub fn leave_role(&mut self) {
-        *self.state() = State::default();
-    }
-
-    pub fn election(&mut self) -> &mut Election {
-        match self.state() {
-            State::Candidate(election) => election,
-            other => panic!("not a candidate: {other:?}"),
-        }
-    }
-
-    pub fn primary_state(&mut self) -> &mut Primary {
-        match self.state() {
-            State::Primary(primary) => primary,
-            other => panic!("not the primary: {other:?}"),
-        }
+    /// Like [`Self::restart_agent`], after `change` to the state files.
+    pub fn restart_with(&mut self, change: impl FnOnce(&mut DurableState)) {
+        let mut persisted = self.controller.persisted();
+        change(&mut persisted);
+        self.controller = Controller::restore(persisted);
     }
 
     pub fn topology(&mut self) -> &mut Topology {
@@ -569,25 +605,79 @@ impl World {
         &mut self.view.snapshot.locks.get_mut(&sequence).unwrap().record
     }
 
-    /// Records a claim after which the old lease remains valid for `rest`.
-    pub fn after_claim(mut self, rest: Duration) -> Self {
-        let mut before = vacant().lock(1, "db2", 9).lock(2, "db3", 9);
-        before.step();
-        let mut election = before.election().clone();
-        let claim = election.claim.as_mut().unwrap();
-        (claim.wait_until, claim.lease_over) = (NOW + rest, NOW + rest);
-        election.from = Some("db3".into());
-        *self.state() = State::Candidate(election);
+    /// Completes db1's promotion, and replaces the view with that of `primary`.
+    pub fn published(mut self) -> Self {
+        self.local_lease().opened = true;
+        self.facts().super_read_only = false;
+        self.assert_step(&["Publish"]);
+        self.view = primary().view;
+        self.assert_step(&["History"]);
         self
     }
 
-    /// Marks the replaced lease as not released by its holder.
-    pub fn not_released(&mut self) {
-        self.election().claim.as_mut().unwrap().released = false;
+    /// Lets the switchover drain its clients and begin to disable writes at `at`.
+    pub fn disabling_writes_since(mut self, at: Moment) -> Self {
+        assert_eq!(names(&self.step_at(at, led_away)), ["Close"]);
+        self
+    }
+
+    /// Shows what a claim or release at `NOW` changes in `topology`, `master`, the leases and the request.
+    pub fn commit(&mut self, decision: &Decision) {
+        let owner = session(&self.view.config.name);
+        for op in write(decision).ops.iter().cloned() {
+            match op {
+                Op::Set(_, Record::Topology(topology), _) => *self.topology() = *topology,
+                Op::Set(_, Record::Lease(lease), _) => {
+                    self.view.lease = (!lease.released).then(|| LocalLease {
+                        epoch: lease.epoch,
+                        until: NOW + T,
+                        opened: lease.opened,
+                        inherited: false,
+                        failsafe_window: Duration::ZERO,
+                    });
+                    self.view.snapshot.lease = Node::Present(seen(lease, 0, Duration::ZERO));
+                }
+                Op::Set(_, Record::Switchover(request), _) => {
+                    self.view.snapshot.switchover = Node::Present(seen(request, 0, Duration::ZERO));
+                }
+                Op::Create(_, Record::Master(master)) => {
+                    let master = seen(master, owner, Duration::ZERO);
+                    self.view.snapshot.master = Node::Present(Versioned { version: 0, ..master });
+                }
+                Op::Delete(Path::Master, _) => self.view.snapshot.master = Node::Absent,
+                _ => {}
+            }
+        }
+    }
+
+    /// Lets `length` pass, with a new probe and a renewal of our lease.
+    pub fn wait(&mut self, length: Duration) {
+        self.now = self.now + length;
+        self.view.server.facts.as_mut().unwrap().1 = self.now;
+        if let Some(lease) = &mut self.view.lease {
+            lease.until = lease.until + length;
+        }
     }
 
     pub fn step(&mut self) -> Decision {
         self.controller.step(&self.view, self.now)
+    }
+
+    /// Steps, and asserts the [`names`] of the decision's actions.
+    #[track_caller]
+    pub fn assert_step(&mut self, actions: &[&str]) {
+        let decision = self.step();
+        assert_eq!(names(&decision), actions, "{decision:?}");
+    }
+
+    /// Runs a step in the past. At `at`, the view differed from the present one by `change`.
+    pub fn step_at(&mut self, at: Moment, change: impl FnOnce(&mut Self)) -> Decision {
+        let mut past = Self { now: at, ..self.clone() };
+        past.view.server.facts.as_mut().unwrap().1 = at;
+        change(&mut past);
+        let decision = past.step();
+        self.controller = past.controller;
+        decision
     }
 }
 

@@ -31,7 +31,7 @@ pub(super) fn enforced_since(
         _ => facts.semi_sync.waits_for_exactly(count),
     };
 
-    let came_back = ctx.view.server.result_of(MysqlKind::AwaitAcknowledgements, setting.asked).and_then(Result::ok);
+    let came_back = ctx.actions().result_of(MysqlKind::AwaitAcknowledgements, setting.asked).and_then(Result::ok);
     let read_since = came_back.is_some_and(|at| *read_at > at);
     setting.since = setting.since.or(read_since.then_some(*read_at)).filter(|_| matches_request);
     match setting.since {

@@ -18,7 +18,7 @@
 //!   back in the sync set (`topology::claimed`), unless its agent confirms that it does not acknowledge.
 //!   The new primary then repeats the eviction.
 //! - An operator or a clone may have removed an earlier lock. A lock counts only if this process set it in this epoch
-//!   and has not begun to undo it (`Server::accounts`).
+//!   and has not begun to undo it (`ActionResults::accounts`).
 //! - Only the evicted member may have acknowledged a recent write (5). The others must acknowledge a heartbeat sent
 //!   *after* its connections ended. That heartbeat's watermark becomes the floor.
 //! - If the agent returns meanwhile, the member stays if it replicates, or else confirms its removal. It is then
@@ -46,7 +46,7 @@ use crate::core::policy;
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path};
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Role, Topology};
-use crate::model::server::AccountChange;
+use crate::model::results::AccountChange;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
@@ -187,7 +187,7 @@ fn member_to_evict<'a>(
 
 fn retry_is_due(ctx: &Context<'_>, delay: Duration) -> bool {
     let is_account_action = |kind| matches!(kind, MysqlKind::Evict | MysqlKind::Readmit | MysqlKind::FindLocked);
-    let failure = ctx.view.server.failure.as_ref().filter(|failure| is_account_action(failure.kind));
+    let failure = ctx.actions().last_failure().filter(|failure| is_account_action(failure.kind));
     failure.is_none_or(|failure| ctx.now.since(failure.at) > if failure.touched { delay } else { BACKUP_RETRY_DELAY })
 }
 
@@ -201,7 +201,7 @@ fn attempt(ctx: &Context<'_>, reason: Reason, text: String, action: MysqlAction)
 }
 
 fn describe_failure(ctx: &Context<'_>) -> Option<String> {
-    let failure = ctx.view.server.failure.as_ref()?;
+    let failure = ctx.actions().last_failure()?;
     matches!(failure.kind, MysqlKind::Evict | MysqlKind::Readmit).then(|| format!("{FAILED}: {}", failure.why))
 }
 
@@ -226,7 +226,7 @@ pub(crate) fn evict(ctx: &Context<'_>, state: &mut Evictions) -> Option<Outcome>
     state.eviction = Some(Eviction { member: name.clone(), epoch, asked });
     let action = MysqlAction::Evict { member: name.clone(), users: users.clone() };
     let of_this_term = |change: &&AccountChange| change.action == action && change.begun >= asked;
-    if let Some(change) = ctx.view.server.accounts.as_ref().filter(of_this_term) {
+    if let Some(change) = ctx.actions().accounts.as_ref().filter(of_this_term) {
         return remove_evicted(ctx, state, topology, name, users, change.ended);
     }
     let text = format!(
@@ -300,8 +300,8 @@ pub(crate) fn readmit(ctx: &Context<'_>) -> Option<Outcome> {
     let name = evicted.find(|name| may_connect(ctx, &topology.record, name))?;
     let action = MysqlAction::Readmit { member: name.clone() };
     // Readmission clears this entry. If it is back, a clone brought the lock with it.
-    let locked = ctx.view.server.locked.as_ref().is_some_and(|locked| locked.members.contains(name));
-    if locked || ctx.view.server.accounts.as_ref().is_none_or(|change| change.action != action) {
+    let locked = ctx.actions().locked.as_ref().is_some_and(|locked| locked.members.contains(name));
+    if locked || ctx.actions().accounts.as_ref().is_none_or(|change| change.action != action) {
         let text = format!("readmitting {name}: unlocking its replication account");
         return retry_is_due(ctx, READMIT_RETRY_DELAY).then(|| attempt(ctx, Reason::Primary, text, action));
     }
@@ -330,7 +330,7 @@ pub(crate) fn recover_locks(ctx: &Context<'_>, state: &mut Evictions) -> Option<
     let refused = ctx.others().find(|agent| is_refused(ctx, agent))?;
     let current_search = state.lock_search.filter(|(searched_epoch, _)| *searched_epoch == epoch);
     let (_, since) = *state.lock_search.insert(current_search.unwrap_or((epoch, ctx.now)));
-    let Some(locked) = ctx.view.server.locked.as_ref().filter(|locked| locked.begun >= since) else {
+    let Some(locked) = ctx.actions().locked.as_ref().filter(|locked| locked.begun >= since) else {
         let text = format!("{} cannot replicate; checking for accounts locked by an earlier eviction", refused.name);
         let outcome = Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::FindLocked);
         return retry_is_due(ctx, EVICT_RETRY_DELAY).then_some(outcome);

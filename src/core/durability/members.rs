@@ -30,7 +30,7 @@ pub(super) fn as_lossless_primary<'a>(ctx: &Context<'a>) -> Option<&'a Versioned
 
 pub(super) fn retry_is_due(ctx: &Context<'_>) -> bool {
     // A failed marker is a symptom of the problem, so it must not delay the fix.
-    let failure = ctx.view.server.failure.as_ref().filter(|failure| failure.kind != MysqlKind::CommitMarker);
+    let failure = ctx.actions().last_failure().filter(|failure| failure.kind != MysqlKind::CommitMarker);
     failure.is_none_or(|failure| ctx.now.since(failure.at) > RETRY_DELAY)
 }
 

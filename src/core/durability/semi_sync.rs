@@ -90,7 +90,7 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
 /// would change its source to this server. Neither can a deposed primary, whose last record outlasts it.
 fn running_replicas(ctx: &Context<'_>, topology: &Topology) -> usize {
     let is_deposed = |server: &ServerRecord| topology.reason == Reason::FastTakeover && server.writable;
-    let is_late = ctx.view.server.opened.is_some_and(|at| ctx.now.since(at) > ATTACH_TIMEOUT);
+    let is_late = ctx.actions().opened.is_some_and(|at| ctx.now.since(at) > ATTACH_TIMEOUT);
     let is_refused = |agent: &AgentRecord, server: &ServerRecord| {
         let source = server.source.as_ref().filter(|source| source.address == ctx.view.config.address);
         source.is_none_or(|source| !source.io_running)
@@ -135,7 +135,7 @@ pub(crate) fn write_marker(ctx: &Context<'_>, state: &mut SyncState) -> Option<O
         *marker = Marker { at: ctx.now, sent: false, retries: marker.retries + 1 };
     }
     let asked = *marker;
-    if ctx.view.server.result_of(MysqlKind::CommitMarker, asked.at).is_some() {
+    if ctx.actions().result_of(MysqlKind::CommitMarker, asked.at).is_some() {
         // One marker covers every member that was acknowledging when it was requested.
         let sent = Marker { at: ctx.now, sent: true, ..asked };
         let served = |name: &&String| state.marked.get(*name).is_some_and(|marker| marker.at <= asked.at);

@@ -148,7 +148,7 @@ pub(crate) fn raise_ack_count(ctx: &Context<'_>, tracker: &Tracker) -> Option<Ou
     let count = tracker.ack_count(durability.ack_count());
     let too_low =
         count > durability.ack_count() && !durability.degraded && ctx.facts()?.semi_sync.waits_for_any()? < count;
-    let failure = ctx.view.server.failure_of(MysqlKind::AwaitAcknowledgements);
+    let failure = ctx.actions().failure_of(MysqlKind::AwaitAcknowledgements);
     let backing_off = failure.is_some_and(|failure| ctx.now.since(failure.at) < ctx.view.config.heartbeat_interval);
     (too_low && ctx.may_write() && ctx.writable() && ctx.healthy() && !backing_off).then(|| {
         let text = format!("unmanaged semi-sync replica detected; raising the ack count to {count}");
@@ -163,7 +163,7 @@ pub(crate) fn disconnect_stalled(ctx: &Context<'_>, tracker: &mut Tracker) -> Op
         return None;
     }
     let since = *tracker.disconnecting.get_or_insert(ctx.now);
-    let returned = ctx.view.server.result_of(MysqlKind::DisconnectReplicas, since).is_some();
+    let returned = ctx.actions().result_of(MysqlKind::DisconnectReplicas, since).is_some();
     (!returned && ctx.now.since(since) <= ctx.view.config.heartbeat_interval).then(|| {
         let action = MysqlAction::DisconnectReplicas { replicas: tracker.replicas.keys().cloned().collect() };
         let text = "commits wait only for unmanaged semi-sync replicas; disconnecting them";

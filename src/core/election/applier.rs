@@ -24,8 +24,8 @@ pub(super) fn should_restart(ctx: &Context<'_>, channel: &Channel, led_at: Optio
 
 /// Returns true if an applier start was attempted since `since`. `returned_since` alone covers only the last action.
 fn started_since(ctx: &Context<'_>, since: Moment) -> bool {
-    let server = &ctx.view.server;
-    server.applier_started.is_some_and(|at| at >= since) || server.returned_since(MysqlKind::StartApplier, since)
+    let actions = ctx.actions();
+    actions.applier_started.is_some_and(|at| at >= since) || actions.returned_since(MysqlKind::StartApplier, since)
 }
 
 /// Returns true if the applier has stalled, for example on a report's metadata lock or a backup's read lock.

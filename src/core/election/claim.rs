@@ -56,7 +56,7 @@ fn incomplete() -> Outcome {
 /// Transactions fetched after the claim would be outside the floor and later look errant. The executor is serial, so
 /// any action completed since `asked` shows that the fetch is over.
 fn may_still_fetch(ctx: &Context<'_>, asked: Moment) -> bool {
-    let returned = ctx.view.server.returned_at().filter(|at| *at >= asked);
+    let returned = ctx.actions().returned_at().filter(|at| *at >= asked);
     let read_since = returned.is_some_and(|at| ctx.facts_at() >= Some(at));
     !read_since && ctx.now < asked + WAIT_SLICE * 6
 }

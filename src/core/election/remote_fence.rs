@@ -5,19 +5,16 @@ use std::time::Duration;
 use super::state::Election;
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
+use crate::core::fencing::remote::RemoteFence;
 use crate::core::message::with_hint;
 use crate::core::policy::{self, OPEN_WITHIN};
 use crate::core::takeover;
-use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::IoThread;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 
 /// Timeout for one attempt to fence the old primary before a claim.
 const PAUSED_FENCE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Delay between fencing attempts.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Timeout for fencing the old primary before the IO thread stops. It usually takes about 30 ms.
 const FENCE_TIMEOUT: Duration = Duration::from_millis(600);
@@ -36,17 +33,16 @@ pub(super) fn paused_primary(ctx: &Context<'_>, election: &mut Election) -> Opti
     if election.proven {
         return None;
     }
-    let started = *election.proving.get_or_insert(ctx.now);
-    let result = ctx.view.server.result_of(MysqlKind::FenceRemote, started);
+    let fence = *election.proving.get_or_insert(RemoteFence { since: ctx.now });
+    let result = fence.result(ctx);
     election.proven = match result {
-        Some(Ok(at)) => at >= started + OPEN_WITHIN,
+        Some(Ok(at)) => at >= fence.since + OPEN_WITHIN,
         Some(Err(_)) => request.record.force,
         None => false,
     };
     if election.proven {
         return None;
     }
-    let last = result.map(|result| result.unwrap_or_else(|failure| failure.at));
     let text = match result.and_then(Result::err) {
         Some(failure) => with_hint(
             &format!(
@@ -57,14 +53,9 @@ pub(super) fn paused_primary(ctx: &Context<'_>, election: &mut Election) -> Opti
         ),
         None => format!("{old} may be writable under a paused lease; fencing it before the election"),
     };
-    let fence = MysqlAction::FenceRemote {
-        address: member.address.clone(),
-        server_uuid: member.server_uuid.clone(),
-        limit: PAUSED_FENCE_TIMEOUT,
-        acknowledged: true,
-    };
+    let action = RemoteFence::action(member, PAUSED_FENCE_TIMEOUT, true);
     let outcome = Outcome::wait(Role::Replica, Reason::Paused, text).urgent();
-    Some(if last.is_none_or(|at| ctx.now >= at + RETRY_DELAY) { outcome.mysql(fence) } else { outcome })
+    Some(if fence.is_due(ctx) { outcome.mysql(action) } else { outcome })
 }
 
 /// Remotely fences an old primary that the failsafe may keep writable. This runs while we still acknowledge, so that
@@ -77,18 +68,10 @@ pub(super) fn before_voting(ctx: &Context<'_>, election: &mut Election, cause: R
     let receives = ctx.facts()?.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
     let old = ctx.last_writer().filter(|old| *old != ctx.me() && *old == lease.record.name)?;
     let member = ctx.topology()?.record.members.get(old)?;
-    let asked = *election.closing.get_or_insert(ctx.now);
-    let answered = ctx.view.server.result_of(MysqlKind::FenceRemote, asked).is_some();
-    // Repeat the request until it completes or times out.
-    if !receives || answered || ctx.now >= asked + FENCE_TIMEOUT * 3 / 2 {
+    let fence = *election.closing.get_or_insert(RemoteFence { since: ctx.now });
+    if !receives || fence.has_ended(ctx, FENCE_TIMEOUT * 3 / 2) {
         return None;
     }
     let text = format!("no primary, but {old} may still be writable; fencing it remotely");
-    let fence = MysqlAction::FenceRemote {
-        address: member.address.clone(),
-        server_uuid: member.server_uuid.clone(),
-        limit: FENCE_TIMEOUT,
-        acknowledged: true,
-    };
-    Some(Outcome::wait(Role::Replica, cause, text).mysql(fence).urgent())
+    Some(Outcome::wait(Role::Replica, cause, text).mysql(RemoteFence::action(member, FENCE_TIMEOUT, true)).urgent())
 }

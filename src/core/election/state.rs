@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
+use crate::core::fencing::remote::RemoteFence;
 use crate::core::local_state::LocalState;
 use crate::core::quorum::{self, Lock};
 use crate::model::action::MysqlAction;
@@ -43,8 +44,8 @@ pub struct Election {
     pub claim: Option<Claim>,
     /// When a fetch from another voter was last requested.
     pub(super) fetching: Option<Moment>,
-    /// When we started to prove, before the claim, that the holder of a paused lease is read-only.
-    pub(super) proving: Option<Moment>,
+    /// The remote fence that proves, before the claim, that the holder of a paused lease is read-only.
+    pub(super) proving: Option<RemoteFence>,
     /// Whether that proof succeeded.
     pub(super) proven: bool,
     /// The last time that we gave the other candidates a turn.
@@ -52,8 +53,8 @@ pub struct Election {
     /// The better voters that we yielded to, each with the sequence of the lock we withdrew.
     /// `None` for a voter that was ahead but not eligible.
     pub(super) yielded_to: BTreeMap<String, Option<i64>>,
-    /// When we requested the remote fence that precedes stopping the IO thread.
-    pub(super) closing: Option<Moment>,
+    /// The remote fence that precedes stopping the IO thread.
+    pub(super) closing: Option<RemoteFence>,
 }
 
 impl Election {

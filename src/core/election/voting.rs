@@ -19,7 +19,8 @@ use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{ServerRecord, Vote};
-use crate::model::server::{Enabling, Health};
+use crate::model::results::Enabling;
+use crate::model::server::Health;
 use crate::model::snapshot::{Session, Versioned};
 use crate::model::time::milliseconds;
 
@@ -131,7 +132,7 @@ pub(super) fn stop_io_thread(candidate: Candidate<'_>, election: &Election, caus
     // from before the fence completed lacks the commits that the fence waited for, but the last writer's vote must
     // include them (`docs/hazards.md#13-last-writer-lockout`). A pending action that enables semi-sync starts the IO
     // thread last, so a stopped thread proves nothing until that action returns (`docs/hazards.md#4-ack-after-vote`).
-    let settled = ctx.view.server.enabling == Enabling::No;
+    let settled = ctx.actions().enabling == Enabling::No;
     let fetching = state::is_fetching(candidate, election);
     if (stopped || fetching) && settled && ctx.facts_at() >= Some(election.noticed) && ctx.read_since_fence() {
         return Ok(IoStopped(()));

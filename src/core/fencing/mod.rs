@@ -1,5 +1,6 @@
-//! Making a server unable to commit: the escalation, the record of fences, and the guard's decisions.
+//! Making a server unable to commit: the escalation, remote fences, the record of fences, and the guard's decisions.
 
 pub mod escalation;
 pub mod guard;
+pub(crate) mod remote;
 pub mod tracking;

@@ -1,9 +1,9 @@
 //! Tracks whether the local server is read-only because the agent or the guard fenced it.
 //!
-//! `Server::fenced` has two purposes. First, the agent re-enables writes on a primary that it fenced, but not on one
-//! that an operator made read-only (`docs/hazards.md#13-last-writer-lockout`). Second, it proves that the fence has
-//! *returned*: the variable already reads ON while the statement waits for commits that may still succeed (cases 2 and
-//! 4 below). It must therefore not be set early, or stay set on a writable server.
+//! `FenceStatus::completed` has two purposes. First, the agent re-enables writes on a primary that it fenced, but not
+//! on one that an operator made read-only (`docs/hazards.md#13-last-writer-lockout`). Second, it proves that the fence
+//! has *returned*: the variable already reads ON while the statement waits for commits that may still succeed (cases 2
+//! and 4 below). It must therefore not be set early, or stay set on a writable server.
 //!
 //! The in-memory state is authoritative. It changes only under the view's lock, in `Server::take_reading` and when a
 //! fence or action ends. Files merely inform other processes, and nothing waits for them. The guard is the only writer
@@ -12,8 +12,8 @@
 //! # Race conditions, case by case
 //!
 //! 1. **`Open` or `Follow` returns between reading the guard's report and using it.** A report counts only if it is
-//!    newer than the start of the last action that lifted a fence (`Server::lifted`). This is checked at the time of
-//!    use.
+//!    newer than the start of the last action that lifted a fence (`FenceStatus::lifted_at`). This is checked at the
+//!    time of use.
 //! 2. **An operator sets read-only while an old report remains.** The guard clears it only at its next check, and a
 //!    dead guard never does. A report is therefore ignored if a later reading showed the server writable.
 //! 3. **A fenced server is found writable**, because an operator enabled writes, or the previous agent did and died
@@ -26,24 +26,25 @@
 //! 6. **The server was read-only before the guard's fence.** The guard changed nothing and reports nothing.
 //! 7. **An older reading arrives after a fence or action has updated the view.** It is ignored.
 //! 8. **A reading starts before a fence returns, and is used afterwards.** It lacks the commits that the fence waited
-//!    for, so a vote or handover would lose them (found by simulation). Only readings after `Server::fenced_at` are
-//!    complete (`Context::read_since_fence`). An earlier one cannot mark the server writable.
+//!    for, so a vote or handover would lose them (found by simulation). Only readings after `FenceStatus::completed_at`
+//!    are complete (`Context::read_since_fence`). An earlier one cannot mark the server writable.
 //! 9. **A fence is interrupted**, because the lease is valid again or the process is killed. The server may be
 //!    read-only without a report. If that counted as manual, it would stay read-only forever (found by simulation). So
-//!    `Server::fence_begun` stays set until the server is made or seen writable.
+//!    `FenceStatus::is_active` stays true until the server is made or seen writable.
 //! 10. **An `Open` returns after a fence that overtook it.** It lifts only fences that returned before it started.
 //! 11. **The agent's state file is written late or out of order.** Updates are queued under the view's lock, and a
 //!     single writer persists the latest. If the agent dies first, either case 3 applies or an operator must enable
 //!     writes.
 //! 12. **A fence finds the server read-only while an `Open` is in flight.** Releasing the lease could then produce two
-//!     writers. `Server::opening` holds that statement's deadline. Without a later reading, the lease is left to
-//!     expire (`Context::stays_fenced`).
+//!     writers. `ActionResults::opening` holds that statement's deadline. Without a later reading, the lease is left
+//!     to expire (`Context::stays_fenced`).
 
 use crate::core::eligibility::no_ops;
 use crate::model::facts::ServerFacts;
 use crate::model::filtered::FilteredData;
 use crate::model::reason::Reason;
-use crate::model::server::{Enabling, Server};
+use crate::model::results::Enabling;
+use crate::model::server::Server;
 use crate::model::time::Moment;
 
 /// The guard's report of its last fence. Cleared when the guard sees the server writable again.
@@ -61,33 +62,11 @@ pub enum FenceProgress {
     Returned(Moment),
 }
 
-/// What a fence report implies for a read-only server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ReadOnlyCause {
-    Nothing,
-    /// Fenced for this reason, at this time.
-    Fenced(Reason, Moment),
-    /// Unknown until the fence ends.
-    Wait,
-}
-
-impl FenceReport {
-    fn read_only_cause(&self, lifted: Option<Moment>, now: Moment) -> ReadOnlyCause {
-        match self.state {
-            FenceProgress::Returned(at) if lifted.is_none_or(|lifted| lifted < at) => {
-                ReadOnlyCause::Fenced(self.reason, at)
-            }
-            FenceProgress::UnderWay(until) if now < until => ReadOnlyCause::Wait,
-            _ => ReadOnlyCause::Nothing,
-        }
-    }
-}
-
 impl Server {
     /// Applies a reading that started at `asked`. `report` is the guard's report, which must be read after the server.
     pub fn take_reading(&mut self, mut facts: ServerFacts, asked: Moment, report: Option<&FenceReport>, now: Moment) {
-        if matches!(self.enabling, Enabling::Returned(at) if asked >= at) {
-            self.enabling = Enabling::No;
+        if matches!(self.actions.enabling, Enabling::Returned(at) if asked >= at) {
+            self.actions.enabling = Enabling::No;
         }
         self.unsupported = None;
         if self.facts.as_ref().is_some_and(|(_, at)| *at >= asked) {
@@ -104,69 +83,35 @@ impl Server {
         }
         self.until_on = facts.channel.as_ref().filter(|channel| channel.until).map(|_| facts.server_uuid.clone());
         if facts.super_read_only {
-            if self.fenced.is_none() {
-                match report.map_or(ReadOnlyCause::Nothing, |report| report.read_only_cause(self.lifted, now)) {
-                    ReadOnlyCause::Nothing => {}
-                    ReadOnlyCause::Fenced(reason, at) => self.fence_returned(reason, at),
-                    ReadOnlyCause::Wait => {
-                        self.fence_begun = Some(now); // case 9
-                        return; // case 4
-                    }
+            match report.filter(|_| !self.fence.is_complete()).map(|report| (report.reason, report.state)) {
+                Some((reason, FenceProgress::Returned(at))) if self.fence.lifted_at() < Some(at) => {
+                    self.fence_returned(reason, at);
                 }
+                Some((_, FenceProgress::UnderWay(until))) if now < until => {
+                    self.fence.observe_guard(now);
+                    return; // case 4
+                }
+                _ => {}
             }
-        } else if self.fenced.is_some() && Some(asked) < self.fenced_at {
+        } else if self.fence.is_complete() && Some(asked) < self.fence.completed_at() {
             (facts.read_only, facts.super_read_only) = (true, true); // case 8
         } else {
-            self.lifted = self.lifted.max(Some(asked)); // case 2
-            self.fenced = None; // case 3
-            self.fence_begun = self.fence_begun.filter(|at| *at >= asked); // case 9
+            self.fence.observe_writable(asked);
         }
         self.facts = Some((facts, asked));
     }
 
-    /// Records that a fence or a switchover starts to disable writes. A resulting read-only counts as ours, even if the
-    /// fence turns out to be unnecessary.
-    pub fn fence_begins(&mut self, now: Moment) {
-        self.fence_for = self.fence_begun.and(self.fence_for);
-        self.fence_begun = Some(now);
-    }
-
-    /// Records the start of a fence and its reason.
-    pub fn fence_begins_for(&mut self, reason: Reason, now: Moment) {
-        self.fence_begins(now);
-        self.fence_for = Some(reason);
-    }
-
     /// Returns why mysqld exited: the reason of the fence that killed it, or otherwise `MysqlDown`.
     pub fn exit_cause(&self) -> Reason {
-        match self.fence_begun.and(self.fence_for) {
-            _ if self.manually_fenced => Reason::FencedByHand,
-            Some(reason) => reason,
-            None => Reason::MysqlDown,
-        }
+        if self.manually_fenced { Reason::FencedByHand } else { self.fence.begun_for().unwrap_or(Reason::MysqlDown) }
     }
 
     /// Records that a fence completed at `at`, leaving the server read-only or dead.
     pub fn fence_returned(&mut self, reason: Reason, at: Moment) {
-        self.fenced = Some(reason);
-        self.fenced_at = self.fenced_at.max(Some(at));
+        self.fence.complete(reason, at);
         // Keep the reading's timestamp, because its GTID set lacks later commits.
         if let Some((facts, _)) = &mut self.facts {
             (facts.super_read_only, facts.read_only) = (true, true);
-        }
-    }
-
-    /// Records that a switchover has disabled writes. Leaves `Server::fenced_at` unchanged, because that action
-    /// returns the final GTID set itself.
-    pub fn closed_for_switchover(&mut self) {
-        (self.fenced, self.fence_begun) = (Some(Reason::Switchover), None);
-    }
-
-    /// Clears earlier fences after an action that started at `started` has made the server writable or a replica.
-    pub fn lift_fence(&mut self, started: Moment) {
-        self.lifted = self.lifted.max(Some(started)); // case 1
-        if self.fenced_at.is_none_or(|at| at <= started) {
-            (self.fenced, self.fence_begun) = (None, None); // case 10
         }
     }
 }
@@ -262,7 +207,7 @@ mod tests {
 
     fn fenced_after(mut server: Server, asked: u64, state: FenceProgress) -> Option<Reason> {
         server.take_reading(facts(true), Moment(asked), Some(&report(state)), Moment(asked + 1));
-        server.fenced
+        server.fence.completed()
     }
 
     #[test]
@@ -274,14 +219,14 @@ mod tests {
     #[test]
     fn fences_1_report_read_before_enabling_writes_is_ignored_afterwards() {
         let mut opened = server(true, 5);
-        opened.lift_fence(Moment(10));
+        opened.fence.lift(Moment(10));
         assert_eq!(fenced_after(opened, 20, FenceProgress::Returned(Moment(9))), None);
     }
 
     #[test]
     fn fence_that_ends_after_enabling_writes_started_counts() {
         let mut opened = server(true, 5);
-        opened.lift_fence(Moment(10));
+        opened.fence.lift(Moment(10));
         assert_eq!(fenced_after(opened, 20, FenceProgress::Returned(Moment(11))), Some(Reason::LeaseLost));
     }
 
@@ -292,11 +237,12 @@ mod tests {
 
     #[test]
     fn fences_3_writable_server_is_not_fenced() {
-        let mut server = Server { fenced: Some(Reason::Switchover), ..Server::default() };
+        let mut server = Server::default();
+        server.fence.complete_for_switchover();
         server.take_reading(facts(false), Moment(5), None, Moment(5));
-        assert_eq!(server.fenced, None);
+        assert_eq!(server.fence.completed(), None);
         server.take_reading(facts(true), Moment(6), None, Moment(6));
-        assert_eq!(server.fenced, None, "the next read-only needs its own proof");
+        assert_eq!(server.fence.completed(), None, "the next read-only needs its own proof");
     }
 
     #[test]
@@ -304,7 +250,7 @@ mod tests {
         let mut server = server(false, 5);
         let under_way = report(FenceProgress::UnderWay(Moment(100)));
         server.take_reading(facts(true), Moment(20), Some(&under_way), Moment(21));
-        assert_eq!(server.fenced, None);
+        assert_eq!(server.fence.completed(), None);
         assert!(server.facts.as_ref().is_some_and(|(facts, _)| !facts.super_read_only), "the reading has to wait");
     }
 
@@ -313,7 +259,7 @@ mod tests {
         let mut server = server(false, 5);
         let under_way = report(FenceProgress::UnderWay(Moment(100)));
         server.take_reading(facts(true), Moment(120), Some(&under_way), Moment(121));
-        assert_eq!(server.fenced, None);
+        assert_eq!(server.fence.completed(), None);
         assert!(server.facts.as_ref().is_some_and(|(facts, _)| facts.super_read_only));
     }
 
@@ -321,12 +267,12 @@ mod tests {
     fn mysqld_killed_by_a_fence_is_not_reported_as_crashed() {
         let mut server = server(false, 5);
         assert_eq!(server.exit_cause(), Reason::MysqlDown);
-        server.fence_begins_for(Reason::MysqlSilent, Moment(6));
+        server.fence.begin(Some(Reason::MysqlSilent), Moment(6));
         assert_eq!(server.exit_cause(), Reason::MysqlSilent);
         // The fence is cancelled and the server is writable. Then mysqld dies during a switchover.
         server.take_reading(facts(false), Moment(7), None, Moment(7));
         assert_eq!(server.exit_cause(), Reason::MysqlDown);
-        server.fence_begins(Moment(8));
+        server.fence.begin(None, Moment(8));
         assert_eq!(server.exit_cause(), Reason::MysqlDown);
         server.manually_fenced = true;
         assert_eq!(server.exit_cause(), Reason::FencedByHand);
@@ -335,7 +281,7 @@ mod tests {
     #[test]
     fn fences_7_an_older_reading_changes_nothing() {
         let mut server = server(true, 10);
-        server.fenced = Some(Reason::Switchover);
+        server.fence.complete_for_switchover();
         let before = server.clone();
         server.take_reading(facts(false), Moment(9), None, Moment(11));
         assert_eq!(server, before);

@@ -172,7 +172,7 @@ impl HookTracker {
     fn role(&mut self, ctx: &Context<'_>) -> Option<Call> {
         let topology = &ctx.topology()?.record;
         if ctx.may_write() && ctx.writable() {
-            let fenced_at = ctx.view.server.fenced_at;
+            let fenced_at = ctx.view.server.fence.completed_at();
             let already_ran = self.term == Some(topology.epoch) && self.fenced_at == fenced_at;
             return (topology.primary.as_deref() == Some(ctx.me()) && !already_ran).then(|| {
                 (self.term, self.fenced_at) = (Some(topology.epoch), fenced_at);
@@ -189,7 +189,7 @@ impl HookTracker {
             return None;
         }
         self.term = None;
-        let fence_reason = ctx.view.server.fenced.unwrap_or(Reason::LeaseLost);
+        let fence_reason = ctx.view.server.fence.completed().unwrap_or(Reason::LeaseLost);
         Some(self.call(ctx, Event::PostDemote, if is_published { fence_reason } else { topology.reason }))
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::core::context::Context;
 use crate::model::action::{AwaitedHook, Demotion};
 use crate::model::reason::Reason;
-use crate::model::server::HookRun;
+use crate::model::results::HookRun;
 use crate::model::time::Moment;
 
 /// How long `switchover_aborted` waits for a writable primary. The target may still take over until then.
@@ -32,13 +32,13 @@ impl DemotionHooks {
 
     /// Returns the hook to start now, if any. `current` is the attempt in progress.
     pub(crate) fn due(&mut self, ctx: &Context<'_>, current: Option<&Demotion>) -> Option<AwaitedHook> {
-        let server = &ctx.view.server;
+        let runs = ctx.actions();
         let pending = self.pending.as_ref().or(current)?.clone();
         if current == Some(&pending) {
             self.pending = Some(pending.clone());
-            return run_for(server.pre_demote.as_ref(), &pending).is_none().then_some(AwaitedHook::PreDemote(pending));
+            return run_for(runs.pre_demote.as_ref(), &pending).is_none().then_some(AwaitedHook::PreDemote(pending));
         }
-        let aborted = run_for(server.switchover_aborted.as_ref(), &pending);
+        let aborted = run_for(runs.switchover_aborted.as_ref(), &pending);
         if aborted.is_some_and(|run| run.answer.is_some()) || has_completed(ctx, &pending) {
             *self = Self::default();
             return None;
@@ -73,12 +73,12 @@ pub(crate) fn new_attempt(ctx: &Context<'_>, operation: &str, to: &str) -> Optio
 
 /// Returns whether `pre_demote` has succeeded for this attempt.
 pub(crate) fn has_succeeded(ctx: &Context<'_>, demotion: &Demotion) -> bool {
-    run_for(ctx.view.server.pre_demote.as_ref(), demotion).is_some_and(|run| matches!(run.answer, Some((Ok(()), _))))
+    run_for(ctx.actions().pre_demote.as_ref(), demotion).is_some_and(|run| matches!(run.answer, Some((Ok(()), _))))
 }
 
 /// Returns why `pre_demote` failed, if it did in an attempt of this request.
 pub(crate) fn veto<'a>(ctx: &Context<'a>, operation: &str) -> Option<&'a String> {
-    let run = ctx.view.server.pre_demote.as_ref()?;
+    let run = ctx.actions().pre_demote.as_ref()?;
     let (answer, _) = run.answer.as_ref()?;
     answer.as_ref().err().filter(|_| run.occasion.rsplit_once(' ').is_some_and(|(id, _)| id == operation))
 }

@@ -34,7 +34,7 @@ pub(crate) fn due(ctx: &Context<'_>, leading: Option<Moment>) -> Option<String> 
     if !ctx.view.config.pre_promote {
         return None;
     }
-    let asked = ctx.view.server.asked.as_ref();
+    let asked = ctx.actions().pre_promote.as_ref();
     if let Some(operation) = active_switchover(ctx) {
         let known = asked.is_some_and(|asked| asked.occasion == operation);
         return (!known).then(|| operation.to_owned());
@@ -97,7 +97,7 @@ fn hook_state<'a>(ctx: &Context<'a>, occasion: &str, since: Moment) -> PrePromot
     if !ctx.view.config.pre_promote {
         return PrePromoteState::Approved;
     }
-    let asked = ctx.view.server.asked.as_ref().filter(|asked| asked.occasion == occasion && asked.at >= since);
+    let asked = ctx.actions().pre_promote.as_ref().filter(|asked| asked.occasion == occasion && asked.at >= since);
     match asked.and_then(|asked| asked.answer.as_ref()) {
         None => PrePromoteState::Pending,
         Some((Ok(()), _)) => PrePromoteState::Approved,

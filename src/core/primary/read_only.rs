@@ -42,16 +42,15 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
     // operator's change. So assume a fence just after enabling writes, and during or just after the failsafe.
     let recent = |at: Option<Moment>| at.is_some_and(|at| ctx.now.since(at) < LATE_FENCE);
     // A write-enable overtaken by a remote fence counts as failed, but has already cleared `offline_mode`.
-    let tried = server.returned_since(MysqlKind::Open, ctx.now - LATE_FENCE);
-    let late = tried || recent(server.opened) || recent(local.failsafe.resumed) || local.failsafe.entered_at.is_some();
+    let tried = ctx.actions().returned_since(MysqlKind::Open, ctx.now - LATE_FENCE);
+    let late =
+        tried || recent(ctx.actions().opened) || recent(local.failsafe.resumed) || local.failsafe.entered_at.is_some();
     // The fence from [`release_for_promotion`] must not undo the operator's setting. The promotion request may expire
     // before the lease is released.
-    let fenced_for_promotion =
-        server.fenced.or(server.fence_begun.and(server.fence_for)) == Some(Reason::ReadOnlyByHand);
+    let fenced_for_promotion = server.fence.completed().or(server.fence.begun_for()) == Some(Reason::ReadOnlyByHand);
     // `closing` is recorded before a switchover disables writes. It may be the only trace if the agent then died.
     let for_switchover = topology.record.closing;
-    let fenced_by_agent =
-        server.fenced.is_some() || server.fence_begun.is_some() || facts.offline_mode || late || for_switchover;
+    let fenced_by_agent = server.fence.is_active() || facts.offline_mode || late || for_switchover;
     if !restarted && (fenced_for_promotion || !fenced_by_agent) {
         let text = "the primary was manually set read-only, so no server is writable; \
              hint: SET GLOBAL super_read_only=OFF, read_only=OFF";
@@ -77,7 +76,7 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
 /// Gives up the role of a manually read-only primary when an operator promotes another member. An election follows. Our
 /// own fence must complete first, since the variable reads ON while the operator's statement waits for commits.
 fn release_for_promotion(ctx: &Context<'_>, Term { topology, lease, .. }: Term<'_>, to: &str) -> Option<Outcome> {
-    let fenced = ctx.view.server.fenced.is_some() && ctx.facts().is_some_and(|facts| facts.super_read_only);
+    let fenced = ctx.view.server.fence.is_complete() && ctx.facts().is_some_and(|facts| facts.super_read_only);
     if !fenced {
         let text = format!("manually set read-only; fencing this server so that {to} can be promoted");
         let fence = Action::Fence(Reason::ReadOnlyByHand);

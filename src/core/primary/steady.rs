@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use super::old_primary::{self, RETRY_DELAY};
+use super::old_primary;
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::durability::{eviction, plugins, semi_sync, settings};
+use crate::core::fencing::remote::RETRY_DELAY;
 use crate::core::local_state::LocalState;
 use crate::core::message::{incident, join};
 use crate::core::{history, policy, quorum};
@@ -83,7 +84,7 @@ pub(super) fn maintain(
     if let Some(ops) = members {
         outcome = outcome.write(Purpose::Members, ops);
     }
-    let retry = ctx.view.server.failed_at().is_none_or(|at| ctx.now.since(at) > Duration::from_secs(10));
+    let retry = ctx.actions().failed_at().is_none_or(|at| ctx.now.since(at) > Duration::from_secs(10));
     let setup = ctx.facts().filter(|_| ctx.healthy() && retry).and_then(|facts| pending_setup(ctx, topology, facts));
     let load = if ctx.accepts_writes() {
         plugins::load(ctx, &mut local.loading, &local.eligibility.progress, false)

@@ -72,8 +72,8 @@ fn mysqld_unresponsive(
     }
     // The fence must have completed. The variable already reads ON while the statement waits for commits.
     let server = &ctx.view.server;
-    let observed_since_failure = ctx.facts_at().max(server.fenced_at).is_some_and(|at| at > *since);
-    let read_only_since = server.fenced.is_some() && observed_since_failure && !ctx.writable();
+    let observed_since_failure = ctx.facts_at().max(server.fence.completed_at()).is_some_and(|at| at > *since);
+    let read_only_since = server.fence.is_complete() && observed_since_failure && !ctx.writable();
     if read_only_since {
         let text = format!("releasing the lease of the fenced primary: {why}");
         let ops = release_ops(ctx, topology, Reason::MysqlSilent, ctx.stays_fenced(lease))?;
@@ -109,7 +109,7 @@ fn manually_fenced(
         return None;
     }
     // The fence must have completed. The variable already reads ON while the statement waits for commits.
-    let read_only = ctx.view.server.fenced.is_some() && ctx.facts().is_some_and(|facts| facts.super_read_only);
+    let read_only = ctx.view.server.fence.is_complete() && ctx.facts().is_some_and(|facts| facts.super_read_only);
     if !read_only {
         let text = "manually fenced; disabling writes";
         return Some(

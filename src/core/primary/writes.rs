@@ -27,7 +27,7 @@ pub(super) fn is_manually_read_only(topology: &Topology) -> bool {
 /// Adds the write-enable action once a renewal has recorded `opened` (`Decision::want_opened`) and no retry delay runs.
 /// It also waits for log flushing to be restored, in case a restarted agent has found an outdated state file.
 pub(super) fn enable(ctx: &Context<'_>, local: &LocalState, topology: &Topology, outcome: Outcome) -> Outcome {
-    let failed = ctx.view.server.failure_of(MysqlKind::Open);
+    let failed = ctx.actions().failure_of(MysqlKind::Open);
     let backing_off = failed.is_some_and(|failure| ctx.now.since(failure.at) < RETRY_DELAY);
     let outcome = Outcome { opens_lease: true, ..outcome };
     match ctx.lease() {

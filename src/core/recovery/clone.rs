@@ -42,7 +42,7 @@ pub(crate) fn may_clear_super_read_only(ctx: &Context<'_>, last: Option<&Attempt
 /// Returns true if the action that starts a clone may be running.
 pub(crate) fn is_starting(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
     let Some(asked) = last.filter(|_| ctx.view.server.clone_record.is_some()) else { return false };
-    let result = ctx.view.server.result_of(MysqlKind::Clone, asked.asked);
+    let result = ctx.actions().result_of(MysqlKind::Clone, asked.asked);
     result.is_none() && ctx.now.since(asked.asked) < START_TIMEOUT
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn start(
     operation: &str,
     from: Option<&str>,
 ) -> Outcome {
-    let failed = last.as_ref().and_then(|known| ctx.view.server.result_of(MysqlKind::Clone, known.asked));
+    let failed = last.as_ref().and_then(|known| ctx.actions().result_of(MysqlKind::Clone, known.asked));
     // The action failed before writing its state file (a `state_dir` disk error). Retry after a delay.
     if let Some(Err(failure)) = failed {
         if ctx.now.since(failure.at) < RETRY_DELAY {

@@ -73,7 +73,7 @@ pub(super) fn compare(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstr
     let retry_due = |known: &Comparison| known.ended.is_some_and(|ended| ctx.now.since(ended) > COMPARE_INTERVAL);
     let known = replica.compared.take().filter(|known| known.extra == extra && !retry_due(known));
     let mut known = known.unwrap_or_else(|| Comparison { extra: extra.clone(), asked: ctx.now, ended: None });
-    let result = || ctx.view.server.result_of(MysqlKind::Compare, known.asked);
+    let result = || ctx.actions().result_of(MysqlKind::Compare, known.asked);
     known.ended = known.ended.or_else(|| Some(result()?.unwrap_or_else(|failure| failure.at)));
     let ended = replica.compared.insert(known).ended;
     let primary = upstream.primary;

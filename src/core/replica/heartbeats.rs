@@ -54,7 +54,7 @@ pub(super) fn copy_to_primary(ctx: &Context<'_>, local: &mut LocalState, primary
         return await_scan(ctx);
     }
     let subject = format!("{} ({errant}) to {}", plural(errant.count(), "errant heartbeat"), primary.name);
-    let failure = server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::ReconcileHeartbeats);
+    let failure = server.actions.failure_of(MysqlKind::ReconcileHeartbeats);
     if let Some(failure) = failure.filter(|failure| ctx.now.since(failure.at) < RETRY_DELAY) {
         let text = format!("cannot copy {subject}, retrying: {}", failure.why);
         // Let a pending `rejoin` request report the failure and finish.
@@ -87,7 +87,7 @@ fn await_scan(ctx: &Context<'_>) -> Option<Outcome> {
     if server.rejoin.is_none() || server.examined.as_ref().is_some_and(|examined| examined.extra == server.errant) {
         return None;
     }
-    let compared = server.succeeded_at(MysqlKind::Follow)?;
+    let compared = server.actions.succeeded_at(MysqlKind::Follow)?;
     let text = "inspecting errant transactions in the binlog";
     (ctx.now.since(compared) < SCAN_TIMEOUT).then(|| Outcome::wait(Role::Replica, Reason::Diverged, text))
 }

@@ -16,7 +16,7 @@ use crate::model::facts::{Channel, IoThread};
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::rejoin::Policy;
-use crate::model::server::Enabling;
+use crate::model::results::Enabling;
 
 /// How long `rejoin` waits for replication to start before it reports failure. MySQL keeps retrying afterwards.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,7 +42,7 @@ pub(super) fn start_clone(ctx: &Context<'_>, local: &mut LocalState) -> Option<O
         return None;
     }
     let facts = ctx.facts()?;
-    if preconditions::may_receive(facts) || ctx.view.server.enabling != Enabling::No {
+    if preconditions::may_receive(facts) || ctx.actions().enabling != Enabling::No {
         let text = "preparing to clone: stopping the IO thread and semi-sync";
         return Some(clone::waiting(text).mysql(MysqlAction::StopIo).urgent());
     }
@@ -115,7 +115,7 @@ pub(super) fn on_request(
             ),
         );
     }
-    let result = ctx.view.server.result_of(MysqlKind::Follow, asked);
+    let result = ctx.actions().result_of(MysqlKind::Follow, asked);
     if let Some(Ok(_)) = result {
         if !errant.is_empty() {
             let (errant, name) = (describe_errant(errant), &upstream.primary.name);
@@ -173,7 +173,7 @@ pub(super) fn await_request(
     }
     let ran = replica.follow.as_ref().is_some_and(|attempt| attempt.ran && attempt.incarnation == facts.incarnation);
     let running = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No || channel.sql_running);
-    let switched = ctx.view.server.fenced == Some(Reason::Switchover) || local.switchover.switch.is_some();
+    let switched = ctx.view.server.fence.completed() == Some(Reason::Switchover) || local.switchover.switch.is_some();
     if ran || running || switched {
         return None;
     }

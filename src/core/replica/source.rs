@@ -50,7 +50,7 @@ pub(super) fn change_if_needed(
         let text = format!("switchover: preparing to replicate with semi-sync from {}", upstream.name);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
     }
-    let failed = ctx.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
+    let failed = ctx.actions().failure_of(MysqlKind::Follow);
     let text = match failed {
         Some(failure) => {
             format!("changing the replication source to {}; the last attempt failed: {}", upstream.name, failure.why)
@@ -103,7 +103,7 @@ fn change_action(ctx: &Context<'_>, upstream: &Upstream<'_>) -> MysqlAction {
 /// and commits may be waiting for this one.
 fn must_resubmit(ctx: &Context<'_>, replica: &Replica, source: &str, kind: MysqlKind) -> Option<bool> {
     let attempt = replica.follow.as_ref().filter(|attempt| attempt.source == source)?;
-    (ctx.now.since(attempt.at) < RETRY_DELAY).then(|| !ctx.view.server.returned_since(kind, attempt.at))
+    (ctx.now.since(attempt.at) < RETRY_DELAY).then(|| !ctx.actions().returned_since(kind, attempt.at))
 }
 
 /// Returns true if the next attempt to start replication is due.

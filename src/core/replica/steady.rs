@@ -40,7 +40,7 @@ pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
 /// actions.
 pub(super) fn disconnect_clients(ctx: &Context<'_>, switchover: &mut Switchover) -> Option<Outcome> {
     let asked = switchover.demoted_at.filter(|_| ctx.healthy())?;
-    if ctx.view.server.result_of(MysqlKind::DisconnectClients, asked).is_some() {
+    if ctx.actions().result_of(MysqlKind::DisconnectClients, asked).is_some() {
         switchover.demoted_at = None;
         return None;
     }
@@ -85,7 +85,7 @@ pub(super) fn maintain(
     if let Some(load) = plugins::load(ctx, &mut local.loading, &local.eligibility.progress, true) {
         return Some(outcome.mysql(load));
     }
-    let retry = ctx.view.server.failed_at().is_none_or(|at| ctx.now.since(at) > COMPARE_INTERVAL);
+    let retry = ctx.actions().failed_at().is_none_or(|at| ctx.now.since(at) > COMPARE_INTERVAL);
     if !facts.persisted_read_only && retry {
         return Some(outcome.mysql(MysqlAction::PersistReadOnly));
     }
@@ -101,7 +101,7 @@ pub(super) fn maintain(
 fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
     let channel = ctx.channel()?;
     let configured_user = &ctx.view.config.replication_user;
-    let failed = ctx.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
+    let failed = ctx.actions().failure_of(MysqlKind::Follow);
     let retry_due = failed.is_none_or(|failure| ctx.now.since(failure.at) > ACCOUNT_RETRY_DELAY);
     let is_rotating = ctx.view.server.is_switching_secrets();
     let is_current = !is_rotating && (configured_user.is_empty() || channel.user == *configured_user);
@@ -124,6 +124,6 @@ fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<
 /// writable shortens the outage.
 fn is_switchover_target(ctx: &Context<'_>) -> bool {
     let Some(request) = ctx.view.snapshot.switchover.present() else { return false };
-    let prepared = ctx.view.server.result_of(MysqlKind::FlushBinaryLog, request.first_seen).is_some();
+    let prepared = ctx.actions().result_of(MysqlKind::FlushBinaryLog, request.first_seen).is_some();
     request.record.progress == Progress::Requested && request.record.to == ctx.me() && !prepared
 }

@@ -7,7 +7,8 @@ use crate::model::facts::{Channel, IoThread, ServerFacts};
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, RejoinProgress, RejoinRecord, Role, ServerRecord, SourceRecord};
-use crate::model::server::{Enabling, Examined, Health, Process, Server};
+use crate::model::results::Enabling;
+use crate::model::server::{Examined, Health, Process, Server};
 use crate::model::time::{Moment, Wall, milliseconds};
 
 /// Returns the agent's record for the latest observation and decision.
@@ -125,7 +126,7 @@ fn server_record(server: &Server, facts: &ServerFacts, lag: Option<Duration>, ma
         // Once `skip_replica_start` is persisted, mysqld restarts with replication stopped.
         acknowledges: Some(
             !(exited && facts.persisted_read_only)
-                && (may_acknowledge || server.enabling != Enabling::No || facts.semi_sync.may_acknowledge()),
+                && (may_acknowledge || server.actions.enabling != Enabling::No || facts.semi_sync.may_acknowledge()),
         ),
         acknowledging: !exited && facts.semi_sync.replica.is_some_and(|replica| replica.active),
         unmanaged_semi_sync: None,

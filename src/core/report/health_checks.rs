@@ -120,7 +120,7 @@ impl<'a> HealthCheck<'a> {
             return Err("the lease has expired or is about to expire".to_owned());
         }
         let facts = self.fresh_facts()?;
-        if self.server.fence_begun.is_some() || self.server.fenced.is_some() {
+        if self.server.fence.is_active() {
             return Err("the server is being fenced".to_owned());
         }
         if let Health::Failed { why, .. } = &self.server.health {

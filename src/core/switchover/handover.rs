@@ -32,8 +32,8 @@ pub(super) struct WritesDisabled {
 pub(super) fn disable_writes(request: Request<'_>, switch: &mut ActiveSwitchover) -> Checked<WritesDisabled> {
     let ctx = request.ctx;
     if let Phase::DisablingWrites { since, drain } = switch.phase {
-        let failure = ctx.view.server.failure.as_ref();
-        if let Some(failure) = failure.filter(|failure| failure.kind == MysqlKind::Close && failure.at >= since) {
+        let failure = ctx.actions().failure_of(MysqlKind::Close);
+        if let Some(failure) = failure.filter(|failure| failure.at >= since) {
             switch.back_off(&failure.why, failure.touched, ctx.now);
         } else if let Some(final_set) = final_set(ctx, since) {
             return Ok(WritesDisabled { final_set, since, drain });
@@ -53,7 +53,7 @@ pub(super) fn disable_writes(request: Request<'_>, switch: &mut ActiveSwitchover
 /// `super_read_only` already reads ON while `SET GLOBAL` waits for in-flight commits (seen on 9.7). An earlier probe
 /// could omit those commits from the final set.
 fn final_set(ctx: &Context<'_>, since: Moment) -> Option<GtidSet> {
-    ctx.view.server.fenced?;
+    ctx.view.server.fence.completed()?;
     let facts = ctx.facts().filter(|facts| facts.super_read_only && ctx.read_since_fence())?;
     (ctx.facts_at()? > since).then(|| facts.executed.clone())
 }

@@ -26,7 +26,7 @@ pub(super) fn drain_clients(request: Request<'_>, switch: &mut ActiveSwitchover)
         Phase::Draining { prepared, announced } => (prepared, announced),
     };
     let is_announced = request.topology.record.closing;
-    match ctx.view.server.result_of(MysqlKind::CheckBlockers, prepared) {
+    match ctx.actions().result_of(MysqlKind::CheckBlockers, prepared) {
         // After the announcement the check has passed, even if a later action replaced its result.
         None if !is_announced => {
             return Some(request.report("checking for blocking sessions").mysql(MysqlAction::CheckBlockers));
@@ -49,7 +49,7 @@ pub(super) fn drain_clients(request: Request<'_>, switch: &mut ActiveSwitchover)
     }
     // Leave half of the request's remaining time for the handover.
     let until = announced + ctx.view.config.drain_timeout.min(switch.deadline.until(announced) / 2);
-    let is_drained = ctx.view.server.drained == Some(announced);
+    let is_drained = ctx.actions().drained == Some(announced);
     if !is_drained && ctx.now < until {
         switch.phase = Phase::Draining { prepared, announced };
         let limit = until.until(ctx.now).min(DRAIN_SLICE);

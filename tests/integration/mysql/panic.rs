@@ -94,7 +94,7 @@ async fn manual_fence_runs_the_hook_once() {
         let running = tokio::spawn(fencer.run());
         orders.send(Reason::FencedByHand).await.unwrap();
         // No race: the task shares this thread, and notifies the hooks before it yields.
-        observed.wait_for(|server| server.fenced_at.is_some()).await.unwrap();
+        observed.wait_for(|server| server.fence.completed_at().is_some()).await.unwrap();
         let order = reported.try_recv().ok();
         assert_eq!(matches!(order, Some(HookRequest::Fenced(Reason::FencedByHand))), tells, "{recorded:?}: {order:?}");
         running.abort();

@@ -8,7 +8,7 @@ use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{Lease, Mode, Role};
 use mysql_ha_agent::model::server::{Health, Process};
 use mysql_ha_agent::model::snapshot::Node;
-use support::world::{NOW, World, asked, beat_at, gtids, primary, promoted, replica, switch, unadopted, vacant, voted};
+use support::world::{NOW, World, beat_at, gtids, primary, promoted, replica, switching, unadopted, vacant, voted};
 
 use super::AgentFixture;
 use super::schema::assert_is_status;
@@ -82,7 +82,7 @@ fn diverged(world: &mut World) {
 
 /// A switchover has sent its read-only statement, but the latest observation still shows a writable server.
 fn closing() -> World {
-    asked().with(|world| world.local().switchover.switch = Some(switch(Some(NOW - SECOND / 10))))
+    switching().disabling_writes_since(NOW - SECOND / 10)
 }
 
 /// The lease has expired, but an acknowledged heartbeat keeps the primary writable.
@@ -182,7 +182,7 @@ fn primary_check_fails_before_the_fence_starts() {
 #[test]
 fn fresh_probe_counts_before_the_next_cycle() {
     for (what, change) in [
-        ("a fence has begun", (|agent| agent.server.fence_begins(NOW)) as fn(&mut AgentFixture)),
+        ("a fence has begun", (|agent| agent.server.fence.begin(None, NOW)) as fn(&mut AgentFixture)),
         ("a fence has returned", |agent| agent.server.fence_returned(Reason::Fenced, NOW)),
         ("mysqld has exited", |agent| agent.server.process = Process::Exited { at: NOW }),
         ("the server is read-only", |agent| agent.server.facts.as_mut().unwrap().0.super_read_only = true),

@@ -153,7 +153,7 @@ fn enable_writes(
     if !promotion.enabled_writes() {
         promotion.heartbeat = newest_heartbeat(ctx);
     }
-    let failed = ctx.view.server.result_of(MysqlKind::Open, promotion.phase.since()).and_then(Result::err);
+    let failed = ctx.actions().result_of(MysqlKind::Open, promotion.phase.since()).and_then(Result::err);
     let text = match failed {
         Some(failure) if now >= promotion.phase.since() + ENABLE_WRITES_TIMEOUT => {
             if candidates::other_eligible(ctx, &topology.record).is_some() {

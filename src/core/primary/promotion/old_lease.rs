@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::core::context::{Context, Term};
 use crate::core::decision::{Checked, Outcome};
 use crate::core::election::state::Claim;
+use crate::core::fencing::remote::{RETRY_DELAY, RemoteFence};
 use crate::core::local_state::LocalState;
-use crate::core::primary::old_primary;
 use crate::model::action::MysqlAction;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
@@ -14,9 +14,6 @@ use crate::model::time::Moment;
 
 /// Timeout for remotely fencing the old primary when nothing else delays the promotion.
 const FENCE_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// Retry interval for the remote fence while the promotion waits for it.
-const FENCE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Evidence that the old primary is fenced as far as the protocol requires: the wait that the claim computed is over,
 /// or a remote fence has succeeded since the old lease expired. A forced promotion may still leave a second writer.
@@ -36,7 +33,7 @@ pub(super) struct OldLease {
     /// Whether a fast takeover revoked it.
     revoked: bool,
     /// When the remote fence of the old primary was first requested.
-    remote_fence: Option<Moment>,
+    remote_fence: Option<RemoteFence>,
 }
 
 /// What may still let the old primary accept writes.
@@ -109,7 +106,7 @@ impl OldLease {
     fn is_fenced_after_expiry(&self, ctx: &Context<'_>, term: Term<'_>) -> bool {
         let topology = &term.topology.record;
         let last_writer = topology.last_writer.as_ref().and_then(|name| topology.members.get(name));
-        let proven = ctx.view.server.fenced_remote.as_ref();
+        let proven = ctx.actions().fenced_remote.as_ref();
         proven.zip(last_writer).is_some_and(|((uuid, started), last)| {
             uuid.eq_ignore_ascii_case(&last.server_uuid) && *started >= self.lease_over
         })
@@ -125,8 +122,8 @@ impl OldLease {
         };
         if let Some(asked) = self.remote_fence {
             // A busy executor drops actions, so repeat the request until it completes or times out.
-            let tried = old_primary::fence_result(ctx, asked).is_some() || ctx.now >= asked + limit * 2;
-            let again = asked < self.lease_over || (tried && ctx.now >= asked + FENCE_RETRY_DELAY);
+            let tried = asked.has_ended(ctx, limit * 2);
+            let again = asked.since < self.lease_over || (tried && ctx.now >= asked.since + RETRY_DELAY);
             if risk == Risk::Failsafe && again {
                 self.remote_fence = None;
             } else if tried {
@@ -134,8 +131,8 @@ impl OldLease {
             }
         }
         let member = term.topology.record.members.get(self.holder.as_ref()?)?;
-        self.remote_fence.get_or_insert(ctx.now);
+        self.remote_fence.get_or_insert(RemoteFence { since: ctx.now });
         local.unfenced.clone_from(&self.holder);
-        Some(old_primary::fence_action(member, limit))
+        Some(RemoteFence::action(member, limit, false))
     }
 }
