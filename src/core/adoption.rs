@@ -17,7 +17,7 @@ use crate::model::time::Moment;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Unadopted {
     /// When this agent last asked to adopt its server as the primary.
-    pub adopting: Option<Moment>,
+    pub(super) adopting: Option<Moment>,
 }
 
 impl Unadopted {

@@ -66,10 +66,10 @@ pub(crate) const FAILED: &str = "cannot lock or unlock a replication account";
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Evictions {
     /// Sync set members without an agent, and since when.
-    pub absent: BTreeMap<String, Moment>,
-    pub eviction: Option<Eviction>,
+    absent: BTreeMap<String, Moment>,
+    eviction: Option<Eviction>,
     /// The epoch and start time of the search for evictions that `topology` does not record.
-    pub lock_search: Option<(u64, Moment)>,
+    lock_search: Option<(u64, Moment)>,
 }
 
 /// An eviction in progress. Steps completed in an earlier epoch do not count.

@@ -16,20 +16,20 @@ pub struct SyncState {
     /// The state of the marker commit for each acknowledging sync set member.
     pub(super) marked: BTreeMap<String, Marker>,
     /// When each unreliable sync set member was first seen as such.
-    pub missed: BTreeMap<String, Moment>,
+    pub(super) missed: BTreeMap<String, Moment>,
     /// Since when enough sync set members in other zones have been acknowledging.
-    pub remote_since: Option<Moment>,
+    pub(super) remote_since: Option<Moment>,
     /// The member that confirmed that it stopped acknowledging, and when we learned of it.
     pub(super) confirmed: Option<(String, Moment)>,
     /// Sync set members with a new incarnation, until their votes count again.
     pub(super) new_incarnations: BTreeMap<String, NewIncarnation>,
     /// A change of the ack count that is not recorded in `topology` yet.
-    pub setting: Option<AckCountChange>,
+    pub(super) setting: Option<AckCountChange>,
     /// The `topology` version that we last replaced to record `degraded`. None of our earlier writes can succeed after
     /// that.
-    pub degraded_over: Option<i32>,
+    pub(crate) degraded_over: Option<i32>,
     /// The `topology` version targeted by the last write that clears `degraded`. That write may take effect late.
-    pub restored_over: Option<i32>,
+    pub(super) restored_over: Option<i32>,
 }
 
 impl SyncState {

@@ -26,10 +26,10 @@ use crate::model::time::Moment;
 /// The role of the published primary. Its state lasts for one term.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Primary {
-    pub sync: SyncState,
-    pub evictions: Evictions,
+    sync: SyncState,
+    evictions: Evictions,
     /// Members without a server report, and since when.
-    pub unreported_since: BTreeMap<String, Moment>,
+    unreported_since: BTreeMap<String, Moment>,
 }
 
 impl Primary {

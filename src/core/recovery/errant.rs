@@ -19,7 +19,7 @@ pub struct Diverged {
     /// When they were detected.
     since: Moment,
     /// Whether the incident for this set has been written.
-    pub reported: bool,
+    pub(crate) reported: bool,
 }
 
 /// Returns true if the divergence incident is due. It is written once per errant set, after the binlog scan finishes or
