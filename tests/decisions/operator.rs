@@ -289,6 +289,21 @@ fn pauses(case: Add<'_>) {
             w.failed(MysqlKind::FenceRemote, "no route", NOW, false);
         })
     });
+    let without_member = |force| {
+        voted().with(|w| {
+            past_pause(w);
+            request_promotion(w, "db2", force);
+            w.topology().members.remove("db1");
+        })
+    };
+    case("O8", "paused", "", "the old primary is not a member: not promoted", without_member(false));
+    case(
+        "R14",
+        "forced",
+        "Claim",
+        "the old primary is not a member, and the promotion is forced",
+        without_member(true),
+    );
 }
 
 /// Nobody holds `master`, and the lease is paused.

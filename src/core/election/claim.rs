@@ -2,6 +2,7 @@
 
 use super::handover::FinalSetApplied;
 use super::leader::{Approved, CaughtUp, Mandate};
+use super::remote_fence::PauseChecked;
 use super::state::{Claim, Election, WAIT_SLICE, wait};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
@@ -20,6 +21,7 @@ use crate::model::time::Moment;
 pub(super) fn as_leader(
     ctx: &Context<'_>,
     election: &mut Election,
+    pause: PauseChecked,
     mandate: Mandate<'_>,
     _: CaughtUp,
     _: Approved,
@@ -34,7 +36,7 @@ pub(super) fn as_leader(
         Mandate::Quorum(_) => election.cause,
     };
     let received = ctx.facts().map(ServerFacts::received).unwrap_or_default();
-    claim(ctx, election, cause, mandate.votes(), received, request).unwrap_or_else(incomplete)
+    claim(ctx, election, cause, mandate.votes(), received, request, pause.overrides_lease()).unwrap_or_else(incomplete)
 }
 
 /// Claims the primary role without votes. The final set of a switchover contains every write.
@@ -44,7 +46,7 @@ pub(super) fn after_handover(
     cause: Reason,
     applied: FinalSetApplied,
 ) -> Outcome {
-    claim(ctx, election, cause, &[], applied.into_received(), None).unwrap_or_else(incomplete)
+    claim(ctx, election, cause, &[], applied.into_received(), None, false).unwrap_or_else(incomplete)
 }
 
 fn incomplete() -> Outcome {
@@ -72,6 +74,7 @@ fn claim(
     counted: &[Lock<'_>],
     received: GtidSet,
     request: Option<&Versioned<SwitchoverRequest>>,
+    overrides_pause: bool,
 ) -> Option<Outcome> {
     if flushing::is_relaxed(ctx) {
         return Some(wait(Reason::CatchingUp, "caught up; flushing the logs"));
@@ -85,8 +88,8 @@ fn claim(
         // This epoch may lack acknowledged writes.
         (next.forced, next.kept_since) = (Some(epoch), None);
     }
-    // A forced promotion does not wait for a paused lease, which may never end. The operator was warned.
-    let (lease_over, wait_until) = match revoked || policy::paused_lease(ctx) {
+    // A paused lease may never end. Its holder was fenced instead, or an operator has waived that.
+    let (lease_over, wait_until) = match revoked || overrides_pause {
         true => (ctx.now, ctx.now),
         false => (ctx.lease_over_at(), ctx.lease_over_at().max(failsafe::window_end(ctx, counted))),
     };

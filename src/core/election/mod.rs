@@ -49,7 +49,7 @@ pub(super) fn step(ctx: &Context<'_>, election: &mut Election, local: &LocalStat
     let (votes, topology) = quorum::current_votes(ctx)?;
     let candidate = Candidate { ctx, local, facts: ctx.facts()?, topology, votes: &votes };
 
-    try_rule!(Rule::FencePausedPrimary, remote_fence::paused_primary(ctx, election));
+    let pause = require!(Rule::FencePausedPrimary, remote_fence::paused_primary(candidate, election));
     try_rule!(Rule::FenceBeforeVoting, remote_fence::before_voting(ctx, election, cause));
     let stopped = require!(Rule::StopIoThread, voting::stop_io_thread(candidate, election, cause));
     let voted = require!(Rule::Vote, voting::vote(candidate, election, stopped));
@@ -61,5 +61,5 @@ pub(super) fn step(ctx: &Context<'_>, election: &mut Election, local: &LocalStat
     let caught_up = require!(Rule::Fetch, leader::fetch(candidate, election, applied));
     let approved = require!(Rule::AwaitHook, leader::await_hook(candidate, election));
 
-    Some(claim::as_leader(ctx, election, mandate, caught_up, approved).by(Rule::Claim))
+    Some(claim::as_leader(ctx, election, pause, mandate, caught_up, approved).by(Rule::Claim))
 }
