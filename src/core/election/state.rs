@@ -38,10 +38,10 @@ pub struct Election {
     pub(crate) noticed: Moment,
     pub(super) cause: Reason,
     /// The previous primary.
-    pub from: Option<String>,
-    pub phase: Phase,
+    pub(crate) from: Option<String>,
+    pub(crate) phase: Phase,
     /// The latest attempt to claim `master`. It outlasts its phase, because it may still succeed after we yield.
-    pub claim: Option<Claim>,
+    pub(crate) claim: Option<Claim>,
     /// When a fetch from another voter was last requested.
     pub(super) fetching: Option<Moment>,
     /// The remote fence that proves, before the claim, that the holder of a paused lease is read-only.
@@ -49,7 +49,7 @@ pub struct Election {
     /// Whether that proof succeeded.
     pub(super) proven: bool,
     /// The last time that we gave the other candidates a turn.
-    pub requeued: Option<Requeue>,
+    pub(super) requeued: Option<Requeue>,
     /// The better voters that we yielded to, each with the sequence of the lock we withdrew.
     /// `None` for a voter that was ahead but not eligible.
     pub(super) yielded_to: BTreeMap<String, Option<i64>>,

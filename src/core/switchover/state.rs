@@ -36,7 +36,7 @@ pub enum Phase {
 /// This agent's side of a switchover away from its server. It outlasts the primary role.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Switchover {
-    pub switch: Option<ActiveSwitchover>,
+    pub(crate) switch: Option<ActiveSwitchover>,
     /// When a switchover demoted this server, if its clients must still be disconnected.
     pub(crate) demoted_at: Option<Moment>,
 }
