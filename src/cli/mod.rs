@@ -35,7 +35,7 @@ use std::process::ExitCode;
 
 use args::{Cli, CliCommand, ConfigCommand, InitArgs, MaintenanceCommand, PromoteArgs};
 use check::monitor;
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 use screen::{Screen, print_stderr};
 use serde::Serialize;
 use tokio::runtime::Builder;
@@ -47,9 +47,10 @@ use crate::core::admin::promote::Options;
 use crate::host::exit::{Exit, ExitMessage};
 use crate::host::hint;
 
-/// Parses the command line, runs the subcommand and returns its exit code.
-pub fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
+/// Parses the command line, runs the subcommand and returns its exit code. `--version` prints `version`.
+pub fn main(version: &'static str) -> ExitCode {
+    let matches = Cli::command().version(version).try_get_matches();
+    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         // clap reports `--help` and `--version` as errors too.
         Err(error) => {

@@ -43,6 +43,25 @@ fn subcommand_by(by: &[&str], file: &Path, args: &[&str]) -> (Option<i32>, Strin
     (status.code(), text(&stdout), text(&stderr))
 }
 
+/// `packaging/build` takes the second word as the packages' version.
+#[test]
+fn version_names_the_release_and_the_commit() {
+    let print = |args: &[&str]| subcommand(Path::new("unused.yaml"), args).1;
+    let output = print(&["--version"]);
+    let rest = output.strip_prefix(concat!("mysql-ha-agent ", env!("CARGO_PKG_VERSION"))).unwrap();
+    assert!(print(&["status", "--version"]).ends_with(&format!("{}{rest}", env!("CARGO_PKG_VERSION"))));
+
+    let is_commit = |name: &str| {
+        let mut git = Command::new("git");
+        git.args(["--git-dir", concat!(env!("CARGO_MANIFEST_DIR"), "/.git"), "cat-file", "commit", name]);
+        git.output().is_ok_and(|output| output.status.success())
+    };
+    // A tarball has no repository to compare with.
+    if is_commit("HEAD") {
+        assert!(is_commit(rest.trim().trim_matches(['(', ')'])), "{output}");
+    }
+}
+
 /// Nagios expects stdout and its own exit codes, even for a configuration error.
 #[test]
 fn nagios_reports_an_invalid_file_in_one_line() {
