@@ -21,6 +21,7 @@ use crate::model::records::{
 };
 use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::model::time::Wall;
+use crate::model::voting::VotingRules;
 
 /// The configuration of the intended first primary.
 #[derive(Debug, Clone)]

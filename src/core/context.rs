@@ -13,6 +13,7 @@ use crate::model::snapshot::{Session, Versioned};
 use crate::model::time::Moment;
 use crate::model::timing::lease_length;
 use crate::model::view::{LocalLease, View};
+use crate::model::voting::VotingRules;
 
 /// A view and the time at which the rules evaluate it.
 #[derive(Debug, Clone, Copy)]

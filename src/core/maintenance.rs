@@ -19,6 +19,7 @@ use crate::model::records::{
     AgentRecord, DurabilityMode, IneligibleKind, Maintenance, MemberState, Mode, Role, Topology,
 };
 use crate::model::snapshot::ClusterSnapshot;
+use crate::model::voting::VotingRules;
 
 /// The lag up to which a returning member has caught up, in milliseconds.
 const MAX_LAG_MS: u64 = 5_000;

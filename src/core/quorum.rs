@@ -20,6 +20,7 @@ use crate::model::backlog::Backlog;
 use crate::model::gtid::GtidSet;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Topology, Vote};
 use crate::model::snapshot::Versioned;
+use crate::model::voting::VotingRules;
 
 /// A vote and the sequence number of its lock.
 pub(crate) type Lock<'a> = (i64, &'a Versioned<Vote>);

@@ -18,6 +18,7 @@ use crate::model::records::{
 };
 use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use crate::model::time::{Moment, Wall, milliseconds};
+use crate::model::voting::VotingRules;
 
 /// A failover that is estimated to take longer is reported as slow. The packaged alert has the same threshold.
 const SLOW_FAILOVER_MS: u64 = 10_000;

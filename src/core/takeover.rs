@@ -24,6 +24,7 @@ use crate::model::records::{DurabilityMode, Lease, Role};
 use crate::model::rule::Rule;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
+use crate::model::voting::VotingRules;
 
 /// Timeout of a connection check. The round trip to the primary must be shorter. A takeover waits for two.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(125);

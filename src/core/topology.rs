@@ -12,6 +12,7 @@ use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Handover, Member, MemberState, Mode, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
+use crate::model::voting::VotingRules;
 
 /// Returns the first topology of a running replica set, with this server as the primary.
 pub(super) fn adopted(ctx: &Context<'_>, reason: Reason) -> Option<Topology> {

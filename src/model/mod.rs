@@ -39,3 +39,5 @@ pub mod timing;
 pub mod unit;
 #[doc(hidden)]
 pub mod view;
+#[doc(hidden)]
+pub mod voting;

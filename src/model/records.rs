@@ -125,14 +125,6 @@ pub struct Limits {
     pub max_lag_ms: u64,
 }
 
-/// Wildcard that matches any host boot in [`Durability::incarnations`].
-const ANY_BOOT: char = '*';
-
-/// Returns the data replacement counter of an incarnation (`ServerFacts::data_incarnation`), if it has one.
-fn losses(incarnation: &str) -> Option<&str> {
-    incarnation.rsplit_once('+').map(|(_, losses)| losses)
-}
-
 /// The durability in force, recorded before it takes effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Durability {
@@ -196,13 +188,6 @@ impl Durability {
         u32::try_from(members).is_ok_and(|members| members >= self.ack_count())
     }
 
-    /// Returns the election quorum. Each commit is on k members of the sync set S, so any |S| − k + 1 include one.
-    #[must_use]
-    pub fn votes_needed(&self) -> usize {
-        let k = usize::try_from(self.ack_count()).unwrap_or(usize::MAX);
-        (self.sync.len() + 1).saturating_sub(k).max(1)
-    }
-
     /// Returns true if `server` has locked, or is about to lock, the accounts of `member`.
     #[must_use]
     pub fn is_locked_at(&self, member: &str, server: &str) -> bool {
@@ -214,41 +199,6 @@ impl Durability {
     pub fn matches(&self, durability_settings: &DurabilitySettings) -> bool {
         self.mode == durability_settings.durability
             && (self.mode == DurabilityMode::Async || self.sync_replicas == durability_settings.sync_replicas)
-    }
-
-    /// Returns true if this incarnation is certain to have everything that the server ever acknowledged
-    /// (`docs/hazards.md#7-relay-log-loss`). Without an entry, any incarnation qualifies unless its data was replaced.
-    /// The last writer needs no entry as long as its data was never replaced.
-    #[must_use]
-    pub fn retains_all(&self, name: &str, incarnation: &str) -> bool {
-        match self.incarnations.get(name) {
-            None => losses(incarnation).is_none(),
-            Some(known) if known.starts_with(ANY_BOOT) => losses(known) == losses(incarnation),
-            Some(known) => known == incarnation,
-        }
-    }
-
-    /// Records the primary's own incarnation if needed. A primary has executed everything it acknowledged, so its vote
-    /// normally suffices in any incarnation (`docs/hazards.md#13-last-writer-lockout`). If its commits are not
-    /// `synced`, a host crash can lose the latest ones.
-    pub fn record_own_incarnation(&mut self, name: &str, incarnation: String, synced: bool) {
-        self.incarnations.remove(name);
-        if self.mode == DurabilityMode::Async {
-            return;
-        }
-        if !synced {
-            self.incarnations.insert(name.to_owned(), incarnation);
-        } else if let Some(losses) = losses(&incarnation) {
-            // Valid across reboots, until the data is replaced again.
-            self.incarnations.insert(name.to_owned(), format!("{ANY_BOOT}+{losses}"));
-        }
-    }
-
-    /// Lets votes count even if the voter's host has rebooted. Data replaced since it was recorded still does not.
-    pub(crate) fn accept_any_boot(&mut self) {
-        let any_boot =
-            |(name, known): (&String, &String)| Some((name.clone(), format!("{ANY_BOOT}+{}", losses(known)?)));
-        self.incarnations = self.incarnations.iter().filter_map(any_boot).collect();
     }
 
     /// Removes a member from the sync set. Its account locks stay recorded.

@@ -5,6 +5,7 @@ use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::records::{DurabilityMode, DurabilitySettings, Mode, Topology};
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
+use mysql_ha_agent::model::voting::VotingRules;
 use support::world::{World, gtids, vacant};
 
 /// db2's view: all servers are read-only and `topology` is missing.

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use mysql_ha_agent::model::records::Topology;
+use mysql_ha_agent::model::voting::VotingRules;
 use serde_json::Value;
 
 use crate::{

@@ -47,6 +47,7 @@ use crate::model::action::{MysqlAction, MysqlKind, Op, Path};
 use crate::model::facts::ack_senders;
 use crate::model::reason::Reason;
 use crate::model::records::{RejoinProgress, Role};
+use crate::model::voting::VotingRules;
 
 /// Marks a member as `retiring` if enough others remain, and unmarks it if it recovers. A member retires if it has not
 /// acknowledged for a lease TTL, lacks filtered data, is non-sync, or is in our zone
