@@ -39,6 +39,7 @@ pub mod host;
 pub mod http;
 #[cfg(feature = "agent")]
 mod local;
+#[doc(hidden)]
 pub mod model;
 #[cfg(feature = "agent")]
 #[doc(hidden)]
@@ -48,9 +49,7 @@ mod router;
 #[cfg(feature = "agent")]
 #[doc(hidden)]
 pub mod store;
-#[cfg(feature = "datasource")]
-pub mod tls;
-#[cfg(feature = "datasource")]
+#[cfg(feature = "agent")]
 #[doc(hidden)]
 pub mod zookeeper;
 

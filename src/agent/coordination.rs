@@ -23,7 +23,7 @@ use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::registration::Registration;
 use crate::zookeeper::session::{self, Auth, SessionHandle};
 use crate::zookeeper::tree::Tree;
-use crate::zookeeper::viewer::Viewer;
+use crate::zookeeper::viewer::{Viewer, watch_cluster};
 use crate::zookeeper::writer::Writer;
 
 /// Number of role changes served, as in `history`.
@@ -98,7 +98,7 @@ impl Coordination {
 /// Starts watching the cluster's tree.
 pub(crate) fn open_tree(config: &Config, session_handle: &SessionHandle) -> (Viewer, Writer) {
     let tree = Tree::new(&config.zookeeper.root, &config.cluster);
-    (Viewer::start(session_handle, tree.clone(), clock::now), Writer::new(session_handle, tree))
+    (watch_cluster(session_handle, tree.clone(), clock::now), Writer::new(session_handle, tree))
 }
 
 /// Starts connecting to the configured ensemble in the background. Set `keep_session` if the session must outlive

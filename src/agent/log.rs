@@ -22,6 +22,8 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::host::hint;
 use crate::host::queue::Queue;
 
+/// The common prefix of the crates in this workspace.
+const OWN_CRATES: &str = "mysql_ha_";
 /// Queue capacity in lines. Further lines are dropped.
 const QUEUE_CAPACITY: usize = 1000;
 /// The latest epoch known to the control loop, or 0 if unknown.
@@ -59,7 +61,7 @@ fn level_filter(level: LevelFilter) -> Targets {
         LevelFilter::DEBUG => LevelFilter::INFO,
         _ => LevelFilter::ERROR,
     };
-    Targets::new().with_default(dependency_level).with_target(env!("CARGO_CRATE_NAME"), level)
+    Targets::new().with_default(dependency_level).with_target(OWN_CRATES, level)
 }
 
 /// Starts logging at this level. Called once.
@@ -273,11 +275,13 @@ mod tests {
         for (level, dependency_level) in levels {
             let filter = level_filter(LevelFilter::from_level(level));
             for event_level in all {
-                assert_eq!(
-                    filter.would_enable(module_path!(), &event_level),
-                    event_level <= level,
-                    "{event_level} from this crate at {level}"
-                );
+                for own in [module_path!(), "mysql_ha_topology::zookeeper::session"] {
+                    assert_eq!(
+                        filter.would_enable(own, &event_level),
+                        event_level <= level,
+                        "{event_level} from {own} at {level}"
+                    );
+                }
                 assert_eq!(
                     filter.would_enable("another", &event_level),
                     event_level <= dependency_level,

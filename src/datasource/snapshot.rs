@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use mysql_ha_topology::model::records::{Member, ServerRecord, Topology};
+use mysql_ha_topology::model::time::Moment;
 use serde::{Deserialize, Serialize};
 
 use super::listener::DsChangeEvent;
 use super::state::DsState;
-use crate::model::records::{Member, ServerRecord, Topology};
-use crate::model::time::Moment;
 
 /// How long an apparently older `topology` must persist across rereads before it is accepted. By then it is taken to be
 /// recreated, not a stale read from a lagging ZooKeeper member.
@@ -228,8 +228,9 @@ impl Lag {
 
 #[cfg(test)]
 mod tests {
+    use mysql_ha_topology::zookeeper::tree::Tree;
+
     use super::*;
-    use crate::zookeeper::tree::Tree;
 
     #[test]
     fn only_a_recent_report_proves_zero_lag() {

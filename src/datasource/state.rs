@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::model::records::MemberState;
+use mysql_ha_topology::model::records::MemberState;
 
 /// Whether a server accepts reads and writes, according to `topology`.
 ///

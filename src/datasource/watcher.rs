@@ -6,6 +6,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
 
+use mysql_ha_topology::model::records::Topology;
+use mysql_ha_topology::model::snapshot::{ClusterSnapshot, Node, Versioned};
+use mysql_ha_topology::model::time::Moment;
+use mysql_ha_topology::tls::files::Files;
+use mysql_ha_topology::zookeeper::session::{Auth, Options, Readers, SessionHandle};
+use mysql_ha_topology::zookeeper::tree::Tree;
+use mysql_ha_topology::zookeeper::viewer::Viewer;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -14,13 +21,6 @@ use tracing::{info, warn};
 
 use super::listener::{DsChangeEvent, locked};
 use super::snapshot::{Lag, LastTopology, Snapshot, Stamp, Verdict, compare_versions};
-use crate::model::records::Topology;
-use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
-use crate::model::time::Moment;
-use crate::tls::files::Files;
-use crate::zookeeper::session::{Auth, Options, Readers, SessionHandle};
-use crate::zookeeper::tree::Tree;
-use crate::zookeeper::viewer::Viewer;
 
 /// The minimum time between refreshes, so that a burst of rejected writes is coalesced.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
@@ -449,7 +449,7 @@ fn why_unreadable(topology: &Node<Topology>) -> Option<String> {
 }
 
 /// Returns `None` if the server is unhealthy or its lag is unknown.
-fn published_lag(agent: &Versioned<crate::model::records::AgentRecord>) -> Option<Lag> {
+fn published_lag(agent: &Versioned<mysql_ha_topology::model::records::AgentRecord>) -> Option<Lag> {
     let server = agent.record.server.as_ref().filter(|server| server.healthy)?;
     Some(Lag { published: Duration::from_millis(server.lag_ms?), observed_at: agent.first_seen })
 }

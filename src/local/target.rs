@@ -1,9 +1,10 @@
 //! Builds MySQL connection targets from the configuration.
 
+use mysql_ha_topology::tls::files::Files;
+
 use crate::config::sections::{Endpoint, Tls};
 use crate::config::{Config, HostPort, Secret};
 use crate::mysql::connect::{Location, Target};
-use crate::tls::files::Files;
 
 /// Returns the TLS files configured in `section`.
 pub(crate) fn files(section: &'static str, tls: &Tls) -> Files {

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use mysql_ha_topology::model::path::Path;
+
 use super::gtid::GtidSet;
 use super::reason::Reason;
 use super::records::{
@@ -561,33 +563,6 @@ pub enum Op {
     Set(Path, Record, i32),
     /// Delete a node; it must have this version.
     Delete(Path, i32),
-}
-
-/// A node below `<root>/<cluster>`.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Path {
-    /// `topology`
-    Topology,
-    /// `master`, ephemeral
-    Master,
-    /// `lease`
-    Lease,
-    /// `agents/<name>`, ephemeral
-    Agent(String),
-    /// `election/lock-<sequence>`
-    Lock(i64),
-    /// `election/lock-`, ephemeral sequential. Only valid for creation.
-    NewLock,
-    /// `incidents/incident-`, persistent sequential. Only valid for creation.
-    NewIncident,
-    /// `history/<epoch>`
-    History(u64),
-    /// `control/switchover`
-    Switchover,
-    /// `control/pause`
-    Pause,
-    /// `control/maintenance`
-    Maintenance,
 }
 
 impl Op {

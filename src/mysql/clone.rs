@@ -3,17 +3,16 @@
 
 use std::time::Duration;
 
+use mysql_ha_topology::tls::files::Files;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
-
-use crate::model::rejoin::{CloneState, CloneStatus};
-use crate::tls::files::Files;
 
 use super::connect::{Connection, LazyConnection, Location, STATEMENT_TIMEOUT, Target, literal};
 use super::control::Control;
 use super::error::{MysqlError, code};
 use super::outcome::{ActionResult, ControlError, WithOperation};
 use super::{follow, peer, semisync};
+use crate::model::rejoin::{CloneState, CloneStatus};
 
 /// Timeout for CLONE to report its start. It first connects to the donor and validates it.
 const START_TIMEOUT: Duration = Duration::from_secs(20);

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use mysql_async::prelude::{FromValue, Queryable};
 use mysql_async::{ClientIdentity, Conn, Opts, OptsBuilder, SslOpts};
+use mysql_ha_topology::tls::files::{Files, Material};
 use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -19,7 +20,6 @@ use tokio::time::timeout;
 use super::error::{MysqlError, code};
 use crate::driver;
 use crate::host::socket::TrustedSocket;
-use crate::tls::files::{Files, Material};
 
 /// Default statement timeout. The slowest statements, which start and stop replication, take about 10 ms on an idle
 /// server.
@@ -226,8 +226,10 @@ impl Target {
         };
         let opts = opts.ip_or_hostname(host.clone()).tcp_port(*port).tcp_nodelay(true);
         let Some(files) = &tls else { return Ok(opts.into()) };
-        let bad =
-            |bad: crate::tls::files::BadFile| MysqlError::Tls { at: self.location.to_string(), why: bad.to_string() };
+        let bad = |bad: mysql_ha_topology::tls::files::BadFile| MysqlError::Tls {
+            at: self.location.to_string(),
+            why: bad.to_string(),
+        };
         Ok(opts.ssl_opts(ssl_options(&*files.current().await.map_err(bad)?)).into())
     }
 

@@ -4,10 +4,10 @@ use std::io;
 use std::time::Duration;
 
 use mysql_async::{DriverError, Error, IoError};
+use mysql_ha_topology::tls::diagnosis;
+use mysql_ha_topology::tls::files::Files;
 
 use crate::core::message::ACCESS_DENIED;
-use crate::tls::diagnosis;
-use crate::tls::files::Files;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MysqlError {

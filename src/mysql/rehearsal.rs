@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mysql_async::SslOpts;
+use mysql_ha_topology::tls::files::Material;
 use rustix::fs::OFlags;
 
 use super::channel_options::ChannelOptions;
@@ -14,7 +15,6 @@ use super::dialect::Version;
 use super::error::{MysqlError, code};
 use super::{channel, facts, grants};
 use crate::model::records::SourceState;
-use crate::tls::files::Material;
 
 /// The statements after which a refused login may succeed. The applier counts them too.
 const ACCOUNT_CHANGES: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_alter_user', 'Com_create_user', \

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use mysql_ha_topology::zookeeper::published::{Answer, apply_published, update_node};
 use serde::de::DeserializeOwned;
 use tracing::warn;
-use zookeeper_client::Stat;
 
 use super::tree::{Tree, decode};
 use crate::model::action::Path;
@@ -13,23 +13,14 @@ use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use crate::model::time::Moment;
 use crate::model::timing::sent_by;
 
-#[derive(Debug)]
-pub(super) enum Answer {
-    Data(Vec<u8>, Stat),
-    Absent,
-    /// Permission denied. The node may exist.
-    Denied,
-}
-
 pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, answer: &Answer, now: Moment) {
-    let damaged = &mut snapshot.damaged;
     match path {
-        Path::Topology => update_node(&mut snapshot.topology, answer, now, |bytes| tree.topology(bytes)),
-        Path::Master => update_or_keep(&mut snapshot.master, damaged, path, answer, now, Some),
+        Path::Topology | Path::Agent(_) => apply_published(snapshot, tree, path, answer, now),
+        Path::Master => update_or_keep(&mut snapshot.master, &mut snapshot.damaged, path, answer, now, Some),
         Path::Lease => {
             let previous = snapshot.lease.present().cloned();
             // The write may have been a newer agent's renewal or claim, so the wait for the lease starts again.
-            update_or_keep(&mut snapshot.lease, damaged, path, answer, now, |last| {
+            update_or_keep(&mut snapshot.lease, &mut snapshot.damaged, path, answer, now, |last| {
                 let record = Lease { released: false, sent: None, ..last.record.clone() };
                 let would_pause = last.record.released && record.paused.is_some();
                 (!would_pause).then_some(Versioned { record, first_seen: now, ..last })
@@ -40,22 +31,13 @@ pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, an
                 lease.first_seen = sent_by(previous.as_ref(), &lease.record, !snapshot.complete, now);
             }
         }
-        Path::Switchover => update_or_keep(&mut snapshot.switchover, damaged, path, answer, now, Some),
-        Path::Pause => update_or_keep(&mut snapshot.pause, damaged, path, answer, now, Some),
-        Path::Maintenance => update_or_keep(&mut snapshot.maintenance, damaged, path, answer, now, Some),
-        Path::Agent(name) => {
-            let previous = snapshot.agents.remove(name);
-            snapshot.unreadable_agents.remove(name);
-            match decode_child(previous, path, answer, now) {
-                Node::Present(agent) => drop(snapshot.agents.insert(name.clone(), agent)),
-                Node::Unreadable { why, .. } => drop(snapshot.unreadable_agents.insert(name.clone(), why)),
-                Node::Absent => {}
-            }
-        }
+        Path::Switchover => update_or_keep(&mut snapshot.switchover, &mut snapshot.damaged, path, answer, now, Some),
+        Path::Pause => update_or_keep(&mut snapshot.pause, &mut snapshot.damaged, path, answer, now, Some),
+        Path::Maintenance => update_or_keep(&mut snapshot.maintenance, &mut snapshot.damaged, path, answer, now, Some),
         Path::Lock(sequence) => {
             // An overwritten vote counts for nobody, so its owner votes again.
             let mut node = snapshot.locks.remove(sequence).map_or(Node::Absent, Node::Present);
-            update_or_keep(&mut node, damaged, path, answer, now, |_| None);
+            update_or_keep(&mut node, &mut snapshot.damaged, path, answer, now, |_| None);
             if let Node::Present(lock) = node {
                 snapshot.locks.insert(*sequence, lock);
             }
@@ -95,55 +77,10 @@ fn update_or_keep<T: DeserializeOwned + Clone>(
     }
 }
 
-fn update_node<T>(node: &mut Node<T>, answer: &Answer, now: Moment, decode: impl FnOnce(&[u8]) -> Result<T, String>) {
-    *node = match (std::mem::take(node), answer) {
-        (_, Answer::Absent) => Node::Absent,
-        (_, Answer::Denied) => Node::Unreadable {
-            why: "permission denied; hint: check zookeeper.auth and the node's ACL".to_owned(),
-            version: -1,
-        },
-        (previous, Answer::Data(bytes, stat)) => match decode(bytes) {
-            Ok(record) => {
-                let previous = match previous {
-                    Node::Present(versioned) => Some(versioned),
-                    _ => None,
-                };
-                Node::Present(versioned(previous, record, stat, now))
-            }
-            Err(why) => Node::Unreadable { why, version: stat.version },
-        },
-    };
-}
-
-fn decode_child<T: DeserializeOwned>(
-    previous: Option<Versioned<T>>,
-    path: &Path,
-    answer: &Answer,
-    now: Moment,
-) -> Node<T> {
-    let mut node = previous.map_or(Node::Absent, Node::Present);
-    update_node(&mut node, answer, now, decode);
-    match (&node, answer) {
-        (_, Answer::Denied) => {
-            warn!(event = "not_allowed", %path, "ignoring a record: permission denied; hint: check zookeeper.auth");
-        }
-        (Node::Unreadable { why, .. }, _) => warn!(event = "unreadable", %path, why, "ignoring an unreadable record"),
-        _ => {}
-    }
-    node
-}
-
-/// Keeps `first_seen` while the node and its version are unchanged. The wait for a lease starts at that time, and a
-/// reconnect must not restart it.
-fn versioned<T>(previous: Option<Versioned<T>>, record: T, stat: &Stat, now: Moment) -> Versioned<T> {
-    let first_seen = previous
-        .filter(|previous| (previous.created, previous.version) == (stat.czxid, stat.version))
-        .map_or(now, |previous| previous.first_seen);
-    Versioned { record, version: stat.version, owner: stat.ephemeral_owner, created: stat.czxid, first_seen }
-}
-
 #[cfg(test)]
 mod tests {
+    use zookeeper_client::Stat;
+
     use super::*;
 
     const LEASE: &str = r#"{"name": "db1", "epoch": 1, "sequence": 5, "ttl_ms": 10000, "opened": true}"#;

@@ -1,11 +1,12 @@
 //! Reads every cluster under the root once, without watches.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use mysql_ha_topology::zookeeper::published::Answer;
+use mysql_ha_topology::zookeeper::reads::{answer, multi_answer};
 use zookeeper_client::{Error, MultiReadResult};
 
 use super::Clock;
-use super::contents::{self, Answer};
-use super::reads::{answer, multi_answer};
+use super::contents;
 use super::session::{CallError, LiveSession, SessionHandle, State};
 use super::tree::{AGENTS, Tree, decode};
 use crate::model::action::Path;

@@ -1,31 +1,18 @@
-//! The ZooKeeper adapter, and the only user of the client crate.
+//! The agent's side of ZooKeeper. It builds on [`mysql_ha_topology::zookeeper`], whose rules apply here too.
 //!
-//! It covers the [`session`], node paths and encoding ([`tree`]), the watched snapshot ([`viewer`]), transactions
-//! ([`writer`]), the lease ([`lease_keeper`]), agent registration ([`registration`]) and history and incidents
-//! ([`archive`]). Decisions belong in the core. This module also builds without the `agent` feature, so the clock is
-//! passed in.
-//!
-//! Three rules apply throughout:
-//!
-//! - Every call has a timeout, because the crate queues calls indefinitely while disconnected.
-//! - A write without a response is *unknown*, never failed.
-//! - Every read-back follows a `sync`, because a different server may answer it.
+//! It covers the watched snapshot ([`viewer`]), transactions ([`writer`]), the lease ([`lease_keeper`]), agent
+//! registration ([`registration`]) and history and incidents ([`archive`]). Decisions belong in the core.
 
 mod acl;
 mod acl_repair;
 pub mod archive;
 mod contents;
-mod engine;
-#[cfg(feature = "agent")]
+mod encoding;
 pub(crate) mod fleet;
 pub mod lease_keeper;
-mod reads;
 pub mod registration;
 mod removal;
-pub mod session;
-pub mod tree;
 pub mod viewer;
 pub mod writer;
 
-/// Reads the clock that all decisions use ([`crate::model::time`]).
-pub type Clock = fn() -> crate::model::time::Moment;
+pub use mysql_ha_topology::zookeeper::{Clock, session, tree};

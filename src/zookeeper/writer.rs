@@ -4,8 +4,9 @@ use tracing::{debug, warn};
 use zookeeper_client::{Acls, CreateMode, Error, MultiWriteError, MultiWriteResult, MultiWriter};
 
 use super::acl::{Policy, Writers};
+use super::encoding::encode;
 use super::session::{Auth, CallError, LiveSession, SessionHandle};
-use super::tree::{Tree, encode};
+use super::tree::Tree;
 pub use crate::core::lease::{Outcome, Refusal};
 use crate::model::action::{Op, Path, Write};
 

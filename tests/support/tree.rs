@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::host::clock::now;
 use mysql_ha_agent::zookeeper::session::{self, Auth, Readers, SessionHandle};
-use mysql_ha_agent::zookeeper::viewer::Viewer;
+use mysql_ha_agent::zookeeper::viewer::watch_cluster;
 use serde_json::Value;
 use tokio::sync::{Mutex, watch};
 use zookeeper_client::{Client, Error};
@@ -167,7 +167,7 @@ impl Tree {
             keep_session: false,
         };
         let session_handle = SessionHandle::open(options, now);
-        let viewer = Viewer::start(&session_handle, mysql_ha_agent::zookeeper::tree::Tree::new(root, cluster), now);
+        let viewer = watch_cluster(&session_handle, mysql_ha_agent::zookeeper::tree::Tree::new(root, cluster), now);
         let (sender, receiver) = watch::channel(None);
         tokio::spawn(async move {
             let mut view = viewer.view();

@@ -15,7 +15,7 @@ use mysql_ha_agent::zookeeper::lease_keeper::LeaseKeeper;
 use mysql_ha_agent::zookeeper::registration::Registration;
 use mysql_ha_agent::zookeeper::session::{Auth, Options, SessionHandle};
 use mysql_ha_agent::zookeeper::tree::Tree;
-use mysql_ha_agent::zookeeper::viewer::Viewer;
+use mysql_ha_agent::zookeeper::viewer::{Viewer, watch_cluster};
 use mysql_ha_agent::zookeeper::writer::Writer;
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::timeout;
@@ -178,7 +178,7 @@ impl Agent {
         let session_handle = SessionHandle::open(options, clock);
         session_handle.connected(PATIENCE).await.unwrap();
         let writer = Writer::new(&session_handle, tree.clone());
-        let viewer = Viewer::start(&session_handle, tree, clock);
+        let viewer = watch_cluster(&session_handle, tree, clock);
         let own = Arc::new(Registration::new(writer.clone(), name.to_owned(), clock));
         let keeper = LeaseKeeper::new(writer.clone(), own.clone(), name.to_owned(), "first".to_owned(), clock);
         let view = viewer.view();

@@ -7,6 +7,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use mysql_ha_topology::tls::files::Files;
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::layout;
@@ -23,7 +24,6 @@ use crate::mysql::facts::{self, Reading};
 use crate::mysql::grants;
 use crate::mysql::provision::{self, Server};
 use crate::store;
-use crate::tls::files::Files;
 
 fn read_optional(path: &Path) -> Result<Option<String>, String> {
     match std::fs::read_to_string(path) {

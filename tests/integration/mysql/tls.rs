@@ -7,7 +7,7 @@ use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::mysql::connect::{Connection, Location, Target};
 use mysql_ha_agent::mysql::control::{ActionResult, Control, ControlError};
 use mysql_ha_agent::mysql::error::MysqlError;
-use mysql_ha_agent::tls::files::Files;
+use mysql_ha_topology::tls::files::Files;
 use support::certificates::{Authority, Signed, write};
 use support::mysqld::{LONG, Server};
 

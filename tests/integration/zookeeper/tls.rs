@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::lease::Renewal;
 use mysql_ha_agent::model::gtid::GtidSet;
-use mysql_ha_agent::tls::files::Files;
 use mysql_ha_agent::zookeeper::session::{Options, SessionHandle, State};
+use mysql_ha_topology::tls::files::Files;
 use support::certificates::{Authority, Signed, write};
 use support::ports;
 use support::zookeeper::*;

@@ -3,6 +3,8 @@
 use std::fs;
 use std::os::fd::AsRawFd;
 
+use mysql_ha_topology::tls::files::Files;
+
 use super::host::{Host, failed, text};
 use super::pending::{self, AGENT, CA, Pending, REPLICATION, SECOND, ZOOKEEPER};
 use crate::cli::init::settings::secrets_path;
@@ -13,7 +15,6 @@ use crate::local::target::own_target;
 use crate::model::records::Stage;
 use crate::mysql::connect::{LazyConnection, Location, Target};
 use crate::mysql::rotation::{self, Accounts};
-use crate::tls::files::Files;
 
 /// Returns what is left for the operator.
 pub(super) async fn finish(host: &mut Host<'_>) -> Result<String, ExitMessage> {

@@ -1,6 +1,6 @@
 //! Loads TLS certificates and diagnoses failed handshakes.
 //!
-//! The connections that carry data are made in `src/zookeeper` and `src/mysql`.
+//! The connections that carry data are made by the ZooKeeper session and the MySQL client.
 //!
 //! | Module | Purpose |
 //! | --- | --- |

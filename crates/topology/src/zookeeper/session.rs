@@ -68,7 +68,7 @@ pub enum Readers {
 
 impl Auth {
     /// Returns what the `digest` scheme takes.
-    pub(super) fn credentials(&self) -> String {
+    pub fn credentials(&self) -> String {
         format!("{}:{}", self.user, self.password)
     }
 }
@@ -82,7 +82,7 @@ impl fmt::Debug for Auth {
 /// A connected session.
 #[derive(Debug, Clone)]
 pub struct LiveSession {
-    pub(super) client: Client,
+    pub client: Client,
     /// When this connection was established.
     pub since: Moment,
     /// The session timeout that ZooKeeper granted.
@@ -125,7 +125,7 @@ pub struct SessionHandle {
     /// The connection, identified by [`LiveSession::since`], whose server returned inconsistent data.
     inconsistent: Arc<watch::Sender<Option<Moment>>>,
     /// The identities that the session presents now.
-    pub(super) logins: Arc<watch::Sender<Vec<Auth>>>,
+    pub logins: Arc<watch::Sender<Vec<Auth>>>,
     options: Arc<Options>,
 }
 
@@ -207,7 +207,7 @@ impl SessionHandle {
 }
 
 impl State {
-    /// Converts the state to the core's type.
+    /// Converts the state to the snapshot's type.
     pub fn session(&self) -> Session {
         match self {
             State::Up(live) => Session::Connected { since: live.since, granted: live.granted, id: live.id },
@@ -218,7 +218,7 @@ impl State {
 
 impl LiveSession {
     /// Runs a call with a timeout. The crate queues calls indefinitely while disconnected.
-    pub(super) async fn limited<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, CallError> {
+    pub async fn limited<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, CallError> {
         match timeout(self.limit, call).await {
             Ok(answer) => answer.map_err(CallError::Zookeeper),
             Err(_) => Err(CallError::TimedOut(self.limit)),
@@ -236,7 +236,7 @@ impl LiveSession {
     }
 
     /// Reads `node` after a `sync`. This sees any applied write, even one that was sent through another server.
-    pub(super) async fn read_back(&self, node: &str) -> Result<Option<(Vec<u8>, Stat)>, CallError> {
+    pub async fn read_back(&self, node: &str) -> Result<Option<(Vec<u8>, Stat)>, CallError> {
         // Pipelining is safe, because the server answers a session's calls in order.
         let sync = self.client.sync(node);
         let read = self.client.get_data(node);
@@ -253,7 +253,7 @@ impl LiveSession {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CallError {
+pub enum CallError {
     #[error("{0}")]
     Zookeeper(Error),
     #[error("no response within {} ms (zookeeper.op_timeout)", .0.as_millis())]

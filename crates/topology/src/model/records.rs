@@ -274,7 +274,7 @@ pub struct Topology {
     /// may restart or die before it writes the history record.
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub lost: GtidSet,
-    /// Replication filters that all members share ([`crate::core::eligibility::filters`]).
+    /// Replication filters that all members share (`core::eligibility::filters`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub filters: Vec<String>,
     /// The `server_uuid` of each server whose GTIDs do not describe the cluster's data
@@ -325,7 +325,7 @@ impl Topology {
     }
 
     /// Makes this member's history the cluster's.
-    pub(crate) fn detach_all_but(&mut self, name: &str) {
+    pub fn detach_all_but(&mut self, name: &str) {
         self.detached.extend(self.members.values().map(|member| member.server_uuid.clone()));
         self.detached.retain(|uuid| self.members.get(name).is_none_or(|member| member.server_uuid != *uuid));
     }
@@ -570,7 +570,7 @@ pub struct ServerRecord {
     /// 0 if the replica is up to date, else the age of its newest heartbeat, in milliseconds. `None` if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag_ms: Option<u64>,
-    /// Transactions applied per second ([`super::backlog::ApplyRate::per_second`]). None from older agents.
+    /// Transactions applied per second (`model::backlog::ApplyRate::per_second`). None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apply_rate: Option<u64>,
     /// UUIDs of the replicas connected to it.
@@ -596,7 +596,7 @@ pub struct ServerRecord {
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub given: GtidSet,
     /// Transactions that change no data and that the primary is not yet known to have
-    /// ([`crate::core::eligibility::no_ops`]).
+    /// (`core::eligibility::no_ops`).
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub no_ops: GtidSet,
     /// Its replication filters. On a primary, those it would have as a replica.
@@ -681,7 +681,7 @@ pub struct SourceState {
 
 impl ServerRecord {
     /// How long a published lag of 0 is believed. A replica that is cut off cannot report that it falls behind.
-    pub(crate) const ZERO_LAG_LIFETIME: std::time::Duration = std::time::Duration::from_secs(2);
+    pub const ZERO_LAG_LIFETIME: std::time::Duration = std::time::Duration::from_secs(2);
 
     /// Returns the union of the executed and retrieved sets.
     #[must_use]
@@ -970,7 +970,8 @@ pub struct Ineligibility {
 }
 
 impl Ineligibility {
-    pub(crate) fn new(fault: IneligibleKind, why: impl Into<String>) -> Self {
+    /// Creates a problem of this kind.
+    pub fn new(fault: IneligibleKind, why: impl Into<String>) -> Self {
         Self { fault, why: why.into() }
     }
 

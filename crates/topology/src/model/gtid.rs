@@ -154,14 +154,14 @@ impl GtidSet {
 
     /// Returns this UUID's GTIDs, tagged or not.
     #[must_use]
-    pub(crate) fn of_server(&self, uuid: &str) -> Self {
+    pub fn of_server(&self, uuid: &str) -> Self {
         let own = self.origins.iter().filter(|(origin, _)| origin.uuid.eq_ignore_ascii_case(uuid));
         Self { origins: own.map(|(origin, intervals)| (origin.clone(), intervals.clone())).collect() }
     }
 
     /// Returns every GTID up to the last one of each origin.
     #[must_use]
-    pub(crate) fn without_gaps(&self) -> Self {
+    pub fn without_gaps(&self) -> Self {
         let whole =
             |(origin, intervals): (&Origin, &Vec<Interval>)| Some((origin.clone(), vec![(1, intervals.last()?.1)]));
         Self { origins: self.origins.iter().filter_map(whole).collect() }
@@ -254,7 +254,8 @@ impl FromStr for GtidSet {
     }
 }
 
-pub(crate) fn is_uuid(text: &str) -> bool {
+/// Returns whether `text` has the form of a server UUID.
+pub fn is_uuid(text: &str) -> bool {
     text.len() == 36
         && text.bytes().enumerate().all(|(at, byte)| match at {
             8 | 13 | 18 | 23 => byte == b'-',

@@ -9,9 +9,9 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use zookeeper_client::{Client, Error, EventType, MultiReadResult, Stat, WatchedEvent};
 
-use super::contents::Answer;
+use super::published::Answer;
 use super::tree::{AGENTS, ELECTION, Tree};
-use crate::model::action::Path;
+use crate::model::path::Path;
 
 /// Reads sent over one connection, in response order.
 pub(super) struct Reads<'a> {
@@ -162,7 +162,8 @@ impl<'a> Reads<'a> {
     }
 }
 
-pub(super) fn multi_answer(result: MultiReadResult) -> Result<Answer, Error> {
+/// Like [`answer`], for one result of a multi-read.
+pub fn multi_answer(result: MultiReadResult) -> Result<Answer, Error> {
     match result {
         MultiReadResult::Data { data, stat } => answer(Ok((data, stat))),
         MultiReadResult::Error { err } => answer(Err(err)),
@@ -170,7 +171,8 @@ pub(super) fn multi_answer(result: MultiReadResult) -> Result<Answer, Error> {
     }
 }
 
-pub(super) fn answer(read: Result<(Vec<u8>, Stat), Error>) -> Result<Answer, Error> {
+/// Separates a missing or forbidden node from a failed read.
+pub fn answer(read: Result<(Vec<u8>, Stat), Error>) -> Result<Answer, Error> {
     match read {
         Ok((bytes, stat)) => Ok(Answer::Data(bytes, stat)),
         Err(Error::NoNode) => Ok(Answer::Absent),

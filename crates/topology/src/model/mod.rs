@@ -1,0 +1,8 @@
+//! The data that agents and clients share. It uses no clock, I/O, async or logging.
+
+pub mod gtid;
+pub mod path;
+pub mod reason;
+pub mod records;
+pub mod snapshot;
+pub mod time;

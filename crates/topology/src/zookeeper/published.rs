@@ -1,0 +1,89 @@
+//! Applies read results for the nodes that clients may read: `topology` and `agents/*`.
+
+use serde::de::DeserializeOwned;
+use tracing::warn;
+use zookeeper_client::Stat;
+
+use super::tree::{Tree, decode};
+use crate::model::path::Path;
+use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
+use crate::model::time::Moment;
+
+/// The result of reading a node.
+#[derive(Debug)]
+pub enum Answer {
+    Data(Vec<u8>, Stat),
+    Absent,
+    /// Permission denied. The node may exist.
+    Denied,
+}
+
+/// Updates `snapshot` if `path` is a published node.
+pub fn apply_published(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, answer: &Answer, now: Moment) {
+    match path {
+        Path::Topology => update_node(&mut snapshot.topology, answer, now, |bytes| tree.topology(bytes)),
+        Path::Agent(name) => {
+            let previous = snapshot.agents.remove(name);
+            snapshot.unreadable_agents.remove(name);
+            match decode_child(previous, path, answer, now) {
+                Node::Present(agent) => drop(snapshot.agents.insert(name.clone(), agent)),
+                Node::Unreadable { why, .. } => drop(snapshot.unreadable_agents.insert(name.clone(), why)),
+                Node::Absent => {}
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Replaces `node` with what was read.
+pub fn update_node<T>(
+    node: &mut Node<T>,
+    answer: &Answer,
+    now: Moment,
+    decode: impl FnOnce(&[u8]) -> Result<T, String>,
+) {
+    *node = match (std::mem::take(node), answer) {
+        (_, Answer::Absent) => Node::Absent,
+        (_, Answer::Denied) => Node::Unreadable {
+            why: "permission denied; hint: check zookeeper.auth and the node's ACL".to_owned(),
+            version: -1,
+        },
+        (previous, Answer::Data(bytes, stat)) => match decode(bytes) {
+            Ok(record) => {
+                let previous = match previous {
+                    Node::Present(versioned) => Some(versioned),
+                    _ => None,
+                };
+                Node::Present(versioned(previous, record, stat, now))
+            }
+            Err(why) => Node::Unreadable { why, version: stat.version },
+        },
+    };
+}
+
+fn decode_child<T: DeserializeOwned>(
+    previous: Option<Versioned<T>>,
+    path: &Path,
+    answer: &Answer,
+    now: Moment,
+) -> Node<T> {
+    let mut node = previous.map_or(Node::Absent, Node::Present);
+    update_node(&mut node, answer, now, decode);
+    match (&node, answer) {
+        (_, Answer::Denied) => {
+            warn!(event = "not_allowed", %path, "ignoring a record: permission denied; hint: check zookeeper.auth");
+        }
+        (Node::Unreadable { why, .. }, _) => warn!(event = "unreadable", %path, why, "ignoring an unreadable record"),
+        _ => {}
+    }
+    node
+}
+
+/// Keeps `first_seen` while the node and its version are unchanged. The wait for a lease starts at that time, and a
+/// reconnect must not restart it.
+fn versioned<T>(previous: Option<Versioned<T>>, record: T, stat: &Stat, now: Moment) -> Versioned<T> {
+    let first_seen = previous
+        .filter(|previous| (previous.created, previous.version) == (stat.czxid, stat.version))
+        .map_or(now, |previous| previous.first_seen);
+    Versioned { record, version: stat.version, owner: stat.ephemeral_owner, created: stat.czxid, first_seen }
+}
