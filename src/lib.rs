@@ -1,11 +1,9 @@
-//! A failover agent for MySQL replica sets, and the client library that follows its topology.
+//! A failover agent for MySQL replica sets.
 //!
-//! Applications use [`datasource`]. Build it alone with `default-features = false, features = ["datasource"]`.
-//!
-//! The hidden modules are public only for the binary and its tests, and may change in any release.
-//! `docs/architecture.md` describes them.
+//! Applications use the crate `mysql-ha-client`. The hidden modules are public only for the binary and its tests, and
+//! may change in any release. `docs/architecture.md` describes them.
 
-// The hidden modules are read with `--document-private-items`. `datasource` enables this lint again.
+// The hidden modules are read with `--document-private-items`.
 #![allow(rustdoc::private_intra_doc_links)]
 
 #[cfg(feature = "agent")]
@@ -20,14 +18,9 @@ pub mod cli;
 #[cfg(feature = "agent")]
 #[doc(hidden)]
 pub mod config;
-#[cfg_attr(not(feature = "agent"), allow(dead_code))]
+#[cfg(feature = "agent")]
 #[doc(hidden)]
 pub mod core;
-#[cfg(feature = "datasource")]
-#[warn(rustdoc::private_intra_doc_links)]
-pub mod datasource;
-#[cfg(feature = "datasource")]
-mod driver;
 #[cfg(feature = "agent")]
 #[doc(hidden)]
 pub mod guard;
@@ -39,6 +32,7 @@ pub mod host;
 pub mod http;
 #[cfg(feature = "agent")]
 mod local;
+#[cfg(feature = "agent")]
 #[doc(hidden)]
 pub mod model;
 #[cfg(feature = "agent")]
@@ -53,7 +47,5 @@ pub mod store;
 #[doc(hidden)]
 pub mod zookeeper;
 
-// Compiles the guide's Rust example. Every other code block on that page must name its language.
-#[cfg(all(doctest, feature = "datasource"))]
-#[doc = include_str!("../docs/applications.md")]
-pub struct ApplicationsGuide;
+/// The client library, under the path that it had before it became a crate.
+pub use mysql_ha_client as datasource;

@@ -44,7 +44,7 @@ pub fn on_panic() -> PanicFlag {
     let raise = flag.clone();
     let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        if crate::driver::catches_panic() {
+        if mysql_ha_client::driver::catches_panic() {
             return;
         }
         // HTTP is not safety-critical. A bug triggered by an untrusted request must not fence the server.

@@ -12,13 +12,13 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use mysql_async::prelude::{FromValue, Queryable};
 use mysql_async::{ClientIdentity, Conn, Opts, OptsBuilder, SslOpts};
+use mysql_ha_client::driver;
 use mysql_ha_topology::tls::files::{Files, Material};
 use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::error::{MysqlError, code};
-use crate::driver;
 use crate::host::socket::TrustedSocket;
 
 /// Default statement timeout. The slowest statements, which start and stop replication, take about 10 ms on an idle

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::datasource::{DsSelector, ReadingDsSelector, StateDataSource};
+use mysql_ha_client::{DsSelector, ReadingDsSelector, StateDataSource};
 
 /// The number of open connections from one port to each server.
 #[derive(Debug, Clone, Default)]
@@ -76,9 +76,39 @@ impl DsSelector for LeastConnections {
 mod tests {
     use std::time::Duration;
 
+    use mysql_ha_client::{Connecting, DataSource, DsState, NamedDataSource};
+
     use super::*;
-    use crate::datasource::DsState;
-    use crate::datasource::test_server::Server;
+
+    /// The name, the state, and the lag in seconds if known.
+    #[derive(Debug)]
+    struct Server(&'static str, DsState, Option<u64>);
+
+    impl DataSource for Server {
+        fn get_connection(&self) -> Connecting<'_> {
+            unreachable!("selectors do not connect")
+        }
+
+        fn get_connection_as<'a>(&'a self, _: &'a str, _: &'a str) -> Connecting<'a> {
+            unreachable!("selectors do not connect")
+        }
+    }
+
+    impl NamedDataSource for Server {
+        fn name(&self) -> &str {
+            self.0
+        }
+    }
+
+    impl StateDataSource for Server {
+        fn state(&self) -> DsState {
+            self.1
+        }
+
+        fn lag(&self) -> Option<Duration> {
+            self.2.map(Duration::from_secs)
+        }
+    }
 
     #[test]
     fn selects_the_replica_with_the_fewest_connections() {

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mysql_ha_client::{NamedDataSource, StateDataSource, ZkWatcher};
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::port::Port;
-use crate::datasource::{NamedDataSource, StateDataSource, ZkWatcher};
 
 /// Replica lag and connection failures change the destinations without a new `topology`.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

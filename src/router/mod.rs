@@ -1,7 +1,7 @@
 //! A local proxy that routes application connections to a suitable server.
 //!
 //! It forwards authentication, TLS and SQL unchanged, and chooses a server once per connection. Topology tracking and
-//! server selection belong in [`crate::datasource`].
+//! server selection belong in [`mysql_ha_client`].
 //!
 //! - Without a primary, new write connections wait until one is published.
 //! - A connection is established only once the server sends its greeting, so a frozen server can be skipped.

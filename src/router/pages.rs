@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use hyper::{Method, StatusCode, Uri};
+use mysql_ha_client::{NamedDataSource, StateDataSource, ZkWatcher};
 use serde::Serialize;
 use tokio::sync::watch;
 
 use super::events;
 use super::port::Port;
-use crate::datasource::{NamedDataSource, StateDataSource, ZkWatcher};
 use crate::http::response::{Response, json, read_only, text};
 use crate::http::scrape::Scrape;
 use crate::http::server::{Endpoint, Handler, Limits, Reply, serve};

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use mysql_ha_client::{DataSource, GroupDataSource, NamedDataSource};
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
@@ -20,7 +21,6 @@ use super::refusal::{NO_SERVER, TOO_MANY, packet};
 use super::relay::relay;
 use super::socket::Socket;
 use crate::config::sections::Listen;
-use crate::datasource::{DataSource, GroupDataSource, NamedDataSource};
 
 /// Timeout for sending an error packet to a rejected client.
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);

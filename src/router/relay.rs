@@ -4,12 +4,12 @@ use std::future::pending;
 use std::pin::pin;
 use std::time::Duration;
 
+use mysql_ha_client::Origin;
 use tokio::time::{sleep, timeout};
 
 use super::busy_poll::BusyPoll;
 use super::metrics::PortMetrics;
 use super::socket::Socket;
-use crate::datasource::Origin;
 
 /// Forwards both ways until the server closes, the client aborts or the server is lost. A read connection to the
 /// primary also ends, `drain` after a replica can serve it. Replication lag only affects new connections.

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mysql_ha_client::{ActiveDsSelector, GroupDataSource, ReadingDsSelector, WatchOptions, ZkWatcher};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -15,7 +16,6 @@ use super::pages::{LIMITS, Pages};
 use super::port::{Listener, Port, READS};
 use super::topology_cache::TopologyCache;
 use crate::config::Router;
-use crate::datasource::{ActiveDsSelector, GroupDataSource, ReadingDsSelector, WatchOptions, ZkWatcher};
 use crate::host::clock;
 use crate::host::exit::Exit;
 use crate::host::limits::raise_open_files;

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use mysql_ha_client::{DataSource, DsChangeEvent, GroupDataSource, LastTopology, ZkWatcher};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::datasource::{DataSource, DsChangeEvent, GroupDataSource, LastTopology, ZkWatcher};
 use crate::host::private;
 use crate::store::{self, StateDir, StateFile};
 

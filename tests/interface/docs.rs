@@ -20,7 +20,7 @@ fn read(path: impl AsRef<Path>) -> String {
 }
 
 fn pages() -> Vec<PathBuf> {
-    [".", "docs", "docs/reference"]
+    [".", "crates/client", "docs", "docs/reference"]
         .into_iter()
         .flat_map(|directory| fs::read_dir(root().join(directory)).expect("the directory exists"))
         .map(|entry| entry.expect("the directory is readable").path())

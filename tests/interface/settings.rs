@@ -7,7 +7,7 @@ use support::doc_blocks::{block_in, blocks};
 #[test]
 fn documented_dependency_matches_the_library() {
     let own = include_str!("../../Cargo.toml");
-    let printed = block_in("toml", &["mysql-ha-agent"]);
+    let printed = block_in("toml", &["mysql-ha-client"]);
     let version = printed
         .lines()
         .find_map(|line| line.strip_prefix("mysql_async = "))
@@ -20,7 +20,10 @@ fn documented_dependency_matches_the_library() {
 fn documented_python_matches_the_example() {
     let printed = block_in("python", &["def take("]);
     let method: String = printed.lines().map(|line| format!("    {line}\n")).collect();
-    assert!(include_str!("../../examples/follow.py").contains(&method), "missing from the example: {method}");
+    assert!(
+        include_str!("../../crates/client/examples/follow.py").contains(&method),
+        "missing from the example: {method}"
+    );
 }
 
 /// Catches renamed keys and invalid values.

@@ -6,9 +6,7 @@ use std::time::{Duration, Instant};
 
 use mysql_async::Error;
 use mysql_async::prelude::Queryable;
-use mysql_ha_agent::datasource::{
-    ActiveDsSelector, ConnectionPool, GroupDataSource, PoolOptions, Work, ZkWatcher, run,
-};
+use mysql_ha_client::{ActiveDsSelector, ConnectionPool, GroupDataSource, PoolOptions, Work, ZkWatcher, run};
 use serde_json::json;
 use tokio::task::JoinHandle;
 

@@ -4,6 +4,7 @@
 /// The pages whose blocks are tested.
 const PAGES: &[&str] = &[
     "README.md",
+    "crates/client/README.md",
     "docs/applications.md",
     "docs/getting-started.md",
     "docs/maintenance.md",

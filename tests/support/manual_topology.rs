@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use mysql_async::OptsBuilder;
-use mysql_ha_agent::datasource::{ActiveDsSelector, GroupDataSource, WatchOptions, ZkWatcher};
+use mysql_ha_client::{ActiveDsSelector, GroupDataSource, WatchOptions, ZkWatcher};
 use serde_json::json;
 use zookeeper_client::{Acls, CreateMode, Error};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::datasource::{StateDataSource, WatchOptions, ZkStateDataSource, ZkWatcher};
 use mysql_ha_agent::zookeeper::session::{Auth, Options, Readers, SessionHandle};
+use mysql_ha_client::{StateDataSource, WatchOptions, ZkStateDataSource, ZkWatcher};
 use serde_json::{Value, json};
 use support::zookeeper::*;
 use support::{wait_for, world};

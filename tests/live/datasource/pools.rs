@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use mysql_async::prelude::Queryable;
-use mysql_ha_agent::datasource::{ConnectionPool, DataSource, PoolOptions, ZkStateDataSource};
+use mysql_ha_client::{ConnectionPool, DataSource, PoolOptions, ZkStateDataSource};
 use support::manual_topology::{LIMIT, ManualTopology, app};
 use support::wait_for;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use mysql_async::Conn;
-use mysql_ha_agent::datasource::{
+use mysql_ha_client::{
     DataSource, DsSelector, GroupDataSource, NamedDataSource, PoolOptions, ReadingDsSelector, RoutingDataSource,
     StateDataSource, ZkWatcher,
 };

@@ -402,7 +402,7 @@ async fn unusable_topologies_are_read(manual: &ManualTopology, before: &BTreeMap
 /// The Python example watches `topology`. It ignores an old epoch and a primary that is about to switch over.
 pub(crate) async fn python_example_follows_the_primary(manual: &ManualTopology) {
     let before = wait_for("ZooKeeper lists its sessions", LIMIT, async || sessions(manual).await).await;
-    let example = repository().join("examples/follow.py").display().to_string();
+    let example = repository().join("crates/client/examples/follow.py").display().to_string();
     let python = repository().join("target/servers/python/bin/python");
     let args = [example, ensemble(&manual.cluster), manual.cluster.options.node()];
     let application = manual.cluster.start_program("follow", &python, &args.each_ref().map(String::as_str));

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use mysql_async::prelude::Queryable;
-use mysql_ha_agent::datasource::{
-    ConnectionPool, DataSource, Error, PoolOptions, RoutingDataSource, Transaction, Work, run,
-};
+use mysql_ha_client::{ConnectionPool, DataSource, Error, PoolOptions, RoutingDataSource, Transaction, Work, run};
 use support::manual_topology::{LIMIT, ManualTopology, app};
 use support::wait_for;
 

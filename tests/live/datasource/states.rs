@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use mysql_async::prelude::Queryable;
-use mysql_ha_agent::datasource::{
+use mysql_ha_client::{
     ActiveDsSelector, ConnectionPool, DataSource, DsChangeEvent, DsState, Error, GroupDataSource, NamedDataSource,
     PoolOptions, ReadingDsSelector, RoutingDataSource, StateDataSource, ZkStateDataSource, ZkWatcher,
 };

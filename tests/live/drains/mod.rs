@@ -8,9 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
-use mysql_ha_agent::datasource::{
-    self, ActiveDsSelector, ConnectionPool, DataSource, GroupDataSource, PoolOptions, Work, ZkWatcher,
-};
+use mysql_ha_client::{ActiveDsSelector, ConnectionPool, DataSource, GroupDataSource, PoolOptions, Work, ZkWatcher};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use support::manual_topology::{app, options};
@@ -118,7 +116,7 @@ fn library_sees_no_error_in_switchovers() {
         for _ in 0..16 {
             writers.add(|pool, insert| async move {
                 let insert = &insert;
-                let work = datasource::run(&pool, Work::once(), |mut transaction| async move {
+                let work = mysql_ha_client::run(&pool, Work::once(), |mut transaction| async move {
                     transaction.query_drop(insert).await?;
                     tokio::time::sleep(Duration::from_millis(50)).await;
                     Ok(())

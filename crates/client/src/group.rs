@@ -12,6 +12,7 @@ use mysql_async::{Opts, OptsBuilder};
 use tokio::runtime::Handle;
 
 use super::connection::{Connection, Origin};
+use super::driver;
 use super::error::Error;
 use super::listener::{DsChangeEvent, DsListener, Listeners, locked};
 use super::search::Search;
@@ -22,7 +23,6 @@ use super::source::{
 };
 use super::suspects::Suspects;
 use super::watcher::{Sink, ZkWatcher};
-use crate::driver;
 
 /// The future returned by [`GroupDataSource::open`]. Yields the connection and its origin.
 pub type Opening<'a, T> = Pin<Box<dyn Future<Output = Result<(T, Origin), Error>> + Send + 'a>>;
@@ -35,7 +35,7 @@ pub type Opening<'a, T> = Pin<Box<dyn Future<Output = Result<(T, Origin), Error>
 /// ```
 /// use std::time::Duration;
 /// use mysql_async::prelude::Queryable;
-/// # use mysql_ha_agent::datasource::*;
+/// # use mysql_ha_client::*;
 /// # #[tokio::main]
 /// # async fn main() {
 /// #     // An unreachable address.
@@ -105,7 +105,7 @@ impl GroupDataSource {
     /// connection becomes unusable.
     ///
     /// ```
-    /// # use mysql_ha_agent::datasource::*;
+    /// # use mysql_ha_client::*;
     /// # #[tokio::main]
     /// # async fn main() {
     /// #     // An unreachable address.

@@ -30,7 +30,7 @@ pub(super) struct Stamp {
 /// unreachable ([`WatchOptions::beginning_with`](super::WatchOptions::beginning_with)).
 ///
 /// ```
-/// # use mysql_ha_agent::datasource::LastTopology;
+/// # use mysql_ha_client::LastTopology;
 /// fn load(file: &std::path::Path) -> Option<LastTopology> {
 ///     serde_json::from_slice(&std::fs::read(file).ok()?).ok()
 /// }

@@ -14,18 +14,17 @@ thread_local! {
 }
 
 /// Tells a panic hook whether this thread's panic will be returned as an error.
-#[cfg(feature = "agent")]
-pub(crate) fn catches_panic() -> bool {
+pub fn catches_panic() -> bool {
     CATCHING.get()
 }
 
 /// Logs in. A panic counts as an I/O error, so the search for a server continues.
-pub(crate) async fn connect(options: Opts) -> Result<Conn> {
+pub async fn connect(options: Opts) -> Result<Conn> {
     catch_panic(Conn::new(options)).await.unwrap_or_else(|why| Err(io::Error::other(why).into()))
 }
 
 /// Runs a call on an open connection. A panic becomes an error that is never retried.
-pub(crate) async fn contained<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
+pub async fn contained<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
     catch_panic(call).await.unwrap_or_else(|why| Err(Error::Other(why.into())))
 }
 

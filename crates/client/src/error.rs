@@ -7,7 +7,7 @@ use mysql_async::{DriverError, Error as Mysql};
 /// A failure to obtain or use a connection.
 ///
 /// ```
-/// # use mysql_ha_agent::datasource::*;
+/// # use mysql_ha_client::*;
 /// /// Whether a later retry may succeed.
 /// fn is_outage(error: &Error) -> bool {
 ///     matches!(error, Error::NoneInTime { .. })

@@ -17,11 +17,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
 use super::connection::{Checkout, Connection, Opened, close};
+use super::driver::contained;
 use super::error::Error;
 use super::listener::{DsChangeEvent, DsListener};
 use super::scope::outside;
 use super::source::{Connecting, DataSource};
-use crate::driver::contained;
 
 /// A connection that was checked out within this time is reused without a ping.
 const SKIP_PING_WITHIN: Duration = Duration::from_millis(500);
@@ -36,7 +36,7 @@ const MIN_LIFETIME: Duration = Duration::from_secs(300);
 ///
 /// ```
 /// use std::time::Duration;
-/// use mysql_ha_agent::datasource::PoolOptions;
+/// use mysql_ha_client::PoolOptions;
 ///
 /// let options = PoolOptions::default().max(50).min(5).waiting_up_to(Duration::from_secs(5)).ending_when_lost();
 /// ```
@@ -95,7 +95,7 @@ impl PoolOptions {
 /// ```
 /// use std::time::Duration;
 /// use mysql_async::prelude::Queryable;
-/// # use mysql_ha_agent::datasource::*;
+/// # use mysql_ha_client::*;
 /// # #[tokio::main]
 /// # async fn main() {
 /// #     // An unreachable address.
@@ -131,7 +131,7 @@ struct Pooled {
 /// ```
 /// use std::sync::{Arc, mpsc};
 /// use std::time::Duration;
-/// use mysql_ha_agent::datasource::*;
+/// use mysql_ha_client::*;
 ///
 /// #[derive(Debug)]
 /// struct Custom {

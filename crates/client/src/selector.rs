@@ -9,7 +9,7 @@ use super::source::StateDataSource;
 /// called for each new connection, and after each change while no server matches. It must not block.
 ///
 /// ```
-/// use mysql_ha_agent::datasource::{DsSelector, StateDataSource};
+/// use mysql_ha_client::{DsSelector, StateDataSource};
 ///
 /// /// Reads reports only from db3.
 /// struct Reports;
@@ -46,7 +46,7 @@ pub trait DsSelector: Send + Sync {
 /// Selects the writable server.
 ///
 /// ```
-/// use mysql_ha_agent::datasource::{ActiveDsSelector, DsSelector};
+/// use mysql_ha_client::{ActiveDsSelector, DsSelector};
 ///
 /// assert!(ActiveDsSelector.writes() && ActiveDsSelector.select(&[]).is_none());
 /// ```
@@ -69,7 +69,7 @@ impl DsSelector for ActiveDsSelector {
 ///
 /// ```
 /// use std::time::Duration;
-/// use mysql_ha_agent::datasource::ReadingDsSelector;
+/// use mysql_ha_client::ReadingDsSelector;
 ///
 /// let selector = ReadingDsSelector::default().within(Duration::from_secs(5)).or_primary();
 /// ```

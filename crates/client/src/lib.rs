@@ -1,5 +1,5 @@
-//! The client library. Its data sources watch `topology` and direct connections to the right server within milliseconds
-//! of a role change.
+//! The client library of mysql-ha-agent. Its data sources watch `topology` in ZooKeeper, and direct connections to the
+//! right server within milliseconds of a role change.
 //!
 //! ```text
 //! connecting:   GroupDataSource::get_connection → DsSelector::select checks each ZkStateDataSource
@@ -7,12 +7,12 @@
 //! role change:  ZkWatcher sees the new `topology` → the group finds the server by name → DsListener::on_change
 //! ```
 //!
-//! An example (`docs/applications.md` has a complete application):
+//! An example (`examples/application.rs` is a complete application):
 //!
 //! ```
 //! use std::time::Duration;
 //! use mysql_async::{OptsBuilder, prelude::Queryable};
-//! use mysql_ha_agent::datasource::*;
+//! use mysql_ha_client::*;
 //! # #[tokio::main]
 //! # async fn main() {
 //! #     // An unreachable address.
@@ -35,13 +35,12 @@
 //! # Ok(()) }
 //! ```
 //!
-//! A [`ZkStateDataSource`] does the same for a single server. This module must not depend on the agent. It uses
-//! [`crate::zookeeper`] and the records of [`crate::core`], and the `datasource` feature builds without the agent.
+//! A [`ZkStateDataSource`] does the same for a single server.
 //!
 //! # Hazards
 //!
 //! Each entry gives a hazard, its rule, and the tests that fail without the rule. The tests are in
-//! `tests/live/datasource/` or next to the code.
+//! the repository's `tests/live/datasource/` or next to the code.
 //!
 //! - **A lagging ZooKeeper member returns an old `topology`.** It is reread, and accepted only after it has persisted
 //!   for 3 s (`older_topology_is_not_trusted`).
@@ -82,6 +81,9 @@
 //!   refresh (`without_zookeeper_the_last_topology_stays`, `refused_write_refreshes_the_topology`).
 
 mod connection;
+// Shared with the agent.
+#[doc(hidden)]
+pub mod driver;
 mod error;
 mod group;
 mod listener;
@@ -99,7 +101,7 @@ mod state;
 mod statement;
 mod suspects;
 #[cfg(test)]
-pub(crate) mod test_server;
+mod test_server;
 mod watcher;
 
 pub use connection::{Connection, Origin};
@@ -115,3 +117,8 @@ pub use snapshot::LastTopology;
 pub use source::{Connecting, DataSource, NamedDataSource, StateDataSource};
 pub use state::DsState;
 pub use watcher::{WatchOptions, ZkWatcher};
+
+// Compiles the README's Rust example. Every other code block on that page must name its language.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+pub struct Readme;

@@ -7,7 +7,7 @@ use mysql_ha_topology::model::records::MemberState;
 /// Whether a server accepts reads and writes, according to `topology`.
 ///
 /// ```
-/// use mysql_ha_agent::datasource::DsState;
+/// use mysql_ha_client::DsState;
 ///
 /// assert!(DsState::ReadWrite.is_writable() && DsState::ReadWrite.is_readable());
 /// assert!(DsState::Read.is_available() && !DsState::Read.is_writable());

@@ -13,12 +13,12 @@ use mysql_async::{BinaryProtocol, Conn, Params, QueryResult, Statement, TextProt
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::driver::contained;
 use super::error::is_read_only;
 use super::reading::ReadOnlyScope;
 use super::scope::Route;
 use super::server::ZkStateDataSource;
 use super::statement::{StatementClass, classify, is_single_write};
-use crate::driver::contained;
 
 /// The timeout for a graceful disconnect.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,7 +43,7 @@ const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// ```
 /// use mysql_async::prelude::Queryable;
-/// # use mysql_ha_agent::datasource::*;
+/// # use mysql_ha_client::*;
 /// # #[tokio::main]
 /// # async fn main() {
 /// #     // An unreachable address.
@@ -109,7 +109,7 @@ pub(super) struct Opened {
 /// [`GroupDataSource::open`](super::GroupDataSource::open).
 ///
 /// ```
-/// # use mysql_ha_agent::datasource::*;
+/// # use mysql_ha_client::*;
 /// # #[tokio::main]
 /// # async fn main() {
 /// #     // An unreachable address.

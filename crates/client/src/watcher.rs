@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
 
-use mysql_ha_topology::model::records::Topology;
+use mysql_ha_topology::model::records::{AgentRecord, Topology};
 use mysql_ha_topology::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use mysql_ha_topology::model::time::Moment;
 use mysql_ha_topology::tls::files::Files;
@@ -30,7 +30,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Which cluster to watch, and how to connect to ZooKeeper.
 ///
 /// ```
-/// use mysql_ha_agent::datasource::WatchOptions;
+/// use mysql_ha_client::WatchOptions;
 ///
 /// let options = WatchOptions::new("orders", "zk1:2181,zk2:2181,zk3:2181").root("/mysql-ha").user("reader", "secret");
 /// ```
@@ -108,7 +108,7 @@ impl WatchOptions {
 /// Without ZooKeeper the last `topology` stays in use. [`ZkWatcher::age`] returns its age.
 ///
 /// ```
-/// # use mysql_ha_agent::datasource::*;
+/// # use mysql_ha_client::*;
 /// # #[tokio::main]
 /// # async fn main() {
 /// # let hosts = "127.0.0.1:1";
@@ -240,8 +240,7 @@ impl ZkWatcher {
     }
 
     /// Calls `read` until it has seen a single `topology`. Also returns a future that completes at the next change.
-    #[cfg(feature = "agent")]
-    pub(crate) fn observe<T>(&self, read: impl Fn() -> T) -> (T, impl Future<Output = ()>) {
+    pub fn observe<T>(&self, read: impl Fn() -> T) -> (T, impl Future<Output = ()>) {
         let mut snapshots = self.snapshot();
         loop {
             let number = snapshots.borrow_and_update().number;
@@ -449,7 +448,7 @@ fn why_unreadable(topology: &Node<Topology>) -> Option<String> {
 }
 
 /// Returns `None` if the server is unhealthy or its lag is unknown.
-fn published_lag(agent: &Versioned<mysql_ha_topology::model::records::AgentRecord>) -> Option<Lag> {
+fn published_lag(agent: &Versioned<AgentRecord>) -> Option<Lag> {
     let server = agent.record.server.as_ref().filter(|server| server.healthy)?;
     Some(Lag { published: Duration::from_millis(server.lag_ms?), observed_at: agent.first_seen })
 }

@@ -17,7 +17,7 @@ use super::source::DataSource;
 ///
 /// ```
 /// use std::time::Duration;
-/// use mysql_ha_agent::datasource::Work;
+/// use mysql_ha_client::Work;
 ///
 /// let (order, visit) = (Work::idempotent().within(Duration::from_secs(10)), Work::once());
 /// ```
@@ -76,7 +76,7 @@ impl From<Failure> for Error {
 /// It is passed by value, so that the closure can borrow from its environment and run in any task.
 ///
 /// ```
-/// # use mysql_ha_agent::datasource::*;
+/// # use mysql_ha_client::*;
 /// use mysql_async::prelude::Queryable;
 ///
 /// async fn pay(mut transaction: Transaction, order: u64) -> mysql_async::Result<()> {
@@ -133,7 +133,7 @@ impl Drop for Transaction {
 ///
 /// ```
 /// use mysql_async::prelude::Queryable;
-/// # use mysql_ha_agent::datasource::*;
+/// # use mysql_ha_client::*;
 /// # #[tokio::main]
 /// # async fn main() {
 /// #     // An unreachable address.

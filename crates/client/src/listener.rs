@@ -12,7 +12,7 @@ use super::state::DsState;
 /// A server's state has changed.
 ///
 /// ```
-/// # use mysql_ha_agent::datasource::*;
+/// # use mysql_ha_client::*;
 /// /// Whether this is the new primary.
 /// fn is_promoted(change: &DsChangeEvent) -> bool {
 ///     change.new.is_writable() && !change.old.is_writable()
@@ -37,7 +37,7 @@ pub struct DsChangeEvent {
 /// Any `Fn(DsChangeEvent)` is a listener:
 ///
 /// ```
-/// use mysql_ha_agent::datasource::{DsChangeEvent, DsListener, DsState};
+/// use mysql_ha_client::{DsChangeEvent, DsListener, DsState};
 ///
 /// let pager = |change: DsChangeEvent| println!("{} is {}", change.name, change.new);
 /// pager.on_change(DsChangeEvent { name: "db1".into(), old: DsState::ReadWrite, new: DsState::Na, epoch: 7 });

@@ -33,7 +33,7 @@ const SLAVE: &str = "slave";
 /// ```
 /// use std::time::Duration;
 /// use mysql_async::prelude::Queryable;
-/// # use mysql_ha_agent::datasource::*;
+/// # use mysql_ha_client::*;
 /// # #[tokio::main]
 /// # async fn main() {
 /// #     // An unreachable address.

@@ -11,12 +11,12 @@ use mysql_async::{Opts, OptsBuilder};
 use tokio::time::{Instant, timeout};
 
 use super::connection::Connection;
+use super::driver;
 use super::error::Error;
 use super::listener::DsListener;
 use super::search::Search;
 use super::server::ZkStateDataSource;
 use super::state::DsState;
-use crate::driver;
 
 /// The default timeout. It outlasts a failover after a host failure, with the agents' default settings.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,7 +31,7 @@ pub type Connecting<'a> = Pin<Box<dyn Future<Output = Result<Connection, Error>>
 ///
 /// ```
 /// use mysql_async::prelude::Queryable;
-/// # use mysql_ha_agent::datasource::*;
+/// # use mysql_ha_client::*;
 /// # #[tokio::main]
 /// # async fn main() {
 /// #     // An unreachable address.
@@ -68,7 +68,7 @@ pub trait DataSource: fmt::Debug + Send + Sync {
 /// A data source with a name.
 ///
 /// ```
-/// # use mysql_ha_agent::datasource::*;
+/// # use mysql_ha_client::*;
 /// # #[tokio::main]
 /// # async fn main() {
 /// #     // An unreachable address.
@@ -88,7 +88,7 @@ pub trait NamedDataSource: DataSource {
 /// A server with a known state.
 ///
 /// ```
-/// # use mysql_ha_agent::datasource::*;
+/// # use mysql_ha_client::*;
 /// # #[tokio::main]
 /// # async fn main() {
 /// #     // An unreachable address.

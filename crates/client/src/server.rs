@@ -20,7 +20,7 @@ use super::watcher::{Sink, ZkWatcher};
 /// ```
 /// use std::sync::{Arc, mpsc};
 /// use std::time::Duration;
-/// # use mysql_ha_agent::datasource::*;
+/// # use mysql_ha_client::*;
 /// # #[tokio::main]
 /// # async fn main() {
 /// # // An unreachable address.

@@ -7,7 +7,7 @@
 use std::{env, error::Error, time::Duration};
 
 use mysql_async::{OptsBuilder, Pool, prelude::*};
-use mysql_ha_agent::datasource::*;
+use mysql_ha_client::*;
 use tokio::time::sleep;
 
 /// Idempotent, so it can be retried when its outcome is unknown.
