@@ -22,6 +22,7 @@ use mysql_async::{DriverError, Error as Mysql};
 /// }
 /// ```
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// No suitable server or connection became available in time.
     #[error("timed out after {:.1} s waiting for {wanted}: {seen}", .waited.as_secs_f64())]

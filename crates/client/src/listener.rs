@@ -17,9 +17,10 @@ use super::state::DsState;
 /// fn is_promoted(change: &DsChangeEvent) -> bool {
 ///     change.new.is_writable() && !change.old.is_writable()
 /// }
-/// assert!(is_promoted(&DsChangeEvent { name: "db2".into(), old: DsState::Read, new: DsState::ReadWrite, epoch: 7 }));
+/// assert!(is_promoted(&DsChangeEvent::new("db2", DsState::Read, DsState::ReadWrite, 7)));
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct DsChangeEvent {
     /// The server's name in `topology`.
     pub name: String,
@@ -31,6 +32,14 @@ pub struct DsChangeEvent {
     pub epoch: u64,
 }
 
+impl DsChangeEvent {
+    /// Creates an event, for a custom data source or to test a listener.
+    #[must_use]
+    pub fn new(name: impl Into<String>, old: DsState, new: DsState, epoch: u64) -> Self {
+        Self { name: name.into(), old, new, epoch }
+    }
+}
+
 /// Receives state changes. Each listener has its own queue and gets every change in order, on a thread where it may
 /// block. A panic is logged, and delivery continues. Neither affects other listeners.
 ///
@@ -40,7 +49,7 @@ pub struct DsChangeEvent {
 /// use mysql_ha_client::{DsChangeEvent, DsListener, DsState};
 ///
 /// let pager = |change: DsChangeEvent| println!("{} is {}", change.name, change.new);
-/// pager.on_change(DsChangeEvent { name: "db1".into(), old: DsState::ReadWrite, new: DsState::Na, epoch: 7 });
+/// pager.on_change(DsChangeEvent::new("db1", DsState::ReadWrite, DsState::Na, 7));
 /// ```
 pub trait DsListener: Send + Sync {
     /// A server's state has changed.

@@ -163,7 +163,7 @@ struct Pooled {
 /// called.recv_timeout(timeout).expect("filled on creation");
 ///
 /// let pool_listener = registered.recv_timeout(timeout).expect("registered on creation");
-/// pool_listener.on_change(DsChangeEvent { name: "db2".into(), old: DsState::Na, new: DsState::Read, epoch: 7 });
+/// pool_listener.on_change(DsChangeEvent::new("db2", DsState::Na, DsState::Read, 7));
 /// called.recv_timeout(timeout).expect("refilled when a server becomes available");
 /// # }
 /// ```

@@ -30,7 +30,7 @@ use super::watcher::{Sink, ZkWatcher};
 /// let (sender, receiver) = mpsc::channel();
 /// db2.add_listener(Arc::new(move |change: DsChangeEvent| sender.send(change.new).expect("the receiver exists")));
 /// // As the watcher does when `topology` changes:
-/// db2.notify_listeners(&DsChangeEvent { name: "db2".into(), old: DsState::Na, new: DsState::Read, epoch: 7 });
+/// db2.notify_listeners(&DsChangeEvent::new("db2", DsState::Na, DsState::Read, 7));
 /// assert_eq!(receiver.recv(), Ok(DsState::Read));
 ///
 /// match db2.get_connection().await {

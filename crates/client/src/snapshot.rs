@@ -148,7 +148,7 @@ impl Snapshot {
             change(name, same.map_or(DsState::Na, |it| it.state), state);
             let available = same.filter(|it| it.state.is_available());
             let primary_since = same.filter(|_| stamp.epoch == self.epoch()).and_then(|it| it.primary_since);
-            let is_primary = DsState::from(member.state).is_writable();
+            let is_primary = DsState::of(member.state).is_writable();
             servers.insert(
                 name.clone(),
                 Server {
@@ -193,7 +193,7 @@ impl Snapshot {
 /// Returns a member's state for clients. A draining primary counts as `Read`. It stays writable so that running work can
 /// finish, but new work might be rejected.
 fn state(topology: &Topology, name: &str, member: &Member) -> DsState {
-    if is_closing(topology, name) { DsState::Read } else { DsState::from(member.state) }
+    if is_closing(topology, name) { DsState::Read } else { DsState::of(member.state) }
 }
 
 fn is_closing(topology: &Topology, name: &str) -> bool {

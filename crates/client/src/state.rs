@@ -43,10 +43,8 @@ impl DsState {
     pub fn is_writable(self) -> bool {
         matches!(self, Self::Write | Self::ReadWrite)
     }
-}
 
-impl From<MemberState> for DsState {
-    fn from(state: MemberState) -> Self {
+    pub(super) fn of(state: MemberState) -> Self {
         match state {
             MemberState::Read => Self::Read,
             MemberState::Write => Self::Write,
