@@ -39,7 +39,7 @@ pub mod model;
 #[doc(hidden)]
 pub mod mysql;
 #[cfg(feature = "agent")]
-mod router;
+mod route;
 #[cfg(feature = "agent")]
 #[doc(hidden)]
 pub mod store;

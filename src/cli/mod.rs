@@ -224,7 +224,7 @@ async fn run_subcommand(cli: Cli, config: Config) -> Result<ExitCode, ExitMessag
 }
 
 async fn route(config: config::Router) -> ExitCode {
-    serve(&config.log, [&config.cluster, &config.name], crate::router::run(config.clone())).await
+    serve(&config.log, [&config.cluster, &config.name], crate::route::run(config.clone())).await
 }
 
 /// Returns the cluster and host names for the log.

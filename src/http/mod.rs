@@ -1,4 +1,4 @@
-//! The agent's HTTP API (`docs/reference/http.md`), and the parts that [`crate::router`] shares.
+//! The agent's HTTP API (`docs/reference/http.md`), and the parts that [`crate::route`] shares.
 //!
 //! Health decisions belong in [`crate::core::report::health_checks`]. Handlers must not change state or wait for MySQL
 //! or ZooKeeper. The rest of the agent never waits for this module.

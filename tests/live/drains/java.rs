@@ -1,4 +1,4 @@
-//! Tests `examples/java` with Debian's HikariCP, MariaDB Connector/J and Spring.
+//! Tests `crates/router/examples/java` with Debian's HikariCP, MariaDB Connector/J and Spring.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,7 +13,11 @@ use super::{count_rows, idle_cluster, switch_over, wait_for_rows};
 fn compile(folder: &Path, main: &str) -> String {
     let classpath = format!("{}:{}/*", folder.display(), repository().join("target/servers/java").display());
     let main = format!("tests/live/drains/{main}.java");
-    let sources = ["examples/java/RouterFollower.java", "examples/java/ReadWriteDataSource.java", &main];
+    let sources = [
+        "crates/router/examples/java/RouterFollower.java",
+        "crates/router/examples/java/ReadWriteDataSource.java",
+        &main,
+    ];
     let mut javac = Command::new("javac");
     let compiled = javac.current_dir(repository()).args(["-cp", &classpath, "-d"]).arg(folder).args(sources).status();
     assert!(compiled.is_ok_and(|status| status.success()), "javac failed; hint: run 'tests/servers java'");

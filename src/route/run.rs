@@ -1,21 +1,17 @@
 //! The router process.
 
 use std::io::ErrorKind;
-use std::sync::Arc;
-use std::time::Duration;
 
-use mysql_ha_client::{ActiveDsSelector, GroupDataSource, ReadingDsSelector, WatchOptions, ZkWatcher};
+use mysql_ha_client::{ActiveDsSelector, GroupDataSource, WatchOptions, ZkWatcher};
+use mysql_ha_router::{BindError, Options, Router};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
-use super::balance::{LeastConnections, OpenConnections};
-use super::metrics::PortMetrics;
-use super::pages::{LIMITS, Pages};
-use super::port::{Listener, Port, READS};
+use super::pages::{self, LIMITS};
 use super::topology_cache::TopologyCache;
-use crate::config::Router;
+use crate::config;
+use crate::config::sections::{Listen, Route};
 use crate::host::clock;
 use crate::host::exit::Exit;
 use crate::host::limits::raise_open_files;
@@ -26,8 +22,8 @@ use crate::http::server::Endpoint;
 const OTHER_FILES: usize = 100;
 
 /// Runs the router until it is told to stop. Returns the exit code and a message for stderr.
-pub(crate) async fn run(config: Router) -> (Exit, String) {
-    let Router { route, cluster, .. } = &config;
+pub(crate) async fn run(config: config::Router) -> (Exit, String) {
+    let route = &config.route;
     raise_file_limit(route.max_connections);
     let mut cache = TopologyCache::open(&route.state_dir);
     let last = cache.as_mut().and_then(TopologyCache::read);
@@ -35,48 +31,24 @@ pub(crate) async fn run(config: Router) -> (Exit, String) {
         Some((last, age)) => watch_options(&config).beginning_with(last, age),
         None => watch_options(&config),
     });
-    let slots = Arc::new(Semaphore::new(route.max_connections));
     let mut tasks = JoinSet::new();
     tasks.spawn(ignore_hangups());
-    let mut ports = Vec::new();
-    let open = OpenConnections::default();
-    for (name, listen, group, open) in [
-        ("writes", &route.writes, primary(&watcher), OpenConnections::default()),
-        (READS, &route.reads, replicas(&watcher, route.max_lag, &open), open),
-    ] {
-        let Some(listen) = listen else { continue };
-        let listener = match Listener::bind(listen).await {
-            Ok(listener) => listener,
-            Err(error) => {
-                // The address may become available soon, so use an exit code that restarts the service.
-                let hint = if error.kind() == ErrorKind::NotFound {
-                    "create the socket's directory"
-                } else {
-                    "free the address"
-                };
-                return (Exit::No, format!("cannot listen on {listen}: {error}; hint: {hint}, or change route.{name}"));
-            }
-        };
-        let port = Arc::new(Port {
-            name,
-            listen: listen.clone(),
-            group: group.waiting_up_to(route.wait),
-            slots: Arc::clone(&slots),
-            max_connections: route.max_connections,
-            drain: route.drain,
-            proxy_protocol: route.proxy_protocol,
-            metrics: PortMetrics::new(open),
-        });
-        tasks.spawn(Arc::clone(&port).serve(listener));
-        ports.push(port);
-        info!(event = "listening", cluster, "listening for {name} on {listen}");
-    }
+    let router = match Router::start(&watcher, &router_options(route), &mut tasks).await {
+        Ok(router) => router,
+        Err(BindError { port, listen, error }) => {
+            // The address may become available soon, so use an exit code that restarts the service.
+            let hint =
+                if error.kind() == ErrorKind::NotFound { "create the socket's directory" } else { "free the address" };
+            return (Exit::No, format!("cannot listen on {listen}: {error}; hint: {hint}, or change route.{port}"));
+        }
+    };
     if let Some(cache) = cache {
-        tasks.spawn(cache.keep_updated(watcher.clone(), primary(&watcher)));
+        let group = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector);
+        tasks.spawn(cache.keep_updated(watcher, group));
     }
     if let Some(address) = &route.http {
         let hosts = [&config.allowed_hosts[..], std::slice::from_ref(&config.name)].concat();
-        tasks.spawn(Pages { watcher, ports }.serve(Endpoint { address: address.to_string(), hosts }));
+        tasks.spawn(pages::serve(router, Endpoint { address: address.to_string(), hosts }));
     }
     Notifier::default().cycle_completed(clock::now());
     notify::stop_signal().await;
@@ -101,22 +73,6 @@ fn ignore_hangups() -> impl Future<Output = ()> {
     }
 }
 
-// The account options are unused, because clients authenticate themselves.
-
-fn primary(watcher: &ZkWatcher) -> GroupDataSource {
-    GroupDataSource::new(watcher, Default::default(), ActiveDsSelector)
-}
-
-/// `open` counts the current connections to each server.
-fn replicas(watcher: &ZkWatcher, max_lag: Option<Duration>, open: &OpenConnections) -> GroupDataSource {
-    let reading = ReadingDsSelector::default().or_primary();
-    let reading = match max_lag {
-        Some(bound) => reading.within(bound),
-        None => reading,
-    };
-    GroupDataSource::new(watcher, Default::default(), LeastConnections::new(reading, open.clone()))
-}
-
 /// Raises the open file limit. Each connection needs two descriptors.
 fn raise_file_limit(connections: usize) {
     let wanted = (2 * connections + LIMITS.streams + OTHER_FILES) as u64;
@@ -130,7 +86,23 @@ fn raise_file_limit(connections: usize) {
     }
 }
 
-fn watch_options(config: &Router) -> WatchOptions {
+fn router_options(route: &Route) -> Options {
+    let listen = |listen: &Listen| match listen {
+        Listen::Tcp(address) => mysql_ha_router::Listen::Tcp(address.to_string()),
+        Listen::Socket(path) => mysql_ha_router::Listen::Socket(path.clone()),
+    };
+    Options {
+        writes: route.writes.as_ref().map(listen),
+        reads: route.reads.as_ref().map(listen),
+        wait: route.wait,
+        max_lag: route.max_lag,
+        drain: route.drain,
+        max_connections: route.max_connections,
+        proxy_protocol: route.proxy_protocol,
+    }
+}
+
+fn watch_options(config: &config::Router) -> WatchOptions {
     let zookeeper = &config.zookeeper;
     let hosts: Vec<String> = zookeeper.hosts.iter().map(ToString::to_string).collect();
     let options = WatchOptions::new(&config.cluster, &hosts.join(",")).root(&zookeeper.root);

@@ -1,7 +1,8 @@
 //! A local proxy that routes application connections to a suitable server.
 //!
 //! It forwards authentication, TLS and SQL unchanged, and chooses a server once per connection. Topology tracking and
-//! server selection belong in [`mysql_ha_client`].
+//! server selection belong in [`mysql_ha_client`]. `mysql-ha-agent route` runs a [`Router`], and adds the configuration
+//! file, the HTTP endpoints and a cache of `topology`. The Rust API may change in any release.
 //!
 //! - Without a primary, new write connections wait until one is published.
 //! - A connection is established only once the server sends its greeting, so a frozen server can be skipped.
@@ -12,21 +13,21 @@
 //! - While a primary drains for a switchover, its connections stay open and new ones wait.
 //! - A demoted primary gets no new statements. Pending responses are delivered within `route.drain`.
 //! - Read connections to the primary end in the same way, `route.drain` after a replica becomes available.
-//! - SIGHUP is ignored, because it may be meant for an agent on the same host.
 //! - A single active connection busy-polls for fast responses (`busy_poll`).
-//! - Without ZooKeeper, the last `topology` stays in use, even across a restart.
+//! - Without ZooKeeper, the last `topology` stays in use.
 
 mod balance;
 mod busy_poll;
 mod events;
 mod metrics;
-mod pages;
 mod port;
 mod proxied;
 mod refusal;
 mod relay;
-mod run;
+mod router;
 mod socket;
-mod topology_cache;
+mod status;
 
-pub(crate) use run::run;
+pub use port::Listen;
+pub use router::{BindError, Options, Router};
+pub use status::{PortStatus, Status};

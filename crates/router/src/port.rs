@@ -1,9 +1,10 @@
 //! A listening port of the router.
 
+use std::fmt;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,7 +21,6 @@ use super::proxied::header;
 use super::refusal::{NO_SERVER, TOO_MANY, packet};
 use super::relay::relay;
 use super::socket::Socket;
-use crate::config::sections::Listen;
 
 /// Timeout for sending an error packet to a rejected client.
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,6 +37,24 @@ const USER_TIMEOUT_MS: u32 = 60_000;
 
 pub(super) const READS: &str = "reads";
 
+/// Where a port listens.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Listen {
+    /// `host:port`.
+    Tcp(String),
+    /// The path of a Unix socket.
+    Socket(PathBuf),
+}
+
+impl fmt::Display for Listen {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(address) => f.write_str(address),
+            Self::Socket(path) => write!(f, "{}", path.display()),
+        }
+    }
+}
+
 pub(super) enum Listener {
     Tcp(TcpListener),
     Unix(UnixListener),
@@ -45,7 +63,7 @@ pub(super) enum Listener {
 impl Listener {
     pub(super) async fn bind(listen: &Listen) -> io::Result<Self> {
         match listen {
-            Listen::Tcp(address) => TcpListener::bind(address.to_string()).await.map(Self::Tcp),
+            Listen::Tcp(address) => TcpListener::bind(address.as_str()).await.map(Self::Tcp),
             Listen::Socket(path) => {
                 remove_stale_socket(path).await?;
                 let listener = UnixListener::bind(path)?;
