@@ -9,9 +9,9 @@ use tracing::{info, warn};
 
 use super::shared::{ServerCell, ServerWriters, now};
 use crate::config::Config;
-use crate::core::dispatcher::Persist;
+use crate::core::controller::dispatcher::Persist;
+use crate::core::eligibility::policy::OpenedEpoch;
 use crate::core::local_state::DurableState;
-use crate::core::policy::OpenedEpoch;
 use crate::model::action::Demotion;
 use crate::model::filtered::FilteredData;
 use crate::model::high_water_mark::HighWaterMark;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::session::{self, Tree};
 use crate::config::Config;
-use crate::core::bootstrap::{Candidate, first};
+use crate::core::admin::bootstrap::{Candidate, first};
 use crate::core::eligibility::problems;
 use crate::host::clock;
 use crate::host::exit::{Exit, refused};

@@ -147,7 +147,7 @@ fn replication(config: &Config, file: &mut Reader<'_>) {
             "set failover.durability to lossless, or remove failover.fast_takeover",
         );
     }
-    // Longer cycles show only across hosts (`core::non_sync::invalid_source`).
+    // Longer cycles show only across hosts (`core::eligibility::non_sync::invalid_source`).
     if config.replica.source.as_ref() == Some(&config.name) {
         file.error("replica.source", "is this server's own name", "name another member, or remove replica.source");
     } else if config.replica.source.is_some() && config.replica.sync && !file.is_invalid("replica.sync") {

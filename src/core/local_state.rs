@@ -3,14 +3,14 @@
 //! Safety decisions use fresh data from ZooKeeper and the server, so a restarted agent needs only [`DurableState`].
 
 use super::context::Context;
+use super::durability::history::History;
 use super::durability::plugins::Loading;
 use super::durability::unmanaged::Tracker;
+use super::eligibility::policy::{self, Epochs, OpenedEpoch};
 use super::eligibility::problems::Eligibility;
-use super::failsafe::{self, FailsafeState, Receiver};
-use super::history::History;
+use super::fencing::failsafe::{self, FailsafeState, Receiver};
 use super::hooks::pre_demote::DemotionHooks;
 use super::lease::PauseTerm;
-use super::policy::{self, Epochs, OpenedEpoch};
 use super::recovery::clone::{self, Attempt};
 use super::recovery::errant::Diverged;
 use super::recovery::restart::{self, Restart};

@@ -8,9 +8,9 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::context::Context;
-use super::eligibility::{candidates, filters, no_ops, problems, rehearsals};
+use super::eligibility::{candidates, filters, no_ops, non_sync, policy, problems, rehearsals};
 use super::quorum::{self, Lock, Ranking};
-use super::{non_sync, policy, topology};
+use super::records::topology;
 use crate::model::backlog::Backlog;
 use crate::model::reason::Reason;
 use crate::model::records::{

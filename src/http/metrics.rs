@@ -4,8 +4,8 @@ use prometheus::{Histogram, HistogramOpts, IntCounterVec, Opts};
 
 use super::response::Response;
 use super::scrape::{Scrape, VALID};
+use crate::core::eligibility::policy;
 use crate::core::fencing::escalation::FenceStep;
-use crate::core::policy;
 use crate::core::readiness::{self, Readiness};
 use crate::core::report::health_checks::HealthCheck;
 use crate::core::report::status::is_silenced;

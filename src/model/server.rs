@@ -225,7 +225,7 @@ pub struct Examined {
     /// Why the copy is incomplete or missing, with a hint.
     pub fault: Option<String>,
     /// Whether all are agent heartbeats, which contain no client writes and need no copy
-    /// (`core::replica::heartbeats`).
+    /// (`core::roles::replica::heartbeats`).
     pub heartbeats: bool,
 }
 

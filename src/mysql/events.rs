@@ -11,7 +11,7 @@
 //! **Manually disabled events stay disabled.** A replica shows every event as replica-side disabled, whatever its
 //! status on the primary (observed on 9.7, documented for 8.0 and 8.4). The primary's agent therefore records disabled
 //! events in the replicated heartbeat table. If such a write is in flight during a crash, it is handled like any
-//! heartbeat (`core::replica::heartbeats`). Rows are cleared and reused, never deleted.
+//! heartbeat (`core::roles::replica::heartbeats`). Rows are cleared and reused, never deleted.
 //!
 //! - The record of a replica-side disabled event is left unchanged. It therefore survives if a new primary updates the
 //!   records, or fails, before it has processed that event.

@@ -1,4 +1,4 @@
-//! Commits our server's errant heartbeats on the primary; see [`crate::core::replica::heartbeats`] for the hazards.
+//! Commits our server's errant heartbeats on the primary; see [`crate::core::roles::replica::heartbeats`] for the hazards.
 //! Also sets up heartbeat connections so that their transactions can be recognized.
 
 use std::time::Duration;

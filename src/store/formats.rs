@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::policy::OpenedEpoch;
+use crate::core::eligibility::policy::OpenedEpoch;
 use crate::core::recovery::rewind::FileId;
 use crate::core::recovery::successor::ExitCause;
 use crate::model::reason::Reason;

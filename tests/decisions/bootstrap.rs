@@ -1,6 +1,6 @@
 //! Recreating a lost `topology` with `bootstrap`.
 
-use mysql_ha_agent::core::bootstrap::{Candidate, first};
+use mysql_ha_agent::core::admin::bootstrap::{Candidate, first};
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::records::{DurabilityMode, DurabilitySettings, Mode, Topology};
 use mysql_ha_agent::model::snapshot::Node;

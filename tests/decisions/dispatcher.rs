@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::dispatcher::{Busy, Command, Dispatcher, Persist};
+use mysql_ha_agent::core::controller::dispatcher::{Busy, Command, Dispatcher, Persist};
 use mysql_ha_agent::model::action::{ActionId, MysqlAction, MysqlKind};
 use mysql_ha_agent::model::records::Mode;
 use support::world::{NOW, primary, replica};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use mysql_ha_agent::core::admin::maintenance::{check, why_not_back, why_not_out};
 use mysql_ha_agent::core::context::Context;
-use mysql_ha_agent::core::maintenance::{check, why_not_back, why_not_out};
 use mysql_ha_agent::core::readiness::forecast;
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::gtid::GtidSet;

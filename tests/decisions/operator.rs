@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mysql_ha_agent::core::context::Context;
-use mysql_ha_agent::core::policy::{OPEN_WITHIN, OpenedEpoch};
+use mysql_ha_agent::core::eligibility::policy::{OPEN_WITHIN, OpenedEpoch};
 use mysql_ha_agent::core::readiness::{Ages, estimate_cooldown};
 use mysql_ha_agent::core::report::status::status;
 use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::backoff::TRIES;
 use mysql_ha_agent::core::decision::Decision;
-use mysql_ha_agent::core::replica::repair::MANUAL_STOP_DELAY;
+use mysql_ha_agent::core::roles::replica::repair::MANUAL_STOP_DELAY;
 use mysql_ha_agent::model::action::{Action, MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::reason::Reason;

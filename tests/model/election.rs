@@ -1,5 +1,5 @@
-//! Election steps, from stopping the IO thread to the claim (`core::election`,
-//! `core::quorum`), and changing the source to the winner (`core::replica`).
+//! Election steps, from stopping the IO thread to the claim (`core::roles::election`,
+//! `core::quorum`), and changing the source to the winner (`core::roles::replica`).
 
 use crate::ensemble::send;
 use crate::proof;

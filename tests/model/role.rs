@@ -1,4 +1,4 @@
-//! Steps of the holder of `master`: renewal, promotion and release (`core::primary`, `core::switchover`).
+//! Steps of the holder of `master`: renewal, promotion and release (`core::roles::primary`, `core::switchover`).
 
 use crate::ensemble::{lose, send};
 use crate::rules::{Rule, Scope};

@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use mysql_ha_agent::core::controller::dispatcher::{Busy, Command, Dispatcher, Prerequisite};
+use mysql_ha_agent::core::controller::execution::{Execution, ReadBack};
 use mysql_ha_agent::core::decision::Decision;
-use mysql_ha_agent::core::dispatcher::{Busy, Command, Dispatcher, Prerequisite};
-use mysql_ha_agent::core::execution::{Execution, ReadBack};
 use mysql_ha_agent::core::fencing::guard::Lease;
 use mysql_ha_agent::core::health::detector::{Config, FailureDetector, Next, Outcome};
 use mysql_ha_agent::core::health::write_progress::{LogBytes, WriteProgress};

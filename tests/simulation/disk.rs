@@ -1,6 +1,6 @@
 //! Simulates the agent's state files, and disks that refuse to write them.
 
-use mysql_ha_agent::core::dispatcher::Persist;
+use mysql_ha_agent::core::controller::dispatcher::Persist;
 use mysql_ha_agent::core::local_state::DurableState;
 use mysql_ha_agent::model::reason::Reason;
 use support::rng::Rng;

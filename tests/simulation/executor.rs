@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mysql_ha_agent::core::dispatcher::Prerequisite;
+use mysql_ha_agent::core::controller::dispatcher::Prerequisite;
 use mysql_ha_agent::model::action::{ActionError, ActionResult, MysqlAction, MysqlKind};
 use mysql_ha_agent::model::gtid::GtidSet;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::dispatcher::Dispatcher;
+use mysql_ha_agent::core::controller::dispatcher::Dispatcher;
 use mysql_ha_agent::core::fencing::tracking::GuardReport;
 use mysql_ha_agent::model::fence::FenceStatus;
 use mysql_ha_agent::model::view::LocalLease;

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mysql_ha_agent::core::controller::Controller;
+use mysql_ha_agent::core::controller::execution::{Execution, ReadBack};
 use mysql_ha_agent::core::decision::Decision;
-use mysql_ha_agent::core::execution::{Execution, ReadBack};
+use mysql_ha_agent::core::eligibility::policy::OpenedEpoch;
 use mysql_ha_agent::core::local_state::DurableState;
-use mysql_ha_agent::core::policy::OpenedEpoch;
 use mysql_ha_agent::model::action::{Action, ActionId, ActionResult, MysqlAction, MysqlKind, Op, Path, Record, Write};
 use mysql_ha_agent::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
 use mysql_ha_agent::model::fence::FenceStatus;

@@ -4,7 +4,7 @@ use super::report::{QUERY_TIMEOUT, Report, Verdict};
 use crate::cli::session::{self, Tree};
 use crate::config::Config;
 use crate::core::durability::unmanaged;
-use crate::core::non_sync;
+use crate::core::eligibility::non_sync;
 use crate::core::readiness::{self, Readiness};
 use crate::core::report::status;
 use crate::local::target::own_target;

@@ -1,4 +1,6 @@
-//! The decisions of the `promote`, `leave` and `remove` subcommands.
+//! What operators request: the decisions behind `bootstrap`, `promote`, `maintenance`, `leave` and `remove`.
 
+pub mod bootstrap;
+pub mod maintenance;
 pub(crate) mod membership;
 pub(crate) mod promote;

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use crate::core::context::Context;
 use crate::core::eligibility::candidates::{only_by_name, why_not_promotable};
+use crate::core::eligibility::policy;
 use crate::core::readiness::{ExpectedVotes, best_candidate};
-use crate::core::{policy, switchover};
+use crate::core::switchover;
 use crate::model::records::Topology;
 
 /// The operator's arguments.

@@ -41,8 +41,8 @@ use super::members::{
 };
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
+use crate::core::eligibility::policy;
 use crate::core::message::{incident, join};
-use crate::core::policy;
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path};
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Role, Topology};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::core::context::{Context, member_acks};
 use crate::core::decision::Outcome;
-use crate::core::topology;
+use crate::core::records::topology;
 use crate::model::action::{MysqlKind, Op, Purpose};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;

@@ -4,6 +4,7 @@ mod ack_count;
 pub(super) mod acks;
 pub mod counters;
 pub mod eviction;
+pub mod history;
 mod members;
 pub(super) mod plugins;
 pub(super) mod semi_sync;

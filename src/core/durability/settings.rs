@@ -32,7 +32,7 @@ use super::unmanaged::Tracker;
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::message::incident;
-use crate::core::topology;
+use crate::core::records::topology;
 use crate::model::reason::Reason;
 use crate::model::records::{Durability, DurabilityMode, DurabilitySettings, Mode, Role, Topology};
 use crate::model::snapshot::Versioned;

@@ -3,7 +3,7 @@
 //! **The sync set S always contains every server that can acknowledge.** The hazards and their rules:
 //!
 //! - A replica r acknowledges before it is recorded, so an election could miss a write that only r has. → The primary
-//!   records r first ([`crate::core::topology`]). r enables semi-sync only after it sees that in a live session
+//!   records r first ([`crate::core::records::topology`]). r enables semi-sync only after it sees that in a live session
 //!   (`acks::reconcile`).
 //! - r decides to enable semi-sync while the primary removes it (`docs/hazards.md#18-stale-membership`). → r first
 //!   publishes `acknowledges: true`, and acts only on a `topology` read after that. The removal checks the version of
@@ -40,9 +40,9 @@ use super::state::{NewIncarnation, SyncState};
 use super::zones;
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
-use crate::core::eligibility::problems;
+use crate::core::eligibility::{non_sync, problems};
+use crate::core::records::topology;
 use crate::core::recovery::preconditions::count_other_acknowledgers;
-use crate::core::{non_sync, topology};
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path};
 use crate::model::facts::ack_senders;
 use crate::model::reason::Reason;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::counters::Counters;
 use super::members::{acknowledging_members, as_lossless_primary};
 use crate::core::context::Context;
-use crate::core::non_sync;
+use crate::core::eligibility::non_sync;
 use crate::model::time::Moment;
 
 /// Returns true if enough sync set members in other zones acknowledge and the last check missed no acknowledgement.

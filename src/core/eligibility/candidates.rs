@@ -1,10 +1,10 @@
 //! Decides which members may be promoted, from the problems that they publish ([`super::problems`]). Elections,
 //! switchovers and the readiness report all use these functions.
 
+use super::non_sync;
 use super::problems::{self, Eligibility};
 use crate::core::context::Context;
 use crate::core::message::describe_errant;
-use crate::core::non_sync;
 use crate::model::backlog::FAR;
 use crate::model::records::{AgentRecord, IneligibleKind, MemberState, Mode, ServerRecord, Topology};
 use crate::model::snapshot::ClusterSnapshot;

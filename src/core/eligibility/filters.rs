@@ -3,8 +3,8 @@
 //! A filter on one replica makes its data incomplete. Filters that every member has define what the cluster
 //! replicates, so they disqualify nobody. The primary records them in `topology`, where they outlive its host.
 
+use super::non_sync;
 use crate::core::context::Context;
-use crate::core::non_sync;
 use crate::model::facts::ServerFacts;
 use crate::model::filtered::FilteredData;
 use crate::model::records::Topology;

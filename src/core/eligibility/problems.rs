@@ -18,10 +18,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::requirements::{LOG_BIN, LOG_REPLICA_UPDATES, PERFORMANCE_SCHEMA};
-use super::{filters, rehearsals};
+use super::{filters, non_sync, rehearsals};
 use crate::core::context::Context;
+use crate::core::flushing;
 use crate::core::message::plural;
-use crate::core::{flushing, non_sync};
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::records::{AgentRecord, DurabilityMode, Ineligibility, IneligibleKind};
@@ -44,7 +44,7 @@ const MAX_READING_AGE: Duration = Duration::from_secs(8);
 pub(crate) const APPLIER_UNTIL: &str = "the applier has an UNTIL condition, so the agent leaves replication as it is; \
      hint: when you are done, run STOP REPLICA SQL_THREAD; START REPLICA SQL_THREAD";
 
-/// Describes a detached server ([`crate::core::history`]).
+/// Describes a detached server ([`crate::core::durability::history`]).
 pub(crate) const DETACHED: &str = "this server's GTIDs no longer match the cluster's data: the GTID history was reset \
      (RESET BINARY LOGS AND GTIDS) here or on the primary, transactions were skipped here (gtid_next, gtid_purged), or \
      the primary's binary log failed; \

@@ -1,7 +1,7 @@
 //! Whether the replicas could attach to a new primary, according to the rehearsals that their agents publish
 //! (`docs/readiness.md#rehearsals`).
 
-use crate::core::non_sync;
+use super::non_sync;
 use crate::model::records::{AgentRecord, IneligibleKind, Rehearsal, ServerRecord, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 

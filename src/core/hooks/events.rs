@@ -7,7 +7,7 @@
 
 use crate::core::context::Context;
 use crate::core::decision::Decision;
-use crate::core::policy;
+use crate::core::eligibility::policy;
 use crate::model::action::Demotion;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;

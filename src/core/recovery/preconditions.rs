@@ -1,5 +1,5 @@
 //! Rejoin requests, clone state, preconditions and donor selection (`rejoin`, `rejoin.policy`). The rules are in
-//! `core::rebuilding`.
+//! `core::roles::rebuilding`.
 //!
 //! `CLONE INSTANCE` drops all data before it copies. The hazards and their rules:
 //!
@@ -36,7 +36,7 @@
 use super::errant;
 use crate::core::context::Context;
 use crate::core::eligibility::{candidates, problems};
-use crate::core::topology;
+use crate::core::records::topology;
 use crate::model::action::MysqlAction;
 use crate::model::facts::{Channel, IoThread, ServerFacts};
 use crate::model::records::{AgentRecord, DurabilityMode, Progress, RejoinProgress, SwitchoverRequest, Topology};

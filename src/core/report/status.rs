@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::core::admin::maintenance;
 use crate::core::context::Context;
 use crate::core::durability::eviction;
 use crate::core::durability::unmanaged::HINT;
-use crate::core::eligibility::{candidates, rehearsals};
+use crate::core::eligibility::{candidates, non_sync, policy, rehearsals};
 use crate::core::message::with_hint;
 use crate::core::readiness::{self, Ages, Forecast, Readiness};
-use crate::core::{maintenance, non_sync, policy};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{

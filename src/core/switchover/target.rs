@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use crate::core::context::Context;
-use crate::core::eligibility::candidates;
+use crate::core::eligibility::{candidates, non_sync};
 use crate::core::message::describe_errant;
-use crate::core::{non_sync, topology};
+use crate::core::records::topology;
 use crate::model::reason::Reason;
 use crate::model::records::Topology;
 

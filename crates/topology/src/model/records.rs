@@ -591,7 +591,7 @@ pub struct ServerRecord {
     /// Transactions that the primary does not have.
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub errant: GtidSet,
-    /// Errant heartbeats that are being, or were, copied to the primary (`core::replica::heartbeats`). Other
+    /// Errant heartbeats that are being, or were, copied to the primary (`core::roles::replica::heartbeats`). Other
     /// members may have replicated them from there.
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub given: GtidSet,

@@ -1,0 +1,418 @@
+//! Transitions of `topology`. Each returns the complete next record.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::core::context::Context;
+use crate::core::eligibility::{filters, no_ops, non_sync, problems};
+use crate::core::quorum::{self, Lock};
+use crate::model::gtid::GtidSet;
+use crate::model::reason::Reason;
+use crate::model::records::{AgentRecord, Durability, DurabilityMode, Handover, Member, MemberState, Mode, Topology};
+use crate::model::snapshot::ClusterSnapshot;
+use crate::model::time::Moment;
+use crate::model::voting::VotingRules;
+
+/// Returns the first topology of a running replica set, with this server as the primary.
+pub(crate) fn adopted(ctx: &Context<'_>, reason: Reason) -> Option<Topology> {
+    let config = &ctx.view.config;
+    let facts = ctx.facts()?;
+    let mut members: BTreeMap<String, Member> = ctx
+        .others()
+        .filter_map(|agent| Some((agent.name.clone(), replica_member(ctx, agent, &facts.server_uuid)?)))
+        .collect();
+    members.insert(config.name.clone(), own_member(ctx, MemberState::ReadWrite)?);
+    // If an earlier `topology` was deleted, continue from its lease. Epochs and `history` nodes must be unique.
+    let epoch = ctx.lease_node().map_or(1, |lease| lease.record.epoch + 1);
+    let durability = Durability {
+        // Until semi-sync is enforced, acknowledged writes may exist only on this server.
+        degraded: config.durability == DurabilityMode::Lossless
+            && !facts.semi_sync.waits_for(config.sync_replicas.max(1)),
+        ..Durability::without_members(config.durability_settings())
+    };
+    let mut topology =
+        Topology::initial(&config.cluster, epoch, &config.name, ctx.view.wall.clone(), reason, members, durability);
+    topology.filters = filters::to_record(&topology, ctx);
+    // An operator may have enabled semi-sync on any replica.
+    if config.durability == DurabilityMode::Lossless {
+        let replicas = ctx.others().filter(|agent| topology.members.contains_key(&agent.name));
+        let sync = replicas.filter(|agent| is_adopted_into_sync_set(agent, &facts.server_uuid));
+        topology.durability.sync = sync.map(|agent| agent.name.clone()).collect();
+        record_incarnations(&mut topology.durability, ctx);
+    }
+    non_sync::record(&mut topology.members, &topology.durability.sync, ctx);
+    Some(topology)
+}
+
+/// Returns whether a replica starts in the sync set. A non-sync one does only if it may be acknowledging the primary.
+pub(crate) fn is_adopted_into_sync_set(agent: &AgentRecord, primary_uuid: &str) -> bool {
+    let Some(server) = agent.server.as_ref().filter(|_| agent.non_sync) else { return true };
+    let source =
+        server.source.as_ref().filter(|source| source.io_running).and_then(|source| source.server_uuid.as_ref());
+    server.acknowledges != Some(false) && source.is_none_or(|uuid| uuid == primary_uuid)
+}
+
+/// Returns the topology after the primary fails or steps down. Keeps the sync set, floor and last writer.
+pub(crate) fn without_primary(topology: &Topology, ctx: &Context<'_>, reason: Reason) -> Topology {
+    let mut next = topology.clone();
+    if let Some(primary) = next.primary.take() {
+        // The primary was published, so its `history` record already lists the lost transactions.
+        next.lost = GtidSet::new();
+        if let Some(lost) = next.members.get_mut(&primary) {
+            lost.state = MemberState::Na;
+        }
+    }
+    next.since = ctx.view.wall.clone();
+    next.reason = reason;
+    next.handover = None;
+    next.closing = false;
+    next
+}
+
+/// Returns the topology after the primary has disabled writes for a switchover.
+pub(crate) fn handed_over(topology: &Topology, ctx: &Context<'_>, handover: Handover) -> Topology {
+    let mut next = without_primary(topology, ctx, Reason::Switchover);
+    if let Some(member) = next.members.get_mut(ctx.me()) {
+        member.state = MemberState::Read;
+    }
+    // Join the sync set if the target would otherwise have too few replicas to acknowledge. This is safe for the
+    // quorum, because the target takes over with the whole final set.
+    let may_join = !ctx.member().is_some_and(|member| member.non_sync);
+    let durability = &mut next.durability;
+    let others = durability.sync.iter().filter(|name| **name != handover.to).count();
+    if durability.mode == DurabilityMode::Lossless && !durability.is_enough(others) && may_join {
+        durability.sync.push(ctx.me().to_owned());
+        durability.floor = handover.final_set.clone();
+    }
+    next.handover = Some(handover);
+    next
+}
+
+/// Returns the topology after the primary reclaims `master` in the same epoch. Membership, sync set and floor stay
+/// unchanged until its lease is valid again.
+pub(crate) fn reclaimed(topology: &Topology, ctx: &Context<'_>) -> Topology {
+    let mut next = topology.clone();
+    if next.primary.is_none() {
+        next.since = ctx.view.wall.clone();
+        next.reason = Reason::Failsafe;
+    }
+    next.primary = Some(ctx.me().to_owned());
+    next.last_writer = next.primary.clone();
+    next.handover = None;
+    next.closing = false;
+    if let Some(member) = next.members.get_mut(ctx.me()) {
+        member.state = MemberState::ReadWrite;
+    }
+    next
+}
+
+/// Returns the topology for the next epoch, in which we hold `master` but are not writable yet. The last writer is
+/// unchanged, because it may still be the only server with all writes (`docs/hazards.md#13-last-writer-lockout`). Its
+/// name is copied from the lease, which the same transaction replaces.
+pub(crate) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) -> Topology {
+    let mut next = topology.clone();
+    next.epoch += 1;
+    next.primary = None;
+    next.since = ctx.view.wall.clone();
+    next.reason = reason;
+    next.handover = None;
+    next.last_writer = ctx.last_writer().map(str::to_owned);
+    // A forced claim clears this.
+    next.kept_since = match topology.durability.mode {
+        DurabilityMode::Lossless => topology.kept_since.or(Some(topology.epoch)),
+        DurabilityMode::Async => None,
+    };
+    if topology.is_detached(ctx.me()) {
+        next.detach_all_but(ctx.me());
+    }
+    next.durability.sync.extend(evicted_by_others(topology, ctx));
+    if let Some(facts) = ctx.facts() {
+        // Any later candidate must have at least what the winner has (`docs/hazards.md#5-quorum-change`).
+        next.durability.floor = facts.executed.clone();
+        record_incarnations_at_claim(&mut next.durability, ctx);
+        next.lost = expected(topology, ctx).subtract(&facts.executed);
+    }
+    next
+}
+
+/// Returns the members that an earlier primary evicted and that may still acknowledge. Their accounts are locked only
+/// on that primary, so a stalled member may resume and acknowledge to us (found by simulation). They rejoin the sync
+/// set before we enable writes, and stay until we evict them ourselves.
+fn evicted_by_others(topology: &Topology, ctx: &Context<'_>) -> Vec<String> {
+    let durability = &topology.durability;
+    let confirmed_off = |name: &String| {
+        let server = ctx.server_of(name);
+        server.is_some_and(|server| server.acknowledges == Some(false))
+    };
+    let counts = |name: &&String| {
+        topology.members.get(*name).is_some_and(|member| !member.non_sync)
+            && *name != ctx.me()
+            && !durability.sync.contains(name)
+            && !confirmed_off(name)
+    };
+    match durability.mode {
+        DurabilityMode::Lossless => durability.evicted.keys().filter(counts).cloned().collect(),
+        DurabilityMode::Async => Vec::new(),
+    }
+}
+
+/// Returns the GTIDs known to be acknowledged: the watermark and the floor.
+pub(crate) fn acknowledged(topology: &Topology, ctx: &Context<'_>) -> GtidSet {
+    let watermark = ctx.lease_node().map(|lease| lease.record.watermark.clone()).unwrap_or_default();
+    watermark.union(&topology.durability.floor)
+}
+
+/// Returns the GTIDs known to be acknowledged that no voter has received.
+pub(crate) fn not_received(topology: &Topology, ctx: &Context<'_>, counted: &[Lock<'_>]) -> GtidSet {
+    acknowledged(topology, ctx).subtract(&quorum::received(counted))
+}
+
+/// Returns the acknowledged GTIDs, plus those that `topology` records as lost.
+pub(crate) fn expected(topology: &Topology, ctx: &Context<'_>) -> GtidSet {
+    acknowledged(topology, ctx).union(&topology.lost)
+}
+
+/// Returns the GTIDs on this replica that the primary has not published, or `None` if unknown. Excludes no-ops, and the
+/// primary's own GTIDs, which reach a replica before they are published.
+pub(crate) fn unpublished_gtids(ctx: &Context<'_>) -> Option<GtidSet> {
+    let topology = &ctx.topology()?.record;
+    let primary = &ctx.others_master()?.record;
+    // The lease may still be the previous primary's.
+    let current = primary.epoch == topology.epoch && ctx.lease_node()?.record.epoch == topology.epoch;
+    let facts = ctx.facts().filter(|_| current && topology.primary.is_some())?;
+    Some(
+        facts
+            .received()
+            .subtract(&acknowledged(topology, ctx))
+            .subtract(&no_ops::known(ctx))
+            .of_others(&primary.server_uuid),
+    )
+}
+
+/// Returns the GTIDs that a replica reports and this primary lacks. Returns `None` if the report is newer than our
+/// reading, because they may have committed here since. Excludes our own GTIDs, which reach replicas before they
+/// commit.
+pub(crate) fn extra_on_replica(ctx: &Context<'_>, name: &str) -> Option<GtidSet> {
+    let (facts, read_at) = ctx.view.server.facts.as_ref()?;
+    let agent = ctx.view.snapshot.agents.get(name)?;
+    // Include commits that still wait for an acknowledgement, possibly from this replica.
+    let local = facts.executed.union(&facts.committing);
+    let replica = agent.record.server.as_ref()?;
+    let extra = replica.received().subtract(&local).subtract(&replica.no_ops).of_others(&facts.server_uuid);
+    (extra.is_empty() || agent.first_seen <= *read_at).then_some(extra)
+}
+
+/// Returns whether a replica is known to have no errant transactions, which would keep it from voting. The primary
+/// checks this itself, because a newly started agent may not have compared its GTIDs yet.
+pub(crate) fn has_no_errant(ctx: &Context<'_>, name: &str) -> bool {
+    extra_on_replica(ctx, name).is_some_and(|extra| extra.is_empty())
+}
+
+/// Returns the topology that names this now writable server as the primary.
+pub(crate) fn published(topology: &Topology, ctx: &Context<'_>) -> Topology {
+    let mut next = topology.clone();
+    next.primary = Some(ctx.me().to_owned());
+    next.last_writer = next.primary.clone();
+    next.since = ctx.view.wall.clone();
+    next.members = current_members(topology, ctx, &BTreeSet::new());
+    // Keep the inherited sync set. Any other replica is recorded before it may acknowledge.
+    next.durability.forget(ctx.me());
+    next.durability.retiring.clear();
+    record_incarnations(&mut next.durability, ctx);
+    next
+}
+
+/// Records the incarnation of each sync set member (`docs/hazards.md#7-relay-log-loss`). A new member's current
+/// incarnation is safe to record, because no commit depends on its earlier acknowledgements. Only rule D12 changes an
+/// existing entry.
+pub(crate) fn record_incarnations(durability: &mut Durability, ctx: &Context<'_>) {
+    if durability.mode == DurabilityMode::Async {
+        durability.incarnations.clear();
+        return;
+    }
+    let Durability { sync, incarnations, evicted, .. } = durability;
+    incarnations.retain(|name, _| sync.contains(name) || evicted.contains_key(name));
+    for name in sync.iter().filter(|name| *name != ctx.me()) {
+        match ctx.server_of(name).map(|server| &server.incarnation) {
+            Some(Some(incarnation)) => drop(incarnations.entry(name.clone()).or_insert_with(|| incarnation.clone())),
+            // An older agent reports no incarnation, so its vote always counts.
+            Some(None) => drop(incarnations.remove(name)),
+            None => {}
+        }
+    }
+    if let Some(facts) = ctx.facts() {
+        durability.record_own_incarnation(ctx.me(), facts.data_incarnation(), facts.synced_commits);
+    }
+}
+
+/// Records incarnations at a claim, before any member has acknowledged to the claimer.
+///
+/// The old primary of a switchover gets its entry only now. Until the claim it counts as the last writer in any
+/// incarnation. With an entry from the handover, a cluster-wide power loss left no valid vote (found by simulation).
+///
+/// A member without an entry or an agent gets an empty entry, because it could return, acknowledge and crash unnoticed.
+/// Its vote counts once it has caught up (rule D12).
+fn record_incarnations_at_claim(durability: &mut Durability, ctx: &Context<'_>) {
+    record_incarnations(durability, ctx);
+    if durability.mode == DurabilityMode::Async {
+        return;
+    }
+    let Durability { sync, incarnations, .. } = durability;
+    for name in sync.iter().filter(|name| *name != ctx.me() && ctx.agent(name).is_none()) {
+        incarnations.entry(name.clone()).or_default();
+    }
+}
+
+/// Returns the topology with the primary's current view of the members, or `None` if nothing changed. `enough_remote`
+/// means that enough sync set members in other zones acknowledge, so that none from our zone should join.
+pub(crate) fn members_changed(
+    topology: &Topology,
+    ctx: &Context<'_>,
+    unreported_since: &mut BTreeMap<String, Moment>,
+    enough_remote: bool,
+) -> Option<Topology> {
+    let mut next = topology.clone();
+    // The announced switchover did not happen.
+    next.closing = false;
+    next.members = current_members(topology, ctx, &briefly_unreported(topology, ctx, unreported_since));
+    next.filters = filters::to_record(&next, ctx);
+    let own_uuid = next.members.get(ctx.me()).map(|member| member.server_uuid.clone());
+    let durability = &mut next.durability;
+    if durability.mode == DurabilityMode::Lossless {
+        // Adding members is safe: the quorum grows with the sync set, so it still covers every earlier write.
+        let joins = |(name, member): (&String, &Member)| {
+            let reports_acks = ctx.agent(name).is_some_and(|agent| {
+                let acknowledges = agent.server.as_ref().and_then(|server| server.acknowledges);
+                // An observing agent never enables semi-sync, so its server joins only if an operator did.
+                if agent.mode == Mode::Observe { acknowledges == Some(true) } else { acknowledges.is_some() }
+            });
+            // A replica that cannot receive (purged logs) never acknowledges, yet elections would wait for its vote.
+            let receives = ctx.agent(name).is_some_and(receives);
+            let excluded_by_zone = enough_remote && ctx.in_our_zone(name);
+            let has_all_data = !ctx.agent(name).is_some_and(problems::lacks_data);
+            let is_non_sync = non_sync::is_configured(&ctx.view.snapshot, name);
+            let eligible = reports_acks && receives && has_all_data && !excluded_by_zone && !is_non_sync;
+            // Right after a claim, a member can be readable without replicating from us yet.
+            let follows =
+                ctx.agent(name).zip(own_uuid.as_ref()).is_some_and(|(agent, own_uuid)| follows(agent, own_uuid));
+            let joins = member.state == MemberState::Read && follows && eligible && !durability.sync.contains(name);
+            (name != ctx.me() && joins && has_no_errant(ctx, name)).then(|| name.clone())
+        };
+        let joining: Vec<String> = next.members.iter().filter_map(joins).collect();
+        durability.sync.extend(joining);
+        record_incarnations(durability, ctx);
+    }
+    (next != *topology).then_some(next)
+}
+
+/// How long after a claim a replica stays readable without replicating from the new primary. Changing the source takes
+/// tenths of a second, which does not justify disconnecting its readers.
+const SOURCE_CHANGE_GRACE: Duration = Duration::from_secs(5);
+
+/// How long a member stays readable without a report from its agent. A restart or upgrade of the agent takes tenths of
+/// a second, which does not justify disconnecting readers.
+const AGENT_RESTART_GRACE: Duration = Duration::from_secs(3);
+
+/// Returns the members whose server report has been missing for less than `AGENT_RESTART_GRACE`.
+fn briefly_unreported(
+    topology: &Topology,
+    ctx: &Context<'_>,
+    unreported_since: &mut BTreeMap<String, Moment>,
+) -> BTreeSet<String> {
+    let has_report = |name: &String| ctx.agent(name).is_some_and(|agent| agent.server.is_some());
+    unreported_since.retain(|name, _| topology.members.contains_key(name) && !has_report(name));
+    for name in topology.members.keys().filter(|name| !has_report(name)) {
+        unreported_since.entry(name.clone()).or_insert(ctx.now);
+    }
+    let recent = unreported_since.iter().filter(|(_, since)| ctx.now.since(**since) < AGENT_RESTART_GRACE);
+    recent.map(|(name, _)| name.clone()).collect()
+}
+
+fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet<String>) -> BTreeMap<String, Member> {
+    let mut members = topology.members.clone();
+    let Some(primary) = own_member(ctx, MemberState::ReadWrite) else { return members };
+    let own_uuid = primary.server_uuid.clone();
+    let claimed = ctx.own_master().is_some_and(|master| ctx.now.since(master.first_seen) < SOURCE_CHANGE_GRACE);
+    for (name, member) in &mut members {
+        let stays = claimed && member.state == MemberState::Read;
+        // Without an agent, the server's state is unknown.
+        member.state = match ctx.agent(name) {
+            _ if unreported.contains(name) => member.state,
+            Some(agent) if lacks_rows(agent) => MemberState::Na,
+            Some(agent) if is_attached(&ctx.view.snapshot, agent, &own_uuid) || (stays && is_readable(agent)) => {
+                MemberState::Read
+            }
+            _ => MemberState::Na,
+        };
+    }
+    for agent in ctx.others().filter(|agent| is_attached(&ctx.view.snapshot, agent, &own_uuid)) {
+        let Some(member) = replica_member(ctx, agent, &own_uuid) else { continue };
+        // Rule S2 refuses an agent with a duplicate server UUID, so never record one. Its entry would lock out the real
+        // member, and every election would wait for it.
+        let is_duplicate =
+            members.iter().any(|(name, other)| *name != agent.name && other.server_uuid == member.server_uuid);
+        if !is_duplicate {
+            members.insert(agent.name.clone(), member);
+        }
+    }
+    for (name, member) in &mut members {
+        member.draining = member.state == MemberState::Read && ctx.view.snapshot.maintenance_of(name).is_some();
+        if member.draining {
+            member.state = MemberState::Na;
+        }
+    }
+    members.insert(ctx.me().to_owned(), primary);
+    non_sync::record(&mut members, &topology.durability.sync, ctx);
+    members
+}
+
+/// Whether an agent's server replicates from the server with this UUID and can be read from.
+pub(crate) fn follows(agent: &AgentRecord, primary_uuid: &str) -> bool {
+    let source = agent.server.as_ref().and_then(|server| server.source.as_ref());
+    is_readable(agent)
+        && source.is_some_and(|source| source.server_uuid.as_deref() == Some(primary_uuid) && source.sql_running)
+}
+
+/// Like [`follows`], but also accepts replication through the agent's `replica.source`.
+pub(crate) fn is_attached(snapshot: &ClusterSnapshot, agent: &AgentRecord, primary_uuid: &str) -> bool {
+    follows(agent, primary_uuid) || non_sync::source_uuid(snapshot, agent).is_some_and(|uuid| follows(agent, uuid))
+}
+
+/// Returns whether the server is healthy, read-only and free of errant transactions.
+fn is_readable(agent: &AgentRecord) -> bool {
+    agent.server.as_ref().is_some_and(|server| server.healthy && server.errant.is_empty() && !server.writable)
+}
+
+/// A server that waits to be cloned has stopped replicating, and is about to lose all rows.
+fn lacks_rows(agent: &AgentRecord) -> bool {
+    agent.reason == Reason::Rebuilding || agent.server.as_ref().is_some_and(|server| server.lacks_rows)
+}
+
+/// Returns whether the IO thread of an agent's server is running.
+pub(crate) fn receives(agent: &AgentRecord) -> bool {
+    agent.server.as_ref().and_then(|server| server.source.as_ref()).is_some_and(|source| source.io_running)
+}
+
+fn replica_member(ctx: &Context<'_>, agent: &AgentRecord, primary_uuid: &str) -> Option<Member> {
+    let server = agent.server.as_ref()?;
+    let serves_reads = is_attached(&ctx.view.snapshot, agent, primary_uuid) && !lacks_rows(agent);
+    let state = if serves_reads { MemberState::Read } else { MemberState::Na };
+    Some(Member {
+        address: agent.address.clone(),
+        server_uuid: server.server_uuid.clone(),
+        state,
+        non_sync: false,
+        draining: false,
+    })
+}
+
+fn own_member(ctx: &Context<'_>, state: MemberState) -> Option<Member> {
+    let facts = ctx.facts()?;
+    Some(Member {
+        address: ctx.view.config.address.clone(),
+        server_uuid: facts.server_uuid.clone(),
+        state,
+        non_sync: false,
+        draining: false,
+    })
+}

@@ -1,0 +1,140 @@
+//! Adopts or rejects a running replica set when no `topology` exists yet (`docs/protocol.md#adoption`).
+
+use crate::core::context::Context;
+use crate::core::decision::{Outcome, Ruling, try_rule};
+use crate::core::local_state::LocalState;
+use crate::core::message::with_hint;
+use crate::core::records::ownership::{own_lease, own_master, write_lease};
+use crate::core::records::topology;
+use crate::model::action::{Action, Op, Path, Purpose, Record};
+use crate::model::reason::Reason;
+use crate::model::records::{AgentRecord, Role};
+use crate::model::rule::Rule;
+use crate::model::server::Health;
+use crate::model::time::Moment;
+
+/// The role before a `topology` exists.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Unadopted {
+    /// When this agent last asked to adopt its server as the primary.
+    pub(crate) adopting: Option<Moment>,
+}
+
+impl Unadopted {
+    pub fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState) -> Ruling {
+        try_rule!(Rule::AwaitFirstProbe, await_first_probe(ctx));
+        try_rule!(Rule::SeveralWritable, several_writable(ctx));
+        try_rule!(Rule::Adopt, adopt(ctx, self, local));
+        wait_for_adoption(ctx).by(Rule::AwaitAdoption)
+    }
+}
+
+fn is_writable(agent: &AgentRecord) -> bool {
+    agent.server.as_ref().is_some_and(|server| server.writable)
+}
+
+/// Delays adoption until the local server is healthy and our record is published.
+fn await_first_probe(ctx: &Context<'_>) -> Option<Outcome> {
+    if ctx.healthy() && ctx.view.snapshot.agents.contains_key(ctx.me()) {
+        return None;
+    }
+    let text = match &ctx.view.server.health {
+        Health::Failed { why, .. } | Health::Unreachable { why } => {
+            with_hint(&format!("cannot use MySQL: {why}"), &format!("run 'mysql-ha-agent check' on {}", ctx.me()))
+        }
+        _ => "waiting for the first response from the local MySQL server".to_owned(),
+    };
+    Some(Outcome::wait(Role::Unknown, Reason::Starting, text))
+}
+
+/// Refuses adoption if several servers are writable, since the right primary cannot be determined.
+fn several_writable(ctx: &Context<'_>) -> Option<Outcome> {
+    let mut writable: Vec<&str> =
+        ctx.others().filter(|agent| is_writable(agent)).map(|agent| agent.name.as_str()).collect();
+    if ctx.writable() {
+        writable.push(ctx.me());
+    }
+    if writable.len() < 2 {
+        return None;
+    }
+    writable.sort_unstable();
+    let text = format!(
+        "{} servers are writable: {}; nothing was changed; hint: run SET PERSIST super_read_only=ON on all but the \
+         primary, make them its replicas, then start the agents again",
+        writable.len(),
+        writable.join(", ")
+    );
+    let outcome = Outcome::wait(Role::Unknown, Reason::TwoWritableServers, text.clone());
+    // Only the writable servers' agents exit. The others continue once the problem is fixed. Publish that we are
+    // writable first, or the other writable server would not know and would adopt the set.
+    let published = ctx.agent(ctx.me()).is_some_and(is_writable);
+    Some(if ctx.writable() && published { outcome.act(Action::Refuse(text)) } else { outcome })
+}
+
+/// Adopts the replica set if this server is writable and others replicate from it.
+fn adopt(ctx: &Context<'_>, state: &mut Unadopted, local: &mut LocalState) -> Option<Outcome> {
+    if !ctx.writable() {
+        return None;
+    }
+    let facts = ctx.facts()?;
+    if facts.channel.is_some() {
+        let text = "this server is writable but configured as a replica; \
+             hint: run RESET REPLICA ALL if it is the primary, otherwise SET GLOBAL super_read_only=ON";
+        return Some(Outcome::wait(Role::Unknown, Reason::TwoWritableServers, text));
+    }
+    let replicas: Vec<&AgentRecord> =
+        ctx.others().filter(|agent| topology::follows(agent, &facts.server_uuid)).collect();
+    if replicas.is_empty() {
+        let text = "this server is writable but has no replica with an agent; \
+             hint: start the replicas' agents, or run 'mysql-ha-agent bootstrap' for a new cluster";
+        return Some(Outcome::wait(Role::Unknown, Reason::NothingFollows, text));
+    }
+    // Give the agents of connected replicas one session timeout to appear, so that the first `topology` is complete.
+    // Later ones join afterwards.
+    let (since, session_timeout) = ctx.connected()?;
+    let has_agent = |uuid: &String| {
+        replicas.iter().any(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == *uuid))
+    };
+    let missing = facts.replicas.iter().filter(|uuid| !has_agent(uuid)).count();
+    if missing > 0 && ctx.now < since + session_timeout {
+        let text = format!("adoption is waiting for the agents of connected replicas ({missing} missing)");
+        return Some(Outcome::wait(Role::Unknown, Reason::WaitingForAdoption, text).urgent());
+    }
+    local.opened_incarnation = Some(facts.incarnation.clone());
+    state.adopting = Some(ctx.now);
+    let text = format!("adopting the replica set with this server as primary (replicas: {})", replicas.len());
+    Some(
+        Outcome::wait(Role::Unknown, Reason::Adopted, text)
+            .write(Purpose::Adopt, adoption_ops(ctx, Reason::Adopted)?)
+            .urgent(),
+    )
+}
+
+/// The transaction that makes us the primary of the first epoch.
+fn adoption_ops(ctx: &Context<'_>, reason: Reason) -> Option<Vec<Op>> {
+    let topology = topology::adopted(ctx, reason)?;
+    let lease = own_lease(ctx, topology.epoch, true)?;
+    let mut ops = vec![Op::Create(Path::Topology, Record::Topology(Box::new(topology.clone())))];
+    // We still hold `master` if someone deleted the `topology` of a running cluster.
+    ops.extend(ctx.own_master().map(|master| Op::Delete(Path::Master, master.version)));
+    ops.push(Op::Create(Path::Master, Record::Master(own_master(ctx, topology.epoch)?)));
+    ops.push(write_lease(ctx, lease));
+    Some(ops)
+}
+
+fn wait_for_adoption(ctx: &Context<'_>) -> Outcome {
+    match ctx.others().find(|agent| is_writable(agent)) {
+        Some(primary) => Outcome::wait(
+            Role::Unknown,
+            Reason::WaitingForAdoption,
+            format!("waiting for the writable server {} to adopt the replica set", primary.name),
+        ),
+        None => Outcome::wait(
+            Role::Unknown,
+            Reason::NoWritableServer,
+            // Do not suggest enabling writes manually: S4 or the guard would fence a previously managed server.
+            "no server with an agent is writable; nothing was changed; \
+             hint: start the primary's agent, or run 'mysql-ha-agent bootstrap' on the intended primary",
+        ),
+    }
+}

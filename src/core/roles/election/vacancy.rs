@@ -1,0 +1,147 @@
+//! Detects that there is no primary, and decides whether an election may start.
+
+use std::time::Duration;
+
+use super::state::wait;
+use super::takeover;
+use crate::core::context::Context;
+use crate::core::decision::Outcome;
+use crate::core::eligibility::policy;
+use crate::core::fencing::failsafe::Growth;
+use crate::core::local_state::LocalState;
+use crate::core::message::incident;
+use crate::core::quorum;
+use crate::core::records::ownership::master_of;
+use crate::core::records::topology;
+use crate::model::action::{Op, Path, Purpose, Record};
+use crate::model::reason::Reason;
+use crate::model::records::Role;
+
+/// Returns why there is no primary, or `None` if there is one.
+pub(crate) fn cause(ctx: &Context<'_>, growth: &Growth) -> Option<Reason> {
+    let topology = ctx.topology()?;
+    let (since, _) = ctx.connected()?;
+    if ctx.own_master().is_some() {
+        return None;
+    }
+    let released = topology.record.primary.is_none() && ctx.lease_node().is_none_or(|lease| lease.record.released);
+    let cause = match topology.record.reason {
+        _ if !released => Reason::AgentLost,
+        // The role was released for a manual promotion, which may have been abandoned. A winner that inherited this
+        // reason would appear manually read-only and never enable writes.
+        Reason::ReadOnlyByHand => Reason::PromotedByHand,
+        reason => reason,
+    };
+    if ctx.view.snapshot.master.present().is_none() {
+        return Some(cause);
+    }
+    // A ZooKeeper election resets session timeouts, so `master` can outlive the lease. The claim checks the lease
+    // version, so a late renewal makes it fail.
+    let settled = ctx.now >= since + grace_period(ctx, growth, 2) || fell_silent_early(ctx, growth);
+    (ctx.now >= ctx.lease_over_at() && settled).then_some(cause)
+}
+
+/// Returns true if the lease has expired and the primary's writes stopped arriving in its first half.
+///
+/// The primary's host or network has then failed, perhaps with the ZooKeeper leader, and a grace period is pointless. A
+/// primary that only lost ZooKeeper would have written until near the lease's end. False if we never saw it write.
+fn fell_silent_early(ctx: &Context<'_>, growth: &Growth) -> bool {
+    let Some((lease, ((_, session_timeout), last_received))) = ctx.lease_node().zip(ctx.connected().zip(growth.grew()))
+    else {
+        return false;
+    };
+    let half = session_timeout.saturating_sub(ctx.view.config.fencing_budget) / 2;
+    ctx.now >= ctx.lease_over_at() && last_received <= lease.first_seen + half
+}
+
+/// Returns the grace period that the primary gets after we reconnect, before an election starts.
+///
+/// Under the failsafe it may still be writable, and stopping IO threads would block its commits. It then gets two call
+/// timeouts, or a full lease TTL while its writes keep arriving.
+fn grace_period(ctx: &Context<'_>, growth: &Growth, calls: u32) -> Duration {
+    let config = &ctx.view.config;
+    let failsafe = ctx.lease_node().is_some_and(|lease| lease.record.proof_ms > 0);
+    let grace = config.renew_interval + config.op_timeout * if failsafe { 2 } else { calls };
+    let recent = config.heartbeat_interval * 3;
+    let is_writing = growth.grew().is_some_and(|at| ctx.now.since(at) <= recent);
+    match ctx.connected() {
+        Some((_, session_timeout)) if failsafe && is_writing => grace.max(session_timeout),
+        _ => grace,
+    }
+}
+
+/// After we reconnect, gives the primary time to recreate `master` before an election starts.
+pub(crate) fn await_renewal(ctx: &Context<'_>, growth: &Growth) -> Option<Outcome> {
+    let (since, _) = ctx.connected()?;
+    let released = ctx.lease_node().is_some_and(|lease| lease.record.released);
+    let settled = ctx.now >= since + grace_period(ctx, growth, 1) || fell_silent_early(ctx, growth);
+    if released || settled || takeover::is_deposed(ctx) || ctx.last_writer() == Some(ctx.me()) {
+        return None;
+    }
+    Some(wait(Reason::Settling, "just connected to ZooKeeper; giving the primary time to renew its lease"))
+}
+
+/// The first agent that notices the loss of the primary clears `topology.primary` (`docs/protocol.md#guarantees`).
+///
+/// The transaction also creates and deletes `master`, so that the ZooKeeper leader confirms its absence. An
+/// inconsistent ensemble member can lack a live primary's node yet have the current `topology` (ZOOKEEPER-4712,
+/// observed). If the write is refused, we switch to another member.
+pub(super) fn clear_primary(ctx: &Context<'_>, cause: Reason) -> Option<Outcome> {
+    let topology = ctx.topology()?;
+    let lost = topology.record.primary.clone()?;
+    let next = topology::without_primary(&topology.record, ctx, cause);
+    let detail = format!("lost the primary of epoch {}", topology.record.epoch);
+    let mut ops = match ctx.view.snapshot.master.present() {
+        Some(_) => Vec::new(),
+        None => check_no_master(ctx, topology.record.epoch),
+    };
+    ops.extend(ctx.lease_node().map(|lease| Op::Check(Path::Lease, lease.version)));
+    ops.extend([Op::set_topology(next, topology.version), incident(ctx, cause, &lost, detail)]);
+    let text = format!("lost the primary {lost}; publishing that there is no primary");
+    Some(wait(cause, text).write(Purpose::Members, ops))
+}
+
+/// Returns operations that fail if `master` exists. They do not need a reachable MySQL server.
+fn check_no_master(ctx: &Context<'_>, epoch: u64) -> Vec<Op> {
+    let server_uuid = ctx.facts().map(|facts| facts.server_uuid.clone()).unwrap_or_default();
+    let placeholder = master_of(&ctx.view.config, epoch, server_uuid);
+    vec![Op::Create(Path::Master, Record::Master(placeholder)), Op::Delete(Path::Master, 0)]
+}
+
+/// Prevents an election while a paused lease may be in use, unless an operator requested a promotion.
+pub(crate) fn paused(ctx: &Context<'_>) -> Option<Outcome> {
+    if !policy::paused_lease(ctx) || policy::manual_promotion(ctx).is_some() {
+        return None;
+    }
+    let role = if ctx.may_write() { Role::Primary } else { Role::Replica };
+    Some(with_vote_withdrawn(ctx, Outcome::wait(role, Reason::Paused, policy::paused(ctx)?)))
+}
+
+/// Stays out of the election if the mode, cooldown, a pause or a fence bars us from leading and no other member leads.
+pub(crate) fn await_permission(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
+    let (counted, _) = quorum::current_votes(ctx)?;
+    let (reason, why) = match policy::manual_promotion(ctx) {
+        Some(request) if policy::paused_lease(ctx) && request.record.to != ctx.me() => {
+            let to = &request.record.to;
+            if counted.iter().any(|(_, lock)| lock.record.name == *to) {
+                return None;
+            }
+            // Stopping the IO thread would block the old primary's commits, and with them the fence.
+            (Reason::Paused, format!("waiting for {to} to fence the old primary before the election"))
+        }
+        Some(_) => return None,
+        None => policy::promotion_blocker(ctx, &local.epochs)?,
+    };
+    if quorum::leader(&counted).is_some_and(|(_, lock)| lock.record.name != ctx.me()) {
+        return None;
+    }
+    Some(with_vote_withdrawn(ctx, Outcome::wait(Role::Replica, reason, why)))
+}
+
+/// Adds the withdrawal of our vote, which is valid only while we keep the IO thread stopped.
+pub(super) fn with_vote_withdrawn(ctx: &Context<'_>, outcome: Outcome) -> Outcome {
+    match quorum::withdraw_ops(ctx) {
+        Some(ops) => outcome.write(Purpose::Withdraw, ops).urgent(),
+        None => outcome,
+    }
+}

@@ -1,0 +1,52 @@
+//! Enables writes under the lease, for a promotion and for a primary that was fenced or restarted.
+
+use std::time::Duration;
+
+use crate::core::context::Context;
+use crate::core::decision::Outcome;
+use crate::core::eligibility::policy::{self, OPEN_WITHIN};
+use crate::core::flushing;
+use crate::core::local_state::LocalState;
+use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::reason::Reason;
+use crate::model::records::{DurabilityMode, Topology};
+use crate::model::view::LocalLease;
+
+/// Delay between attempts to enable writes. Immediate failures would otherwise repeat 300 times a second.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+pub(super) fn is_published(ctx: &Context<'_>, topology: &Topology) -> bool {
+    topology.primary.as_deref() == Some(ctx.me())
+}
+
+/// Returns true if an operator made the primary read-only.
+pub(super) fn is_manually_read_only(topology: &Topology) -> bool {
+    topology.primary.is_none() && topology.reason == Reason::ReadOnlyByHand
+}
+
+/// Adds the write-enable action once a renewal has recorded `opened` (`Decision::want_opened`) and no retry delay runs.
+/// It also waits for log flushing to be restored, in case a restarted agent has found an outdated state file.
+pub(super) fn enable(ctx: &Context<'_>, local: &LocalState, topology: &Topology, outcome: Outcome) -> Outcome {
+    let failed = ctx.actions().failure_of(MysqlKind::Open);
+    let backing_off = failed.is_some_and(|failure| ctx.now.since(failure.at) < RETRY_DELAY);
+    let outcome = Outcome { opens_lease: true, ..outcome };
+    match ctx.lease() {
+        Some(lease) if lease.opened && !backing_off && !flushing::is_relaxed(ctx) => {
+            outcome.mysql(enable_action(ctx, local, lease, topology))
+        }
+        _ => outcome,
+    }
+}
+
+fn enable_action(ctx: &Context<'_>, local: &LocalState, lease: &LocalLease, topology: &Topology) -> MysqlAction {
+    let durability = &topology.durability;
+    let acknowledgements = match durability.mode {
+        DurabilityMode::Lossless if !durability.degraded => local.unmanaged.ack_count(durability.sync_replicas),
+        _ => 0,
+    };
+    // A paused lease is long. Limit the deadline so that an old decision cannot take effect
+    // (`docs/hazards.md#14-late-write-enable`).
+    let end = lease.until - ctx.view.config.fencing_budget;
+    let not_after = if policy::paused_lease(ctx) { end.min(ctx.now + OPEN_WITHIN) } else { end };
+    MysqlAction::Open { not_after, acknowledgements }
+}

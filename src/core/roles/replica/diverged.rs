@@ -1,0 +1,83 @@
+//! Finds and reports errant transactions on a replica.
+
+use std::time::Duration;
+
+use super::cascade::Upstream;
+use super::source;
+use super::state::{Comparison, Replica};
+use crate::core::context::Context;
+use crate::core::decision::Outcome;
+use crate::core::local_state::LocalState;
+use crate::core::message::{describe_errant, incident, join, with_hint};
+use crate::core::records::topology;
+use crate::core::recovery::{errant, preconditions};
+use crate::model::action::{MysqlAction, MysqlKind, Purpose};
+use crate::model::reason::Reason;
+use crate::model::records::Role;
+use crate::model::rejoin::Policy;
+
+/// How often a diverged server is compared again.
+pub(super) const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Reports errant transactions and keeps the server read-only. Repeats the comparison periodically.
+pub(super) fn report(
+    ctx: &Context<'_>,
+    replica: &mut Replica,
+    local: &mut LocalState,
+    upstream: &Upstream<'_>,
+) -> Option<Outcome> {
+    let errant = &ctx.view.server.errant;
+    if errant.is_empty() {
+        return None;
+    }
+    let examined = ctx.view.server.examined.as_ref().filter(|examined| examined.extra == *errant);
+    let scan_result = examined.map(|examined| format!("; {}", examined.text())).unwrap_or_default();
+    let summary = format!("{} not on {}{scan_result}", describe_errant(errant), upstream.primary.name);
+    let blocker = preconditions::pending_clone(ctx)
+        .filter(|pending| !pending.manual)
+        .and_then(|pending| preconditions::clone_blocker(ctx, &pending));
+    let blocker = blocker.map(|why| format!("; rejoin.policy cannot rebuild it now: {why}")).unwrap_or_default();
+    let channel = ctx.channel();
+    let stopped = channel.filter(|channel| !channel.sql_running && channel.sql_errno != 0);
+    let applier = stopped.map(|channel| format!("the applier stopped with error {}; ", channel.sql_errno));
+    let text = with_hint(
+        &join(&summary, &format!("{}this server cannot be promoted{blocker}", applier.unwrap_or_default())),
+        &format!("run 'mysql-ha-agent rejoin --clone' on {0}, which deletes all data on {0}", ctx.me()),
+    );
+    let manual = ctx.view.config.rejoin == Policy::Manual;
+    let due = !manual && source::last_attempt_age(ctx, replica, upstream).is_none_or(|age| age > COMPARE_INTERVAL);
+    let outcome = if due {
+        source::change(ctx, replica, upstream, Reason::Diverged, text)
+    } else {
+        Outcome::wait(Role::Replica, Reason::Diverged, text)
+    };
+    Some(match errant::incident_is_due(ctx, &mut local.diverged, examined.is_some()) {
+        true => outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Diverged, ctx.me(), summary)]),
+        false => outcome,
+    })
+}
+
+/// Checks a running replica for transactions that the primary has not published, such as a write between two probes or
+/// before an agent restart.
+///
+/// This precedes enabling semi-sync, since a diverged member cannot vote. The published set may be stale, for example
+/// after an operator injects an empty transaction, so we query the primary directly.
+pub(super) fn compare(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
+    // Changing the source includes its own comparison.
+    let replicates = ctx.facts().is_some_and(|facts| ctx.healthy() && !source::needs_change(facts, upstream));
+    let extra = topology::unpublished_gtids(ctx).filter(|extra| replicates && !extra.is_empty());
+    let Some(extra) = extra else {
+        replica.compared = None;
+        return None;
+    };
+    let retry_due = |known: &Comparison| known.ended.is_some_and(|ended| ctx.now.since(ended) > COMPARE_INTERVAL);
+    let known = replica.compared.take().filter(|known| known.extra == extra && !retry_due(known));
+    let mut known = known.unwrap_or_else(|| Comparison { extra: extra.clone(), asked: ctx.now, ended: None });
+    let result = || ctx.actions().result_of(MysqlKind::Compare, known.asked);
+    known.ended = known.ended.or_else(|| Some(result()?.unwrap_or_else(|failure| failure.at)));
+    let ended = replica.compared.insert(known).ended;
+    let primary = upstream.primary;
+    let text = format!("checking whether {} also has {extra}", primary.name);
+    let compare = MysqlAction::Compare { address: primary.address.clone(), server_uuid: primary.server_uuid.clone() };
+    ended.is_none().then(|| Outcome::wait(Role::Replica, Reason::Following, text).mysql(compare))
+}

@@ -1,0 +1,101 @@
+//! Lets the primary's agent recreate `master` in the same epoch after it has lost its session.
+
+use crate::core::context::Context;
+use crate::core::decision::Outcome;
+use crate::core::eligibility::policy;
+use crate::core::fencing::failsafe;
+use crate::core::records::ownership::{master_of, next_lease, own_master};
+use crate::core::records::topology;
+use crate::model::action::{Op, Path, Purpose, Record};
+use crate::model::reason::Reason;
+use crate::model::records::{Lease, Role};
+use crate::model::server::Health;
+use crate::model::time::milliseconds;
+
+/// Recreates `master` if ZooKeeper returns without it, or with the one from our previous session. Only the current
+/// epoch's primary does so, and only while it may still write. Rewriting `topology` invalidates the votes and claims of
+/// any election in progress (`docs/hazards.md#3-stale-votes`).
+pub(crate) fn after_failsafe(ctx: &Context<'_>) -> Option<Outcome> {
+    ctx.connected()?;
+    ctx.member()?;
+    let topology = ctx.topology()?;
+    let lease = ctx.lease_node()?;
+    let record = &lease.record;
+    let holds_lease = record.name == ctx.me()
+        && record.epoch == topology.record.epoch
+        && record.opened
+        && !record.released
+        && record.paused.is_none()
+        && record.proof_ms > 0
+        && ctx.last_writer() == Some(ctx.me());
+    let old_master = ctx.predecessors_master();
+    // If `master` and the lease survived, only the session was lost. P1 handles that without rewriting `topology`.
+    let lost = ctx.view.snapshot.master.present().is_none() || (old_master.is_some() && !ctx.leased());
+    if !holds_lease || !lost || !ctx.may_write() || !ctx.writable() {
+        return None;
+    }
+    let next = Lease { proof_ms: milliseconds(failsafe::window(ctx)), ..next_lease(ctx)? };
+    let mut ops = vec![Op::set_topology(topology::reclaimed(&topology.record, ctx), topology.version)];
+    ops.extend(old_master.map(|master| Op::Delete(Path::Master, master.version)));
+    ops.push(Op::Create(Path::Master, Record::Master(own_master(ctx, topology.record.epoch)?)));
+    ops.push(Op::Set(Path::Lease, Record::Lease(next), lease.version));
+    let text = "ZooKeeper is available again; recreating the master node in the same epoch";
+    Some(Outcome::wait(Role::Primary, Reason::Failsafe, text).write(Purpose::RecreateMaster, ops).urgent())
+}
+
+/// Takes over `master` and the lease from this agent's previous session.
+pub(crate) fn after_restart(ctx: &Context<'_>) -> Option<Outcome> {
+    let master = ctx.predecessors_master()?;
+    let topology = ctx.topology()?;
+    let lease = ctx.lease_node()?;
+    let holds_lease =
+        lease.record.name == ctx.me() && lease.record.epoch == topology.record.epoch && !lease.record.released;
+    if !holds_lease || master.record.epoch != topology.record.epoch || ctx.now >= ctx.lease_over_at() {
+        return None;
+    }
+    // A rejected login or a slow server must not cause a failover. Reuse the UUID recorded earlier in this boot.
+    let refused =
+        ctx.facts().is_none() && matches!(ctx.view.server.health, Health::Unreachable { .. } | Health::Slow { .. });
+    let new_master = match refused {
+        true => master_of(&ctx.view.config, topology.record.epoch, master.record.server_uuid.clone()),
+        false => own_master(ctx, topology.record.epoch)?,
+    };
+    Some(
+        Outcome::wait(
+            Role::Primary,
+            Reason::AgentRestarted,
+            "taking over the lease from this agent's previous session",
+        )
+        .write(
+            Purpose::TakeOver,
+            vec![
+                // The versions ensure that no other epoch has begun and that the lease was not renewed.
+                Op::Check(Path::Topology, topology.version),
+                Op::Delete(Path::Master, master.version),
+                Op::Create(Path::Master, Record::Master(new_master)),
+                Op::Set(Path::Lease, Record::Lease(next_lease(ctx)?), lease.version),
+            ],
+        )
+        .urgent(),
+    )
+}
+
+/// Recreates `master` after a session loss, while a pause keeps our lease valid.
+pub(crate) fn during_pause(ctx: &Context<'_>) -> Option<Outcome> {
+    ctx.connected()?;
+    ctx.member()?;
+    let topology = ctx.topology()?;
+    let lease = ctx.lease_node().filter(|lease| lease.record.name == ctx.me())?;
+    let holds_lease = policy::paused_lease(ctx) && lease.record.epoch == topology.record.epoch;
+    if !holds_lease || ctx.view.snapshot.master.present().is_some() {
+        return None;
+    }
+    let ops = vec![
+        // Ensures that no other epoch has begun.
+        Op::Check(Path::Topology, topology.version),
+        Op::Create(Path::Master, Record::Master(own_master(ctx, topology.record.epoch)?)),
+        Op::Set(Path::Lease, Record::Lease(next_lease(ctx)?), lease.version),
+    ];
+    let text = "paused: recreating the master node after losing the ZooKeeper session";
+    Some(Outcome::wait(Role::Primary, Reason::Paused, text).write(Purpose::TakeOver, ops).urgent())
+}
