@@ -39,6 +39,9 @@ pub mod model;
 #[doc(hidden)]
 pub mod mysql;
 #[cfg(feature = "agent")]
+#[doc(hidden)]
+pub mod rewind;
+#[cfg(feature = "agent")]
 mod route;
 #[cfg(feature = "agent")]
 #[doc(hidden)]

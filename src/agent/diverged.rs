@@ -18,7 +18,7 @@ use super::shared::{ServerCell, Shared};
 use crate::binlog::event::BinlogError;
 use crate::binlog::extract::{self, Preamble, ScanResult};
 use crate::core::recovery::divergence::{Trace, classify};
-use crate::core::recovery::rewind::FormerIncarnation;
+use crate::core::rewind::FormerIncarnation;
 use crate::host::decrypted::{self, Client, Decrypted};
 use crate::host::diverged::{self, About, MAX_DECODE_BYTES, Part, TOOL};
 use crate::host::{clock, datadir};

@@ -17,7 +17,7 @@ use tracing::warn;
 use super::shared::Shared;
 use crate::config::HostPort;
 use crate::config::sections::Endpoint;
-use crate::core::recovery::rewind::{FileId, LastSeen, WriteConditions};
+use crate::core::rewind::{FileId, LastSeen, WriteConditions};
 use crate::host::datadir::{self, DatadirError};
 use crate::host::process::{FindError, Mysqld};
 use crate::local::mysqld::MysqldWatch;
@@ -195,7 +195,7 @@ fn last_seen(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::recovery::rewind::FormerIncarnation;
+    use crate::core::rewind::FormerIncarnation;
     use crate::model::facts::{SemiSync, SemiSyncSource};
 
     fn facts(waits: bool) -> ServerFacts {

@@ -23,7 +23,6 @@ mod prestop;
 mod promote;
 mod rejoin;
 mod remove;
-pub mod rewind;
 mod screen;
 mod session;
 mod side_effects;

@@ -15,16 +15,15 @@ use serde::Serialize;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::rewind::{Done, OpenBinlog, SaveOptions, StoppedBinlog, Successor, find};
 use super::session::{self, Tree};
 use crate::config::Config;
 use crate::core::context::Context;
 use crate::core::readiness;
-use crate::core::recovery::rewind::{FileId, LastSeen, NoRewind, NoRewindKind, WriteConditions};
-use crate::core::recovery::successor::{
+use crate::core::rewind::successor::{
     self, Down, DownServer, ExitCause, MayMove, NewPrimary, TakeoverProgress, TakeoverTimeouts, exit_time_applies,
     remaining_delay, takeover_progress,
 };
+use crate::core::rewind::{FileId, LastSeen, NoRewind, NoRewindKind, WriteConditions};
 use crate::host::clock;
 use crate::host::exit::Exit;
 use crate::local::target::own_target;
@@ -34,6 +33,7 @@ use crate::model::reason::Reason;
 use crate::model::records::{Incident, Mode};
 use crate::model::rule::RewindRule;
 use crate::mysql::executed;
+use crate::rewind::stopped_binlog::{Done, OpenBinlog, SaveOptions, StoppedBinlog, Successor, find};
 use crate::store::ExitRecord;
 use crate::zookeeper::writer::Outcome;
 
@@ -59,7 +59,7 @@ pub(super) struct Report {
     cut: bool,
     /// Whether `--dry-run` was given.
     dry_run: bool,
-    /// The rule that prevented a rewind, if any (`src/core/recovery/rewind.rs`).
+    /// The rule that prevented a rewind, if any (`src/core/rewind/mod.rs`).
     #[serde(rename = "row", skip_serializing_if = "Option::is_none")]
     rule: Option<&'static str>,
     /// The human-readable result.

@@ -22,5 +22,6 @@ pub mod readiness;
 pub(crate) mod records;
 pub mod recovery;
 pub mod report;
+pub mod rewind;
 pub mod roles;
 pub mod switchover;

@@ -10,7 +10,7 @@ use std::time::UNIX_EPOCH;
 use rustix::fs::{AtFlags, CWD, FlockOperation, OFlags, fcntl_lock, unlinkat};
 
 use super::untrusted::{self, RegularFile};
-use crate::core::recovery::rewind::FileId;
+use crate::core::rewind::FileId;
 use crate::model::facts::ServerFiles;
 use crate::model::server::DiskSpace;
 
@@ -226,14 +226,14 @@ pub fn cut(file: &File, at: u64, length: u64) -> io::Result<()> {
 }
 
 /// The offset of the low byte of the first event's flags in a binary log file.
-pub(super) const FLAGS: usize = 4 + 17;
+pub(crate) const FLAGS: usize = 4 + 17;
 
 /// Writes and syncs a standalone binary log that `mysqlbinlog` can read. It contains the header of `file`, up to offset
 /// `head`, followed by the byte `ranges`.
 ///
 /// # Errors
 /// An I/O error occurs, or `cancelled` returns true.
-pub(super) fn excerpt(
+pub(crate) fn excerpt(
     file: &File,
     head: u64,
     ranges: &[(u64, u64)],

@@ -2,7 +2,7 @@
 //!
 //! - Time: [`clock`].
 //! - mysqld: [`process`] finds, watches and kills it. [`socket`] verifies its socket. [`systemctl`] controls its unit.
-//! - Binlog files: [`datadir`], [`decrypted`], [`rewind`] and [`diverged`].
+//! - Binlog files: [`datadir`], [`decrypted`], [`crate::rewind::archive`] and [`diverged`].
 //! - Files that are written in place: [`lease_file`] and [`presence`]. [`private`] checks permissions.
 //! - Non-blocking I/O: [`background_io`] for files, [`queue`] for messages, [`notify`] for systemd.
 //!   [`directory`] reports changes to files.
@@ -31,7 +31,6 @@ pub mod presence;
 pub(crate) mod private;
 pub mod process;
 pub(crate) mod queue;
-pub(crate) mod rewind;
 pub mod shutdown;
 pub(crate) mod socket;
 pub(crate) mod systemctl;

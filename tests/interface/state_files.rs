@@ -9,7 +9,7 @@ use mysql_ha_agent::agent::persistence::{opened_epoch, restore_server};
 use mysql_ha_agent::agent::renewal::mirror;
 use mysql_ha_agent::config::{self, Config};
 use mysql_ha_agent::core::eligibility::policy::OpenedEpoch;
-use mysql_ha_agent::core::recovery::rewind::{FileId, StartedOn};
+use mysql_ha_agent::core::rewind::{FileId, StartedOn};
 use mysql_ha_agent::guard::files::Files;
 use mysql_ha_agent::host::lease_file::{self, LeaseFile};
 use mysql_ha_agent::model::facts::ServerFacts;

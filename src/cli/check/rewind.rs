@@ -1,13 +1,13 @@
 //! Reports in advance what would keep `prestart` from rewinding this server after a crash.
 //!
-//! The conditions mirror [`crate::core::recovery::rewind`] and [`crate::binlog::tail`]. The rules `prestart` (the
+//! The conditions mirror [`crate::core::rewind`] and [`crate::binlog::tail`]. The rules `prestart` (the
 //! systemd drop-in) and `birth-time` are in [`super::unit`].
 
 use std::io::ErrorKind;
 
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
 use crate::config::Config;
-use crate::core::recovery::rewind::XA_SINCE;
+use crate::core::rewind::XA_SINCE;
 use crate::host::datadir::{self, DatadirError};
 use crate::local::mysqld;
 use crate::local::target::own_target;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use mysql_ha_agent::agent::diverged::{ExamineRequest, examine};
 use mysql_ha_agent::binlog::event::BinlogError;
 use mysql_ha_agent::binlog::tail;
-use mysql_ha_agent::core::recovery::rewind::{LastSeen, WriteConditions};
+use mysql_ha_agent::core::rewind::{LastSeen, WriteConditions};
 use mysql_ha_agent::host::datadir;
 use mysql_ha_agent::host::decrypted::Client;
 use mysql_ha_agent::model::action::MysqlAction;

@@ -1,11 +1,11 @@
 //! Tells `prestart` which server replaced a crashed primary, and how long to delay the old primary's start.
-//! [`crate::core::recovery::rewind`] decides what may then be rolled back.
+//! [`crate::core::rewind`] decides what may then be rolled back.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::rewind::{LastSeen, NoRewind, WriteConditions};
+use super::{LastSeen, NoRewind, WriteConditions};
 use crate::core::eligibility::candidates;
 use crate::core::quorum;
 use crate::core::readiness::Forecast;

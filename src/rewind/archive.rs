@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::datadir::{copy_budget, excerpt};
-use super::private;
-use crate::core::recovery::rewind::Cut;
+use crate::core::rewind::Cut;
+use crate::host::datadir::{copy_budget, excerpt};
+use crate::host::private;
 
 /// How many of the newest copies are kept.
 const MAX_ARCHIVES: usize = 20;
@@ -18,7 +18,7 @@ const MAX_EARLIER_BYTES: u64 = 512 << 20;
 ///
 /// # Errors
 /// I/O fails, disk space is low or `cancelled` returns true. A partial copy is removed.
-pub(crate) fn save_rewound(
+pub(super) fn save_rewound(
     state_dir: &Path,
     name: &str,
     file: &File,
@@ -61,8 +61,8 @@ fn remove_oldest(dir: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::datadir::FLAGS;
     use super::*;
+    use crate::host::datadir::FLAGS;
     use crate::model::gtid::GtidSet;
 
     #[test]

@@ -1,5 +1,5 @@
 //! The file operations of `prestart`: inspects and truncates the binlog while mysqld is stopped. They use only the
-//! local disk. The safety argument is in [`crate::core::recovery::rewind`].
+//! local disk. The safety argument is in [`crate::core::rewind`].
 //!
 //! **Crash safety.** The copy is durable before the truncation, which is one system call. mysqld's start is recorded
 //! last. A crash before the truncation leaves only a spare copy. After it, a second run finds nothing to rewind.
@@ -13,13 +13,11 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
+use super::archive::save_rewound;
 use crate::binlog::head::{self, Head};
 use crate::binlog::tail;
-use crate::core::recovery::rewind::{
-    Cut, LastSeen, NoRewind, StartedOn, StoppedServer, WriteConditions, check_local_state, cut,
-};
+use crate::core::rewind::{Cut, LastSeen, NoRewind, StartedOn, StoppedServer, WriteConditions, check_local_state, cut};
 use crate::host::datadir::{self, DatadirError, Stopped};
-use crate::host::rewind::save_rewound;
 use crate::model::facts::ServerFiles;
 use crate::model::gtid::GtidSet;
 use crate::model::rule::RewindRule;

@@ -1,0 +1,14 @@
+//! Rolls back the commits that were in flight when mysqld died (`docs/rewind.md`).
+//!
+//! | Step | Where |
+//! | --- | --- |
+//! | While mysqld runs, record what a rewind will need to know. | `agent::last_seen` |
+//! | Before mysqld starts again, find out which server replaced it. | `prestart`, [`crate::core::rewind::successor`] |
+//! | Open the newest binlog, and read what that server lacks. | [`stopped_binlog`], [`crate::binlog::tail`] |
+//! | Decide whether no client can have seen those transactions. | [`crate::core::rewind`] |
+//! | Save them, and truncate the binlog. | `archive`, [`stopped_binlog`] |
+//!
+//! This directory has the file operations. The decisions are pure, and therefore in the core.
+
+mod archive;
+pub mod stopped_binlog;
