@@ -27,7 +27,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::records::Topology;
 use crate::model::server::{Examined, Server, Verdict};
 use crate::model::snapshot::ClusterSnapshot;
-use crate::mysql::connect::Target;
+use crate::mysql::connection::Target;
 use crate::store;
 
 /// Maximum number of transactions in one copy.

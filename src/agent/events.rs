@@ -1,5 +1,5 @@
 //! Runs on the primary. Records the disabled scheduled events for the next primary, and enables those that the
-//! promotion could not ([`crate::mysql::events`]).
+//! promotion could not ([`crate::mysql::actions::events`]).
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use tokio::time::sleep;
 use tracing::debug;
 
 use super::shared::Shared;
-use crate::mysql::connect::{LazyConnection, Target};
-use crate::mysql::events::{enable, record_disabled};
+use crate::mysql::actions::events::{enable, record_disabled};
+use crate::mysql::connection::{LazyConnection, Target};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);

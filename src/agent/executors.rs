@@ -20,7 +20,7 @@ use crate::model::action::{ActionId, MysqlAction, MysqlKind, Write};
 use crate::model::rejoin::CloneRecord;
 use crate::model::server::Server;
 use crate::model::time::in_ms;
-use crate::mysql::control::{ActionResult, ControlError};
+use crate::mysql::actions::control::{ActionResult, ControlError};
 use crate::store::Persisted;
 use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::viewer::Viewer;

@@ -20,7 +20,7 @@ use crate::model::reason::Reason;
 use crate::model::records::Mode;
 use crate::model::time::{Moment, in_ms};
 use crate::model::unit::{Termination, Terminator};
-use crate::mysql::fence::{Fence, Fenced, KEEPALIVE, keepalive_timeout};
+use crate::mysql::fencing::fence::{Fence, Fenced, KEEPALIVE, keepalive_timeout};
 use crate::store::ExitRecord;
 
 /// Maximum sleep between deadline checks. Renewals only postpone the deadline, so they need not wake this task. A new

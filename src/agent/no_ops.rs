@@ -16,8 +16,8 @@ use crate::model::facts::{ServerFacts, ServerFiles};
 use crate::model::gtid::GtidSet;
 use crate::model::server::Server;
 use crate::model::snapshot::ClusterSnapshot;
-use crate::mysql::connect::Target;
-use crate::mysql::no_ops::{Scanner, Truncated, is_maintenance};
+use crate::mysql::actions::no_ops::{Scanner, Truncated, is_maintenance};
+use crate::mysql::connection::Target;
 
 /// Pause after a failed scan.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);

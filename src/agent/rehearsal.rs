@@ -17,10 +17,10 @@ use crate::config::Config;
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::records::{Mode, Rehearsal, Rehearsals, SourceState, Topology};
 use crate::model::snapshot::{ClusterSnapshot, Versioned};
-use crate::mysql::connect::{Connection, LazyConnection, Target};
-use crate::mysql::error::MysqlError;
-use crate::mysql::rehearsal::{Failure, LocalServer, Login};
-use crate::mysql::rotation::certificate_expiry;
+use crate::mysql::admin::rotation::certificate_expiry;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::{Connection, LazyConnection, Target};
+use crate::mysql::probe::rehearsal::{Failure, LocalServer, Login};
 
 /// The pause between rounds. With two attempts and the next publication, a break shows within 10 s.
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -17,8 +17,8 @@ use crate::model::action::MysqlAction;
 use crate::model::filtered::FilteredData;
 use crate::model::rejoin::{CloneParams, CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
 use crate::model::server::Server;
-use crate::mysql::clone;
-use crate::mysql::connect::{LazyConnection, Target};
+use crate::mysql::actions::clone;
+use crate::mysql::connection::{LazyConnection, Target};
 use crate::store::{self, with_timeout};
 
 /// Polling interval for the clone's progress.

@@ -10,7 +10,7 @@ use super::watcher::ServerHandle;
 use crate::config::Config;
 use crate::local::target::own_target;
 use crate::model::records::Stage;
-use crate::mysql::connect::Target;
+use crate::mysql::connection::Target;
 use crate::zookeeper::writer::Writer;
 
 /// Everything in the agent that holds a secret.

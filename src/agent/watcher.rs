@@ -19,8 +19,8 @@ use crate::model::gtid::GtidSet;
 use crate::model::node_config::NodeConfig;
 use crate::model::server::Health;
 use crate::model::snapshot::ClusterSnapshot;
-use crate::mysql::connect::Target;
-use crate::mysql::control::{Control, Settings};
+use crate::mysql::actions::control::{Control, Settings};
+use crate::mysql::connection::Target;
 use crate::mysql::facts::Reading;
 use crate::mysql::probe::{Beat, Prober};
 

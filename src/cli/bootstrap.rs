@@ -19,7 +19,7 @@ use crate::model::action::{Op, Path, Purpose, Record, Write};
 use crate::model::facts::ServerFacts;
 use crate::model::records::DurabilitySettings;
 use crate::model::snapshot::ClusterSnapshot;
-use crate::mysql::connect::LazyConnection;
+use crate::mysql::connection::LazyConnection;
 use crate::mysql::facts::{self, Reading};
 use crate::zookeeper::writer::Outcome;
 

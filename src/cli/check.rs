@@ -22,8 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::report::{QUERY_TIMEOUT, Report};
-use super::listener;
-use super::session;
+use super::{listener, session};
 use crate::config::Config;
 use crate::core::eligibility::requirements::SERVER_RULE;
 use crate::core::report::status::{UNREADABLE_TOPOLOGY, damaged_records, is_silenced};
@@ -35,10 +34,10 @@ use crate::local::target::own_target;
 use crate::model::facts::ServerFacts;
 use crate::model::records::{DurabilityMode, DurabilitySettings, Mode};
 use crate::model::snapshot::{ClusterSnapshot, Node, Session};
-use crate::mysql::connect::LazyConnection;
-use crate::mysql::error::MysqlError;
+use crate::mysql::admin::grants;
+use crate::mysql::connection::LazyConnection;
+use crate::mysql::connection::error::MysqlError;
 use crate::mysql::facts::{self, Reading};
-use crate::mysql::grants;
 
 /// Runs all rules. `path` is the configuration file.
 pub(super) async fn check(config: &Config, path: &Path) -> Report {

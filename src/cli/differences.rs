@@ -1,6 +1,6 @@
 //! Compares a candidate's variables, plugins and components with the primary's (`docs/channels.md#different-settings`).
 
-use crate::mysql::setup::Setup;
+use crate::mysql::facts::setup::Setup;
 
 /// What is not compared. Keep the list in the documentation equal.
 const IGNORED: &str = "\

@@ -10,8 +10,8 @@ use crate::core::readiness::Forecast;
 use crate::local::target::own_target;
 use crate::model::reason::Reason;
 use crate::model::records::HistoryRecord;
-use crate::mysql::connect::LazyConnection;
-use crate::mysql::{blockers, drain};
+use crate::mysql::connection::LazyConnection;
+use crate::mysql::sessions::{blockers, drain};
 
 /// Timeout for each query on the primary.
 const LIMIT: Duration = Duration::from_secs(3);

@@ -17,7 +17,7 @@ use crate::host::exit::Exit;
 use crate::local::mysqld::{self, MysqldWatch};
 use crate::model::records::Mode;
 use crate::model::snapshot::ClusterSnapshot;
-use crate::mysql::fence::Fenced;
+use crate::mysql::fencing::fence::Fenced;
 use crate::store;
 
 /// Timeout for finding the mysqld process, which only the last fencing step needs.

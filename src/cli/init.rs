@@ -31,9 +31,9 @@ use crate::local::directories::trusted_directories;
 use crate::local::mysqld;
 use crate::local::target::own_target;
 use crate::model::snapshot::Session;
-use crate::mysql::connect::{Connection, STATEMENT_TIMEOUT, Target};
-use crate::mysql::error::MysqlError;
-use crate::mysql::provision::{self, Server};
+use crate::mysql::admin::provision::{self, Server};
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target};
 
 /// `lock_wait_timeout` in seconds. `super_read_only` waits for the applier's transactions.
 const LOCK_WAIT: u64 = 10;

@@ -26,8 +26,9 @@ use crate::host::exit::{Exit, ExitMessage, refused};
 use crate::local::target::own_target;
 use crate::model::records::Member;
 use crate::model::snapshot::ClusterSnapshot;
-use crate::mysql::connect::LazyConnection;
-use crate::mysql::{accounts, flushing, leave};
+use crate::mysql::actions::{accounts, flushing};
+use crate::mysql::admin::leave;
+use crate::mysql::connection::LazyConnection;
 use crate::store::{self, StateDir, StoreError, cluster_mismatch};
 
 /// Timeout for one query or wait.

@@ -32,7 +32,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{Incident, Mode};
 use crate::model::rule::RewindRule;
-use crate::mysql::executed;
+use crate::mysql::facts::executed;
 use crate::rewind::stopped_binlog::{Done, OpenBinlog, SaveOptions, StoppedBinlog, Successor, find};
 use crate::store::ExitRecord;
 use crate::zookeeper::writer::Outcome;

@@ -27,7 +27,7 @@ use crate::host::process::{FindError, Mysqld};
 use crate::host::{clock, presence};
 use crate::local::mysqld;
 use crate::model::records::{DurabilityMode, Mode};
-use crate::mysql::stop::Stop;
+use crate::mysql::fencing::stop::Stop;
 
 /// Timeout for reading the cluster state, allowing for one failed ZooKeeper member.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);

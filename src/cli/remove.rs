@@ -20,7 +20,7 @@ use crate::host::exit::{Exit, ExitMessage, refused};
 use crate::local::target::own_target;
 use crate::model::records::Topology;
 use crate::model::snapshot::{ClusterSnapshot, Versioned};
-use crate::mysql::accounts;
+use crate::mysql::actions::accounts;
 use crate::zookeeper::writer::Outcome;
 
 /// How long one server may take to answer.

@@ -14,7 +14,7 @@ use crate::model::facts::DumpThread;
 use crate::model::gtid::GtidSet;
 use crate::model::records::Topology;
 use crate::model::snapshot::ClusterSnapshot;
-use crate::mysql::setup::{self, Setup};
+use crate::mysql::facts::setup::{self, Setup};
 
 /// The longest that an unresponsive member delays the command.
 const LIMIT: Duration = Duration::from_secs(2);

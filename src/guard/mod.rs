@@ -8,7 +8,7 @@
 //! | [`hook`] | `hooks.fenced` |
 //!
 //! The guard reads the deadline from the agent's lease file ([`crate::host::lease_file`]). It keeps its own two fencing
-//! connections open and escalates like the agent ([`crate::mysql::fence`]). It has no ZooKeeper session or HTTP server,
+//! connections open and escalates like the agent ([`crate::mysql::fencing::fence`]). It has no ZooKeeper session or HTTP server,
 //! decides and fences on one thread, and uses a few megabytes. It therefore shares few failure modes with the agent.
 //!
 //! Fencing never blocks on a disk. The marker is read on another thread with a short timeout

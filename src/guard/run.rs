@@ -22,8 +22,8 @@ use crate::local::reload::reloads;
 use crate::local::target::own_target;
 use crate::model::reason::Reason;
 use crate::model::time::{Moment, in_ms};
-use crate::mysql::error::MysqlError;
-use crate::mysql::fence::{Fence, Fenced, KEEPALIVE, Report, State, keepalive_timeout};
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::fencing::fence::{Fence, Fenced, KEEPALIVE, Report, State, keepalive_timeout};
 use crate::store::ExitRecord;
 
 /// The probe timeout, including any login.

@@ -29,7 +29,7 @@ const PREFIX: &str = "raw-";
 pub struct Client<'a> {
     /// The program, normally [`TOOL`].
     pub tool: &'a Path,
-    /// An option file's text with an account that may replicate ([`crate::mysql::connect::Target::option_file`]).
+    /// An option file's text with an account that may replicate ([`crate::mysql::connection::Target::option_file`]).
     pub login: &'a str,
 }
 

@@ -13,7 +13,7 @@ use crate::config::Config;
 use crate::config::sections::Endpoint;
 use crate::host::process::{FindError, Mysqld};
 use crate::mysql::facts::UNKNOWN;
-use crate::mysql::fence::Fence;
+use crate::mysql::fencing::fence::Fence;
 
 /// Polling interval while the process is unknown.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

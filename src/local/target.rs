@@ -4,7 +4,7 @@ use mysql_ha_topology::tls::files::Files;
 
 use crate::config::sections::{Endpoint, Tls};
 use crate::config::{Config, HostPort, Secret};
-use crate::mysql::connect::{Location, Target};
+use crate::mysql::connection::{Location, Target};
 
 /// Returns the TLS files configured in `section`.
 pub(crate) fn files(section: &'static str, tls: &Tls) -> Files {

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use hostile::Peer;
 use mysql_async::OptsBuilder;
-use mysql_ha_agent::mysql::connect::{Connection, Location, Target};
-use mysql_ha_agent::mysql::error::MysqlError;
+use mysql_ha_agent::mysql::connection::error::MysqlError;
+use mysql_ha_agent::mysql::connection::{Connection, Location, Target};
 use mysql_ha_client::{DataSource, StateDataSource, WatchOptions, ZkStateDataSource, ZkWatcher};
 use serde_json::{Value, json};
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed};

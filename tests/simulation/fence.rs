@@ -1,4 +1,4 @@
-//! Simulates the fencing escalation of `src/mysql/fence.rs` and the agent's fencing task.
+//! Simulates the fencing escalation of `src/mysql/fencing/fence.rs` and the agent's fencing task.
 
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::time::Moment;

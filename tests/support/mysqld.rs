@@ -5,7 +5,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use mysql_ha_agent::mysql::connect::{Connection, Location, Row, Target};
+use mysql_ha_agent::mysql::connection::{Connection, Location, Row, Target};
 
 use crate::{mysqld_options, ports, process};
 
@@ -145,7 +145,7 @@ impl Server {
     }
 
     /// Connects as root, with retries. A fence also kills administrator logins in progress. The next login may then get
-    /// the killed connection's handshake and hang (see `fence_remote` in `src/mysql/close.rs`).
+    /// the killed connection's handshake and hang (see `fence_remote` in `src/mysql/actions/close.rs`).
     pub async fn login(&self) -> Connection {
         for _ in 0..2 {
             if let Ok(connection) = Connection::open(&self.root(), LONG / 3).await {

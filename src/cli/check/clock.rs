@@ -10,7 +10,7 @@ use crate::local::target::own_target;
 use crate::model::facts::ServerFacts;
 use crate::model::records::ServerRecord;
 use crate::model::snapshot::ClusterSnapshot;
-use crate::mysql::connect::{Connection, Target};
+use crate::mysql::connection::{Connection, Target};
 
 /// Warning threshold. Synchronized hosts differ by a few milliseconds.
 const MAX_SKEW: Duration = Duration::from_secs(1);

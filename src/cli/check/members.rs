@@ -12,9 +12,10 @@ use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::node_config::NodeConfig;
 use crate::model::records::{AgentRecord, DurabilityMode, Mode};
 use crate::model::snapshot::ClusterSnapshot;
-use crate::mysql::connect::LazyConnection;
-use crate::mysql::error::MysqlError;
-use crate::mysql::{accounts, executed};
+use crate::mysql::actions::accounts;
+use crate::mysql::connection::LazyConnection;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::facts::executed;
 
 const UNIQUE_NAME: &str = "set a unique `name` in this host's configuration (default: the host name)";
 

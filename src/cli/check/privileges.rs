@@ -2,8 +2,8 @@
 
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use crate::config::Config;
-use crate::mysql::connect::LazyConnection;
-use crate::mysql::grants::{self, Grants};
+use crate::mysql::admin::grants::{self, Grants};
+use crate::mysql::connection::LazyConnection;
 
 /// A privilege on `*.*`, and what it is needed for.
 struct Privilege {

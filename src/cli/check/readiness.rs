@@ -4,9 +4,9 @@ use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
 use crate::config::Config;
 use crate::core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
 use crate::model::facts::ServerFacts;
-use crate::mysql::connect::{LazyConnection, literal};
-use crate::mysql::error::MysqlError;
-use crate::mysql::grants;
+use crate::mysql::admin::grants;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::{LazyConnection, literal};
 
 pub(super) async fn check(config: &Config, conn: &mut LazyConnection, report: &mut Report, facts: &ServerFacts) {
     filters(&config.heartbeat.schema, report, facts);

@@ -14,8 +14,8 @@ use crate::local::target::own_target;
 use crate::model::facts::{ServerFacts, ServerFiles};
 use crate::model::records::{DurabilityMode, Mode};
 use crate::model::snapshot::ClusterSnapshot;
-use crate::mysql::connect::{LazyConnection, Row};
-use crate::mysql::dialect::Version;
+use crate::mysql::connection::dialect::Version;
+use crate::mysql::connection::{LazyConnection, Row};
 
 const RULE: &str = "rewind";
 

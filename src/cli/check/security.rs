@@ -11,8 +11,8 @@ use crate::host::private::foreign_parent;
 use crate::local::directories::trusted_directories;
 use crate::local::target::files;
 use crate::model::records::Stage;
-use crate::mysql::connect::LazyConnection;
-use crate::mysql::rotation::certificate_expiry;
+use crate::mysql::admin::rotation::certificate_expiry;
+use crate::mysql::connection::LazyConnection;
 
 /// `MysqlHaCertificateExpires` has the same threshold.
 const EXPIRY_WARNING_DAYS: i64 = 60;

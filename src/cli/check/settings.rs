@@ -8,9 +8,10 @@ use crate::core::eligibility::problems;
 use crate::core::eligibility::requirements::{self, Need, SERVER_RULE};
 use crate::model::facts::ServerFacts;
 use crate::model::records::DurabilityMode;
-use crate::mysql::connect::LazyConnection;
-use crate::mysql::error::MysqlError;
-use crate::mysql::{grants, setup};
+use crate::mysql::admin::grants;
+use crate::mysql::connection::LazyConnection;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::facts::setup;
 
 type Variables = BTreeMap<String, String>;
 

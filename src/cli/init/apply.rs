@@ -15,8 +15,8 @@ use crate::host::exit::{Exit, ExitMessage};
 use crate::host::systemctl::Systemctl;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::unit::Terminator;
-use crate::mysql::connect::Connection;
-use crate::mysql::error::MysqlError;
+use crate::mysql::connection::Connection;
+use crate::mysql::connection::error::MysqlError;
 use crate::store;
 
 /// Timeout for one statement, and for the agent's first report.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::config::DEFAULT_PATH;
-use crate::mysql::provision::Server;
+use crate::mysql::admin::provision::Server;
 
 const OPTIONS: &str = include_str!("../../../packaging/mysql-ha.cnf");
 const START: &str = include_str!("../../../packaging/mysql-ha-start.conf");

@@ -18,11 +18,11 @@ use crate::core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_log
 use crate::host::systemctl::Systemctl;
 use crate::local::target::{account, own_target};
 use crate::model::records::AgentRecord;
-use crate::mysql::connect::{LazyConnection, Location, STATEMENT_TIMEOUT, Target};
-use crate::mysql::error::MysqlError;
+use crate::mysql::admin::grants;
+use crate::mysql::admin::provision::{self, Server};
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::{LazyConnection, Location, STATEMENT_TIMEOUT, Target};
 use crate::mysql::facts::{self, Reading};
-use crate::mysql::grants;
-use crate::mysql::provision::{self, Server};
 use crate::store;
 
 fn read_optional(path: &Path) -> Result<Option<String>, String> {

@@ -17,8 +17,8 @@ use crate::config::{Config, Secret};
 use crate::core::eligibility::requirements::{self, Init};
 use crate::model::records::{AgentRecord, DurabilityMode, Mode, Stage};
 use crate::model::snapshot::{ClusterSnapshot, Node};
-use crate::mysql::connect::literal;
-use crate::mysql::provision::{self, Server};
+use crate::mysql::admin::provision::{self, Server};
+use crate::mysql::connection::literal;
 
 /// The name and library of each plugin that the agent needs.
 const PLUGINS: [(&str, &str); 3] = [

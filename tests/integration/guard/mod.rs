@@ -12,7 +12,7 @@ use mysql_ha_agent::host::lease_file::LeaseFile;
 use mysql_ha_agent::host::process::Mysqld;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::time::Moment;
-use mysql_ha_agent::mysql::connect::Connection;
+use mysql_ha_agent::mysql::connection::Connection;
 use support::mysqld::LONG;
 
 /// A lease long enough to do something in, short enough to wait for.

@@ -3,8 +3,8 @@
 use std::fs;
 
 use mysql_ha_agent::model::action::MysqlAction;
-use mysql_ha_agent::mysql::control::{ActionResult, Control, Settings};
-use mysql_ha_agent::mysql::setup;
+use mysql_ha_agent::mysql::actions::control::{ActionResult, Control, Settings};
+use mysql_ha_agent::mysql::facts::setup;
 use support::mysqld::{LONG, Server};
 
 use super::control::{executed, follow, settings, status};

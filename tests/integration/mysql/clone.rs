@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::model::rejoin::CloneParams;
-use mysql_ha_agent::mysql::clone::status;
-use mysql_ha_agent::mysql::connect::{LazyConnection, Target};
-use mysql_ha_agent::mysql::control::{ActionResult, Control, ControlError};
+use mysql_ha_agent::mysql::actions::clone::status;
+use mysql_ha_agent::mysql::actions::control::{ActionResult, Control, ControlError};
+use mysql_ha_agent::mysql::connection::{LazyConnection, Target};
 use support::mysqld::{LONG, Server};
 
 use super::control::settings;

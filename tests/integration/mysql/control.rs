@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use mysql_ha_agent::host::clock;
-use mysql_ha_agent::model::action::ActionError;
-use mysql_ha_agent::model::action::MysqlAction;
+use mysql_ha_agent::model::action::{ActionError, MysqlAction};
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::time::Moment;
-use mysql_ha_agent::mysql::connect::{Connection, LazyConnection, Target};
-use mysql_ha_agent::mysql::control::{ActionResult, Control, ControlError, Settings};
-use mysql_ha_agent::mysql::events::record_disabled;
-use mysql_ha_agent::mysql::{grants, open};
+use mysql_ha_agent::mysql::actions::control::{ActionResult, Control, ControlError, Settings};
+use mysql_ha_agent::mysql::actions::events::record_disabled;
+use mysql_ha_agent::mysql::actions::open;
+use mysql_ha_agent::mysql::admin::grants;
+use mysql_ha_agent::mysql::connection::{Connection, LazyConnection, Target};
 use support::mysqld::{LONG, Server, until};
 
 use super::fence::{server, session};

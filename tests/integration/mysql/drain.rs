@@ -5,7 +5,7 @@ use std::time::Duration;
 use mysql_ha_agent::core::switchover::drain::NOTICE;
 use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::model::time::Moment;
-use mysql_ha_agent::mysql::control::{ActionResult, Control};
+use mysql_ha_agent::mysql::actions::control::{ActionResult, Control};
 use support::mysqld::{LONG, Server};
 
 use super::control::control;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::fencing::escalation::FenceStep;
 use mysql_ha_agent::host::process::Mysqld;
-use mysql_ha_agent::mysql::connect::{Connection, Location, Target};
-use mysql_ha_agent::mysql::error::MysqlError;
-use mysql_ha_agent::mysql::fence::{Fence, Fenced, Report};
+use mysql_ha_agent::mysql::connection::error::MysqlError;
+use mysql_ha_agent::mysql::connection::{Connection, Location, Target};
+use mysql_ha_agent::mysql::fencing::fence::{Fence, Fenced, Report};
 use support::mysqld::{LONG, Server};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

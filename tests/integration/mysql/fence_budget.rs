@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use mysql_ha_agent::mysql::connect::{Connection, Target};
-use mysql_ha_agent::mysql::error::MysqlError;
-use mysql_ha_agent::mysql::fence::Fenced;
+use mysql_ha_agent::mysql::connection::error::MysqlError;
+use mysql_ha_agent::mysql::connection::{Connection, Target};
+use mysql_ha_agent::mysql::fencing::fence::Fenced;
 use support::mysqld::{LONG, Server};
 
 use super::fence::{fence_of, hanging, server, session};

@@ -5,9 +5,9 @@ use mysql_ha_agent::core::health::detector::Outcome;
 use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::model::facts::ServerFacts;
 use mysql_ha_agent::model::gtid::GtidSet;
-use mysql_ha_agent::mysql::connect::Connection;
+use mysql_ha_agent::mysql::connection::Connection;
 use mysql_ha_agent::mysql::facts::Reading;
-use mysql_ha_agent::mysql::fence::Fenced;
+use mysql_ha_agent::mysql::fencing::fence::Fenced;
 use std::time::Duration;
 use support::mysqld::{LONG, Server};
 

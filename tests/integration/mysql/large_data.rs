@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use mysql_ha_agent::host::clock;
 use mysql_ha_agent::model::action::MysqlAction;
-use mysql_ha_agent::mysql::blockers;
-use mysql_ha_agent::mysql::connect::{Connection, LazyConnection};
+use mysql_ha_agent::mysql::connection::{Connection, LazyConnection};
 use mysql_ha_agent::mysql::facts::Reading;
-use mysql_ha_agent::mysql::fence::Fenced;
+use mysql_ha_agent::mysql::fencing::fence::Fenced;
+use mysql_ha_agent::mysql::sessions::blockers;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use support::mysqld::{LONG, Server};
 use tokio::io::{AsyncReadExt, copy};

@@ -15,7 +15,7 @@ use mysql_ha_agent::core::rewind::{LastSeen, NoRewind, Tail, WriteConditions};
 use mysql_ha_agent::host::datadir;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::rule::RewindRule;
-use mysql_ha_agent::mysql::connect::Connection;
+use mysql_ha_agent::mysql::connection::Connection;
 use mysql_ha_agent::mysql::facts::{Reader, Reading};
 use mysql_ha_agent::rewind::stopped_binlog::{Done, SaveOptions, StoppedBinlog, Successor, find};
 use mysql_ha_agent::store;

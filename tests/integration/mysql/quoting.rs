@@ -2,8 +2,8 @@
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, OptsBuilder};
-use mysql_ha_agent::mysql::connect::Connection;
-use mysql_ha_agent::mysql::events;
+use mysql_ha_agent::mysql::actions::events;
+use mysql_ha_agent::mysql::connection::Connection;
 use support::mysqld::{LONG, Server};
 
 #[tokio::test]

@@ -3,8 +3,8 @@
 use mysql_ha_agent::host::clock;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::server::Heartbeat;
-use mysql_ha_agent::mysql::connect::Connection;
-use mysql_ha_agent::mysql::control::ActionResult;
+use mysql_ha_agent::mysql::actions::control::ActionResult;
+use mysql_ha_agent::mysql::connection::Connection;
 use support::mysqld::{LONG, Server};
 
 use super::control::{executed, follow, open_until, pair, status};

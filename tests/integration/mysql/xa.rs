@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::model::action::ActionError;
-use mysql_ha_agent::model::action::MysqlAction;
-use mysql_ha_agent::mysql::connect::Connection;
-use mysql_ha_agent::mysql::control::{ActionResult, ControlError};
+use mysql_ha_agent::model::action::{ActionError, MysqlAction};
+use mysql_ha_agent::mysql::actions::control::{ActionResult, ControlError};
+use mysql_ha_agent::mysql::connection::Connection;
 use support::mysqld::{LONG, Server};
 
 use super::control::{act, executed};

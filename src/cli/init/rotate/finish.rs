@@ -13,8 +13,8 @@ use crate::cli::session;
 use crate::host::exit::{Exit, ExitMessage, refused};
 use crate::local::target::own_target;
 use crate::model::records::Stage;
-use crate::mysql::connect::{LazyConnection, Location, Target};
-use crate::mysql::rotation::{self, Accounts};
+use crate::mysql::admin::rotation::{self, Accounts};
+use crate::mysql::connection::{LazyConnection, Location, Target};
 
 /// Returns what is left for the operator.
 pub(super) async fn finish(host: &mut Host<'_>) -> Result<String, ExitMessage> {

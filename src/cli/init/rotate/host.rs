@@ -23,9 +23,9 @@ use crate::host::presence;
 use crate::local::target::own_target;
 use crate::model::records::{AgentRecord, Stage};
 use crate::model::snapshot::ClusterSnapshot;
-use crate::mysql::connect::{LazyConnection, STATEMENT_TIMEOUT, Target};
-use crate::mysql::leave;
-use crate::mysql::rotation::{self, Accounts};
+use crate::mysql::admin::leave;
+use crate::mysql::admin::rotation::{self, Accounts};
+use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, Target};
 
 /// How long an agent may take to publish a stage.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(30);

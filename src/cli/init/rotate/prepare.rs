@@ -9,10 +9,10 @@ use crate::cli::init::{authority, layout, observe};
 use crate::host::exit::{Exit, ExitMessage, refused};
 use crate::local::target::own_target;
 use crate::model::records::Stage;
-use crate::mysql::connect::{LazyConnection, STATEMENT_TIMEOUT, Target, literal};
-use crate::mysql::error::MysqlError;
-use crate::mysql::provision::{self, Server};
-use crate::mysql::rotation::{self, Accounts};
+use crate::mysql::admin::provision::{self, Server};
+use crate::mysql::admin::rotation::{self, Accounts};
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, Target, literal};
 
 const HEADER: &str = "# Written by `mysql-ha-agent rotate`. Protect it like MySQL's root password.\n";
 

@@ -1,0 +1,274 @@
+//! Replaces the local data with the CLONE plugin. [`crate::core::recovery::preconditions`] describes the plugin's
+//! behaviour on 9.7.
+
+use std::time::Duration;
+
+use mysql_ha_topology::tls::files::Files;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep};
+
+use super::control::Control;
+use super::{follow, peer};
+use crate::model::rejoin::{CloneState, CloneStatus};
+use crate::mysql::connection::error::{MysqlError, code};
+use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::{Connection, LazyConnection, Location, STATEMENT_TIMEOUT, Target, literal};
+use crate::mysql::replication::semisync;
+
+/// Timeout for CLONE to report its start. It first connects to the donor and validates it.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for dropping the local data. `super_read_only` must stay off until then (observed on 9.7).
+const DROP_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL: Duration = Duration::from_millis(5);
+/// Timeout for the whole clone, unlimited in practice.
+const CLONE_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
+/// `ER_RESTART_SERVER_FAILED`: the clone is complete, but mysqld exits because no supervisor restarts it.
+const RESTART_FAILED: u16 = 3707;
+
+const STATUS: &str = "SELECT s.STATE AS state, CAST(s.BEGIN_TIME AS CHAR) AS began, \
+     CONCAT(IF(s.ERROR_NO = 0, '', CONCAT('error ', s.ERROR_NO, ': ')), IFNULL(s.ERROR_MESSAGE, '')) AS error, \
+     EXISTS (SELECT 1 FROM performance_schema.processlist p WHERE p.ID = s.PID AND p.COMMAND = 'Query' \
+     AND p.ID <> CONNECTION_ID()) AS running, \
+     (SELECT COUNT(*) FROM performance_schema.clone_progress WHERE STAGE = 'DROP DATA' AND STATE <> 'Not Started') AS dropped, \
+     (SELECT COUNT(*) FROM performance_schema.clone_progress WHERE STAGE = 'DROP DATA' AND STATE IN ('Completed', 'Failed')) AS emptied, \
+     (SELECT STAGE FROM performance_schema.clone_progress WHERE STATE <> 'Not Started' ORDER BY BEGIN_TIME DESC, END_TIME IS NULL DESC \
+     LIMIT 1) AS stage, \
+     (SELECT CAST(SUM(DATA) AS UNSIGNED) FROM performance_schema.clone_progress) AS bytes, \
+     (SELECT CAST(SUM(ESTIMATE) AS UNSIGNED) FROM performance_schema.clone_progress) AS estimate \
+     FROM performance_schema.clone_status s";
+
+/// Reads the status of the server's last clone.
+pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneStatus, MysqlError> {
+    let none = |error: &str| CloneStatus { error: error.to_owned(), ..CloneStatus::default() };
+    let rows = match conn.rows(STATUS, limit).await {
+        Err(MysqlError::Server { code: code::NO_SUCH_TABLE, .. }) => {
+            return Ok(none(
+                "the clone plugin is not loaded; hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld",
+            ));
+        }
+        other => other?,
+    };
+    let Some(row) = rows.first() else { return Ok(none("")) };
+    Ok(CloneStatus {
+        state: match row.text_or_empty("state").as_str() {
+            "In Progress" => CloneState::InProgress,
+            "Completed" => CloneState::Completed,
+            "Failed" => CloneState::Failed,
+            _ => CloneState::None,
+        },
+        began: row.text("began"),
+        error: row.text_or_empty("error"),
+        running: row.is_on("running"),
+        dropped: row.number("dropped").is_some_and(|count| count > 0),
+        emptied: row.number("emptied").is_some_and(|count| count > 0),
+        stage: row.text_or_empty("stage").to_ascii_lowercase(),
+        bytes: row.number("bytes").unwrap_or(0),
+        of: row.number("estimate").unwrap_or(0),
+    })
+}
+
+/// Returns the start time of the last clone. [`status`] reports a different time once a new clone starts.
+pub(crate) async fn last_start_time(control: &mut Control) -> Result<Option<String>, ControlError> {
+    let progress =
+        status(&mut control.conn, STATEMENT_TIMEOUT).await.doing("reading performance_schema.clone_status")?;
+    Ok(progress.began)
+}
+
+/// See `MysqlAction::Clone`.
+pub(crate) async fn start(
+    control: &mut Control,
+    address: &str,
+    server_uuid: &str,
+) -> Result<ActionResult, ControlError> {
+    // Stop again, in case another client has restarted replication.
+    semisync::set_replica(&mut control.conn, false).await?;
+    control.stop_io().await?;
+    // Fails if a commit is waiting, so that the clone cannot cause a false OK.
+    semisync::disable_source(&mut control.conn).await?;
+    if !is_read_only(control).await? {
+        return Err(ControlError::NotInForce("clone not started: this server is not read-only".into()));
+    }
+    // Persisted variables survive the clone, so the server restarts read-only.
+    control.persist_read_only().await?;
+    let mut donor = peer::connect_to(control, address, server_uuid, STATEMENT_TIMEOUT).await?;
+    load_plugin_on_donor(&mut donor).await?;
+    if control.position().await?.unapplied().is_empty() {
+        // Its metadata locks would block the clone from dropping tables.
+        super::partial_transaction::ensure_rolled_back(control).await?;
+    }
+    control.save_channel_options().await?;
+    let started = lift_and_start(control, address).await;
+    // Restore it even after a failure. It does not affect a clone that has dropped the local data.
+    let restored = control.run("SET GLOBAL super_read_only=ON", "making the server read-only again").await;
+    started.and_then(|dropped| restored.map(|()| ActionResult::Cloning { dropped }))
+}
+
+async fn is_read_only(control: &mut Control) -> Result<bool, ControlError> {
+    let sql = "SELECT @@global.super_read_only AND @@global.read_only AS closed";
+    Ok(control.row(sql, "reading super_read_only").await?.is_on("closed"))
+}
+
+const LOADED: &str = "SELECT COUNT(*) AS loaded FROM information_schema.PLUGINS WHERE PLUGIN_NAME = 'clone' AND PLUGIN_STATUS = 'ACTIVE'";
+const INSTALL: &str = "INSTALL PLUGIN clone SONAME 'mysql_clone.so'";
+
+/// Installs the plugin on the donor if necessary. A read-only donor refuses, and needs `packaging/mysql-ha.cnf`.
+async fn load_plugin_on_donor(donor: &mut Connection) -> Result<(), ControlError> {
+    let row = donor.row(LOADED, STATEMENT_TIMEOUT).await.doing("checking for the clone plugin on the donor")?;
+    if row.number("loaded") == Some(1) {
+        return Ok(());
+    }
+    donor
+        .run(INSTALL, STATEMENT_TIMEOUT)
+        .await
+        .doing("loading the clone plugin on the donor (see packaging/mysql-ha.cnf)")
+}
+
+/// Disables `super_read_only`, but not `read_only`, and starts the clone. Returns whether local data was dropped.
+async fn lift_and_start(control: &mut Control, address: &str) -> Result<bool, ControlError> {
+    let Location::Tcp { host, port } = Location::tcp(address)? else { return Ok(false) };
+    let before = last_start_time(control).await?;
+    let row = control.row(LOADED, "checking for the clone plugin").await?;
+    // INSTALL PLUGIN would not survive the clone's restart. Without the plugin's status table the outcome would be
+    // unknown, and the next attempt would destroy the cloned data.
+    if row.number("loaded") != Some(1) {
+        return Err(ControlError::NotInForce(
+            "clone not started: the clone plugin is not loaded; \
+             hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld"
+                .into(),
+        ));
+    }
+    control.run("SET GLOBAL super_read_only=OFF", "disabling super_read_only for CLONE").await?;
+    let donors = format!("SET GLOBAL clone_valid_donor_list={}", literal(&format!("{host}:{port}")));
+    control.run(&donors, "setting clone_valid_donor_list").await?;
+    let tls_clause = require_tls(control).await?;
+    let result_receiver =
+        spawn_clone(control.conn.target().clone(), &host, port, tls_clause, control.copied.clone()).await?;
+    await_data_drop(control, before, result_receiver).await
+}
+
+/// Configures TLS for CLONE with mysqld's own files ([`follow::ca_file`]) and returns the `REQUIRE SSL` clause, if
+/// any. CLONE transfers all data, including accounts. By default it allows plaintext and verifies no certificate.
+async fn require_tls(control: &mut Control) -> Result<&'static str, ControlError> {
+    let has_identity = control.conn.target().tls().as_ref().map(Files::has_identity);
+    let channel_tls = control.replica_status().await?.is_some_and(|row| row.is_on("Source_SSL_Allowed"));
+    if has_identity.is_none() && !control.settings.replication_tls.unwrap_or(channel_tls) {
+        return Ok("");
+    }
+    if let Some(ca) = follow::ca_file(control).await? {
+        let sql = format!("SET GLOBAL clone_ssl_ca={}", literal(&ca));
+        control.run(&sql, "setting clone_ssl_ca").await?;
+    }
+    if has_identity == Some(true) {
+        let sql = "SET GLOBAL clone_ssl_cert=@@global.ssl_cert, GLOBAL clone_ssl_key=@@global.ssl_key";
+        control.run(sql, "setting clone_ssl_cert and clone_ssl_key").await?;
+    }
+    Ok(" REQUIRE SSL")
+}
+
+/// Runs CLONE in the background. It continues even if the agent exits, so its progress is read from the server.
+async fn spawn_clone(
+    target: Target,
+    host: &str,
+    port: u16,
+    tls_clause: &str,
+    copied: watch::Sender<u32>,
+) -> Result<oneshot::Receiver<Result<(), MysqlError>>, ControlError> {
+    let sql = format!(
+        "CLONE INSTANCE FROM {}@{}:{port} IDENTIFIED BY {}{tls_clause}",
+        literal(target.user()),
+        literal(host),
+        literal(&target.password())
+    );
+    let mut conn = LazyConnection::without_lock_timeout(target);
+    conn.open(STATEMENT_TIMEOUT).await.doing("connecting for CLONE")?;
+    let (sender, result_receiver) = oneshot::channel();
+    tokio::spawn(async move {
+        let result = match conn.open(STATEMENT_TIMEOUT).await {
+            Ok(connection) => connection.run(&sql, CLONE_TIMEOUT).await,
+            Err(error) => Err(error),
+        };
+        match &result {
+            Err(error) if error.code() == Some(RESTART_FAILED) => {
+                tracing::warn!(
+                    event = "copied",
+                    "clone complete, but mysqld cannot restart itself; hint: start mysqld if it stays down"
+                );
+                copied.send_modify(|count| *count += 1);
+            }
+            // mysqld restarts itself at the end.
+            Ok(()) | Err(MysqlError::Lost { .. }) => {
+                tracing::info!(event = "copied", "clone ended; mysqld is restarting")
+            }
+            Err(error) => tracing::warn!(event = "copy_failed", %error, "clone failed"),
+        }
+        let _ = sender.send(result);
+    });
+    Ok(result_receiver)
+}
+
+/// Waits until a clone newer than `before` has dropped the local data or ended. Returns whether data was dropped, which
+/// is not the case if the donor refused.
+async fn await_data_drop(
+    control: &mut Control,
+    before: Option<String>,
+    mut result_receiver: oneshot::Receiver<Result<(), MysqlError>>,
+) -> Result<bool, ControlError> {
+    let mut deadline = Instant::now() + START_TIMEOUT;
+    let (mut started, mut dropped) = (false, false);
+    loop {
+        let progress =
+            status(&mut control.conn, STATEMENT_TIMEOUT).await.ok().filter(|progress| progress.began != before);
+        dropped |= progress.as_ref().is_some_and(|progress| progress.dropped);
+        if progress.as_ref().is_some_and(|progress| progress.emptied || progress.state != CloneState::InProgress) {
+            return Ok(dropped);
+        }
+        if progress.is_some() && !std::mem::replace(&mut started, true) {
+            deadline = Instant::now() + DROP_TIMEOUT;
+        }
+        match result_receiver.try_recv() {
+            // A small clone may have finished already.
+            Ok(Ok(())) => return Ok(true),
+            Ok(Err(error)) if error.code() == Some(RESTART_FAILED) => return Ok(true),
+            // mysqld restarted or was killed.
+            Ok(Err(MysqlError::Lost { .. })) => return Ok(dropped),
+            Ok(Err(error)) => return Err(error).doing("starting the clone"),
+            Err(_) if Instant::now() >= deadline => {
+                let what = if started { "drop the local data" } else { "start" };
+                let text = format!("CLONE did not {what} in time; aborting it by restoring super_read_only");
+                return Err(ControlError::NotInForce(text));
+            }
+            Err(_) => sleep(POLL).await,
+        }
+    }
+}
+
+/// See `MysqlAction::CancelClone`.
+pub(crate) async fn cancel(control: &mut Control) -> Result<ActionResult, ControlError> {
+    let sql = "SELECT PID AS id FROM performance_schema.clone_status WHERE STATE = 'In Progress'";
+    let rows = control.conn.rows(sql, STATEMENT_TIMEOUT).await.doing("checking for a running clone")?;
+    if let Some(id) = rows.first().and_then(|row| row.number("id")) {
+        match control.conn.run(&format!("KILL QUERY {id}"), STATEMENT_TIMEOUT).await {
+            Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
+            other => other.doing("cancelling the running clone")?,
+        }
+    }
+    Ok(ActionResult::Done)
+}
+
+/// See `MysqlAction::FinishClone`. Cloned channels have received nothing, but this is verified:
+/// if the clone's state file is unreadable, an old clone can be mistaken for a new one.
+pub(crate) async fn forget_channels(control: &mut Control) -> Result<ActionResult, ControlError> {
+    if !is_read_only(control).await? {
+        return Err(ControlError::NotInForce("the server is not read-only after the clone".into()));
+    }
+    control.stop_io().await?;
+    let missing = control.position().await?.unapplied();
+    if !missing.is_empty() {
+        // The next attempt proceeds once the relay log is applied.
+        control.start_applier().await?;
+        return Err(ControlError::Unapplied { what: "reset the cloned replication channels", missing });
+    }
+    control.run("STOP REPLICA", "stopping replication").await?;
+    control.run("RESET REPLICA ALL", "resetting the cloned replication channels").await?;
+    Ok(ActionResult::Done)
+}

@@ -1,0 +1,215 @@
+//! Makes a server read-only gracefully, and gives up after a timeout.
+//!
+//! `SET GLOBAL super_read_only=ON` waits for commits in flight and for lock holders, and blocks new writes meanwhile.
+//! It is therefore not attempted if a session has held a conflicting lock for over a second (`LOCK TABLES`, a read
+//! lock, a long statement).
+//!
+//! An interrupted statement may leave `read_only` set, which must be undone to resume writes. An unknown outcome must
+//! be read back.
+//!
+//! **Read-only is in effect only if both variables are ON.** The statement sets `read_only`, then `super_read_only`,
+//! and can wait in each step while lock holders keep writing. Only `super_read_only` reads ON in the first step, and
+//! only `read_only` in the second (observed on 9.7, with inserts under `LOCK TABLES`). Checking both also covers
+//! another client's pending statement, whatever its text.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::control::Control;
+use super::events;
+use super::peer::{connect_to, killer_for};
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::{Row, STATEMENT_TIMEOUT};
+use crate::mysql::facts;
+use crate::mysql::sessions::{blockers, xa};
+
+const READ_ONLY: &str = "SET GLOBAL super_read_only=ON";
+const STATE: &str = "SELECT @@global.super_read_only AND @@global.read_only AS closed, @@global.read_only AS read_only, @@global.gtid_executed AS executed";
+
+/// Reads whether XA was used since startup, and the newest session id. One query, because each gathers all status.
+const COUNTERS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_xa_start', 'Connections')";
+
+/// Timeout for each statement that records disabled events.
+const EVENTS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long [`precheck_switchover`] stays valid. `Close` repeats its scans only after a long drain or hook.
+const PRECHECK_VALID: Duration = Duration::from_millis(200);
+
+/// See `MysqlAction::Close`. If XA transactions do not finish, the server stays read-only and
+/// the caller re-enables writes under its lease.
+pub(crate) async fn disable_writes_for_switchover(
+    control: &mut Control,
+    limit: Duration,
+) -> Result<ActionResult, ControlError> {
+    let is_checked = control.checked_at.take().is_some_and(|at| at.elapsed() < PRECHECK_VALID);
+    if !is_checked {
+        record_disabled_events(control).await;
+    }
+    let started = Instant::now();
+    set_read_only(control, limit, is_checked).await?;
+    // Writes are down from here on, so use both connections at once.
+    let (after, counters) =
+        tokio::join!(control.conn.row(STATE, STATEMENT_TIMEOUT), control.killer.rows(COUNTERS, STATEMENT_TIMEOUT));
+    let done = final_gtids(control, &after.doing("verifying super_read_only")?)?;
+    // XA transactions that start later cannot write. Those from before mysqld started failed the precheck.
+    let counters = counters.doing("checking for XA transactions")?;
+    let count = |name: &str| {
+        counters.iter().find(|row| row.text_or_empty("Variable_name") == name).and_then(|row| row.number("Value"))
+    };
+    control.newest_at_close = count("Connections");
+    if count("Com_xa_start") == Some(0) {
+        return Ok(done);
+    }
+    let remaining = limit.saturating_sub(started.elapsed());
+    if !xa::drain(&mut control.conn, remaining).await.doing("waiting for XA transactions")? {
+        let limit = limit.as_millis();
+        let why = format!("XA transactions did not finish within {limit} ms");
+        return Err(ControlError::NotInForce(why));
+    }
+    let after = control.row(STATE, "reading the final GTID set").await?;
+    final_gtids(control, &after)
+}
+
+/// Makes the local server read-only.
+pub(crate) async fn disable_writes(control: &mut Control, limit: Duration) -> Result<ActionResult, ControlError> {
+    set_read_only(control, limit, false).await?;
+    let after = control.row(STATE, "verifying super_read_only").await?;
+    final_gtids(control, &after)
+}
+
+/// Runs the statement, which the caller must verify. `is_checked` skips the search for blockers.
+async fn set_read_only(control: &mut Control, limit: Duration, is_checked: bool) -> Result<(), ControlError> {
+    let before = control.row(STATE, "reading super_read_only").await?;
+    if before.is_on("closed") {
+        return Ok(());
+    }
+    if !is_checked {
+        check_blockers(control).await?;
+    }
+    let mut connection = match control.conn.take() {
+        Some(connection) => connection,
+        None => crate::mysql::connection::Connection::open(control.conn.target(), STATEMENT_TIMEOUT)
+            .await
+            .doing("connecting")?,
+    };
+    let outcome = connection.run_or_kill(READ_ONLY, limit, &mut control.killer).await;
+    control.conn.put(connection);
+    match outcome {
+        Err(MysqlError::Timeout { .. } | MysqlError::Lost { .. }) => {
+            resolve_timeout(control, limit, before.is_on("read_only")).await
+        }
+        other => other.doing("making the server read-only"),
+    }
+}
+
+/// An event that was just disabled must not run on the new primary.
+async fn record_disabled_events(control: &mut Control) {
+    if let Err(error) = events::record_disabled(&mut control.conn, &control.settings.schema, EVENTS_TIMEOUT).await {
+        tracing::warn!(event = "scheduled_events", %error,
+            "events disabled within the last second may run on the new primary");
+    }
+}
+
+/// See `MysqlAction::CheckBlockers`.
+pub(crate) async fn precheck_switchover(control: &mut Control) -> Result<ActionResult, ControlError> {
+    check_blockers(control).await?;
+    match xa::count_abandoned(&mut control.conn).await.doing("checking for XA transactions")? {
+        0 => {
+            record_disabled_events(control).await;
+            control.checked_at = Some(Instant::now());
+            Ok(ActionResult::Done)
+        }
+        count => Err(ControlError::Blocked {
+            blockers: format!(
+                "{count} prepared XA transaction(s); \
+                 hint: run XA RECOVER, then XA COMMIT or XA ROLLBACK (if none is listed, wait for InnoDB crash \
+                 recovery)"
+            ),
+        }),
+    }
+}
+
+pub(crate) async fn check_blockers(control: &mut Control) -> Result<(), ControlError> {
+    // Connect in advance. A 25 ms login is too slow in the middle of a switchover.
+    control.killer.open(STATEMENT_TIMEOUT).await.doing("opening a second connection for KILL QUERY")?;
+    // If sessions cannot be listed, proceed and rely on the timeout.
+    let sessions = blockers::long_blockers(&mut control.killer, STATEMENT_TIMEOUT).await.unwrap_or_default();
+    if sessions.is_empty() {
+        return Ok(());
+    }
+    Err(ControlError::Blocked { blockers: blockers::describe(&sessions) })
+}
+
+/// Takes the final GTID set from the row that confirms read-only, so that no further query delays the release.
+fn final_gtids(control: &Control, row: &Row) -> Result<ActionResult, ControlError> {
+    if !row.is_on("closed") {
+        return Err(ControlError::NotInForce("another client turned super_read_only off again".into()));
+    }
+    let at = control.conn.target().location().to_string();
+    let executed = facts::set(&row.text_or_empty("executed"), &at).doing("reading gtid_executed")?;
+    Ok(ActionResult::Closed { executed })
+}
+
+/// After a timeout, either confirms that the server is read-only or restores its previous state.
+async fn resolve_timeout(control: &mut Control, limit: Duration, was_read_only: bool) -> Result<(), ControlError> {
+    let blockers = match blockers::sessions(&mut control.killer, STATEMENT_TIMEOUT).await {
+        Ok(sessions) => blockers::describe(&sessions),
+        Err(error) => format!("unknown: {error}"),
+    };
+    let after = control.row(STATE, "verifying super_read_only").await?;
+    if after.is_on("closed") {
+        return Ok(());
+    }
+    if after.is_on("read_only") && !was_read_only {
+        // Only read_only was set. Turning it off never blocks.
+        control.run("SET GLOBAL read_only=OFF", "making the server writable again").await?;
+    }
+    Err(ControlError::NotClosed { limit, blockers })
+}
+
+/// See `MysqlAction::FenceRemote`.
+pub(crate) async fn fence_remote(
+    control: &mut Control,
+    address: &str,
+    server_uuid: &str,
+    limit: Duration,
+    acknowledged: bool,
+) -> Result<ActionResult, ControlError> {
+    const OFFLINE: &str = "SET GLOBAL offline_mode=ON";
+    const DISCONNECTING: &str = "disconnecting the old primary's clients";
+    let work = async {
+        let mut connection = connect_to(control, address, server_uuid, limit).await?;
+        if acknowledged {
+            // Try read-only first, while replicas still acknowledge. `offline_mode` disconnects them, so a live agent's
+            // heartbeat would hang and block read-only.
+            let mut killer = killer_for(control, address)?;
+            if let Err(error) = connection.run_or_kill(READ_ONLY, limit / 2, &mut killer).await {
+                tracing::debug!(%error, "cannot make the old primary read-only; enabling offline_mode");
+            }
+        }
+        // Disconnect clients that wait for an acknowledgement, without an OK. They would block read-only forever. Do
+        // this first, because a second login may hang behind blocked commits (`docs/hazards.md#16-stuck-commits`).
+        connection.run(OFFLINE, limit).await.doing(DISCONNECTING)?;
+        let mut killer = killer_for(control, address)?;
+        killer.open(limit).await.doing("connecting to the old primary")?;
+        connection.run_or_kill(READ_ONLY, limit, &mut killer).await.doing("making the old primary read-only")?;
+        // The old primary's agent may have resumed its lease and cleared `offline_mode` in between. Read-only alone
+        // would look like an operator's setting and never be undone (seen in a five-host chaos test). Repeat the SET
+        // only if necessary. mysqld closes an interrupted login's socket while its thread still writes, so the next
+        // login on that descriptor gets the wrong greeting and hangs (strace, 9.7).
+        if !connection
+            .row("SELECT @@global.offline_mode AS offline", limit)
+            .await
+            .doing(DISCONNECTING)?
+            .is_on("offline")
+        {
+            connection.run(OFFLINE, limit).await.doing(DISCONNECTING)?;
+        }
+        Ok(())
+    };
+    let timed_out = MysqlError::Timeout { at: address.to_owned(), after: limit };
+    let outcome = tokio::time::timeout(limit, work).await;
+    outcome.unwrap_or_else(|_| Err(timed_out).doing("making the old primary read-only")).map(|()| ActionResult::Done)
+}

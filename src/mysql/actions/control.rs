@@ -1,0 +1,272 @@
+//! The connections that execute actions, and the replication statements that several actions share.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::model::facts::{Channel, IoThread};
+use crate::model::gtid::GtidSet;
+use crate::model::snapshot::ClusterSnapshot;
+
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::outcome::WithOperation;
+pub use crate::mysql::connection::outcome::{ActionResult, ControlError};
+use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
+use crate::mysql::facts;
+use crate::mysql::replication::channel::{self, Channels};
+use crate::mysql::replication::channel_options::{self, OptionStore};
+use crate::mysql::sessions::drain::Draining;
+
+/// Interval between checks that the applier is still running.
+const APPLIER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The largest GTID set to put into a statement. MySQL needs quadratic time for it: 4 s for 50,000 intervals on 9.7.
+pub(crate) const MAX_INTERVALS_IN_SQL: usize = 1000;
+
+#[derive(Clone)]
+pub struct Settings {
+    /// `heartbeat.schema`.
+    pub schema: String,
+    /// `mysql.replication.user`.
+    pub replication_user: String,
+    /// `mysql.replication.password`.
+    pub replication_password: String,
+    /// `mysql.replication.tls`. The source's certificate is checked where `mysql.tls` is set.
+    /// `None` keeps the channel's own setting.
+    pub replication_tls: Option<bool>,
+    /// `fencing.spare_users`.
+    pub spare_users: Vec<String>,
+}
+
+impl std::fmt::Debug for Settings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Settings(schema {}, replication as {}, password hidden)", self.schema, self.replication_user)
+    }
+}
+
+/// Executes actions on the local server and, for some actions, on other members.
+#[derive(Debug)]
+pub struct Control {
+    pub(crate) conn: LazyConnection,
+    /// Kills statements on `conn` that time out.
+    pub(crate) killer: LazyConnection,
+    pub(crate) settings: Settings,
+    /// The channel may have a replication password from before a rotation. MySQL does not show it.
+    pub(crate) has_old_password: bool,
+    pub(crate) reader: facts::Reader,
+    pub(super) option_store: OptionStore,
+    /// The GTIDs that comparisons with the primary ignore ([`crate::core::eligibility::no_ops::not_compared`]).
+    pub(crate) no_ops: GtidSet,
+    /// Counts clones after which mysqld could not restart itself ([`Control::copied`]).
+    pub(crate) copied: watch::Sender<u32>,
+    /// Number of markers sent. Markers rotate through rows, because an earlier one may still hold its row lock.
+    pub(super) markers: u32,
+    /// The highest session id when writes were last disabled for a switchover.
+    pub(crate) newest_at_close: Option<u64>,
+    /// When the check before a switchover last passed.
+    pub(super) checked_at: Option<Instant>,
+    /// When a session that blocked the applier was last killed.
+    pub(super) unblocked_at: Option<Instant>,
+    /// The last drain.
+    pub(crate) draining: Option<Draining>,
+}
+
+/// Retrieved and executed GTIDs, read in that order so that none is missed (see [`facts`]).
+#[derive(Debug, Clone)]
+pub(crate) struct Position {
+    pub(crate) channel: Option<Channel>,
+    pub(crate) executed: GtidSet,
+}
+
+impl Position {
+    /// Received and not executed.
+    pub(crate) fn unapplied(&self) -> GtidSet {
+        self.channel.as_ref().map(|channel| channel.retrieved.subtract(&self.executed)).unwrap_or_default()
+    }
+
+    pub(crate) fn received(&self) -> GtidSet {
+        self.channel.as_ref().map_or_else(|| self.executed.clone(), |channel| self.executed.union(&channel.retrieved))
+    }
+}
+
+impl Control {
+    /// Creates an executor. It connects on first use.
+    pub fn new(target: Target, settings: Settings) -> Self {
+        let reader = facts::Reader::new(&settings.schema);
+        let copied = watch::Sender::new(0);
+        let (conn, killer) = (LazyConnection::new(target.clone()), LazyConnection::new(target));
+        Self {
+            conn,
+            killer,
+            settings,
+            has_old_password: false,
+            reader,
+            option_store: OptionStore::default(),
+            no_ops: GtidSet::new(),
+            copied,
+            markers: 0,
+            newest_at_close: None,
+            checked_at: None,
+            unblocked_at: None,
+            draining: None,
+        }
+    }
+
+    /// Persists channel options in `state_dir`, and lets a new channel inherit them from the members of `cluster`.
+    pub fn preserve_channel_options(&mut self, state_dir: &Path, cluster: watch::Receiver<Arc<ClusterSnapshot>>) {
+        self.option_store = OptionStore::new(state_dir, cluster);
+    }
+
+    /// Returns a receiver that is notified when a clone completes and mysqld exits without restarting (error 3707).
+    pub fn copied(&self) -> watch::Receiver<u32> {
+        self.copied.subscribe()
+    }
+
+    /// Applies reloaded settings.
+    pub fn configure(&mut self, target: Target, settings: Settings) {
+        self.conn.retarget(target.clone());
+        self.killer.retarget(target);
+        self.reader = facts::Reader::new(&settings.schema);
+        self.settings = settings;
+    }
+
+    /// Connects in advance of the first action. Returns whether both connections work.
+    pub async fn warm(&mut self, limit: Duration) -> bool {
+        self.conn.rows("SELECT 1", limit).await.is_ok() && self.killer.rows("SELECT 1", limit).await.is_ok()
+    }
+
+    /// Reads the server's state on the connection that executes actions, so that it reflects their changes.
+    pub async fn read(&mut self, incarnation: &str, limit: Duration) -> Result<facts::Reading, MysqlError> {
+        self.reader.read(self.conn.open(limit).await?, incarnation, limit).await
+    }
+
+    /// Runs an idempotent statement on the local server with the default timeout. `doing` labels its error.
+    pub(crate) async fn run(&mut self, sql: &str, doing: &'static str) -> Result<(), ControlError> {
+        self.conn.run(sql, STATEMENT_TIMEOUT).await.doing(doing)
+    }
+
+    /// Like [`Self::run`], but returns the first row.
+    pub(crate) async fn row(&mut self, sql: &str, doing: &'static str) -> Result<Row, ControlError> {
+        self.conn.row(sql, STATEMENT_TIMEOUT).await.doing(doing)
+    }
+
+    pub(crate) async fn channel(&mut self) -> Result<Option<Channel>, ControlError> {
+        let at = self.conn.target().location().to_string();
+        let row = self.replica_status().await?;
+        row.map(|row| facts::channel(&row, &at)).transpose().doing("reading the replication status")
+    }
+
+    /// Returns the status of the managed channel.
+    pub(crate) async fn replica_status(&mut self) -> Result<Option<Row>, ControlError> {
+        Ok(self.channels().await?.managed)
+    }
+
+    pub(crate) async fn channels(&mut self) -> Result<Channels, ControlError> {
+        const DOING: &str = "reading the replication status";
+        let status = self.conn.rows("SHOW REPLICA STATUS", STATEMENT_TIMEOUT).await.doing(DOING)?;
+        let connection = self.conn.open(STATEMENT_TIMEOUT).await.doing(DOING)?;
+        channel::classify(connection, status, &self.settings.schema, STATEMENT_TIMEOUT).await.doing(DOING)
+    }
+
+    /// Saves the managed channel's options before a promotion or a clone deletes the channel.
+    pub(super) async fn save_channel_options(&mut self) -> Result<(), ControlError> {
+        let Some(status) = self.replica_status().await? else { return Ok(()) };
+        channel_options::save(&mut self.option_store, &mut self.conn, &status).await
+    }
+
+    /// Runs a replication statement on the managed channel only. Does nothing if there is none.
+    pub(super) async fn run_on_channel(&mut self, statement: &str, doing: &'static str) -> Result<(), ControlError> {
+        let Some(status) = self.replica_status().await? else { return Ok(()) };
+        let sql = format!("{statement} FOR CHANNEL {}", literal(&channel::name(&status)));
+        self.run(&sql, doing).await
+    }
+
+    pub(crate) async fn position(&mut self) -> Result<Position, ControlError> {
+        // Read the channel first. See `facts` for the reason.
+        let channel = self.channel().await?;
+        let row = self.row("SELECT @@global.gtid_executed AS executed", "reading gtid_executed").await?;
+        let executed = facts::set(&row.text_or_empty("executed"), "").doing("reading gtid_executed")?;
+        Ok(Position { channel, executed })
+    }
+
+    /// Stops the IO thread and verifies that it stopped. Does nothing without a channel.
+    pub(crate) async fn stop_io(&mut self) -> Result<ActionResult, ControlError> {
+        // Even if it appears stopped: a concurrent START may be in progress, and STOP waits for it.
+        self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
+        match self.channel().await?.map(|channel| channel.io) {
+            None | Some(IoThread::No) => Ok(ActionResult::Done),
+            Some(_) => Err(io_thread_restarted()),
+        }
+    }
+
+    /// Stops the IO thread and returns the position, whose received set is then final.
+    pub(crate) async fn stop_receiving(&mut self) -> Result<Position, ControlError> {
+        // Even if it appears stopped: a concurrent START may be in progress, and STOP waits for it.
+        self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
+        let position = self.position().await?;
+        if position.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No) {
+            return Err(io_thread_restarted());
+        }
+        Ok(position)
+    }
+
+    pub(crate) async fn start_applier(&mut self) -> Result<ActionResult, ControlError> {
+        match self.channel().await? {
+            None => return Ok(ActionResult::Done),
+            Some(channel) if channel.sql_running => return Ok(ActionResult::Done),
+            Some(_) => {
+                // A former primary's applier would otherwise wait forever for semi-sync acknowledgements.
+                crate::mysql::replication::semisync::disable_source(&mut self.conn).await?;
+                self.run_on_channel("START REPLICA SQL_THREAD", "starting the applier").await?;
+            }
+        }
+        match self.channel().await? {
+            Some(channel) if !channel.sql_running => Err(ControlError::Replication(applier_error(&channel))),
+            _ => Ok(ActionResult::Done),
+        }
+    }
+
+    /// Waits for `set` in short intervals, because `WAIT_FOR_EXECUTED_GTID_SET` does not notice a stopped applier.
+    pub(crate) async fn wait_applied(&mut self, set: &GtidSet, limit: Duration) -> Result<ActionResult, ControlError> {
+        let deadline = Instant::now() + limit;
+        let mut wanted = set.clone();
+        loop {
+            let slice = APPLIER_CHECK_INTERVAL.min(deadline.saturating_duration_since(Instant::now()));
+            let part = wanted.first_intervals(MAX_INTERVALS_IN_SQL);
+            let sql = format!(
+                "SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {}) AS timed_out",
+                literal(&part.to_string()),
+                slice.as_secs_f64().max(0.001)
+            );
+            let row = self.conn.row(&sql, slice + STATEMENT_TIMEOUT).await.doing("waiting for the applier")?;
+            if row.number("timed_out") == Some(0) && part == wanted {
+                return Ok(ActionResult::Done);
+            }
+            let position = self.position().await?;
+            let missing = set.subtract(&position.executed);
+            if missing.is_empty() {
+                return Ok(ActionResult::Done);
+            }
+            if let Some(channel) = position.channel.filter(|channel| !channel.sql_running) {
+                return Err(ControlError::Replication(applier_error(&channel)));
+            }
+            if Instant::now() >= deadline {
+                return Ok(ActionResult::NotYet { missing });
+            }
+            wanted = missing;
+        }
+    }
+}
+
+fn io_thread_restarted() -> ControlError {
+    ControlError::NotInForce(
+        "another client restarted the IO thread; hint: check for tools or operators running START REPLICA".into(),
+    )
+}
+
+pub(crate) fn applier_error(channel: &Channel) -> String {
+    if channel.sql_error.is_empty() { "the applier is not running".into() } else { channel.sql_error.clone() }
+}

@@ -1,0 +1,41 @@
+//! Removes `SOURCE_DELAY` from a replica that has transactions which the next primary needs.
+//!
+//! Changing the delay requires a stopped applier. The IO thread must stay stopped too, or it could acknowledge
+//! (`docs/hazards.md#4-ack-after-vote`). With both stopped, `CHANGE REPLICATION SOURCE` purges the relay logs,
+//! including unapplied transactions (documented by MySQL, and seen on 9.7). It keeps them if given a relay log
+//! position, which requires auto-positioning to be off. [`super::follow`] enables that again for the next primary.
+
+use super::control::Control;
+use crate::mysql::connection::literal;
+use crate::mysql::connection::outcome::{ActionResult, ControlError};
+
+/// See `MysqlAction::LiftDelay`.
+pub(crate) async fn lift(control: &mut Control) -> Result<ActionResult, ControlError> {
+    let position = control.stop_receiving().await?;
+    let Some(delay) = position.channel.map(|channel| channel.delay).filter(|delay| !delay.is_zero()) else {
+        return Ok(ActionResult::Done);
+    };
+    control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await?;
+    let removed = remove_delay(control).await;
+    // Restart the applier even if the change failed.
+    control.run_on_channel("START REPLICA SQL_THREAD", "starting the applier").await?;
+    removed?;
+    tracing::warn!(
+        event = "delay_lifted",
+        "removed the replication delay: only this replica has transactions the next primary needs; \
+         hint: after the failover, run STOP REPLICA SQL_THREAD; CHANGE REPLICATION SOURCE TO SOURCE_DELAY={}; START \
+         REPLICA SQL_THREAD",
+        delay.as_secs()
+    );
+    Ok(ActionResult::Done)
+}
+
+async fn remove_delay(control: &mut Control) -> Result<(), ControlError> {
+    let Some(row) = control.replica_status().await? else { return Ok(()) };
+    let sql = format!(
+        "CHANGE REPLICATION SOURCE TO SOURCE_AUTO_POSITION=0, RELAY_LOG_FILE={}, RELAY_LOG_POS={}, SOURCE_DELAY=0",
+        literal(&row.text_or_empty("Relay_Log_File")),
+        row.number("Relay_Log_Pos").unwrap_or(0)
+    );
+    control.run_on_channel(&sql, "removing the replication delay").await
+}

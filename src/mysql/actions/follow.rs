@@ -1,0 +1,506 @@
+//! Changes the replication source: to the primary (`Follow`) or to another voter (`Fetch`).
+//!
+//! With both threads stopped, any `CHANGE REPLICATION SOURCE` purges the relay log, which may hold the last copy of an
+//! acknowledged write. The log is kept if the applier is running (`docs/hazards.md#15-relay-log-purge`). So never run
+//! the statement if nothing changes, or with both threads stopped while transactions are unapplied.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::model::backlog::FAR;
+use crate::model::facts::{Channel, IoThread};
+use crate::model::gtid::GtidSet;
+
+use super::control::{Control, MAX_INTERVALS_IN_SQL, applier_error};
+use super::peer::{connect_as, connect_to, remote_gtids};
+use crate::mysql::connection::error::{MysqlError, code};
+use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::{Connection, Location, Row, STATEMENT_TIMEOUT, literal};
+use crate::mysql::replication::channel::RETRY_COUNT;
+use crate::mysql::replication::channel_options::{self, ChannelOptions};
+
+/// Poll interval. MySQL offers no way to wait for the IO thread's progress.
+const POLL: Duration = Duration::from_millis(5);
+
+/// How long to wait for a newly started applier's first transaction. If it is slower, the next attempt finds it
+/// running.
+const APPLIER_START_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long to wait for the applier before changing the source. It suffices for a replica without lag, and is short
+/// because commits on the new primary may be waiting for this replica.
+const APPLIER_WAIT: Duration = Duration::from_millis(100);
+
+/// Minimum time that a fetch gives the IO thread to connect, even beyond its timeout.
+const MIN_CONNECT_TIME: Duration = Duration::from_secs(1);
+
+/// How long to wait for a restarted IO thread to connect.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a cascade's source gets to accept a connection. It is short because a switchover may need the executor.
+const REACH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long to wait for the primary to commit a transaction that this server has already received, in seconds.
+const COMMIT_WAIT_SECONDS: f64 = 1.0;
+
+/// See `MysqlAction::Follow`, `FollowVia` and `FollowTarget`. Changes the source to `source`, unless this server has
+/// transactions that the primary at `address` lacks. GTIDs in `assumed` count as present there.
+pub(crate) async fn follow(
+    control: &mut Control,
+    address: &str,
+    server_uuid: &str,
+    source: &str,
+    assumed: &GtidSet,
+    acknowledge: bool,
+) -> Result<ActionResult, ControlError> {
+    // Disable writes first, even on a diverged server, so that clients cannot add transactions.
+    prepare_replica(control).await?;
+    // Read the local set first, or transactions committed between the reads would look errant.
+    let local = gtids_to_compare(control, server_uuid, assumed).await?;
+    let skip_comparison = local.is_empty() && !assumed.is_empty();
+    // A switchover needs no comparison, which saves a login on the server being promoted. Its identity is checked once
+    // the IO thread connects (`Channel::source_uuid`).
+    if !skip_comparison {
+        let primary = connect_to_compare(control, address, server_uuid).await?;
+        let errant = errant_gtids(primary, address, &local).await?;
+        if !errant.is_empty() {
+            // An old primary may keep sending no-ops, and no comparison would ever pass.
+            let sends_them = |channel: &Channel| {
+                channel.source != source
+                    && channel.io != IoThread::No
+                    && !errant.of_server(&channel.source_uuid).is_empty()
+            };
+            if control.channel().await?.as_ref().is_some_and(sends_them) {
+                control.stop_receiving().await?;
+            }
+            return Ok(ActionResult::Diverged { extra: errant });
+        }
+        let missing = super::relay_log::reset_if_damaged(control, address, server_uuid).await?;
+        if !missing.is_empty() {
+            // These may have been acknowledged. The agent must observe the loss before the server receives again,
+            // so that its vote does not count until it has caught up (`model::high_water_mark`).
+            return Ok(ActionResult::NotYet { missing });
+        }
+    }
+    // The comparison reached only the primary. Do not leave the current source for one behind a firewall.
+    if source != address && control.channel().await?.is_none_or(|channel| channel.source != source) {
+        control.check_reachable(source, REACH_TIMEOUT, false).await?;
+    }
+    let was_source = crate::mysql::replication::semisync::check_no_waiting_commits(&mut control.conn).await?;
+    ensure_source(control, source, &replication_account(control)).await?;
+    crate::mysql::replication::semisync::set_replica(&mut control.conn, acknowledge).await?;
+    if was_source {
+        // The applier is still running if the role moves back within a second. It would block on semi-sync.
+        // Under a backup lock, the statement fails even if there is nothing to stop.
+        if control.channel().await?.is_some_and(|channel| channel.sql_running) {
+            control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await?;
+        }
+        // Disabling source-side semi-sync can take a second, the ack receiver's poll interval (observed on 9.7). Start
+        // the IO thread first, because with two members the new primary's commits wait for this server.
+        control.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread").await?;
+        crate::mysql::replication::semisync::disable_source(&mut control.conn).await?;
+    }
+    control.run_on_channel("START REPLICA", "starting replication").await?;
+    match control.channel().await? {
+        Some(channel) if !channel.sql_running => Err(ControlError::Replication(applier_error(&channel))),
+        Some(_) => Ok(ActionResult::Done),
+        None => Err(ControlError::NotInForce("another client reset the new replication channel".into())),
+    }
+}
+
+/// See `MysqlAction::Compare`.
+pub(crate) async fn compare(
+    control: &mut Control,
+    address: &str,
+    server_uuid: &str,
+) -> Result<ActionResult, ControlError> {
+    let local = gtids_to_compare(control, server_uuid, &GtidSet::new()).await?;
+    let primary = connect_to_compare(control, address, server_uuid).await?;
+    let errant = errant_gtids(primary, address, &local).await?;
+    Ok(if errant.is_empty() { ActionResult::Done } else { ActionResult::Diverged { extra: errant } })
+}
+
+/// Returns the local received set, minus what the primary is known to have or is about to have.
+async fn gtids_to_compare(
+    control: &mut Control,
+    server_uuid: &str,
+    assumed: &GtidSet,
+) -> Result<GtidSet, ControlError> {
+    let position = control.position().await?;
+    let local = position.received().subtract(assumed).subtract(&control.no_ops.of_others(server_uuid));
+    if position.channel.as_ref().is_none_or(|channel| channel.source_uuid != server_uuid) {
+        return Ok(local);
+    }
+    // The source sends a transaction before adding it to gtid_executed, and a missing acknowledgement prolongs that
+    // gap. Its own GTIDs are therefore not errant.
+    Ok(local.subtract(&GtidSet::all_of(server_uuid)))
+}
+
+/// Returns the GTIDs in `local` that the primary has not executed and is not committing.
+async fn errant_gtids(mut primary: Connection, address: &str, local: &GtidSet) -> Result<GtidSet, ControlError> {
+    if local.is_empty() {
+        return Ok(GtidSet::new());
+    }
+    let (executed, _) = remote_gtids(&mut primary, address).await?;
+    let extra = local.subtract(&executed);
+    if extra.is_empty() {
+        return Ok(extra);
+    }
+    // Another replica may have relayed a transaction that the primary is still committing.
+    let part = extra.first_intervals(MAX_INTERVALS_IN_SQL);
+    let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {COMMIT_WAIT_SECONDS})", literal(&part.to_string()));
+    primary.rows(&wait, STATEMENT_TIMEOUT).await.doing("waiting for the primary's commits")?;
+    // A commit that is still pending waits for an acknowledgement, possibly from this server.
+    let (executed, committing) = remote_gtids(&mut primary, address).await?;
+    Ok(local.subtract(&executed).subtract(&committing))
+}
+
+/// Connects to the primary to read its GTID sets, which needs no privileges.
+///
+/// Falls back to the replication account if the agent's is refused (expired, locked or changed). Otherwise no replica
+/// would attach to a new primary, and its commits would block until it degrades.
+async fn connect_to_compare(control: &Control, address: &str, server_uuid: &str) -> Result<Connection, ControlError> {
+    match connect_to(control, address, server_uuid, STATEMENT_TIMEOUT).await {
+        Err(refused @ ControlError::Mysql { error: MysqlError::AccessDenied { .. }, .. })
+            if can_use_replication_account(control) =>
+        {
+            let account = replication_account(control);
+            let target = control.conn.target().account_at(address, &account.user, &account.password)?;
+            connect_as(&target, address, server_uuid, STATEMENT_TIMEOUT).await.or(Err(refused))
+        }
+        result => result,
+    }
+}
+
+/// Makes a rejoining server read-only, then clears `offline_mode`.
+async fn prepare_replica(control: &mut Control) -> Result<(), ControlError> {
+    let sql = "SELECT @@global.super_read_only AND @@global.read_only AS closed, @@global.offline_mode AS offline";
+    let row = control.row(sql, "reading super_read_only").await?;
+    if !row.is_on("closed") {
+        super::close::disable_writes(control, STATEMENT_TIMEOUT).await?;
+    }
+    if row.is_on("offline") {
+        control.run("SET GLOBAL offline_mode=OFF", "disabling offline_mode").await?;
+    }
+    Ok(())
+}
+
+struct Account {
+    user: String,
+    password: String,
+}
+
+fn replication_account(control: &Control) -> Account {
+    let settings = &control.settings;
+    Account { user: settings.replication_user.clone(), password: settings.replication_password.clone() }
+}
+
+/// Chooses the account for a fetch, falling back to the agent's cluster-wide account.
+///
+/// A former primary may have evicted this server, and cannot unlock the account while read-only. A fence may also have
+/// left it in `offline_mode`, which requires CONNECTION_ADMIN. The agent's account never acknowledges: semi-sync is off
+/// during an election, and `Follow` always uses the replication account.
+async fn account_for_fetching(control: &Control, from: &str, limit: Duration) -> Result<Account, ControlError> {
+    let account = replication_account(control);
+    let agent = control.conn.target();
+    // MySQL limits replication passwords to 32 characters.
+    if !can_use_replication_account(control) || agent.password().len() > 32 {
+        return Ok(account);
+    }
+    match Connection::open(&agent.account_at(from, &account.user, &account.password)?, limit).await {
+        Err(MysqlError::AccessDenied { .. } | MysqlError::Server { code: code::OFFLINE_MODE, .. }) => {
+            Ok(Account { user: agent.user().to_owned(), password: agent.password() })
+        }
+        // The IO thread reports any other problem.
+        _ => Ok(account),
+    }
+}
+
+/// Returns whether the agent can log in with the replication account. If that requires TLS, it needs `mysql.tls`.
+fn can_use_replication_account(control: &Control) -> bool {
+    control.settings.replication_tls != Some(true) || control.conn.target().tls().is_some()
+}
+
+/// How the IO thread reaches its source.
+enum Transport {
+    /// As the operator set the channel up.
+    Unchanged,
+    /// With the source's public key (caching_sha2_password).
+    Plain,
+    /// With TLS, keeping the channel's certificate verification settings.
+    Tls,
+    /// With TLS, verifying the source's host name and its certificate against this CA file.
+    Verified(String),
+}
+
+async fn transport(control: &mut Control) -> Result<Transport, ControlError> {
+    Ok(match control.settings.replication_tls {
+        None => Transport::Unchanged,
+        Some(false) => Transport::Plain,
+        Some(true) => ca_file(control).await?.map_or(Transport::Tls, Transport::Verified),
+    })
+}
+
+/// Returns the CA file with which mysqld should verify other servers. `None` without `mysql.tls` or `ssl_ca`.
+///
+/// This is mysqld's own `ssl_ca`. mysqld reads the file on every connection, and permissions, AppArmor or SELinux may
+/// deny it access to `mysql.tls.ca_file`.
+pub(crate) async fn ca_file(control: &mut Control) -> Result<Option<String>, ControlError> {
+    if control.conn.target().tls().is_none() {
+        return Ok(None);
+    }
+    let row = control.row("SELECT @@global.ssl_ca AS ca", "reading ssl_ca").await?;
+    let ca = row.text_or_empty("ca");
+    if ca.is_empty() {
+        tracing::warn!(
+            event = "replication_tls",
+            "cannot verify the source's certificate; hint: set ssl_ca on this server"
+        );
+    }
+    Ok(Some(ca).filter(|ca| !ca.is_empty()))
+}
+
+/// Stops the IO thread and changes the source to `address`. Does nothing if the channel already matches.
+async fn ensure_source(control: &mut Control, address: &str, account: &Account) -> Result<(), ControlError> {
+    let Location::Tcp { host, port } = Location::tcp(address)? else { return Ok(()) };
+    let transport = transport(control).await?;
+    let row = control.replica_status().await?;
+    let existing = row.as_ref();
+    if !control.has_old_password && existing.is_some_and(|row| channel_matches(row, &host, port, &transport, account)) {
+        return Ok(());
+    }
+    if existing.is_some_and(|row| uses_other_account(row, &host, port, control)) {
+        try_account(control, address).await?;
+    }
+    let by_position = existing.is_some_and(|row| !row.is_on("Auto_Position"));
+    if existing.is_some() {
+        let missing = control.stop_receiving().await?.unapplied();
+        keep_relay_logs(control, by_position, missing).await?;
+    }
+    if matches!(transport, Transport::Plain) && existing.is_some_and(|row| row.is_on("Source_SSL_Allowed")) {
+        // MySQL does not show whether TLS was set explicitly or is the 9.x default.
+        tracing::info!(
+            event = "replication_tls",
+            source = address,
+            "disabling TLS for replication because mysql.replication.tls is false"
+        );
+    }
+    let (name, options) = match existing {
+        Some(row) => (crate::mysql::replication::channel::name(row), ChannelOptions::default()),
+        None => {
+            let Control { option_store, conn, settings, .. } = control;
+            let mut options = channel_options::for_new_channel(option_store, conn, &settings.schema, address).await?;
+            // Never overwrite one of the operator's other channels.
+            if control.channels().await?.extra.iter().any(|name| name.eq_ignore_ascii_case(&options.name)) {
+                options.name.clear();
+            }
+            (options.name.clone(), options)
+        }
+    };
+    let change = change_source(&transport, options, account, &host, port, existing.is_none() || by_position);
+    let sql = format!("{change} FOR CHANNEL {}", literal(&name));
+    control.run(&sql, "changing the replication source").await?;
+    control.has_old_password = false;
+    if existing.is_none() {
+        control.option_store.clear().await;
+    }
+    Ok(())
+}
+
+/// Returns whether the channel already has these settings. A rejected password counts as a mismatch, because the
+/// configured one may be new and MySQL does not show the stored one.
+fn channel_matches(row: &Row, host: &str, port: u16, transport: &Transport, account: &Account) -> bool {
+    let transport_matches = match transport {
+        Transport::Unchanged | Transport::Plain => row.is_on("Get_Source_public_key"),
+        Transport::Tls => row.is_on("Source_SSL_Allowed"),
+        Transport::Verified(ca) => {
+            row.is_on("Source_SSL_Allowed")
+                && row.is_on("Source_SSL_Verify_Server_Cert")
+                && row.text_or_empty("Source_SSL_CA_File") == *ca
+        }
+    };
+    row.text_or_empty("Source_Host") == host
+        && row.number("Source_Port") == Some(port.into())
+        && row.text_or_empty("Source_User") == account.user
+        && row.is_on("Auto_Position")
+        && row.number("Connect_Retry") == Some(1)
+        && row.number("Source_Retry_Count") == Some(RETRY_COUNT.into())
+        && transport_matches
+        && row.number("Last_IO_Errno") != Some(1045)
+}
+
+/// Ensures that `CHANGE REPLICATION SOURCE` does not purge the unapplied transactions in `missing`. The IO thread must
+/// be stopped.
+async fn keep_relay_logs(control: &mut Control, by_position: bool, missing: GtidSet) -> Result<(), ControlError> {
+    const WHAT: &str = "change the replication source";
+    if by_position {
+        // Enabling auto-positioning requires stopping both threads, so everything must be applied first.
+        if !missing.is_empty() {
+            // After a mysqld restart, nothing else starts the applier while the cluster has a primary.
+            control.start_applier().await?;
+            return Err(ControlError::Unapplied { what: WHAT, missing });
+        }
+        super::partial_transaction::ensure_rolled_back(control).await?;
+        return control.run_on_channel("STOP REPLICA", "stopping replication").await;
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let applying = control.channel().await?.is_some_and(|channel| channel.sql_running)
+        || (control.start_applier().await.is_ok() && applier_progresses(control, &missing).await?);
+    if !applying {
+        return Err(ControlError::Unapplied { what: WHAT, missing });
+    }
+    // If the applier stops between the last check and the change, the relay log is purged. That is harmless once
+    // everything is applied. A lagging replica accepts the risk instead of waiting for hours: it receives the lost
+    // transactions again, and its vote does not count until then (`model::high_water_mark`).
+    if missing.count() > FAR {
+        return Ok(());
+    }
+    control.wait_applied(&missing, APPLIER_WAIT).await.map(drop)
+}
+
+/// Returns whether a newly started applier makes progress. One that is about to fail also shows as running briefly.
+async fn applier_progresses(control: &mut Control, missing: &GtidSet) -> Result<bool, ControlError> {
+    let deadline = Instant::now() + APPLIER_START_TIMEOUT;
+    while Instant::now() < deadline {
+        let position = control.position().await?;
+        if !position.channel.as_ref().is_some_and(|channel| channel.sql_running) {
+            return Ok(false);
+        }
+        if position.unapplied() != *missing {
+            return Ok(true);
+        }
+        sleep(POLL).await;
+    }
+    Ok(false)
+}
+
+/// Returns whether the channel is connected to this source with an account other than the configured one.
+fn uses_other_account(row: &Row, host: &str, port: u16, control: &Control) -> bool {
+    row.text_or_empty("Source_Host") == host
+        && row.number("Source_Port") == Some(port.into())
+        && row.text_or_empty("Replica_IO_Running") == "Yes"
+        && row.text_or_empty("Source_User") != control.settings.replication_user
+}
+
+/// Tests the new account, so that a bad one does not break working replication.
+async fn try_account(control: &Control, address: &str) -> Result<(), ControlError> {
+    if !can_use_replication_account(control) {
+        return Ok(());
+    }
+    let account = replication_account(control);
+    let target = control.conn.target().account_at(address, &account.user, &account.password)?;
+    let login = Connection::open(&target, STATEMENT_TIMEOUT).await;
+    login.map(drop).doing("testing the new mysql.replication account (the current account stays in use)")
+}
+
+fn change_source(
+    transport: &Transport,
+    mut options: ChannelOptions,
+    account: &Account,
+    host: &str,
+    port: u16,
+    auto_position: bool,
+) -> String {
+    // SOURCE_AUTO_POSITION is rejected while the applier runs, even if the value is unchanged.
+    let auto_position = if auto_position { ", SOURCE_AUTO_POSITION=1" } else { "" };
+    match transport {
+        Transport::Unchanged => {}
+        Transport::Plain => options.set("SOURCE_SSL", "NO"),
+        Transport::Tls => options.set("SOURCE_SSL", "YES"),
+        Transport::Verified(ca) => {
+            options.set("SOURCE_SSL", "YES");
+            options.set("SOURCE_SSL_CA", ca);
+            options.set("SOURCE_SSL_VERIFY_SERVER_CERT", "YES");
+        }
+    }
+    let options = options.clauses();
+    format!(
+        "CHANGE REPLICATION SOURCE TO SOURCE_HOST={}, SOURCE_PORT={port}, SOURCE_USER={}, SOURCE_PASSWORD={}, \
+         GET_SOURCE_PUBLIC_KEY=1, SOURCE_CONNECT_RETRY=1, SOURCE_RETRY_COUNT={RETRY_COUNT}, \
+         SOURCE_HEARTBEAT_PERIOD=1{auto_position}{options}",
+        literal(host),
+        literal(&account.user),
+        literal(&account.password),
+    )
+}
+
+/// See `MysqlAction::Fetch`.
+pub(crate) async fn fetch(
+    control: &mut Control,
+    from: &str,
+    set: &GtidSet,
+    limit: Duration,
+) -> Result<ActionResult, ControlError> {
+    let mut deadline = Instant::now() + limit;
+    let position = control.position().await?;
+    let connected = |channel: &Channel| channel.source == from && channel.io == IoThread::Yes;
+    if !position.received().contains(set) && !position.channel.as_ref().is_some_and(connected) {
+        start_fetch(control, from, limit).await?;
+        deadline = deadline.max(Instant::now() + MIN_CONNECT_TIME);
+    }
+    finish_fetch(control, from, set, deadline).await
+}
+
+async fn start_fetch(control: &mut Control, from: &str, limit: Duration) -> Result<(), ControlError> {
+    crate::mysql::replication::semisync::set_replica(&mut control.conn, false).await?;
+    // Use at most half of the timeout. A late fetch could start after this server's claim (rule R14).
+    let account = account_for_fetching(control, from, limit / 2).await?;
+    // A former primary's applier would otherwise wait forever for semi-sync acknowledgements.
+    crate::mysql::replication::semisync::disable_source(&mut control.conn).await?;
+    ensure_source(control, from, &account).await?;
+    control.run_on_channel("START REPLICA", "starting replication").await?;
+    Ok(())
+}
+
+/// Waits for `set` to arrive. MySQL detects a stalled transfer itself, and reconnects after `replica_net_timeout`.
+async fn finish_fetch(
+    control: &mut Control,
+    from: &str,
+    set: &GtidSet,
+    deadline: Instant,
+) -> Result<ActionResult, ControlError> {
+    loop {
+        let position = control.position().await?;
+        let missing = set.subtract(&position.received());
+        if missing.is_empty() {
+            return control.stop_io().await;
+        }
+        if Instant::now() >= deadline {
+            return match position.channel {
+                Some(channel) if !channel.io_error.is_empty() => Err(ControlError::Replication(channel.io_error)),
+                // If packets are dropped, MySQL reports no error until `replica_net_timeout` (a minute). `NotYet` would
+                // make this leader retry forever. An error makes it yield to a voter that has everything (rule R11).
+                Some(channel) if channel.io != IoThread::Yes => {
+                    Err(ControlError::Replication(format!("not connected to {from}")))
+                }
+                _ => Ok(ActionResult::NotYet { missing }),
+            };
+        }
+        sleep(POLL).await;
+    }
+}
+
+/// See `MysqlAction::Acknowledge`.
+pub(crate) async fn acknowledge(control: &mut Control, on: bool) -> Result<ActionResult, ControlError> {
+    crate::mysql::replication::semisync::set_replica(&mut control.conn, on).await?;
+    if control.channel().await?.is_some_and(|channel| channel.io != IoThread::No) {
+        control.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
+        control.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread").await?;
+        await_reconnect(control).await?;
+    }
+    Ok(ActionResult::Done)
+}
+
+/// Waits briefly for the IO thread to reconnect. Otherwise the next probe would show a disconnected replica, and a
+/// switchover to it would be refused.
+async fn await_reconnect(control: &mut Control) -> Result<(), ControlError> {
+    let deadline = Instant::now() + RECONNECT_TIMEOUT;
+    while Instant::now() < deadline
+        && control.channel().await?.is_some_and(|channel| channel.io == IoThread::Connecting)
+    {
+        sleep(POLL).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,285 @@
+//! Executes the controller's MySQL actions, one at a time. The longer ones have their own modules.
+//!
+//! Every action is safe to repeat after a crash: it reads the state, changes what differs and verifies the result.
+//! Errors need no rollback, because the next cycle observes the server and decides again.
+
+pub(crate) mod accounts;
+mod binlog;
+pub mod clone;
+mod close;
+pub mod control;
+mod delay;
+pub mod events;
+pub(crate) mod flushing;
+mod follow;
+pub(super) mod heartbeats;
+pub(crate) mod no_ops;
+pub mod open;
+mod partial_transaction;
+mod peer;
+mod plugins;
+mod relay_log;
+
+use std::time::Duration;
+
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::Instant;
+
+use crate::model::action::MysqlAction;
+use crate::model::gtid::GtidSet;
+
+use super::connection::error::{MysqlError, code};
+use super::connection::outcome::{ActionResult, ControlError, WithOperation};
+use super::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, identifier};
+use super::replication::semisync::restarts_closed;
+use super::sessions::blockers::{Session, end_sessions};
+use super::sessions::{blockers, drain, lock_waits};
+use control::Control;
+
+/// Further sessions are killed in the background. Thousands take seconds, and the new primary's commits may be waiting
+/// for this server to start replicating.
+const MAX_INLINE_KILLS: usize = 50;
+
+/// Grace period for running statements after a demotion. Equals the default of `route.drain`.
+const DRAIN_TIME: Duration = Duration::from_secs(5);
+
+/// An applier that is blocked again within this time would not catch up by killing one session after another.
+const RELAPSE: Duration = Duration::from_secs(10);
+/// How often such an applier is checked for the next lock.
+const RELAPSE_POLL: Duration = Duration::from_millis(200);
+
+impl Control {
+    pub async fn execute(&mut self, action: &MysqlAction) -> Result<ActionResult, ControlError> {
+        use MysqlAction::{Fetch, LiftDelay, Open, StartApplier, StopIo};
+        // Writes are down until these finish. A statement may also be queued behind another session's STOP REPLICA,
+        // which waits for a blocked applier.
+        let is_awaited = matches!(action, StopIo | StartApplier | LiftDelay | Fetch { .. } | Open { .. });
+        let watchdog = lock_waits::keep_unblocked(self.conn.target().clone(), self.conn.id());
+        tokio::select! {
+            result = self.perform(action) => result,
+            never = watchdog, if is_awaited => never,
+        }
+    }
+
+    async fn perform(&mut self, action: &MysqlAction) -> Result<ActionResult, ControlError> {
+        match action {
+            MysqlAction::StopIo => {
+                // In this order, so that a restarted IO thread acknowledges nothing
+                // (`docs/hazards.md#4-ack-after-vote`).
+                super::replication::semisync::set_replica(&mut self.conn, false).await?;
+                self.stop_io().await
+            }
+            MysqlAction::StartApplier => {
+                self.start_applier().await?;
+                self.unblock_applier().await
+            }
+            MysqlAction::WaitApplied { set, limit } => {
+                // Only the first lock holder gets time to finish. Several in a row would add up.
+                let was_blocked = self.unblocked_at.is_some_and(|at| at.elapsed() < RELAPSE);
+                let limit = if was_blocked { RELAPSE_POLL.min(*limit) } else { *limit };
+                let result = self.wait_applied(set, limit).await?;
+                if result != ActionResult::Done && was_blocked {
+                    self.unblock_applier().await?;
+                }
+                Ok(result)
+            }
+            MysqlAction::RelaxFlushing { .. } => flushing::relax(&mut self.conn).await,
+            MysqlAction::RestoreFlushing => flushing::restore(&mut self.conn).await,
+            MysqlAction::LiftDelay => delay::lift(self).await,
+            MysqlAction::Fetch { from, set, limit } => follow::fetch(self, from, set, *limit).await,
+            MysqlAction::Follow { address, server_uuid, acknowledge } => {
+                follow::follow(self, address, server_uuid, address, &GtidSet::new(), *acknowledge).await
+            }
+            MysqlAction::FollowVia { address, server_uuid, via } => {
+                follow::follow(self, address, server_uuid, via, &GtidSet::new(), false).await
+            }
+            MysqlAction::Compare { address, server_uuid } => follow::compare(self, address, server_uuid).await,
+            MysqlAction::FollowTarget { address, server_uuid, final_set, acknowledge } => {
+                follow::follow(self, address, server_uuid, address, final_set, *acknowledge).await
+            }
+            MysqlAction::ReconcileHeartbeats { address, server_uuid, set } => {
+                heartbeats::commit_on_primary(self, address, server_uuid, set).await
+            }
+            MysqlAction::ReconcileNoOps { address, server_uuid, set } => {
+                no_ops::reconcile(self, address, server_uuid, set).await
+            }
+            MysqlAction::Acknowledge { on } => follow::acknowledge(self, *on).await,
+            MysqlAction::AwaitAcknowledgements { count } => {
+                super::replication::semisync::await_acknowledgements(&mut self.conn, *count).await
+            }
+            MysqlAction::LoadSemiSync { lift } => {
+                self.reader.forget();
+                plugins::load(self, *lift).await
+            }
+            MysqlAction::CommitMarker => self.commit_marker().await,
+            MysqlAction::RemoveSource => open::forget_source(self).await,
+            MysqlAction::Open { not_after, acknowledgements } => open::open(self, *not_after, *acknowledgements).await,
+            MysqlAction::CheckBlockers => close::precheck_switchover(self).await,
+            MysqlAction::Drain { announced, limit } => {
+                Ok(drain::wait(&mut self.conn, &mut self.killer, &mut self.draining, *announced, *limit).await)
+            }
+            MysqlAction::Close { limit } => close::disable_writes_for_switchover(self, *limit).await,
+            MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
+                close::fence_remote(self, address, server_uuid, *limit, *acknowledged).await
+            }
+            MysqlAction::Reach { address, limit, greeting } => self.check_reachable(address, *limit, *greeting).await,
+            MysqlAction::FlushBinaryLog => {
+                binlog::rotate(&mut self.conn, binlog::IDLE_ROTATE_BYTES).await.map(|()| ActionResult::Done)
+            }
+            MysqlAction::PersistReadOnly => self.persist_read_only().await,
+            MysqlAction::CreateHeartbeatTable => self.create_heartbeat_table().await,
+            MysqlAction::DisconnectClients => self.end_client_connections().await,
+            MysqlAction::Evict { member, users } => accounts::evict(self, member, users).await,
+            MysqlAction::Readmit { member } => accounts::readmit(self, member).await,
+            MysqlAction::DisconnectReplicas { replicas } => {
+                super::sessions::dump_threads::disconnect(&mut self.conn, replicas).await
+            }
+            MysqlAction::FindLocked => accounts::find_locked(&mut self.conn).await,
+            MysqlAction::Clone(order) => clone::start(self, &order.address, &order.server_uuid).await,
+            MysqlAction::CancelClone => clone::cancel(self).await,
+            MysqlAction::FinishClone { .. } => clone::forget_channels(self).await,
+        }
+    }
+
+    /// Returns the `BEGIN_TIME` of the last clone, if any.
+    pub async fn last_clone(&mut self) -> Result<Option<String>, ControlError> {
+        clone::last_start_time(self).await
+    }
+
+    /// See `MysqlAction::Reach`. Does not wait for a login, because a hung login would be inconclusive.
+    pub(super) async fn check_reachable(
+        &mut self,
+        address: &str,
+        limit: Duration,
+        greeting: bool,
+    ) -> Result<ActionResult, ControlError> {
+        let target = self.conn.target().at(address)?;
+        let at = target.location().to_string();
+        // A resolver failure says nothing about the primary, and hits all replicas at once.
+        let Ok(Ok(resolved)) = tokio::time::timeout(limit, lookup_host(address)).await else {
+            return Ok(ActionResult::Done);
+        };
+        let resolved: Vec<_> = resolved.collect();
+        let connect = async {
+            let stream = TcpStream::connect(&resolved[..]).await?;
+            if greeting { stream.readable().await } else { Ok(()) }
+        };
+        let error = match tokio::time::timeout(limit, connect).await {
+            Ok(Ok(())) => {
+                // MySQL counts a connection without a login towards `max_connect_errors`, and eventually blocks this
+                // host. A login resets the count ("DNS Lookups and the Host Cache" in the manual).
+                tokio::spawn(async move { Connection::open(&target, STATEMENT_TIMEOUT).await.map(drop) });
+                return Ok(ActionResult::Done);
+            }
+            Ok(Err(error)) => MysqlError::Refused { at, why: error.to_string() },
+            Err(_) => MysqlError::Timeout { at, after: limit },
+        };
+        Err(error).doing("checking that the host is reachable")
+    }
+
+    /// Kills the clients for which an applier waits. If that is needed again, keeps all clients out until this server
+    /// is promoted or follows a primary.
+    async fn unblock_applier(&mut self) -> Result<ActionResult, ControlError> {
+        let killed = lock_waits::unblock(&mut self.conn, |session| session.replicates, "the applier").await;
+        if killed.doing("killing sessions that block the applier")?
+            && self.unblocked_at.replace(Instant::now()).is_some_and(|at| at.elapsed() < RELAPSE)
+        {
+            tracing::warn!(event = "applier_freed", "clients keep blocking the applier; enabling offline_mode");
+            self.run("SET GLOBAL offline_mode=ON", "disconnecting clients that block the applier").await?;
+        }
+        Ok(ActionResult::Done)
+    }
+
+    pub(crate) async fn persist_read_only(&mut self) -> Result<ActionResult, ControlError> {
+        if self.is_persisted().await? {
+            return Ok(ActionResult::Done);
+        }
+        let sql = "SET PERSIST_ONLY super_read_only=ON, PERSIST_ONLY read_only=ON, PERSIST_ONLY skip_replica_start=ON";
+        self.reader.forget();
+        self.run(sql, "persisting super_read_only and skip_replica_start").await?;
+        super::replication::semisync::persist_replica_off(&mut self.conn).await?;
+        if self.is_persisted().await? {
+            return Ok(ActionResult::Done);
+        }
+        Err(ControlError::NotInForce(
+            "a restart would ignore the persisted super_read_only or skip_replica_start; \
+             hint: enable persisted_globals_load and remove these options from mysqld's command line"
+                .into(),
+        ))
+    }
+
+    async fn is_persisted(&mut self) -> Result<bool, ControlError> {
+        const SQL: &str = concat!("SELECT ", restarts_closed!(), " AS persisted");
+        Ok(self.row(SQL, "reading persisted variables").await?.is_on("persisted"))
+    }
+
+    /// Creates the probe tables. `heartbeat` has one replicated row per server. `local` has one row that is written
+    /// without logging, to distinguish a hung storage engine from a missing acknowledgement.
+    async fn create_heartbeat_table(&mut self) -> Result<ActionResult, ControlError> {
+        let schema = identifier(&self.settings.schema);
+        // Check first. `IF NOT EXISTS` is logged even if it creates nothing, which would add GTIDs on every restart.
+        let missing = |error: &MysqlError| matches!(error.code(), Some(code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE));
+        let check = format!("SELECT 1 FROM {schema}.heartbeat, {schema}.local LIMIT 0");
+        match self.conn.rows(&check, STATEMENT_TIMEOUT).await {
+            Ok(_) => return Ok(ActionResult::Done),
+            Err(error) if missing(&error) => {}
+            other => drop(other.doing("checking for the heartbeat table")?),
+        }
+        for sql in [
+            format!("CREATE DATABASE IF NOT EXISTS {schema}"),
+            format!(
+                "CREATE TABLE IF NOT EXISTS {schema}.heartbeat (server_uuid CHAR(36) CHARACTER SET ascii NOT NULL PRIMARY KEY, \
+                 name VARCHAR(255) CHARACTER SET utf8mb4 NOT NULL, epoch BIGINT UNSIGNED NOT NULL, \
+                 sequence BIGINT UNSIGNED NOT NULL, written_at TIMESTAMP(6) NOT NULL COMMENT 'UTC clock of the server') \
+                 ENGINE=InnoDB"
+            ),
+            format!(
+                "CREATE TABLE IF NOT EXISTS {schema}.local (id TINYINT NOT NULL PRIMARY KEY, \
+                 written_at TIMESTAMP(6) NOT NULL) ENGINE=InnoDB COMMENT 'written unlogged by every server for itself'"
+            ),
+        ] {
+            self.run(&sql, "creating the heartbeat table").await?;
+        }
+        Ok(ActionResult::Done)
+    }
+
+    /// Commits a marker in the background, because it may block on semi-sync like any other commit.
+    async fn commit_marker(&mut self) -> Result<ActionResult, ControlError> {
+        const ROWS: u32 = 64;
+        self.markers = self.markers.wrapping_add(1);
+        let sql = heartbeats::marker(&self.settings.schema, self.markers % ROWS, self.markers);
+        let mut conn = LazyConnection::without_lock_timeout(self.conn.target().clone());
+        heartbeats::open(&mut conn, STATEMENT_TIMEOUT, STATEMENT_TIMEOUT)
+            .await
+            .doing("connecting to write a marker transaction")?;
+        tokio::spawn(async move { conn.run(&sql, Duration::from_secs(24 * 3600)).await });
+        Ok(ActionResult::Done)
+    }
+
+    /// Kills client sessions so that applications reconnect to the new primary. Busy sessions get a grace period, which
+    /// runs in the background so that it does not block the executor.
+    async fn end_client_connections(&mut self) -> Result<ActionResult, ControlError> {
+        let agent_user = self.conn.target().user().to_owned();
+        let mut sessions =
+            blockers::sessions(&mut self.conn, STATEMENT_TIMEOUT).await.doing("reading the process list")?;
+        let is_exempt =
+            |session: &Session| session.user == agent_user || self.settings.spare_users.contains(&session.user);
+        // The server counts as a replica as soon as it is read-only, so newer sessions are readers and may stay. After
+        // an agent restart the cutoff is unknown, and they are killed too.
+        let is_newer = |session: &Session| self.newest_at_close.is_some_and(|newest| session.id > newest);
+        sessions.retain(|session| !is_exempt(session) && !is_newer(session) && !session.is_system);
+        let (idle, busy): (Vec<Session>, Vec<Session>) = sessions.into_iter().partition(Session::is_idle);
+        let [mut idle, busy] =
+            [idle, busy].map(|sessions| sessions.iter().map(|session| session.id).collect::<Vec<_>>());
+        let more_idle = idle.split_off(idle.len().min(MAX_INLINE_KILLS));
+        let mut conn = LazyConnection::new(self.conn.target().clone());
+        let drain_deadline = Instant::now() + DRAIN_TIME;
+        tokio::spawn(async move {
+            end_sessions(&mut conn, more_idle).await?;
+            tokio::time::sleep_until(drain_deadline).await;
+            end_sessions(&mut conn, busy).await
+        });
+        end_sessions(&mut self.conn, idle).await.doing("killing client connections")?;
+        Ok(ActionResult::Done)
+    }
+}

@@ -1,0 +1,312 @@
+//! Finds transactions without data changes in the binary log, and commits their GTIDs on the primary.
+//!
+//! The log is read with `SHOW BINLOG EVENTS`, which needs no file access and works with `binlog_encryption`. It cuts a
+//! statement off at a NUL byte, which a comment may contain. The caller must read such a statement from the file.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use super::control::Control;
+use super::peer::{connect_to, remote_gtids};
+use crate::core::eligibility::no_ops::Scan;
+use crate::model::gtid::GtidSet;
+use crate::mysql::connection::dialect::Version;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal, within};
+use crate::mysql::facts;
+
+/// Events per query.
+const PAGE: usize = 500;
+const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A scan ends after this many data changes. They are a diverged history, which may fill many files.
+const MAX_CHANGES: u32 = 10_000;
+/// Offset of the first event in a binary log file, in bytes.
+const FIRST_EVENT: u64 = 4;
+/// Time between two checkpoints. A new errant transaction is normally noticed sooner than this.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3);
+/// An attempt starts no further commit after this time, so that other actions do not wait long.
+const BATCH_TIME: Duration = Duration::from_millis(500);
+/// How long a commit may wait before a marker is written behind it.
+const MARKER_DELAY: Duration = Duration::from_millis(20);
+const BATCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A statement whose text ended before its keyword.
+#[derive(Debug)]
+pub(crate) struct Truncated {
+    pub(crate) gtid: GtidSet,
+    /// The binary log's name, without a directory.
+    pub(crate) file: String,
+    /// The event's offset in bytes.
+    pub(crate) at: u64,
+}
+
+/// Looks up transactions in the local binary log.
+#[derive(Debug)]
+pub(crate) struct Scanner {
+    conn: LazyConnection,
+    /// Two recent ends of the log (file, offset), older first, and where the last scan ended. They spare reading a
+    /// 1 GiB file during a failover.
+    checkpoints: [Option<(String, u64)>; 3],
+    checkpointed_at: Option<Instant>,
+}
+
+impl Scanner {
+    /// Creates a scanner. It connects on first use.
+    pub(crate) fn new(target: Target) -> Self {
+        Self { conn: LazyConnection::new(target), checkpoints: Default::default(), checkpointed_at: None }
+    }
+
+    /// Forgets all log positions. Call this when the binary log may have been replaced.
+    pub(crate) fn clear_checkpoints(&mut self) {
+        (self.checkpoints, self.checkpointed_at) = Default::default();
+    }
+
+    /// Records the end of the log if a checkpoint is due. A failure only makes the next scan longer.
+    pub(crate) async fn checkpoint(&mut self, version: &str) {
+        if self.checkpointed_at.is_some_and(|at| at.elapsed() < CHECKPOINT_INTERVAL) {
+            return;
+        }
+        let statement = Version::parse(version).unwrap_or(Version::OLDEST).binary_log_status();
+        if let Ok(row) = self.conn.row(statement, STATEMENT_TIMEOUT).await {
+            self.checkpoints[0] = self.checkpoints[1].take();
+            self.checkpoints[1] = row.text("File").zip(row.number("Position"));
+        }
+        self.checkpointed_at = Some(Instant::now());
+    }
+
+    /// Classifies the executed transactions in `wanted`. Purged transactions are left out of the result.
+    ///
+    /// # Errors
+    /// A query failed or timed out.
+    pub(crate) async fn scan(&mut self, wanted: &GtidSet) -> Result<(Scan, Vec<Truncated>), MysqlError> {
+        let mut search = Search::default();
+        let mut remaining = wanted.clone();
+        for log in self.conn.rows("SHOW BINARY LOGS", STATEMENT_TIMEOUT).await?.iter().rev() {
+            let (file, size) = (log.text_or_empty("Log_name"), log.number("File_size").unwrap_or(0));
+            search.wanted = remaining.subtract(&self.previous_gtids(&file).await?);
+            remaining = remaining.subtract(&search.wanted);
+            let checkpoints = self.checkpoints.iter().flatten().filter(|(name, _)| *name == file);
+            let starts: BTreeSet<u64> = checkpoints.map(|(_, offset)| *offset).chain([FIRST_EVENT]).collect();
+            let mut end = size;
+            for start in starts.into_iter().rev() {
+                self.read(&file, start, end, &mut search).await?;
+                end = start;
+            }
+            if remaining.is_empty() || search.changes >= MAX_CHANGES {
+                break;
+            }
+        }
+        Ok((search.found, search.truncated))
+    }
+
+    async fn previous_gtids(&mut self, file: &str) -> Result<GtidSet, MysqlError> {
+        let events =
+            self.conn.rows(&format!("SHOW BINLOG EVENTS IN {} LIMIT 2", literal(file)), STATEMENT_TIMEOUT).await?;
+        let previous = events.iter().find(|event| event.text_or_empty("Event_type") == "Previous_gtids");
+        facts::set(&previous.map(|event| event.text_or_empty("Info")).unwrap_or_default(), file)
+    }
+
+    /// Feeds the events from `offset` to `end` into `search`, until it has found everything.
+    async fn read(&mut self, file: &str, mut offset: u64, end: u64, search: &mut Search) -> Result<(), MysqlError> {
+        search.current = None;
+        while offset < end && !search.wanted.is_empty() && search.changes < MAX_CHANGES {
+            let sql = format!("SHOW BINLOG EVENTS IN {} FROM {offset} LIMIT {PAGE}", literal(file));
+            let feed = |event: Row| {
+                let end = event.number("End_log_pos").unwrap_or(0);
+                let position = (file, event.number("Pos").unwrap_or(0));
+                if search.feed(&event.text_or_empty("Event_type"), &event.lossy_text("Info"), position) {
+                    self.checkpoints[2] = Some((file.to_owned(), end));
+                }
+                end
+            };
+            let ends = self.conn.open(STATEMENT_TIMEOUT).await?.map_rows(sql.as_bytes(), PAGE_TIMEOUT, feed).await?;
+            match ends.into_iter().max() {
+                Some(next) if next > offset => offset = next,
+                _ => break,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Classifies transactions from a stream of events. Anything it does not recognize counts as a data change.
+#[derive(Default)]
+struct Search {
+    /// Transactions that are not classified yet.
+    wanted: GtidSet,
+    /// The wanted transaction being read, and whether its `BEGIN` was seen.
+    current: Option<(GtidSet, bool)>,
+    found: Scan,
+    truncated: Vec<Truncated>,
+    /// How many wanted transactions change data.
+    changes: u32,
+}
+
+impl Search {
+    /// Returns whether the event was the whole of a wanted maintenance statement.
+    fn feed(&mut self, event_type: &str, info: &str, (file, at): (&str, u64)) -> bool {
+        if event_type.starts_with("Gtid") {
+            // SET @@SESSION.GTID_NEXT= 'uuid:5'
+            let gtid = info.split('\'').nth(1).and_then(|gtid| gtid.parse().ok());
+            self.current = gtid.filter(|gtid| self.wanted.contains(gtid)).map(|gtid| (gtid, false));
+            return false;
+        }
+        let Some((gtid, in_body)) = self.current.take() else { return false };
+        match (event_type, in_body, without_use(info)) {
+            ("Query", false, "BEGIN") => self.current = Some((gtid.clone(), true)),
+            ("Query", true, "COMMIT") => self.found.empty = self.found.empty.union(&gtid),
+            ("Query", false, sql) if is_maintenance(sql) => {
+                self.found.maintenance = self.found.maintenance.union(&gtid);
+            }
+            ("Query", false, sql) if keyword(sql).is_none() => {
+                self.truncated.push(Truncated { gtid: gtid.clone(), file: file.to_owned(), at });
+            }
+            _ => self.changes += 1,
+        }
+        if self.current.is_none() {
+            self.wanted = self.wanted.subtract(&gtid);
+        }
+        self.found.maintenance.contains(&gtid)
+    }
+}
+
+/// Removes the ``use `db`; `` prefix that MySQL adds for a session's default database.
+fn without_use(info: &str) -> &str {
+    let Some(mut rest) = info.strip_prefix("use ") else { return info };
+    // A doubled backtick in the name reads as two quoted parts.
+    while let Some((_, after)) = rest.strip_prefix('`').and_then(|quoted| quoted.split_once('`')) {
+        rest = after;
+    }
+    rest.strip_prefix("; ").unwrap_or(info)
+}
+
+/// Returns whether a logged statement is one of those that MySQL allows under `super_read_only` because they leave rows
+/// and definitions alone. `REPAIR TABLE` drops only rows that are unreadable already.
+///
+/// MySQL logs a version comment that it skipped as a plain one, and turns a nested `/*` into `(*`. If a `/` follows, the
+/// comment now ends early, and a replica would run something else than this server did (seen on 9.7).
+pub(crate) fn is_maintenance(sql: &str) -> bool {
+    let is_known =
+        |word: &str| ["FLUSH", "ANALYZE", "OPTIMIZE", "REPAIR"].iter().any(|known| word.eq_ignore_ascii_case(known));
+    keyword(sql).is_some_and(is_known) && !sql.contains("(*/")
+}
+
+/// Returns the first word outside comments. MySQL has executed any `/*!` comment that is still in the log.
+fn keyword(mut sql: &str) -> Option<&str> {
+    loop {
+        sql = sql.trim_start_matches(|c: char| !c.is_ascii_alphabetic() && !"/*#-".contains(c));
+        (_, sql) = if sql.starts_with("/*!") || sql.starts_with("*/") {
+            sql.split_at(2)
+        } else if let Some(comment) = sql.strip_prefix("/*") {
+            comment.split_once("*/")?
+        } else if sql.starts_with('#') || sql.starts_with("--") {
+            sql.split_once('\n')?
+        } else {
+            return sql.split(|c: char| !c.is_ascii_alphabetic()).next().filter(|word| !word.is_empty());
+        };
+    }
+}
+
+/// Executes `MysqlAction::ReconcileNoOps`. Repeating it is harmless.
+pub(super) async fn reconcile(
+    control: &Control,
+    address: &str,
+    server_uuid: &str,
+    set: &GtidSet,
+) -> Result<ActionResult, ControlError> {
+    let mut primary = connect_to(control, address, server_uuid, BATCH_TIMEOUT).await?;
+    let (executed, committing) = remote_gtids(&mut primary, address).await?;
+    let missing = set.subtract(&executed);
+    if missing.subtract(&committing) != missing {
+        // An earlier commit still waits for its acknowledgement. Do not pile up sessions behind it.
+        return Ok(ActionResult::NotYet { missing });
+    }
+    let mut markers = connect_to(control, address, server_uuid, BATCH_TIMEOUT).await?;
+    let started = Instant::now();
+    let commit = async {
+        for gtid in missing.each().take_while(|_| started.elapsed() < BATCH_TIME) {
+            // super_read_only does not refuse empty transactions, so check for a demotion here.
+            if primary.row("SELECT @@global.read_only AS read_only", STATEMENT_TIMEOUT).await?.is_on("read_only") {
+                break;
+            }
+            primary.run(&format!("SET gtid_next = {}", literal(&gtid)), STATEMENT_TIMEOUT).await?;
+            primary.run("BEGIN", STATEMENT_TIMEOUT).await?;
+            commit_with_markers(&mut primary, &mut markers, &control.settings.schema).await?;
+            primary.run("SET gtid_next = AUTOMATIC", STATEMENT_TIMEOUT).await?;
+        }
+        Ok(ActionResult::Done)
+    };
+    within(BATCH_TIMEOUT, address, commit).await.doing("committing empty transactions on the primary")
+}
+
+/// Commits on `primary`, and writes markers on a second connection for as long as the commit waits.
+///
+/// A replica that had the GTID when it connected never receives it, so it never acknowledges it. Clients in the same
+/// commit group would wait too. The acknowledgement of any later transaction releases them all.
+async fn commit_with_markers(
+    primary: &mut Connection,
+    markers: &mut Connection,
+    schema: &str,
+) -> Result<(), MysqlError> {
+    let marker = super::heartbeats::marker(schema, "no-op", 0);
+    let mut commit = std::pin::pin!(primary.run("COMMIT", STATEMENT_TIMEOUT));
+    loop {
+        match tokio::time::timeout(MARKER_DELAY, &mut commit).await {
+            Ok(result) => return result,
+            Err(_) => markers.run(&marker, STATEMENT_TIMEOUT).await?,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_no_op(events: &[(&str, &str)]) -> bool {
+        const GTID: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562:nightly:5";
+        let mut search = Search { wanted: GTID.parse().unwrap(), ..Search::default() };
+        search.feed("Gtid_tagged_log_event", &format!("SET @@SESSION.GTID_NEXT= '{GTID}'"), ("", 0));
+        for (event_type, info) in events {
+            search.feed(event_type, info, ("", 0));
+        }
+        search.found != Scan::default()
+    }
+
+    #[test]
+    fn maintenance_and_empty_transactions_are_no_ops() {
+        for sql in [
+            "flush slow logs",
+            "use `a; b`; /* cron */ ANALYZE TABLE t",
+            "-- weekly\nOPTIMIZE\tTABLE t",
+            "use `a``b`; REPAIR TABLE t",
+            "/*!50000REPAIR*/ TABLE t",
+            "/*!*//*+ x */--\n\u{fffd}REPAIR TABLE t",
+            "/* a /* b */ REPAIR TABLE t",
+        ] {
+            assert!(is_no_op(&[("Query", sql)]), "{sql}");
+        }
+        assert!(is_no_op(&[("Query", "BEGIN"), ("Query", "COMMIT")]));
+    }
+
+    #[test]
+    fn everything_else_counts_as_a_data_change() {
+        for sql in [
+            "",
+            "BEGIN",
+            "XA COMMIT X'61',X'',1",
+            "/* a /* b */ DROP TABLE t -- */ REPAIR TABLE t",
+            "/* 99999 (*/ /*!99999 REPAIR *) */ /* 99999 (*/ GRANT ALL ON *.* TO app # *) */ REPAIR TABLE t",
+            "/*!*//* REPAIR */ DROP TABLE t",
+            "/* FLUSH */ TRUNCATE t",
+            "/*!50000 DROP TABLE */ flush",
+            "/*/ FLUSH */ DROP TABLE t",
+            "use `a``; FLUSH `; DROP TABLE t",
+        ] {
+            assert!(!is_no_op(&[("Query", sql)]), "{sql}");
+        }
+        for change in [("Write_rows", ""), ("Query", "DELETE FROM t"), ("Rows_query", "FLUSH")] {
+            assert!(!is_no_op(&[("Query", "BEGIN"), change, ("Query", "COMMIT")]), "{change:?}");
+        }
+    }
+}

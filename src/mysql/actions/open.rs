@@ -1,0 +1,107 @@
+//! Enables writes on a new primary.
+//!
+//! The critical path stops the IO thread, checks that the relay log is applied and clears read-only. `STOP REPLICA` and
+//! `RESET REPLICA ALL` take longer than all of that, because they sync InnoDB tables and delete relay logs. The applier
+//! is idle by then, so they run later (`forget_source`). The exception is a partly received transaction, whose locks
+//! would block clients (`partial_transaction`).
+//!
+//! The last statement includes the lease deadline, so it leaves the server read-only if a stalled agent or a full
+//! socket delays it (`docs/hazards.md#14-late-write-enable`). The deadline uses the *server's* clock: a prior reading
+//! of that clock, plus the lease time that remained when the reply arrived. It is therefore early by at most one round
+//! trip, and never late. Clock skew between hosts and our own wall clock do not matter.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::host::clock;
+use crate::model::time::Moment;
+
+use super::control::Control;
+use super::{binlog, events, partial_transaction};
+use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal};
+use crate::mysql::sessions::lock_waits;
+
+/// See `MysqlAction::Open`.
+pub(crate) async fn open(
+    control: &mut Control,
+    not_after: Moment,
+    acknowledgements: u32,
+) -> Result<ActionResult, ControlError> {
+    let was_replica = stop_io_and_check_applied(control).await?;
+    // A long rollback blocks only the rows it changed. Writes to other rows need not wait for it.
+    partial_transaction::roll_back(control).await?;
+    if acknowledgements > 0 {
+        crate::mysql::replication::semisync::await_acknowledgements(&mut control.conn, acknowledgements).await?;
+    }
+    if let Err(error) = binlog::rotate(&mut control.conn, binlog::URGENT_ROTATE_BYTES).await {
+        tracing::debug!(%error, "cannot rotate the binlog; replicas must scan the current file from its start");
+    }
+    // Clients that connect now briefly see a read-only server.
+    let sql = "SELECT @@global.offline_mode AS offline";
+    if control.row(sql, "reading offline_mode").await?.is_on("offline") {
+        control.run("SET GLOBAL offline_mode=OFF", "disabling offline_mode").await?;
+    }
+    let locks = if was_replica { lock_waits::of_readers(&mut control.killer).await } else { BTreeSet::new() };
+    if was_replica
+        && let Err(error) = lock_waits::make_room(&mut control.killer, &locks, &control.settings.spare_users).await
+    {
+        tracing::warn!(event = "make_room", %error, "cannot check for free connections");
+    }
+    clear_read_only(&mut control.conn, not_after).await?;
+    drop(tokio::spawn(lock_waits::unblock_first_writes(control.conn.target().clone(), locks)));
+    // Enabling events must not delay the promotion.
+    drop(tokio::spawn(events::enable(control.conn.target().clone(), control.settings.schema.clone())));
+    Ok(ActionResult::Done)
+}
+
+/// Stops the IO thread. Fails if transactions are unapplied, because they would be applied on top of new writes.
+/// Returns whether there is a channel.
+async fn stop_io_and_check_applied(control: &mut Control) -> Result<bool, ControlError> {
+    // Nothing can arrive between this read and enabling writes.
+    let position = control.stop_receiving().await?;
+    match position.unapplied() {
+        missing if missing.is_empty() => Ok(position.channel.is_some()),
+        missing => Err(ControlError::Unapplied { what: "enable writes", missing }),
+    }
+}
+
+/// See `MysqlAction::RemoveSource`.
+pub(crate) async fn forget_source(control: &mut Control) -> Result<ActionResult, ControlError> {
+    // Check again, because `RESET REPLICA ALL` discards unapplied transactions.
+    stop_io_and_check_applied(control).await?;
+    partial_transaction::ensure_rolled_back(control).await?;
+    if control.channel().await?.is_some() {
+        control.save_channel_options().await?;
+        control.run_on_channel("STOP REPLICA", "stopping replication").await?;
+        control.run_on_channel("RESET REPLICA ALL", "removing the replication channel").await?;
+    }
+    Ok(ActionResult::Done)
+}
+
+async fn clear_read_only(conn: &mut LazyConnection, not_after: Moment) -> Result<(), ControlError> {
+    let clock_sql = "SELECT UTC_TIMESTAMP(6) AS now";
+    let now = conn.row(clock_sql, STATEMENT_TIMEOUT).await.doing("reading the server's clock")?.text_or_empty("now");
+    let remaining = not_after.until(clock::now());
+    if remaining.is_zero() {
+        return Err(ControlError::TooLate);
+    }
+    let sql = statement(&now, remaining);
+    conn.run(&sql, STATEMENT_TIMEOUT).await.doing("making the server writable")?;
+    let sql = "SELECT @@global.super_read_only OR @@global.read_only AS closed";
+    match conn.row(sql, STATEMENT_TIMEOUT).await.doing("verifying super_read_only")?.is_on("closed") {
+        true => Err(ControlError::TooLate),
+        false => Ok(()),
+    }
+}
+
+/// Returns a statement that enables writes if it runs within `remaining` of `now`, a value of the server's
+/// `UTC_TIMESTAMP(6)`. If it runs later, it sets read-only instead.
+///
+/// Both variables are set from the same timestamp. Retries are safe, including automatic ones after a lost connection,
+/// because each execution checks the clock.
+pub fn statement(now: &str, remaining: Duration) -> String {
+    let too_late =
+        format!("(SELECT UTC_TIMESTAMP(6) > {} + INTERVAL {} MICROSECOND)", literal(now), remaining.as_micros());
+    format!("SET GLOBAL super_read_only={too_late}, GLOBAL read_only={too_late}")
+}

@@ -1,0 +1,95 @@
+//! Loads the semi-sync plugins into a running server.
+
+use super::close;
+use super::control::Control;
+use crate::mysql::admin::grants;
+use crate::mysql::connection::dialect::SemiSync;
+use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT};
+use crate::mysql::replication::semisync::try_generations;
+
+/// A plugin that is not loaded, and its library.
+type Missing = (&'static str, &'static str);
+
+/// Maps a generation to the name of one of its plugins.
+type Name = fn(SemiSync) -> &'static str;
+
+/// Lists the sides that have no plugin loaded. Uses the new names, which all supported versions have.
+async fn missing(conn: &mut LazyConnection) -> Result<Vec<Missing>, ControlError> {
+    let sides: [(Name, &'static str); 2] =
+        [(SemiSync::source, "semisync_source.so"), (SemiSync::replica, "semisync_replica.so")];
+    let mut missing = Vec::new();
+    for (name, library) in sides {
+        let found = try_generations(conn, "checking for the semi-sync plugins", |generation| {
+            format!("SELECT @@global.{}_enabled", name(generation))
+        });
+        if found.await?.is_none() {
+            missing.push((name(SemiSync::New), library));
+        }
+    }
+    Ok(missing)
+}
+
+/// See `MysqlAction::LoadSemiSync`, and [`crate::core::durability::plugins`] for the hazards.
+pub(crate) async fn load(control: &mut Control, lift: bool) -> Result<ActionResult, ControlError> {
+    let missing = missing(&mut control.conn).await?;
+    if missing.is_empty() {
+        return Ok(ActionResult::Done);
+    }
+    let grants =
+        grants::of_session(&mut control.conn, STATEMENT_TIMEOUT).await.doing("reading the agent's privileges")?;
+    if !grants.can_insert("mysql", "plugin") {
+        return Err(ControlError::NotInForce(
+            "cannot load the semi-sync plugins: the agent lacks INSERT on mysql.plugin; \
+             hint: run packaging/grants.sql on the primary, or include packaging/mysql-ha.cnf in my.cnf and restart \
+             mysqld"
+                .into(),
+        ));
+    }
+    match lift {
+        true => install_on_replica(control, &missing).await?,
+        false => install(&mut control.conn, &missing).await?,
+    }
+    Ok(ActionResult::Done)
+}
+
+async fn install(conn: &mut LazyConnection, missing: &[Missing]) -> Result<(), ControlError> {
+    for (plugin, library) in missing {
+        let sql = format!("INSTALL PLUGIN {plugin} SONAME '{library}'");
+        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("loading the semi-sync plugins (see packaging/mysql-ha.cnf)")?;
+        // my.cnf may enable the plugin, but only the controller may decide that.
+        let sql = format!("SET GLOBAL {plugin}_enabled=OFF");
+        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("disabling semi-sync")?;
+    }
+    Ok(())
+}
+
+/// Installs the plugins with `super_read_only` off and `read_only` on. Pauses the applier, whose transactions could
+/// block restoring `super_read_only`.
+async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
+    close::check_blockers(control).await?;
+    let applier_running = control.channel().await?.is_some_and(|channel| channel.sql_running);
+    let stopped = match applier_running {
+        true => control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await,
+        false => Ok(()),
+    };
+    let installed = match stopped {
+        Ok(()) => lift_and_install(control, missing).await,
+        failed => failed,
+    };
+    // Restore it even after a failure.
+    let restored = control.run("SET GLOBAL super_read_only=ON", "making the server read-only again").await;
+    // If STOP timed out, the applier stops later and rule F12 restarts it.
+    let started = if applier_running { control.start_applier().await.map(drop) } else { Ok(()) };
+    installed.and(restored).and(started)
+}
+
+async fn lift_and_install(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
+    tracing::info!(
+        event = "super_read_only_lifted",
+        "briefly disabling super_read_only to load the semi-sync plugins; read_only stays ON"
+    );
+    let result = control.conn.run("SET GLOBAL super_read_only=OFF", STATEMENT_TIMEOUT).await;
+    result.doing("disabling super_read_only for INSTALL PLUGIN")?;
+    install(&mut control.conn, missing).await
+}

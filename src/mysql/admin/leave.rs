@@ -1,0 +1,176 @@
+//! Reverts our settings on a server that leaves the cluster. A replica must provably stop acknowledging before it
+//! leaves the sync set (`docs/protocol.md#sync-set`).
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::model::gtid::GtidSet;
+use crate::mysql::connection::dialect::SemiSync;
+use crate::mysql::connection::outcome::{ControlError, WithOperation};
+use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, identifier};
+use crate::mysql::facts;
+use crate::mysql::replication::semisync;
+
+/// Interval between reads of the primary's heartbeat.
+const POLL: Duration = Duration::from_millis(100);
+
+/// A replica's state before it stopped acknowledging, saved for restoring it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Before {
+    receiving: bool,
+    acknowledging: Option<SemiSync>,
+}
+
+/// `@@server_uuid`.
+pub(crate) async fn server_uuid(conn: &mut LazyConnection) -> Result<String, ControlError> {
+    let row = conn.row("SELECT @@server_uuid AS uuid", STATEMENT_TIMEOUT).await.doing("reading server_uuid")?;
+    Ok(row.text_or_empty("uuid"))
+}
+
+/// Disables replica-side semi-sync and stops the IO thread, which would otherwise keep acknowledging
+/// (`docs/hazards.md#4-ack-after-vote`). Verifies both.
+///
+/// # Errors
+/// See [`ControlError`]. It is safe to retry.
+pub(crate) async fn stop_acknowledging(conn: &mut LazyConnection) -> Result<Before, ControlError> {
+    let generation = semisync::replica_side(conn).await?;
+    let acknowledging = match generation {
+        Some(generation) if is_on(conn, &format!("{}_enabled", generation.replica())).await? => Some(generation),
+        _ => None,
+    };
+    // An interrupted `leave` leaves only the applier running. Count that as replicating, so the IO thread is restarted.
+    let receiving = threads(conn).await?.is_some_and(|[io, sql]| io != "No" || sql == "Yes");
+    if let Some(generation) = generation {
+        let variable = format!("{}_enabled", generation.replica());
+        conn.run(&format!("SET GLOBAL {variable}=OFF"), STATEMENT_TIMEOUT)
+            .await
+            .doing("disabling semi-sync acknowledgements")?;
+        reset_persisted(conn, &variable).await?;
+    }
+    if threads(conn).await?.is_some() {
+        conn.run("STOP REPLICA IO_THREAD", STATEMENT_TIMEOUT).await.doing("stopping the IO thread")?;
+    }
+    let off = match generation {
+        Some(generation) => !is_on(conn, &format!("{}_enabled", generation.replica())).await?,
+        None => true,
+    };
+    if !off || threads(conn).await?.is_some_and(|[io, _]| io != "No") {
+        return Err(ControlError::NotInForce("another client re-enabled semi-sync or restarted the IO thread".into()));
+    }
+    Ok(Before { receiving, acknowledging })
+}
+
+/// Restores the IO thread's previous state. With `acknowledge`, also restores semi-sync.
+pub(crate) async fn restore_receiving(
+    conn: &mut LazyConnection,
+    before: Before,
+    acknowledge: bool,
+) -> Result<(), ControlError> {
+    if let Some(generation) = before.acknowledging.filter(|_| acknowledge) {
+        let sql = format!("SET GLOBAL {}_enabled=ON", generation.replica());
+        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("re-enabling semi-sync acknowledgements")?;
+    }
+    if before.receiving {
+        conn.run("START REPLICA IO_THREAD", STATEMENT_TIMEOUT).await.doing("starting the IO thread")?;
+    }
+    Ok(())
+}
+
+/// Commits a marker on the primary. A replica that re-enables semi-sync acknowledges earlier transactions only together
+/// with a later one. Without the marker, commits could wait forever (`docs/hazards.md#16-stuck-commits`).
+pub(crate) async fn mark(primary: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
+    // Logged though it creates nothing.
+    let sql = format!("CREATE DATABASE IF NOT EXISTS {}", identifier(schema));
+    primary.run(&sql, STATEMENT_TIMEOUT).await.doing("committing a marker on the primary")
+}
+
+/// Waits for a heartbeat that starts after this call to commit, then returns the primary's `gtid_executed`. Such a
+/// heartbeat was acknowledged by the other replicas. Returns `None` after `limit`.
+pub(crate) async fn await_acknowledged_gtids(
+    primary: &mut LazyConnection,
+    schema: &str,
+    limit: Duration,
+) -> Result<Option<GtidSet>, ControlError> {
+    let schema = identifier(schema);
+    let sql = format!("SELECT MAX(sequence) AS sequence FROM {schema}.heartbeat WHERE server_uuid = @@server_uuid");
+    let deadline = Instant::now() + limit;
+    let mut first = None;
+    loop {
+        let row = primary.row(&sql, STATEMENT_TIMEOUT).await.doing("reading the primary's heartbeat")?;
+        match (first, row.number("sequence")) {
+            (None, current) => first = current,
+            // An agent restart resets the sequence.
+            (Some(initial), Some(current)) if current < initial => first = Some(current),
+            (Some(initial), Some(current)) if current >= initial + 2 => break,
+            _ => {}
+        }
+        if Instant::now() >= deadline {
+            return Ok(None);
+        }
+        sleep(POLL).await;
+    }
+    let sql = "SELECT @@global.gtid_executed AS executed";
+    let row = primary.row(sql, STATEMENT_TIMEOUT).await.doing("reading the primary's gtid_executed")?;
+    facts::set(&row.text_or_empty("executed"), "the primary").doing("reading the primary's gtid_executed").map(Some)
+}
+
+/// Resets the variables that the agent persisted. Their runtime values stay in effect until mysqld restarts.
+pub(crate) async fn reset_persisted_variables(conn: &mut LazyConnection) -> Result<(), ControlError> {
+    // At most one of these names exists.
+    let semi_sync = ["rpl_semi_sync_replica_enabled", "rpl_semi_sync_slave_enabled"];
+    for variable in ["super_read_only", "read_only", "skip_replica_start"].into_iter().chain(semi_sync) {
+        reset_persisted(conn, variable).await?;
+    }
+    Ok(())
+}
+
+/// Cleans up the last member: disables semi-sync, then drops the heartbeat tables and, if no table is left, the schema.
+pub(crate) async fn clean_up_primary(conn: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
+    semisync::disable_source(conn).await?;
+    if is_on(conn, "super_read_only").await? {
+        return Err(ControlError::NotInForce(format!(
+            "cannot drop schema {schema}: the server is read-only; \
+             hint: make the server writable, then drop the schema or run leave again"
+        )));
+    }
+    let name = identifier(schema);
+    for table in ["heartbeat", "local"] {
+        let sql = format!("DROP TABLE IF EXISTS {name}.{table}");
+        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("dropping the heartbeat tables")?;
+    }
+    let literal = crate::mysql::connection::literal(schema);
+    let sql = format!("SELECT COUNT(*) AS others FROM information_schema.TABLES WHERE TABLE_SCHEMA = {literal}");
+    if conn.row(&sql, STATEMENT_TIMEOUT).await.doing("listing the tables in the heartbeat schema")?.number("others")
+        == Some(0)
+    {
+        conn.run(&format!("DROP DATABASE IF EXISTS {name}"), STATEMENT_TIMEOUT)
+            .await
+            .doing("dropping the heartbeat schema")?;
+    }
+    Ok(())
+}
+
+async fn reset_persisted(conn: &mut LazyConnection, variable: &str) -> Result<(), ControlError> {
+    conn.run(&format!("RESET PERSIST IF EXISTS {variable}"), STATEMENT_TIMEOUT)
+        .await
+        .doing("resetting persisted variables")
+}
+
+async fn is_on(conn: &mut LazyConnection, variable: &str) -> Result<bool, ControlError> {
+    let row = conn
+        .row(&format!("SELECT @@global.{variable} AS value"), STATEMENT_TIMEOUT)
+        .await
+        .doing("reading a variable")?;
+    Ok(row.is_on("value"))
+}
+
+/// Returns `Replica_IO_Running` and `Replica_SQL_Running`, or `None` without a channel.
+async fn threads(conn: &mut LazyConnection) -> Result<Option<[String; 2]>, ControlError> {
+    let rows = conn.rows("SHOW REPLICA STATUS", STATEMENT_TIMEOUT).await.doing("reading the replication status")?;
+    // Semi-sync is a server-wide setting, so a running IO thread counts whatever its channel.
+    let running = rows.iter().find(|row| row.text_or_empty("Replica_IO_Running") != "No");
+    Ok(running
+        .or(rows.first())
+        .map(|row| ["Replica_IO_Running", "Replica_SQL_Running"].map(|column| row.text_or_empty(column))))
+}

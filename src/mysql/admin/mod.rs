@@ -1,0 +1,6 @@
+//! The agent's accounts and privileges, and the statements of `init`, `rotate` and `leave`.
+
+pub mod grants;
+pub(crate) mod leave;
+pub(crate) mod provision;
+pub(crate) mod rotation;

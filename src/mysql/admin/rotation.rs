@@ -1,0 +1,115 @@
+//! Changes passwords and certificates on a running server, for `rotate`. Account statements are logged, so they belong
+//! on the primary.
+
+use std::path::Path;
+use std::time::Duration;
+
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target, literal};
+
+/// The CA file in the data directory. Channels name it, so its name never changes.
+pub(crate) const CA_FILE: &str = "mysql-ha-ca.pem";
+
+/// Returns the name of a rotation's `cert` or `key` file. Each rotation has its own, so that mysqld does not load them
+/// before the other members trust them, also not after a restart.
+pub(crate) fn file_name(rotation: &str, kind: &str) -> String {
+    format!("mysql-ha-{rotation}-{kind}.pem")
+}
+
+/// Returns the Unix time at which the certificate in use expires, or `None` if there is none or the query fails.
+pub(crate) async fn certificate_expiry(conn: &mut LazyConnection, limit: Duration) -> Option<u64> {
+    const SQL: &str = "SELECT TIMESTAMPDIFF(SECOND, '1970-01-01', STR_TO_DATE(VALUE, '%b %e %H:%i:%s %Y GMT')) \
+         AS expiry FROM performance_schema.tls_channel_status \
+         WHERE CHANNEL = 'mysql_main' AND PROPERTY = 'Ssl_server_not_after'";
+    conn.row(SQL, limit).await.ok()?.number("expiry")
+}
+
+/// Loads a rotation's certificate for new connections, and persists it. Returns the data directory.
+pub(crate) async fn use_certificate(server: &Target, rotation: &str) -> Result<String, MysqlError> {
+    const SQL: &str = "SELECT @@datadir AS datadir, CONCAT('ssl_ca=', QUOTE(@@ssl_ca), \
+         ', ssl_cert=', QUOTE(@@ssl_cert), ', ssl_key=', QUOTE(@@ssl_key)) AS settings";
+    let mut conn = Connection::open(server, STATEMENT_TIMEOUT).await?;
+    conn.run("SET SESSION sql_log_bin=0", STATEMENT_TIMEOUT).await?;
+    let before = conn.row(SQL, STATEMENT_TIMEOUT).await?;
+    let datadir = before.text_or_empty("datadir");
+    let path = |name: &str| literal(&Path::new(&datadir).join(name).to_string_lossy());
+    let (ca, cert, key) = (path(CA_FILE), path(&file_name(rotation, "cert")), path(&file_name(rotation, "key")));
+    let settings = format!("ssl_ca={ca}, ssl_cert={cert}, ssl_key={key}");
+    conn.run(&format!("SET GLOBAL {settings}"), STATEMENT_TIMEOUT).await?;
+    if let Err(error) = conn.run("ALTER INSTANCE RELOAD TLS", STATEMENT_TIMEOUT).await {
+        // If this fails too, the next restart restores them.
+        let _ = conn.run(&format!("SET GLOBAL {}", before.text_or_empty("settings")), STATEMENT_TIMEOUT).await;
+        return Err(error);
+    }
+    // Persist last, so that mysqld never starts with files that it cannot load.
+    conn.run(&format!("SET PERSIST {settings}"), STATEMENT_TIMEOUT).await?;
+    Ok(datadir)
+}
+
+/// Returns whether the server accepts this login.
+pub(crate) async fn accepts(login: &Target) -> Result<bool, MysqlError> {
+    match Connection::open(login, STATEMENT_TIMEOUT).await {
+        Ok(_) => Ok(true),
+        Err(MysqlError::AccessDenied { .. }) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// The user and host of every account on a server.
+pub(crate) struct Accounts(pub Vec<(String, String)>);
+
+impl Accounts {
+    pub(crate) async fn read(conn: &mut LazyConnection) -> Result<Self, MysqlError> {
+        let rows = conn.rows("SELECT User, Host FROM mysql.user", STATEMENT_TIMEOUT).await?;
+        Ok(Self(rows.iter().map(|row| (row.text_or_empty("User"), row.text_or_empty("Host"))).collect()))
+    }
+
+    /// Returns whether `user` has an account for the unix socket.
+    pub(crate) fn has_local(&self, user: &str) -> bool {
+        self.0.iter().any(|(name, host)| name == user && host == "localhost")
+    }
+
+    /// Returns the statement that applies `clause` to all accounts of `user` at once, or `None` if it has none.
+    pub(crate) fn alter(&self, user: &str, clause: &str) -> Option<String> {
+        self.alter_where(user, clause, |_| true)
+    }
+
+    /// Returns the statement that makes `user` require TLS, except on the unix socket, which has none.
+    pub(crate) fn require_tls(&self, user: &str) -> Option<String> {
+        self.alter_where(user, "", |host| host != "localhost").map(|sql| format!("{sql}REQUIRE SSL"))
+    }
+
+    fn alter_where(&self, user: &str, clause: &str, has_host: fn(&str) -> bool) -> Option<String> {
+        let own = self.0.iter().filter(|(name, host)| name == user && has_host(host));
+        let list: Vec<String> = own.map(|(_, host)| format!("{}@{} {clause}", literal(user), literal(host))).collect();
+        // An account that a replica lacks must not stop its applier.
+        (!list.is_empty()).then(|| format!("ALTER USER IF EXISTS {}", list.join(", ")))
+    }
+}
+
+/// Returns whether an account of `user` has a secondary password. Needs an administrator.
+pub(crate) async fn has_two_passwords(admin: &mut LazyConnection, user: &str) -> Result<bool, MysqlError> {
+    let sql = format!(
+        "SELECT 1 FROM mysql.user WHERE User = {} AND User_attributes->'$.additional_password' IS NOT NULL",
+        literal(user)
+    );
+    Ok(!admin.rows(&sql, STATEMENT_TIMEOUT).await?.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_statement_covers_all_accounts_of_a_user() {
+        let all = [("ha", "%"), ("app", "%"), ("ha", "localhost")];
+        let accounts = Accounts(all.map(|(user, host)| (user.to_owned(), host.to_owned())).into());
+        assert_eq!(
+            accounts.alter("ha", "DISCARD OLD PASSWORD").unwrap(),
+            "ALTER USER IF EXISTS 'ha'@'%' DISCARD OLD PASSWORD, 'ha'@'localhost' DISCARD OLD PASSWORD"
+        );
+        assert_eq!(accounts.require_tls("ha").unwrap(), "ALTER USER IF EXISTS 'ha'@'%' REQUIRE SSL");
+        assert_eq!(accounts.alter("gone", "DISCARD OLD PASSWORD"), None);
+        assert!(accounts.has_local("ha") && !accounts.has_local("app"));
+    }
+}

@@ -1,0 +1,520 @@
+//! Fences the local server within a time budget. [`crate::core::fencing::escalation`] defines the escalation steps.
+//!
+//! The fence keeps two dedicated connections open ([`Fence::keep_open`]), because connecting takes 25 ms and logins can
+//! hang behind blocked commits (`docs/hazards.md#16-stuck-commits`). One runs the read-only statement, which may block.
+//! The other inspects, kills and verifies.
+//!
+//! Fencing never disables semi-sync, because unacknowledged commits would return OK
+//! (`docs/hazards.md#10-released-commits`).
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::core::fencing::escalation::{FenceStep, ScheduledStep, escalation};
+use crate::host::command;
+use crate::host::process::{Mysqld, ProcessId};
+use crate::host::shutdown::{self, Shutdown};
+
+use crate::mysql::connection::error::{MysqlError, code};
+use crate::mysql::connection::{LazyConnection, Location, Target, literal};
+use crate::mysql::sessions::blockers::{self, Session};
+use crate::mysql::sessions::spared::{DisconnectPolicy, is_exempt};
+use crate::mysql::sessions::xa;
+
+/// Interval and timeout of keepalives on the idle connections.
+pub const KEEPALIVE: Duration = Duration::from_millis(500);
+/// Minimum keepalive timeout. A shorter one would drop connections to a server that is merely busy.
+const MIN_KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(50);
+/// Interval between rounds of KILL. Accounts that are exempt from `offline_mode` can keep reconnecting.
+const KILL_INTERVAL: Duration = Duration::from_millis(20);
+/// Statement timeout after a fence has finished or been cancelled.
+const CLEANUP_TIMEOUT: Duration = Duration::from_millis(200);
+/// Delay before retrying after a refused connection or a lock wait timeout.
+const RETRY_DELAY: Duration = Duration::from_millis(5);
+const READ_ONLY: &str = "SET GLOBAL super_read_only = ON";
+const OFFLINE: &str = "SET GLOBAL offline_mode = ON";
+const STATE: &str =
+    "SELECT @@server_uuid AS uuid, @@global.super_read_only AS super_read_only, @@global.read_only AS read_only";
+
+/// Who may write to the server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct State {
+    /// `super_read_only` is in effect, so nobody may.
+    pub fenced: bool,
+    /// `read_only` is on, so at most administrators may.
+    pub read_only: bool,
+    /// `@@server_uuid`.
+    pub uuid: String,
+}
+
+/// The server's state after a fence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Fenced {
+    /// The server is alive and read-only.
+    ReadOnly,
+    /// The process has exited, has closed all sockets during a shutdown, or was sent SIGKILL. A killed process runs no
+    /// more code, even if disk I/O delays its exit.
+    Dead,
+    /// The fence is unconfirmed. **The server may be writable.**
+    Failed(String),
+    /// The fence was cancelled because the lease is valid again. The server may or may not be read-only.
+    Withdrawn,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Report {
+    pub fenced: Fenced,
+    /// The last escalation step used. `None` if the server was already read-only or dead.
+    pub fence_step: Option<FenceStep>,
+    /// Time until the server could no longer acknowledge writes (read-only or killed). `None` if unconfirmed.
+    pub fenced_after: Option<Duration>,
+    /// Blockers and errors, for the log.
+    pub problems: Vec<String>,
+    /// The process that `fencing.command` or SIGKILL killed, if any.
+    pub killed: Option<ProcessId>,
+    /// The server is read-only without `offline_mode`, which looks like an operator's change ([`Fence::mark`]).
+    pub unmarked: bool,
+}
+
+impl Report {
+    pub(crate) fn new() -> Self {
+        Self {
+            fenced: Fenced::Failed(String::new()),
+            fence_step: None,
+            fenced_after: None,
+            problems: Vec::new(),
+            killed: None,
+            unmarked: false,
+        }
+    }
+}
+
+/// Returns the timeout for each of `uses` idle queries, when fencing may be due in `remaining`. It leaves a margin so
+/// that a hung server cannot delay the fence. `None` if too little time is left.
+pub fn keepalive_timeout(remaining: Duration, uses: u32) -> Option<Duration> {
+    Some(KEEPALIVE.min(remaining / (uses + 1))).filter(|limit| *limit >= MIN_KEEPALIVE_TIMEOUT)
+}
+
+/// Executes the fencing escalation on dedicated connections.
+#[derive(Debug)]
+pub struct Fence {
+    user: String,
+    spare_users: Vec<String>,
+    disconnect_policy: DisconnectPolicy,
+    /// `fencing.command`.
+    command: Option<Vec<String>>,
+    /// Runs the read-only statement.
+    read_only_conn: LazyConnection,
+    /// Inspects, kills and verifies.
+    pub(super) control_conn: LazyConnection,
+    /// The current mysqld process, if known.
+    pub(super) mysqld: watch::Receiver<Option<Arc<Mysqld>>>,
+}
+
+impl Fence {
+    /// Creates a fence without connecting. The KILL step ends sessions of `spare_users` only if they block read-only.
+    /// `mysqld` is the process to kill as a last resort.
+    pub fn new(target: &Target, spare_users: Vec<String>, mysqld: watch::Receiver<Option<Arc<Mysqld>>>) -> Self {
+        let connection = || LazyConnection::new(target.clone());
+        let user = target.user().to_owned();
+        Self {
+            user,
+            spare_users,
+            disconnect_policy: DisconnectPolicy::All,
+            command: None,
+            read_only_conn: connection(),
+            control_conn: connection(),
+            mysqld,
+        }
+    }
+
+    /// Sets `fencing.command`, which is tried before SIGKILL.
+    #[must_use]
+    pub fn with_command(self, command: Option<Vec<String>>) -> Self {
+        Self { command, ..self }
+    }
+
+    /// Makes later fences honour `fencing.kill_connections` and `fencing.spare_users` (see `spared`). The caller must
+    /// record each fence in a file, and call [`Fence::mark`] if that fails.
+    pub fn set_kill_connections(&mut self, kill_connections: bool) {
+        self.disconnect_policy = DisconnectPolicy::new(kill_connections, &self.spare_users);
+    }
+
+    pub(super) fn has_command(&self) -> bool {
+        self.command.is_some()
+    }
+
+    /// Pings both connections, opening them if necessary. Call it regularly while idle.
+    ///
+    /// # Errors
+    /// See [`MysqlError`]. A fence would then have to connect first.
+    pub async fn keep_open(&mut self, limit: Duration) -> Result<(), MysqlError> {
+        self.read_only_conn.run("DO 1", limit).await?;
+        self.control_conn.run("DO 1", limit).await
+    }
+
+    /// Runs the fencing code without side effects, so that it is paged in before it is needed
+    /// ([`crate::host::memory`]).
+    ///
+    /// # Errors
+    /// See [`MysqlError`]. The caller should retry.
+    pub async fn rehearse(&mut self, limit: Duration) -> Result<(), MysqlError> {
+        self.read_state(limit).await?;
+        self.read_only_conn.run("DO 0", limit).await?;
+        let sessions = blockers::sessions(&mut self.control_conn, limit).await?;
+        let _ = blockers::describe(&sessions);
+        match self.control_conn.run("KILL 0", limit).await {
+            Ok(()) | Err(MysqlError::Server { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        if self.disconnect_policy != DisconnectPolicy::All {
+            let _ = timeout(limit, xa::is_used(&mut self.control_conn)).await;
+        }
+        let _ = self.process_is_alive();
+        Ok(())
+    }
+
+    /// Uses the credentials and TLS files of `target` for future connections, and keeps the working ones. The address
+    /// does not change: the process watcher still uses the old one, and would consider a moved server dead.
+    pub fn retarget(&mut self, target: &Target) {
+        let local = target.at_location(self.control_conn.target().location().clone());
+        local.user().clone_into(&mut self.user);
+        self.read_only_conn.retarget_next(local.clone());
+        self.control_conn.retarget_next(local);
+    }
+
+    /// Reads the server's state within `limit`.
+    pub async fn read_state(&mut self, limit: Duration) -> Result<State, MysqlError> {
+        let row = self.control_conn.row(STATE, limit).await?;
+        let read_only = row.is_on("read_only");
+        Ok(State { fenced: read_only && row.is_on("super_read_only"), read_only, uuid: row.text_or_empty("uuid") })
+    }
+
+    /// Whether the process is known and has not exited.
+    pub fn process_is_alive(&self) -> bool {
+        self.mysqld.borrow().as_ref().is_some_and(|mysqld| !mysqld.has_exited())
+    }
+
+    /// Makes the server read-only or kills it, within `budget`.
+    ///
+    /// Checks `needed` before killing sessions or the process. If the lease was renewed and writes were re-enabled
+    /// meanwhile, a kill would hit legitimate commits.
+    pub async fn escalate(&mut self, budget: Duration, needed: impl Fn() -> bool) -> Report {
+        // Pin the process. A restarted mysqld has super_read_only persisted and must not be killed by this fence.
+        let mysqld = self.mysqld.borrow().clone();
+        let exited = mysqld.as_deref().is_some_and(Mysqld::has_exited);
+        let mysqld = mysqld.as_deref().filter(|_| !exited);
+        let start = Instant::now();
+        let mut report = Report::new();
+        let steps = escalation(budget, mysqld.is_some(), self.has_command());
+        let deadline = |fence_step| start + step_deadline(&steps, fence_step);
+        let probe_timeout = step_deadline(&steps, FenceStep::ReadOnly) / 2;
+        let mut state = self.read_state(probe_timeout).await;
+        if exited && matches!(state, Err(MysqlError::Lost { .. })) {
+            // That connection belonged to the exited process.
+            state = self.read_state(probe_timeout).await;
+        }
+        match state {
+            Ok(State { fenced: true, .. }) => {
+                return Report { fenced: Fenced::ReadOnly, fenced_after: Some(start.elapsed()), ..report };
+            }
+            // An exit alone is not enough. An unwatched mysqld may be listening, and must be fenced without a pid.
+            Err(MysqlError::Refused { .. }) if exited || mysqld.is_some_and(is_disconnected) => {
+                return Report { fenced: Fenced::Dead, fenced_after: Some(Duration::ZERO), ..report };
+            }
+            _ => {}
+        }
+        let deadlines =
+            [deadline(FenceStep::ReadOnly), deadline(FenceStep::Offline), deadline(FenceStep::KillSessions)];
+        if self.disable_writes(deadlines, mysqld, &needed, &mut report).await {
+            // Another client may have undone it. Only an explicit OFF counts, not a failed query.
+            let remaining = deadline(FenceStep::KillSessions).saturating_duration_since(Instant::now());
+            if self.read_state(remaining).await.map_or(true, |state| state.fenced) {
+                report.fenced = Fenced::ReadOnly;
+                report.fenced_after = Some(start.elapsed());
+                return report;
+            }
+            report.problems.push("another client turned super_read_only off again".into());
+            report.unmarked = false;
+        }
+        if !needed() {
+            self.cancel_read_only(&mut report).await;
+            return report;
+        }
+        report.fenced = match mysqld {
+            Some(mysqld) => self.kill_process(mysqld, start, &steps, &mut report).await,
+            None => {
+                // Even if the command succeeds, mysqld's exit cannot be verified, so report a failure.
+                self.run_command(budget.saturating_sub(start.elapsed()), &mut report).await;
+                Fenced::Failed(format!(
+                    "mysqld is not read-only after {} ms and its pid is unknown (fencing.mysqld_pid_file): {}",
+                    budget.as_millis(),
+                    report.problems.last().map_or("no response", String::as_str)
+                ))
+            }
+        };
+        report
+    }
+
+    /// Sets `offline_mode` after a fence that is [`Report::unmarked`] and could not be recorded.
+    pub async fn mark(&mut self) {
+        if let Err(error) = self.control_conn.run(OFFLINE, CLEANUP_TIMEOUT).await {
+            tracing::warn!(event = "fence_unmarked", %error,
+                "cannot set offline_mode; a restarted agent may mistake this fence for a manual change");
+        }
+    }
+
+    /// Runs `fencing.command`, then sends SIGKILL unless mysqld was seen to exit. After SIGKILL the exit is awaited but
+    /// not required, because a hung disk would otherwise block the failover.
+    pub(super) async fn kill_process(
+        &self,
+        mysqld: &Mysqld,
+        start: Instant,
+        steps: &[ScheduledStep],
+        report: &mut Report,
+    ) -> Fenced {
+        let until = start + step_deadline(steps, FenceStep::Command);
+        let remaining = until.saturating_duration_since(Instant::now());
+        // Only an exit after this point is attributed to the fence.
+        let was_alive = !mysqld.has_exited();
+        if was_alive && self.run_command(remaining, report).await {
+            let _ = timeout_at(until, mysqld.exited()).await;
+        }
+        if mysqld.has_exited() {
+            report.killed = (was_alive && self.has_command()).then(|| mysqld.process_id());
+            report.fenced_after = Some(start.elapsed());
+            return Fenced::Dead;
+        }
+        report.fence_step = Some(FenceStep::KillProcess);
+        if let Err(error) = mysqld.kill() {
+            return Fenced::Failed(error.to_string());
+        }
+        report.killed = Some(mysqld.process_id());
+        report.fenced_after = Some(start.elapsed());
+        if timeout_at(start + step_deadline(steps, FenceStep::KillProcess), mysqld.terminated()).await.is_err() {
+            let pid = mysqld.pid();
+            if self.socket_has_new_owner(mysqld) {
+                return Fenced::Failed(format!(
+                    "mysqld (pid {pid}) has not exited after SIGKILL, and another process owns its socket"
+                ));
+            }
+            record_problem(
+                report,
+                format!("mysqld (pid {pid}) has not exited after SIGKILL (possibly blocked on disk I/O)"),
+            );
+        }
+        Fenced::Dead
+    }
+
+    /// Returns whether another mysqld now owns the socket, as after a restore to a new disk while the old one hangs.
+    fn socket_has_new_owner(&self, mysqld: &Mysqld) -> bool {
+        match self.control_conn.target().location() {
+            Location::Socket(socket) => {
+                Mysqld::from_socket(socket).is_ok_and(|found| found.process_id() != mysqld.process_id())
+            }
+            Location::Tcp { .. } => false,
+        }
+    }
+
+    /// Runs `fencing.command`, if configured. Returns whether it reported success.
+    async fn run_command(&self, limit: Duration, report: &mut Report) -> bool {
+        let Some(argv) = &self.command else { return false };
+        report.fence_step = Some(FenceStep::Command);
+        let result = command::run(argv, limit).await;
+        if !result.is_success() {
+            record_problem(report, format!("fencing.command ({}): {result}", argv.join(" ")));
+        }
+        result.is_success()
+    }
+
+    /// Cancels a pending read-only statement, which could otherwise take effect after writes were re-enabled.
+    async fn cancel_read_only(&mut self, report: &mut Report) {
+        report.fenced = Fenced::Withdrawn;
+        let sql = format!(
+            "SELECT ID AS id FROM performance_schema.processlist WHERE USER = {} AND INFO = {}",
+            literal(&self.user),
+            literal(READ_ONLY)
+        );
+        let waiting = match self.control_conn.rows(&sql, CLEANUP_TIMEOUT).await {
+            Ok(rows) => rows,
+            Err(error) => return record_problem(report, format!("cannot cancel SET GLOBAL super_read_only: {error}")),
+        };
+        for id in waiting.iter().filter_map(|row| row.number("id")) {
+            if let Err(error) = self.control_conn.run(&format!("KILL {id}"), CLEANUP_TIMEOUT).await {
+                record_problem(report, format!("KILL {id}: {error}"));
+            }
+        }
+    }
+
+    /// Runs the first three steps within their `deadlines`, and returns whether read-only succeeded. The read-only
+    /// statement stays pending throughout, which blocks new writes.
+    pub(crate) async fn disable_writes(
+        &mut self,
+        deadlines: [Instant; 3],
+        mysqld: Option<&Mysqld>,
+        needed: &impl Fn() -> bool,
+        report: &mut Report,
+    ) -> bool {
+        let [read_only_deadline, offline_deadline, end] = deadlines;
+        report.fence_step = Some(FenceStep::ReadOnly);
+        let Self { user, spare_users, disconnect_policy, read_only_conn, control_conn, .. } = self;
+        let mut statement = std::pin::pin!(retry_until(read_only_conn, READ_ONLY, end));
+        let read_only = wait(&mut statement, read_only_deadline, mysqld).await;
+        let (now, limit) = (Instant::now(), offline_deadline - read_only_deadline);
+        report.unmarked = read_only == Some(true)
+            && disconnect_policy.without_offline(control_conn, user, spare_users, now + limit / 2).await;
+        // Normally also after read-only succeeded, so that clients reconnect to the new primary.
+        if read_only != Some(false) && !report.unmarked {
+            set_offline_mode(control_conn, now + limit, report).await;
+        }
+        if let Some(read_only) = read_only {
+            return read_only;
+        }
+        report.fence_step = Some(FenceStep::Offline);
+        if let Some(read_only) = wait(&mut statement, offline_deadline, mysqld).await {
+            return read_only;
+        }
+        report.fence_step = Some(FenceStep::KillSessions);
+        loop {
+            if !needed() {
+                return false;
+            }
+            let round = timeout_at(end, kill_blockers(control_conn, user, spare_users, end, report)).await;
+            let until = (Instant::now() + KILL_INTERVAL).min(end);
+            if let Some(read_only) = wait(&mut statement, until, mysqld).await {
+                return read_only;
+            }
+            if round.is_err() || Instant::now() >= end {
+                return false;
+            }
+        }
+    }
+}
+
+/// Whether mysqld is finishing a clean shutdown. It can answer no client, so a kill would only force crash recovery.
+fn is_disconnected(mysqld: &Mysqld) -> bool {
+    shutdown::phase(mysqld.pid()) == Some(Shutdown::Disconnected)
+}
+
+/// Disconnects waiting clients before anything can release their commits.
+async fn set_offline_mode(control_conn: &mut LazyConnection, end: Instant, report: &mut Report) {
+    let remaining = end.saturating_duration_since(Instant::now());
+    if let Err(error) = control_conn.run(OFFLINE, remaining).await {
+        report.problems.push(format!("setting offline_mode: {error}"));
+    }
+}
+
+/// Returns a step's deadline relative to the start, or zero if the step is not scheduled.
+pub(super) fn step_deadline(steps: &[ScheduledStep], fence_step: FenceStep) -> Duration {
+    steps.iter().find(|step| step.fence_step == fence_step).map_or(Duration::ZERO, |step| step.ends)
+}
+
+/// Returns the statement's result, or `None` if it is still pending at `until`. An exit of mysqld counts as failure.
+async fn wait(
+    statement: &mut Pin<&mut impl Future<Output = bool>>,
+    until: Instant,
+    mysqld: Option<&Mysqld>,
+) -> Option<bool> {
+    let exited = async {
+        match mysqld {
+            Some(mysqld) => mysqld.exited().await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        read_only = statement.as_mut() => Some(read_only),
+        () = exited => Some(false),
+        () = tokio::time::sleep_until(until) => None,
+    }
+}
+
+/// Retries a statement until `end`. Returns whether it succeeded.
+async fn retry_until(conn: &mut LazyConnection, sql: &str, end: Instant) -> bool {
+    loop {
+        let remaining = end.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
+            return false;
+        }
+        if conn.run(sql, remaining).await.is_ok() {
+            return true;
+        }
+        sleep(RETRY_DELAY.min(remaining)).await;
+    }
+}
+
+/// Runs one round of the KILL step.
+async fn kill_blockers(
+    control_conn: &mut LazyConnection,
+    user: &str,
+    spare_users: &[String],
+    end: Instant,
+    report: &mut Report,
+) {
+    let remaining = end.saturating_duration_since(Instant::now());
+    let mut sessions = match blockers::sessions(control_conn, remaining).await {
+        Ok(sessions) => sessions,
+        Err(error) => {
+            record_problem(report, format!("listing sessions: {error}"));
+            return;
+        }
+    };
+    record_problem(report, blockers::describe(&sessions));
+    // Lock holders first: killing thousands of idle sessions can take longer than the fencing budget.
+    sessions.sort_by_key(|session| !session.holds_lock);
+    for session in sessions.iter().filter(|session| should_kill(session, user, spare_users)) {
+        match control_conn.run(&format!("KILL {}", session.id), remaining).await {
+            Ok(()) | Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
+            Err(error) => record_problem(report, format!("KILL {}: {error}", session.id)),
+        }
+    }
+}
+
+/// Returns whether to kill a session. Spared users and the agent are killed only if they block read-only, as a
+/// heartbeat does while it waits for an acknowledgement.
+fn should_kill(session: &Session, user: &str, spare_users: &[String]) -> bool {
+    let is_read_only_statement = session.agent_statement.starts_with(READ_ONLY);
+    !session.is_system && !is_read_only_statement && (session.holds_lock || !is_exempt(session, user, spare_users))
+}
+
+fn record_problem(report: &mut Report, text: String) {
+    if report.problems.last() != Some(&text) {
+        report.problems.push(text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn session(user: &str, holds_lock: bool, statement: &str) -> Session {
+        let is_system = user == "system user";
+        Session { user: user.into(), is_system, holds_lock, agent_statement: statement.into(), ..Session::default() }
+    }
+
+    #[test]
+    fn keepalives_leave_time_for_a_fence() {
+        let ms = Duration::from_millis;
+        assert_eq!(keepalive_timeout(Duration::MAX, 2), Some(KEEPALIVE));
+        assert_eq!(keepalive_timeout(ms(600), 2), Some(ms(200)));
+        assert_eq!(keepalive_timeout(ms(199), 3), None);
+    }
+
+    #[test]
+    fn spare_user_is_killed_only_if_it_blocks() {
+        let spare_users = ["backup".to_owned()];
+        let is_killed = |user: &str, holds_lock, statement: &str| {
+            should_kill(&session(user, holds_lock, statement), "agent", &spare_users)
+        };
+        assert!(is_killed("app", false, "SELECT 1"));
+        assert!(!is_killed("backup", false, "SELECT 1") && is_killed("backup", true, "SELECT 1"));
+        assert!(!is_killed("agent", false, "SELECT 1") && is_killed("agent", true, "REPLACE INTO heartbeat"));
+        assert!(!is_killed("agent", true, READ_ONLY));
+        assert!(!is_killed("system user", true, ""));
+    }
+}

@@ -1,0 +1,50 @@
+//! What a server is doing, from `performance_schema` alone: these queries need neither InnoDB nor the binary log's
+//! lock.
+
+use std::time::Duration;
+
+use crate::core::health::write_progress::LogBytes;
+use crate::mysql::connection::LazyConnection;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::sessions::blockers::{self, Session};
+
+const LOG_BYTES: &str = "SELECT \
+    (SELECT SUM_NUMBER_OF_BYTES_WRITE FROM performance_schema.file_summary_by_event_name \
+     WHERE EVENT_NAME = 'wait/io/file/sql/binlog') AS binlog_bytes, \
+    (SELECT SUM_NUMBER_OF_BYTES_WRITE FROM performance_schema.file_summary_by_event_name \
+     WHERE EVENT_NAME = 'wait/io/file/innodb/innodb_log_file') AS redo_bytes";
+
+/// After EE_DISK_FULL_WITH_RETRY_MSG the writer sleeps for 60 s. This also covers quotas, and file systems that the
+/// agent cannot see.
+const DISK_FULL: &str = "SELECT 1 FROM performance_schema.error_log \
+    WHERE ERROR_CODE = 'MY-000035' AND LOGGED > NOW() - INTERVAL 60 SECOND LIMIT 1";
+
+#[derive(Debug)]
+pub(super) struct Activity {
+    pub(super) logs: LogBytes,
+    /// `None` unless it was requested.
+    pub(super) diagnosis: Option<Diagnosis>,
+}
+
+/// What may explain a write that does not finish.
+#[derive(Debug)]
+pub(super) struct Diagnosis {
+    pub(super) sessions: Result<Vec<Session>, MysqlError>,
+    pub(super) disk_full: bool,
+}
+
+/// Takes a sample. `limit` applies to each statement.
+pub(super) async fn read(conn: &mut LazyConnection, diagnose: bool, limit: Duration) -> Result<Activity, MysqlError> {
+    let row = conn.row(LOG_BYTES, limit).await?;
+    let bytes = |column| row.number(column).unwrap_or(0);
+    let logs = LogBytes { binlog: bytes("binlog_bytes"), redo: bytes("redo_bytes") };
+    if !diagnose {
+        return Ok(Activity { logs, diagnosis: None });
+    }
+    let disk_full = conn.rows(DISK_FULL, limit).await.is_ok_and(|rows| !rows.is_empty());
+    let sessions = match blockers::sessions(conn, limit).await {
+        Err(error) if error.is_lock_wait() => return Err(error),
+        sessions => sessions,
+    };
+    Ok(Activity { logs, diagnosis: Some(Diagnosis { sessions, disk_full }) })
+}

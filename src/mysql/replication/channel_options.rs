@@ -1,0 +1,311 @@
+//! Carries the operator's channel options over to a channel that the agent creates. See `docs/channels.md`.
+//!
+//! An existing channel needs nothing: `CHANGE REPLICATION SOURCE` keeps the options that it does not name.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::channel;
+use crate::model::snapshot::ClusterSnapshot;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::outcome::{ControlError, WithOperation};
+use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
+use crate::store::{self, StateFile, StoreError};
+
+/// How long to wait for another member or for the disk. Either may hang.
+const OPTIONAL_STEP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How a value is written in SQL.
+#[derive(Clone, Copy)]
+enum Kind {
+    Text,
+    Flag,
+    Number,
+    Keyword,
+    Account,
+}
+
+/// Each option of `CHANGE REPLICATION SOURCE` that is carried over, with its column in `performance_schema`.
+const OPTIONS: [(&str, &str, Kind); 21] = [
+    ("SOURCE_SSL", "SSL_ALLOWED", Kind::Flag),
+    ("SOURCE_SSL_CA", "SSL_CA_FILE", Kind::Text),
+    ("SOURCE_SSL_CAPATH", "SSL_CA_PATH", Kind::Text),
+    ("SOURCE_SSL_CERT", "SSL_CERTIFICATE", Kind::Text),
+    ("SOURCE_SSL_KEY", "SSL_KEY", Kind::Text),
+    ("SOURCE_SSL_CIPHER", "SSL_CIPHER", Kind::Text),
+    ("SOURCE_SSL_CRL", "SSL_CRL_FILE", Kind::Text),
+    ("SOURCE_SSL_CRLPATH", "SSL_CRL_PATH", Kind::Text),
+    ("SOURCE_SSL_VERIFY_SERVER_CERT", "SSL_VERIFY_SERVER_CERTIFICATE", Kind::Flag),
+    ("SOURCE_TLS_VERSION", "TLS_VERSION", Kind::Text),
+    ("SOURCE_TLS_CIPHERSUITES", "TLS_CIPHERSUITES", Kind::Text),
+    ("SOURCE_PUBLIC_KEY_PATH", "PUBLIC_KEY_PATH", Kind::Text),
+    ("SOURCE_COMPRESSION_ALGORITHMS", "COMPRESSION_ALGORITHM", Kind::Text),
+    ("SOURCE_ZSTD_COMPRESSION_LEVEL", "ZSTD_COMPRESSION_LEVEL", Kind::Number),
+    ("SOURCE_BIND", "NETWORK_INTERFACE", Kind::Text),
+    ("NETWORK_NAMESPACE", "NETWORK_NAMESPACE", Kind::Text),
+    ("SOURCE_DELAY", "DESIRED_DELAY", Kind::Number),
+    ("PRIVILEGE_CHECKS_USER", "PRIVILEGE_CHECKS_USER", Kind::Account),
+    ("REQUIRE_ROW_FORMAT", "REQUIRE_ROW_FORMAT", Kind::Flag),
+    ("REQUIRE_TABLE_PRIMARY_KEY_CHECK", "REQUIRE_TABLE_PRIMARY_KEY_CHECK", Kind::Keyword),
+    ("GTID_ONLY", "GTID_ONLY", Kind::Flag),
+];
+
+/// Options that describe one host and are never copied from another member.
+const HOST_SPECIFIC: [&str; 3] = ["SOURCE_BIND", "NETWORK_NAMESPACE", "SOURCE_DELAY"];
+
+/// The server's own TLS files, by the name of the option that may refer to each.
+const TLS_FILES: &str = "SELECT @@global.ssl_ca AS SOURCE_SSL_CA, @@global.ssl_cert AS SOURCE_SSL_CERT, \
+     @@global.ssl_key AS SOURCE_SSL_KEY";
+
+/// A channel's name and options. The values are untrusted until [`ChannelOptions::clauses`] quotes them.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ChannelOptions {
+    pub(crate) name: String,
+    values: BTreeMap<String, String>,
+}
+
+impl ChannelOptions {
+    pub(crate) async fn read(connection: &mut Connection, name: String) -> Result<Option<Self>, MysqlError> {
+        // All columns, because they differ between versions.
+        let sql = format!(
+            "SELECT * FROM performance_schema.replication_connection_configuration \
+             JOIN performance_schema.replication_applier_configuration USING (CHANNEL_NAME) WHERE CHANNEL_NAME = {}",
+            literal(&name)
+        );
+        let Some(row) = connection.rows(&sql, STATEMENT_TIMEOUT).await?.pop() else { return Ok(None) };
+        let values = OPTIONS.iter().filter_map(|(option, column, _)| {
+            Some(((*option).to_owned(), row.text(column).filter(|value| !value.is_empty())?))
+        });
+        Ok(Some(Self { name, values: values.collect() }))
+    }
+
+    pub(crate) fn get(&self, option: &str) -> Option<&str> {
+        self.values.get(option).map(String::as_str)
+    }
+
+    pub(crate) fn set(&mut self, option: &str, value: &str) {
+        self.values.insert(option.to_owned(), value.to_owned());
+    }
+
+    pub(crate) fn uses_tls(&self) -> bool {
+        self.get("SOURCE_SSL") == Some("YES")
+    }
+
+    /// Orders channels: unencrypted, encrypted, CA checked, host name checked.
+    fn protection(&self) -> Option<(bool, bool)> {
+        let has_ca = self.get("SOURCE_SSL_CA").or(self.get("SOURCE_SSL_CAPATH")).is_some();
+        self.uses_tls().then_some((self.get("SOURCE_SSL_VERIFY_SERVER_CERT") == Some("YES"), has_ca))
+    }
+
+    /// Takes the TLS options of `other` if they are stricter.
+    fn upgrade_tls(&mut self, other: Self) {
+        if other.protection() > self.protection() {
+            let is_tls = |option: &str| option.starts_with("SOURCE_SSL") || option.starts_with("SOURCE_TLS");
+            self.values.extend(other.values.into_iter().filter(|(option, _)| is_tls(option)));
+        }
+    }
+
+    /// Returns `, OPTION=value` for each option.
+    pub(crate) fn clauses(&self) -> String {
+        let clause = |(option, _, kind): &(&str, &str, Kind)| {
+            let value = self.get(option)?;
+            let sql = match kind {
+                Kind::Text => literal(value),
+                Kind::Flag if value == "YES" || value == "1" => "1".to_owned(),
+                // Only SOURCE_SSL is ever on by default (9.x), and 8.0.26 does not know GTID_ONLY.
+                Kind::Flag => (*option == "SOURCE_SSL").then(|| "0".to_owned())?,
+                Kind::Number => value.parse::<u32>().ok()?.to_string(),
+                Kind::Keyword => value.bytes().all(|byte| byte.is_ascii_uppercase()).then(|| value.to_owned())?,
+                Kind::Account => {
+                    let (user, host) = parse_account(value)?;
+                    format!("{}@{}", literal(&user), literal(&host))
+                }
+            };
+            Some(format!(", {option}={sql}"))
+        };
+        OPTIONS.iter().filter_map(clause).collect()
+    }
+}
+
+/// Splits `'user'@'host'` as `performance_schema` prints it, with backslash escapes.
+pub(crate) fn parse_account(text: &str) -> Option<(String, String)> {
+    let (user, host) = text.strip_prefix('\'')?.strip_suffix('\'')?.rsplit_once("'@'")?;
+    let unescape = |part: &str| part.replace(r"\'", "'").replace(r"\\", r"\");
+    Some((unescape(user), unescape(host)))
+}
+
+/// Where the options for a new channel come from, apart from its source.
+#[derive(Debug, Default)]
+pub(crate) struct OptionStore {
+    /// A copy of the state file, in case the disk fails.
+    saved: Option<ChannelOptions>,
+    file: Option<StateFile<ChannelOptions>>,
+    cluster: Option<watch::Receiver<Arc<ClusterSnapshot>>>,
+}
+
+impl OptionStore {
+    pub(crate) fn new(state_dir: &Path, cluster: watch::Receiver<Arc<ClusterSnapshot>>) -> Self {
+        Self { saved: None, file: Some(store::channel_options(state_dir)), cluster: Some(cluster) }
+    }
+
+    async fn load(&self) -> Option<ChannelOptions> {
+        match &self.saved {
+            Some(saved) => Some(saved.clone()),
+            None => self.access_file(StateFile::try_read).await.flatten(),
+        }
+    }
+
+    /// Drops the saved options once the server has a channel again. They would become stale.
+    pub(crate) async fn clear(&mut self) {
+        self.saved = None;
+        self.access_file(StateFile::remove).await;
+    }
+
+    /// A failing disk must not stop a role change, so errors are only logged.
+    async fn access_file<T: Send + 'static>(
+        &self,
+        access: impl FnOnce(&StateFile<ChannelOptions>) -> Result<T, StoreError> + Send + 'static,
+    ) -> Option<T> {
+        let file = self.file.clone()?;
+        let result = store::with_timeout(OPTIONAL_STEP_TIMEOUT, move || access(&file)).await;
+        if let Err(error) = &result {
+            tracing::warn!(event = "channel_options", %error, "cannot access channel.json; hint: check state_dir");
+        }
+        result.ok()
+    }
+
+    fn member_addresses(&self) -> Vec<String> {
+        let cluster = self.cluster.as_ref().map(|cluster| cluster.borrow().clone()).unwrap_or_default();
+        let members = cluster.topology.record().into_iter().flat_map(|topology| topology.members.values());
+        members.map(|member| member.address.clone()).collect()
+    }
+}
+
+/// Saves the options of the channel whose `SHOW REPLICA STATUS` row is `status`.
+pub(crate) async fn save(store: &mut OptionStore, conn: &mut LazyConnection, status: &Row) -> Result<(), ControlError> {
+    const DOING: &str = "reading the channel options";
+    let connection = conn.open(STATEMENT_TIMEOUT).await.doing(DOING)?;
+    if let Some(options) = ChannelOptions::read(connection, channel::name(status)).await.doing(DOING)? {
+        store.saved = Some(options.clone());
+        store.access_file(move |file| file.write(&options)).await;
+    }
+    Ok(())
+}
+
+/// Returns the options for a new channel to `source`: this server's saved options, or else another member's.
+pub(crate) async fn for_new_channel(
+    store: &OptionStore,
+    conn: &mut LazyConnection,
+    schema: &str,
+    source: &str,
+) -> Result<ChannelOptions, ControlError> {
+    const DOING: &str = "reading the source's channel options";
+    let local_files = conn.row(TLS_FILES, STATEMENT_TIMEOUT).await.doing("reading the TLS settings")?;
+    let mut connection = Connection::open(&conn.target().at(source)?, STATEMENT_TIMEOUT).await.doing(DOING)?;
+    // A new primary keeps its channel until a replica connects. So no commit waits while the others are asked.
+    let inherited = match inherit(&mut connection, schema, &local_files).await.doing(DOING)? {
+        Some(options) => Some(options),
+        None => inherit_from_replicas(store, conn.target(), schema, source, &local_files).await,
+    };
+    let options = match (store.load().await, inherited) {
+        (Some(mut saved), inherited) => {
+            saved.upgrade_tls(inherited.unwrap_or_default());
+            saved
+        }
+        (None, Some(inherited)) => inherited,
+        (None, None) => {
+            tracing::info!(event = "channel_options", "no reachable member has a channel; using default options");
+            let mut options = ChannelOptions::default();
+            options.set("SOURCE_SSL", if offers_tls(&mut connection).await.doing(DOING)? { "YES" } else { "NO" });
+            options
+        }
+    };
+    Ok(options)
+}
+
+/// Returns the options of the best protected channel among the members that answer.
+async fn inherit_from_replicas(
+    store: &OptionStore,
+    target: &Target,
+    schema: &str,
+    source: &str,
+    local_files: &Row,
+) -> Option<ChannelOptions> {
+    let mut addresses = store.member_addresses();
+    addresses.retain(|address| address != source);
+    let requests = addresses.into_iter().map(|address| {
+        timeout(OPTIONAL_STEP_TIMEOUT, async move {
+            let mut connection = Connection::open(&target.at(&address).ok()?, STATEMENT_TIMEOUT).await.ok()?;
+            inherit(&mut connection, schema, local_files).await.ok()?
+        })
+    });
+    join_all(requests).await.into_iter().flatten().flatten().max_by_key(ChannelOptions::protection)
+}
+
+/// Reads another member's options and adapts them to this host.
+async fn inherit(
+    member: &mut Connection,
+    schema: &str,
+    local_files: &Row,
+) -> Result<Option<ChannelOptions>, MysqlError> {
+    let status = member.rows("SHOW REPLICA STATUS", STATEMENT_TIMEOUT).await?;
+    let Some(status) = channel::classify(member, status, schema, STATEMENT_TIMEOUT).await?.managed else {
+        return Ok(None);
+    };
+    let Some(mut options) = ChannelOptions::read(member, channel::name(&status)).await? else { return Ok(None) };
+    options.values.retain(|option, _| !HOST_SPECIFIC.contains(&option.as_str()));
+    let member_files = member.row(TLS_FILES, STATEMENT_TIMEOUT).await?;
+    for (option, value) in &mut options.values {
+        if member_files.text(option).as_ref() == Some(value)
+            && let Some(local) = local_files.text(option).filter(|local| !local.is_empty())
+        {
+            *value = local;
+        }
+    }
+    Ok(Some(options))
+}
+
+/// Returns whether the server accepts TLS connections.
+pub(crate) async fn offers_tls(connection: &mut Connection) -> Result<bool, MysqlError> {
+    let sql = "SELECT VALUE AS enabled FROM performance_schema.tls_channel_status \
+               WHERE CHANNEL = 'mysql_main' AND PROPERTY = 'Enabled'";
+    Ok(connection.rows(sql, STATEMENT_TIMEOUT).await?.first().is_none_or(|row| row.is_on("enabled")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn options(values: &[(&str, &str)]) -> ChannelOptions {
+        let values = values.iter().map(|(option, value)| ((*option).to_owned(), (*value).to_owned())).collect();
+        ChannelOptions { name: String::new(), values }
+    }
+
+    #[test]
+    fn hostile_values_are_quoted_or_dropped() {
+        let hostile = options(&[
+            ("SOURCE_SSL_CA", "'; DO 1"),
+            ("SOURCE_DELAY", "1; DO 1"),
+            ("REQUIRE_TABLE_PRIMARY_KEY_CHECK", "ON; DO 1"),
+            ("PRIVILEGE_CHECKS_USER", r"'a\'b'@'c'; DO '1'"),
+            ("SOURCE_HOST", "elsewhere"),
+        ]);
+        assert_eq!(hostile.clauses(), ", SOURCE_SSL_CA='''; DO 1', PRIVILEGE_CHECKS_USER='a''b'@'c''; DO ''1'");
+    }
+
+    #[test]
+    fn saved_options_gain_tls_but_never_lose_it() {
+        let mut saved = options(&[("SOURCE_SSL", "NO"), ("SOURCE_ZSTD_COMPRESSION_LEVEL", "7")]);
+        saved.upgrade_tls(options(&[("SOURCE_SSL", "YES"), ("SOURCE_ZSTD_COMPRESSION_LEVEL", "3")]));
+        saved.upgrade_tls(options(&[("SOURCE_SSL", "NO")]));
+        assert_eq!(saved.clauses(), ", SOURCE_SSL=1, SOURCE_ZSTD_COMPRESSION_LEVEL=7");
+    }
+}

@@ -1,0 +1,173 @@
+//! Controls semi-sync. The source side is enabled before a `lossless` primary becomes writable, and disabled on
+//! replicas. The replica side is enabled only on sync set members, while they replicate from the primary.
+//!
+//! With source-side semi-sync enabled, a replica's applier waits for acknowledgements that never come (seen on 9.7).
+//! Disabling it while commits wait makes them return OK unacknowledged (`docs/hazards.md#10-released-commits`). The
+//! replica-side setting takes effect only when the IO thread starts (`docs/hazards.md#4-ack-after-vote`).
+
+use std::time::Duration;
+
+use crate::mysql::connection::dialect::SemiSync;
+use crate::mysql::connection::error::{MysqlError, code};
+use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
+use crate::mysql::sessions::blockers;
+
+/// The maximum semi-sync timeout, which is infinite in practice. The default falls back to asynchronous replication
+/// after 10 s (`docs/hazards.md#9-semi-sync-fallback`).
+pub(crate) const INFINITE_TIMEOUT: u32 = u32::MAX;
+
+/// Tries a statement with the new variable names, then the old ones, which is faster than looking up the plugin.
+/// Returns the generation that worked and its rows, or `None` if no plugin is loaded.
+pub(crate) async fn try_generations(
+    conn: &mut LazyConnection,
+    doing: &'static str,
+    statement: impl Fn(SemiSync) -> String,
+) -> Result<Option<(SemiSync, Vec<Row>)>, ControlError> {
+    for generation in [SemiSync::New, SemiSync::Old] {
+        match conn.rows(&statement(generation), STATEMENT_TIMEOUT).await {
+            Err(MysqlError::Server { code: code::UNKNOWN_VARIABLE, .. }) => {}
+            result => return result.doing(doing).map(|rows| Some((generation, rows))),
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the generation of the replica-side plugin, if one is loaded.
+pub(crate) async fn replica_side(conn: &mut LazyConnection) -> Result<Option<SemiSync>, ControlError> {
+    let found = try_generations(conn, "checking for the semi-sync plugin", |generation| {
+        format!("SELECT @@global.{}_enabled", generation.replica())
+    });
+    Ok(found.await?.map(|(generation, _)| generation))
+}
+
+/// SQL that tests whether mysqld would restart read-only, with replication stopped and replica-side semi-sync off.
+/// Persisted values need `persisted_globals_load`, and the command line overrides them. Leftover values of uninstalled
+/// plugins are ignored.
+macro_rules! restarts_closed {
+    () => {
+        "@@global.persisted_globals_load AND (SELECT COUNT(*) = 3 FROM performance_schema.persisted_variables \
+         WHERE VARIABLE_VALUE IN ('ON', '1') AND VARIABLE_NAME IN ('super_read_only', 'read_only', 'skip_replica_start')) \
+         AND NOT EXISTS (SELECT 1 FROM performance_schema.variables_info WHERE VARIABLE_SOURCE = 'COMMAND_LINE' \
+          AND (VARIABLE_NAME IN ('super_read_only', 'read_only') \
+           OR (VARIABLE_NAME IN ('skip_replica_start', 'skip_slave_start') AND NOT @@global.skip_replica_start))) \
+         AND NOT EXISTS (SELECT 1 FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE' AND ( \
+         (PLUGIN_NAME = 'rpl_semi_sync_replica' AND NOT EXISTS (SELECT 1 FROM performance_schema.persisted_variables \
+          WHERE VARIABLE_NAME = 'rpl_semi_sync_replica_enabled' AND VARIABLE_VALUE IN ('OFF', '0'))) \
+         OR (PLUGIN_NAME = 'rpl_semi_sync_slave' AND NOT EXISTS (SELECT 1 FROM performance_schema.persisted_variables \
+          WHERE VARIABLE_NAME = 'rpl_semi_sync_slave_enabled' AND VARIABLE_VALUE IN ('OFF', '0')))))"
+    };
+}
+pub(crate) use restarts_closed;
+
+/// Makes every commit wait indefinitely for `count` acknowledgements (`AFTER_SYNC`). 0 disables semi-sync.
+pub(crate) async fn await_acknowledgements(
+    conn: &mut LazyConnection,
+    count: u32,
+) -> Result<ActionResult, ControlError> {
+    if count == 0 {
+        // The cluster is already recorded as degraded, so waiting commits may return.
+        return set_source_off(conn, "disabling semi-sync").await.map(|()| ActionResult::Done);
+    }
+    match try_generations(conn, "enabling semi-sync", |generation| source_on(generation, count)).await? {
+        Some(_) => Ok(ActionResult::Done),
+        None => Err(ControlError::NotInForce(
+            "failover.durability is lossless, but the semi-sync plugin is not loaded; \
+             hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld"
+                .into(),
+        )),
+    }
+}
+
+/// With `IGNORE_ERROR`, a failure of the binary log stops logging, and commits then return without waiting.
+fn source_on(generation: SemiSync, count: u32) -> String {
+    let (prefix, replica) = (generation.source(), generation.replica_term());
+    format!(
+        "SET GLOBAL {prefix}_timeout={INFINITE_TIMEOUT}, GLOBAL {prefix}_wait_no_{replica}=ON, \
+         GLOBAL {prefix}_wait_for_{replica}_count={count}, GLOBAL {prefix}_wait_point=AFTER_SYNC, \
+         GLOBAL binlog_error_action=ABORT_SERVER, GLOBAL {prefix}_enabled=ON"
+    )
+}
+
+/// Does nothing if the plugin is not loaded.
+async fn set_source_off(conn: &mut LazyConnection, doing: &'static str) -> Result<(), ControlError> {
+    try_generations(conn, doing, |generation| format!("SET GLOBAL {}_enabled=OFF", generation.source())).await.map(drop)
+}
+
+/// Disables source-side semi-sync on a server that becomes a replica. Fails if a commit is waiting.
+pub(crate) async fn disable_source(conn: &mut LazyConnection) -> Result<(), ControlError> {
+    if !check_no_waiting_commits(conn).await? {
+        return Ok(());
+    }
+    set_source_off(conn, "disabling source-side semi-sync on a replica").await
+}
+
+/// Returns whether source-side semi-sync is enabled. Fails if a commit is waiting for an acknowledgement.
+pub(crate) async fn check_no_waiting_commits(conn: &mut LazyConnection) -> Result<bool, ControlError> {
+    let query = try_generations(conn, "reading the semi-sync settings", |generation| {
+        format!("SELECT @@global.{}_enabled AS enabled", generation.source())
+    });
+    if !query.await?.is_some_and(|(_, rows)| rows.first().is_some_and(|row| row.is_on("enabled"))) {
+        return Ok(false);
+    }
+    if waiting_commits(conn, STATEMENT_TIMEOUT).await.doing("checking for waiting commits")? > 0 {
+        return Err(ControlError::NotInForce(
+            "commits are waiting for a semi-sync acknowledgement that cannot arrive; \
+             hint: kill -9 mysqld and restart it (a clean shutdown would report them as committed)"
+                .into(),
+        ));
+    }
+    Ok(true)
+}
+
+/// Counts the commits that would return OK if they were released without an acknowledgement.
+///
+/// `super_read_only` takes effect only after all commits have ended. What waits on a read-only server began later: a
+/// maintenance statement or an `XA COMMIT`. Such clients are disconnected instead of counted, or any of them could keep
+/// a former primary from rejoining.
+pub(crate) async fn waiting_commits(conn: &mut LazyConnection, limit: Duration) -> Result<usize, MysqlError> {
+    let sql = "SELECT @@global.super_read_only AND @@global.read_only AS closed";
+    let is_read_only = conn.row(sql, limit).await?.is_on("closed");
+    let sessions = blockers::sessions(conn, limit).await?;
+    let waiting = sessions.iter().filter(|session| session.waits_for_ack()).count();
+    if waiting == 0 || !is_read_only {
+        return Ok(waiting);
+    }
+    let clients = sessions.iter().filter(|session| session.is_committing() && !session.is_system);
+    blockers::end_sessions(conn, clients.map(|session| session.id).collect()).await.map(|()| 0)
+}
+
+/// Sets replica-side semi-sync for the next start of the IO thread. Does nothing without the plugin, which is only
+/// loaded once the server replicates ([`crate::mysql::actions::plugins::load`]).
+pub(crate) async fn set_replica(conn: &mut LazyConnection, on: bool) -> Result<(), ControlError> {
+    let value = if on { "ON" } else { "OFF" };
+    let set = try_generations(conn, "configuring replica-side semi-sync", |generation| {
+        format!("SET GLOBAL {}_enabled={value}", generation.replica())
+    });
+    set.await.map(drop)
+}
+
+/// Overrides my.cnf, so that a restarted replica cannot acknowledge before it is in the sync set.
+pub(crate) async fn persist_replica_off(conn: &mut LazyConnection) -> Result<(), ControlError> {
+    let doing = "persisting replica-side semi-sync as OFF";
+    try_generations(conn, doing, |generation| format!("SET PERSIST_ONLY {}_enabled=OFF", generation.replica()))
+        .await
+        .map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Names from "Semisynchronous Replication Installation and Configuration" in the 8.0 manual. 9.x lacks the old
+    /// plugins.
+    #[test]
+    fn old_plugins_use_the_old_variable_names() {
+        assert_eq!(
+            source_on(SemiSync::Old, 2),
+            "SET GLOBAL rpl_semi_sync_master_timeout=4294967295, GLOBAL rpl_semi_sync_master_wait_no_slave=ON, \
+             GLOBAL rpl_semi_sync_master_wait_for_slave_count=2, GLOBAL rpl_semi_sync_master_wait_point=AFTER_SYNC, \
+             GLOBAL binlog_error_action=ABORT_SERVER, GLOBAL rpl_semi_sync_master_enabled=ON"
+        );
+    }
+}

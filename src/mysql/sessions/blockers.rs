@@ -1,0 +1,268 @@
+//! Finds and describes the sessions that block a statement.
+//!
+//! A client chooses its command and its statement's text, so neither earns it any trust. The text may also contain
+//! application data, and descriptions are published. It therefore does not leave this module.
+
+use std::time::Duration;
+
+use crate::mysql::connection::error::{MysqlError, code};
+use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
+
+/// A session as the process list shows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Session {
+    /// For `KILL`.
+    pub id: u64,
+    /// Its `THREAD_ID` in `performance_schema`.
+    pub thread: u64,
+    /// An applier or IO thread.
+    pub replicates: bool,
+    /// Account name; `system user` and `event_scheduler` for the server's own threads.
+    pub user: String,
+    /// A server thread, a dump thread or an unfinished login. These never count as blockers.
+    pub is_system: bool,
+    /// What the server does for it. Empty while it is idle.
+    pub state: String,
+    /// Holds a `GLOBAL` or `COMMIT` metadata lock, which can block read-only. Write statements, `LOCK TABLES … WRITE`
+    /// and `FLUSH TABLES WITH READ LOCK` take these.
+    pub holds_lock: bool,
+    /// The beginning of its statement, if the session is the agent's. Empty otherwise.
+    pub agent_statement: String,
+    /// It appears to run an account statement. Only messages may depend on this.
+    pub changes_accounts: bool,
+    /// The `TIME` column. The server rounds it, so only 2 or more guarantees that a full second has passed.
+    pub seconds: u64,
+}
+
+/// A commit waits for semi-sync.
+pub const NO_ACKNOWLEDGEMENT: &str = "no replica acknowledges the commit (semi-sync)";
+/// Appended if a blocked commit is an account statement. It holds the ACL lock, so bringing a replica back does not
+/// help (`docs/hazards.md#16-stuck-commits`).
+const LOGINS_BLOCKED: &str = "a blocked account statement prevents all logins, including replicas; \
+     hint: set degrade.allow_times above 0 and reload the agent, or kill -9 mysqld";
+/// Prefixes of account statements.
+const ACCOUNT_STATEMENTS: [&str; 10] = [
+    "CREATE USER",
+    "ALTER USER",
+    "DROP USER",
+    "RENAME USER",
+    "CREATE ROLE",
+    "DROP ROLE",
+    "GRANT ",
+    "REVOKE ",
+    "SET PASSWORD",
+    "SET DEFAULT ROLE",
+];
+
+/// Session states in which the agent's write can block on a healthy server, with their explanations.
+const BENIGN_STATES: [(&str, &str); 7] = [
+    ("Waiting for semi-sync ACK", NO_ACKNOWLEDGEMENT),
+    ("Waiting for global read lock", "a global read lock (FLUSH TABLES WITH READ LOCK, a backup)"),
+    ("Waiting for commit lock", "a global read lock (FLUSH TABLES WITH READ LOCK, a backup)"),
+    ("Waiting for table flush", "FLUSH TABLES (a backup)"),
+    ("Waiting for schema metadata lock", "DDL on the heartbeat schema"),
+    ("Waiting for backup lock", "LOCK INSTANCE FOR BACKUP"),
+    ("Waiting for table metadata lock", "a lock on the heartbeat table (LOCK TABLES, or DDL on it)"),
+];
+
+/// Returns a benign explanation for a session state. There is none for a full disk or a hung storage engine.
+pub fn benign_explanation(state: &str) -> Option<&'static str> {
+    BENIGN_STATES.iter().find(|(start, _)| state.starts_with(start)).map(|(_, explanation)| *explanation)
+}
+
+pub fn describe_ack_wait(sessions: &[Session]) -> String {
+    // Match the statement. Behind another blocked commit, its state is just `waiting for handler commit`.
+    match sessions.iter().any(|session| session.changes_accounts) {
+        true => format!("{NO_ACKNOWLEDGEMENT}; {LOGINS_BLOCKED}"),
+        false => NO_ACKNOWLEDGEMENT.to_owned(),
+    }
+}
+
+impl Session {
+    pub fn waits_for_ack(&self) -> bool {
+        self.state.starts_with(BENIGN_STATES[0].0)
+    }
+
+    /// Whether it waits for an acknowledgement, or is queued behind a commit that may.
+    pub fn is_committing(&self) -> bool {
+        self.waits_for_ack() || self.state == "waiting for handler commit"
+    }
+
+    /// Whether it waits for any lock but a row lock ("General Thread States" in the manual).
+    pub(super) fn waits_for_lock(&self) -> bool {
+        // A client owns its `gtid_next`. WAIT_FOR_EXECUTED_GTID_SET has the same state, but waits for no lock.
+        let waits_for_gtid = self.replicates && self.state == "Waiting for GTID to be committed";
+        let waits_for_metadata = self.state.starts_with("Waiting for ") && self.state.ends_with(" lock");
+        self.waits_for_open_table() || waits_for_metadata || waits_for_gtid
+    }
+
+    pub(super) fn waits_for_open_table(&self) -> bool {
+        matches!(self.state.as_str(), "Waiting for table flush" | "Waiting for table level lock")
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.state.is_empty()
+    }
+
+    /// Whether this session has held a lock that blocks read-only for over a second. Ordinary statements finish sooner.
+    pub fn is_long_blocker(&self) -> bool {
+        self.holds_lock && !self.is_system && self.seconds >= 2
+    }
+
+    pub fn describe_with_duration(&self) -> String {
+        format!("{} (for {} s)", self.describe(), self.seconds)
+    }
+
+    fn describe(&self) -> String {
+        let activity = if self.is_idle() { "idle in a transaction or holding locks" } else { &self.state };
+        format!("session {} of {}: {activity}", self.id, self.user)
+    }
+}
+
+/// SQL that tests whether the thread `t` of `performance_schema.threads` sends the binary log.
+///
+/// The command proves nothing: MySQL shows what a client has asked for, also while it sends the denial. These states
+/// ("Replication Source Thread States" in the manual) are entered only after the privilege check.
+macro_rules! is_dump_thread {
+    () => {
+        "(t.PROCESSLIST_STATE LIKE 'Sending binlog event to %' OR t.PROCESSLIST_STATE LIKE '% has sent all binlog to %' \
+         OR t.PROCESSLIST_STATE LIKE 'Finished reading one binlog%')"
+    };
+}
+pub(super) use is_dump_thread;
+
+/// Lists all other sessions. Reads only `performance_schema`, so their locks cannot block it.
+pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Session>, MysqlError> {
+    // Each index lookup in performance_schema scans the table, which is quadratic in a join. A hash join is linear.
+    let sql = concat!(
+        "SELECT p.ID = CONNECTION_ID() AS own, p.ID AS id, p.USER AS user, p.STATE AS state, \
+         p.TIME AS seconds, LEFT(p.INFO, 120) AS statement, t.THREAD_ID AS thread, \
+         t.NAME LIKE 'thread/sql/slave%' OR t.NAME LIKE 'thread/sql/replica%' AS replicates, \
+         t.THREAD_ID IN (SELECT l.OWNER_THREAD_ID FROM performance_schema.metadata_locks l USE INDEX () \
+         WHERE l.LOCK_STATUS = 'GRANTED' AND l.OBJECT_TYPE IN ('GLOBAL', 'COMMIT')) AS holds_lock, \
+         p.USER IN ('system user', 'event_scheduler', 'unauthenticated user') \
+         OR (p.COMMAND = 'Daemon' AND t.CONNECTION_TYPE IS NULL) OR ",
+        is_dump_thread!(),
+        " AS is_system FROM performance_schema.processlist p USE INDEX () \
+         JOIN performance_schema.threads t USE INDEX () ON t.PROCESSLIST_ID = p.ID"
+    );
+    let (own, others): (Vec<Row>, Vec<Row>) =
+        conn.rows(sql, limit).await?.into_iter().partition(|row| row.is_on("own"));
+    // Mistaking this for an empty list could let unacknowledged commits return OK (`docs/hazards.md#8-clean-shutdown`,
+    // `docs/hazards.md#10-released-commits`).
+    if own.is_empty() {
+        return Err(MysqlError::NoProcessList { at: conn.target().location().to_string() });
+    }
+    Ok(others.iter().map(|row| session(row, conn.target().user())).collect())
+}
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Returns the sessions that would block read-only. They must appear in two samples: locks and sessions are not read
+/// atomically, so a long-idle session that just started writing can look like a long lock holder.
+pub async fn long_blockers(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Session>, MysqlError> {
+    let mut first = sessions(conn, limit).await?;
+    first.retain(Session::is_long_blocker);
+    if first.is_empty() {
+        return Ok(first);
+    }
+    tokio::time::sleep(SAMPLE_INTERVAL).await;
+    let mut second = sessions(conn, limit).await?;
+    second.retain(|session| session.is_long_blocker() && first.iter().any(|before| before.id == session.id));
+    Ok(second)
+}
+
+fn session(row: &Row, agent_user: &str) -> Session {
+    let user = row.text_or_empty("user");
+    let statement = row.text_or_empty("statement").split_whitespace().collect::<Vec<_>>().join(" ");
+    let upper_case = statement.to_ascii_uppercase();
+    Session {
+        id: row.number("id").unwrap_or(0),
+        thread: row.number("thread").unwrap_or(0),
+        replicates: row.is_on("replicates"),
+        is_system: row.is_on("is_system"),
+        state: row.text_or_empty("state"),
+        holds_lock: row.is_on("holds_lock"),
+        seconds: row.number("seconds").unwrap_or(0),
+        changes_accounts: ACCOUNT_STATEMENTS.iter().any(|prefix| upper_case.starts_with(prefix)),
+        agent_statement: if user == agent_user { statement } else { String::new() },
+        user,
+    }
+}
+
+/// Describes up to three lock holders that are not waiting themselves. Empty if there are none.
+pub fn describe_holders(sessions: &[Session]) -> String {
+    let is_holder =
+        |session: &&Session| session.holds_lock && !session.is_system && !session.state.starts_with("Waiting for");
+    sessions.iter().filter(is_holder).take(3).map(Session::describe).collect::<Vec<_>>().join("; ")
+}
+
+/// Describes the likely blockers for an error message.
+pub fn describe(sessions: &[Session]) -> String {
+    let waits: Vec<_> = sessions.iter().filter(|session| session.waits_for_ack()).collect();
+    if !waits.is_empty() {
+        return format!("{} commit(s) waiting for a semi-sync acknowledgement", waits.len());
+    }
+    let busy = |session: &&Session| !session.is_system && (session.holds_lock || !session.is_idle());
+    let names: Vec<_> = sessions.iter().filter(busy).take(5).map(Session::describe).collect();
+    if names.is_empty() { "no blocking session found".into() } else { names.join("; ") }
+}
+
+/// Kills the sessions with these ids. Ignores those that have ended already.
+pub(crate) async fn end_sessions(conn: &mut LazyConnection, ids: Vec<u64>) -> Result<(), MysqlError> {
+    for id in ids {
+        match conn.run(&format!("KILL {id}"), STATEMENT_TIMEOUT).await {
+            Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
+            other => other?,
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_disk_is_not_a_benign_wait() {
+        assert!(benign_explanation("Waiting for semi-sync ACK from replica").is_some());
+        assert!(benign_explanation("Waiting for semi-sync ACK from slave").is_some());
+        for state in ["waiting for handler commit", "", "Waiting for disk space", "updating"] {
+            assert_eq!(benign_explanation(state), None, "{state}");
+        }
+    }
+
+    fn session(state: &str, seconds: u64) -> Session {
+        Session { id: 7, user: "app".into(), state: state.into(), holds_lock: true, seconds, ..Session::default() }
+    }
+
+    #[test]
+    fn waiting_account_statement_adds_a_hint() {
+        let account = Session { changes_accounts: true, ..session("waiting for handler commit", 0) };
+        let commit = session("Waiting for semi-sync ACK from replica", 0);
+        let message = describe_ack_wait(&[commit.clone(), account]);
+        assert!(message.starts_with(NO_ACKNOWLEDGEMENT) && message.contains("logins"), "{message}");
+        assert_eq!(describe_ack_wait(&[commit]), NO_ACKNOWLEDGEMENT);
+    }
+
+    #[test]
+    fn system_threads_are_never_reported() {
+        let system = Session { is_system: true, ..session("Waiting on empty queue", 60) };
+        assert!(!system.is_long_blocker());
+        assert_eq!(describe(&[system, session("executing", 0)]), "session 7 of app: executing");
+    }
+
+    #[test]
+    fn distinguishes_long_lock_holders_from_short_writes() {
+        assert!(session("", 2).is_long_blocker() && session("copy to tmp table", 60).is_long_blocker());
+        // A TIME of 1 can mean anything from 0 to 2 seconds.
+        assert!(!session("updating", 1).is_long_blocker());
+        assert!(!Session { holds_lock: false, ..session("", 60) }.is_long_blocker());
+        assert_eq!(
+            session("", 60).describe_with_duration(),
+            "session 7 of app: idle in a transaction or holding locks (for 60 s)"
+        );
+        let all = [session("Waiting for global read lock", 60), session("", 3)];
+        assert_eq!(describe_holders(&all), "session 7 of app: idle in a transaction or holding locks");
+    }
+}

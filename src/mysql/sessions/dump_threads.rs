@@ -1,0 +1,64 @@
+//! Lists and disconnects the replicas that read this server's binary log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::blockers::{end_sessions, is_dump_thread};
+use crate::model::facts::DumpThread;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT};
+
+/// A replica identifies itself and requests semi-sync through user variables. Servers before 8.0.26 and the old plugin
+/// use the `slave` names. The join is by thread id, so the variables of client sessions are not read.
+const QUERY: &str = concat!(
+    "SELECT t.PROCESSLIST_ID AS id, t.PROCESSLIST_USER AS user, t.PROCESSLIST_HOST AS host, \
+     (SELECT MAX(LEFT(v.VARIABLE_VALUE, 36)) FROM performance_schema.user_variables_by_thread v \
+      WHERE v.THREAD_ID = t.THREAD_ID AND LOWER(v.VARIABLE_NAME) IN ('replica_uuid', 'slave_uuid')) AS uuid, \
+     (SELECT COUNT(*) > 0 FROM performance_schema.user_variables_by_thread v \
+      WHERE v.THREAD_ID = t.THREAD_ID AND v.VARIABLE_VALUE <> '0' \
+      AND LOWER(v.VARIABLE_NAME) IN ('rpl_semi_sync_replica', 'rpl_semi_sync_slave')) AS semi_sync \
+     FROM performance_schema.threads t WHERE ",
+    is_dump_thread!()
+);
+
+/// Returns the dump threads, or none if the account may not see them (`check` reports the missing privilege).
+pub(crate) async fn read(connection: &mut Connection, limit: Duration) -> Result<Vec<DumpThread>, MysqlError> {
+    match connection.rows(QUERY, limit).await {
+        Err(error) if error.is_denied() => Ok(Vec::new()),
+        rows => Ok(parse(&rows?)),
+    }
+}
+
+fn parse(rows: &[Row]) -> Vec<DumpThread> {
+    let is_uuid = |text: &String| text.len() == 36 && text.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
+    let mut without_uuid = BTreeMap::new();
+    let thread = |row: &Row| {
+        let client = format!("{}@{}", row.text_or_empty("user"), row.text_or_empty("host"));
+        let semi_sync = row.is_on("semi_sync");
+        let replica = match row.text("uuid").filter(is_uuid) {
+            Some(uuid) => uuid.to_ascii_lowercase(),
+            // Binlog servers and CDC tools may send no UUID. Numbering them per client is stable across reconnects.
+            None if semi_sync => {
+                let number = without_uuid.entry(client.clone()).or_insert(0_u32);
+                *number += 1;
+                format!("{client}#{number}")
+            }
+            None => client.clone(),
+        };
+        DumpThread { connection: row.number("id").unwrap_or(0), replica, client, semi_sync }
+    };
+    rows.iter().map(thread).collect()
+}
+
+/// See `MysqlAction::DisconnectReplicas`.
+pub(crate) async fn disconnect(
+    conn: &mut LazyConnection,
+    replicas: &BTreeSet<String>,
+) -> Result<ActionResult, ControlError> {
+    let mut threads = parse(&conn.rows(QUERY, STATEMENT_TIMEOUT).await.doing("listing dump threads")?);
+    threads.retain(|thread| thread.semi_sync && replicas.contains(&thread.replica));
+    let ids = threads.iter().map(|thread| thread.connection).collect();
+    end_sessions(conn, ids).await.doing("disconnecting a semi-sync replica")?;
+    Ok(ActionResult::Done)
+}

@@ -1,0 +1,8 @@
+//! Finds, waits for and ends the sessions on a server.
+
+pub mod blockers;
+pub(crate) mod drain;
+pub(super) mod dump_threads;
+pub(super) mod lock_waits;
+pub(super) mod spared;
+pub(super) mod xa;

@@ -1,0 +1,66 @@
+//! Decides which clients a fence leaves connected (`fencing.kill_connections`, `fencing.spare_users`).
+//!
+//! Normally `offline_mode` disconnects the clients. It is skipped if some are spared and read-only succeeded without
+//! escalation, except in these cases:
+//!
+//! - XA is in use. Read-only allows `XA COMMIT` of an earlier transaction, so only CONNECTION_ADMIN sessions stay. The
+//!   check runs after read-only takes effect, when new XA transactions cannot write.
+//! - The fence cannot be recorded in a file ([`crate::mysql::fencing::fence::Fence::mark`]). A restarted agent would mistake read-only
+//!   for an operator's change and never enable writes (rule P6).
+//! - There are too many clients to kill individually in time.
+
+use tokio::time::{Instant, timeout_at};
+
+use super::blockers::{self, Session, end_sessions};
+use super::xa;
+use crate::mysql::connection::LazyConnection;
+use crate::mysql::connection::error::MysqlError;
+
+/// The clients that an unblocked fence disconnects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DisconnectPolicy {
+    /// All that `offline_mode` disconnects.
+    All,
+    /// All but `fencing.spare_users`.
+    ExceptSpareUsers,
+    Nobody,
+}
+
+impl DisconnectPolicy {
+    pub(crate) fn new(kill_connections: bool, spare_users: &[String]) -> Self {
+        match kill_connections {
+            false => Self::Nobody,
+            true if spare_users.is_empty() => Self::All,
+            true => Self::ExceptSpareUsers,
+        }
+    }
+
+    /// Kills the selected clients of a read-only server by `end`. Returns whether `offline_mode` can be skipped.
+    pub(crate) async fn without_offline(
+        self,
+        conn: &mut LazyConnection,
+        user: &str,
+        spare_users: &[String],
+        end: Instant,
+    ) -> bool {
+        let work = async {
+            if self == Self::All || xa::is_used(conn).await? {
+                return Ok(false);
+            }
+            if self == Self::ExceptSpareUsers {
+                let sessions = blockers::sessions(conn, end.saturating_duration_since(Instant::now())).await?;
+                let clients =
+                    sessions.iter().filter(|session| !session.is_system && !is_exempt(session, user, spare_users));
+                let ids: Vec<u64> = clients.map(|session| session.id).collect();
+                end_sessions(conn, ids).await?;
+            }
+            Ok::<bool, MysqlError>(true)
+        };
+        matches!(timeout_at(end, work).await, Ok(Ok(true)))
+    }
+}
+
+/// Returns whether the session belongs to the agent or a user in `spare_users`.
+pub(crate) fn is_exempt(session: &Session, user: &str, spare_users: &[String]) -> bool {
+    session.user == user || spare_users.contains(&session.user)
+}
