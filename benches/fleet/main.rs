@@ -20,7 +20,8 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use mysql_ha_agent::config::{self, Config};
-use mysql_ha_agent::host::{clock, limits};
+use mysql_ha_agent::host::clock;
+use mysql_ha_agent::host::runtime::limits;
 use mysql_ha_agent::model::action::{Op, Path, Purpose, Record, Write};
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{Incident, Topology};

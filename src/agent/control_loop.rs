@@ -18,7 +18,7 @@ use crate::core::decision::Decision;
 use crate::core::eligibility::filters;
 use crate::core::report::health_checks::LoopSnapshot;
 use crate::host::clock;
-use crate::host::notify::Notifier;
+use crate::host::systemd::notify::Notifier;
 use crate::model::action::Write;
 use crate::model::reason::Reason;
 use crate::model::rejoin::RejoinResult;

@@ -14,7 +14,7 @@ use super::shared::{BusyFlag, Shared};
 use crate::config::Config;
 use crate::config::sections::Readers;
 use crate::host::clock;
-use crate::host::exit::{Exit, ExitMessage};
+use crate::host::runtime::exit::{Exit, ExitMessage};
 use crate::local::target::files;
 use crate::model::action::Write;
 use crate::model::records::{HistoryRecord, Mode};

@@ -6,7 +6,7 @@ use tracing::{info, warn};
 
 use crate::core::decision::{Decision, Reported};
 use crate::core::durability::unmanaged::HINT;
-use crate::host::notify::Notifier;
+use crate::host::systemd::notify::Notifier;
 use crate::model::reason::Reason;
 use crate::model::records::Report;
 use crate::model::time::Moment;

@@ -9,7 +9,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::shared::ServerCell;
-use crate::host::datadir;
+use crate::host::mysqld::datadir;
 use crate::model::facts::ServerFiles;
 use crate::model::server::{DiskSpace, Health};
 

@@ -16,7 +16,7 @@ use crate::core::context::Context;
 use crate::core::hooks::events::{Call, Event, HookTracker};
 use crate::core::report::health_checks::LoopSnapshot;
 use crate::host::clock;
-use crate::host::hook::Hook;
+use crate::host::programs::hook::Hook;
 use crate::model::action::{AwaitedHook, Demotion, Op, Path, Purpose, Record, Write};
 use crate::model::reason::Reason;
 use crate::model::records::{Incident, Mode};

@@ -11,7 +11,7 @@ use super::shared::{Shared, now};
 use crate::config::Config;
 use crate::core::report::health_checks::LoopSnapshot;
 use crate::host::clock;
-use crate::host::limits::raise_open_files;
+use crate::host::runtime::limits::raise_open_files;
 use crate::http::routes::{AgentState, route};
 use crate::http::server::{Endpoint, Handler, Limits, serve};
 

@@ -19,8 +19,8 @@ use tracing_subscriber::fmt::format::{DefaultVisitor, FormatFields, Writer};
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::host::hint;
-use crate::host::queue::Queue;
+use crate::host::runtime::hint;
+use crate::host::runtime::queue::Queue;
 
 /// The common prefix of the crates in this workspace.
 const OWN_CRATES: &str = "mysql_ha_";
@@ -31,7 +31,7 @@ static EPOCH: AtomicU64 = AtomicU64::new(0);
 /// Timeout for flushing the log at exit.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The process's log. Logging never blocks on the reader ([`queue`](crate::host::queue)).
+/// The process's log. Logging never blocks on the reader ([`queue`](crate::host::runtime::queue)).
 #[derive(Debug)]
 pub(crate) enum Log {
     Journal(Queue<Entry>),

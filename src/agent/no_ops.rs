@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use super::shared::{ServerCell, Unclassified};
 use crate::binlog::statement::text_at;
 use crate::core::eligibility::no_ops::{candidates, proofs_survive, proven_by_peers};
-use crate::host::datadir;
+use crate::host::mysqld::datadir;
 use crate::model::facts::{ServerFacts, ServerFiles};
 use crate::model::gtid::GtidSet;
 use crate::model::server::Server;

@@ -14,9 +14,9 @@ use crate::core::decision::Decision;
 use crate::core::lease::{Renewal, Schedule, Trigger, Wanted, writable_until};
 use crate::core::report::agent_record::agent_record;
 use crate::host::clock;
-use crate::host::exit::{Exit, ExitMessage};
-use crate::host::lease_file::LeaseFile;
-use crate::host::presence;
+use crate::host::files::lease_file::LeaseFile;
+use crate::host::files::presence;
+use crate::host::runtime::exit::{Exit, ExitMessage};
 use crate::model::records::AgentRecord;
 use crate::model::snapshot::{ClusterSnapshot, Session};
 use crate::model::time::{Moment, in_ms};
@@ -267,7 +267,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::host::lease_file;
+    use crate::host::files::lease_file;
 
     fn lease_until(until: u64, opened: bool) -> Option<LocalLease> {
         Some(LocalLease { epoch: 1, until: Moment(until), opened, inherited: false, failsafe_window: Duration::ZERO })

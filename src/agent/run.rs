@@ -28,12 +28,14 @@ use super::{hooks, http};
 use crate::config::Config;
 use crate::config::sections::Hooks;
 use crate::core::controller::dispatcher::Dispatcher;
-use crate::host::exit::{Exit, ExitMessage};
-use crate::host::lease_file::{self, LeaseFile};
-use crate::host::presence::{self, StopFile};
-use crate::host::process::is_dying;
-use crate::host::systemctl::Systemctl;
-use crate::host::{clock, directory, notify};
+use crate::host::clock;
+use crate::host::files::directory;
+use crate::host::files::lease_file::{self, LeaseFile};
+use crate::host::files::presence::{self, StopFile};
+use crate::host::mysqld::process::is_dying;
+use crate::host::runtime::exit::{Exit, ExitMessage};
+use crate::host::systemd::notify;
+use crate::host::systemd::systemctl::Systemctl;
 use crate::http::server::Endpoint;
 use crate::local::directories::trusted_directories;
 use crate::local::mysqld::{self, MysqldWatch};
@@ -253,7 +255,7 @@ impl Startup {
         tokio::spawn(mirror(keeper.lease(), acknowledgements, lease_file, mirrored));
         tokio::spawn(watch_socket(config.clone(), fatal.clone()));
         let listen = http::start(&config, &shared, last_cycle, guard, history);
-        if let Err(error) = crate::host::memory::lock() {
+        if let Err(error) = crate::host::runtime::memory::lock() {
             warn!(
                 event = "memory", %error,
                 "cannot protect the agent from swapping; \
@@ -534,7 +536,7 @@ mod tests {
         file.write(Some(until)).unwrap();
         assert_eq!(inherited_lease(&path, "boot").map(|lease| lease.until), Some(until));
         assert_eq!(inherited_lease(&path, "another boot"), None);
-        // Only another process can see our lock, so a live holder is not tested here (`host::presence`).
+        // Only another process can see our lock, so a live holder is not tested here (`host::files::presence`).
         assert_eq!(predecessor(&path, "boot").as_deref(), Some("one"));
         assert_eq!(predecessor(&path, "another boot"), None);
         file.write(Some(NEVER)).unwrap();

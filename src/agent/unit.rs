@@ -11,8 +11,8 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::shared::{Shared, now};
-use crate::host::presence::StopFile;
-use crate::host::systemctl::Systemctl;
+use crate::host::files::presence::StopFile;
+use crate::host::systemd::systemctl::Systemctl;
 use crate::local::mysqld::MysqldWatch;
 use crate::model::server::Server;
 use crate::model::unit::{Start, Termination, Terminator, UnitObservation};

@@ -12,7 +12,7 @@ use crate::config::Config;
 use crate::core::admin::bootstrap::{Candidate, first};
 use crate::core::eligibility::problems;
 use crate::host::clock;
-use crate::host::exit::{Exit, refused};
+use crate::host::runtime::exit::{Exit, refused};
 use crate::local::directories::trusted_directories;
 use crate::local::target::own_target;
 use crate::model::action::{Op, Path, Purpose, Record, Write};

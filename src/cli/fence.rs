@@ -13,7 +13,7 @@ use super::session::{self, may_write_for};
 use crate::config::Config;
 use crate::core::eligibility::candidates;
 use crate::core::fencing::escalation::FenceStep;
-use crate::host::exit::Exit;
+use crate::host::runtime::exit::Exit;
 use crate::local::mysqld::{self, MysqldWatch};
 use crate::model::records::Mode;
 use crate::model::snapshot::ClusterSnapshot;

@@ -9,8 +9,9 @@ use super::status::{aligned, paint};
 use crate::config::Config;
 use crate::core::report::display::Level;
 use crate::core::report::fleet::{ClusterState, ClusterSummary, sort_worst_first};
-use crate::host::exit::{Exit, ExitMessage};
-use crate::host::{clock, hint};
+use crate::host::clock;
+use crate::host::runtime::exit::{Exit, ExitMessage};
+use crate::host::runtime::hint;
 use crate::zookeeper::fleet::{self, ClusterRecords, FleetError};
 
 /// The most characters in a cell. `status` and `--json` have the whole message.

@@ -3,7 +3,7 @@
 
 use super::plan::Plan;
 use crate::config::Config;
-use crate::host::exit::Exit;
+use crate::host::runtime::exit::Exit;
 use crate::model::records::Mode;
 use crate::model::snapshot::ClusterSnapshot;
 

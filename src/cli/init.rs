@@ -26,7 +26,7 @@ use super::check::report::Report;
 use super::session;
 use crate::config::sections::Endpoint;
 use crate::config::{self, Config, HostPort};
-use crate::host::exit::{Exit, ExitMessage, refused};
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::local::directories::trusted_directories;
 use crate::local::mysqld;
 use crate::local::target::own_target;

@@ -22,7 +22,7 @@ use super::remove::secrets_left_on;
 use super::session::{self, Tree};
 use crate::config::Config;
 use crate::core::admin::membership::{self, commits_would_block};
-use crate::host::exit::{Exit, ExitMessage, refused};
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::local::target::own_target;
 use crate::model::records::Member;
 use crate::model::snapshot::ClusterSnapshot;

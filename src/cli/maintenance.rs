@@ -15,7 +15,7 @@ use crate::core::admin::promote::Options;
 use crate::core::eligibility::non_sync;
 use crate::core::readiness::{Forecast, Readiness};
 use crate::host::clock;
-use crate::host::exit::{Exit, ExitMessage, refused};
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::local::mysqld;
 use crate::model::action::Path;
 use crate::model::node_config::NodeConfig;

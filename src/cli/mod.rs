@@ -43,8 +43,8 @@ use tracing_subscriber::filter::LevelFilter;
 use crate::config::sections::Log;
 use crate::config::{self, Config};
 use crate::core::admin::promote::Options;
-use crate::host::exit::{Exit, ExitMessage};
-use crate::host::hint;
+use crate::host::runtime::exit::{Exit, ExitMessage};
+use crate::host::runtime::hint;
 
 /// Parses the command line, runs the subcommand and returns its exit code. `--version` prints `version`.
 pub fn main(version: &'static str) -> ExitCode {

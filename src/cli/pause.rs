@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::session::{Tree, unanswered};
 use crate::config::Config;
 use crate::host::clock;
-use crate::host::exit::Exit;
+use crate::host::runtime::exit::Exit;
 use crate::model::action::{Op, Path, Record};
 use crate::model::records::{Mode, Pause};
 use crate::model::snapshot::ClusterSnapshot;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::session;
 use crate::config::Config;
-use crate::host::exit::{Exit, refused};
+use crate::host::runtime::exit::{Exit, refused};
 use crate::store;
 
 /// Refuses if the local server is the primary. Otherwise describes what the removal leaves behind.

@@ -25,7 +25,7 @@ use crate::core::rewind::successor::{
 };
 use crate::core::rewind::{FileId, LastSeen, NoRewind, NoRewindKind, WriteConditions};
 use crate::host::clock;
-use crate::host::exit::Exit;
+use crate::host::runtime::exit::Exit;
 use crate::local::target::own_target;
 use crate::model::action::{self, Op, Record};
 use crate::model::gtid::GtidSet;

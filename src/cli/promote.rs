@@ -17,7 +17,7 @@ use crate::core::readiness;
 use crate::core::records::topology;
 use crate::core::switchover::{Obstacle, obstacle};
 use crate::host::clock;
-use crate::host::exit::Exit;
+use crate::host::runtime::exit::Exit;
 use crate::model::action::{Op, Path, Record};
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;

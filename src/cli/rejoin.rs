@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::core::context::Context;
 use crate::core::recovery::preconditions::{PendingClone, clone_blocker, donor, rejoin_blocker};
 use crate::host::clock;
-use crate::host::exit::{Exit, refused};
+use crate::host::runtime::exit::{Exit, refused};
 use crate::model::node_config::NodeConfig;
 use crate::model::records::{AgentRecord, Mode, RejoinProgress, RejoinRecord};
 use crate::model::rejoin::RejoinRequest;
@@ -210,7 +210,7 @@ impl ProgressDisplay {
             return None;
         }
         self.last_text = last_text;
-        let (progress, hints) = crate::host::hint::split(detail);
+        let (progress, hints) = crate::host::runtime::hint::split(detail);
         Some(format!("{progress} ...{hints}").replace('\n', " "))
     }
 

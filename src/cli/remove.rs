@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::session::{self, unanswered};
 use crate::config::Config;
 use crate::core::admin::membership;
-use crate::host::exit::{Exit, ExitMessage, refused};
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::local::target::own_target;
 use crate::model::records::Topology;
 use crate::model::snapshot::{ClusterSnapshot, Versioned};

@@ -7,7 +7,7 @@ use comfy_table::{Table, presets};
 use super::wrap::{INDENT, WIDTH, wrap};
 use crate::core::report::display::{self, COLUMNS, Level, Messages, RoleChange};
 use crate::core::report::status::{MemberStatus, Status};
-use crate::host::exit::Exit;
+use crate::host::runtime::exit::Exit;
 use crate::model::records::HistoryRecord;
 
 /// Returns exit code 0 if the cluster is healthy, otherwise 1.
@@ -149,8 +149,7 @@ mod tests {
 
     use super::*;
     use crate::cli::made_up::{at, switched};
-    use crate::core::readiness::Ages;
-    use crate::core::readiness::Forecast;
+    use crate::core::readiness::{Ages, Forecast};
     use crate::core::report::status::status;
     use crate::host::clock;
     use crate::model::reason::Reason;

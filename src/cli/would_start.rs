@@ -5,7 +5,7 @@
 use super::session;
 use crate::agent::run::OBSERVED_PRIMARY;
 use crate::config::Config;
-use crate::host::exit::{Exit, refused};
+use crate::host::runtime::exit::{Exit, refused};
 use crate::local::directories::trusted_directories;
 use crate::model::records::Mode;
 use crate::store;
@@ -43,7 +43,7 @@ mod tests {
 
     use super::*;
     use crate::host::clock;
-    use crate::host::lease_file::LeaseFile;
+    use crate::host::files::lease_file::LeaseFile;
 
     /// The test process acts as the primary's agent.
     #[test]

@@ -7,9 +7,9 @@ use tracing::warn;
 
 use crate::config::Config;
 use crate::core::fencing::guard::{Lease, Marker};
-use crate::host::background_io::BackgroundIo;
 use crate::host::clock;
-use crate::host::lease_file::{self, LeaseFile, LeaseReader};
+use crate::host::files::background_io::BackgroundIo;
+use crate::host::files::lease_file::{self, LeaseFile, LeaseReader};
 use crate::model::time::Moment;
 use crate::store::{self, StoreError};
 

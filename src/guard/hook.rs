@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::config::sections::{CommandLine, Hooks};
 use crate::core::hooks::events::{Call, Event};
-use crate::host::hook::Hook;
+use crate::host::programs::hook::Hook;
 use crate::model::reason::Reason;
 
 #[derive(Debug)]

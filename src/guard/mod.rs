@@ -7,12 +7,12 @@
 //! | [`files`] | reading the lease file and the membership marker |
 //! | [`hook`] | `hooks.fenced` |
 //!
-//! The guard reads the deadline from the agent's lease file ([`crate::host::lease_file`]). It keeps its own two fencing
+//! The guard reads the deadline from the agent's lease file ([`crate::host::files::lease_file`]). It keeps its own two fencing
 //! connections open and escalates like the agent ([`crate::mysql::fencing::fence`]). It has no ZooKeeper session or HTTP server,
 //! decides and fences on one thread, and uses a few megabytes. It therefore shares few failure modes with the agent.
 //!
 //! Fencing never blocks on a disk. The marker is read on another thread with a short timeout
-//! ([`crate::host::background_io`]). The fence report is in `run_dir`, which is in memory. Logging comes after the
+//! ([`crate::host::files::background_io`]). The fence report is in `run_dir`, which is in memory. Logging comes after the
 //! fence.
 //!
 //! # Race conditions, case by case
@@ -65,12 +65,12 @@
 //!     ZooKeeper outage would block every commit (`docs/hazards.md#6-incomplete-eviction`). Its agent may
 //!     lift `super_read_only` to load plugins, so the guard allows 2 s of that while `read_only` stays on (G13).
 //! 17. **The guard is killed or stopped.** It holds nothing that others need. The agent notices through a lock
-//!     ([`crate::host::presence`]) and reports it in `agents/<name>`, `status` and `check`.
+//!     ([`crate::host::files::presence`]) and reports it in `agents/<name>`, `status` and `check`.
 //! 18. **The guard hangs.** systemd's watchdog restarts it.
 //! 19. **ZooKeeper is down, but replicas acknowledge** (`failover.failsafe`). The file holds the later of the lease
 //!     expiry and the failsafe deadline. To the guard, each acknowledged heartbeat looks like a renewal.
 //! 20. **The journal or systemd stalls**, for example on a hung disk. One log line would block the guard, and the agent
-//!     too. Logs and notifications therefore use their own threads ([`crate::host::queue`]).
+//!     too. Logs and notifications therefore use their own threads ([`crate::host::runtime::queue`]).
 //! 21. **The agent has a different name**, because `name` is unset and the host was renamed between the two starts. Its
 //!     lease is then in another file, and a healthy primary would be fenced repeatedly. Before fencing for a missing
 //!     lease, the guard looks for one held by the process that has the same `state_dir`.

@@ -1,8 +1,8 @@
 //! Verifies `state_dir` and `run_dir` before their files are trusted.
 
 use crate::config::Config;
-use crate::host::exit::{Exit, ExitMessage};
-use crate::host::private;
+use crate::host::files::private;
+use crate::host::runtime::exit::{Exit, ExitMessage};
 use crate::store::cluster_mismatch;
 
 /// Checks that `state_dir` belongs to this cluster, and that no other user can have written to it or to our files in

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use super::target::own_target;
 use crate::config::Config;
 use crate::config::sections::Endpoint;
-use crate::host::process::{FindError, Mysqld};
+use crate::host::mysqld::process::{FindError, Mysqld};
 use crate::mysql::facts::UNKNOWN;
 use crate::mysql::fencing::fence::Fence;
 

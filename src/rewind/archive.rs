@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::core::rewind::Cut;
-use crate::host::datadir::{copy_budget, excerpt};
-use crate::host::private;
+use crate::host::files::private;
+use crate::host::mysqld::datadir::{copy_budget, excerpt};
 
 /// How many of the newest copies are kept.
 const MAX_ARCHIVES: usize = 20;
@@ -62,7 +62,7 @@ fn remove_oldest(dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::datadir::FLAGS;
+    use crate::host::mysqld::datadir::FLAGS;
     use crate::model::gtid::GtidSet;
 
     #[test]

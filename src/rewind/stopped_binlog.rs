@@ -17,7 +17,7 @@ use super::archive::save_rewound;
 use crate::binlog::head::{self, Head};
 use crate::binlog::tail;
 use crate::core::rewind::{Cut, LastSeen, NoRewind, StartedOn, StoppedServer, WriteConditions, check_local_state, cut};
-use crate::host::datadir::{self, DatadirError, Stopped};
+use crate::host::mysqld::datadir::{self, DatadirError, Stopped};
 use crate::model::facts::ServerFiles;
 use crate::model::gtid::GtidSet;
 use crate::model::rule::RewindRule;

@@ -13,9 +13,9 @@ use super::topology_cache::TopologyCache;
 use crate::config;
 use crate::config::sections::{Listen, Route};
 use crate::host::clock;
-use crate::host::exit::Exit;
-use crate::host::limits::raise_open_files;
-use crate::host::notify::{self, Notifier};
+use crate::host::runtime::exit::Exit;
+use crate::host::runtime::limits::raise_open_files;
+use crate::host::systemd::notify::{self, Notifier};
 use crate::http::server::Endpoint;
 
 /// File descriptors reserved for ZooKeeper, logging and the runtime.

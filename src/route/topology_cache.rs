@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::host::private;
+use crate::host::files::private;
 use crate::store::{self, StateDir, StateFile};
 
 /// How often an unchanged cache's modification time is refreshed.

@@ -11,7 +11,7 @@ use tracing::warn;
 
 use super::error::StoreError;
 use crate::config::Config;
-use crate::host::private;
+use crate::host::files::private;
 
 /// Whether a change must survive a power failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

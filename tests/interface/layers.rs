@@ -106,7 +106,7 @@ const CLIENT_CRATES: &[&str] = &[
 ];
 
 /// The only module that may contain unsafe code.
-const UNSAFE_IN: &str = "host/memory.rs";
+const UNSAFE_IN: &str = "host/runtime/memory.rs";
 
 /// The main loops, which ping systemd's watchdog themselves. A timer would keep pinging while a loop hangs.
 const WATCHDOG_LOOPS: &[&str] = &["agent/control_loop.rs", "guard/run.rs", "router/run.rs"];

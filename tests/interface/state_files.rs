@@ -11,7 +11,7 @@ use mysql_ha_agent::config::{self, Config};
 use mysql_ha_agent::core::eligibility::policy::OpenedEpoch;
 use mysql_ha_agent::core::rewind::{FileId, StartedOn};
 use mysql_ha_agent::guard::files::Files;
-use mysql_ha_agent::host::lease_file::{self, LeaseFile};
+use mysql_ha_agent::host::files::lease_file::{self, LeaseFile};
 use mysql_ha_agent::model::facts::ServerFacts;
 use mysql_ha_agent::model::rejoin::{CloneRecord, RejoinRequest};
 use mysql_ha_agent::model::server::Server;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mysql_ha_agent::host::clock::now;
-use mysql_ha_agent::host::lease_file;
+use mysql_ha_agent::host::files::lease_file;
 use mysql_ha_agent::model::time::Moment;
 use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, steady_state_published, two_leases_pass};

@@ -2,8 +2,9 @@
 
 use super::report::Report;
 use crate::config::Config;
-use crate::host::lease_file::LeaseFile;
-use crate::host::{clock, presence};
+use crate::host::clock;
+use crate::host::files::lease_file::LeaseFile;
+use crate::host::files::presence;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::store;
 

@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
 use crate::config::Config;
 use crate::core::rewind::XA_SINCE;
-use crate::host::datadir::{self, DatadirError};
+use crate::host::mysqld::datadir::{self, DatadirError};
 use crate::local::mysqld;
 use crate::local::target::own_target;
 use crate::model::facts::{ServerFacts, ServerFiles};

@@ -7,7 +7,7 @@ use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use crate::cli::session::Tree;
 use crate::config::sections::Auth;
 use crate::config::{Config, SecretOrigin};
-use crate::host::private::foreign_parent;
+use crate::host::files::private::foreign_parent;
 use crate::local::directories::trusted_directories;
 use crate::local::target::files;
 use crate::model::records::Stage;

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use super::report::Report;
 use crate::config::{Config, DEFAULT_PATH};
-use crate::host::datadir::{self, DatadirError};
-use crate::host::systemctl::{Settings, Systemctl};
+use crate::host::mysqld::datadir::{self, DatadirError};
+use crate::host::systemd::systemctl::{Settings, Systemctl};
 use crate::model::facts::ServerFacts;
 use crate::model::records::DurabilityMode;
 

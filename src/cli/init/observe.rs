@@ -15,7 +15,7 @@ use super::plan::{Account, Systemd, is_same_host};
 use super::settings::{SIGNATURE, Settings, replication_user};
 use crate::config::{Config, Secret};
 use crate::core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
-use crate::host::systemctl::Systemctl;
+use crate::host::systemd::systemctl::Systemctl;
 use crate::local::target::{account, own_target};
 use crate::model::records::AgentRecord;
 use crate::mysql::admin::grants;

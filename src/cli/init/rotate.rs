@@ -16,7 +16,7 @@ use std::path::Path;
 use self::host::Host;
 use crate::cli::args::RotateArgs;
 use crate::config::Config;
-use crate::host::exit::ExitMessage;
+use crate::host::runtime::exit::ExitMessage;
 
 /// Runs one round on this host. `say` gets each step that is done.
 pub(in crate::cli) async fn rotate(

@@ -10,7 +10,7 @@ use crate::cli::check::report::Report;
 use crate::cli::check::{agent, check};
 use crate::cli::session::Tree;
 use crate::config::Config;
-use crate::host::exit::Exit;
+use crate::host::runtime::exit::Exit;
 use crate::model::reason::Reason;
 use crate::model::records::{MemberState, Mode};
 use crate::model::snapshot::ClusterSnapshot;

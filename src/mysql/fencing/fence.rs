@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::core::fencing::escalation::{FenceStep, ScheduledStep, escalation};
-use crate::host::command;
-use crate::host::process::{Mysqld, ProcessId};
-use crate::host::shutdown::{self, Shutdown};
+use crate::host::mysqld::process::{Mysqld, ProcessId};
+use crate::host::mysqld::shutdown::{self, Shutdown};
+use crate::host::programs::command;
 
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::{LazyConnection, Location, Target, literal};
@@ -159,7 +159,7 @@ impl Fence {
     }
 
     /// Runs the fencing code without side effects, so that it is paged in before it is needed
-    /// ([`crate::host::memory`]).
+    /// ([`crate::host::runtime::memory`]).
     ///
     /// # Errors
     /// See [`MysqlError`]. The caller should retry.

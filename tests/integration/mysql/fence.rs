@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mysql_ha_agent::core::fencing::escalation::FenceStep;
-use mysql_ha_agent::host::process::Mysqld;
+use mysql_ha_agent::host::mysqld::process::Mysqld;
 use mysql_ha_agent::mysql::connection::error::MysqlError;
 use mysql_ha_agent::mysql::connection::{Connection, Location, Target};
 use mysql_ha_agent::mysql::fencing::fence::{Fence, Fenced, Report};

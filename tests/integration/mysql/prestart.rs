@@ -12,7 +12,7 @@ use std::time::Duration;
 use mysql_ha_agent::binlog::event::BinlogError;
 use mysql_ha_agent::binlog::tail;
 use mysql_ha_agent::core::rewind::{LastSeen, NoRewind, Tail, WriteConditions};
-use mysql_ha_agent::host::datadir;
+use mysql_ha_agent::host::mysqld::datadir;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::rule::RewindRule;
 use mysql_ha_agent::mysql::connection::Connection;

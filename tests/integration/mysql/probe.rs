@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::eligibility::problems;
 use mysql_ha_agent::core::health::detector::Outcome;
-use mysql_ha_agent::host::process::Mysqld;
+use mysql_ha_agent::host::mysqld::process::Mysqld;
 use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::model::facts::ServerFacts;
 use mysql_ha_agent::model::records::DurabilityMode;

@@ -10,7 +10,7 @@ use super::pending::{self, AGENT, CA, Pending, REPLICATION, SECOND, ZOOKEEPER};
 use crate::cli::init::settings::secrets_path;
 use crate::cli::init::{authority, observe};
 use crate::cli::session;
-use crate::host::exit::{Exit, ExitMessage, refused};
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::local::target::own_target;
 use crate::model::records::Stage;
 use crate::mysql::admin::rotation::{self, Accounts};

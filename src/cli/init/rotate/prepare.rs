@@ -6,7 +6,7 @@ use super::host::{Host, failed, text, write};
 use super::pending::{self, AGENT, CA, Pending, REPLICATION, SECOND, ZOOKEEPER};
 use crate::cli::args::RotateArgs;
 use crate::cli::init::{authority, layout, observe};
-use crate::host::exit::{Exit, ExitMessage, refused};
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::local::target::own_target;
 use crate::model::records::Stage;
 use crate::mysql::admin::provision::{self, Server};

@@ -8,8 +8,8 @@ use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::datadir::copy_budget;
-use super::diverged::{TOOL, create_private_dir};
+use super::{TOOL, create_private_dir};
+use crate::host::mysqld::datadir::copy_budget;
 
 /// The interval between checks of the tool's progress.
 const POLL: Duration = Duration::from_millis(10);

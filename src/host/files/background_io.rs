@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
-use super::clock;
+use crate::host::clock;
 use crate::model::time::Moment;
 
 /// How long a caller waits for disk I/O.

@@ -242,7 +242,7 @@ impl Mysqld {
 }
 
 /// Opens a pidfd, which becomes readable when the process exits, even before it is reaped. Requires a tokio runtime.
-pub(super) fn watch(pid: Pid) -> io::Result<AsyncFd<OwnedFd>> {
+pub(crate) fn watch(pid: Pid) -> io::Result<AsyncFd<OwnedFd>> {
     open_pidfd(pid, PidfdFlags::empty())
 }
 

@@ -14,7 +14,7 @@ use tokio::process::{Child, Command};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::process::watch;
+use crate::host::mysqld::process::watch;
 
 #[derive(Debug)]
 pub(crate) enum CommandResult {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::background_io::IO_TIMEOUT;
-use super::queue::Queue;
+use crate::host::files::background_io::IO_TIMEOUT;
+use crate::host::runtime::queue::Queue;
 use crate::model::time::Moment;
 
 const QUEUE_CAPACITY: usize = 16;

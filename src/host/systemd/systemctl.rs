@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::command::run_with_output;
+use crate::host::programs::command::run_with_output;
 use crate::model::unit::{Unit, property};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);

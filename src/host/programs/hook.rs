@@ -15,8 +15,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::clock;
 use super::command::{CommandResult, Group};
+use crate::host::clock;
 
 /// How many bytes of a hook's output are logged.
 const MAX_LOGGED_BYTES: usize = 16 * 1024;

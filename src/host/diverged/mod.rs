@@ -6,6 +6,8 @@
 //!                               binlog.000007.txt  the decoded text, if mysqlbinlog is installed
 //! ```
 
+pub mod decrypted;
+
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -15,7 +17,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::datadir::{copy_budget, excerpt};
+use super::mysqld::datadir::{copy_budget, excerpt};
 use crate::model::gtid::GtidSet;
 
 /// How many of the newest copies are kept.
@@ -236,8 +238,8 @@ fn size(dir: &Path) -> io::Result<u64> {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use super::super::datadir::FLAGS;
     use super::*;
+    use crate::host::mysqld::datadir::FLAGS;
 
     const UUID: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
 

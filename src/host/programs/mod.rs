@@ -1,0 +1,4 @@
+//! Runs commands and hooks as child processes.
+
+pub(crate) mod command;
+pub(crate) mod hook;

@@ -1,0 +1,4 @@
+//! Notifies systemd, and controls mysqld's unit.
+
+pub(crate) mod notify;
+pub(crate) mod systemctl;
