@@ -2,40 +2,23 @@
 //! ZooKeeper and MySQL modules.
 
 pub mod args;
-mod bootstrap;
-mod check;
-mod differences;
-mod documents;
-mod dry_run;
-mod failover_plan;
-mod fence;
-mod fleet;
-mod handover;
-mod init;
-mod leave;
-mod listener;
-mod maintenance;
-mod pause;
-mod plan;
-mod preremove;
-mod prestart;
-mod prestop;
-mod promote;
-mod rejoin;
-mod remove;
-mod screen;
+mod commands;
+mod output;
 mod session;
 mod side_effects;
-mod status;
-mod would_start;
-mod wrap;
 
 use std::process::ExitCode;
 
 use args::{Cli, CliCommand, ConfigCommand, InitArgs, MaintenanceCommand, PromoteArgs};
-use check::monitor;
 use clap::{CommandFactory, FromArgMatches};
-use screen::{Screen, print_stderr};
+use commands::check::monitor;
+use commands::promote::handover;
+use commands::status::fleet;
+use commands::{
+    bootstrap, check, config_test, documents, fence, init, leave, maintenance, pause, preremove, prestart, prestop,
+    promote, rejoin, remove, status,
+};
+use output::screen::{Screen, print_stderr};
 use serde::Serialize;
 use tokio::runtime::Builder;
 use tracing_subscriber::filter::LevelFilter;
@@ -167,7 +150,7 @@ async fn run_subcommand(cli: Cli, config: Config) -> Result<ExitCode, ExitMessag
             let _ = Screen::default().show(&if json { to_json(&config.masked()) } else { config.masked_yaml() });
             Exit::Done.into()
         }
-        CliCommand::Config(ConfigCommand::Test) => print_result(json, would_start::would_start(&config)),
+        CliCommand::Config(ConfigCommand::Test) => print_result(json, config_test::would_start(&config)),
         CliCommand::Maintenance(MaintenanceCommand::On(args)) => {
             print_done(json, &maintenance::on(&config, &args).await?)
         }
@@ -327,7 +310,7 @@ async fn history_command(config: &Config, json: bool, last: usize) -> Result<Exi
     Ok(Exit::Done.into())
 }
 
-/// Runs `promote`, or `handover` unless [`handover::reason_to_stay`] prevents it.
+/// Runs `promote`, or `handover` unless [`commands::promote::handover::reason_to_stay`] prevents it.
 async fn promote_command(
     config: &Config,
     json: bool,

@@ -30,7 +30,7 @@ pub(super) fn connect_timeout(config: &Config) -> Duration {
 }
 
 /// A connection to the cluster's ZooKeeper tree.
-pub(super) struct Tree {
+pub(crate) struct Tree {
     pub viewer: Viewer,
     pub writer: Writer,
     view: watch::Receiver<Arc<ClusterSnapshot>>,

@@ -1,0 +1,78 @@
+//! `config test`: checks offline that the agent and the guard can restart with a configuration.
+//!
+//! The package runs it during an upgrade, because a failed restart would leave the primary unmanaged.
+
+use crate::agent::run::OBSERVED_PRIMARY;
+use crate::cli::session;
+use crate::config::Config;
+use crate::host::runtime::exit::{Exit, refused};
+use crate::local::directories::trusted_directories;
+use crate::model::records::Mode;
+use crate::store;
+
+/// Returns success, or exit code 5 and the reason why a restart would fail.
+pub(crate) fn would_start(config: &Config) -> (Exit, String) {
+    if let Err(failure) = trusted_directories(config) {
+        return failure;
+    }
+    // The running agent already has the lock file open, so only a new process would hit this error.
+    if let Err(error) = store::check_lock_file(&config.state_dir) {
+        return refused(error.to_string());
+    }
+    let agent_id = format!("{}-{}", config.cluster, config.name);
+    let agent_pid = store::lock_holder(&config.state_dir);
+    for lease in session::leases_here(&config.run_dir) {
+        if lease.of == agent_id && config.failover.mode == Mode::Observe {
+            return refused(OBSERVED_PRIMARY);
+        }
+        if lease.of != agent_id && Some(lease.pid) == agent_pid {
+            let text = format!(
+                "cannot rename the primary's agent from {} to {agent_id} while it holds the lease; hint: restore \
+                 `cluster` and `name` in the configuration",
+                lease.of
+            );
+            return refused(text);
+        }
+    }
+    (Exit::Done, "the agent and the guard can start with this configuration\n".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::host::clock;
+    use crate::host::files::lease_file::LeaseFile;
+
+    /// The test process acts as the primary's agent.
+    #[test]
+    fn reports_a_primary_that_the_agent_would_refuse() {
+        let directory = tempfile::tempdir().unwrap();
+        let (run_dir, state_dir) = (directory.path().join("run"), directory.path().join("state"));
+        let read = |more: &str| {
+            let file = directory.path().join("agent.yaml");
+            let text = format!(
+                "cluster: orders\nname: db1\nzookeeper: {{hosts: ['zk1:2181']}}\nrun_dir: {}\nstate_dir: {}\n\
+                 mysql: {{socket: /s, user: a, password: b, advertise: 'db1:3306', replication: {{user: r, password: s}}}}\n{more}",
+                run_dir.display(),
+                state_dir.display()
+            );
+            std::fs::write(&file, text).unwrap();
+            crate::config::load(&file).unwrap_or_else(|errors| panic!("{errors}"))
+        };
+        let _held = store::StateDir::take(&state_dir).unwrap();
+        let mut lease =
+            LeaseFile::open(&LeaseFile::path_in(&run_dir, "orders", "db1"), &clock::boot_id().unwrap(), "i").unwrap();
+        lease.write(Some(clock::now() + Duration::from_secs(60))).unwrap();
+        let code = |text: &str| would_start(&read(text)).0;
+        assert_eq!(code("failover: {durability: lossless}"), Exit::Done);
+        assert_eq!(code("failover: {durability: lossless, mode: observe}"), Exit::Refused);
+        let mut renamed = read("failover: {durability: lossless}");
+        renamed.name = "db9".into();
+        let (exit, why) = would_start(&renamed);
+        assert!(exit == Exit::Refused && why.contains("orders-db1"), "{why}");
+        lease.write(None).unwrap();
+        assert_eq!(would_start(&renamed).0, Exit::Done);
+    }
+}

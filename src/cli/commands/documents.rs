@@ -1,0 +1,75 @@
+//! `documents`: generates man pages and shell completions from the clap definitions. It is hidden because only
+//! `packaging/build` needs it.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use clap::{Command, CommandFactory};
+use clap_complete::Shell;
+use clap_mangen::Man;
+
+use crate::cli::args::Cli;
+use crate::host::runtime::exit::Exit;
+
+/// System administration (`man 8 mysql-ha-agent`).
+const SECTION: &str = "8";
+/// Each shell and the completion file name that it expects.
+const SHELLS: [(Shell, &str); 3] =
+    [(Shell::Bash, "mysql-ha-agent"), (Shell::Zsh, "_mysql-ha-agent"), (Shell::Fish, "mysql-ha-agent.fish")];
+
+/// Writes `man/*.8`, `bash/`, `zsh/` and `fish/` into `dir`.
+pub(crate) fn documents(dir: &Path) -> (Exit, String) {
+    match write(dir) {
+        Ok(()) => (Exit::Done, format!("wrote man pages and shell completions to {}\n", dir.display())),
+        Err(error) => (Exit::No, format!("cannot write to {}: {error}\n", dir.display())),
+    }
+}
+
+fn write(dir: &Path) -> io::Result<()> {
+    let mut command = Cli::command();
+    command.build();
+    let pages = dir.join("man");
+    fs::create_dir_all(&pages)?;
+    write_pages(&command, &pages)?;
+    for (shell, name) in SHELLS {
+        let dir = dir.join(shell.to_string());
+        fs::create_dir_all(&dir)?;
+        clap_complete::generate(shell, &mut Cli::command(), "mysql-ha-agent", &mut File::create(dir.join(name))?);
+    }
+    Ok(())
+}
+
+/// Writes the page of `command` and one per subcommand, such as `mysql-ha-agent-promote`.
+fn write_pages(command: &Command, dir: &Path) -> io::Result<()> {
+    Man::new(command.clone()).section(SECTION).manual("MySQL failover agent").generate_to(dir)?;
+    let mut subcommands = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+    subcommands.try_for_each(|subcommand| write_pages(subcommand, dir))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_subcommand_has_a_man_page_and_completions() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(documents(dir.path()).0, Exit::Done);
+        let read = |path: &str| fs::read_to_string(dir.path().join(path)).unwrap_or_else(|e| panic!("{path}: {e}"));
+        let completed = SHELLS.map(|(shell, name)| read(&format!("{shell}/{name}")));
+        for subcommand in Cli::command().get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+            let name = subcommand.get_name();
+            assert!(read(&format!("man/mysql-ha-agent-{name}.8")).contains(".TH"), "{name}");
+            assert!(completed.iter().all(|text| text.contains(name)), "{name}");
+        }
+        assert!(read("man/mysql-ha-agent.8").contains("Exit codes"), "the exit codes are missing");
+        assert!(read("man/mysql-ha-agent-promote.8").contains("allow\\-data\\-loss"), "options are missing");
+        assert!(read("man/mysql-ha-agent-check.8").contains("\\-\\-brief"), "the alias is missing");
+    }
+
+    #[test]
+    fn reports_an_unwritable_directory() {
+        let (exit, text) = documents(Path::new("/proc/nowhere"));
+        assert!(exit == Exit::No && text.contains("/proc/nowhere"), "{text}");
+    }
+}

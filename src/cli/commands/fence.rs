@@ -1,0 +1,213 @@
+//! `fence` and `unfence`. Both act locally and need neither ZooKeeper nor a running agent.
+//!
+//! `fence` writes its marker first, so that the agent does not enable writes again. It then fences the server, even if
+//! that write failed. A running agent sees the marker after 100 ms, verifies read-only, runs `hooks.fenced` and
+//! releases the lease. Without an agent, the lease expires.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::time::timeout;
+
+use crate::cli::session::{self, may_write_for};
+use crate::config::Config;
+use crate::core::eligibility::candidates;
+use crate::core::fencing::escalation::FenceStep;
+use crate::host::runtime::exit::Exit;
+use crate::local::mysqld::{self, MysqldWatch};
+use crate::model::records::Mode;
+use crate::model::snapshot::ClusterSnapshot;
+use crate::mysql::fencing::fence::Fenced;
+use crate::store;
+
+/// Timeout for finding the mysqld process, which only the last fencing step needs.
+const FIND_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long to wait for the agent to release the lease.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The result of `fence`, as printed by `--json`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct FenceOutput {
+    /// `read_only`, `dead`, `unreachable` or `failed`.
+    pub server: &'static str,
+    /// The last fencing step that was needed.
+    #[serde(rename = "rung")]
+    pub fence_step: Option<&'static str>,
+    /// Whether the marker that keeps the agent from enabling writes was written.
+    pub marked: bool,
+    /// `given_up`, `not_held`, `held`, or `unknown` without ZooKeeper.
+    pub lease: &'static str,
+    /// The human-readable result.
+    pub text: String,
+    #[serde(skip)]
+    exit: Option<Exit>,
+}
+
+impl FenceOutput {
+    pub(crate) fn exit(&self) -> Exit {
+        self.exit.unwrap_or(Exit::Done)
+    }
+}
+
+/// Fences the local server, escalating as far as necessary.
+pub(crate) async fn fence(config: &Config) -> FenceOutput {
+    // Check first: the marker makes the agent release the lease, after which we could not tell that it held one.
+    let held_lease = may_write_for(config).is_some();
+    let marked = store::manual_fence(&config.state_dir).write(&());
+    let mut mysqld = mysqld::watch_process(config);
+    let process_found =
+        timeout(FIND_TIMEOUT, mysqld.wait_for(Option::is_some)).await.is_ok_and(|result| result.is_ok());
+    let (server, fence_step, text, exit) = escalate(config, mysqld, process_found).await;
+    let mut output =
+        FenceOutput { server, fence_step, marked: marked.is_ok(), lease: "unknown", text: format!("{text}\n"), exit };
+    if let Err(error) = marked {
+        output.text.push_str(&format!(
+            "FENCE MARKER NOT WRITTEN: {error}\n\
+                 a running agent may make the server writable again; \
+                 hint: systemctl stop mysql-ha-agent\n"
+        ));
+        output.exit.get_or_insert(Exit::No);
+    }
+    let (lease, text) = wait_for_release(config, held_lease).await;
+    output.lease = lease;
+    output.text.push_str(&text);
+    output
+}
+
+async fn escalate(
+    config: &Config,
+    mysqld: MysqldWatch,
+    process_found: bool,
+) -> (&'static str, Option<&'static str>, String, Option<Exit>) {
+    let mut fence = mysqld::fence(config, mysqld);
+    let open = fence.keep_open(config.fencing.budget.max(Duration::from_secs(1))).await;
+    if let (Err(error), false) = (&open, process_found) {
+        let text = format!(
+            "cannot connect to mysqld or find its process: {error}\n\
+             the fence marker tells a running agent to make the server read-only as soon as it can"
+        );
+        return ("unreachable", None, text, Some(Exit::MysqlUnreachable));
+    }
+    let report = fence.escalate(config.fencing.budget, || true).await;
+    let fence_step = report.fence_step.map(FenceStep::code);
+    let why = if report.problems.is_empty() { String::new() } else { format!(" ({})", report.problems.join("; ")) };
+    match report.fenced {
+        Fenced::ReadOnly => ("read_only", fence_step, format!("the server is read-only{why}"), None),
+        Fenced::Dead => (
+            "dead",
+            fence_step,
+            format!("mysqld was killed or had already exited; it will restart read-only{why}"),
+            None,
+        ),
+        // Not expected: a manual fence is never cancelled.
+        Fenced::Withdrawn => {
+            ("failed", fence_step, "fencing was cancelled before it completed\n".to_owned(), Some(Exit::Unknown))
+        }
+        Fenced::Failed(failed) => {
+            let text = format!("THE SERVER MAY STILL BE WRITABLE: {failed}{why}");
+            ("failed", fence_step, text, Some(Exit::Unknown))
+        }
+    }
+}
+
+/// Waits for the agent to release the lease. `held_lease` is whether it held it before the fence.
+async fn wait_for_release(config: &Config, held_lease: bool) -> (&'static str, String) {
+    let Ok(mut tree) = session::open(config).await else {
+        let text = "ZooKeeper is unreachable: if this server holds the lease, failover waits until the lease is \
+             released or expires\n";
+        return ("unknown", text.to_owned());
+    };
+    let name = config.name.clone();
+    let holds_lease =
+        move |snapshot: &ClusterSnapshot| snapshot.master.record().is_some_and(|master| master.name == name);
+    let held_lease = held_lease || holds_lease(&tree.now());
+    tree.wait(RELEASE_TIMEOUT, |snapshot| (!holds_lease(snapshot)).then_some(())).await;
+    let snapshot = tree.now();
+    let lease = match (held_lease, holds_lease(&snapshot)) {
+        (_, true) => "held",
+        (true, false) => "given_up",
+        (false, false) => "not_held",
+    };
+    (lease, role_consequence(&config.name, lease, &snapshot))
+}
+
+/// Describes the effect on the primary role and what happens next.
+fn role_consequence(name: &str, lease: &str, snapshot: &ClusterSnapshot) -> String {
+    let topology = snapshot.topology.record();
+    let other_primary = topology.and_then(|topology| topology.primary.as_deref()).filter(|primary| *primary != name);
+    let others = || snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.name != name);
+    let paused = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some());
+    let automatic = others().any(|agent| agent.mode == Mode::Automatic && candidates::allows_promotion(agent));
+    let next = match other_primary {
+        Some(primary) if lease == "given_up" => format!("{primary} has taken over"),
+        Some(primary) => format!("{primary} is the primary"),
+        None if paused => {
+            "automatic failover is paused; hint: run 'mysql-ha-agent resume' or 'mysql-ha-agent promote NAME'"
+                .to_owned()
+        }
+        None if !automatic => {
+            "no other agent is eligible for automatic failover (failover.mode); hint: mysql-ha-agent promote NAME"
+                .to_owned()
+        }
+        None => "the best replica will be promoted automatically".to_owned(),
+    };
+    let role = match lease {
+        "given_up" => format!("lease released: this server is no longer the primary\n{next}"),
+        "held" => format!("lease not released yet (is the agent running?)\nafter the lease expires: {next}"),
+        _ => format!("no role change: this server did not hold the lease\n{next}"),
+    };
+    format!("{role}\nthis server replicates and votes, but cannot be promoted until 'mysql-ha-agent unfence'\n")
+}
+
+/// Clears the manual fence.
+pub(crate) fn unfence(config: &Config) -> (Exit, String) {
+    match store::manual_fence(&config.state_dir).remove() {
+        Ok(true) => {
+            let text = "unfenced: the agent decides whether the server becomes writable\n\
+                 without a running agent, the server stays read-only and offline_mode is unchanged\n";
+            (Exit::Done, text.to_owned())
+        }
+        Ok(false) => (Exit::Done, "the server was not manually fenced\n".to_owned()),
+        Err(error) => (Exit::No, format!("still fenced: {error}\n")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::made_up::seen;
+    use crate::model::records::AgentRecord;
+    use crate::model::snapshot::Node;
+
+    /// db1 was fenced, and db2's agent is running.
+    fn snapshot(primary: Option<&str>, mode: &str) -> ClusterSnapshot {
+        let topology = serde_json::json!({
+            "format": 1, "cluster": "c", "epoch": 2, "primary": primary, "since": "", "reason": "fenced_by_hand",
+            "members": {}, "last_writer": "db1", "durability": {"mode": "async", "sync_replicas": 1},
+        });
+        let agent: AgentRecord = serde_json::from_value(serde_json::json!({
+            "name": "db2", "address": "", "boot_id": "", "instance": "", "agent_version": "", "at": "", "priority": 100,
+            "mode": mode, "role": "replica", "row": "", "reason": "following", "detail": "",
+        }))
+        .unwrap();
+        ClusterSnapshot {
+            topology: Node::Present(seen(serde_json::from_value(topology).unwrap())),
+            agents: [("db2".to_owned(), seen(agent))].into(),
+            ..ClusterSnapshot::default()
+        }
+    }
+
+    #[test]
+    fn describes_the_effect_on_the_primary_role() {
+        for (lease, primary, mode, parts) in [
+            ("given_up", None, "automatic", ["lease released", "promoted automatically"]),
+            ("given_up", None, "manual", ["lease released", "promote NAME"]),
+            ("given_up", Some("db2"), "manual", ["lease released", "db2 has taken over"]),
+            ("held", Some("db1"), "automatic", ["not released yet", "after the lease expires"]),
+            ("not_held", Some("db2"), "automatic", ["no role change", "db2 is the primary"]),
+        ] {
+            let text = role_consequence("db1", lease, &snapshot(primary, mode));
+            assert!(parts.iter().all(|part| text.contains(part)) && text.contains("unfence"), "{lease}: {text}");
+        }
+    }
+}

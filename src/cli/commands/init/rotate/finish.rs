@@ -1,0 +1,212 @@
+//! The second round: this host switches to the new secrets. The last host revokes the old ones.
+
+use std::fs;
+use std::os::fd::AsRawFd;
+
+use mysql_ha_topology::tls::files::Files;
+
+use super::host::{Host, failed, text};
+use super::pending::{self, AGENT, CA, Pending, REPLICATION, SECOND, ZOOKEEPER};
+use crate::cli::commands::init::settings::secrets_path;
+use crate::cli::commands::init::{authority, observe};
+use crate::cli::session;
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
+use crate::local::target::own_target;
+use crate::model::records::Stage;
+use crate::mysql::admin::rotation::{self, Accounts};
+use crate::mysql::connection::{LazyConnection, Location, Target};
+
+/// Returns what is left for the operator.
+pub(super) async fn finish(host: &mut Host<'_>) -> Result<String, ExitMessage> {
+    let pending = Pending::read(&host.path, &host.config).map_err(|why| (Exit::Usage, why))?;
+    let progress = host.progress().await.map_err(refused)?;
+    let own = host.config.rotation.clone().filter(|own| match &pending {
+        Some(pending) => pending.id == own.id,
+        None => own.stage == Stage::Finished && !progress.has_other_than(&own.id),
+    });
+    let Some(own) = own else {
+        return Err(refused(
+            "this host has not completed the first round; hint: run 'mysql-ha-agent rotate' on one host, and \
+             'mysql-ha-agent rotate --join FILE' on the others",
+        ));
+    };
+    let unprepared = progress.behind(&own.id, Stage::Prepared).join(", ");
+    if !unprepared.is_empty() {
+        return Err(refused(format!(
+            "the first round of rotation {} is not complete; hint: run 'mysql-ha-agent rotate --join FILE' on \
+             {unprepared}",
+            own.id
+        )));
+    }
+    if let Some(pending) = &pending {
+        switch(host, pending, own.stage).await.map_err(failed)?;
+    }
+    let progress = host.progress().await.map_err(failed)?;
+    match progress.behind(&own.id, Stage::Finished).join(", ").as_str() {
+        "" => {
+            revoke(host).await.map_err(failed)?;
+            Ok(format!("Rotation {} is complete. Delete the copies of the secrets file that you made.\n", own.id))
+        }
+        hosts => Ok(format!(
+            "{} uses the new secrets. The old ones work until you have run this command on {hosts}.\n",
+            host.config.name
+        )),
+    }
+}
+
+async fn switch(host: &mut Host<'_>, pending: &Pending, stage: Stage) -> Result<(), String> {
+    let mut datadir = String::new();
+    if pending.authority().is_some() {
+        datadir = use_certificates(host, &pending.id).await?;
+    }
+    if stage == Stage::Prepared {
+        verify(host, pending).await?;
+        host.done("every member accepts the new secrets");
+    }
+    if host.config.zookeeper.auth.as_ref().is_some_and(|auth| auth.second_password.is_some()) {
+        // Every agent now creates its nodes for both passwords. This covers the older nodes.
+        repair_acls(host).await?;
+        for node in host.tree.writer.hand_over_ancestors().await? {
+            host.done(&format!("the old ZooKeeper password keeps its permissions on {node}, which others share"));
+        }
+    }
+    if stage < Stage::Finished {
+        let mut changes = Vec::new();
+        let mysql = &host.config.mysql;
+        let auth = host.config.zookeeper.auth.as_ref().map(|auth| (ZOOKEEPER, &auth.password));
+        for (key, old) in [(AGENT, &mysql.password), (REPLICATION, &mysql.replication.password)].into_iter().chain(auth)
+        {
+            if let Some(new) = pending.password(key) {
+                changes.extend(host.set_password(key, old, Some(new))?);
+            }
+        }
+        changes.extend(host.set_password(SECOND, &mysql.password, None)?);
+        if pending.authority().is_some() {
+            changes.push(("mysql.tls.ca_file".to_owned(), Some(host.ca_file().display().to_string().into())));
+            changes.push(("mysql.replication.tls".to_owned(), Some(true.into())));
+        }
+        host.advance(&pending.id, Stage::Switching, changes).await?;
+        host.done("the agent, the guard and replication use the new secrets");
+    }
+    if let Some(ca) = pending.authority().filter(|_| pending.replaces(CA)) {
+        host.trust(&datadir, &ca.certificate)?;
+        rotation::use_certificate(&own_target(&host.config), &pending.id).await.map_err(text)?;
+        host.done("this host trusts only the new CA");
+    }
+    host.advance(&pending.id, Stage::Finished, Vec::new()).await?;
+    clean_up(host, pending, &datadir).map_err(|error| format!("cannot remove the old secrets: {error}"))
+}
+
+/// Makes every server load its new certificate, and returns the local data directory. All hosts trust the new CA by
+/// now. If each loaded only its own, dropping the old CA would take a third round.
+async fn use_certificates(host: &Host<'_>, id: &str) -> Result<String, String> {
+    // First, because the socket also works once the certificates have expired.
+    let datadir = rotation::use_certificate(&own_target(&host.config), id).await.map_err(text)?;
+    let cluster = host.tree.now();
+    for member in cluster.agents.values().map(|node| &node.record) {
+        if member.name != host.config.name && member.rotation.as_ref().is_some_and(|it| it.stage == Stage::Prepared) {
+            rotation::use_certificate(&host.target(member)?, id).await.map_err(|error| {
+                format!("{} has not loaded its certificate: {error}; hint: run this command there first", member.name)
+            })?;
+        }
+    }
+    host.done("every server uses its new certificate");
+    Ok(datadir)
+}
+
+/// Logs in to every member as this host will, with only the new secrets.
+async fn verify(host: &Host<'_>, pending: &Pending) -> Result<(), String> {
+    let (mysql, cluster, own) = (&host.config.mysql, host.tree.now(), own_target(&host.config));
+    let ca = pending.authority().map(|ca| observe::in_memory(&ca.certificate)).transpose().map_err(text)?;
+    let identity = mysql.tls.as_ref().and_then(|tls| tls.identity.clone());
+    let files =
+        ca.as_ref().map(|ca| Files::new("mysql.tls", format!("/proc/self/fd/{}", ca.as_raw_fd()).into(), identity));
+    let files = files.or_else(|| own.tls());
+    let agent = (mysql.user.as_str(), pending.password(AGENT).unwrap_or(mysql.password.reveal()));
+    let password = pending.password(REPLICATION).unwrap_or(mysql.replication.password.reveal());
+    let mut logins = vec![(own.location().clone(), agent)];
+    for member in cluster.agents.values().map(|node| &node.record) {
+        let location = Location::tcp(&member.address).map_err(text)?;
+        logins.push((location.clone(), agent));
+        // A former primary keeps an evicted account locked until it is promoted again.
+        if !cluster.topology.record().is_some_and(|it| it.durability.is_locked_at(&host.config.name, &member.name)) {
+            logins.push((location, (mysql.replication.user.as_str(), password)));
+        }
+    }
+    let primary = host.primary()?.name;
+    let hint = format!("hint: run 'mysql-ha-agent rotate' on the primary, {primary}, and let the replicas catch up");
+    for (location, (user, password)) in logins {
+        let mut login = Target::new(location, user, password);
+        if let Some(files) = &files {
+            login = login.with_tls(files.clone());
+        }
+        if !rotation::accepts(&login).await.map_err(text)? {
+            return Err(format!("{} rejects the new login of {user}; {hint}", login.location()));
+        }
+    }
+    if ca.is_some() && !Accounts::read(&mut LazyConnection::new(own)).await.map_err(text)?.has_local(&mysql.user) {
+        return Err(format!("{} has no account for the socket, which has no TLS; {hint}", mysql.user));
+    }
+    Ok(())
+}
+
+/// Gives every node of the cluster the ACL that the session's passwords ask for.
+async fn repair_acls(host: &Host<'_>) -> Result<(), String> {
+    let wrong = host.tree.writer.audit_acls().await?.wrong;
+    match host.tree.writer.repair_acls(&wrong, false).await?.first() {
+        Some(denied) => Err(format!("cannot set the ACL of {}; hint: {}", denied.node, denied.admin_hint())),
+        None => Ok(()),
+    }
+}
+
+/// Deletes the old keys. Only a host that had the secrets file, or generated the new one, keeps that.
+fn clean_up(host: &Host<'_>, pending: &Pending, datadir: &str) -> std::io::Result<()> {
+    // With a client certificate, the channel may name the old files.
+    if pending.authority().is_some() && host.config.mysql.tls.as_ref().is_some_and(|tls| tls.identity.is_none()) {
+        for entry in fs::read_dir(datadir)? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if authority::is_issued(&name.replace("key.pem", "cert.pem")) && !name.contains(&pending.id) {
+                fs::remove_file(entry.path())?;
+            }
+        }
+    }
+    // It exists only if the ZooKeeper password is not in agent.yaml.
+    let _ = fs::remove_file(host.path.with_extension(SECOND));
+    let (new, secrets) = (pending::path(&host.path), secrets_path(&host.path));
+    if !secrets.exists() && !pending.is_from(&host.config.name) {
+        return fs::remove_file(new);
+    }
+    fs::rename(new, &secrets)?;
+    host.done(&format!("{} has the new secrets, for future hosts", secrets.display()));
+    Ok(())
+}
+
+/// Ends the old passwords. Needs only the configuration, so any host can repeat it.
+async fn revoke(host: &mut Host<'_>) -> Result<(), String> {
+    let (mysql, primary) = (&host.config.mysql, host.primary()?);
+    let mut conn = LazyConnection::new(host.target(&primary)?);
+    let all = Accounts::read(&mut conn).await.map_err(text)?;
+    let mut users = host.replication_users(&primary.address, &all).await?;
+    users.insert(mysql.user.clone());
+    // REQUIRE SSL would replace a REQUIRE X509.
+    let requires_tls = host.uses_ca_file()
+        && mysql.replication.tls == Some(true)
+        && mysql.tls.as_ref().is_some_and(|tls| tls.identity.is_none())
+        && all.has_local(&mysql.user);
+    let discard = users.iter().filter_map(|user| all.alter(user, "DISCARD OLD PASSWORD"));
+    let require = users.iter().filter(|_| requires_tls).filter_map(|user| all.require_tls(user));
+    let statements: Vec<String> = discard.chain(require).collect();
+    host.change_accounts(&mut conn, &statements).await?;
+    let tls = if requires_tls { ", and require TLS" } else { "" };
+    host.done(&format!("{} accept only their current passwords{tls}", Vec::from_iter(users).join(", ")));
+    if host.config.zookeeper.auth.is_some() {
+        // The first session may still present the old password.
+        host.tree = session::open(&host.config).await.map_err(|(_, why)| why)?;
+        if host.tree.writer.acl_blockers(&host.tree.now()).await?.is_empty() {
+            repair_acls(host).await?;
+            host.done("the cluster's ZooKeeper nodes accept only the current password");
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,197 @@
+//! What both rounds do on a host: change its files, reload its services, and find the cluster's accounts.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::fs::{FlockOperation, flock};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_yaml::Value;
+
+use super::edit::{Change, edit};
+use super::pending::FORMS;
+use super::progress::Progress;
+use crate::cli::commands::init::apply;
+use crate::cli::session::{self, Tree};
+use crate::config::{self, Config, Secret, SecretOrigin};
+use crate::host::files::lease_file::LeaseFile;
+use crate::host::files::presence;
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
+use crate::local::target::own_target;
+use crate::model::records::{AgentRecord, Stage};
+use crate::model::snapshot::ClusterSnapshot;
+use crate::mysql::admin::leave;
+use crate::mysql::admin::rotation::{self, Accounts};
+use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, Target};
+
+/// How long an agent may take to publish a stage.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait for a member that is restarting.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct Host<'a> {
+    pub config: Config,
+    /// The configuration file.
+    pub path: PathBuf,
+    pub tree: Tree,
+    say: &'a dyn Fn(&str),
+    /// Keeps a second `rotate` out of the configuration's directory.
+    _lock: File,
+}
+
+pub(super) fn text(error: impl Display) -> String {
+    error.to_string()
+}
+
+/// Returns the result of a round that stopped after it may have changed something.
+pub(super) fn failed(why: String) -> ExitMessage {
+    (Exit::No, format!("{why}; hint: the cluster keeps working; fix this and repeat the command"))
+}
+
+pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), String> {
+    apply::write(path, text, mode).map_err(|error| format!("cannot write {}: {error}", path.display()))
+}
+
+impl<'a> Host<'a> {
+    pub(super) async fn open(config: Config, path: &Path, say: &'a dyn Fn(&str)) -> Result<Self, ExitMessage> {
+        let usage = |error: std::io::Error| (Exit::Usage, format!("{}: {error}", path.display()));
+        let path = std::path::absolute(path).map_err(usage)?;
+        let lock = File::open(path.parent().unwrap_or(&path)).map_err(usage)?;
+        flock(&lock, FlockOperation::NonBlockingLockExclusive)
+            .map_err(|_| refused("another 'rotate' is running on this host; hint: wait for it"))?;
+        let tree = session::open(&config).await?;
+        let host = Self { config, path, tree, say, _lock: lock };
+        host.agent_pid().map_err(refused)?;
+        Ok(host)
+    }
+
+    pub(super) fn done(&self, step: &str) {
+        (self.say)(&format!("  - {step}\n"));
+    }
+
+    /// The file that `mysql.tls.ca_file` names if we created the CA.
+    pub(super) fn ca_file(&self) -> PathBuf {
+        self.path.with_extension("ca.pem")
+    }
+
+    pub(super) fn uses_ca_file(&self) -> bool {
+        self.config.mysql.tls.as_ref().is_some_and(|tls| tls.ca_file == self.ca_file())
+    }
+
+    /// Sets the CAs that the agent and the replication channel trust. Both read them for each connection.
+    pub(super) fn trust(&self, datadir: &str, certificates: &str) -> Result<(), String> {
+        write(&Path::new(datadir).join(rotation::CA_FILE), certificates, 0o644)?;
+        write(&self.ca_file(), certificates, 0o644)
+    }
+
+    pub(super) async fn progress(&mut self) -> Result<Progress, String> {
+        let progress = self.tree.wait(MEMBER_TIMEOUT, |cluster| Progress::of(cluster).ok()).await;
+        progress.map_or_else(|| Progress::of(&self.tree.now()), Ok)
+    }
+
+    /// Returns the changes that set a password, or remove it. If `old` is not in `agent.yaml`, the new one gets a file
+    /// of its own. The old file or variable may serve other programs too.
+    pub(super) fn set_password(&self, key: &str, old: &Secret, new: Option<&str>) -> Result<Vec<Change>, String> {
+        let (form, value) = match new {
+            Some(new) if *old.origin() != SecretOrigin::Inline => {
+                let file = self.path.with_extension(key);
+                write(&file, &format!("{new}\n"), 0o640)?;
+                ("_file", Some(Value::from(file.display().to_string())))
+            }
+            new => ("", new.map(Value::from)),
+        };
+        Ok(FORMS.map(|each| (format!("{key}{each}"), value.clone().filter(|_| each == form))).into())
+    }
+
+    /// Applies `changes` and the new stage to `agent.yaml` in one write, and waits until the agent has loaded them.
+    pub(super) async fn advance(&mut self, id: &str, stage: Stage, mut changes: Vec<Change>) -> Result<(), String> {
+        changes.push(("rotation.id".to_owned(), Some(id.into())));
+        changes.push(("rotation.stage".to_owned(), Some(serde_yaml::to_value(stage).map_err(text)?)));
+        let file = fs::canonicalize(&self.path).map_err(text)?;
+        let (before, owner) = (fs::read_to_string(&file).map_err(text)?, fs::metadata(&file).map_err(text)?);
+        let after = edit(&before, &changes)?;
+        let name = self.path.display().to_string();
+        self.config = config::parse(&after, &name, &|name| std::env::var(name).ok()).map_err(text)?;
+        if after != before {
+            write(&file, &after, owner.mode() & 0o777)?;
+            std::os::unix::fs::chown(&file, Some(owner.uid()), Some(owner.gid())).map_err(text)?;
+        }
+        let Config { run_dir, cluster, name, .. } = &self.config;
+        let guard = presence::holder(&presence::guard_path(run_dir, cluster, name));
+        for pid in guard.into_iter().chain([self.agent_pid()?]).filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
+            kill_process(pid, Signal::HUP)
+                .map_err(|error| format!("cannot reload the agent and the guard: {error}"))?;
+        }
+        let has_reached = |cluster: &ClusterSnapshot| {
+            let agent = &cluster.agents.get(name)?.record;
+            let own = agent.rotation.as_ref().filter(|own| own.id == id && own.stage >= stage)?;
+            // A primary has no channel to reconnect.
+            (own.stage != Stage::Switching || agent.server.as_ref()?.writable).then_some(())
+        };
+        self.tree.wait(AGENT_TIMEOUT, has_reached).await.ok_or_else(|| {
+            "the agent has not applied the change; hint: replication must be running, see 'mysql-ha-agent status'; \
+             hint: restart the agent if its log says reload_failed or needs_restart"
+                .to_owned()
+        })
+    }
+
+    fn agent_pid(&self) -> Result<u32, String> {
+        let Config { run_dir, cluster, name, .. } = &self.config;
+        presence::holder(&LeaseFile::path_in(run_dir, cluster, name)).ok_or_else(|| {
+            "found no agent that manages this server; hint: start it, leave observe mode, and run this as root"
+                .to_owned()
+        })
+    }
+
+    pub(super) fn primary(&self) -> Result<AgentRecord, String> {
+        let cluster = self.tree.now();
+        let agent = cluster.topology.record().and_then(|topology| cluster.agents.get(topology.primary.as_ref()?));
+        agent.map(|node| node.record.clone()).ok_or_else(|| "the cluster has no primary".to_owned())
+    }
+
+    /// Returns the agent's account on a member. The local server is reached through its socket.
+    pub(super) fn target(&self, member: &AgentRecord) -> Result<Target, String> {
+        let own = own_target(&self.config);
+        if member.name == self.config.name { Ok(own) } else { own.at(&member.address).map_err(text) }
+    }
+
+    /// Returns whether the server at `address` accepts this login.
+    pub(super) async fn accepts(&self, address: &str, user: &str, password: &str) -> Result<bool, String> {
+        let login = own_target(&self.config).account_at(address, user, password).map_err(text)?;
+        rotation::accepts(&login).await.map_err(text)
+    }
+
+    /// Returns the members' replication users, and the others that `init` created with the same password. Those belong
+    /// to hosts that have left, or have not joined yet.
+    pub(super) async fn replication_users(&self, address: &str, all: &Accounts) -> Result<BTreeSet<String>, String> {
+        let cluster = self.tree.now();
+        let mut users: BTreeSet<String> =
+            cluster.agents.values().filter_map(|node| node.record.replication_user.clone()).collect();
+        let password = self.config.mysql.replication.password.reveal();
+        for (user, _) in all.0.iter().filter(|(user, host)| user.starts_with("repl_") && host == "%") {
+            if !users.contains(user) && self.accepts(address, user, password).await? {
+                users.insert(user.clone());
+            }
+        }
+        Ok(users)
+    }
+
+    /// Runs account statements on the primary. One that waits for an acknowledgement blocks every login, so a harmless
+    /// commit goes first (`docs/hazards.md#16-stuck-commits`).
+    pub(super) async fn change_accounts(&self, primary: &mut LazyConnection, all: &[String]) -> Result<(), String> {
+        leave::mark(primary, &self.config.heartbeat.schema).await.map_err(text)?;
+        for sql in all {
+            // No retry: a second RETAIN CURRENT PASSWORD would drop the old password.
+            let connection = primary.open(STATEMENT_TIMEOUT).await.map_err(text)?;
+            connection.run(sql, STATEMENT_TIMEOUT).await.map_err(|error| {
+                // MySQL may quote the statement.
+                let error = error.to_string();
+                format!("cannot change the accounts: {}", error.split(" near '").next().unwrap_or_default())
+            })?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,218 @@
+//! The first round: this host learns the new secrets and accepts them. It still uses the old ones.
+
+use std::path::Path;
+
+use super::host::{Host, failed, text, write};
+use super::pending::{self, AGENT, CA, Pending, REPLICATION, SECOND, ZOOKEEPER};
+use crate::cli::args::RotateArgs;
+use crate::cli::commands::init::{authority, layout, observe};
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
+use crate::local::target::own_target;
+use crate::model::records::Stage;
+use crate::mysql::admin::provision::{self, Server};
+use crate::mysql::admin::rotation::{self, Accounts};
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, Target, literal};
+
+const HEADER: &str = "# Written by `mysql-ha-agent rotate`. Protect it like MySQL's root password.\n";
+
+/// Returns what is left for the operator.
+pub(super) async fn prepare(host: &mut Host<'_>, args: &RotateArgs) -> Result<String, ExitMessage> {
+    let usage = |why: String| (Exit::Usage, why);
+    let given = match &args.join {
+        Some(file) => observe::secrets(file).and_then(|settings| Pending::of(settings, &host.config)).map(Some),
+        None => Pending::read(&host.path, &host.config),
+    };
+    let given = given.map_err(usage)?;
+    let progress = host.progress().await.map_err(refused)?;
+    let (mut admin, server) = inspect(host, args).await?;
+    let pending = match given {
+        Some(pending) if args.join.is_some() => progress.may_join(&pending.id).map(|()| pending),
+        Some(pending) if args.tls && pending.authority().is_none() => {
+            Err(format!("rotation {} was started without --tls; hint: finish it first", pending.id))
+        }
+        Some(pending) => Ok(pending),
+        None => {
+            let has_ca = host.uses_ca_file() && authority::is_issued(&server.certificate);
+            let started = progress.may_prepare("").and_then(|()| progress.may_start(&host.config.name));
+            started.and_then(|()| Pending::generate(args, &host.path, &host.config, has_ca))
+        }
+    };
+    let pending = pending.map_err(refused)?;
+    progress.may_prepare(&pending.id).map_err(refused)?;
+    let option = layout::config_option(&host.path);
+    let finish = format!("run on each host:\n  mysql-ha-agent rotate --finish{option}\n");
+    if host.config.rotation.as_ref().is_some_and(|own| own.id == pending.id && own.stage > Stage::Prepared) {
+        return Ok(format!("This host is past the first round of rotation {}. If not done yet, {finish}", pending.id));
+    }
+    check(host, &pending, &server).await.map_err(refused)?;
+    run(host, &pending, &mut admin, &server).await.map_err(failed)?;
+
+    let mut next =
+        format!("{}\n{} is prepared. The old secrets are still in use.\n", pending.describe(), host.config.name);
+    if pending.replaces(CA) {
+        next +=
+            &format!("Before the second round, give {} to clients that verify the server.\n", host.ca_file().display());
+    }
+    let progress = host.progress().await.map_err(failed)?;
+    Ok(match progress.behind(&pending.id, Stage::Prepared).join(", ").as_str() {
+        "" => format!("{next}All hosts are prepared. Now {finish}"),
+        hosts => {
+            let file = pending::path(&host.path);
+            let name = file.file_name().unwrap_or_default().display();
+            let join = format!("mysql-ha-agent rotate --join {name}{option}");
+            format!("{next}Copy {} to {hosts}, and run there:\n  {join}\nThen {finish}", file.display())
+        }
+    })
+}
+
+/// Logs in as the administrator, and reads the local server.
+async fn inspect(host: &Host<'_>, args: &RotateArgs) -> Result<(LazyConnection, Server), ExitMessage> {
+    let login = observe::login(args.defaults_file.as_deref()).map_err(|why| (Exit::Usage, why))?;
+    let (user, password) = (login.get("user").map_or("root", String::as_str), login.get("password"));
+    let location = own_target(&host.config).location().clone();
+    let mut admin = LazyConnection::new(Target::new(location, user, password.map_or("", String::as_str)));
+    let unreachable = |error: MysqlError| match error {
+        MysqlError::AccessDenied { at, message } => {
+            let hint = "put an administrator's user and password under [client] in ~/.my.cnf, or use --defaults-file";
+            (Exit::MysqlUnreachable, format!("{at}: {message}; hint: {hint}"))
+        }
+        error => (Exit::MysqlUnreachable, error.to_string()),
+    };
+    let connection = admin.open(STATEMENT_TIMEOUT).await.map_err(unreachable)?;
+    let server = provision::read(connection).await.map_err(unreachable)?.map_err(refused)?;
+    Ok((admin, server))
+}
+
+/// Refuses a rotation that would lock out this host or a client.
+async fn check(host: &Host<'_>, pending: &Pending, server: &Server) -> Result<(), String> {
+    let (mysql, cluster) = (&host.config.mysql, host.tree.now());
+    // The agent is about to load the passwords in the file, which may have been edited.
+    if !rotation::accepts(&own_target(&host.config)).await.map_err(text)? {
+        return Err("MySQL rejects mysql.password in agent.yaml; hint: restore the password that is in use".to_owned());
+    }
+    if let Some(node) = cluster.agents.values().find(|node| node.record.replication_user.as_ref() == Some(&mysql.user))
+    {
+        return Err(format!(
+            "{} replicates as mysql.user; hint: give it its own mysql.replication.user",
+            node.record.name
+        ));
+    }
+    if pending.replaces(ZOOKEEPER) {
+        let blockers = host.tree.writer.acl_blockers(&cluster).await?;
+        let wrong = host.tree.writer.audit_acls().await?.wrong;
+        if !blockers.is_empty() || !host.tree.writer.repair_acls(&wrong, true).await?.is_empty() {
+            return Err("the agents cannot set their ACLs in ZooKeeper; hint: mysql-ha-agent check".to_owned());
+        }
+    }
+    let Some(ca) = pending.authority() else { return Ok(()) };
+    let current = Path::new(server.variable("datadir")).join(&server.certificate);
+    let is_foreign = (mysql.tls.is_some() && !host.uses_ca_file())
+        || (current.is_file() && !authority::is_issued(&server.certificate) && !authority::is_auto_generated(&current));
+    if is_foreign || (pending.replaces(CA) && server.verifies_clients) {
+        return Err(
+            "this would replace certificates that this server's clients may rely on; hint: leave out --tls, and \
+             'ca' from --only; hint: see \"Rotate your own certificates\" in docs/tls.md"
+                .to_owned(),
+        );
+    }
+    if !pending.replaces(CA) && !trusted(host).contains(ca.certificate.trim()) {
+        return Err("the CA in the secrets file is not in mysql.tls.ca_file; hint: add 'ca' to --only".to_owned());
+    }
+    Ok(())
+}
+
+fn trusted(host: &Host<'_>) -> String {
+    std::fs::read_to_string(host.ca_file()).unwrap_or_default()
+}
+
+async fn run(
+    host: &mut Host<'_>,
+    pending: &Pending,
+    admin: &mut LazyConnection,
+    server: &Server,
+) -> Result<(), String> {
+    // The passwords must be on disk before any account uses them.
+    let file = pending::path(&host.path);
+    write(&file, &format!("{HEADER}{}", pending.settings.yaml()), 0o600)?;
+    host.done(&format!("the new secrets are in {}", file.display()));
+    certificate(host, pending, server.variable("datadir"))?;
+    if host.primary()?.name == host.config.name {
+        accounts(host, pending, admin).await?;
+    }
+    let changes = match &host.config.zookeeper.auth {
+        Some(auth) => host.set_password(SECOND, &auth.password, pending.password(ZOOKEEPER))?,
+        None => Vec::new(),
+    };
+    host.advance(&pending.id, Stage::Prepared, changes).await?;
+    host.done("the agent has reloaded its configuration");
+    Ok(())
+}
+
+/// Trusts the new CA, and writes a certificate that mysqld does not use yet.
+fn certificate(host: &Host<'_>, pending: &Pending, datadir: &str) -> Result<(), String> {
+    let Some(ca) = pending.authority() else { return Ok(()) };
+    let trusted = trusted(host);
+    if !trusted.contains(ca.certificate.trim()) {
+        host.trust(datadir, format!("{}\n{}", trusted.trim(), ca.certificate).trim_start())?;
+        host.done("this host trusts the new CA");
+    }
+    let [certificate, key] =
+        ["cert", "key"].map(|kind| Path::new(datadir).join(rotation::file_name(&pending.id, kind)));
+    // Another host may have made mysqld load it already.
+    if !certificate.exists() {
+        let mut mysql = host.config.mysql.clone();
+        mysql.extra_names.extend(pending.settings.list("mysql.tls.extra_names"));
+        let identity = authority::issue(&host.config.cluster, &ca, &mysql)
+            .map_err(|error| format!("cannot issue a certificate: {error}"))?;
+        write(&key, &identity.key, 0o600)?;
+        write(&certificate, &identity.certificate, 0o644)?;
+        host.done(&format!("the new certificate is in {}", certificate.display()));
+    }
+    Ok(())
+}
+
+/// Adds the new passwords to the accounts. This runs on the primary itself, so that none crosses the network.
+async fn accounts(host: &Host<'_>, pending: &Pending, admin: &mut LazyConnection) -> Result<(), String> {
+    let (mysql, address) = (&host.config.mysql, host.config.mysql.advertise.to_string());
+    let mut all = Accounts::read(admin).await.map_err(text)?;
+    let mut statements = Vec::new();
+    if pending.authority().is_some() && !all.has_local(&mysql.user) {
+        let password = mysql.password.reveal();
+        // The new account has only the role, while the old one may have had its privileges directly.
+        statements = provision::agent_account(&mysql.user, password, &host.config.heartbeat.schema);
+        statements.retain(|sql| !sql.contains("@'%'"));
+        statements.extend(provision::local_account(&mysql.user, password));
+        all.0.push((mysql.user.clone(), "localhost".to_owned()));
+    }
+    let mut users = Vec::new();
+    if let Some(new) = pending.password(AGENT) {
+        users.push((mysql.user.clone(), mysql.password.reveal(), new));
+    }
+    if let Some(new) = pending.password(REPLICATION) {
+        let old = mysql.replication.password.reveal();
+        users.extend(host.replication_users(&address, &all).await?.into_iter().map(|user| (user, old, new)));
+    }
+    for (user, old, new) in &users {
+        if host.accepts(&address, user, new).await? {
+            continue;
+        }
+        // RETAIN drops the secondary password. After an abandoned rotation, that is the one in use.
+        if rotation::has_two_passwords(admin, user).await.map_err(text)? {
+            if !host.accepts(&address, user, old).await? {
+                host.done(&format!("{user} is unchanged: it has two passwords, and this host cannot log in with it"));
+                continue;
+            }
+            statements.extend(all.alter(user, &format!("IDENTIFIED BY {}", literal(old))));
+        }
+        statements.extend(all.alter(user, &format!("IDENTIFIED BY {} RETAIN CURRENT PASSWORD", literal(new))));
+    }
+    if !statements.is_empty() {
+        host.change_accounts(admin, &statements).await?;
+    }
+    if !users.is_empty() {
+        let names: Vec<&str> = users.iter().map(|(user, ..)| user.as_str()).collect();
+        host.done(&format!("new passwords for {}; other programs that use them must change too", names.join(", ")));
+    }
+    Ok(())
+}

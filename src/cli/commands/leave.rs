@@ -1,0 +1,239 @@
+//! `leave`: removes the local server from the cluster.
+//!
+//! A replica must stay in the sync set for as long as it can acknowledge (`docs/protocol.md#sync-set`). It leaves in
+//! this order:
+//!
+//! 1. Verify that its agent is stopped, by locking `state_dir`.
+//! 2. Disable semi-sync, stop the IO thread, and read both back.
+//! 3. Wait until other members acknowledge two more heartbeats. They then have everything that only this replica
+//!    acknowledged. If the wait fails, undo everything.
+//! 4. Remove it from the members and the sync set in one transaction, conditional on the `topology` version and the
+//!    same `master`. The primary's executed set becomes the floor.
+//! 5. Remove our persisted settings and files.
+//!
+//! A replica keeps the heartbeat schema, because dropping it would be an errant transaction. The primary leaves last,
+//! drops the schema and deletes the ZooKeeper tree.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::remove::secrets_left_on;
+use crate::cli::session::{self, Tree};
+use crate::config::Config;
+use crate::core::admin::membership::{self, commits_would_block};
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
+use crate::local::target::own_target;
+use crate::model::records::Member;
+use crate::model::snapshot::ClusterSnapshot;
+use crate::mysql::actions::{accounts, flushing};
+use crate::mysql::admin::leave;
+use crate::mysql::connection::LazyConnection;
+use crate::store::{self, StateDir, StoreError, cluster_mismatch};
+
+/// Timeout for one query or wait.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+fn mysql_error(error: impl std::fmt::Display) -> ExitMessage {
+    (Exit::MysqlUnreachable, format!("{error}\n"))
+}
+
+/// Leaves the cluster.
+pub(crate) async fn leave(config: &Config) -> Result<String, ExitMessage> {
+    // In the wrong cluster's tree the server would look like a non-member and lose its read-only settings.
+    if let Some(why) = cluster_mismatch(&config.state_dir, &config.cluster) {
+        return Err(refused(why));
+    }
+    let _lock = StateDir::take(&config.state_dir).map_err(|error| match error {
+        StoreError::InUse { pid, .. } => refused(format!(
+            "state_dir {} is in use by another process{}; \
+             hint: systemctl disable --now mysql-ha-handover mysql-ha-agent mysql-ha-guard",
+            config.state_dir.display(),
+            pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default()
+        )),
+        _ => (Exit::Usage, format!("{error}\n")),
+    })?;
+    let mut tree = session::open(config).await?;
+    let mut conn = LazyConnection::new(own_target(config));
+    let uuid = leave::server_uuid(&mut conn).await.map_err(mysql_error)?;
+    let snapshot = tree.now();
+    let member = snapshot.topology.record().and_then(|topology| topology.members.get(&config.name));
+    let other = snapshot.topology.record().and_then(|topology| {
+        topology.members.iter().find(|(name, member)| **name != config.name && member.server_uuid == uuid)
+    });
+    if let Some((name, _)) = other {
+        return Err(refused(format!(
+            "this server is registered as member {name}; hint: set `name: {name}` in agent.yaml and try again"
+        )));
+    }
+    let text = match member.filter(|member| member.server_uuid == uuid) {
+        Some(_) => member_leaves(config, &mut tree, &mut conn).await?,
+        None => {
+            // A non-member must not acknowledge, but an interrupted `leave` may have left semi-sync on. Before
+            // adoption, semi-sync is not ours to change.
+            if snapshot.topology.record().is_some() {
+                let before = leave::stop_acknowledging(&mut conn).await.map_err(mysql_error)?;
+                leave::restore_receiving(&mut conn, before, false).await.map_err(mysql_error)?;
+            }
+            "this server is not a cluster member".to_owned()
+        }
+    };
+    // The agent was stopped during a catch-up.
+    if !matches!(store::relaxed(&config.state_dir).try_read(), Ok(None)) {
+        flushing::restore(&mut conn).await.map_err(mysql_error)?;
+    }
+    leave::reset_persisted_variables(&mut conn).await.map_err(mysql_error)?;
+    // A read-only server rejects account statements, so the operator must unlock these later.
+    let locked = accounts::locked_for_members(&mut conn, QUERY_TIMEOUT).await.unwrap_or_default();
+    let locked: Vec<String> = locked.into_iter().map(|(account, _)| account).collect();
+    if !locked.is_empty() {
+        eprintln!(
+            "warning: accounts that the agent locked on this server are still locked: {}\n\
+             hint: ALTER USER … ACCOUNT UNLOCK",
+            locked.join(", ")
+        );
+    }
+    // Best effort: leftover files are harmless unless an agent runs here again.
+    for error in store::remove_all(config) {
+        eprintln!("warning: {error}");
+    }
+    let has_others = snapshot.topology.record().is_some_and(|it| it.members.keys().any(|name| *name != config.name));
+    let secrets = if has_others { secrets_left_on(config, &config.name) } else { String::new() };
+    Ok(format!(
+        "{text}\n{secrets}\
+         the agent's persisted MySQL settings were reset; current values apply until mysqld restarts\n\
+         mysqld will be writable after a restart unless my.cnf sets read_only; \
+         hint: if this server stays a replica, run SET PERSIST super_read_only=ON\n"
+    ))
+}
+
+async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnection) -> Result<String, ExitMessage> {
+    let snapshot = tree.now();
+    let Some(topology) = snapshot.topology.present() else { return Err(refused("cannot read the topology")) };
+    if topology.record.members.len() == 1 {
+        leave::clean_up_primary(conn, &config.heartbeat.schema).await.map_err(mysql_error)?;
+        tree.writer.remove_tree().await.map_err(|why| {
+            (
+                Exit::No,
+                format!("cannot delete all of the cluster's znodes: {why}; hint: run 'mysql-ha-agent leave' again\n"),
+            )
+        })?;
+        return Ok("the last member has left; the cluster was deleted from ZooKeeper".to_owned());
+    }
+    // Give a replica that has just returned time to report that it acknowledges.
+    tree.wait(QUERY_TIMEOUT, |snapshot| commits_would_block(&config.name, snapshot).is_none().then_some(())).await;
+    let snapshot = tree.now();
+    let primary = membership::may_leave(&config.name, &snapshot).map_err(refused)?;
+    let before = leave::stop_acknowledging(conn).await.map_err(mysql_error)?;
+    let removed = remove(config, tree, primary).await;
+    // Always resume replication, but restore semi-sync only if the server is known to remain in the sync set. The
+    // removal may have succeeded without a reply, and no local agent would notice uncounted acknowledgements.
+    let still_in_sync_set = removed.is_err() && reread(tree).await && is_in_sync_set(&tree.now(), &config.name);
+    leave::restore_receiving(conn, before, still_in_sync_set).await.map_err(mysql_error)?;
+    if still_in_sync_set
+        && let Ok(target) = own_target(config).at(&primary.address)
+        && let Err(error) = leave::mark(&mut LazyConnection::new(target), &config.heartbeat.schema).await
+    {
+        let warning = format!("warning: blocked commits on the primary must wait for its next commit: {error}");
+        crate::cli::output::screen::print_stderr(&warning);
+    }
+    removed?;
+    Ok(format!("{} has left the cluster; replication continues without semi-sync", config.name))
+}
+
+/// Waits until others have everything that only this server acknowledged, then removes it from `topology`.
+async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<(), ExitMessage> {
+    let target = own_target(config).at(&primary.address).map_err(mysql_error)?;
+    let mut primary_conn = LazyConnection::new(target);
+    if leave::server_uuid(&mut primary_conn).await.map_err(mysql_error)? != primary.server_uuid {
+        return Err((
+            Exit::No,
+            format!("leave rolled back: the server at {} does not have the primary's server_uuid\n", primary.address),
+        ));
+    }
+    let limit = config.heartbeat.interval * 4 + Duration::from_secs(10);
+    let settled = leave::await_acknowledged_gtids(&mut primary_conn, &config.heartbeat.schema, limit)
+        .await
+        .map_err(mysql_error)?;
+    let Some(floor) = settled else {
+        let text = "leave rolled back: the remaining replicas did not acknowledge commits in time; \
+             hint: run 'mysql-ha-agent check' on the other replicas\n";
+        return Err((Exit::No, text.to_owned()));
+    };
+    for _ in 0..5 {
+        let snapshot = tree.now();
+        let Some(topology) = snapshot.topology.present() else { break };
+        let same_primary = snapshot.master.record().is_some_and(|master| master.server_uuid == primary.server_uuid);
+        if !same_primary || topology.record.primary.is_none() {
+            return Err((Exit::No, "leave rolled back: the primary changed; hint: try again\n".to_owned()));
+        }
+        let write = membership::leave(topology, &snapshot, &config.name, &floor);
+        // Judge by reading back: the reply can be lost, or another write can intervene. A late record from the stopped
+        // agent can also make the primary add this host again.
+        let _ = tree.writer.commit(&write).await;
+        if !reread(tree).await {
+            let text = "outcome unknown: no response from ZooKeeper; \
+                 hint: check 'mysql-ha-agent status', then run 'mysql-ha-agent leave' again\n";
+            return Err((Exit::Unknown, text.to_owned()));
+        }
+        if is_gone(&tree.now(), &config.name) {
+            return Ok(());
+        }
+    }
+    Err((Exit::No, "leave rolled back: the topology kept changing; hint: try again\n".to_owned()))
+}
+
+/// Rereads the tree in sync with the ZooKeeper leader, retrying across reconnects. Returns false on timeout.
+async fn reread(tree: &mut Tree) -> bool {
+    let refresh = async {
+        while tree.viewer.refresh_all().await.is_err() {
+            tree.changed().await;
+        }
+    };
+    timeout(QUERY_TIMEOUT, refresh).await.is_ok()
+}
+
+/// Returns whether `name` is in the sync set.
+fn is_in_sync_set(snapshot: &ClusterSnapshot, name: &str) -> bool {
+    let topology = snapshot.topology.record();
+    topology.is_some_and(|topology| topology.durability.sync.iter().any(|member| member == name))
+}
+
+/// Returns whether `name` is neither a member nor a registered agent, which the primary would add again.
+fn is_gone(snapshot: &ClusterSnapshot, name: &str) -> bool {
+    let member = snapshot.topology.present().is_none_or(|topology| topology.record.members.contains_key(name));
+    !member && !snapshot.agents.contains_key(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::made_up::switched;
+    use crate::model::records::DurabilityMode;
+    use crate::model::snapshot::Node;
+
+    #[test]
+    fn failed_leave_restores_semi_sync_only_in_the_sync_set() {
+        let mut snapshot = switched("following");
+        assert!(!is_in_sync_set(&snapshot, "db1"), "a member, and not of the sync set");
+        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
+        topology.record.durability.sync = vec!["db1".into()];
+        assert!(is_in_sync_set(&snapshot, "db1"));
+        assert!(!is_in_sync_set(&ClusterSnapshot::default(), "db1"), "nothing is known of it");
+    }
+
+    #[test]
+    fn only_acknowledging_replica_cannot_leave() {
+        let mut snapshot = switched("following");
+        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
+        let durability = &mut topology.record.durability;
+        (durability.mode, durability.sync) = (DurabilityMode::Lossless, vec!["db1".into(), "db3".into()]);
+        assert!(commits_would_block("db1", &snapshot).is_some(), "db3 is recorded, and its agent is gone");
+        let mut db3 = snapshot.agents["db1"].clone();
+        snapshot.agents.insert("db3".into(), db3.clone());
+        assert!(commits_would_block("db1", &snapshot).is_some(), "its agent says that it does not acknowledge");
+        db3.record.server.as_mut().unwrap().acknowledging = true;
+        snapshot.agents.insert("db3".into(), db3);
+        assert_eq!(commits_would_block("db1", &snapshot), None);
+    }
+}

@@ -1,0 +1,287 @@
+//! `maintenance` writes `control/maintenance`, and waits until the agents have acted on it.
+
+use std::time::Duration;
+
+use tokio::signal::ctrl_c;
+use tokio::time::{Instant, timeout};
+
+use super::promote;
+use crate::cli::args::{MaintenanceArgs, MemberArgs};
+use crate::cli::output::screen::print_stderr;
+use crate::cli::session::{self, Tree};
+use crate::cli::side_effects;
+use crate::config::Config;
+use crate::core::admin::maintenance;
+use crate::core::admin::promote::Options;
+use crate::core::eligibility::non_sync;
+use crate::core::readiness::{Forecast, Readiness};
+use crate::host::clock;
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
+use crate::local::mysqld;
+use crate::model::action::Path;
+use crate::model::node_config::NodeConfig;
+use crate::model::reason::Reason;
+use crate::model::records::{Maintenance, MemberState};
+use crate::model::snapshot::ClusterSnapshot;
+use crate::store::lock_holder;
+use crate::zookeeper::writer::Outcome;
+
+/// How long a switchover waits for its target, as in `promote`.
+const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the replicas get to report their new source after a switchover.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long `off` waits for the agent to resolve a problem, such as a replication error.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long `off` waits for the evidence that a failover needs, such as a rehearsal.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a waiting command says what it is waiting for.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a shutdown waits for ZooKeeper, allowing for one failed member.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a shutdown then waits to leave the sync set. That takes two reports and two heartbeats.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
+/// When a member returns to service if the announced shutdown has not happened.
+const SHUTDOWN_EXPIRY: Duration = Duration::from_secs(60);
+
+/// Takes a member out of service. A request that does not take effect is withdrawn.
+pub(crate) async fn on(config: &Config, args: &MaintenanceArgs) -> Result<String, ExitMessage> {
+    let name = args.member.name.as_deref().unwrap_or(&config.name);
+    let (mut tree, node) = (session::open(config).await?, session::node_config(config, "maintenance")?);
+    promote::wait_for_running_switchover(&mut tree, SWITCHOVER_TIMEOUT).await;
+    let snapshot = tree.now();
+    let previous = snapshot.maintenance_of(name).cloned();
+    // Maintenance of a replica with `replica.sync: false` makes no difference to a failover.
+    let is_primary = snapshot.last_writer() == Some(name);
+    let never_counted = previous.is_none() && !is_primary && non_sync::is_outside(&snapshot, name);
+    let needs_failover = !args.allow_no_failover && !never_counted;
+    let check = |snapshot: &ClusterSnapshot| check_replica(snapshot, name, needs_failover);
+    let mut done = String::new();
+    if is_primary {
+        maintenance::check(&snapshot, name, needs_failover).map_err(refused)?;
+        done = switch_over(config, &node, &mut tree, args).await?;
+    }
+    settle(&mut tree, check).await;
+    let entry = Maintenance {
+        at: clock::wall(),
+        until: args.length.and_then(clock::wall_after),
+        reason: args.reason.clone().unwrap_or_default(),
+        by: promote::asked_by(config, None),
+        stopping: None,
+    };
+    store(&tree, name, Some(&entry), check).await.map_err(|(exit, why)| match exit {
+        Exit::Refused if !is_primary => refused(why),
+        Exit::Refused => (Exit::No, format!("{done}{name} is NOT in maintenance: {why}\n")),
+        _ => (exit, format!("{done}{why}\n")),
+    })?;
+
+    let mut wait = Wait::new(args.member.timeout);
+    // The operator has chosen not to fail over automatically in these cases.
+    let chosen = [Readiness::Paused, Readiness::NotAutomatic];
+    // Routers give running statements this long after the last read. It must not use up a short request.
+    let drain = config.route.drain.min(args.length.unwrap_or(Duration::MAX).min(args.member.timeout) / 4);
+    let gets_reads = |snapshot: &ClusterSnapshot| {
+        maintenance::topology_with(snapshot, name).is_ok_and(|topology| topology.members[name].state != MemberState::Na)
+    };
+    let (mut got_reads, mut last_read) = (gets_reads(&snapshot), None);
+    let why = loop {
+        let snapshot = tree.now();
+        if std::mem::replace(&mut got_reads, gets_reads(&snapshot)) {
+            last_read = Some(Instant::now());
+        }
+        if snapshot.maintenance_of(name) != Some(&entry) {
+            return Err((Exit::No, format!("{done}the request has expired, or another one has replaced it\n")));
+        }
+        let why = match (maintenance::why_not_out(&snapshot, name), session::status(&mut tree, &node).await.failover) {
+            (Some(why), _) => why,
+            (None, Some(forecast)) if needs_failover && !forecast.ready && !forecast.is_one_of(&chosen) => {
+                forecast.summary()
+            }
+            (None, _) if last_read.is_some_and(|at| at.elapsed() < drain) => {
+                "running reads get route.drain to finish".to_owned()
+            }
+            (None, forecast) => {
+                let until = entry.until.map(|until| format!(" until {}", until.0)).unwrap_or_default();
+                let failover = forecast.as_ref().map(Forecast::summary).unwrap_or_default();
+                return Ok(format!("{done}{name} is in maintenance{until}, and can be stopped\n{failover}\n"));
+            }
+        };
+        if !wait.goes_on(&mut tree, &why).await {
+            break why;
+        }
+    };
+    Err(match withdraw(&tree, name, &entry, previous.as_ref()).await {
+        true => (Exit::No, format!("{done}request withdrawn, do NOT stop {name}: {why}\n")),
+        false => (Exit::Unknown, format!("{done}outcome unknown, do NOT stop {name}: {why}\n")),
+    })
+}
+
+/// Ends a member's maintenance. It stays ended even if the member does not come back in time.
+pub(crate) async fn off(config: &Config, args: &MemberArgs) -> Result<String, ExitMessage> {
+    let name = args.name.as_deref().unwrap_or(&config.name);
+    let (mut tree, node) = (session::open(config).await?, session::node_config(config, "maintenance")?);
+    let is_member = |snapshot: &ClusterSnapshot| maintenance::topology_with(snapshot, name).map(drop);
+    is_member(&tree.now()).map_err(refused)?;
+    store(&tree, name, None, is_member).await?;
+    let target = tree.now().lease.record().map(|lease| lease.watermark.clone()).unwrap_or_default();
+    let (mut wait, mut last_progress) = (Wait::new(args.timeout), Instant::now());
+    while let Some(why) = maintenance::why_not_back(&tree.now(), name, &target) {
+        if !maintenance::needs_operator(&tree.now(), name) {
+            last_progress = Instant::now();
+        }
+        if last_progress.elapsed() > REPAIR_TIMEOUT || !wait.goes_on(&mut tree, &why).await {
+            return Err((Exit::No, format!("maintenance is off, but {why}; hint: mysql-ha-agent status\n")));
+        }
+    }
+    let mut wait = Wait::new(PROOF_TIMEOUT);
+    loop {
+        let forecast = session::status(&mut tree, &node).await.failover;
+        let failover = forecast.as_ref().map(Forecast::summary).unwrap_or_default();
+        let is_unproven = forecast.is_some_and(|forecast| forecast.is_one_of(&[Readiness::Unproven]));
+        if !is_unproven || !wait.goes_on(&mut tree, &failover).await {
+            return Ok(format!("{name} is in service\n{failover}\n"));
+        }
+    }
+}
+
+/// Takes the local replica out of the sync set and of reads until mysqld is back, and describes the result. The
+/// shutdown continues in any case. Does nothing without an agent, which would have to confirm it.
+pub(crate) async fn before_shutdown(config: &Config) -> String {
+    if !lock_holder(&config.state_dir).is_some_and(|pid| std::fs::exists(format!("/proc/{pid}")).is_ok_and(|runs| runs))
+    {
+        return String::new();
+    }
+    match leave_sync_set(config).await {
+        Ok(()) => format!("{} is outside the sync set and gets no reads\n", config.name),
+        Err(why) => format!("stopping without leaving the sync set: {why}\n"),
+    }
+}
+
+async fn leave_sync_set(config: &Config) -> Result<(), String> {
+    let name = config.name.as_str();
+    let opened = timeout(CONNECT_TIMEOUT, session::open(config)).await;
+    let mut tree = opened.map_err(|_| "timed out waiting for ZooKeeper")?.map_err(|(_, why)| why)?;
+    if tree.now().maintenance_of(name).is_some() {
+        return maintenance::why_not_out(&tree.now(), name).map_or(Ok(()), Err);
+    }
+    let process = mysqld::find_process(config).and_then(Result::ok).zip(clock::boot_id().ok());
+    let entry = Maintenance {
+        at: clock::wall(),
+        until: clock::wall_after(SHUTDOWN_EXPIRY),
+        reason: "shutdown".to_owned(),
+        by: promote::asked_by(config, None),
+        stopping: Some(process.map(|(mysqld, boot_id)| mysqld.incarnation(&boot_id)).unwrap_or_default()),
+    };
+    let check = |snapshot: &ClusterSnapshot| check_replica(snapshot, name, false);
+    // In a pair, the commits of the new primary need this server, however long we wait.
+    if tree.now().topology.record().is_some_and(|topology| topology.members.len() > 2) {
+        settle(&mut tree, check).await;
+    }
+    store(&tree, name, Some(&entry), check).await.map_err(|(_, why)| why)?;
+    tree.wait(SHUTDOWN_TIMEOUT, |snapshot| maintenance::why_not_out(snapshot, name).is_none().then_some(())).await;
+    let Some(why) = maintenance::why_not_out(&tree.now(), name) else { return Ok(()) };
+    // An older agent would never remove the entry.
+    withdraw(&tree, name, &entry, None).await;
+    Err(why)
+}
+
+/// Like [`maintenance::check`], for a member that must not be the primary, or about to become it.
+fn check_replica(snapshot: &ClusterSnapshot, name: &str, needs_failover: bool) -> Result<(), String> {
+    maintenance::check(snapshot, name, needs_failover)?;
+    if snapshot.last_writer() == Some(name) { Err(format!("{name} is the primary")) } else { Ok(()) }
+}
+
+/// Waits briefly for `check` to pass if a switchover has just happened, because the replicas report it with a delay.
+async fn settle(tree: &mut Tree, check: impl Fn(&ClusterSnapshot) -> Result<(), String>) {
+    let snapshot = tree.now();
+    let switched = snapshot.topology.record().filter(|topology| topology.reason == Reason::Switchover);
+    if switched.is_some_and(|topology| clock::between(&topology.since, &clock::wall()) < Some(SWITCHOVER_TIMEOUT)) {
+        tree.wait(SETTLE_TIMEOUT, |snapshot| check(snapshot).ok()).await;
+    }
+}
+
+async fn switch_over(
+    config: &Config,
+    node: &NodeConfig,
+    tree: &mut Tree,
+    args: &MaintenanceArgs,
+) -> Result<String, ExitMessage> {
+    let snapshot = tree.now();
+    let plan = promote::plan(node, &snapshot, Options { allow_newer: args.allow_newer, ..Options::default() });
+    if plan.after_loss {
+        return Err(refused("the primary cannot hand over: it is not responding; hint: mysql-ha-agent status"));
+    }
+    let warnings = side_effects::inspect(config, &snapshot, plan.to.as_deref()).await;
+    let (limit, by) = (args.member.timeout.min(SWITCHOVER_TIMEOUT), promote::asked_by(config, Some("maintenance")));
+    let (exit, mut text) = promote::promote(tree, &plan, limit, by).await;
+    if exit != Exit::Done {
+        return Err((exit, text));
+    }
+    text.extend(warnings.iter().map(ToString::to_string));
+    Ok(text)
+}
+
+/// Sets or removes a member's entry if `check` passes. Of two concurrent requests, one sees the other's entry.
+async fn store(
+    tree: &Tree,
+    name: &str,
+    entry: Option<&Maintenance>,
+    check: impl Fn(&ClusterSnapshot) -> Result<(), String>,
+) -> Result<(), ExitMessage> {
+    let mut failure = (Exit::No, String::new());
+    for _ in 0..5 {
+        let snapshot = tree.now();
+        if snapshot.maintenance_of(name) == entry && !snapshot.maintenance.is_unreadable() {
+            return Ok(());
+        }
+        check(&snapshot).map_err(|why| (Exit::Refused, why))?;
+        failure = match tree.write(maintenance::set(&snapshot, name, entry.cloned())).await {
+            Outcome::Done { .. } => {
+                let refreshed = tree.viewer.refresh(vec![Path::Maintenance]).await;
+                return refreshed.map_err(|error| (Exit::Unknown, format!("{error}; hint: repeat the command")));
+            }
+            Outcome::Unknown { why } => session::unanswered(&why, "repeat the command"),
+            // An earlier attempt may still be applied.
+            _ if failure.0 == Exit::Unknown => failure,
+            Outcome::Rejected { why, .. } => (Exit::Refused, format!("ZooKeeper rejected the request: {why}")),
+            Outcome::NotDone { why } => (Exit::ZooKeeperUnreachable, format!("cannot send the request: {why}")),
+        };
+        let _ = tree.viewer.refresh_all().await;
+    }
+    Err(failure)
+}
+
+/// Replaces our `entry` with `previous`. Returns whether that succeeded.
+async fn withdraw(tree: &Tree, name: &str, entry: &Maintenance, previous: Option<&Maintenance>) -> bool {
+    let is_ours = |snapshot: &ClusterSnapshot| {
+        if snapshot.maintenance_of(name) == Some(entry) { Ok(()) } else { Err(String::new()) }
+    };
+    store(tree, name, previous, is_ours).await.is_ok()
+}
+
+/// A wait that reports its progress.
+struct Wait {
+    started: Instant,
+    reported: Instant,
+    limit: Duration,
+}
+
+impl Wait {
+    fn new(limit: Duration) -> Self {
+        Self { started: Instant::now(), reported: Instant::now(), limit }
+    }
+
+    /// Waits for the next change. Returns false after the time limit, or on Ctrl-C.
+    async fn goes_on(&mut self, tree: &mut Tree, why: &str) -> bool {
+        if self.started.elapsed() >= self.limit {
+            return false;
+        }
+        if self.reported.elapsed() >= PROGRESS_INTERVAL {
+            self.reported = Instant::now();
+            print_stderr(&format!("waiting: {why}"));
+        }
+        tokio::select! {
+            () = tree.changed() => true,
+            Ok(()) = ctrl_c() => false,
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! `prestop`: runs before mysqld stops (`ExecStop=` in `packaging/mysql-ha-stop.conf`). It persists nothing that
+//! affects mysqld's next start.
+//!
+//! A primary first attempts a switchover, which interrupts writes for tens of milliseconds instead of seconds. This is
+//! best effort. The fence that follows provides the guarantee, and needs neither ZooKeeper nor an agent.
+//!
+//! A replica, including the one that a switchover has just demoted, then leaves the sync set. That is best effort too.
+//!
+//! Before fencing, `prestop` records the stopping incarnation in `run_dir`. The agent then does not start the unit,
+//! even if a fence kills mysqld, and does not enable writes again. Without the record, an agent that still holds the
+//! lease would clear `offline_mode` as the leftover of a fence. Clients could write again, and the clean shutdown would
+//! confirm commits that no replica has (observed in a live test).
+//!
+//! The process is found only through the socket. `prestop` may kill it, and a pid file can be stale during a stop.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::{maintenance, promote};
+use crate::cli::session;
+use crate::config::Config;
+use crate::config::sections::Endpoint;
+use crate::host::clock;
+use crate::host::files::presence;
+use crate::host::mysqld::process::{FindError, Mysqld};
+use crate::host::runtime::exit::Exit;
+use crate::local::mysqld;
+use crate::model::records::{DurabilityMode, Mode};
+use crate::mysql::fencing::stop::Stop;
+
+/// Timeout for reading the cluster state, allowing for one failed ZooKeeper member.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time allowed for the switchover after the target has published a fresh observation.
+const SWITCHOVER_TIME: Duration = Duration::from_secs(1);
+/// Extra time for submitting and withdrawing the request.
+const REQUEST_TIME: Duration = Duration::from_secs(1);
+/// Budget for all fencing steps. Fencing delays a shutdown by at most this plus two checks.
+const BUDGET: Duration = Duration::from_secs(5);
+
+/// Prepares the local server for a shutdown.
+pub(crate) async fn prestop(config: &Config) -> (Exit, String) {
+    // An agent that holds a lease was started in another mode, and its commits still need the fence.
+    if config.failover.mode == Mode::Observe && session::may_write_for(config).is_none() {
+        return (Exit::Done, "nothing was changed: failover.mode is observe\n".to_owned());
+    }
+    // Record the stop before the switchover too. If a fence kills mysqld meanwhile, it must not be restarted.
+    if find_and_record_stop(config).is_err() {
+        return (Exit::Done, "mysqld is not running\n".to_owned());
+    }
+    let preparation = leave_service(config).await;
+    let (exit, text) = prepare_stop(config).await;
+    (exit, preparation + &text)
+}
+
+/// Gives up the primary role, then the place in the sync set, and describes the result. A primary keeps its role if
+/// `exit_grace` allows a restart.
+async fn leave_service(config: &Config) -> String {
+    if session::may_write_for(config).is_none() {
+        return maintenance::before_shutdown(config).await;
+    }
+    if !config.heartbeat.exit_grace.is_zero() {
+        return String::new();
+    }
+    match switch_over(config).await {
+        Ok(to) => format!("{to} is the primary now\n{}", maintenance::before_shutdown(config).await),
+        Err(why) => format!("stopping without a switchover: {}\n", why.trim_end()),
+    }
+}
+
+/// Switches over and returns the new primary's name.
+async fn switch_over(config: &Config) -> Result<String, String> {
+    let timed_out = |_| "timed out waiting for ZooKeeper".to_owned();
+    let opened = timeout(READ_TIMEOUT, session::open(config)).await.map_err(timed_out)?;
+    let mut tree = opened.map_err(|(_, why)| why)?;
+    // The primary needs an observation from the target made at least one heartbeat after the request. The target
+    // publishes once per renewal interval.
+    let observation = config.heartbeat.interval + config.zookeeper.renew_interval;
+    let hook = config.hooks.pre_demote.as_ref().map_or(Duration::ZERO, |_| config.hooks.timeout);
+    let limit = observation + hook + config.switchover.drain_timeout + SWITCHOVER_TIME;
+    let switchover = promote::hand_over(config, &mut tree, limit, promote::asked_by(config, Some("prestop")));
+    // Leave time to withdraw the request. Otherwise it could be executed while mysqld is being fenced.
+    timeout(limit + REQUEST_TIME, switchover).await.map_err(timed_out)?
+}
+
+/// Finds mysqld and records that it is stopping. Returns `None` if the socket does not identify it.
+///
+/// # Errors
+/// mysqld is not running.
+fn find_and_record_stop(config: &Config) -> Result<Option<Arc<Mysqld>>, FindError> {
+    let Endpoint::Socket(socket) = &config.mysql.endpoint else { return Ok(None) };
+    match Mysqld::find(Some(socket), None) {
+        Some(Ok(mysqld)) => {
+            record_stop(config, &mysqld);
+            Ok(Some(Arc::new(mysqld)))
+        }
+        Some(Err(error @ FindError::NoListener { .. })) => Err(error),
+        _ => Ok(None),
+    }
+}
+
+async fn prepare_stop(config: &Config) -> (Exit, String) {
+    let Ok(mysqld) = find_and_record_stop(config) else {
+        return (Exit::Done, "mysqld is no longer running\n".to_owned());
+    };
+    let (_sender, process) = watch::channel(mysqld);
+    let may_wait = config.failover.durability == DurabilityMode::Lossless;
+    let (stop, report) = mysqld::fence(config, process).before_stop(BUDGET, may_wait).await;
+    let delays = if report.problems.is_empty() {
+        String::new()
+    } else {
+        format!(" (delayed by: {})", report.problems.join("; "))
+    };
+    match stop {
+        Stop::Ready => (
+            Exit::Done,
+            format!("mysqld can be stopped: no commits are waiting for a semi-sync acknowledgement{delays}\n"),
+        ),
+        Stop::Gone => (Exit::Done, "mysqld is no longer running\n".to_owned()),
+        Stop::Killed(why) => {
+            let text = format!(
+                "mysqld was killed because a clean shutdown would report unacknowledged commits as successful: \
+                 {why}{delays}\n"
+            );
+            (Exit::Done, text)
+        }
+        Stop::NotSafe(why) => {
+            let text = format!(
+                "mysqld was left running; a clean shutdown may report unacknowledged commits as successful: \
+                 {why}{delays}\n"
+            );
+            (Exit::MysqlUnreachable, text)
+        }
+    }
+}
+
+/// Records that this incarnation is being stopped. A failure does not block the stop. If `run_dir` is missing, no agent
+/// has run since boot, so the record has no reader.
+fn record_stop(config: &Config, mysqld: &Mysqld) {
+    let path = presence::stop_path(&config.run_dir, &config.cluster, &config.name);
+    let result = clock::boot_id()
+        .and_then(|boot_id| presence::write_stop_record(&path, &mysqld.incarnation(&boot_id), clock::now()));
+    if let Err(error) = result
+        && error.kind() != std::io::ErrorKind::NotFound
+    {
+        eprintln!("warning: cannot record the mysqld shutdown in {}, continuing: {error}", path.display());
+    }
+}

@@ -1,0 +1,95 @@
+//! Decides whether to switch over before this host or its mysqld shuts down. `handover` and `prestop` run unattended,
+//! so they respect `failover.mode` and a pause.
+
+use super::plan::Plan;
+use crate::config::Config;
+use crate::host::runtime::exit::Exit;
+use crate::model::records::Mode;
+use crate::model::snapshot::ClusterSnapshot;
+
+/// Returns the exit code and the reason for not switching over, or `None` if `plan` decides.
+///
+/// The code is success only if another server is the primary. Otherwise `handover && reboot` would take the primary
+/// down.
+pub(crate) fn reason_to_stay(config: &Config, snapshot: &ClusterSnapshot, plan: &Plan) -> Option<(Exit, String)> {
+    let name = &config.name;
+    let refused = |why: &str| Some((Exit::Refused, why.to_owned()));
+    let primary = snapshot.topology.record().map(|topology| topology.primary.as_ref());
+    // Without a topology the primary is unknown, so do not report success.
+    if primary.flatten().is_some_and(|primary| primary != name) {
+        return Some((Exit::Done, format!("{name} is not the primary: nothing to hand over")));
+    }
+    if config.failover.mode != Mode::Automatic {
+        return refused("failover.mode does not allow an automatic switchover; hint: mysql-ha-agent promote");
+    }
+    if snapshot.lease.record().is_some_and(|lease| lease.paused.is_some()) {
+        return refused("automatic role changes are paused; hint: mysql-ha-agent resume");
+    }
+    // This server may be about to be promoted.
+    if primary == Some(None) {
+        return refused("the cluster has no primary; hint: check 'mysql-ha-agent status' and try again");
+    }
+    // The request would be a manual promotion, which bypasses the cooldown and `failover.max_lag`. It could lose writes
+    // without an operator's consent.
+    plan.after_loss.then(|| (Exit::Refused, format!("{name} cannot hand over: mysqld or the agent is not responding")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::commands::promote::plan;
+    use crate::cli::made_up::{seen, switched};
+    use crate::model::snapshot::Node;
+
+    /// Evaluates `reason_to_stay` on `host` with the given `failover.mode`.
+    fn skip_reason(host: &str, mode: &str, snapshot: &ClusterSnapshot) -> Option<(Exit, String)> {
+        let text = format!(
+            "cluster: c\nname: {host}\nzookeeper: {{hosts: ['zk1:2181']}}\n\
+             failover: {{durability: async, mode: {mode}}}\n\
+             mysql: {{socket: /s, user: a, password: b, advertise: 'db:3306', replication: {{user: r, password: s}}}}\n"
+        );
+        let config = crate::config::parse(&text, "agent.yaml", &|_| None).unwrap();
+        let node = crate::agent::run::node_config(&config, "test", false).unwrap();
+        reason_to_stay(&config, snapshot, &plan(&node, snapshot, Default::default()))
+    }
+
+    fn is_refused(reason: Option<(Exit, String)>, part: &str) -> bool {
+        reason.is_some_and(|(exit, why)| exit == Exit::Refused && why.contains(part))
+    }
+
+    #[test]
+    fn handover_requires_automatic_mode_and_no_pause() {
+        let mut snapshot = switched("following");
+        assert_eq!(skip_reason("db2", "automatic", &snapshot), None);
+        assert_eq!(
+            skip_reason("db2", "automatic", &ClusterSnapshot::default()),
+            None,
+            "without a topology, the plan refuses"
+        );
+        assert_eq!(
+            skip_reason("db1", "automatic", &snapshot).map(|(exit, _)| exit),
+            Some(Exit::Done),
+            "is not the primary"
+        );
+        assert!(is_refused(skip_reason("db2", "manual", &snapshot), "failover.mode"));
+        let mut changing = snapshot.clone();
+        let Node::Present(topology) = &mut changing.topology else { unreachable!("made up above") };
+        topology.record.primary = None;
+        assert!(
+            is_refused(skip_reason("db1", "automatic", &changing), "try again"),
+            "it may be about to be the primary"
+        );
+        let lease = serde_json::json!({
+            "name": "db2", "epoch": 2, "sequence": 7, "ttl_ms": 3_600_000, "opened": true, "paused": "a pause",
+        });
+        snapshot.lease = Node::Present(seen(serde_json::from_value(lease).unwrap()));
+        assert!(is_refused(skip_reason("db2", "automatic", &snapshot), "paused"));
+    }
+
+    #[test]
+    fn unresponsive_server_is_left_to_the_agents() {
+        let mut snapshot = switched("following");
+        snapshot.agents.get_mut("db2").unwrap().record.server.as_mut().unwrap().healthy = false;
+        assert!(is_refused(skip_reason("db2", "automatic", &snapshot), "cannot hand over"));
+    }
+}

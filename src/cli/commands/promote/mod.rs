@@ -1,0 +1,507 @@
+//! `promote`: writes a switchover request. The primary's agent executes it and stores the result in the request.
+
+mod dry_run;
+mod failover_plan;
+pub(crate) mod handover;
+pub(crate) mod plan;
+
+use std::time::Duration;
+
+use tokio::signal::ctrl_c;
+
+use crate::cli::session::{self, Tree};
+use crate::config::Config;
+use crate::core::admin::promote::{Options, can_switch_over, failover_target, switchover_target};
+use crate::core::context::Context;
+use crate::core::eligibility::candidates::only_by_name;
+use crate::core::hooks::pre_promote::held_until;
+use crate::core::readiness;
+use crate::core::records::topology;
+use crate::core::switchover::{Obstacle, obstacle};
+use crate::host::clock;
+use crate::host::runtime::exit::Exit;
+use crate::model::action::{Op, Path, Record};
+use crate::model::node_config::NodeConfig;
+use crate::model::reason::Reason;
+use crate::model::records::{Progress, SwitchoverRequest};
+use crate::model::snapshot::ClusterSnapshot;
+use crate::model::time::Moment;
+use crate::zookeeper::writer::Outcome;
+use dry_run::{Downtime, DryRunReport};
+use plan::{Candidate, Plan};
+
+/// Evaluates the candidates and plans the promotion.
+pub(super) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Options<'_>) -> Plan {
+    let view = session::view(node, snapshot);
+    let ctx = Context { view: &view, now: clock::now() };
+    let Options { force, allow_newer, .. } = options;
+    let mut plan = Plan { would_be_lost: "nothing".to_owned(), forced: force, allow_newer, ..Plan::default() };
+    let Some(topology) = snapshot.topology.record() else {
+        let why = "the topology is unreadable, or the cluster has not been adopted yet; hint: mysql-ha-agent status";
+        return Plan { refused: Some(why.to_owned()), ..plan };
+    };
+    plan.after_loss = !can_switch_over(&ctx, topology);
+    let choose_target = if plan.after_loss { failover_target } else { switchover_target };
+    match choose_target(&ctx, topology, options) {
+        Ok(target) => plan.to = Some(target),
+        Err(why) => plan.refused = Some(why),
+    }
+    if plan.after_loss {
+        return failover_plan::describe(plan, &ctx, topology, options.target);
+    }
+    plan.from = topology.primary.clone();
+    plan.held_up = plan.from.as_ref().and_then(|name| ctx.agent(name)?.server.as_ref()?.blocked.clone());
+    let replicas = topology.members.keys().filter(|name| topology.primary.as_ref() != Some(name));
+    let obstacle = |name: &str| {
+        let unnamed = only_by_name(snapshot, name).filter(|_| options.target != Some(name));
+        unnamed.map(|why| Obstacle { why, transient: false }).or_else(|| obstacle(&ctx, topology, name, allow_newer))
+    };
+    plan.candidates = replicas.map(|name| candidate(&ctx, name, obstacle(name))).collect();
+    plan
+}
+
+fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<Obstacle>) -> Candidate {
+    let (fit, soon) = (obstacle.is_none(), obstacle.as_ref().is_some_and(|obstacle| obstacle.transient));
+    let why = match (obstacle, ctx.agent(name).and_then(|agent| agent.server.as_ref()?.lag_ms)) {
+        (Some(obstacle), _) => obstacle.why,
+        (None, Some(ms)) => format!("replicating, lag {:.1} s", ms as f64 / 1000.0),
+        (None, None) => "replicating, lag unknown".to_owned(),
+    };
+    Candidate { name: name.to_owned(), fit, soon, why }
+}
+
+/// Builds the dry-run report.
+pub(crate) async fn dry_run_report(config: &Config, node: &NodeConfig, tree: &Tree, plan: &Plan) -> DryRunReport {
+    let snapshot = tree.now();
+    let view = session::view(node, &snapshot);
+    let ctx = Context { view: &view, now: clock::now() };
+    let ages = session::ages(config);
+    let history = tree.writer.history(HISTORY).await.unwrap_or_default();
+    let cooldown = readiness::estimate_cooldown(&ctx, &ages, history.last());
+    let primary = plan.from.as_ref().filter(|_| !plan.after_loss);
+    let member = primary.and_then(|name| snapshot.topology.record()?.members.get(name));
+    let (held_up_by, not_asked) = match member {
+        Some(member) => match dry_run::blocking_sessions(config, &member.address).await {
+            Ok(sessions) => (Some(sessions), None),
+            Err(why) => (None, Some(why)),
+        },
+        None => (None, None),
+    };
+    let drain = match member.filter(|_| held_up_by.is_some()) {
+        Some(member) => Some(dry_run::forecast_drain(config, &member.address).await),
+        None => None,
+    };
+    let lease_left = failover_plan::silent_lease(&snapshot, &ages);
+    DryRunReport {
+        held_up_by,
+        not_asked,
+        drain,
+        lease_left_ms: lease_left.and_then(|left| u64::try_from(left.as_millis()).ok()),
+        expected_gap: Downtime::of(&history, !plan.after_loss && lease_left.is_none()),
+        failover: readiness::forecast(&ctx, cooldown),
+    }
+}
+
+/// Number of role changes used to estimate the downtime.
+const HISTORY: usize = 50;
+
+/// Describes the requesting user and host, for `history`. `subcommand` is `None` for `promote`.
+pub(crate) fn asked_by(config: &Config, subcommand: Option<&str>) -> String {
+    let env_var = |variable| std::env::var(variable).ok().filter(|name| !name.is_empty());
+    let account = ["SUDO_USER", "LOGNAME", "USER"].into_iter().find_map(env_var);
+    let account = account.unwrap_or_else(|| match rustix::process::getuid() {
+        uid if uid.is_root() => "root".to_owned(),
+        uid => format!("uid {}", uid.as_raw()),
+    });
+    let subcommand = subcommand.map(|subcommand| format!("{subcommand} by ")).unwrap_or_default();
+    format!("{subcommand}{account} on {}", config.name)
+}
+
+/// Executes the plan on behalf of `by`. Returns the exit code and a message.
+pub(crate) async fn promote(tree: &mut Tree, plan: &Plan, timeout: Duration, by: String) -> (Exit, String) {
+    let (Some(from), Some(to)) = (&plan.from, &plan.to) else {
+        return (Exit::Refused, plan.text());
+    };
+    let Some(request) = request(tree, plan, timeout, by) else { return (Exit::Refused, plan.text()) };
+    let started = clock::now();
+    if let Err(result) = submit(tree, &request).await {
+        return result;
+    }
+    let operation = request.operation.clone();
+    let result = await_result(tree, &request, timeout).await;
+    let voided = |current: &SwitchoverRequest| {
+        let epoch = tree.now().topology.record().map(|topology| topology.epoch);
+        matches!(current.progress, Progress::Requested | Progress::Refused) && epoch > Some(request.epoch)
+    };
+    // An election started a new epoch and voided the request. The target may still be its winner.
+    if result.as_ref().is_some_and(voided) {
+        tree.wait(GRACE, |snapshot| snapshot.topology.record()?.primary.clone()).await;
+    }
+    let ms = clock::now().since(started).as_secs_f64() * 1000.0;
+    match result {
+        Some(current) if current.operation != operation => (
+            Exit::Unknown,
+            format!(
+                "this request was superseded by another ({} to {}); hint: mysql-ha-agent status\n",
+                current.from, current.to
+            ),
+        ),
+        Some(current) => match current.progress {
+            Progress::Done if plan.after_loss => (Exit::Done, format!("{to} is the primary ({ms:.0} ms)\n")),
+            Progress::Done => {
+                let old_primary = describe_old_primary(tree, from, to).await;
+                let timed_out = current.drain.filter(|drain| drain.timed_out && drain.ms > 0).map(|drain| {
+                    format!(
+                        "warning: the drain timed out after {} ms, so open transactions may have failed; \
+                         hint: end forgotten transactions first (see 'promote --dry-run'), or raise \
+                         switchover.drain_timeout\n",
+                        drain.ms
+                    )
+                });
+                let warning = timed_out.unwrap_or_default();
+                (Exit::Done, format!("{to} is the primary ({ms:.0} ms); {old_primary}\n{warning}"))
+            }
+            Progress::Requested | Progress::Refused if is_primary(tree, to) => {
+                (Exit::Done, format!("{to} is the primary: a failover from {from} completed first ({ms:.0} ms)\n"))
+            }
+            Progress::Requested => {
+                (Exit::No, "another server was promoted first; hint: mysql-ha-agent status\n".to_owned())
+            }
+            Progress::Refused if current.detail == CANCELLED => (Exit::No, format!("{CANCELLED}\n")),
+            Progress::Refused if plan.after_loss => (Exit::No, format!("not promoted: {}\n", current.detail)),
+            Progress::Refused => (Exit::Refused, format!("refused, nothing was changed: {}\n", current.detail)),
+            _ => (Exit::No, format!("switchover rolled back: {}\n", current.detail)),
+        },
+        None => (
+            Exit::Unknown,
+            "outcome unknown: the request timed out or was interrupted; hint: mysql-ha-agent status\n".to_owned(),
+        ),
+    }
+}
+
+/// Converts the plan to a request, or returns `None` if there is nothing to execute.
+fn request(tree: &Tree, plan: &Plan, timeout: Duration, by: String) -> Option<SwitchoverRequest> {
+    Some(SwitchoverRequest {
+        operation: clock::new_instance().unwrap_or_else(|_| clock::wall().0),
+        epoch: tree.now().topology.record()?.epoch,
+        from: plan.from.clone()?,
+        to: plan.to.clone()?,
+        by: Some(by),
+        timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
+        at: clock::wall(),
+        progress: Progress::Requested,
+        detail: String::new(),
+        after_loss: plan.after_loss,
+        force: plan.forced,
+        allow_newer: plan.allow_newer,
+        drain: None,
+    })
+}
+
+/// Switches over to the best candidate if this server is the primary, and returns its name once it is promoted. The
+/// request is withdrawn after `limit`, which includes waiting for another switchover.
+///
+/// # Errors
+/// Why the role did not move. A switchover whose lease was already released may still complete.
+pub(super) async fn hand_over(config: &Config, tree: &mut Tree, limit: Duration, by: String) -> Result<String, String> {
+    let started = clock::now();
+    wait_for_running_switchover(tree, limit).await;
+    let limit = limit.saturating_sub(clock::now().since(started));
+    let node = crate::agent::run::node_config(config, "promote", false).map_err(|error| error.to_string())?;
+    let snapshot = tree.now();
+    let plan = plan(&node, &snapshot, Options::default());
+    if let Some((_, why)) = handover::reason_to_stay(config, &snapshot, &plan) {
+        return Err(why);
+    }
+    let request = request(tree, &plan, limit, by).ok_or_else(|| plan.text())?;
+    submit(tree, &request).await.map_err(|(_, why)| why)?;
+    let result = tree.wait(limit, |snapshot| {
+        let current = snapshot.switchover.record().filter(|current| current.operation == request.operation)?;
+        match current.progress {
+            Progress::Done => Some(Ok(request.to.clone())),
+            Progress::Requested | Progress::Released => None,
+            _ => Some(Err(current.detail.clone())),
+        }
+    });
+    match result.await {
+        Some(result) => result,
+        None => {
+            withdraw(tree, &request, describe_timeout(tree, &request)).await;
+            Err(format!("{} was not promoted within {limit:?}", request.to))
+        }
+    }
+}
+
+/// Waits for a concurrent switchover to end. Refusing instead would let the host shut down in the middle of it.
+pub(crate) async fn wait_for_running_switchover(tree: &mut Tree, limit: Duration) {
+    let finished = |snapshot: &ClusterSnapshot| {
+        snapshot.switchover.record().is_none_or(|request| !in_progress(request, snapshot)).then_some(())
+    };
+    tree.wait(limit, finished).await;
+}
+
+fn is_primary(tree: &Tree, name: &str) -> bool {
+    tree.now().topology.record().is_some_and(|topology| topology.primary.as_deref() == Some(name))
+}
+
+/// How long to wait for the old primary to replicate. Its agent changes the source immediately.
+const REPLICATE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Describes whether the old primary replicates. The new primary may reject its login.
+async fn describe_old_primary(tree: &mut Tree, from: &str, to: &str) -> String {
+    if tree.wait(REPLICATE_TIMEOUT, |snapshot| replicates_from(snapshot, from, to)).await.is_some() {
+        return format!("{from} is replicating");
+    }
+    let snapshot = tree.now();
+    let detail = snapshot.agents.get(from).map_or("the agent is not running", |agent| &agent.record.detail);
+    format!("{from} is not replicating yet: {detail}")
+}
+
+/// Returns `Some` if the agent on `from` reports that it replicates from `to`.
+fn replicates_from(snapshot: &ClusterSnapshot, from: &str, to: &str) -> Option<()> {
+    let primary = snapshot.topology.record()?.members.get(to)?;
+    let agent = &snapshot.agents.get(from)?.record;
+    (topology::is_attached(snapshot, agent, &primary.server_uuid) && topology::receives(agent)).then_some(())
+}
+
+/// Time allowed beyond the timeout for a switchover to complete or roll back.
+const GRACE: Duration = Duration::from_secs(15);
+
+/// A failover request is withdrawn this long before it expires, while the agent still reports what blocks it.
+const WITHDRAW_MARGIN: Duration = Duration::from_millis(500);
+
+/// Delay before printing what the command is waiting for.
+const PROGRESS_DELAY: Duration = Duration::from_secs(2);
+
+/// Describes who has not responded. A recently killed agent still has its nodes.
+fn describe_wait(snapshot: &ClusterSnapshot, request: &SwitchoverRequest) -> String {
+    if request.after_loss {
+        return format!("waiting for {} to win the election ...", request.to);
+    }
+    // The agent has started the switchover and reports its own progress.
+    let agent = snapshot.agents.get(&request.from).map(|node| &node.record);
+    if let Some(agent) = agent.filter(|agent| agent.reason == Reason::Switchover) {
+        return format!("{}: {} ...", request.from, agent.detail);
+    }
+    let lease = snapshot.lease.present().filter(|lease| lease.record.name == request.from && !lease.record.released);
+    let renewed = lease.map_or_else(
+        || "lease no longer held".to_owned(),
+        |lease| {
+            let (ago, ttl) = (clock::now().since(lease.first_seen), Duration::from_millis(lease.record.ttl_ms));
+            let next_step = match lease.record.paused {
+                // No failover starts while the primary may rely on a pause.
+                Some(_) => "run 'promote' again after its ZooKeeper session expires".to_owned(),
+                None => format!("failover starts {:.0} s after that renewal", ttl.as_secs_f64()),
+            };
+            format!("last lease renewal seen {:.1} s ago; if the agent is down, {next_step}", ago.as_secs_f64())
+        },
+    );
+    format!("waiting for the agent on {} to start the switchover ({renewed}) ...", request.from)
+}
+
+/// The answer to a request that was withdrawn with Ctrl-C.
+const CANCELLED: &str = "the promotion was cancelled";
+
+/// Waits for the result, and withdraws a request that has not started in time, or on Ctrl-C. A release or a claim
+/// updates the request in the same transaction, so a withdrawn request cannot be executed.
+async fn await_result(tree: &mut Tree, request: &SwitchoverRequest, limit: Duration) -> Option<SwitchoverRequest> {
+    let finished = |snapshot: &ClusterSnapshot| {
+        let current = snapshot.switchover.record()?;
+        let open = match current.progress {
+            Progress::Requested => snapshot.topology.record().is_none_or(|topology| topology.epoch == request.epoch),
+            Progress::Released => true,
+            _ => false,
+        };
+        (current.operation != request.operation || !open).then(|| current.clone())
+    };
+    let first_wait = if request.after_loss { limit.saturating_sub(WITHDRAW_MARGIN) } else { limit + GRACE };
+    let answer = async {
+        if let Some(result) = tree.wait(PROGRESS_DELAY.min(first_wait), finished).await {
+            return Some(result);
+        }
+        crate::cli::output::screen::print_stderr(&describe_wait(&tree.now(), request));
+        tree.wait(first_wait.saturating_sub(PROGRESS_DELAY), finished).await
+    };
+    let why = tokio::select! {
+        result = answer => match result {
+            Some(result) => return Some(result),
+            None => describe_timeout(tree, request),
+        },
+        Ok(()) = ctrl_c() => {
+            crate::cli::output::screen::print_stderr("cancelling, unless the role has already been released ...");
+            CANCELLED.to_owned()
+        }
+    };
+    let last_answer = async {
+        withdraw(tree, request, why).await;
+        tree.wait(GRACE, finished).await
+    };
+    tokio::select! {
+        result = last_answer => result,
+        Ok(()) = ctrl_c() => None,
+    }
+}
+
+fn describe_timeout(tree: &Tree, request: &SwitchoverRequest) -> String {
+    let snapshot = tree.now();
+    let detail = snapshot.agents.get(&request.to).map_or("the agent is not running", |agent| &agent.record.detail);
+    format!("the request timed out and was withdrawn; {}: {detail}", request.to)
+}
+
+async fn withdraw(tree: &Tree, request: &SwitchoverRequest, detail: String) {
+    let snapshot = tree.now();
+    let Some(current) = snapshot.switchover.present() else { return };
+    if current.record.operation != request.operation || current.record.progress != Progress::Requested {
+        return;
+    }
+    let record = SwitchoverRequest { progress: Progress::Refused, detail, ..current.record.clone() };
+    // A rejection means that execution has started, and a result will follow.
+    let _ = tree.write(Op::Set(Path::Switchover, Record::Switchover(record), current.version)).await;
+}
+
+/// Writes the request to ZooKeeper, unless a switchover is in progress.
+async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), (Exit, String)> {
+    if request.after_loss {
+        await_released_switchover(tree).await?;
+    }
+    let snapshot = tree.now();
+    let record = Record::Switchover(request.clone());
+    let op = match snapshot.switchover.present() {
+        // After the primary is lost, nobody will answer the old request, so replace it. If one of its two servers still
+        // claims the role, the epoch changes and voids ours.
+        Some(current) if !request.after_loss && in_progress(&current.record, &snapshot) => {
+            let text = format!(
+                "a switchover from {} to {} is already in progress; hint: mysql-ha-agent status --watch\n",
+                current.record.from, current.record.to
+            );
+            return Err((Exit::Refused, text));
+        }
+        _ => match snapshot.switchover.version() {
+            Some(version) => Op::Set(Path::Switchover, record, version),
+            None => Op::Create(Path::Switchover, record),
+        },
+    };
+    match tree.write(op).await {
+        Outcome::Done { .. } => {
+            // In a stale snapshot, an earlier request would seem to have superseded ours.
+            let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
+            Ok(())
+        }
+        Outcome::Rejected { why, .. } => Err((
+            Exit::Refused,
+            format!(
+                "conflict with a concurrent request ({why}); \
+                 hint: check 'mysql-ha-agent status' and try again\n"
+            ),
+        )),
+        Outcome::Unknown { why } => {
+            // If the request was stored, it will be executed whether or not we wait.
+            let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
+            let stored = tree.now().switchover.record().is_some_and(|current| current.operation == request.operation);
+            stored.then_some(()).ok_or_else(|| session::unanswered(&why, "mysql-ha-agent status"))
+        }
+        Outcome::NotDone { why } => Err((Exit::ZooKeeperUnreachable, format!("cannot send the request: {why}\n"))),
+    }
+}
+
+/// Waits for a switchover that has released the lease, so as not to disturb it. The wait ends with its hold time: if
+/// both servers failed, the request stays `released` until an election succeeds, perhaps forever.
+async fn await_released_switchover(tree: &mut Tree) -> Result<(), (Exit, String)> {
+    let Some(left) = hold_left(&tree.now(), clock::now()) else { return Ok(()) };
+    let seconds = left.as_secs_f64().ceil();
+    eprintln!("waiting up to {seconds} s for a switchover to complete or roll back ...");
+    match tree.wait(left, |snapshot| hold_left(snapshot, clock::now()).is_none().then_some(())).await {
+        Some(()) => {
+            let text = "promotion not attempted: a concurrent switchover has just ended; hint: mysql-ha-agent status\n";
+            Err((Exit::Refused, text.to_owned()))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Returns the remaining hold time of a released switchover, counted from when we first saw it.
+fn hold_left(snapshot: &ClusterSnapshot, now: Moment) -> Option<Duration> {
+    let request = snapshot.switchover.record().filter(|request| request.progress == Progress::Released)?;
+    Some(held_until(snapshot.topology.present()?, &request.operation)?.until(now))
+}
+
+/// Returns true for an unanswered request of the current epoch. Older requests are void
+/// (`docs/hazards.md#19-abandoned-switchover`). A request that waits for an election does not count either, because its
+/// sender may be gone.
+fn in_progress(request: &SwitchoverRequest, snapshot: &ClusterSnapshot) -> bool {
+    let epoch = snapshot.topology.record().map_or(0, |topology| topology.epoch);
+    if request.after_loss && request.progress == Progress::Requested {
+        return false;
+    }
+    request.epoch == epoch && matches!(request.progress, Progress::Requested | Progress::Released)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::made_up::{at, seen, switched};
+    use crate::model::gtid::GtidSet;
+    use crate::model::records::{Handover, SourceRecord};
+    use crate::model::snapshot::Node;
+
+    /// If the primary fails after the release and no election can succeed, a manual promotion must still work.
+    #[test]
+    fn released_switchover_is_awaited_only_for_its_hold_time() {
+        let mut snapshot = switched("following");
+        let Node::Present(topology) = &mut snapshot.topology else { unreachable!("made up above") };
+        let (operation, to) = ("op".to_owned(), "db1".to_owned());
+        topology.record.handover = Some(Handover { operation, to, final_set: GtidSet::new(), hold_ms: 7_000 });
+        let request = |progress: &str| {
+            let json = serde_json::json!({
+                "operation": "op", "epoch": 2, "from": "db2", "to": "db1", "timeout_ms": 30_000, "at": at(10),
+                "progress": progress,
+            });
+            Node::Present(seen(serde_json::from_value(json).unwrap()))
+        };
+        let left = |snapshot: &ClusterSnapshot, second: u64| {
+            hold_left(snapshot, Moment(0) + Duration::from_secs(second)).map(|left| left.as_secs())
+        };
+        snapshot.switchover = request("released");
+        assert_eq!((left(&snapshot, 2), left(&snapshot, 9)), (Some(5), Some(0)));
+        snapshot.switchover = request("undone");
+        assert_eq!(left(&snapshot, 2), None);
+    }
+
+    #[test]
+    fn text_distinguishes_a_forced_failover_from_a_refused_one() {
+        let mut plan = Plan {
+            from: Some("db1".into()),
+            to: Some("db3".into()),
+            candidates: vec![Candidate { name: "db3".into(), fit: true, soon: false, why: String::new() }],
+            would_be_lost: "nothing".into(),
+            after_loss: true,
+            forced: true,
+            ..Plan::default()
+        };
+        assert!(plan.text().starts_with("forcing a failover") && plan.text().contains("can be promoted"));
+        plan.refused = Some("too few votes".into());
+        assert!(plan.text().starts_with("refused") && plan.text().contains("is a candidate"));
+    }
+
+    #[test]
+    fn old_primary_counts_as_replicating_once_connected() {
+        let mut snapshot = switched("repointing");
+        assert_eq!(replicates_from(&snapshot, "db1", "db2"), None, "is not pointed there yet");
+        let server_uuid = snapshot.topology.record().map(|topology| topology.members["db2"].server_uuid.clone());
+        for io_running in [false, true] {
+            let address = "10.0.0.1:3306".to_owned();
+            let server_uuid = server_uuid.clone();
+            let source = SourceRecord {
+                address,
+                user: None,
+                server_uuid,
+                io_running,
+                sql_running: true,
+                applier_failed: false,
+                error: None,
+            };
+            snapshot.agents.get_mut("db1").unwrap().record.server.as_mut().unwrap().source = Some(source);
+            assert_eq!(replicates_from(&snapshot, "db1", "db2").is_some(), io_running);
+        }
+    }
+}

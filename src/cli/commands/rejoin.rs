@@ -1,0 +1,266 @@
+//! `rejoin`: attaches the local server as a replica, with `--clone` after replacing its data.
+//!
+//! The subcommand writes a request and shows progress. The local agent does the work ([`crate::agent::rejoin`]), so a
+//! clone continues after Ctrl-C.
+
+use std::io::{IsTerminal, Write};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::cli::args::RejoinArgs;
+use crate::cli::session::{self, Tree};
+use crate::config::Config;
+use crate::core::context::Context;
+use crate::core::recovery::preconditions::{PendingClone, clone_blocker, donor, rejoin_blocker};
+use crate::host::clock;
+use crate::host::runtime::exit::{Exit, refused};
+use crate::model::node_config::NodeConfig;
+use crate::model::records::{AgentRecord, Mode, RejoinProgress, RejoinRecord};
+use crate::model::rejoin::RejoinRequest;
+use crate::model::snapshot::ClusterSnapshot;
+use crate::store::{self, StoreError};
+
+/// How long the agent may take to report that it has seen the request.
+const ACK_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the rejoin may take to start. The server first leaves the sync set or applies its relay log.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long the agent may stop reporting before the subcommand gives up.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
+
+const EMPTY_AFTER_CLONE: &str = "a failed clone left this server without data; \
+     hint: run 'mysql-ha-agent rejoin --clone', or restore a full backup and run 'mysql-ha-agent rejoin \
+     --data-complete'";
+
+const INCOMPLETE_AFTER_CLONE: &str = "this server's data may be incomplete after a failed clone; \
+     hint: run 'mysql-ha-agent rejoin --clone', or 'mysql-ha-agent rejoin --data-complete' if you have since \
+     restored a full backup";
+
+/// Requests a rejoin and waits for it. Returns the exit code and a message.
+pub(crate) async fn rejoin(config: &Config, args: &RejoinArgs) -> (Exit, String) {
+    match try_rejoin(config, args).await {
+        Ok(result) | Err(result) => result,
+    }
+}
+
+async fn try_rejoin(config: &Config, args: &RejoinArgs) -> Result<(Exit, String), (Exit, String)> {
+    let mut tree = session::open(config).await?;
+    let host_error = |error: std::io::Error| (Exit::Usage, format!("cannot inspect this host: {error}\n"));
+    let node = session::node_config(config, "rejoin")?;
+    let snapshot = tree.now();
+    // A corrupt state file also means an unfinished clone. After an I/O error, writing the request fails anyway.
+    let clone_unfinished =
+        !matches!(store::clone_state(&config.state_dir).try_read(), Ok(None) | Err(StoreError::Io { .. }));
+    let epoch = check_allowed(&node, &snapshot, args, clone_unfinished).map_err(refused)?;
+    let request = RejoinRequest {
+        operation: clock::new_instance().map_err(host_error)?,
+        clone: args.clone,
+        data_complete: args.data_complete,
+        from: args.from.clone(),
+        epoch: Some(epoch),
+    };
+    store::rejoin_request(&config.state_dir).write(&request).map_err(|error| (Exit::No, format!("{error}\n")))?;
+    Ok(wait_for_rejoin(config, &mut tree, &request).await)
+}
+
+/// Returns the epoch for the request, or why it is refused. With `clone_unfinished`, the data cannot be trusted.
+fn check_allowed(
+    node: &NodeConfig,
+    snapshot: &ClusterSnapshot,
+    args: &RejoinArgs,
+    clone_unfinished: bool,
+) -> Result<u64, String> {
+    let topology = snapshot.topology.record().ok_or(
+        "the topology is missing or unreadable; \
+             hint: for a new cluster, run 'mysql-ha-agent bootstrap' on the intended primary",
+    )?;
+    let agent = snapshot.agents.get(&node.name).map(|agent| &agent.record);
+    let agent = agent.ok_or("the agent is not running on this host; hint: systemctl start mysql-ha-agent")?;
+    if agent.home.is_some() && agent.home != node.home {
+        return Err("the running agent with this name uses a different state_dir; \
+             hint: check that 'name' is unique and that this is the agent's configuration file"
+            .to_owned());
+    }
+    if agent.mode == Mode::Observe {
+        return Err("the agent makes no changes while failover.mode is observe".to_owned());
+    }
+    if agent.rejoin.as_ref().is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying) {
+        return Err(format!("a clone is already in progress: {}", agent.detail));
+    }
+    let server =
+        agent.server.as_ref().ok_or_else(|| format!("the agent has not connected to MySQL yet: {}", agent.detail))?;
+    if server.writable {
+        let role = match topology.primary.as_ref() == Some(&node.name) {
+            true => "the primary; hint: run 'mysql-ha-agent promote' first",
+            false => "writable but is not the primary; hint: SET GLOBAL super_read_only=ON",
+        };
+        return Err(format!("this server is {role}"));
+    }
+    let view = session::view(node, snapshot);
+    let ctx = Context { view: &view, now: clock::now() };
+    let pending = PendingClone { operation: "asked", from: args.from.as_deref(), manual: true };
+    let blocker = if args.clone { clone_blocker } else { rejoin_blocker };
+    if let Some(why) = blocker(&ctx, &pending) {
+        return Err(why);
+    }
+    match args.clone {
+        true => donor(&ctx, pending.from, None).map(|_| topology.epoch),
+        false if clone_unfinished && server.executed.is_empty() => Err(EMPTY_AFTER_CLONE.to_owned()),
+        false if clone_unfinished && !args.data_complete => Err(INCOMPLETE_AFTER_CLONE.to_owned()),
+        // Errant GTIDs found before the clone refer to data that is gone.
+        false if clone_unfinished || server.errant.is_empty() => Ok(topology.epoch),
+        false => Err(format!(
+            "this server has {} errant transaction{} missing on {} ({}); \
+             hint: run 'mysql-ha-agent rejoin --clone', which discards all data on this server",
+            server.errant.count(),
+            if server.errant.count() == 1 { "" } else { "s" },
+            topology.primary.as_deref().unwrap_or("the primary"),
+            server.errant
+        )),
+    }
+}
+
+/// Shows progress until the rejoin ends.
+pub(super) async fn wait_for_rejoin(config: &Config, tree: &mut Tree, request: &RejoinRequest) -> (Exit, String) {
+    let mut display = ProgressDisplay::default();
+    let started = Instant::now();
+    let mut last_report = Instant::now();
+    loop {
+        let snapshot = tree.now();
+        let agent = snapshot.agents.get(&config.name).map(|node| &node.record).filter(|_| snapshot.complete);
+        match agent.and_then(|agent| rejoin_record(agent, &request.operation)) {
+            Some(RejoinRecord {
+                progress: progress @ (RejoinProgress::Done | RejoinProgress::Failed), detail, ..
+            }) => {
+                display.end();
+                let exit = if *progress == RejoinProgress::Done { Exit::Done } else { Exit::No };
+                return (exit, format!("{}: {detail}\n", config.name));
+            }
+            Some(record) => {
+                last_report = Instant::now();
+                display.show(record);
+                if display.start_timed_out(record.progress, started.elapsed()) {
+                    display.end();
+                    return withdraw(config, request, &record.detail);
+                }
+            }
+            None if last_report.elapsed() > if display.has_report { SILENCE_TIMEOUT } else { ACK_TIMEOUT } => {
+                display.end();
+                let text = "outcome unknown: the agent is not reporting progress\n\
+                     the request is saved in state_dir (rejoin.json) and resumes when the agent is back; \
+                     hint: check 'mysql-ha-agent status' and 'journalctl -u mysql-ha-agent'\n";
+                return (Exit::Unknown, text.to_owned());
+            }
+            None => {}
+        }
+        tree.changed().await;
+    }
+}
+
+fn rejoin_record<'a>(agent: &'a AgentRecord, operation: &str) -> Option<&'a RejoinRecord> {
+    agent.rejoin.as_ref().filter(|rejoin| rejoin.operation == operation)
+}
+
+/// Withdraws a request that has not started, so that it cannot drop data later.
+fn withdraw(config: &Config, request: &RejoinRequest, detail: &str) -> (Exit, String) {
+    let outcome = match store::rejoin_request(&config.state_dir).remove() {
+        Ok(_) => "was withdrawn".to_owned(),
+        Err(error) => format!("cannot be withdrawn ({error})"),
+    };
+    let (operation, seconds, detail) = (&request.operation, START_TIMEOUT.as_secs(), detail.trim_end());
+    (Exit::No, format!("rejoin request {operation} did not start within {seconds} s and {outcome}: {detail}\n"))
+}
+
+#[derive(Default)]
+struct ProgressDisplay {
+    has_report: bool,
+    bar: bool,
+    clone_started: bool,
+    last_text: String,
+}
+
+impl ProgressDisplay {
+    /// Returns whether the rejoin failed to start in time. After a clone the state is `Asked` again until replication
+    /// starts, and the agent enforces its own timeout for that.
+    fn start_timed_out(&mut self, progress: RejoinProgress, waited: Duration) -> bool {
+        self.clone_started |= progress == RejoinProgress::Copying;
+        progress == RejoinProgress::Asked && !self.clone_started && waited > START_TIMEOUT
+    }
+
+    /// Shows a progress bar on a terminal. Otherwise prints a line when more than the numbers change.
+    fn show(&mut self, record: &RejoinRecord) {
+        self.has_report = true;
+        let mut stderr = std::io::stderr();
+        if let (true, Some(bytes), Some(total @ 1..)) = (stderr.is_terminal(), record.bytes, record.of) {
+            let _ = write!(stderr, "\r\x1b[K{}", bar(bytes, total));
+            let _ = stderr.flush();
+            self.bar = true;
+            return;
+        }
+        if let Some(line) = self.changed_line(&record.detail) {
+            self.end();
+            crate::cli::output::screen::print_stderr(&line);
+        }
+    }
+
+    /// Returns `detail` as a line if more than its digits changed. It is not truncated, since hints come last.
+    fn changed_line(&mut self, detail: &str) -> Option<String> {
+        let last_text: String = detail.chars().filter(|c| !c.is_ascii_digit()).collect();
+        if last_text == self.last_text {
+            return None;
+        }
+        self.last_text = last_text;
+        let (progress, hints) = crate::host::runtime::hint::split(detail);
+        Some(format!("{progress} ...{hints}").replace('\n', " "))
+    }
+
+    /// Ends the progress bar's line.
+    fn end(&mut self) {
+        if std::mem::take(&mut self.bar) {
+            eprintln!();
+        }
+    }
+}
+
+/// Renders the progress bar. `total` is the estimated total and must not be 0.
+fn bar(bytes: u64, total: u64) -> String {
+    let done = (bytes.min(total) * 40 / total) as usize;
+    let mb = |bytes: u64| bytes / 1_000_000;
+    format!("[{:<40}] {} of {} MB", "#".repeat(done), mb(bytes), mb(total))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_bar_is_proportional() {
+        const GB: u64 = 1_000_000_000;
+        for (bytes, done, megabytes) in [(0, 0, "0"), (GB / 2, 10, "500"), (2 * GB, 40, "2000"), (3 * GB, 40, "3000")] {
+            let expected = format!("[{}{}] {megabytes} of 2000 MB", "#".repeat(done), " ".repeat(40 - done));
+            assert_eq!(bar(bytes, 2 * GB), expected);
+        }
+    }
+
+    #[test]
+    fn only_an_unstarted_rejoin_times_out() {
+        let mut display = ProgressDisplay::default();
+        let over = START_TIMEOUT + Duration::from_secs(1);
+        assert!(!display.start_timed_out(RejoinProgress::Asked, START_TIMEOUT));
+        assert!(display.start_timed_out(RejoinProgress::Asked, over));
+        assert!(!display.start_timed_out(RejoinProgress::Copying, over));
+        assert!(!display.start_timed_out(RejoinProgress::Asked, over), "the clone is complete");
+    }
+
+    #[test]
+    fn progress_prints_a_line_when_more_than_the_numbers_change() {
+        let mut display = ProgressDisplay::default();
+        let cloning = |mb: u32| format!("cloning from db3 ({mb} MB)");
+        assert_eq!(display.changed_line(&cloning(7)).as_deref(), Some("cloning from db3 (7 MB) ..."));
+        assert_eq!(display.changed_line(&cloning(1_024)), None);
+        let exited = "cloning from db3: mysqld exited after the clone; hint: systemctl start mysql";
+        assert_eq!(display.changed_line(exited), Some(exited.replace("; hint: ", " ...; hint: ")));
+        assert_eq!(display.changed_line(exited), None);
+        assert!(display.changed_line("replicating from db1").is_some());
+    }
+}

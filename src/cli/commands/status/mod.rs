@@ -1,0 +1,393 @@
+//! Text output and exit codes of `status` and `history`. [`crate::core::report`] computes the content.
+
+pub(crate) mod fleet;
+
+use std::iter::once;
+
+use comfy_table::{Table, presets};
+
+use crate::cli::output::wrap::{INDENT, WIDTH, wrap};
+use crate::core::report::display::{self, COLUMNS, Level, Messages, RoleChange};
+use crate::core::report::status::{MemberStatus, Status};
+use crate::host::runtime::exit::Exit;
+use crate::model::records::HistoryRecord;
+
+/// Returns exit code 0 if the cluster is healthy, otherwise 1.
+pub(crate) fn exit(status: &Status) -> Exit {
+    if status.healthy { Exit::Done } else { Exit::No }
+}
+
+/// Renders problems and warnings, a summary, the members, and any details that were not shown above.
+pub(crate) fn text(status: &Status, colours: bool) -> String {
+    let mut page = Page { colours, messages: Messages::new(&status.members), text: String::new() };
+    page.add_once(Level::Problem, "!  ", &status.problems);
+    page.add_once(Level::Warning, "~  ", &status.warnings);
+    let primary = status.primary.as_deref().unwrap_or("none");
+    let mut head = format!("cluster {}   epoch {}   primary {primary}", status.cluster, status.epoch);
+    if let (Some(since), Some(reason)) = (&status.since, &status.reason) {
+        head.push_str(&format!("   since {since} ({reason})"));
+    }
+    page.add(Level::Normal, &head);
+    if let Some(forecast) = &status.failover {
+        let (level, verdict) = (Level::of_forecast(forecast), forecast.verdict());
+        if forecast.ready {
+            page.add(level, &forecast.summary());
+            page.add(level, &forecast.describe_estimate());
+        } else if !status.warnings.iter().any(|warning| warning.starts_with(&verdict)) {
+            // Without a warning, the cause is among the problems.
+            page.add(level, &verdict);
+        }
+    }
+    page.text.push('\n');
+    add_table(&mut page, &status.members);
+    page.text.push('\n');
+    add_details(&mut page, status);
+    format!("{}\n", page.text.trim_end())
+}
+
+/// Wrapped and optionally coloured output.
+struct Page<'a> {
+    colours: bool,
+    messages: Messages<'a>,
+    text: String,
+}
+
+impl Page<'_> {
+    fn add(&mut self, level: Level, message: &str) {
+        for line in wrap(message) {
+            self.text.push_str(&paint(self.colours, level, line));
+            self.text.push('\n');
+        }
+    }
+
+    /// Adds the messages that say something new.
+    fn add_once(&mut self, level: Level, prefix: &str, messages: &[String]) {
+        for message in self.messages.condense(messages) {
+            self.add(level, &format!("{prefix}{message}"));
+        }
+    }
+}
+
+/// Makes a line red, yellow or green if `colours` is set.
+pub(super) fn paint(colours: bool, level: Level, line: String) -> String {
+    let code = match level {
+        Level::Problem if colours => 31,
+        Level::Warning if colours => 33,
+        Level::Good if colours => 32,
+        _ => return line,
+    };
+    format!("\x1b[{code}m{line}\x1b[0m")
+}
+
+/// Returns one line per row, with aligned columns.
+pub(super) fn aligned<'a>(rows: impl Iterator<Item = &'a [String]>) -> Vec<String> {
+    let mut table = Table::new();
+    table.load_preset(presets::NOTHING);
+    for row in rows {
+        table.add_row(row.iter().map(|cell| cell.replace('\n', " ")));
+    }
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    table.lines().map(|line| line.trim_end().to_owned()).collect()
+}
+
+/// Adds the member table. If it is too wide, each name and address gets a line above the other columns.
+fn add_table(page: &mut Page<'_>, members: &[MemberStatus]) {
+    let rows: Vec<_> = once(COLUMNS.map(str::to_owned)).chain(members.iter().map(display::row)).collect();
+    let mut lines = aligned(rows.iter().map(|row| &row[..]));
+    if lines.iter().any(|line| line.chars().count() > WIDTH) {
+        let rest = aligned(rows.iter().map(|row| &row[2..]));
+        lines = rows.iter().zip(rest).map(|(row, rest)| format!("{} ({})\n{rest}", row[0], row[1])).collect();
+    }
+    for (line, level) in lines.iter().zip(once(Level::Normal).chain(members.iter().map(Level::of_member))) {
+        page.add(level, line);
+    }
+}
+
+/// Adds each agent's latest decision and tags, and the members that cannot be promoted.
+fn add_details(page: &mut Page<'_>, status: &Status) {
+    let reporting = status.members.iter().filter(|member| member.agent.is_some());
+    let decisions: Vec<_> = reporting.map(|member| format!("{}: {}", member.name, member.message())).collect();
+    page.add_once(Level::Normal, "", &decisions);
+    for member in &status.members {
+        let tags = display::tags(member);
+        if !tags.is_empty() {
+            page.add(Level::Normal, &format!("{} tags: {}", member.name, tags.join(" ")));
+        }
+    }
+    if !status.not_promoted.is_empty() {
+        let names: Vec<_> = status.not_promoted.keys().map(String::as_str).collect();
+        page.add(Level::Normal, &format!("not eligible for promotion: {}", names.join(", ")));
+    }
+    let reasons = status.members.iter().filter_map(|member| display::why_not_promoted(status, member));
+    page.add_once(Level::Normal, INDENT, &reasons.cloned().collect::<Vec<_>>());
+}
+
+/// Renders one paragraph per role change, newest last.
+pub(crate) fn history_text(records: &[HistoryRecord]) -> String {
+    if records.is_empty() {
+        return "no role changes yet\n".to_owned();
+    }
+    records.iter().map(history_entry).collect::<Vec<_>>().join("\n")
+}
+
+fn history_entry(record: &HistoryRecord) -> String {
+    let RoleChange { epoch, at, cause, servers, phases, downtime, impact, notes, .. } = RoleChange::of(record);
+    let phases = phases.map(|(name, ms)| format!("{name} {ms:.1}"));
+    let mut lines = vec![
+        format!("epoch {epoch}   {at}   {cause}   {servers}   {downtime}"),
+        format!("phases (ms): {},", phases[..3].join(", ")),
+        phases[3..].join(", "),
+        impact.join("   "),
+    ];
+    lines.extend(notes);
+    wrap(&lines.join("\n")).join("\n") + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::cli::made_up::{at, switched};
+    use crate::core::readiness::{Ages, Forecast};
+    use crate::core::report::status::status;
+    use crate::host::clock;
+    use crate::model::reason::Reason;
+    use crate::model::records::{MemberState, Role};
+    use crate::model::snapshot::{ClusterSnapshot, Node};
+
+    fn status_with_max_age(snapshot: &ClusterSnapshot, second: u32, max_age: u64) -> Status {
+        let max_age = Duration::from_secs(max_age);
+        status("c", snapshot, &Ages { now: at(second), between: clock::between, fresh_within: max_age })
+    }
+
+    fn status_at(snapshot: &ClusterSnapshot, second: u32) -> Status {
+        status_with_max_age(snapshot, second, 30)
+    }
+
+    #[test]
+    fn member_gets_a_grace_period_after_a_switchover() {
+        let status = status_at(&switched("repointing"), 12);
+        assert!(status.healthy && status.warnings[0].contains("rejoining as a replica"), "{status:?}");
+        let late = status_at(&switched("repointing"), 21);
+        assert!(!late.healthy && late.problems == ["db1: changing the source to db2"], "{late:?}");
+        assert!(!status_at(&switched("diverged"), 12).healthy, "a diverged member gets no grace period");
+    }
+
+    #[test]
+    fn problems_are_shown_first() {
+        let mut snapshot = switched("following");
+        let agent = &mut snapshot.agents.get_mut("db1").unwrap().record;
+        agent.tags.insert("rack".into(), "7".into());
+        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
+        topology.record.durability.sync = vec!["db1".into()];
+        let forecast = Forecast {
+            ready: false,
+            reason: "no_quorum",
+            text: "too few".into(),
+            would_be_lost: None,
+            estimated_ms: None,
+        };
+        let status = status_with_max_age(&snapshot, 32, 30).with_failover(forecast);
+        let plain = text(&status, false);
+        insta::assert_snapshot!(plain, @r"
+        !  db1: changing the source to db2
+        ~  failover NOT READY (no_quorum): too few
+        cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)
+
+        server  address        role                state       sync    lag  unapplied  seen    version
+        db1     10.0.0.1:3306  replica             NA          NO ACK  -    3          22.0 s  9.7.0
+        db2     10.0.0.1:3306  replica -> primary  READ_WRITE  -       -    3          22.0 s  9.7.0
+
+        db2: changing the source to db2
+        db1 tags: rack=7
+        not eligible for promotion: db1
+           the server_uuid of db1 has changed (now db1, recorded u)
+           hint: run 'mysql-ha-agent rejoin' on db1 once there is a primary
+        ");
+        assert!(!plain.contains('\x1b'));
+        let coloured = text(&status, true);
+        let coloured: Vec<&str> = coloured.lines().collect();
+        assert!(coloured[0].starts_with("\x1b[31m!") && coloured[1].starts_with("\x1b[33m~"), "{coloured:?}");
+        // db2 is not in its desired role yet.
+        assert!(coloured[5].starts_with("\x1b[31mdb1") && coloured[6].starts_with("\x1b[33mdb2"), "{coloured:?}");
+        let stripped = coloured.join("\n").replace("\x1b[31m", "").replace("\x1b[33m", "").replace("\x1b[0m", "");
+        assert_eq!(stripped, plain.trim_end(), "colours change nothing else");
+    }
+
+    #[test]
+    fn history_shows_requester_and_downtime() {
+        let json = serde_json::json!({
+            "epoch": 2, "at": at(10), "cause": "switchover", "from": "db1", "to": "db2", "received": "", "executed": "",
+            "phases": {"raced": 8.0, "caught_up": 1.0, "claimed": 2.0, "waited": 0.0, "promoted": 3.0, "published": 2.5},
+            "writes_stopped_ms": 412.4, "asked_by": "ann on db3", "drain": {"ms": 1000, "timed_out": true},
+        });
+        let mut record: HistoryRecord = serde_json::from_value(json).unwrap();
+        let full = history_text(std::slice::from_ref(&record));
+        insta::assert_snapshot!(full, @r"
+        epoch 2   2026-11-30T10:00:10.000Z   switchover   db1 -> db2   write downtime: ≤ 413 ms
+           phases (ms): election 8.0, catch-up 1.0, lease acquisition 2.0,
+           lease wait 0.0, promotion 3.0, publication 2.5
+           sum of the phases: 16.5 ms   lost transactions: none known
+           drain before the switchover: 1000 ms (timed out), in addition to the downtime
+           requested by: ann on db3
+        ");
+        let slow = history_text(&[HistoryRecord { writes_stopped_ms: Some(9_654.0), ..record.clone() }]);
+        assert_eq!(slow, full.replace("413 ms", "9.7 s"));
+        // Older agents do not write these fields.
+        (record.writes_stopped_ms, record.asked_by, record.drain) = (None, None, None);
+        let expected = full.replace("   requested by: ann on db3\n", "").replace("≤ 413 ms", "unknown");
+        let expected =
+            expected.replace("   drain before the switchover: 1000 ms (timed out), in addition to the downtime\n", "");
+        assert_eq!(history_text(std::slice::from_ref(&record)), expected);
+        record.from = Some(record.to.clone());
+        assert_eq!(history_text(&[record]), expected.replace("db1 -> ", ""));
+    }
+
+    /// db2 is the primary, and db1 replicates from it.
+    fn healthy_cluster() -> ClusterSnapshot {
+        let mut snapshot = switched("following");
+        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
+        let replica = topology.record.members.get_mut("db1").unwrap();
+        (replica.state, replica.server_uuid) = (MemberState::Read, "db1".into());
+        snapshot.agents.get_mut("db1").unwrap().record.detail = "replicating from db2".into();
+        let primary = &mut snapshot.agents.get_mut("db2").unwrap().record;
+        (primary.role, primary.detail) = (Role::Primary, "writable".into());
+        snapshot
+    }
+
+    #[test]
+    fn healthy_status() {
+        let outcome = "db1 would be promoted automatically".to_owned();
+        let forecast =
+            Forecast { ready: true, reason: "ready", text: outcome, would_be_lost: Some(0), estimated_ms: Some(0) };
+        let status = status_at(&healthy_cluster(), 11).with_failover(forecast);
+        assert!(status.healthy, "{status:?}");
+        insta::assert_snapshot!(text(&status, false), @r"
+        cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)
+        failover ready: db1 would be promoted automatically
+        estimated failover time: under 1 s, plus failure detection
+
+        server  address        role     state       sync  lag  unapplied  seen   version
+        db1     10.0.0.1:3306  replica  READ        -     -    3          1.0 s  9.7.0
+        db2     10.0.0.1:3306  primary  READ_WRITE  -     -    3          1.0 s  9.7.0
+
+        db1: replicating from db2
+        db2: writable
+        ");
+    }
+
+    #[test]
+    fn an_incident_fits_the_width_and_is_reported_once() {
+        let name = "mysql-orders-01.eu-central-1.prod.example.com";
+        let gtids = [1, 2, 3].map(|n| format!("3e11fa47-71ca-11e1-9e33-c80aa942956{n}:1-2"));
+        let errant = gtids.join(",");
+        let mut snapshot = healthy_cluster();
+        let mut agent = snapshot.agents.remove("db1").unwrap();
+        agent.record.reason = Reason::Diverged;
+        agent.record.detail = format!("6 errant transactions ({errant}); hint: mysql-ha-agent rejoin --clone");
+        agent.record.server.as_mut().unwrap().errant = errant.parse().unwrap();
+        agent.record.guard = Some(false);
+        snapshot.agents.insert(name.into(), agent);
+        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
+        let mut member = topology.record.members.remove("db1").unwrap();
+        (member.state, member.address) = (MemberState::Na, format!("{name}:3306"));
+        topology.record.members.insert(name.into(), member);
+        let outcome = "no replica is eligible for promotion".to_owned();
+        let forecast =
+            Forecast { ready: false, reason: "no_candidate", text: outcome, would_be_lost: None, estimated_ms: None };
+
+        let output = text(&status_at(&snapshot, 11).with_failover(forecast), false);
+        assert!(output.lines().all(|line| line.chars().count() <= 100), "{output}");
+        for fact in gtids.iter().map(String::as_str).chain(["no_candidate", "mysql-ha-agent rejoin --clone"]) {
+            assert_eq!(output.matches(fact).count(), 1, "{fact}: {output}");
+        }
+        insta::assert_snapshot!(output, @r"
+        !  mysql-orders-01.eu-central-1.prod.example.com: 6 errant transactions
+           (3e11fa47-71ca-11e1-9e33-c80aa9429561:1-2,3e11fa47-71ca-11e1-9e33-c80aa9429562:1-2,
+           3e11fa47-71ca-11e1-9e33-c80aa9429563:1-2)
+           hint: mysql-ha-agent rejoin --clone
+        ~  failover NOT READY (no_candidate): no replica is eligible for promotion
+        ~  mysql-orders-01.eu-central-1.prod.example.com: the guard is not running, so the server would not
+           be fenced if its agent failed
+           hint: run 'systemctl start mysql-ha-guard.service' on
+           mysql-orders-01.eu-central-1.prod.example.com
+        cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)
+
+        server (address)
+           role     state       sync  lag  unapplied  seen   version
+        db2 (10.0.0.1:3306)
+           primary  READ_WRITE  -     -    3          1.0 s  9.7.0
+        mysql-orders-01.eu-central-1.prod.example.com (mysql-orders-01.eu-central-1.prod.example.com:3306)
+           replica  NA          -     -    3          1.0 s  9.7.0
+
+        db2: writable
+        not eligible for promotion: mysql-orders-01.eu-central-1.prod.example.com
+        ");
+    }
+
+    #[test]
+    fn members_with_the_same_problem_share_a_line() {
+        let mut snapshot = healthy_cluster();
+        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
+        let replica = topology.record.members["db1"].clone();
+        topology.record.members.extend(["db10", "db3"].map(|name| (name.to_owned(), replica.clone())));
+        snapshot.agents.values_mut().for_each(|agent| agent.record.guard = Some(false));
+        let mut status = status_at(&snapshot, 11);
+        assert_eq!((status.problems.len(), status.warnings.len()), (2, 2), "the JSON form has one entry per member");
+        for name in ["db1", "db2"] {
+            status.warnings.push(format!("{name} has an eligibility problem: the disk is full"));
+            status.warnings.push(format!("{name}: retired; hint: mysql-ha-agent remove {name}"));
+        }
+        insta::assert_snapshot!(text(&status, false).split("cluster c").next().unwrap(), @r"
+        !  db10, db3: the agent is not running
+           hint: run 'systemctl start mysql-ha-agent' on db10, db3
+        ~  db1, db2: the guard is not running, so the server would not be fenced if its agent failed
+           hint: run 'systemctl start mysql-ha-guard.service' on db1, db2
+        ~  db1, db2 have an eligibility problem: the disk is full
+        ~  db1: retired
+           hint: mysql-ha-agent remove db1
+        ~  db2: retired
+           hint: mysql-ha-agent remove db2
+        ");
+    }
+
+    #[test]
+    fn an_old_report_does_not_show_zero_lag() {
+        let mut snapshot = healthy_cluster();
+        snapshot.agents.get_mut("db1").unwrap().record.server.as_mut().unwrap().lag_ms = Some(0);
+        let lag = |second| display::row(&status_at(&snapshot, second).members[0])[5].clone();
+        assert_eq!([lag(11), lag(13)], ["0.0 s", "3.0 s"]);
+    }
+
+    #[test]
+    fn a_cluster_without_agents_has_one_problem() {
+        let mut snapshot = healthy_cluster();
+        snapshot.agents.clear();
+        let problems = status_at(&snapshot, 11).problems;
+        assert!(problems.len() == 1 && problems[0].starts_with("no agent is running"), "{problems:?}");
+    }
+
+    #[test]
+    fn stale_status_shows_its_age() {
+        let status = status_at(&switched("following"), 12).mark_stale(Some(Duration::from_millis(12_400)));
+        let expected = "!  ZooKeeper unavailable for 12 s: showing the last known state";
+        assert_eq!(text(&status, false).lines().next(), Some(expected));
+        assert!(!status.healthy);
+    }
+
+    #[test]
+    fn stale_agent_message_shows_its_age() {
+        let snapshot = switched("diverged");
+        let first_problem = |second, max_age| {
+            let status = status_with_max_age(&snapshot, second, max_age);
+            (status.problems[0].clone(), status.members[0].last_word_ms)
+        };
+        assert_eq!(first_problem(14, 4), ("db1: changing the source to db2".into(), None));
+        let text = "db1: last report 17 s ago: changing the source to db2".to_owned();
+        assert_eq!(first_problem(27, 4), (text, Some(17_000)));
+        assert_eq!(first_problem(5, 4).1, None, "a report from the future has no age");
+    }
+}

@@ -1,0 +1,4 @@
+//! Writes to a terminal or a pipe.
+
+pub(super) mod screen;
+pub(super) mod wrap;
