@@ -275,7 +275,7 @@ mod tests {
         for (level, dependency_level) in levels {
             let filter = level_filter(LevelFilter::from_level(level));
             for event_level in all {
-                for own in [module_path!(), "mysql_ha_topology::zookeeper::session"] {
+                for own in [module_path!(), "mysql_ha_topology"] {
                     assert_eq!(
                         filter.would_enable(own, &event_level),
                         event_level <= level,

@@ -29,7 +29,8 @@ struct Crate(BTreeMap<Segments, Module>);
 
 /// Returns the imports between files. `sources` maps paths relative to `src` to their text.
 ///
-/// An import of a re-exported name counts for the file that defines it. Re-exporting a child's name is no import.
+/// An import of a re-exported name counts for the file that defines it, or else for the one that takes it from another
+/// crate. Re-exporting a child's name is no import.
 pub(crate) fn between_files(sources: &BTreeMap<String, String>) -> Edges {
     let mut krate = Crate::default();
     krate.load(sources, "lib.rs", &[]);
@@ -129,7 +130,8 @@ impl Crate {
                 _ if path.len() > 1 && self.0.contains_key(&child) => at = child,
                 // The second condition excludes `use name::name` from another crate.
                 (_, Some(alias)) if alias[0] != *segment || self.0.contains_key(&child) => {
-                    return self.resolve(&at, &[alias, &path[index + 1..]].concat());
+                    let defined = self.resolve(&at, &[alias, &path[index + 1..]].concat());
+                    return defined.or_else(|| (index > 0).then(|| (at, Some(segment.clone()))));
                 }
                 _ => return (index > 0).then(|| (at, Some(segment.clone()))),
             }

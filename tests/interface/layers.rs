@@ -6,11 +6,10 @@ use std::path::{Path, PathBuf};
 
 use super::imports::{self, Edges};
 
-/// Each directory of `src`, and the other directories that it may import.
+/// Each directory of `src` and of the topology crate, and the other directories that it may import.
 const MAY_USE: &[(&str, &[&str])] = &[
     ("model", &[]),
     ("core", &["model"]),
-    ("driver", &[]),
     ("tls", &[]),
     ("config", &["core", "model"]),
     ("binlog", &["core", "model"]),
@@ -19,23 +18,20 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("store", &["config", "core", "host", "model"]),
     ("zookeeper", &["core", "model", "tls"]),
     // Fencing needs `host` for the clock and for SIGKILL.
-    ("mysql", &["core", "driver", "host", "model", "store", "tls"]),
-    ("datasource", &["core", "driver", "model", "tls", "zookeeper"]),
+    ("mysql", &["core", "host", "model", "store"]),
+    // A rewind uses only the local disk.
+    ("rewind", &["binlog", "core", "host", "model", "store"]),
     // No ZooKeeper in these two: a failure that blocks the agent must not block the guard.
-    ("local", &["config", "host", "model", "mysql", "store", "tls"]),
+    ("local", &["config", "host", "model", "mysql", "store"]),
     ("guard", &["config", "core", "host", "local", "model", "mysql", "store"]),
     // `binlog` looks up errant transactions in the running server's files.
-    (
-        "agent",
-        &["binlog", "config", "core", "driver", "host", "http", "local", "model", "mysql", "store", "tls", "zookeeper"],
-    ),
+    ("agent", &["binlog", "config", "core", "host", "http", "local", "model", "mysql", "store", "zookeeper"]),
     // No MySQL: the router only forwards bytes.
-    ("router", &["config", "datasource", "host", "http", "model", "store"]),
+    ("route", &["config", "host", "http", "store"]),
     (
         "cli",
         &[
             "agent",
-            "binlog",
             "config",
             "core",
             "guard",
@@ -44,9 +40,9 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "local",
             "model",
             "mysql",
-            "router",
+            "rewind",
+            "route",
             "store",
-            "tls",
             "zookeeper",
         ],
     ),
@@ -55,9 +51,16 @@ const MAY_USE: &[(&str, &[&str])] = &[
 /// The directories that must be free of side effects.
 const PURE: &[&str] = &["model", "core"];
 
-/// Client crates and the only folders that may name them.
-const ONLY_IN: &[(&str, &[&str])] =
-    &[("zookeeper_client", &["zookeeper"]), ("mysql_async", &["mysql", "datasource", "driver"])];
+/// Other crates or parts of them, and the only layers that may name them.
+const ONLY_IN: &[(&str, &[&str])] = &[
+    ("zookeeper_client", &["zookeeper"]),
+    ("mysql_async", &["mysql", "client"]),
+    ("mysql_ha_topology::zookeeper", &["zookeeper", "client"]),
+    ("mysql_ha_topology::tls", &["mysql", "local", "cli", "client"]),
+    // `mysql` and `agent` share the client's handling of driver panics.
+    ("mysql_ha_client", &["mysql", "agent", "route", "router"]),
+    ("mysql_ha_router", &["route"]),
+];
 
 /// Sources of side effects or nondeterminism.
 const NOT_IN_CORE: &[&str] = &[
@@ -86,30 +89,29 @@ const NOT_IN_CORE: &[&str] = &[
 ];
 
 /// Crates that core may use; `proptest` in its unit tests.
-const CORE_CRATES: &[&str] = &["std", "serde", "thiserror", "proptest", "crate", "super", "self"];
+const CORE_CRATES: &[&str] = &["std", "serde", "thiserror", "proptest", "mysql_ha_topology", "crate", "super", "self"];
 
-/// The dependencies of the `datasource` feature. Crates that only the agent needs must not appear here.
-const CLIENT_CRATES: &[&str] = &[
-    "aws-lc-rs",
-    "base64",
-    "deadpool",
-    "jiff",
-    "mysql_async",
-    "rustls",
-    "serde",
-    "serde_json",
-    "thiserror",
-    "tokio",
-    "tokio-rustls",
-    "tracing",
-    "zookeeper-client",
+/// Each directory of `crates`, and its dependencies. Application hosts must not need the agent or its dependencies.
+const CRATES: &[(&str, &[&str])] = &[
+    (
+        "topology",
+        &["rustls", "serde", "serde_json", "thiserror", "tokio", "tokio-rustls", "tracing", "zookeeper-client"],
+    ),
+    ("client", &["deadpool", "mysql-ha-topology", "mysql_async", "serde", "thiserror", "tokio", "tracing"]),
+    ("router", &["mysql-ha-client", "rustix", "serde", "serde_json", "tokio", "tracing"]),
 ];
+
+/// The source trees whose directories are layers.
+const LAYERED: [&str; 2] = ["src", "crates/topology/src"];
+
+/// The other source trees, each of which is one layer.
+const FLAT: [(&str, &str); 2] = [("client", "crates/client/src"), ("router", "crates/router/src")];
 
 /// The only module that may contain unsafe code.
 const UNSAFE_IN: &str = "host/runtime/memory.rs";
 
 /// The main loops, which ping systemd's watchdog themselves. A timer would keep pinging while a loop hangs.
-const WATCHDOG_LOOPS: &[&str] = &["agent/control_loop.rs", "guard/run.rs", "router/run.rs"];
+const WATCHDOG_LOOPS: &[&str] = &["agent/control_loop.rs", "guard/run.rs", "route/run.rs"];
 
 /// Returns the forbidden crates and constructs in one file of `layer`, with line numbers.
 fn forbidden_code(layer: &str, name: &str, source: &str) -> Vec<String> {
@@ -162,9 +164,9 @@ fn rust_files(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Returns the text of each file in `src`, by its relative path.
-fn sources() -> BTreeMap<String, String> {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+/// Returns the text of each file in the source tree `root`, by its relative path.
+fn sources(root: &str) -> BTreeMap<String, String> {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join(root);
     let read = |file: PathBuf| {
         let name = file.strip_prefix(&src).expect("the file is in src").display().to_string();
         (name, fs::read_to_string(file).expect("the sources can be read"))
@@ -198,19 +200,22 @@ fn import_cycles(edges: &Edges) -> Vec<String> {
 #[test]
 fn sources_contain_no_forbidden_code() {
     let mut found = Vec::new();
-    for (file, text) in &sources() {
-        let Some(layer) = layer_of(file) else { continue };
-        assert!(MAY_USE.iter().any(|(known, _)| *known == layer), "add src/{layer} to MAY_USE");
-        found.extend(forbidden_code(layer, file, text));
+    for (file, text) in LAYERED.into_iter().flat_map(sources) {
+        let Some(layer) = layer_of(&file) else { continue };
+        assert!(MAY_USE.iter().any(|(known, _)| *known == layer), "add {layer} to MAY_USE");
+        found.extend(forbidden_code(layer, &file, &text));
+    }
+    for (layer, root) in FLAT {
+        found.extend(sources(root).iter().flat_map(|(file, text)| forbidden_code(layer, file, text)));
     }
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
 #[test]
 fn imports_follow_the_layers() {
-    let edges = imports::between_files(&sources());
+    let edges: Edges = LAYERED.into_iter().flat_map(|root| imports::between_files(&sources(root))).collect();
     for (layer, _) in MAY_USE {
-        assert!(edges.keys().any(|(_, to)| layer_of(to) == Some(layer)), "found no import of src/{layer}");
+        assert!(edges.keys().any(|(_, to)| layer_of(to) == Some(layer)), "found no import of {layer}");
     }
     let found = forbidden_imports(&edges);
     assert!(found.is_empty(), "{}", found.join("\n"));
@@ -218,22 +223,23 @@ fn imports_follow_the_layers() {
 
 #[test]
 fn imports_form_no_cycle() {
-    let edges = imports::between_files(&sources());
-    let found = import_cycles(&edges);
-    assert!(found.is_empty(), "{}", found.join("\n"));
+    for root in LAYERED.into_iter().chain(FLAT.map(|(_, root)| root)) {
+        let found = import_cycles(&imports::between_files(&sources(root)));
+        assert!(found.is_empty(), "in {root}: {}", found.join("\n"));
+    }
 }
 
 #[test]
-fn client_library_needs_no_agent_dependency() {
-    let manifest = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml")).unwrap();
-    let between = |from: &str, to: &str| manifest.split_once(from).unwrap().1.split_once(to).unwrap().0;
-    let feature = between("\ndatasource = [", "]").split('"').skip(1).step_by(2);
-    let feature = feature.map(|token| token.trim_start_matches("dep:"));
-    let always = between("\n[dependencies]\n", "\n[").lines().filter(|line| !line.contains("optional = true"));
-    let always = always.filter(|line| !line.starts_with('#')).filter_map(|line| Some(line.split_once(" = ")?.0));
-    let mut found: Vec<&str> = feature.chain(always).collect();
-    found.sort_unstable();
-    assert_eq!(found, CLIENT_CRATES, "agent-only dependencies must be optional and part of the `agent` feature");
+fn crates_need_no_agent_dependency() {
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates");
+    assert_eq!(fs::read_dir(&crates).unwrap().count(), CRATES.len(), "add the new crate to CRATES");
+    for (name, allowed) in CRATES {
+        let manifest = fs::read_to_string(crates.join(name).join("Cargo.toml")).unwrap();
+        let section = manifest.split_once("\n[dependencies]\n").unwrap().1.split_once("\n[").unwrap().0;
+        let lines = section.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let found: Vec<&str> = lines.filter_map(|line| line.split(['.', ' ']).next()).collect();
+        assert_eq!(found, *allowed, "the dependencies of crates/{name}");
+    }
 }
 
 #[test]
@@ -245,6 +251,8 @@ fn forbidden_code_is_detected() {
         ("core", "async fn step() {}"),
         ("agent", "use zookeeper_client::Client;"),
         ("core", "fn f() { mysql_async::Conn::new() }"),
+        ("core", "use mysql_ha_topology::tls::files::Files;"),
+        ("guard", "use mysql_ha_topology::zookeeper::session;"),
         ("host", "#[allow(unsafe_code)]"),
         ("agent", "notifier.cycle_completed(now());"),
     ] {
@@ -276,7 +284,7 @@ fn forbidden_imports_are_detected() {
         ("zookeeper", "mysql", false),
         ("host", "config", false),
         ("agent", "cli", false),
-        ("router", "cli", false),
+        ("route", "cli", false),
         ("guard", "cli", false),
         ("guard", "agent", false),
         ("guard", "zookeeper", false),
@@ -290,6 +298,16 @@ fn forbidden_imports_are_detected() {
         ]);
         assert_eq!(forbidden_imports(&edges).is_empty(), is_allowed, "{from} imports {to}");
     }
+}
+
+#[test]
+fn reexports_of_other_crates_count_as_imports() {
+    let edges = imports_of(&[
+        ("lib.rs", "mod guard; mod zookeeper;"),
+        ("guard/mod.rs", "use crate::zookeeper::session::Options;"),
+        ("zookeeper/mod.rs", "pub use other::session;"),
+    ]);
+    assert_eq!(forbidden_imports(&edges).len(), 1);
 }
 
 #[test]

@@ -138,7 +138,7 @@ pub(crate) async fn waiting_commits(conn: &mut LazyConnection, limit: Duration) 
 }
 
 /// Sets replica-side semi-sync for the next start of the IO thread. Does nothing without the plugin, which is only
-/// loaded once the server replicates ([`crate::mysql::actions::plugins::load`]).
+/// loaded once the server replicates (`actions::plugins::load`).
 pub(crate) async fn set_replica(conn: &mut LazyConnection, on: bool) -> Result<(), ControlError> {
     let value = if on { "ON" } else { "OFF" };
     let set = try_generations(conn, "configuring replica-side semi-sync", |generation| {

@@ -14,6 +14,7 @@ pub(crate) mod vacancy;
 mod voting;
 mod yielding;
 
+use self::state::{Candidate, Election};
 use crate::core::context::Context;
 use crate::core::decision::{Ruling, require, try_rule};
 use crate::core::local_state::LocalState;
@@ -21,7 +22,6 @@ use crate::core::quorum;
 use crate::core::recovery::restart;
 use crate::model::reason::Reason;
 use crate::model::rule::Rule;
-use state::{Candidate, Election};
 
 /// Handles the vacancies in which this member does not vote: a switchover, or a server that is unfit to.
 pub(crate) fn step_without_vote(

@@ -11,6 +11,8 @@ pub(crate) mod source;
 pub(crate) mod state;
 mod steady;
 
+use self::cascade::Bypass;
+use self::state::Replica;
 use super::election::takeover;
 use crate::core::context::Context;
 use crate::core::decision::{Ruling, try_rule};
@@ -22,8 +24,6 @@ use crate::core::recovery::restart;
 use crate::model::action::Purpose;
 use crate::model::records::Master;
 use crate::model::rule::Rule;
-use cascade::Bypass;
-use state::Replica;
 
 /// Replicates from `primary`, or reports why not.
 pub(crate) fn step(
