@@ -1,4 +1,4 @@
-//! Simulates the I/O layer of `src/guard` around the real `core::guard`.
+//! Simulates the I/O layer of `src/guard` around the real `core::fencing::guard`.
 
 use std::time::Duration;
 
