@@ -7,13 +7,14 @@
 //! | [`files`] | reading the lease file and the membership marker |
 //! | [`hook`] | `hooks.fenced` |
 //!
-//! The guard reads the deadline from the agent's lease file ([`crate::host::files::lease_file`]). It keeps its own two fencing
-//! connections open and escalates like the agent ([`crate::mysql::fencing::fence`]). It has no ZooKeeper session or HTTP server,
-//! decides and fences on one thread, and uses a few megabytes. It therefore shares few failure modes with the agent.
+//! The guard reads the deadline from the agent's lease file ([`crate::host::files::lease_file`]). It keeps its own two
+//! fencing connections open and escalates like the agent ([`crate::mysql::fencing::fence`]). It has no ZooKeeper
+//! session or HTTP server, decides and fences on one thread, and uses a few megabytes. It therefore shares few failure
+//! modes with the agent.
 //!
 //! Fencing never blocks on a disk. The marker is read on another thread with a short timeout
-//! ([`crate::host::files::background_io`]). The fence report is in `run_dir`, which is in memory. Logging comes after the
-//! fence.
+//! ([`crate::host::files::background_io`]). The fence report is in `run_dir`, which is in memory. Logging comes after
+//! the fence.
 //!
 //! # Race conditions, case by case
 //!

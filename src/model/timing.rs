@@ -30,8 +30,8 @@ pub fn lease_length(session_timeout: Duration) -> Duration {
     session_timeout.saturating_sub(drift(session_timeout))
 }
 
-/// Returns the failsafe window P (`failover.failsafe`, [`crate::core::fencing::failsafe`]). `None` means that it does not fit
-/// into the lease TTL, which disables the failsafe.
+/// Returns the failsafe window P (`failover.failsafe`, [`crate::core::fencing::failsafe`]). `None` means that it does
+/// not fit into the lease TTL, which disables the failsafe.
 ///
 /// Without ZooKeeper, a primary may write for this long after an acknowledged heartbeat. An election winner waits this
 /// long after its quorum stopped their IO threads.

@@ -3,8 +3,8 @@
 //! **The sync set S always contains every server that can acknowledge.** The hazards and their rules:
 //!
 //! - A replica r acknowledges before it is recorded, so an election could miss a write that only r has. → The primary
-//!   records r first ([`crate::core::records::topology`]). r enables semi-sync only after it sees that in a live session
-//!   (`acks::reconcile`).
+//!   records r first ([`crate::core::records::topology`]). r enables semi-sync only after it sees that in a live
+//!   session (`acks::reconcile`).
 //! - r decides to enable semi-sync while the primary removes it (`docs/hazards.md#18-stale-membership`). → r first
 //!   publishes `acknowledges: true`, and acts only on a `topology` read after that. The removal checks the version of
 //!   `agents/r` that says `false`. Whichever comes later fails.

@@ -3,7 +3,8 @@
 //! - In a switchover, the hook runs as soon as the request appears. The primary stays writable until the result is
 //!   published, so the hook adds no downtime and a veto changes nothing.
 //! - In an election, it runs once this agent leads with a quorum, in parallel with the catch-up.
-//! - It does not run when the last writer resumes its role, which is no role change (see [`crate::core::eligibility::policy`]).
+//! - It does not run when the last writer resumes its role, which is no role change (see
+//!   [`crate::core::eligibility::policy`]).
 //!
 //! A result applies to one promotion attempt only. A restarted agent runs the hook again.
 

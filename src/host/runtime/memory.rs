@@ -6,8 +6,8 @@
 //! The pages that the guard does need must stay resident. It often fences on a host that is short of memory or has a
 //! hung disk. The kernel evicts program pages first, and reloading one could stall the fence. The guard therefore locks
 //! pages *on fault*, which covers only those it uses, and rehearses a fence once
-//! ([`crate::mysql::fencing::fence::Fence::rehearse`]). A page first needed during a fence, such as a rare error message, is
-//! usually in the page cache because the agent runs the same file.
+//! ([`crate::mysql::fencing::fence::Fence::rehearse`]). A page first needed during a fence, such as a rare error
+//! message, is usually in the page cache because the agent runs the same file.
 //!
 //! # Why the two calls are sound
 //!

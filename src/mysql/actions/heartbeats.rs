@@ -1,5 +1,5 @@
-//! Commits our server's errant heartbeats on the primary; see [`crate::core::roles::replica::heartbeats`] for the hazards.
-//! Also sets up heartbeat connections so that their transactions can be recognized.
+//! Commits our server's errant heartbeats on the primary; see [`crate::core::roles::replica::heartbeats`] for the
+//! hazards. Also sets up heartbeat connections so that their transactions can be recognized.
 
 use std::time::Duration;
 
