@@ -31,7 +31,7 @@ use dry_run::{Downtime, DryRunReport};
 use plan::{Candidate, Plan};
 
 /// Evaluates the candidates and plans the promotion.
-pub(super) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Options<'_>) -> Plan {
+pub(crate) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Options<'_>) -> Plan {
     let view = session::view(node, snapshot);
     let ctx = Context { view: &view, now: clock::now() };
     let Options { force, allow_newer, .. } = options;

@@ -113,7 +113,7 @@ impl Promotion {
         if let Some(ruling) = step_down::step(ctx, local, term) {
             return ruling;
         }
-        let fenced = require!(Rule::AwaitOldLease, self.old_lease.await_end(ctx, local, term));
+        let fenced = require!(Rule::AwaitOldLease, self.old_lease.wait_for_end(ctx, local, term));
         try_rule!(Rule::EnableWrites, enable_writes(ctx, self, local, term.topology, &fenced));
         try_rule!(Rule::Publish, publish(ctx, self, local, term.topology, &fenced));
         try_rule!(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));

@@ -63,7 +63,7 @@ impl OldLease {
     }
 
     /// Waits until this lease can no longer be in use, and tries to fence the old primary meanwhile.
-    pub(super) fn await_end(
+    pub(super) fn wait_for_end(
         &mut self,
         ctx: &Context<'_>,
         local: &mut LocalState,
