@@ -43,11 +43,12 @@ impl DecisionLog {
         let releasing = outcome.reason == Reason::StrayMaster && outcome.actions.is_empty();
         if self.pending && !write_deferred && !releasing && !outcome.routine {
             self.pending = false;
-            let key = (decision.rule, outcome.reason, epoch);
+            let rule = decision.rule.name();
+            let key = (rule, outcome.reason, epoch);
             self.recent.retain(|(_, at)| now.since(*at) < REPEAT_INTERVAL);
             if !self.recent.iter().any(|(logged, _)| *logged == key) {
                 self.recent.push((key, now));
-                info!(event = "decided", rule = decision.rule, reason = %outcome.reason, role = %outcome.role, epoch,
+                info!(event = "decided", rule, reason = %outcome.reason, role = %outcome.role, epoch,
                     "{}", outcome.detail);
             }
         }

@@ -305,6 +305,7 @@ mod tests {
     use crate::model::high_water_mark::HighWaterMark;
     use crate::model::reason::Reason;
     use crate::model::records::Role;
+    use crate::model::rule::Rule;
 
     fn with_period(period: &str) -> Config {
         crate::config::tests::config_with(&format!("degrade: {{check_period: {period}}}"))
@@ -312,7 +313,7 @@ mod tests {
 
     fn primary() -> Decision {
         Decision {
-            rule: "",
+            rule: Rule::SteadyPrimary,
             outcome: decision::Outcome::wait(Role::Primary, Reason::Primary, ""),
             epoch: 1,
             heartbeat_write: true,

@@ -8,6 +8,7 @@ use super::{head, tail};
 use crate::core::rewind::{Cut, Ending, FileId, LastSeen, NoRewind, Tail, cut};
 use crate::model::facts::ServerFiles;
 use crate::model::gtid::GtidSet;
+use crate::model::rule::RewindRule;
 use crate::model::snapshot::ClusterSnapshot;
 
 const FILE: &[u8] = include_bytes!("in_flight.binlog");
@@ -70,7 +71,9 @@ fn truncated_file_is_cut_at_the_same_offset_or_not_at_all() {
                 assert!(at >= ENDS[1] && cut.at == ENDS[0] && cut.whole <= at, "{length}: {cut:?}");
                 assert!(ENDS[1..].contains(&cut.whole), "{length}: {cut:?}");
             }
-            Ok(Err(refusal)) => assert!(at < ENDS[1] && refusal.rule.id() == "T3", "{length}: {refusal:?}"),
+            Ok(Err(refusal)) => {
+                assert!(at < ENDS[1] && refusal.rule == RewindRule::NothingMissing, "{length}: {refusal:?}")
+            }
             // Too short for the header events.
             Err(error) => assert!(at < 158, "{length}: {error}"),
         }

@@ -390,7 +390,8 @@ mod made_up {
         let agent = |name: &str, reason: &str| {
             let json = serde_json::json!({
                 "name": name, "address": "10.0.0.1:3306", "boot_id": "b", "instance": "i", "agent_version": "0", "at": at(10),
-                "priority": 100, "role": "replica", "row": "F5", "reason": reason, "detail": "changing the source to db2",
+                "priority": 100, "role": "replica", "row": "ChangeSource",
+                "reason": reason, "detail": "changing the source to db2",
                 "server": {"server_uuid": name, "server_id": 1, "version": "9.7.0", "healthy": true, "writable": false,
                            "executed": up_to(6), "retrieved": up_to(9)},
             });

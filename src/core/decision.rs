@@ -124,8 +124,8 @@ pub(crate) use try_rule;
 /// The decision of one step.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Decision {
-    /// The stable id of the rule that matched, for logs and tests.
-    pub rule: &'static str,
+    /// The rule that matched, for logs and tests.
+    pub rule: Rule,
     /// The rule's result.
     pub outcome: Outcome,
     /// The epoch of our lease; 0 without one.
@@ -199,7 +199,7 @@ impl Decision {
 
 /// The last rule and reason that were reported to the log and to systemd.
 #[derive(Debug, Default)]
-pub struct Reported(Option<(&'static str, Reason)>);
+pub struct Reported(Option<(Rule, Reason)>);
 
 impl Reported {
     /// Records a decision and returns true if it changes the state. Routine checks are ignored.

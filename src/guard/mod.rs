@@ -2,7 +2,7 @@
 //!
 //! | Module | Content |
 //! | --- | --- |
-//! | [`crate::core::fencing::guard`] | the pure decisions (rules G0 to G13) |
+//! | [`crate::core::fencing::guard`] | the pure decisions, one for each `GuardRule` |
 //! | [`run`] | the control loop, signals and logging |
 //! | [`files`] | reading the lease file and the membership marker |
 //! | [`hook`] | `hooks.fenced` |
@@ -18,31 +18,31 @@
 //!
 //! # Race conditions, case by case
 //!
-//! 1. **The agent restarts in time.** The lease in the file stays valid (G2), and the new process renews it.
-//! 2. **The agent dies, hangs or loses ZooKeeper.** The guard fences at `until − fencing.budget` (G6), never earlier.
-//!    By `until` the server is read-only or dead. A live agent fences at the same time. Both send the same statements,
-//!    and neither kills the other's.
+//! 1. **The agent restarts in time.** The lease in the file stays valid (`LeaseValid`), and the new process renews it.
+//! 2. **The agent dies, hangs or loses ZooKeeper.** The guard fences at `until − fencing.budget` (`LeaseNotRenewed`),
+//!    never earlier. By `until` the server is read-only or dead. A live agent fences at the same time. Both send the
+//!    same statements, and neither kills the other's.
 //! 3. **The host is paused or suspended.** The guard reads the file before the clock (`CLOCK_BOOTTIME`), so a pause in
 //!    between can only make the lease look older. A fence after expiry takes at most 0.9 s
 //!    (`escalation::time_for`).
 //! 4. **A stalled agent renews during the fence.** Before it kills sessions or mysqld, the guard rereads the file and
 //!    stops if the lease is valid. The agent may have enabled writes again, and its commits briefly wait for replicas
 //!    that the fence disconnected (observed: mysqld killed 0.3 s after a renewal). An agent that finds a read-only
-//!    server, a valid lease and the guard's fence report enables writes again (P6). Without the report it would assume
-//!    a manual change. The guard reports in its own file before and after the fence, and
+//!    server, a valid lease and the guard's fence report enables writes again (`PrimaryReadOnly`). Without the report
+//!    it would assume a manual change. The guard reports in its own file before and after the fence, and
 //!    [`crate::core::fencing::tracking`] explains why both are needed. It clears the report when it sees the server
 //!    writable.
 //! 5. **A stalled agent, an operator or a script enables writes after the deadline**
 //!    (`docs/hazards.md#14-late-write-enable`). While there is no valid lease, the guard checks every
-//!    [`files::POLL_INTERVAL`] and fences again (G10).
+//!    [`files::POLL_INTERVAL`] and fences again (`FoundWritable`).
 //! 6. **The agent enables writes before the lease is in the file.** The guard would fence the server. The agent's tasks
 //!    therefore learn of a lease only after it is written (`agent::renewal::mirror`).
-//! 7. **Adoption.** The server is writable before any lease exists, but is not yet marked as managed (G4). The agent
-//!    writes the marker (`state_dir/member.json`) after the first lease. If it dies in between, the server is
+//! 7. **Adoption.** The server is writable before any lease exists, but is not yet marked as managed (`Unmanaged`). The
+//!    agent writes the marker (`state_dir/member.json`) after the first lease. If it dies in between, the server is
 //!    unguarded, and only the election winner's remote fence applies.
 //! 8. **The guard starts with no lease file, or one from another boot.** A writable managed server is fenced at once
-//!    (G10), since a second primary may exist. A delay would not help. A starting agent would fence too (S4), and a
-//!    rebooted server is read-only because `super_read_only` is persisted.
+//!    (`FoundWritable`), since a second primary may exist. A delay would not help. A starting agent would fence too
+//!    (`WritableWithoutLease`), and a rebooted server is read-only because `super_read_only` is persisted.
 //! 9. **The file is torn, empty, deleted, truncated, replaced or unreadable.** The last lease read stays valid until it
 //!    expires. The guard reopens the path for each read, and the agent recreates a missing file at its next renewal.
 //!    Until that succeeds, both keep using the deleted file, so the guard still sees a lease that shrinks. If the agent
@@ -50,21 +50,23 @@
 //!    Case 8 applies if the guard *starts* without the file, or the agent could never write it (`/run` full at
 //!    startup).
 //! 10. **The lease was released or taken by another server.** The file says "no lease". The server should already be
-//!     read-only, and is fenced if it is not (G10).
+//!     read-only, and is fenced if it is not (`FoundWritable`).
 //! 11. **mysqld restarts.** The new process is found through the socket, and starts read-only. An exited process needs
 //!     no fence.
 //! 12. **The server does not answer.** If a lease expired and the server has not been seen read-only or dead since, it
-//!     is fenced, with SIGKILL if necessary (G6, G7). Otherwise it is probably a replica and is left alone (G8). The
-//!     guard persists that evidence, so that after a restart it does not kill a hung replica over an old lease.
+//!     is fenced, with SIGKILL if necessary (`LeaseNotRenewed`, `UnresponsiveAfterLease`). Otherwise it is probably a
+//!     replica and is left alone (`Unresponsive`). The guard persists that evidence, so that after a restart it does
+//!     not kill a hung replica over an old lease.
 //! 13. **The password was rotated.** Open connections keep working, and SIGHUP loads the new password. A guard that
 //!     cannot log in at lease expiry kills mysqld.
 //! 14. **The server is not managed** (no marker, another `server_uuid`, `failover.mode: observe`, `leave`). It is never
-//!     fenced (G1, G4, G5). The marker is reread before each fence.
+//!     fenced (`ObserveOnly`, `Unmanaged`, `UuidChanged`). The marker is reread before each fence.
 //! 15. **The cluster is paused.** The lease lasts as long as the pause (`crate::core::policy`), and its expiry is in
 //!     the file as usual.
-//! 16. **The server is a replica.** It is already read-only (G11). The guard leaves its semi-sync enabled, or a
+//! 16. **The server is a replica.** It is already read-only (`ReadOnly`). The guard leaves its semi-sync enabled, or a
 //!     ZooKeeper outage would block every commit (`docs/hazards.md#6-incomplete-eviction`). Its agent may
-//!     lift `super_read_only` to load plugins, so the guard allows 2 s of that while `read_only` stays on (G13).
+//!     lift `super_read_only` to load plugins, so the guard allows 2 s of that while `read_only` stays on
+//!     (`AdminGrace`).
 //! 17. **The guard is killed or stopped.** It holds nothing that others need. The agent notices through a lock
 //!     ([`crate::host::files::presence`]) and reports it in `agents/<name>`, `status` and `check`.
 //! 18. **The guard hangs.** systemd's watchdog restarts it.

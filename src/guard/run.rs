@@ -323,19 +323,20 @@ impl Guard {
         answer: Option<&Answer>,
     ) {
         let ms = in_ms(elapsed);
-        let previous = std::mem::replace(&mut self.rule, verdict.rule);
+        let rule = verdict.rule.name();
+        let previous = std::mem::replace(&mut self.rule, rule);
         let step = report.fence_step.map_or("none", |fence_step| fence_step.code());
         let details = report.problems.join("; ");
         let server = if report.fenced == Fenced::Dead { "down" } else { "read-only" };
         match &report.fenced {
             Fenced::Failed(why) => {
-                error!(event = "fence_failed", %reason, rule = verdict.rule, step, ms, %why, details,
+                error!(event = "fence_failed", %reason, rule, step, ms, %why, details,
                     "cannot make the server read-only, retrying: {}", verdict.message);
                 return;
             }
             Fenced::Withdrawn => {
                 info!(
-                    event = "fence_withdrawn", %reason, rule = verdict.rule, step, ms,
+                    event = "fence_withdrawn", %reason, rule, step, ms,
                     "fencing cancelled: the lease was renewed"
                 );
                 return;
@@ -343,7 +344,7 @@ impl Guard {
             // The agent was faster, or there was nothing to do: not worth a warning.
             _ if report.fence_step.is_none() => {
                 info!(
-                    event = "fenced", %reason, rule = verdict.rule, step, ms, server,
+                    event = "fenced", %reason, rule, step, ms, server,
                     "the server is already read-only or down: {}",
                     verdict.message
                 );
@@ -351,7 +352,7 @@ impl Guard {
             _ => warn!(
                 event = "fenced",
                 %reason,
-                rule = verdict.rule,
+                rule,
                 previous,
                 step,
                 ms,
@@ -384,14 +385,15 @@ impl Guard {
     }
 
     fn log_decision(&mut self, verdict: &Verdict, answer: Option<&Answer>) {
-        if std::mem::replace(&mut self.rule, verdict.rule) == verdict.rule {
+        let rule = verdict.rule.name();
+        if std::mem::replace(&mut self.rule, rule) == rule {
             return;
         }
         self.notifier.status(verdict.message);
         let answer = answer.map(tracing::field::display);
         match verdict.is_warning {
-            true => warn!(event = "guard", rule = verdict.rule, answer, "{}", verdict.message),
-            false => info!(event = "guard", rule = verdict.rule, answer, "{}", verdict.message),
+            true => warn!(event = "guard", rule, answer, "{}", verdict.message),
+            false => info!(event = "guard", rule, answer, "{}", verdict.message),
         }
     }
 

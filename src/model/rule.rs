@@ -1,7 +1,7 @@
-//! Names the rule behind each decision. The ids appear in logs and JSON output, and are never reused.
+//! Names the rule behind each decision. The names appear in logs and JSON output.
 
 macro_rules! rules {
-    ($(#[$about:meta])* $rules:ident: $($(#[$doc:meta])* $name:ident = $id:literal,)*) => {
+    ($(#[$about:meta])* $rules:ident: $($(#[$doc:meta])* $name:ident,)*) => {
         $(#[$about])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum $rules {
@@ -12,11 +12,11 @@ macro_rules! rules {
             /// All rules.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// Returns the stable id, such as `R7`.
+            /// Returns the name of the variant, for logs and JSON output.
             #[must_use]
-            pub fn id(self) -> &'static str {
+            pub fn name(self) -> &'static str {
                 match self {
-                    $(Self::$name => $id,)*
+                    $(Self::$name => stringify!($name),)*
                 }
             }
         }
@@ -24,278 +24,308 @@ macro_rules! rules {
 }
 
 rules! {
-    /// A rule of the controller. Each role's `step` function defines which rules apply, and in what order. The ids W0
-    /// and D0 are retired.
+    /// A rule of the controller. Each role's `step` function defines which rules apply, and in what order.
     Rule:
     /// Unsupported server: exit without changes.
-    UnsupportedServer = "S1",
+    UnsupportedServer,
     /// Duplicate `server_uuid`: exit without changes.
-    DuplicateUuid = "S2",
+    DuplicateUuid,
     /// Writable non-member in an existing cluster: exit without changes.
-    WritableNonMember = "S3",
+    WritableNonMember,
     /// Writable without a valid lease: fence.
-    WritableWithoutLease = "S4",
+    WritableWithoutLease,
     /// Primary with an unmanaged semi-sync replica: raise the ack count.
-    RaiseAckCount = "U1",
+    RaiseAckCount,
     /// ZooKeeper just lost, and the primary does not answer: stop the IO thread early.
-    ProbePrimaryWithoutSession = "F11",
+    ProbePrimaryWithoutSession,
     /// ZooKeeper unavailable: wait.
-    AwaitZookeeper = "S5",
+    AwaitZookeeper,
     /// Unreadable topology, master or lease: keep the current roles, or recreate our master node.
-    UnreadableRecord = "S6",
+    UnreadableRecord,
     /// Own master node without a lease: remove it.
-    StrayMaster = "S7",
+    StrayMaster,
     /// Not adopted, no response from MySQL yet: wait.
-    AwaitFirstProbe = "A1",
+    AwaitFirstProbe,
     /// Not adopted, two writable servers: refuse.
-    SeveralWritable = "A2",
+    SeveralWritable,
     /// Not adopted, writable: adopt, or report what is missing.
-    Adopt = "A3",
+    Adopt,
     /// Not adopted, read-only: wait.
-    AwaitAdoption = "A4",
+    AwaitAdoption,
     /// Primary in failsafe, ZooKeeper is back: recreate master.
-    ResumeAfterFailsafe = "P12",
+    ResumeAfterFailsafe,
     /// Nodes of the previous session: take over the role.
-    ResumeAfterRestart = "P1",
+    ResumeAfterRestart,
     /// Paused, master node lost: recreate it.
-    ResumeDuringPause = "O1",
+    ResumeDuringPause,
     /// Primary, mysqld has exited: release.
-    PrimaryExited = "P2",
+    PrimaryExited,
     /// Primary, mysqld unresponsive: fence, then release.
-    PrimaryUnresponsive = "P3",
+    PrimaryUnresponsive,
     /// Primary, manually fenced: fence, then release.
-    PrimaryManuallyFenced = "O3",
+    PrimaryManuallyFenced,
     /// Primary, restarted with older data: release.
-    PrimaryLostData = "H1",
+    PrimaryLostData,
     /// GTID history reset or edited, or commits not logged: record which servers are detached.
-    Detach = "H2",
+    Detach,
     /// Switchover requested: refuse, wait for the target, or proceed.
-    ValidateSwitchover = "W1",
+    ValidateSwitchover,
     /// Switchover: check for blockers, run `pre_demote`, announce it and wait for open transactions.
-    DrainClients = "W4",
+    DrainClients,
     /// Switchover: disable writes.
-    DisableWrites = "W2",
+    DisableWrites,
     /// Switchover: release the lease to the target.
-    HandOver = "W3",
+    HandOver,
     /// Promoted: wait for the old lease to expire.
-    AwaitOldLease = "P4",
+    AwaitOldLease,
     /// Manual read-only cleared: publish the primary again.
-    Republish = "P5",
+    Republish,
     /// Primary, read-only: enable writes unless set manually.
-    PrimaryReadOnly = "P6",
+    PrimaryReadOnly,
     /// Promoted: enable writes.
-    EnableWrites = "P7",
+    EnableWrites,
     /// Promoted and writable: publish.
-    Publish = "P8",
+    Publish,
     /// Promoted and published: write history.
-    RecordHistory = "P9",
+    RecordHistory,
     /// Primary with a leftover vote: withdraw it.
-    WithdrawWinningVote = "P10",
+    WithdrawWinningVote,
     /// Primary: readmit an evicted member.
-    Readmit = "D11",
+    Readmit,
     /// Primary: apply a change of `failover.durability`.
-    ChangeDurability = "D7",
+    ChangeDurability,
     /// Primary: apply a change of `failover.sync_replicas`.
-    ChangeAckCount = "D8",
+    ChangeAckCount,
     /// Primary, acknowledgements missing: degrade and disable semi-sync.
-    Degrade = "D5",
+    Degrade,
     /// Primary: unmanaged replicas block commits: disconnect them.
-    DisconnectUnmanaged = "U2",
+    DisconnectUnmanaged,
     /// Primary, commits blocked, a replica resumed semi-sync: write a marker.
-    WriteMarker = "D6",
+    WriteMarker,
     /// Primary: enforce the recorded semi-sync settings.
-    EnforceSemiSync = "D1",
+    EnforceSemiSync,
     /// Primary, degraded, enough replicas acknowledge: restore semi-sync.
-    RestoreSemiSync = "D2",
+    RestoreSemiSync,
     /// Primary: ask a failing member to leave the sync set.
-    RetireMember = "D3",
+    RetireMember,
     /// Primary: remove a member that disabled semi-sync from the sync set.
-    RemoveRetiredMember = "D4",
+    RemoveRetiredMember,
     /// Primary, a restarted member caught up: count its vote again.
-    RecordIncarnation = "D12",
+    RecordIncarnation,
     /// Primary: record a sync set member's replication accounts.
-    RecordAccounts = "D9",
+    RecordAccounts,
     /// Primary: evict a sync set member whose agent is down.
-    Evict = "D10",
+    Evict,
     /// Primary, a replica cannot connect: find and record locked accounts.
-    RecoverEvictions = "D13",
+    RecoverEvictions,
     /// Primary: remove an expired pause.
-    ExpirePause = "O4",
+    ExpirePause,
     /// Maintenance has expired, or mysqld is back after an orderly shutdown: end it.
-    EndMaintenance = "O9",
+    EndMaintenance,
     /// Primary: steady.
-    SteadyPrimary = "P11",
+    SteadyPrimary,
     /// Clone complete, mysqld exited: start its unit, with backoff.
-    StartAfterClone = "C5",
+    StartAfterClone,
     /// Clone running or failed: monitor or retry it, and do not vote.
-    MonitorClone = "C1",
+    MonitorClone,
     /// No primary, lease paused: keep the current roles.
-    Paused = "O2",
+    Paused,
     /// No primary, just reconnected: wait for a renewal.
-    AwaitRenewal = "R1",
+    AwaitRenewal,
     /// No primary: clear `topology.primary`.
-    ClearPrimary = "R2",
+    ClearPrimary,
     /// Switchover to another server: wait.
-    AwaitHandover = "R3",
+    AwaitHandover,
     /// Switchover to this server: catch up, claim.
-    AcceptHandover = "R4",
+    AcceptHandover,
     /// Switchover timed out: reclaim the role.
-    ReclaimHandover = "R5",
+    ReclaimHandover,
     /// No primary, mysqld stopped by a fence: start its unit, with backoff.
-    StartWithoutPrimary = "R16",
+    StartWithoutPrimary,
     /// No primary, ineligible: do not vote.
-    Abstain = "R6",
+    Abstain,
     /// No primary or leader, promotion not allowed: wait without voting.
-    AwaitPermission = "O6",
+    AwaitPermission,
     /// Manual promotion under a paused lease: fence the old primary.
-    FencePausedPrimary = "O8",
+    FencePausedPrimary,
     /// No primary, the old one may be writable: fence it remotely.
-    FenceBeforeVoting = "R15",
+    FenceBeforeVoting,
     /// No primary: stop the IO thread.
-    StopIoThread = "R7",
+    StopIoThread,
     /// No primary: vote.
-    Vote = "R8",
+    Vote,
     /// Another candidate leads: wait and apply the relay log.
-    AwaitLeader = "R9",
+    AwaitLeader,
     /// Leader: wait for a quorum.
-    AwaitQuorum = "R10",
+    AwaitQuorum,
     /// Leader, behind another voter or unable to apply or fetch: yield.
-    Yield = "R11",
+    Yield,
     /// Leader: apply the relay log.
-    ApplyRelayLog = "R12",
+    ApplyRelayLog,
     /// Leader: fetch missing transactions.
-    Fetch = "R13",
+    Fetch,
     /// Leader, `pre_promote` has not succeeded: wait or yield.
-    AwaitHook = "R17",
+    AwaitHook,
     /// Leader, caught up: claim the role.
-    Claim = "R14",
+    Claim,
     /// Another server is primary: withdraw the vote.
-    LeaveElection = "F1",
+    LeaveElection,
     /// Mysqld stopped by a fence: start its unit, with backoff.
-    StartAsReplica = "F13",
+    StartAsReplica,
     /// Replica, MySQL unavailable: wait.
-    ReplicaUnavailable = "F2",
+    ReplicaUnavailable,
     /// Fast takeover, enough members suspect the primary: depose it.
-    DeposePrimary = "F18",
+    DeposePrimary,
     /// Fast takeover, renewal overdue: check that the primary is reachable.
-    CheckOverduePrimary = "F17",
+    CheckOverduePrimary,
     /// Ageing lease: probe the primary, and stop the IO thread if unreachable.
-    ProbePrimary = "F10",
+    ProbePrimary,
     /// Rebuild requested: leave the sync set, then clone.
-    StartClone = "C2",
+    StartClone,
     /// Replica outside the sync set: disable semi-sync.
-    DisableAcks = "F14",
+    DisableAcks,
     /// Replica in maintenance: leave the server alone.
-    InMaintenance = "F21",
+    InMaintenance,
     /// This replica or the primary is detached: leave replication alone.
-    Detached = "H3",
+    Detached,
     /// Replica with only errant heartbeats: copy them to the primary.
-    CopyHeartbeats = "F16",
+    CopyHeartbeats,
     /// Rejoin requested: replicate from the primary, or report why not.
-    Rejoin = "C3",
+    Rejoin,
     /// Not a member: report how to join.
-    NonMember = "F3",
+    NonMember,
     /// Replica with errant transactions: stay read-only.
-    Diverged = "F4",
+    Diverged,
     /// Replica with possibly errant transactions: compare with the primary.
-    CompareGtids = "F15",
+    CompareGtids,
     /// Returning server, `rejoin.policy` is manual: wait.
-    AwaitRejoin = "C4",
+    AwaitRejoin,
     /// Replication stopped or was changed: repair it, with backoff.
-    RepairReplication = "F12",
+    RepairReplication,
     /// Replica not replicating from the primary: change the source.
-    ChangeSource = "F5",
+    ChangeSource,
     /// Replica: enable semi-sync only while in the sync set.
-    ReconcileAcks = "F9",
+    ReconcileAcks,
     /// Replication is broken: report the error.
-    ReplicationBroken = "F6",
+    ReplicationBroken,
     /// Replica with an invalid `replica.source`: replicate from the primary.
-    RefuseSource = "F19",
+    RefuseSource,
     /// Replica whose `replica.source` is unusable: replicate from the primary.
-    BypassSource = "F20",
+    BypassSource,
     /// Replica: steady.
-    SteadyReplica = "F7",
+    SteadyReplica,
     /// Roles are changing: wait.
-    AwaitRoles = "F8",
+    AwaitRoles,
 }
 
 rules! {
     /// A reason for `prestart` not to rewind (`docs/rewind.md`).
     RewindRule:
     /// `rejoin.rewind` is false, or `failover.mode` is `observe`.
-    Disabled = "L1",
+    Disabled,
     /// The agent has no usable record of this server.
-    NoStateFile = "L2",
+    NoStateFile,
     /// mysqld is running.
-    StillRunning = "L3",
+    StillRunning,
     /// The state file describes another server or cluster.
-    OtherServer = "L4",
+    OtherServer,
     /// The data directory cannot be inspected, or changed meanwhile.
-    UnreadableDatadir = "L5",
+    UnreadableDatadir,
     /// The binlog was closed cleanly.
-    CleanShutdown = "L6",
+    CleanShutdown,
     /// The server was not seen writable since it last started.
-    NotWritable = "L7",
+    NotWritable,
     /// An earlier start may have committed the transactions.
-    InterruptedRecovery = "L8",
+    InterruptedRecovery,
     /// mysqld was restarted since the agent last saw it.
-    Restarted = "L9",
+    Restarted,
     /// Commits may have returned without an acknowledgement.
-    NotLossless = "L10",
+    NotLossless,
     /// Commits were not synced to disk.
-    UnsyncedCommits = "L11",
+    UnsyncedCommits,
     /// Unmanaged replicas may have received the transactions.
-    UnmanagedReplicas = "L12",
+    UnmanagedReplicas,
     /// The in-flight transactions cannot be saved.
-    CannotSave = "L13",
+    CannotSave,
     /// The rewind was cancelled because the disk stalled.
-    DiskStalled = "L14",
+    DiskStalled,
     /// The binlog cannot be truncated.
-    CannotTruncate = "L15",
+    CannotTruncate,
     /// This start of mysqld cannot be recorded.
-    CannotRecordStart = "L16",
+    CannotRecordStart,
     /// A shutdown may have released waiting commits.
-    KilledInShutdown = "L17",
+    KilledInShutdown,
     /// The data directory is a fresh clone.
-    FreshClone = "L18",
+    FreshClone,
     /// ZooKeeper is unavailable.
-    NoZookeeper = "C1",
+    NoZookeeper,
     /// `topology` is unusable, or does not list this server.
-    NotInTopology = "C2",
+    NotInTopology,
     /// No other server has been promoted.
-    NoSuccessor = "C3",
+    NoSuccessor,
     /// A later promotion was not proven lossless.
-    LossyPromotion = "C4",
+    LossyPromotion,
     /// A later epoch has no writable server, and may need this one.
-    NoWritableSuccessor = "C5",
+    NoWritableSuccessor,
     /// The new primary cannot be queried.
-    SuccessorUnreachable = "C7",
+    SuccessorUnreachable,
     /// Another server is being promoted.
-    PromotionInProgress = "C8",
+    PromotionInProgress,
     /// Another server may have received the transactions.
-    UnknownReceiver = "C9",
+    UnknownReceiver,
     /// The others are waiting for this server's lease to expire.
-    FailoverExpected = "C10",
+    FailoverExpected,
     /// A later primary has failed too, and another candidate exists.
-    SuccessorLost = "C11",
+    SuccessorLost,
     /// The binlog cannot be parsed.
-    UnreadableBinlog = "T1",
+    UnreadableBinlog,
     /// A missing transaction is in an earlier binlog file.
-    EarlierFile = "T2",
+    EarlierFile,
     /// The new primary has every transaction.
-    NothingMissing = "T3",
+    NothingMissing,
     /// The missing transactions are not the last ones.
-    NotASuffix = "T4",
+    NotASuffix,
     /// A missing transaction was applied from another server.
-    AlreadyApplied = "T5",
+    AlreadyApplied,
     /// MySQL might not roll a transaction back.
-    NotTransactional = "T6",
+    NotTransactional,
     /// This MySQL version would not roll back an XA PREPARE.
-    XaPrepare = "T7",
+    XaPrepare,
     /// Another server has received some of the transactions.
-    ReceivedElsewhere = "T8",
+    ReceivedElsewhere,
     /// The disk did not respond in time.
-    TimedOut = "X1",
+    TimedOut,
     /// The inspection itself failed.
-    InternalError = "X2",
+    InternalError,
+}
+
+rules! {
+    /// A rule of the guard, in the order of evaluation.
+    GuardRule:
+    /// `failover.mode` is `observe`: never fence.
+    ObserveOnly,
+    /// The lease is valid: wait.
+    LeaseValid,
+    /// The server is unmanaged: never fence.
+    Unmanaged,
+    /// Another server uses the socket: do not fence it.
+    UuidChanged,
+    /// The lease is about to expire: fence.
+    LeaseNotRenewed,
+    /// No valid lease: query the server.
+    QueryServer,
+    /// The lease has expired, and the server does not respond: fence.
+    UnresponsiveAfterLease,
+    /// The server does not respond, but was not seen writable without a lease: warn.
+    Unresponsive,
+    /// Writable, but not known to be managed: warn.
+    UnreadableMarker,
+    /// No lease, and only administrators can write: wait briefly.
+    AdminGrace,
+    /// Writable without a valid lease: fence.
+    FoundWritable,
+    /// No lease, and the server is read-only: wait.
+    ReadOnly,
+    /// No lease, and the server is down: wait.
+    ServerDown,
 }

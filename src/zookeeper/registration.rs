@@ -238,7 +238,8 @@ mod tests {
     fn agent(address: &str, boot_id: &str, home: Option<&str>) -> AgentRecord {
         let json = serde_json::json!({
             "name": "db1", "address": address, "boot_id": boot_id, "home": home, "instance": "i", "agent_version": "0",
-            "at": "2026-11-30T10:00:00.000Z", "priority": 100, "role": "primary", "row": "P11", "reason": "primary", "detail": "",
+            "at": "2026-11-30T10:00:00.000Z", "priority": 100, "role": "primary", "row": "SteadyPrimary",
+            "reason": "primary", "detail": "",
             "server": null,
         });
         serde_json::from_value(json).unwrap()

@@ -3,6 +3,7 @@
 use mysql_ha_agent::core::admin::bootstrap::{Candidate, first};
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::records::{DurabilityMode, DurabilitySettings, Mode, Topology};
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
 use mysql_ha_agent::model::voting::VotingRules;
@@ -36,7 +37,7 @@ fn bootstrapped(world: &mut World) -> Result<Topology, String> {
 #[test]
 fn all_read_only_servers_get_a_bootstrap_hint() {
     let decision = lost().step();
-    assert_eq!(decision.rule, "A4");
+    assert_eq!(decision.rule, Rule::AwaitAdoption);
     let detail = decision.outcome.detail;
     assert!(detail.contains("'mysql-ha-agent bootstrap'") && !detail.contains("read_only=OFF"), "{detail}");
 }

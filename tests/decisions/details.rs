@@ -1,4 +1,4 @@
-//! Checks beyond rule ids and action names: ZooKeeper transaction contents and multi-step sequences.
+//! Checks beyond rules and action names: ZooKeeper transaction contents and multi-step sequences.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use mysql_ha_agent::model::action::{Action, MysqlAction, MysqlKind, Op, Path, Pu
 use mysql_ha_agent::model::facts::SemiSyncReplica;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, MemberState, Progress, Topology};
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::server::Heartbeat;
 use mysql_ha_agent::model::snapshot::Node;
 use support::world::{
@@ -110,7 +111,7 @@ fn holder_that_never_enabled_writes_does_not_release_the_lease() {
         world.view.server.process = mysql_ha_agent::model::server::Process::Exited { at: NOW };
         world.view.server.health = mysql_ha_agent::model::server::Health::Failed { since: NOW, why: "exited".into() };
         let decision = world.step();
-        assert_eq!(decision.rule, "P2");
+        assert_eq!(decision.rule, Rule::PrimaryExited);
         let released = write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, ..)));
         assert_eq!(released, opened, "only a holder that enabled writes may release the lease");
     }
@@ -120,7 +121,7 @@ fn holder_that_never_enabled_writes_does_not_release_the_lease() {
 /// See `docs/hazards.md#13-last-writer-lockout`.
 #[test]
 fn the_last_writer_needs_no_quorum() {
-    for (last_writer, rule) in [("db2", "R14"), ("db1", "R10")] {
+    for (last_writer, rule) in [("db2", Rule::Claim), ("db1", Rule::AwaitQuorum)] {
         let mut world = vacant().lock(1, "db2", 9).with(|w| {
             w.lease().name = last_writer.into();
             w.topology().last_writer = Some(last_writer.into());
@@ -139,26 +140,26 @@ fn last_writer_is_the_holder_that_recorded_opened() {
         w.view.snapshot.agents.remove("db3");
     });
     assert!(world.lease().opened && world.lease().name == "db1");
-    assert_eq!(world.step().rule, "R10");
+    assert_eq!(world.step().rule, Rule::AwaitQuorum);
 }
 
 /// Removing a member or restoring semi-sync needs a later heartbeat that was acknowledged under the new settings. The
 /// GTIDs executed before that heartbeat become the floor. See `docs/hazards.md#5-quorum-change`.
 #[test]
 fn floor_includes_later_acks_before_a_removal_or_restore() {
-    for (sent_after, rule) in [(0, "P11"), (1, "D4")] {
+    for (sent_after, rule) in [(0, Rule::SteadyPrimary), (1, Rule::RemoveRetiredMember)] {
         let mut removing = retiring().with(|w| {
             w.step();
             w.view.server.heartbeat = Some(beat_at(NOW + Duration::from_millis(sent_after)));
         });
         let decision = removing.step();
         assert_eq!(decision.rule, rule);
-        if rule == "D4" {
+        if rule == Rule::RemoveRetiredMember {
             let next = next_topology(&decision);
             assert_eq!((next.durability.sync, next.durability.floor), (vec!["db2".to_owned()], gtids(9)));
         }
     }
-    for (sent_after, rule) in [(0, "P11"), (1, "D2")] {
+    for (sent_after, rule) in [(0, Rule::SteadyPrimary), (1, Rule::RestoreSemiSync)] {
         let mut restoring = primary().with(|w| {
             w.topology().durability.degraded = true;
             settled(w, 1);
@@ -166,7 +167,7 @@ fn floor_includes_later_acks_before_a_removal_or_restore() {
         });
         let decision = restoring.step();
         assert_eq!(decision.rule, rule);
-        if rule == "D2" {
+        if rule == Rule::RestoreSemiSync {
             let next = next_topology(&decision);
             assert_eq!((next.durability.degraded, next.durability.floor), (false, gtids(9)));
         }
@@ -197,7 +198,10 @@ pub(super) fn next_topology(decision: &Decision) -> Topology {
 fn semi_sync_timeout_is_repaired_and_proves_nothing() {
     let weak = |w: &mut World| w.facts().semi_sync.source.as_mut().unwrap().strict = false;
     let decision = primary().with(weak).step();
-    assert_eq!((decision.rule, names(&decision).join(" ")), ("D1", "AwaitAcknowledgements".to_owned()));
+    assert_eq!(
+        (decision.rule, names(&decision).join(" ")),
+        (Rule::EnforceSemiSync, "AwaitAcknowledgements".to_owned())
+    );
     let mut removing = retiring().with(|w| {
         w.step();
         w.view.server.heartbeat = Some(beat_at(NOW + Duration::from_millis(1)));
@@ -205,7 +209,7 @@ fn semi_sync_timeout_is_repaired_and_proves_nothing() {
         // A recent failed repair lets the later rules run.
         w.failed(MysqlKind::AwaitAcknowledgements, "no", NOW, true);
     });
-    assert_eq!(removing.step().rule, "P11");
+    assert_eq!(removing.step().rule, Rule::SteadyPrimary);
 }
 
 /// A heartbeat can commit while an operator briefly disables semi-sync between two probes.
@@ -217,8 +221,8 @@ fn unacknowledged_heartbeat_proves_nothing() {
         w.topology().durability.degraded = true;
         settled(w, 1);
     });
-    for (world, proven) in [(leaving, "D4"), (degraded, "D2")] {
-        for (acknowledged_by, rule) in [(None, "P11"), (Some(1), proven)] {
+    for (world, proven) in [(leaving, Rule::RemoveRetiredMember), (degraded, Rule::RestoreSemiSync)] {
+        for (acknowledged_by, rule) in [(None, Rule::SteadyPrimary), (Some(1), proven)] {
             let beat = Heartbeat { acknowledged_by, ..beat_at(NOW + Duration::from_millis(1)) };
             let mut world = world.clone().with(|w| w.view.server.heartbeat = Some(beat));
             assert_eq!(world.step().rule, rule, "{acknowledged_by:?}");
@@ -236,7 +240,7 @@ fn member_publishes_before_it_acknowledges() {
             w.agent("db2").acknowledges = Some(output);
         });
         let decision = world.step();
-        assert_eq!((decision.rule, names(&decision).join(" ")), ("F9", actions.to_owned()));
+        assert_eq!((decision.rule, names(&decision).join(" ")), (Rule::ReconcileAcks, actions.to_owned()));
         assert!(decision.may_acknowledge, "published with the next renewal");
     }
 }
@@ -253,7 +257,7 @@ fn request_from_an_old_epoch_or_past_its_timeout_is_void() {
             w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
         });
         let decision = world.step();
-        assert_eq!((decision.rule, decision.outcome.reason), ("W1", Reason::SwitchoverRefused));
+        assert_eq!((decision.rule, decision.outcome.reason), (Rule::ValidateSwitchover, Reason::SwitchoverRefused));
     }
 }
 
@@ -291,7 +295,7 @@ fn downtime_counts_from_the_last_heartbeat() {
     world.step();
     world.local_lease().opened = true;
     world.facts().super_read_only = false;
-    assert_eq!(world.step().rule, "P8");
+    assert_eq!(world.step().rule, Rule::Publish);
     world.topology().primary = Some("db1".into());
     let stopped = write(&world.step()).ops.iter().find_map(|op| match op {
         Op::Create(Path::History(_), Record::History(history)) => history.writes_stopped_ms,
@@ -313,7 +317,7 @@ fn lost_transactions_are_kept_until_a_primary_is_published() {
     });
     world.topology().lost = lost;
     let decision = world.step();
-    assert_eq!((decision.rule, next_topology(&decision).lost), ("R2", Default::default()));
+    assert_eq!((decision.rule, next_topology(&decision).lost), (Rule::ClearPrimary, Default::default()));
 }
 
 /// An inconsistent ZooKeeper server may lack `master`, so the leader must confirm its absence, even without mysqld.
@@ -375,7 +379,7 @@ fn switchover_blocks_writes_for_seconds_at_most() {
     assert!(decision.outcome.detail.contains("rolled back: tried 4 times: a lock"), "{}", decision.outcome.detail);
     // If the result is lost, the next step repeats it.
     let again = world.step();
-    assert_eq!((again.rule, &again.outcome.detail), ("W1", &decision.outcome.detail));
+    assert_eq!((again.rule, &again.outcome.detail), (Rule::ValidateSwitchover, &decision.outcome.detail));
     // After the release, the other members also wait only a few seconds.
     let mut closed = disabling_writes().with(|w| {
         w.facts().super_read_only = true;
@@ -387,9 +391,9 @@ fn switchover_blocks_writes_for_seconds_at_most() {
     assert_eq!(Duration::from_millis(hold), Duration::from_secs(4) + own);
     closed.commit(&released);
     closed.wait(Duration::from_millis(3999));
-    assert_eq!(closed.step().rule, "R3");
+    assert_eq!(closed.step().rule, Rule::AwaitHandover);
     closed.wait(Duration::from_millis(1));
-    assert_eq!(closed.step().rule, "R5", "the old primary must reclaim its role before the hold ends");
+    assert_eq!(closed.step().rule, Rule::ReclaimHandover, "the old primary must reclaim its role before the hold ends");
 }
 
 /// The server became read-only, but unfinished XA transactions abort the switchover.
@@ -400,24 +404,24 @@ fn failed_switchover_enables_writes_again() {
         w.view.server.fence.begin(None, NOW - Duration::from_secs(1));
         w.failed(MysqlKind::Close, "two-phase commits", NOW, true);
     });
-    assert_eq!(world.step().rule, "W2");
+    assert_eq!(world.step().rule, Rule::DisableWrites);
     let undone = world.step();
-    assert_eq!((undone.rule, undone.outcome.reason), ("W1", Reason::SwitchoverUndone));
+    assert_eq!((undone.rule, undone.outcome.reason), (Rule::ValidateSwitchover, Reason::SwitchoverUndone));
     assert!(undone.outcome.detail.contains("two-phase commits"), "{}", undone.outcome.detail);
     world.view.snapshot.switchover = Node::Present(seen(request(Progress::Undone), 0, Duration::ZERO));
     let opened = world.step();
-    assert_eq!((opened.rule, names(&opened).join(" ")), ("P6", "Open".to_owned()));
+    assert_eq!((opened.rule, names(&opened).join(" ")), (Rule::PrimaryReadOnly, "Open".to_owned()));
 }
 
 #[test]
 fn answered_switchover_is_forgotten() {
     let mut world = switching();
-    assert_eq!(world.clone().step().rule, "W4", "W0 must not cancel a switchover in progress");
+    assert_eq!(world.clone().step().rule, Rule::DrainClients, "a switchover in progress must not be forgotten");
     world.view.snapshot.switchover = Node::Present(seen(request(Progress::Refused), 0, Duration::ZERO));
     world.step();
     // The same request starts over, and waits for a new report from its target.
     world.view.snapshot.switchover = asked().view.snapshot.switchover;
-    assert_eq!(world.step().rule, "W1", "W0");
+    assert_eq!(world.step().rule, Rule::ValidateSwitchover, "the answered switchover must be forgotten");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use mysql_ha_agent::core::durability::counters::Counters;
 use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::facts::{DumpThread, SemiSyncReplica};
 use mysql_ha_agent::model::records::{Durability, DurabilityMode, MemberState, Mode};
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::server::Heartbeat;
 use mysql_ha_agent::model::snapshot::Node;
 use support::world::{
@@ -52,43 +53,55 @@ fn durability_settings(case: Add<'_>) {
         let beat = beat_at(NOW + Duration::from_millis(after));
         w.view.server.heartbeat = Some(Heartbeat { acknowledged_by: Some(by), ..beat });
     };
-    case("D8", "durability_changed", "AwaitAcknowledgements", "ack count raised: on the server first", wants(2));
-    case("P11", "primary", "", "the same, set, and no reading since", {
+    case(
+        Rule::ChangeAckCount,
+        "durability_changed",
+        "AwaitAcknowledgements",
+        "ack count raised: on the server first",
+        wants(2),
+    );
+    case(Rule::SteadyPrimary, "primary", "", "the same, set, and no reading since", {
         wants(2).with(|w| {
             settled(w, 2);
             w.succeeded(MysqlKind::AwaitAcknowledgements, NOW);
         })
     });
     case(
-        "D8",
+        Rule::ChangeAckCount,
         "durability_changed",
         "AwaitAcknowledgements",
         "two are waited for, by a reading from before our action",
         wants(2).with(|w| set_earlier(w, 2)),
     );
-    case("P11", "primary", "", "two are waited for, and the last heartbeat is from before", {
+    case(Rule::SteadyPrimary, "primary", "", "two are waited for, and the last heartbeat is from before", {
         wants(2).with(|w| {
             settled(w, 2);
             beat(w, 0, 2);
         })
     });
-    case("P11", "primary", "", "two are waited for, and the last heartbeat has waited for one", {
+    case(Rule::SteadyPrimary, "primary", "", "two are waited for, and the last heartbeat has waited for one", {
         wants(2).with(|w| {
             settled(w, 2);
             beat(w, 1, 1);
         })
     });
-    case("D8", "primary", "Members", "two are waited for, and a heartbeat sent since is acknowledged", {
-        wants(2).with(|w| {
-            settled(w, 2);
-            beat(w, 1, 2);
-        })
-    });
-    case("P11", "primary", "", "ack count raised, but too few members acknowledge", {
+    case(
+        Rule::ChangeAckCount,
+        "primary",
+        "Members",
+        "two are waited for, and a heartbeat sent since is acknowledged",
+        {
+            wants(2).with(|w| {
+                settled(w, 2);
+                beat(w, 1, 2);
+            })
+        },
+    );
+    case(Rule::SteadyPrimary, "primary", "", "ack count raised, but too few members acknowledge", {
         wants(2).with(|w| w.agent("db3").acknowledging = false)
     });
     case(
-        "D1",
+        Rule::EnforceSemiSync,
         "primary",
         "AwaitAcknowledgements",
         "ack count raised on the server, and a member fails before it is recorded",
@@ -105,23 +118,27 @@ fn durability_settings(case: Add<'_>) {
             w.facts().semi_sync.source.as_mut().unwrap().count = 2;
         })
     };
-    case("D8", "primary", "Members", "ack count lowered: recorded first", lowered());
-    case("D1", "primary", "AwaitAcknowledgements", "then the server", {
+    case(Rule::ChangeAckCount, "primary", "Members", "ack count lowered: recorded first", lowered());
+    case(Rule::EnforceSemiSync, "primary", "AwaitAcknowledgements", "then the server", {
         lowered().with(|w| w.topology().durability.sync_replicas = 1)
     });
-    case("D8", "primary", "Members", "degraded: the ack count is lowered at once", {
+    case(Rule::ChangeAckCount, "primary", "Members", "degraded: the ack count is lowered at once", {
         lowered().with(|w| w.topology().durability.degraded = true)
     });
-    case("D2", "degraded", "AwaitAcknowledgements", "degraded: the ack count is raised only after the restore", {
-        wants(2).with(|w| w.topology().durability.degraded = true)
-    });
+    case(
+        Rule::RestoreSemiSync,
+        "degraded",
+        "AwaitAcknowledgements",
+        "degraded: the ack count is raised only after the restore",
+        { wants(2).with(|w| w.topology().durability.degraded = true) },
+    );
 
     let wants_async = || primary().with(|w| w.view.config.durability = DurabilityMode::Async);
-    case("D7", "primary", "Members", "async: recorded as degraded first", wants_async());
-    case("P11", "primary", "", "async, and the file of another asks for lossless", {
+    case(Rule::ChangeDurability, "primary", "Members", "async: recorded as degraded first", wants_async());
+    case(Rule::SteadyPrimary, "primary", "", "async, and the file of another asks for lossless", {
         wants_async().with(|w| w.proposes("db3", DurabilityMode::Lossless))
     });
-    case("D7", "primary", "Members", "async, and an observer's file asks for lossless", {
+    case(Rule::ChangeDurability, "primary", "Members", "async, and an observer's file asks for lossless", {
         wants_async().with(|w| {
             w.proposes("db3", DurabilityMode::Lossless);
             w.view.snapshot.agents.get_mut("db3").unwrap().record.mode = Mode::Observe;
@@ -129,20 +146,34 @@ fn durability_settings(case: Add<'_>) {
     });
     let degraded = || wants_async().with(|w| w.topology().durability.degraded = true);
     case(
-        "D7",
+        Rule::ChangeDurability,
         "primary",
         "Members",
         "was degraded, and the restore may still be applied: superseded first",
         degraded(),
     );
-    case("D7", "durability_changed", "AwaitAcknowledgements", "then commits stop waiting", giving_up());
-    case("D7", "durability_changed", "AwaitAcknowledgements", "off by a reading from before our action", {
-        giving_up().with(|w| set_earlier(w, 0))
-    });
-    case("D7", "primary", "Members", "then async is recorded", giving_up().with(|w| settled(w, 0)));
-    case("D2", "degraded", "AwaitAcknowledgements", "the file is back at lossless in between: restored", {
-        giving_up().with(|w| w.view.config.durability = DurabilityMode::Lossless)
-    });
+    case(
+        Rule::ChangeDurability,
+        "durability_changed",
+        "AwaitAcknowledgements",
+        "then commits stop waiting",
+        giving_up(),
+    );
+    case(
+        Rule::ChangeDurability,
+        "durability_changed",
+        "AwaitAcknowledgements",
+        "off by a reading from before our action",
+        { giving_up().with(|w| set_earlier(w, 0)) },
+    );
+    case(Rule::ChangeDurability, "primary", "Members", "then async is recorded", giving_up().with(|w| settled(w, 0)));
+    case(
+        Rule::RestoreSemiSync,
+        "degraded",
+        "AwaitAcknowledgements",
+        "the file is back at lossless in between: restored",
+        { giving_up().with(|w| w.view.config.durability = DurabilityMode::Lossless) },
+    );
 
     let in_async = || {
         primary().with(|w| {
@@ -151,11 +182,17 @@ fn durability_settings(case: Add<'_>) {
             w.facts().semi_sync.source.as_mut().unwrap().on = false;
         })
     };
-    case("D7", "primary", "Members", "lossless: recorded as degraded, with all members in the sync set", in_async());
-    case("P11", "primary", "LoadSemiSync", "lossless, and the plugin is not loaded", {
+    case(
+        Rule::ChangeDurability,
+        "primary",
+        "Members",
+        "lossless: recorded as degraded, with all members in the sync set",
+        in_async(),
+    );
+    case(Rule::SteadyPrimary, "primary", "LoadSemiSync", "lossless, and the plugin is not loaded", {
         in_async().with(|w| w.facts().semi_sync.source = None)
     });
-    case("P11", "primary", "", "lossless, with fewer replicas than the ack count", {
+    case(Rule::SteadyPrimary, "primary", "", "lossless, with fewer replicas than the ack count", {
         in_async().with(|w| w.view.config.sync_replicas = 3)
     });
 }
@@ -163,13 +200,25 @@ fn durability_settings(case: Add<'_>) {
 /// The recorded sync set and semi-sync.
 fn sync_set(case: Add<'_>) {
     let source_off = |w: &mut World| w.facts().semi_sync.source.as_mut().unwrap().on = false;
-    case("D1", "primary", "AwaitAcknowledgements", "commits do not wait as recorded", primary().with(source_off));
+    case(
+        Rule::EnforceSemiSync,
+        "primary",
+        "AwaitAcknowledgements",
+        "commits do not wait as recorded",
+        primary().with(source_off),
+    );
     let degraded = || primary().with(|w| w.topology().durability.degraded = true);
-    case("D2", "degraded", "AwaitAcknowledgements", "degraded, enough acknowledge", degraded().with(source_off));
-    case("P11", "degraded", "", "the same after a restart of our agent: successes are counted first", {
+    case(
+        Rule::RestoreSemiSync,
+        "degraded",
+        "AwaitAcknowledgements",
+        "degraded, enough acknowledge",
+        degraded().with(source_off),
+    );
+    case(Rule::SteadyPrimary, "degraded", "", "the same after a restart of our agent: successes are counted first", {
         degraded().with(source_off).with(World::restart_agent)
     });
-    case("P11", "degraded", "", "degraded, no replica acknowledges", {
+    case(Rule::SteadyPrimary, "degraded", "", "degraded, no replica acknowledges", {
         degraded().with(source_off).with(|w| {
             for replica in ["db2", "db3"] {
                 w.agent(replica).acknowledges = Some(false);
@@ -180,14 +229,18 @@ fn sync_set(case: Add<'_>) {
     let beat = |w: &mut World, after: u64| {
         w.view.server.heartbeat = Some(beat_at(NOW + Duration::from_millis(after)));
     };
-    case("D2", "degraded", "AwaitAcknowledgements", "commits wait, but an earlier action may still undo that", {
-        degraded().with(|w| beat(w, 1))
-    });
+    case(
+        Rule::RestoreSemiSync,
+        "degraded",
+        "AwaitAcknowledgements",
+        "commits wait, but an earlier action may still undo that",
+        { degraded().with(|w| beat(w, 1)) },
+    );
     let settled = |w: &mut World| settled(w, 1);
-    case("P11", "degraded", "", "commits wait, and the last heartbeat is from before", {
+    case(Rule::SteadyPrimary, "degraded", "", "commits wait, and the last heartbeat is from before", {
         degraded().with(settled).with(|w| beat(w, 0))
     });
-    case("D2", "primary", "Members", "commits wait, and one has been acknowledged", {
+    case(Rule::RestoreSemiSync, "primary", "Members", "commits wait, and one has been acknowledged", {
         degraded().with(settled).with(|w| beat(w, 1))
     });
 
@@ -205,16 +258,16 @@ fn sync_set(case: Add<'_>) {
         }
         world
     };
-    case("P11", "primary", "", "acknowledgements are missing, not long enough", unacknowledged(1));
+    case(Rule::SteadyPrimary, "primary", "", "acknowledgements are missing, not long enough", unacknowledged(1));
     case(
-        "D6",
+        Rule::WriteMarker,
         "blocked",
         "CommitMarker",
         "for three seconds: a replica may have reconnected unnoticed",
         unacknowledged(2),
     );
-    case("D5", "primary", "Members", "acknowledgements are missing three times in a row", unacknowledged(3));
-    case("D5", "primary", "Members", "the same where the record did not get out", {
+    case(Rule::Degrade, "primary", "Members", "acknowledgements are missing three times in a row", unacknowledged(3));
+    case(Rule::Degrade, "primary", "Members", "the same where the record did not get out", {
         unacknowledged(3).with(|w| {
             w.step();
         })
@@ -227,9 +280,15 @@ fn sync_set(case: Add<'_>) {
         }
     };
     let degraded_since = || unacknowledged(3).with(recorded);
-    case("D5", "degraded", "AwaitAcknowledgements", "recorded as degraded: commits stop waiting", degraded_since());
     case(
-        "D5",
+        Rule::Degrade,
+        "degraded",
+        "AwaitAcknowledgements",
+        "recorded as degraded: commits stop waiting",
+        degraded_since(),
+    );
+    case(
+        Rule::Degrade,
         "degraded",
         "AwaitAcknowledgements",
         "the same beside an old primary that cannot be fenced, which is tried every second",
@@ -250,16 +309,20 @@ fn sync_set(case: Add<'_>) {
         w.assert_step(&["Members"]);
         w.view.config.degrade.times = times;
     };
-    case("D5", "primary", "Members", "its end was recorded on this topology and may land: replaced first", {
+    case(Rule::Degrade, "primary", "Members", "its end was recorded on this topology and may land: replaced first", {
         degraded_since().with(restore_sent)
     });
-    case("D5", "degraded", "AwaitAcknowledgements", "the same, replaced", {
+    case(Rule::Degrade, "degraded", "AwaitAcknowledgements", "the same, replaced", {
         degraded_since().with(restore_sent).with(recorded)
     });
-    case("D5", "primary", "Members", "degraded before the agent restarted: its pending actions are unknown", {
-        degraded_since().with(World::restart_agent)
-    });
-    case("P11", "primary", "", "degrade.allow_times 0: blocks", {
+    case(
+        Rule::Degrade,
+        "primary",
+        "Members",
+        "degraded before the agent restarted: its pending actions are unknown",
+        { degraded_since().with(World::restart_agent) },
+    );
+    case(Rule::SteadyPrimary, "primary", "", "degrade.allow_times 0: blocks", {
         unacknowledged(2).with(|w| {
             w.view.config.degrade.times = None;
             w.step();
@@ -276,8 +339,14 @@ fn sync_set(case: Add<'_>) {
             w.agent("db3").acknowledging = true;
         })
     };
-    case("D6", "blocked", "CommitMarker", "commits wait, and a replica has begun to acknowledge", came_back());
-    case("P11", "primary", "", "the same, and the marker is committed", {
+    case(
+        Rule::WriteMarker,
+        "blocked",
+        "CommitMarker",
+        "commits wait, and a replica has begun to acknowledge",
+        came_back(),
+    );
+    case(Rule::SteadyPrimary, "primary", "", "the same, and the marker is committed", {
         came_back().with(|w| {
             w.step();
             w.succeeded(MysqlKind::CommitMarker, w.now);
@@ -292,31 +361,31 @@ fn sync_set(case: Add<'_>) {
         })
     };
     let missed = |since: Duration| failing(primary()).with(|w| drop(w.step_at(NOW - since, |_| {})));
-    case("P11", "primary", "", "a sync set member fails for less than the lease TTL", missed(T));
+    case(Rule::SteadyPrimary, "primary", "", "a sync set member fails for less than the lease TTL", missed(T));
     case(
-        "D3",
+        Rule::RetireMember,
         "primary",
         "Members",
         "a sync set member fails for longer than the lease TTL",
         missed(T + Duration::from_millis(1)),
     );
-    case("P11", "primary", "", "the same, and no other member is left", {
+    case(Rule::SteadyPrimary, "primary", "", "the same, and no other member is left", {
         missed(T * 2).with(|w| {
             w.agent("db2").source.as_mut().unwrap().sql_running = false;
             w.topology().members.get_mut("db2").unwrap().state = MemberState::Na;
         })
     });
     let retiring = |world: World| world.with(|w| w.topology().durability.retiring = vec!["db3".into()]);
-    case("D3", "primary", "Members", "a retiring member replicates again", retiring(primary()));
+    case(Rule::RetireMember, "primary", "Members", "a retiring member replicates again", retiring(primary()));
     let receives_nothing = |w: &mut World| w.agent("db3").source.as_mut().unwrap().io_running = false;
     case(
-        "P11",
+        Rule::SteadyPrimary,
         "primary",
         "",
         "connected but receives nothing: stays retiring",
         retiring(primary()).with(receives_nothing),
     );
-    case("P11", "primary", "", "connected but receives nothing: does not join", {
+    case(Rule::SteadyPrimary, "primary", "", "connected but receives nothing: does not join", {
         primary().with(receives_nothing).with(|w| w.topology().durability.forget("db3"))
     });
     let confirmed = |after: u64| {
@@ -327,54 +396,78 @@ fn sync_set(case: Add<'_>) {
         })
     };
     case(
-        "P11",
+        Rule::SteadyPrimary,
         "primary",
         "",
         "retiring, and still able to acknowledge",
         retiring(failing(primary())).with(|w| beat(w, 1)),
     );
-    case("P11", "primary", "", "confirmed, no heartbeat sent since has been acknowledged", confirmed(0));
-    case("D4", "primary", "Members", "confirmed, and a heartbeat sent since has been acknowledged", confirmed(1));
+    case(Rule::SteadyPrimary, "primary", "", "confirmed, no heartbeat sent since has been acknowledged", confirmed(0));
+    case(
+        Rule::RemoveRetiredMember,
+        "primary",
+        "Members",
+        "confirmed, and a heartbeat sent since has been acknowledged",
+        confirmed(1),
+    );
     let still_listed = |semi_sync| {
         let thread = DumpThread { connection: 1, replica: uuid("db3"), client: "db3".into(), semi_sync };
         confirmed(1).with(|w| w.facts().dump_threads.push(thread))
     };
-    case("D4", "primary", "DisconnectReplicas", "its old semi-sync dump thread remains", still_listed(true));
-    case("P11", "primary", "", "that thread was just killed", {
+    case(
+        Rule::RemoveRetiredMember,
+        "primary",
+        "DisconnectReplicas",
+        "its old semi-sync dump thread remains",
+        still_listed(true),
+    );
+    case(Rule::SteadyPrimary, "primary", "", "that thread was just killed", {
         still_listed(true).with(|w| w.succeeded(MysqlKind::DisconnectReplicas, w.now))
     });
-    case("D4", "primary", "Members", "only its asynchronous dump thread remains", still_listed(false));
-    case("P11", "primary", "", "confirmed and acknowledged, but its agent is gone again", {
+    case(
+        Rule::RemoveRetiredMember,
+        "primary",
+        "Members",
+        "only its asynchronous dump thread remains",
+        still_listed(false),
+    );
+    case(Rule::SteadyPrimary, "primary", "", "confirmed and acknowledged, but its agent is gone again", {
         confirmed(1).with(|w| w.view.snapshot.agents.retain(|name, _| name != "db3"))
     });
 
     let silent = |w: &mut World| {
         w.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: false, active: false });
     };
-    case("F9", "following", "Acknowledge", "recorded, and has published its intent", replica().with(silent));
-    case("F9", "following", "", "recorded, and has not published its intent yet", {
+    case(
+        Rule::ReconcileAcks,
+        "following",
+        "Acknowledge",
+        "recorded, and has published its intent",
+        replica().with(silent),
+    );
+    case(Rule::ReconcileAcks, "following", "", "recorded, and has not published its intent yet", {
         replica().with(silent).with(|w| w.agent("db2").acknowledges = Some(false))
     });
-    case("F14", "following", "Acknowledge", "not recorded: switches off", {
+    case(Rule::DisableAcks, "following", "Acknowledge", "not recorded: switches off", {
         replica().with(|w| w.topology().durability.sync.retain(|name| name != "db2"))
     });
-    case("F14", "following", "Acknowledge", "retiring: switches off", {
+    case(Rule::DisableAcks, "following", "Acknowledge", "retiring: switches off", {
         replica().with(|w| w.topology().durability.retiring = vec!["db2".into()])
     });
     let retiring = |w: &mut World| w.topology().durability.retiring = vec!["db2".into()];
-    case("F14", "following", "Acknowledge", "retiring, with errant transactions", {
+    case(Rule::DisableAcks, "following", "Acknowledge", "retiring, with errant transactions", {
         replica().with(retiring).with(|w| w.view.server.errant = gtids(3))
     });
-    case("F14", "following", "Acknowledge", "retiring, and its applier needs repair", {
+    case(Rule::DisableAcks, "following", "Acknowledge", "retiring, and its applier needs repair", {
         replica().with(retiring).with(|w| {
             w.channel().sql_running = false;
             w.channel().sql_error = "disk full".into();
         })
     });
-    case("F4", "diverged", "Follow", "errant transactions, and not acknowledging", {
+    case(Rule::Diverged, "diverged", "Follow", "errant transactions, and not acknowledging", {
         replica().with(retiring).with(silent).with(|w| w.view.server.errant = gtids(3))
     });
-    case("F14", "following", "Acknowledge", "semi-sync is off, but the IO thread was not restarted", {
+    case(Rule::DisableAcks, "following", "Acknowledge", "semi-sync is off, but the IO thread was not restarted", {
         replica().with(|w| {
             w.topology().durability.sync.retain(|name| name != "db2");
             w.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: false, active: true });
@@ -399,12 +492,24 @@ fn rebooted_member() -> World {
 
 /// The recorded incarnations of sync set members (`docs/hazards.md#7-relay-log-loss`).
 fn incarnations(case: Add<'_>) {
-    case("P11", "primary", "", "a member has a new incarnation: no later heartbeat is acknowledged", rebooted_member());
-    case("D12", "primary", "Members", "one is, and it has received all that was executed before", {
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "a member has a new incarnation: no later heartbeat is acknowledged",
+        rebooted_member(),
+    );
+    case(Rule::RecordIncarnation, "primary", "Members", "one is, and it has received all that was executed before", {
         rebooted_member().with(|w| acknowledged(w, 1, 9))
     });
-    case("P11", "primary", "", "one is, and it has not caught up", rebooted_member().with(|w| acknowledged(w, 1, 10)));
-    case("D12", "primary", "Members", "caught up, and the next heartbeat is already ahead of it", {
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "one is, and it has not caught up",
+        rebooted_member().with(|w| acknowledged(w, 1, 10)),
+    );
+    case(Rule::RecordIncarnation, "primary", "Members", "caught up, and the next heartbeat is already ahead of it", {
         rebooted_member().with(|w| {
             acknowledged(w, 1, 9);
             w.agent("db3").retrieved = gtids(8);
@@ -414,44 +519,60 @@ fn incarnations(case: Add<'_>) {
             w.agent("db3").retrieved = gtids(10);
         })
     });
-    case("P11", "primary", "", "caught up, and restarted again: counted from then", {
+    case(Rule::SteadyPrimary, "primary", "", "caught up, and restarted again: counted from then", {
         rebooted_member().with(|w| {
             acknowledged(w, 1, 9);
             w.now = NOW + Duration::from_millis(2);
             w.agent("db3").incarnation = Some("db3 once more".into());
         })
     });
-    case("D2", "degraded", "AwaitAcknowledgements", "degraded: acknowledgements from others prove nothing", {
-        rebooted_member().with(|w| {
-            acknowledged(w, 1, 9);
-            w.topology().durability.degraded = true;
-        })
-    });
-    case("P11", "primary", "Members", "an agent of an earlier version has come back: counted as it always was", {
-        primary().with(|w| w.agent("db3").incarnation = None)
-    });
-    case("P11", "primary", "Members", "a member without a recorded incarnation is accepted", {
+    case(
+        Rule::RestoreSemiSync,
+        "degraded",
+        "AwaitAcknowledgements",
+        "degraded: acknowledgements from others prove nothing",
+        {
+            rebooted_member().with(|w| {
+                acknowledged(w, 1, 9);
+                w.topology().durability.degraded = true;
+            })
+        },
+    );
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "Members",
+        "an agent of an earlier version has come back: counted as it always was",
+        { primary().with(|w| w.agent("db3").incarnation = None) },
+    );
+    case(Rule::SteadyPrimary, "primary", "Members", "a member without a recorded incarnation is accepted", {
         primary().with(|w| drop(w.topology().durability.incarnations.remove("db3")))
     });
-    case("P11", "primary", "Members", "our own commits are not synced: recorded", {
+    case(Rule::SteadyPrimary, "primary", "Members", "our own commits are not synced: recorded", {
         primary().with(|w| w.facts().synced_commits = false)
     });
 
     let another = |sequence: i64| move |w: &mut World| w.vote(sequence).incarnation = "another life".into();
-    case("R10", "no_quorum", "", "a vote from an incarnation other than the recorded one", voted().with(another(2)));
-    case("R14", "mysql_down", "Claim", "the same, and a heartbeat later it had been recorded", {
+    case(
+        Rule::AwaitQuorum,
+        "no_quorum",
+        "",
+        "a vote from an incarnation other than the recorded one",
+        voted().with(another(2)),
+    );
+    case(Rule::Claim, "mysql_down", "Claim", "the same, and a heartbeat later it had been recorded", {
         voted().with(another(2)).with(|w| {
             w.topology().durability.incarnations.insert("db3".into(), "another life".into());
         })
     });
-    case("R14", "mysql_down", "Claim", "the same, and an earlier version recorded the sync set", {
+    case(Rule::Claim, "mysql_down", "Claim", "the same, and an earlier version recorded the sync set", {
         voted().with(another(2)).with(|w| w.topology().durability.incarnations.clear())
     });
-    case("R14", "mysql_down", "Claim", "the same, and the last writer votes", {
+    case(Rule::Claim, "mysql_down", "Claim", "the same, and the last writer votes", {
         voted().with(another(2)).with(|w| w.lease().name = "db2".into())
     });
     case(
-        "R14",
+        Rule::Claim,
         "mysql_down",
         "Claim",
         "the same, and the last epoch never enabled writes: its floor has everything",
@@ -471,21 +592,31 @@ fn incarnations(case: Add<'_>) {
         })
     };
     case(
-        "R14",
+        Rule::Claim,
         "mysql_down",
         "Claim",
         "unfinished promotion: a voter that was once cloned counts",
         cloned_once("boot+1"),
     );
-    case("R10", "no_quorum", "", "unfinished promotion: a voter lost its data again", cloned_once("boot+2"));
+    case(
+        Rule::AwaitQuorum,
+        "no_quorum",
+        "",
+        "unfinished promotion: a voter lost its data again",
+        cloned_once("boot+2"),
+    );
     let unsynced = |w: &mut World| {
         w.lease().name = "db2".into();
         w.topology().durability.incarnations.insert("db2".into(), "the life in which it wrote".into());
     };
-    case("R10", "no_quorum", "", "the last writer's commits were not synced, and it has a new incarnation", {
-        vacant().lock(1, "db2", 9).with(unsynced)
-    });
-    case("R13", "fetching", "Fetch", "a vote from another incarnation has received more: still fetched from", {
+    case(
+        Rule::AwaitQuorum,
+        "no_quorum",
+        "",
+        "the last writer's commits were not synced, and it has a new incarnation",
+        { vacant().lock(1, "db2", 9).with(unsynced) },
+    );
+    case(Rule::Fetch, "fetching", "Fetch", "a vote from another incarnation has received more: still fetched from", {
         vacant()
             .lock(1, "db2", 9)
             .lock(2, "db3", 11)
@@ -500,23 +631,23 @@ fn incarnations(case: Add<'_>) {
             w.now = NOW + Duration::from_millis(100);
         })
     };
-    case("R14", "fetching", "", "whose vote promised more is gone: the fetch may be under way still", fetches());
-    case("R14", "mysql_down", "Claim", "the fetch has returned, and its result has been read", {
+    case(Rule::Claim, "fetching", "", "whose vote promised more is gone: the fetch may be under way still", fetches());
+    case(Rule::Claim, "mysql_down", "Claim", "the fetch has returned, and its result has been read", {
         fetches().with(|w| {
             w.succeeded(MysqlKind::Fetch, w.now);
             w.view.server.facts.as_mut().unwrap().1 = w.now;
         })
     });
-    case("R14", "mysql_down", "Claim", "nothing has come back for longer than it may take", {
+    case(Rule::Claim, "mysql_down", "Claim", "nothing has come back for longer than it may take", {
         fetches().with(|w| w.now = NOW + Duration::from_secs(3))
     });
-    case("R8", "racing", "Withdraw", "this server's vote is from an earlier incarnation", {
+    case(Rule::Vote, "racing", "Withdraw", "this server's vote is from an earlier incarnation", {
         vacant().lock(1, "db2", 9).with(another(1))
     });
-    case("R9", "another_leads", "", "only mysqld was restarted: received transactions are kept", {
+    case(Rule::AwaitLeader, "another_leads", "", "only mysqld was restarted: received transactions are kept", {
         vacant().lock(1, "db3", 9).lock(2, "db2", 9).with(|w| w.facts().incarnation = "db2/2".into())
     });
-    case("R8", "racing", "Withdraw", "the same, and relay_log_recovery throws it away", {
+    case(Rule::Vote, "racing", "Withdraw", "the same, and relay_log_recovery throws it away", {
         vacant().lock(1, "db3", 9).lock(2, "db2", 9).with(|w| {
             w.facts().incarnation = "db2/2".into();
             w.facts().relay_log_recovery = true;
@@ -540,23 +671,29 @@ fn zones(case: Add<'_>) {
     let db3_fails = |w: &mut World| {
         w.agent("db3").source.as_mut().unwrap().io_running = false;
     };
-    case("P11", "primary", "", "enough acknowledge in another zone, for less than the lease TTL", in_zones(primary()));
     case(
-        "D3",
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "enough acknowledge in another zone, for less than the lease TTL",
+        in_zones(primary()),
+    );
+    case(
+        Rule::RetireMember,
         "primary",
         "Members",
         "the same for longer: the member in this zone retires",
         in_zones(primary()).with(long),
     );
-    case("P11", "primary", "", "the same, and no other member's zone is known", {
+    case(Rule::SteadyPrimary, "primary", "", "the same, and no other member's zone is known", {
         in_zones(primary()).with(long).with(|w| {
             w.view.snapshot.agents.get_mut("db3").unwrap().record.zone = None;
         })
     });
-    case("P11", "primary", "", "the same, and the member elsewhere does not acknowledge", {
+    case(Rule::SteadyPrimary, "primary", "", "the same, and the member elsewhere does not acknowledge", {
         in_zones(primary()).with(long).with(db3_fails)
     });
-    case("P11", "primary", "", "two are to acknowledge, one is elsewhere", {
+    case(Rule::SteadyPrimary, "primary", "", "two are to acknowledge, one is elsewhere", {
         in_zones(primary()).with(long).with(|w| {
             w.topology().durability.sync_replicas = 2;
             w.view.config.sync_replicas = 2;
@@ -564,9 +701,9 @@ fn zones(case: Add<'_>) {
         })
     });
     let retiring = || in_zones(primary()).with(|w| w.topology().durability.retiring = vec!["db2".into()]);
-    case("P11", "primary", "", "retiring, and still replicating: stays retiring", retiring());
+    case(Rule::SteadyPrimary, "primary", "", "retiring, and still replicating: stays retiring", retiring());
     case(
-        "D3",
+        Rule::RetireMember,
         "primary",
         "Members",
         "retiring, and too few acknowledge in other zones: reinstated",
@@ -578,24 +715,34 @@ fn zones(case: Add<'_>) {
             w.topology().durability.incarnations.remove("db2");
         })
     };
-    case("P11", "primary", "", "excluded: replicates and does not join", filtered());
+    case(Rule::SteadyPrimary, "primary", "", "excluded: replicates and does not join", filtered());
     case(
-        "P11",
+        Rule::SteadyPrimary,
         "primary",
         "Members",
         "left out, and too few elsewhere acknowledge: it joins",
         filtered().with(db3_fails),
     );
-    case("P11", "primary", "Members", "left out, and the file asks for more than are elsewhere: it joins", {
-        filtered().with(|w| w.view.config.sync_replicas = 2)
-    });
-    case("P11", "primary", "Members", "left out, and an acknowledgement is missing for a period: it joins", {
-        filtered().with(|w| {
-            w.step();
-            w.now = NOW + Duration::from_secs(2);
-            w.view.server.unacknowledged = Some(NOW);
-        })
-    });
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "Members",
+        "left out, and the file asks for more than are elsewhere: it joins",
+        { filtered().with(|w| w.view.config.sync_replicas = 2) },
+    );
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "Members",
+        "left out, and an acknowledgement is missing for a period: it joins",
+        {
+            filtered().with(|w| {
+                w.step();
+                w.now = NOW + Duration::from_secs(2);
+                w.view.server.unacknowledged = Some(NOW);
+            })
+        },
+    );
 }
 
 /// The durability that a decision records.
@@ -682,7 +829,7 @@ fn adoption_and_promotion_need_no_prior_successes() {
         world.view = primary().view;
         world.step();
         world.topology().durability.degraded = true;
-        assert_eq!(world.step().rule, "D2", "{rule}");
+        assert_eq!(world.step().rule, Rule::RestoreSemiSync, "{rule:?}");
     }
 }
 

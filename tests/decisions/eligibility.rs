@@ -14,6 +14,7 @@ use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{
     DurabilityMode, Incident, Ineligibility, IneligibleKind, Limits, MemberState, Mode, Progress, Topology, Vote,
 };
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::server::{DiskSpace, Examined, Verdict};
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
@@ -111,7 +112,7 @@ fn ineligibility_is_reported_and_does_not_stop_replication() {
         let decision = replica().with(change).step();
         let found: Vec<(IneligibleKind, bool)> =
             decision.ineligible.iter().map(|one| (one.fault, one.why.contains(part))).collect();
-        assert_eq!((decision.rule, found), ("F7", vec![(fault, true)]), "{:?}", decision.ineligible);
+        assert_eq!((decision.rule, found), (Rule::SteadyReplica, vec![(fault, true)]), "{:?}", decision.ineligible);
     }
     assert_eq!(replica().step().ineligible, vec![]);
 }
@@ -120,7 +121,12 @@ fn ineligibility_is_reported_and_does_not_stop_replication() {
 fn unsuitable_server_is_not_admitted() {
     for (_, change, part) in UNSUITABLE.iter().copied() {
         let decision = unadopted("db2").with(change).step();
-        assert_eq!((decision.rule, names(&decision)), ("S1", vec!["Refuse".to_owned()]), "{}", decision.outcome.detail);
+        assert_eq!(
+            (decision.rule, names(&decision)),
+            (Rule::UnsupportedServer, vec!["Refuse".to_owned()]),
+            "{}",
+            decision.outcome.detail
+        );
         assert!(decision.outcome.detail.contains(part));
     }
 }
@@ -202,9 +208,9 @@ fn delayed_replica_with_the_only_copy_applies_immediately() {
         let decision = world.step();
         (decision.rule, names(&decision))
     };
-    assert_eq!(delayed(8, 2), ("R9", vec!["LiftDelay".to_owned()]));
-    assert_eq!(delayed(8, 1), ("R9", vec![]), "others may still vote");
-    assert_eq!(delayed(9, 2), ("R9", vec![]));
+    assert_eq!(delayed(8, 2), (Rule::AwaitLeader, vec!["LiftDelay".to_owned()]));
+    assert_eq!(delayed(8, 1), (Rule::AwaitLeader, vec![]), "others may still vote");
+    assert_eq!(delayed(9, 2), (Rule::AwaitLeader, vec![]));
 }
 
 #[test]
@@ -219,7 +225,12 @@ fn ineligible_candidate_still_votes() {
         (w.vote(1).priority, w.vote(1).incarnation) = (0, w.facts().data_incarnation());
     });
     let decision = alone.clone().step();
-    assert_eq!((decision.rule, decision.outcome.reason), ("R9", Reason::NotTrusted), "{}", decision.outcome.detail);
+    assert_eq!(
+        (decision.rule, decision.outcome.reason),
+        (Rule::AwaitLeader, Reason::NotTrusted),
+        "{}",
+        decision.outcome.detail
+    );
     assert!(decision.outcome.detail.contains("delay"), "{}", decision.outcome.detail);
     // The last writer stays eligible despite these faults.
     for change in all_hard().map(|(_, change, _)| change).chain(FILTERS) {
@@ -235,7 +246,12 @@ fn ineligible_candidate_still_votes() {
 fn filtered_replica_does_not_vote() {
     for change in FILTERS {
         let decision = voted().with(change).step();
-        assert_eq!((decision.rule, decision.outcome.reason), ("R6", Reason::NotTrusted), "{}", decision.outcome.detail);
+        assert_eq!(
+            (decision.rule, decision.outcome.reason),
+            (Rule::Abstain, Reason::NotTrusted),
+            "{}",
+            decision.outcome.detail
+        );
         assert_eq!(names(&decision), ["Withdraw"], "its received transactions cannot all be fetched");
     }
 }
@@ -261,7 +277,12 @@ fn removed_filter_counts_until_the_data_is_replaced() {
         assert!(reported[0].why.contains(part), "{}", reported[0].why);
     }
     let decision = voted().with(add_filter).step();
-    assert_eq!((decision.rule, names(&decision)), ("R6", vec!["Withdraw".to_owned()]), "{}", decision.outcome.detail);
+    assert_eq!(
+        (decision.rule, names(&decision)),
+        (Rule::Abstain, vec!["Withdraw".to_owned()]),
+        "{}",
+        decision.outcome.detail
+    );
     // The next agent process reads this from the state file. If `state_dir` is lost, it uses the old agent record.
     let recorded = replica().with(add_filter).view.server.filtered.unwrap();
     assert_eq!(FilteredData::parse(&recorded.text()), Some(recorded.clone()));
@@ -297,7 +318,7 @@ fn binlog_filters_shared_by_all_members_are_accepted() {
         }
     };
     assert_eq!(replica().with(alike).step().ineligible, vec![]);
-    assert_ne!(voted().with(alike).step().rule, "R6");
+    assert_ne!(voted().with(alike).step().rule, Rule::Abstain);
 }
 
 fn filters(world: &mut World, name: &str) {
@@ -315,13 +336,16 @@ fn a_filtered_replica_neither_joins_the_sync_set_nor_stays_in_it() {
     let joined = topology(&outside.with(|w| filters(w, "db3")).step()).expect("db3 is recorded as a replica");
     assert_eq!((joined.durability.sync, joined.members["db3"].state), (vec!["db2".to_owned()], MemberState::Read));
     let decision = primary().with(|w| filters(w, "db3")).step();
-    assert_eq!((decision.rule, topology(&decision).unwrap().durability.retiring), ("D3", vec!["db3".to_owned()]));
+    assert_eq!(
+        (decision.rule, topology(&decision).unwrap().durability.retiring),
+        (Rule::RetireMember, vec!["db3".to_owned()])
+    );
     // It is not readmitted while it has the filter.
     let asked = primary().with(|w| {
         w.topology().durability.retiring = vec!["db3".into()];
         filters(w, "db3");
     });
-    assert_ne!(asked.clone().step().rule, "D3", "{:?}", asked.clone().step());
+    assert_ne!(asked.clone().step().rule, Rule::RetireMember, "{:?}", asked.clone().step());
 }
 
 #[test]

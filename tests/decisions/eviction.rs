@@ -7,6 +7,7 @@ use mysql_ha_agent::core::decision::Decision;
 use mysql_ha_agent::model::action::{MysqlAction, MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::records::{DurabilityMode, MemberState, Pause, Topology};
 use mysql_ha_agent::model::results::{AccountChange, LockedFor};
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
 use support::world::{
@@ -33,19 +34,19 @@ fn ms(ms: u64) -> Duration {
 }
 
 fn account_discovery(case: Add<'_>) {
-    case("D9", "primary", "Members", "by which account a member replicates is not recorded", {
+    case(Rule::RecordAccounts, "primary", "Members", "by which account a member replicates is not recorded", {
         primary().with(|w| drop(w.topology().durability.accounts.remove("db3")))
     });
-    case("D9", "primary", "Members", "its channel uses another account than its file names", {
+    case(Rule::RecordAccounts, "primary", "Members", "its channel uses another account than its file names", {
         primary().with(|w| w.agent("db3").source.as_mut().unwrap().user = Some("repl".into()))
     });
-    case("D9", "primary", "Members", "its agent is of an earlier version now: it obeys no entry", {
+    case(Rule::RecordAccounts, "primary", "Members", "its agent is of an earlier version now: it obeys no entry", {
         primary().with(|w| w.view.snapshot.agents.get_mut("db3").unwrap().record.replication_user = None)
     });
-    case("P11", "primary", "", "its agent has just started and not seen its server: the entry stays", {
+    case(Rule::SteadyPrimary, "primary", "", "its agent has just started and not seen its server: the entry stays", {
         primary().with(|w| w.view.snapshot.agents.get_mut("db3").unwrap().record.server = None)
     });
-    case("P11", "primary", "", "a server outside the sync set reports no account", {
+    case(Rule::SteadyPrimary, "primary", "", "a server outside the sync set reports no account", {
         primary().with(|w| {
             w.topology().durability.forget("db3");
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
@@ -122,14 +123,14 @@ fn failed(w: &mut World, age: Duration) {
 }
 
 fn eviction(case: Add<'_>) {
-    case("D10", "primary", "Members", "its agent is gone: recorded first", long_gone());
-    case("P11", "primary", "", "its agent has been gone for the lease TTL", gone(T));
-    case("P11", "primary", "", "its account is ours too", {
+    case(Rule::Evict, "primary", "Members", "its agent is gone: recorded first", long_gone());
+    case(Rule::SteadyPrimary, "primary", "", "its agent has been gone for the lease TTL", gone(T));
+    case(Rule::SteadyPrimary, "primary", "", "its account is ours too", {
         long_gone().with(|w| {
             w.view.snapshot.agents.get_mut("db1").unwrap().record.replication_user = Some(account("db3"));
         })
     });
-    case("P11", "primary", "", "it shares its account with a server outside the sync set", {
+    case(Rule::SteadyPrimary, "primary", "", "it shares its account with a server outside the sync set", {
         long_gone().with(|w| {
             let mut other = w.view.snapshot.agents["db2"].clone();
             other.record.name = "db4".into();
@@ -138,30 +139,36 @@ fn eviction(case: Add<'_>) {
             w.view.snapshot.agents.insert("db4".into(), other);
         })
     });
-    case("P11", "primary", "", "its account was never recorded", {
+    case(Rule::SteadyPrimary, "primary", "", "its account was never recorded", {
         long_gone().with(|w| drop(w.topology().durability.accounts.remove("db3")))
     });
     case(
-        "P11",
+        Rule::SteadyPrimary,
         "primary",
         "",
         "no other member would be left",
         long_gone().with(|w| w.agent("db2").acknowledging = false),
     );
-    case("D2", "degraded", "AwaitAcknowledgements", "degraded", {
+    case(Rule::RestoreSemiSync, "degraded", "AwaitAcknowledgements", "degraded", {
         long_gone().with(|w| w.topology().durability.degraded = true)
     });
     let pause = || Pause { operation: "op".into(), at: Wall::default(), for_ms: None, reason: String::new() };
-    case("P11", "primary", "", "a pause: agents may be away on purpose", {
+    case(Rule::SteadyPrimary, "primary", "", "a pause: agents may be away on purpose", {
         long_gone().with(|w| w.view.snapshot.pause = Node::Present(seen(pause(), 0, Duration::ZERO)))
     });
-    case("P11", "primary", "", "not retiring yet", long_gone().with(|w| w.topology().durability.retiring.clear()));
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "not retiring yet",
+        long_gone().with(|w| w.topology().durability.retiring.clear()),
+    );
 
-    case("D10", "shut_out", "Evict", "recorded: locked", recorded());
-    case("D10", "primary", "Members", "another primary has recorded itself: we too", {
+    case(Rule::Evict, "shut_out", "Evict", "recorded: locked", recorded());
+    case(Rule::Evict, "primary", "Members", "another primary has recorded itself: we too", {
         recorded().with(|w| w.topology().durability.evicted = [("db3".into(), one("db2"))].into())
     });
-    case("P11", "primary", "", "it has failed just now", recorded().with(|w| failed(w, ms(5_001))));
+    case(Rule::SteadyPrimary, "primary", "", "it has failed just now", recorded().with(|w| failed(w, ms(5_001))));
     // The two actions have independent retry delays.
     let both_fail = |kinds: [MysqlKind; 2]| {
         World { view: recorded().view, ..old_primary_unfenced() }.with(move |w| {
@@ -172,32 +179,42 @@ fn eviction(case: Add<'_>) {
             }
         })
     };
-    case("P11", "old_primary_unfenced", "", "it has failed just now, and a fence over the network since", {
-        both_fail([MysqlKind::Evict, MysqlKind::FenceRemote])
-    });
-    case("P11", "old_primary_unfenced", "", "the same the other way round", {
+    case(
+        Rule::SteadyPrimary,
+        "old_primary_unfenced",
+        "",
+        "it has failed just now, and a fence over the network since",
+        { both_fail([MysqlKind::Evict, MysqlKind::FenceRemote]) },
+    );
+    case(Rule::SteadyPrimary, "old_primary_unfenced", "", "the same the other way round", {
         both_fail([MysqlKind::FenceRemote, MysqlKind::Evict])
     });
-    case("D10", "shut_out", "Evict", "it has failed a minute ago", recorded().with(|w| failed(w, ms(60_001))));
-    case("D10", "shut_out", "Evict", "done before it was recorded: done again", {
+    case(Rule::Evict, "shut_out", "Evict", "it has failed a minute ago", recorded().with(|w| failed(w, ms(60_001))));
+    case(Rule::Evict, "shut_out", "Evict", "done before it was recorded: done again", {
         locking(7).with(|w| changed(w, evicted(one(&account("db3"))), 2_001, 500))
     });
-    case("D10", "shut_out", "Evict", "done in an earlier epoch", done_in(6, 400));
-    case("D10", "shut_out", "Evict", "another account was locked", {
+    case(Rule::Evict, "shut_out", "Evict", "done in an earlier epoch", done_in(6, 400));
+    case(Rule::Evict, "shut_out", "Evict", "another account was locked", {
         locking(7).with(|w| changed(w, evicted(one("repl")), 1_000, 500))
     });
-    case("D10", "shut_out", "Evict", "readmitted since", {
+    case(Rule::Evict, "shut_out", "Evict", "readmitted since", {
         done(400).with(|w| changed(w, MysqlAction::Readmit { member: "db3".into() }, 300, 200))
     });
-    case("D10", "primary", "Members", "done, and a later heartbeat is acknowledged: leaves the sync set", done(499));
-    case("P11", "primary", "", "done, and the heartbeat was sent before", done(500));
-    case("P11", "primary", "", "done, and it is connected all the same", {
+    case(
+        Rule::Evict,
+        "primary",
+        "Members",
+        "done, and a later heartbeat is acknowledged: leaves the sync set",
+        done(499),
+    );
+    case(Rule::SteadyPrimary, "primary", "", "done, and the heartbeat was sent before", done(500));
+    case(Rule::SteadyPrimary, "primary", "", "done, and it is connected all the same", {
         done(499).with(|w| w.facts().replicas.push(uuid("db3")))
     });
-    case("P11", "primary", "", "done, and the server was not read since", {
+    case(Rule::SteadyPrimary, "primary", "", "done, and the server was not read since", {
         done(499).with(|w| w.view.server.facts.as_mut().unwrap().1 = NOW - ms(500))
     });
-    case("D1", "primary", "AwaitAcknowledgements", "done, and commits do not wait any more", {
+    case(Rule::EnforceSemiSync, "primary", "AwaitAcknowledgements", "done, and commits do not wait any more", {
         done(499).with(|w| w.facts().semi_sync.source.as_mut().unwrap().on = false)
     });
 }
@@ -217,48 +234,48 @@ fn back_outside(acknowledges: bool) -> World {
 }
 
 fn readmission(case: Add<'_>) {
-    case("D11", "primary", "Readmit", "back, and in the sync set", back());
-    case("D11", "primary", "Readmit", "back, and not acknowledging", back_outside(false));
-    case("P11", "primary", "Members", "back, and may acknowledge: recorded first", back_outside(true));
-    case("D3", "primary", "Members", "back, retiring and replicating: reinstated first", {
+    case(Rule::Readmit, "primary", "Readmit", "back, and in the sync set", back());
+    case(Rule::Readmit, "primary", "Readmit", "back, and not acknowledging", back_outside(false));
+    case(Rule::SteadyPrimary, "primary", "Members", "back, and may acknowledge: recorded first", back_outside(true));
+    case(Rule::RetireMember, "primary", "Members", "back, retiring and replicating: reinstated first", {
         back().with(|w| w.topology().durability.retiring = vec!["db3".into()])
     });
-    case("P11", "primary", "", "back, retiring, and may acknowledge", {
+    case(Rule::SteadyPrimary, "primary", "", "back, retiring, and may acknowledge", {
         back().with(|w| {
             w.topology().durability.retiring = vec!["db3".into()];
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
             w.agent("db3").source.as_mut().unwrap().sql_running = false;
         })
     });
-    case("P11", "primary", "", "its agent is gone", {
+    case(Rule::SteadyPrimary, "primary", "", "its agent is gone", {
         back().with(|w| {
             w.view.snapshot.agents.remove("db3");
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
             w.topology().durability.sync.retain(|name| name != "db3");
         })
     });
-    case("P11", "primary", "", "another primary has locked it, not we", {
+    case(Rule::SteadyPrimary, "primary", "", "another primary has locked it, not we", {
         back().with(|w| w.topology().durability.evicted = [("db3".into(), one("db2"))].into())
     });
-    case("D11", "primary", "Readmit", "it has left the cluster", {
+    case(Rule::Readmit, "primary", "Readmit", "it has left the cluster", {
         back().with(|w| {
             w.view.snapshot.agents.remove("db3");
             w.topology().members.remove("db3");
             w.topology().durability.forget("db3");
         })
     });
-    case("D11", "primary", "Readmit", "async: commits wait for no replica", {
+    case(Rule::Readmit, "primary", "Readmit", "async: commits wait for no replica", {
         back_outside(true).with(|w| {
             w.topology().durability.mode = DurabilityMode::Async;
             w.view.config.durability = DurabilityMode::Async;
             w.topology().durability.sync.clear();
         })
     });
-    case("P11", "primary", "", "it has failed just now", back().with(|w| failed(w, ms(5_001))));
-    case("D11", "primary", "Members", "unlocked: recorded", {
+    case(Rule::SteadyPrimary, "primary", "", "it has failed just now", back().with(|w| failed(w, ms(5_001))));
+    case(Rule::Readmit, "primary", "Members", "unlocked: recorded", {
         back().with(|w| changed(w, MysqlAction::Readmit { member: "db3".into() }, 300, 200))
     });
-    case("D11", "primary", "Readmit", "another member was unlocked", {
+    case(Rule::Readmit, "primary", "Readmit", "another member was unlocked", {
         back().with(|w| changed(w, MysqlAction::Readmit { member: "db2".into() }, 300, 200))
     });
 }
@@ -290,37 +307,51 @@ fn found_in(epoch: u64, members: &[&str]) -> World {
 }
 
 fn locks_taken_over(case: Add<'_>) {
-    case("D13", "primary", "FindLocked", "a replica is refused: is it locked out here?", refused());
-    case("D13", "primary", "FindLocked", "locked accounts were listed in an earlier term", found_in(6, &["db3"]));
-    case("D13", "primary", "Members", "locked, but not recorded", found(&["db3"]));
-    case("P11", "primary", "", "not locked by an agent: the operator's lock stays", found(&[]));
-    case("P11", "primary", "", "locked, and may acknowledge outside the sync set", {
+    case(Rule::RecoverEvictions, "primary", "FindLocked", "a replica is refused: is it locked out here?", refused());
+    case(
+        Rule::RecoverEvictions,
+        "primary",
+        "FindLocked",
+        "locked accounts were listed in an earlier term",
+        found_in(6, &["db3"]),
+    );
+    case(Rule::RecoverEvictions, "primary", "Members", "locked, but not recorded", found(&["db3"]));
+    case(Rule::SteadyPrimary, "primary", "", "not locked by an agent: the operator's lock stays", found(&[]));
+    case(Rule::SteadyPrimary, "primary", "", "locked, and may acknowledge outside the sync set", {
         found(&["db3"]).with(|w| w.agent("db3").acknowledges = Some(true))
     });
-    case("P11", "primary", "", "another member is locked, and its agent is gone", found(&["db4"]));
-    case("D11", "primary", "Readmit", "recorded: the ordinary way", {
+    case(Rule::SteadyPrimary, "primary", "", "another member is locked, and its agent is gone", found(&["db4"]));
+    case(Rule::Readmit, "primary", "Readmit", "recorded: the ordinary way", {
         found(&["db3"]).with(|w| w.topology().durability.evicted = [("db3".into(), one("db1"))].into())
     });
-    case("D11", "primary", "Readmit", "the same, readmitted before this server was cloned", {
+    case(Rule::Readmit, "primary", "Readmit", "the same, readmitted before this server was cloned", {
         found(&["db3"]).with(|w| {
             w.topology().durability.evicted = [("db3".into(), one("db1"))].into();
             changed(w, MysqlAction::Readmit { member: "db3".into() }, 900, 800);
         })
     });
-    case("P11", "primary", "", "a replica is refused by another server than ours", {
+    case(Rule::SteadyPrimary, "primary", "", "a replica is refused by another server than ours", {
         refused().with(|w| w.agent("db3").source.as_mut().unwrap().address = address("db2"))
     });
 }
 
 fn used_as_recorded(case: Add<'_>) {
     let entry = |w: &mut World, user: &str| drop(w.topology().durability.accounts.insert("db2".into(), one(user)));
-    case("F14", "following", "Acknowledge", "the recorded account is another than the file's: switches off", {
-        replica().with(|w| entry(w, "repl"))
-    });
-    case("F14", "following", "Acknowledge", "the recorded account is another than the channel's: switches off", {
-        replica().with(|w| w.channel().user = "repl".into())
-    });
-    case("F7", "following", "", "no account is recorded: as in earlier versions", {
+    case(
+        Rule::DisableAcks,
+        "following",
+        "Acknowledge",
+        "the recorded account is another than the file's: switches off",
+        { replica().with(|w| entry(w, "repl")) },
+    );
+    case(
+        Rule::DisableAcks,
+        "following",
+        "Acknowledge",
+        "the recorded account is another than the channel's: switches off",
+        { replica().with(|w| w.channel().user = "repl".into()) },
+    );
+    case(Rule::SteadyReplica, "following", "", "no account is recorded: as in earlier versions", {
         replica().with(|w| w.topology().durability.accounts.clear())
     });
     let both = || {
@@ -329,8 +360,8 @@ fn used_as_recorded(case: Add<'_>) {
             w.topology().durability.accounts.get_mut("db2").unwrap().insert("repl".into());
         })
     };
-    case("F7", "following", "Follow", "the file names another account, and both are recorded", both());
-    case("F7", "following", "", "the same, and not readmitted by this server", {
+    case(Rule::SteadyReplica, "following", "Follow", "the file names another account, and both are recorded", both());
+    case(Rule::SteadyReplica, "following", "", "the same, and not readmitted by this server", {
         both().with(|w| {
             w.failed(MysqlKind::Follow, "denied", NOW - ms(60_000), true);
         })
@@ -387,7 +418,7 @@ fn eviction_carries_over_to_the_next_primary() {
         });
         world = world.with(change);
         let decision = world.step();
-        assert_eq!(decision.rule, "R14", "{}", decision.outcome.detail);
+        assert_eq!(decision.rule, Rule::Claim, "{}", decision.outcome.detail);
         next(&decision).0.durability.sync
     };
     let gone = claim(|w| drop((w.view.snapshot.agents.remove("db3"), w.view.snapshot.locks.remove(&2))));

@@ -5,6 +5,7 @@ use std::time::Duration;
 use mysql_ha_agent::model::action::{Action, MysqlAction, MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::records::{DurabilityMode, Lease, Progress, SwitchoverRequest, Topology};
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::server::Heartbeat;
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Moment;
@@ -97,93 +98,183 @@ pub(crate) fn scenarios(case: Add<'_>) {
 }
 
 fn entered_at(case: Add<'_>) {
-    case("S5", "failsafe", "", "no ZooKeeper, a lease long over, an acknowledged heartbeat", outage());
+    case(Rule::AwaitZookeeper, "failsafe", "", "no ZooKeeper, a lease long over, an acknowledged heartbeat", outage());
     // The limit is 4 s minus the drift and the fencing budget.
     let at = |age: u64| outage().with(move |w| beat(w).sent = NOW - ms(age));
-    case("S5", "failsafe", "", "just before the proof ends", at(2919));
-    case("S4", "lease_lost", "Fence", "the proof ends: it counts from the heartbeat's sending", at(2920));
-    case("S4", "lease_lost", "Fence", "no heartbeat", outage().with(|w| w.view.server.heartbeat = None));
-    case("S4", "lease_lost", "Fence", "degraded", outage().with(|w| w.topology().durability.degraded = true));
-    case("S4", "lease_lost", "Fence", "async", outage().with(|w| w.topology().durability.mode = DurabilityMode::Async));
-    case("S4", "lease_lost", "Fence", "empty sync set", outage().with(|w| w.topology().durability.sync.clear()));
-    case("S4", "lease_lost", "Fence", "failover.failsafe: false", outage().with(|w| w.view.config.failsafe = false));
+    case(Rule::AwaitZookeeper, "failsafe", "", "just before the proof ends", at(2919));
     case(
-        "S4",
+        Rule::WritableWithoutLease,
+        "lease_lost",
+        "Fence",
+        "the proof ends: it counts from the heartbeat's sending",
+        at(2920),
+    );
+    case(
+        Rule::WritableWithoutLease,
+        "lease_lost",
+        "Fence",
+        "no heartbeat",
+        outage().with(|w| w.view.server.heartbeat = None),
+    );
+    case(
+        Rule::WritableWithoutLease,
+        "lease_lost",
+        "Fence",
+        "degraded",
+        outage().with(|w| w.topology().durability.degraded = true),
+    );
+    case(
+        Rule::WritableWithoutLease,
+        "lease_lost",
+        "Fence",
+        "async",
+        outage().with(|w| w.topology().durability.mode = DurabilityMode::Async),
+    );
+    case(
+        Rule::WritableWithoutLease,
+        "lease_lost",
+        "Fence",
+        "empty sync set",
+        outage().with(|w| w.topology().durability.sync.clear()),
+    );
+    case(
+        Rule::WritableWithoutLease,
+        "lease_lost",
+        "Fence",
+        "failover.failsafe: false",
+        outage().with(|w| w.view.config.failsafe = false),
+    );
+    case(
+        Rule::WritableWithoutLease,
         "lease_lost",
         "Fence",
         "no acknowledgement within the failsafe window",
         outage().with(|w| w.local_lease().failsafe_window = Duration::ZERO),
     );
     let unproven = outage().with(|w| beat(w).acknowledged_by = None);
-    case("S4", "lease_lost", "Fence", "the heartbeat returned, perhaps unacknowledged", unproven);
+    case(Rule::WritableWithoutLease, "lease_lost", "Fence", "the heartbeat returned, perhaps unacknowledged", unproven);
     let fewer = outage().with(|w| w.topology().durability.sync_replicas = 2);
-    case("S4", "lease_lost", "Fence", "acknowledged by fewer than are recorded", fewer);
-    case("S4", "lease_lost", "Fence", "a heartbeat of an earlier epoch", outage().with(|w| beat(w).epoch = 6));
-    case("S4", "lease_lost", "Fence", "another epoch has begun", outage().with(|w| w.topology().epoch = 8));
+    case(Rule::WritableWithoutLease, "lease_lost", "Fence", "acknowledged by fewer than are recorded", fewer);
+    case(
+        Rule::WritableWithoutLease,
+        "lease_lost",
+        "Fence",
+        "a heartbeat of an earlier epoch",
+        outage().with(|w| beat(w).epoch = 6),
+    );
+    case(
+        Rule::WritableWithoutLease,
+        "lease_lost",
+        "Fence",
+        "another epoch has begun",
+        outage().with(|w| w.topology().epoch = 8),
+    );
     let foreign = outage().with(|w| w.view.snapshot.master = Node::Present(seen(master("db2", 7), 2, T)));
-    case("S4", "lease_lost", "Fence", "another holds master", foreign);
+    case(Rule::WritableWithoutLease, "lease_lost", "Fence", "another holds master", foreign);
     let inherited = outage().with(|w| w.local_lease().inherited = true);
     assert!(!inherited.clone().step().want_opened, "an inherited lease must not let a later claim skip its wait");
-    case("S4", "lease_lost", "Fence", "a restarted agent knows of no proof", inherited);
+    case(Rule::WritableWithoutLease, "lease_lost", "Fence", "a restarted agent knows of no proof", inherited);
     let new_session = back().with(|w| {
         w.topology().epoch = 8;
         w.view.config.managed = false;
         w.view.snapshot.agents.remove("db1");
     });
-    case("S4", "lease_lost", "Fence", "the next epoch, read in a session in which our name is not taken", new_session);
+    case(
+        Rule::WritableWithoutLease,
+        "lease_lost",
+        "Fence",
+        "the next epoch, read in a session in which our name is not taken",
+        new_session,
+    );
     let lost = |w: &mut World| {
         w.view.config.managed = false;
         w.view.lease = None;
         w.view.snapshot.complete = false;
     };
     case(
-        "S4",
+        Rule::WritableWithoutLease,
         "writable_without_lease",
         "Fence",
         "the lease is found lost, and ZooKeeper is lost before anything is read",
         outage().with(|w| drop(w.step())).with(lost),
     );
     case(
-        "S5",
+        Rule::AwaitZookeeper,
         "no_zookeeper",
         "",
         "the same without ever having held one: perhaps a second agent",
         outage().with(lost),
     );
     let read_only = outage().with(|w| w.facts().super_read_only = true);
-    case("S5", "no_zookeeper", "", "read-only, once come, is not undone by a proof", read_only);
+    case(Rule::AwaitZookeeper, "no_zookeeper", "", "read-only, once come, is not undone by a proof", read_only);
 }
 
 fn zookeeper_is_back(case: Add<'_>) {
-    case("P12", "failsafe", "RecreateMaster", "back, without master", back());
+    case(Rule::ResumeAfterFailsafe, "failsafe", "RecreateMaster", "back, without master", back());
     let old = back().with(|w| w.view.snapshot.master = Node::Present(seen(master("db1", 7), 99, T)));
-    case("P12", "failsafe", "RecreateMaster", "back, with the node of our last session", old.clone());
+    case(
+        Rule::ResumeAfterFailsafe,
+        "failsafe",
+        "RecreateMaster",
+        "back, with the node of our last session",
+        old.clone(),
+    );
     let unnamed = back().with(|w| w.topology().primary = None);
-    case("P12", "failsafe", "RecreateMaster", "reconnected, and the others have cleared the primary", unnamed);
+    case(
+        Rule::ResumeAfterFailsafe,
+        "failsafe",
+        "RecreateMaster",
+        "reconnected, and the others have cleared the primary",
+        unnamed,
+    );
     let holds = old.with(|w| {
         w.local_lease().until = NOW + ms(5000);
         first_seen(w, NOW - ms(4000));
     });
-    case("P1", "agent_restarted", "TakeOver", "the session alone was lost: topology stays as it is", holds);
+    case(
+        Rule::ResumeAfterRestart,
+        "agent_restarted",
+        "TakeOver",
+        "the session alone was lost: topology stays as it is",
+        holds,
+    );
     let released = back().with(|w| w.lease().released = true);
-    case("R7", "primary", "Fence", "a released lease is not reclaimed", released.with(|w| w.topology().primary = None));
+    case(
+        Rule::StopIoThread,
+        "primary",
+        "Fence",
+        "a released lease is not reclaimed",
+        released.with(|w| w.topology().primary = None),
+    );
     // The session survived, so `master` still exists. Nothing is published until the lease is renewed.
     let resumed = outage().with(|w| {
         w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 1 };
         w.view.snapshot.complete = true;
         w.agent("db3").healthy = false;
     });
-    case("P11", "primary", "", "its session is alive: a failing member is not recorded yet", resumed.clone());
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "its session is alive: a failing member is not recorded yet",
+        resumed.clone(),
+    );
     let renewed = resumed.with(|w| {
         w.step();
         w.local_lease().until = NOW + ms(9000);
     });
-    case("P11", "primary", "Incident Members", "renewed: the outage is written down", renewed);
+    case(Rule::SteadyPrimary, "primary", "Incident Members", "renewed: the outage is written down", renewed);
     let offline = with_failsafe(primary()).with(|w| {
         w.facts().super_read_only = true;
         w.facts().offline_mode = true;
     });
-    case("P6", "opening", "Open", "fenced over the network and back in time: not attributed to an operator", offline);
+    case(
+        Rule::PrimaryReadOnly,
+        "opening",
+        "Open",
+        "fenced over the network and back in time: not attributed to an operator",
+        offline,
+    );
 }
 
 fn the_others(case: Add<'_>) {
@@ -198,29 +289,59 @@ fn the_others(case: Add<'_>) {
         })
     };
     let wrote = Some(NOW - ms(800));
-    case("R1", "settling", "", "ZooKeeper is back: 1 s + 2 × 1.2 s for the primary", back_since(3300, None));
-    case("R2", "agent_lost", "Members", "and no more", back_since(3400, None));
-    case("R1", "settling", "", "the primary keeps sending: it gets the full lease TTL", back_since(9900, wrote));
-    case("R2", "agent_lost", "Members", "and no more than the lease TTL", back_since(10_000, wrote));
+    case(
+        Rule::AwaitRenewal,
+        "settling",
+        "",
+        "ZooKeeper is back: 1 s + 2 × 1.2 s for the primary",
+        back_since(3300, None),
+    );
+    case(Rule::ClearPrimary, "agent_lost", "Members", "and no more", back_since(3400, None));
+    case(
+        Rule::AwaitRenewal,
+        "settling",
+        "",
+        "the primary keeps sending: it gets the full lease TTL",
+        back_since(9900, wrote),
+    );
+    case(Rule::ClearPrimary, "agent_lost", "Members", "and no more than the lease TTL", back_since(10_000, wrote));
 
-    case("R15", "agent_lost", "FenceRemote", "the old primary is fenced before the IO thread stops", cut_off());
+    case(
+        Rule::FenceBeforeVoting,
+        "agent_lost",
+        "FenceRemote",
+        "the old primary is fenced before the IO thread stops",
+        cut_off(),
+    );
     let asked = || {
         cut_off().with(|w| {
             w.step();
             w.now = NOW + ms(50);
         })
     };
-    case("R7", "racing", "StopIo", "the old primary could not be fenced", {
+    case(Rule::StopIoThread, "racing", "StopIo", "the old primary could not be fenced", {
         asked().with(|w| no_answer(w, MysqlKind::FenceRemote, NOW + ms(40)))
     });
-    case("R15", "agent_lost", "FenceRemote", "no answer yet", asked());
-    case("R7", "racing", "StopIo", "none at all", asked().with(|w| w.now = NOW + ms(900)));
+    case(Rule::FenceBeforeVoting, "agent_lost", "FenceRemote", "no answer yet", asked());
+    case(Rule::StopIoThread, "racing", "StopIo", "none at all", asked().with(|w| w.now = NOW + ms(900)));
     let plain = cut_off().with(|w| w.lease().proof_ms = 0);
-    case("R7", "racing", "StopIo", "without a failsafe it has fenced itself by then", plain);
+    case(Rule::StopIoThread, "racing", "StopIo", "without a failsafe it has fenced itself by then", plain);
 
-    case("F7", "following", "", "unrenewed, not for long enough", unrenewed(ms(5699)));
-    case("F10", "following", "Reach", "lease TTL minus the failsafe window and one check", unrenewed(ms(5700)));
-    case("F7", "following", "", "the same without a failsafe", unrenewed(ms(5700)).with(|w| w.lease().proof_ms = 0));
+    case(Rule::SteadyReplica, "following", "", "unrenewed, not for long enough", unrenewed(ms(5699)));
+    case(
+        Rule::ProbePrimary,
+        "following",
+        "Reach",
+        "lease TTL minus the failsafe window and one check",
+        unrenewed(ms(5700)),
+    );
+    case(
+        Rule::SteadyReplica,
+        "following",
+        "",
+        "the same without a failsafe",
+        unrenewed(ms(5700)).with(|w| w.lease().proof_ms = 0),
+    );
     // `growth` is the time since the last transaction arrived.
     let after_check = |growth: u64, silent: bool| {
         unrenewed(ms(6000)).with(move |w| {
@@ -233,22 +354,34 @@ fn the_others(case: Add<'_>) {
             }
         })
     };
-    case("F10", "frozen_early", "StopIo", "its server does not answer", after_check(1000, true));
-    case("F10", "following", "", "a lost packet is no silence while something comes", after_check(999, true));
-    case("F7", "following", "", "the primary's server answers: the IO thread keeps running", after_check(5000, false));
+    case(Rule::ProbePrimary, "frozen_early", "StopIo", "its server does not answer", after_check(1000, true));
+    case(
+        Rule::ProbePrimary,
+        "following",
+        "",
+        "a lost packet is no silence while something comes",
+        after_check(999, true),
+    );
+    case(
+        Rule::SteadyReplica,
+        "following",
+        "",
+        "the primary's server answers: the IO thread keeps running",
+        after_check(5000, false),
+    );
     let again = after_check(5000, false).with(|w| w.now = NOW + ms(1000));
-    case("F10", "following", "Reach", "and is checked again", again);
+    case(Rule::ProbePrimary, "following", "Reach", "and is checked again", again);
     let frozen = after_check(1000, true).with(|w| {
         w.step();
         w.channel().io = IoThread::No;
     });
-    case("F10", "frozen_early", "", "the IO thread stays stopped", frozen.clone());
+    case(Rule::ProbePrimary, "frozen_early", "", "the IO thread stays stopped", frozen.clone());
     let renewed = frozen.clone().with(|w| {
         if let Node::Present(lease) = &mut w.view.snapshot.lease {
             (lease.version, lease.first_seen) = (VERSION + 1, w.now);
         }
     });
-    case("F5", "repointing", "Follow", "the lease is renewed after all: replication resumes", renewed);
+    case(Rule::ChangeSource, "repointing", "Follow", "the lease is renewed after all: replication resumes", renewed);
     let seen_later = |sent: u64| {
         frozen.clone().with(move |w| {
             if let Node::Present(lease) = &mut w.view.snapshot.lease {
@@ -256,14 +389,32 @@ fn the_others(case: Add<'_>) {
             }
         })
     };
-    case("F10", "frozen_early", "", "a renewal of before, seen after a break, changes nothing", seen_later(5700));
-    case("F5", "repointing", "Follow", "one that is younger does", seen_later(5699));
+    case(
+        Rule::ProbePrimary,
+        "frozen_early",
+        "",
+        "a renewal of before, seen after a break, changes nothing",
+        seen_later(5700),
+    );
+    case(Rule::ChangeSource, "repointing", "Follow", "one that is younger does", seen_later(5699));
     let blind = |w: &mut World| {
         w.view.snapshot.session = Session::Lost { since: w.now };
         w.view.snapshot.complete = false;
     };
-    case("F11", "following", "Reach", "the same as it loses ZooKeeper too", unrenewed(ms(5700)).with(blind));
-    case("F11", "following", "Reach", "one failed check is not enough", after_check(5000, true).with(blind));
+    case(
+        Rule::ProbePrimaryWithoutSession,
+        "following",
+        "Reach",
+        "the same as it loses ZooKeeper too",
+        unrenewed(ms(5700)).with(blind),
+    );
+    case(
+        Rule::ProbePrimaryWithoutSession,
+        "following",
+        "Reach",
+        "one failed check is not enough",
+        after_check(5000, true).with(blind),
+    );
     let twice = |growth: u64| {
         after_check(growth - 400, true).with(blind).with(move |w| {
             w.step();
@@ -271,15 +422,21 @@ fn the_others(case: Add<'_>) {
             no_answer(w, MysqlKind::Reach, w.now);
         })
     };
-    case("F11", "following", "", "two, while something came lately", twice(1999));
-    case("F11", "frozen_early", "StopIo", "two, and nothing for two heartbeats", twice(2000));
+    case(Rule::ProbePrimaryWithoutSession, "following", "", "two, while something came lately", twice(1999));
+    case(
+        Rule::ProbePrimaryWithoutSession,
+        "frozen_early",
+        "StopIo",
+        "two, and nothing for two heartbeats",
+        twice(2000),
+    );
     // Reconnected. The last renewal predates the disconnect.
     let broken_off = |w: &mut World| {
         if let Session::Connected { since, .. } = &mut w.view.snapshot.session {
             *since = NOW;
         }
     };
-    case("F10", "following", "Reach", "after a gap, one check is not enough", {
+    case(Rule::ProbePrimary, "following", "Reach", "after a gap, one check is not enough", {
         after_check(5000, true).with(broken_off)
     });
     let checked_twice = after_check(5000, true).with(broken_off).with(|w| {
@@ -287,35 +444,59 @@ fn the_others(case: Add<'_>) {
         w.now = NOW + ms(900);
         no_answer(w, MysqlKind::Reach, w.now);
     });
-    case("F10", "frozen_early", "StopIo", "two are", checked_twice);
+    case(Rule::ProbePrimary, "frozen_early", "StopIo", "two are", checked_twice);
     let stopped = twice(2000).with(|w| {
         w.step();
         w.channel().io = IoThread::No;
     });
-    case("F11", "frozen_early", "", "the IO thread stays stopped", stopped.clone());
+    case(Rule::ProbePrimaryWithoutSession, "frozen_early", "", "the IO thread stays stopped", stopped.clone());
     let over = |w: &mut World| {
         w.now = NOW + ms(4000);
         w.view.server.actions = Default::default();
     };
-    case("F11", "frozen_early", "Reach", "and keeps checking after the lease expires", stopped.clone().with(over));
+    case(
+        Rule::ProbePrimaryWithoutSession,
+        "frozen_early",
+        "Reach",
+        "and keeps checking after the lease expires",
+        stopped.clone().with(over),
+    );
     let back = stopped.with(over).with(|w| {
         w.step();
         w.now = w.now + ms(100);
         w.succeeded(MysqlKind::Reach, w.now);
     });
-    case("F11", "following", "Follow", "the primary answers again: replicates, with or without ZooKeeper", back);
-    case("F11", "frozen_early", "", "stopped during a session: waits for a new session", frozen.clone().with(blind));
-    case("S5", "no_zookeeper", "", "it does not begin then", unrenewed(ms(10_000)).with(blind));
-    case("S5", "no_zookeeper", "", "nor before it is old", unrenewed(ms(5699)).with(blind));
+    case(
+        Rule::ProbePrimaryWithoutSession,
+        "following",
+        "Follow",
+        "the primary answers again: replicates, with or without ZooKeeper",
+        back,
+    );
+    case(
+        Rule::ProbePrimaryWithoutSession,
+        "frozen_early",
+        "",
+        "stopped during a session: waits for a new session",
+        frozen.clone().with(blind),
+    );
+    case(Rule::AwaitZookeeper, "no_zookeeper", "", "it does not begin then", unrenewed(ms(10_000)).with(blind));
+    case(Rule::AwaitZookeeper, "no_zookeeper", "", "nor before it is old", unrenewed(ms(5699)).with(blind));
     let not_yet = |w: &mut World| w.view.config.instance = "another".into();
-    case("S5", "no_zookeeper", "", "nor before its name is taken", unrenewed(ms(6000)).with(blind).with(not_yet));
+    case(
+        Rule::AwaitZookeeper,
+        "no_zookeeper",
+        "",
+        "nor before its name is taken",
+        unrenewed(ms(6000)).with(blind).with(not_yet),
+    );
     let cooling = unrenewed(ms(6000)).with(|w| {
         w.restart_with(|files| {
             let opened = files.opened_epoch.as_mut().unwrap();
             (opened.failover, opened.at) = (true, NOW);
         });
     });
-    case("F7", "following", "", "no IO thread stops before a candidate may lead", cooling);
+    case(Rule::SteadyReplica, "following", "", "no IO thread stops before a candidate may lead", cooling);
 
     // The old lease has expired, but the failsafe window has not.
     let waiting = promoted_after(|w| {
@@ -324,7 +505,7 @@ fn the_others(case: Add<'_>) {
         (w.vote(1).frozen_ms, w.vote(2).frozen_ms) = (1000, 1000);
     });
     case(
-        "P4",
+        Rule::AwaitOldLease,
         "waiting_old_lease",
         "FenceRemote",
         "waits for the failsafe window, and requests the proof that ends the wait",
@@ -332,16 +513,16 @@ fn the_others(case: Add<'_>) {
     );
     let proven =
         |begun| waiting.clone().with(move |w| w.view.server.actions.fenced_remote = Some((uuid("db3"), begun)));
-    case("P7", "opening", "", "proven read-only, begun after its lease was over", proven(NOW));
+    case(Rule::EnableWrites, "opening", "", "proven read-only, begun after its lease was over", proven(NOW));
     case(
-        "P4",
+        Rule::AwaitOldLease,
         "waiting_old_lease",
         "FenceRemote",
         "started earlier: writes may have been enabled again",
         proven(NOW - ms(2)),
     );
     let foreign = waiting.clone().with(|w| w.view.server.actions.fenced_remote = Some((uuid("db2"), NOW)));
-    case("P4", "waiting_old_lease", "FenceRemote", "another server than the last writer's", foreign);
+    case(Rule::AwaitOldLease, "waiting_old_lease", "FenceRemote", "another server than the last writer's", foreign);
 }
 
 fn lease_of(ops: &[Op]) -> &Lease {
@@ -532,16 +713,16 @@ fn probing_the_primary_is_reported_only_when_its_renewal_is_overdue() {
     let mut reported = mysql_ha_agent::core::decision::Reported::default();
     // A renewal is overdue after renew_interval + op_timeout = 2.2 s.
     for (age, rule, is_reported) in [
-        (0, "F7", true),
-        (700, "F10", false),
-        (0, "F7", false),
-        (2200, "F10", false),
-        (2201, "F10", true),
-        (0, "F7", true),
+        (0, Rule::SteadyReplica, true),
+        (700, Rule::ProbePrimary, false),
+        (0, Rule::SteadyReplica, false),
+        (2200, Rule::ProbePrimary, false),
+        (2201, Rule::ProbePrimary, true),
+        (0, Rule::SteadyReplica, true),
     ] {
         let decision = at_age(age).step();
         assert_eq!((decision.rule, reported.update(&decision)), (rule, is_reported), "{age} ms");
-        assert_eq!(names(&decision) == ["Reach"], rule == "F10", "{decision:?}");
+        assert_eq!(names(&decision) == ["Reach"], rule == Rule::ProbePrimary, "{decision:?}");
         assert_eq!(decision.outcome.detail.contains("lease"), age > 2200, "{decision:?}");
     }
 }

@@ -7,6 +7,7 @@ use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, MemberState, Progress, SwitchoverRequest};
 use mysql_ha_agent::model::results::Enabling;
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::server::{Health, Process};
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::unit::{Termination, Terminator};
@@ -42,23 +43,35 @@ pub(crate) fn scenarios(case: Add<'_>) {
 
 /// Votes and handovers must include the commits that finished during the fence.
 fn readings(case: Add<'_>) {
-    case("R7", "racing", "StopIo", "read before the fence returned: the vote would lack its last commits", {
-        voter_of_before_the_fence().with(|w| {
-            w.step();
-            w.now = NOW + MOMENT;
-            w.view.server.fence_returned(Reason::LeaseLost, w.now);
-        })
-    });
-    case("R8", "racing", "Vote", "the same, read again", voter_of_before_the_fence());
+    case(
+        Rule::StopIoThread,
+        "racing",
+        "StopIo",
+        "read before the fence returned: the vote would lack its last commits",
+        {
+            voter_of_before_the_fence().with(|w| {
+                w.step();
+                w.now = NOW + MOMENT;
+                w.view.server.fence_returned(Reason::LeaseLost, w.now);
+            })
+        },
+    );
+    case(Rule::Vote, "racing", "Vote", "the same, read again", voter_of_before_the_fence());
     let closed = |fenced_at| {
         disabling_writes().with(|w| {
             w.facts().super_read_only = true;
             w.view.server.fence_returned(Reason::Switchover, fenced_at);
         })
     };
-    case("W2", "switchover", "Close", "read-only by a fence, the final set read before", closed(NOW + MOMENT));
-    case("W3", "switchover", "Release", "the same, read since", closed(NOW));
-    case("P3", "mysql_silent", "Release", "silent and fenced, not read since", {
+    case(
+        Rule::DisableWrites,
+        "switchover",
+        "Close",
+        "read-only by a fence, the final set read before",
+        closed(NOW + MOMENT),
+    );
+    case(Rule::HandOver, "switchover", "Release", "the same, read since", closed(NOW));
+    case(Rule::PrimaryUnresponsive, "mysql_silent", "Release", "silent and fenced, not read since", {
         primary().with(|w| {
             w.view.server.health = Health::Failed { since: NOW - Duration::from_secs(1), why: "no answer".into() };
             read_at(w, Duration::from_secs(5));
@@ -66,38 +79,56 @@ fn readings(case: Add<'_>) {
             w.view.server.fence_returned(Reason::MysqlSilent, NOW);
         })
     });
-    case("P3", "mysql_silent", "Fence", "silent, and the guard has begun to fence it: that proves nothing", {
-        primary().with(|w| {
-            w.view.server.health = Health::Failed { since: NOW - Duration::from_secs(1), why: "no answer".into() };
-            w.facts().super_read_only = true;
-            w.view.server.fence.begin(None, w.now);
-        })
-    });
+    case(
+        Rule::PrimaryUnresponsive,
+        "mysql_silent",
+        "Fence",
+        "silent, and the guard has begun to fence it: that proves nothing",
+        {
+            primary().with(|w| {
+                w.view.server.health = Health::Failed { since: NOW - Duration::from_secs(1), why: "no answer".into() };
+                w.facts().super_read_only = true;
+                w.view.server.fence.begin(None, w.now);
+            })
+        },
+    );
 }
 
 /// A primary with a valid lease undoes leftover fences, but respects an operator's read-only setting.
 fn not_manually(case: Add<'_>) {
-    case("P6", "opening", "Open", "a fence that was not needed any more has left it offline", {
+    case(Rule::PrimaryReadOnly, "opening", "Open", "a fence that was not needed any more has left it offline", {
         primary().with(|w| w.facts().offline_mode = true)
     });
-    case("P6", "opening", "Open", "a fence over the network, sent late by a host that thawed", {
+    case(Rule::PrimaryReadOnly, "opening", "Open", "a fence over the network, sent late by a host that thawed", {
         primary().with(|w| {
             w.facts().offline_mode = true;
             w.facts().super_read_only = true;
         })
     });
-    case("P6", "opening", "Open", "a fence of ours has begun: its first rungs are not an operator's", {
-        primary().with(|w| {
-            w.facts().super_read_only = true;
-            w.view.server.fence.begin(None, w.now);
-        })
-    });
-    case("P6", "opening", "Open", "read-only for a switchover whose agent died while the statement waited", {
-        primary().with(|w| {
-            led_away(w);
-            w.facts().super_read_only = true;
-        })
-    });
+    case(
+        Rule::PrimaryReadOnly,
+        "opening",
+        "Open",
+        "a fence of ours has begun: its first rungs are not an operator's",
+        {
+            primary().with(|w| {
+                w.facts().super_read_only = true;
+                w.view.server.fence.begin(None, w.now);
+            })
+        },
+    );
+    case(
+        Rule::PrimaryReadOnly,
+        "opening",
+        "Open",
+        "read-only for a switchover whose agent died while the statement waited",
+        {
+            primary().with(|w| {
+                led_away(w);
+                w.facts().super_read_only = true;
+            })
+        },
+    );
     let opened = |ago: u64| {
         primary().with(|w| {
             w.facts().super_read_only = true;
@@ -105,14 +136,14 @@ fn not_manually(case: Add<'_>) {
         })
     };
     case(
-        "P6",
+        Rule::PrimaryReadOnly,
         "opening",
         "Open",
         "a fence over the network, broken off after read-only, met an agent that was back",
         opened(1),
     );
     case(
-        "P6",
+        Rule::PrimaryReadOnly,
         "read_only_by_hand",
         "Members",
         "read-only long after writes were enabled: attributed to an operator",
@@ -123,7 +154,7 @@ fn not_manually(case: Add<'_>) {
         w.view.server.health = Health::Failed { since: NOW - Duration::from_secs(1), why: "no answer".into() };
     };
     case(
-        "P3",
+        Rule::PrimaryUnresponsive,
         "mysql_silent",
         "",
         "unresponsive while degraded: no failover is possible, so no kill",
@@ -133,9 +164,13 @@ fn not_manually(case: Add<'_>) {
 
 /// Transitional states: a vote that waits for a running action, a refused login after a restart, and a new epoch.
 fn not_settled(case: Add<'_>) {
-    case("R7", "racing", "StopIo", "an action that is to acknowledge is under way: it starts the IO thread last", {
-        vacant().with(|w| w.view.server.actions.enabling = Enabling::UnderWay)
-    });
+    case(
+        Rule::StopIoThread,
+        "racing",
+        "StopIo",
+        "an action that is to acknowledge is under way: it starts the IO thread last",
+        { vacant().with(|w| w.view.server.actions.enabling = Enabling::UnderWay) },
+    );
     let refused = || {
         primary().with(|w| {
             w.view.server.facts = None;
@@ -143,18 +178,28 @@ fn not_settled(case: Add<'_>) {
             w.view.server.health = Health::Unreachable { why: "access denied".into() };
         })
     };
-    case("P1", "agent_restarted", "TakeOver", "the password in its file is wrong: no reason for a change of roles", {
-        refused().with(|w| w.view.snapshot.master = Node::Present(seen(master("db1", 7), 99, T)))
-    });
-    case("P11", "unhealthy", "", "the same, with the lease taken over", refused());
+    case(
+        Rule::ResumeAfterRestart,
+        "agent_restarted",
+        "TakeOver",
+        "the password in its file is wrong: no reason for a change of roles",
+        { refused().with(|w| w.view.snapshot.master = Node::Present(seen(master("db1", 7), 99, T))) },
+    );
+    case(Rule::SteadyPrimary, "unhealthy", "", "the same, with the lease taken over", refused());
     let begun = |owner: &str| {
         primary().with(|w| {
             w.topology().epoch = 8;
             w.view.snapshot.master = Node::Present(seen(master(owner, 8), if owner == "db1" { 1 } else { 2 }, T));
         })
     };
-    case("S4", "adopted", "", "has begun the epoch itself; ZooKeeper's answer is on its way", begun("db1"));
-    case("S4", "lease_lost", "Fence", "another has begun it", begun("db2"));
+    case(
+        Rule::WritableWithoutLease,
+        "adopted",
+        "",
+        "has begun the epoch itself; ZooKeeper's answer is on its way",
+        begun("db1"),
+    );
+    case(Rule::WritableWithoutLease, "lease_lost", "Fence", "another has begun it", begun("db2"));
 }
 
 /// The previous agent died while fencing. Blocked commits may keep `super_read_only` waiting forever.
@@ -167,16 +212,16 @@ fn back_as_a_replica(case: Add<'_>) {
         })
     };
     case(
-        "F5",
+        Rule::ChangeSource,
         "repointing",
         "Fence",
         "another is primary, and no fence of ours is known to have returned",
         was_writable(),
     );
-    case("F5", "repointing", "Follow", "the same, fenced", {
+    case(Rule::ChangeSource, "repointing", "Follow", "the same, fenced", {
         was_writable().with(|w| w.restore_fence(Reason::LeaseLost))
     });
-    case("F5", "repointing", "Follow", "the same, mysqld was restarted", {
+    case(Rule::ChangeSource, "repointing", "Follow", "the same, mysqld was restarted", {
         was_writable().with(|w| w.facts().incarnation = "db2/2".into())
     });
 }
@@ -188,13 +233,13 @@ fn left_over(case: Add<'_>) {
         w.topology().reason = Reason::ReadOnlyByHand;
         w.topology().members.get_mut("db1").unwrap().state = MemberState::Read;
     };
-    case("P6", "opening", "Open", "a switchover is requested, but the server has been fenced", {
+    case(Rule::PrimaryReadOnly, "opening", "Open", "a switchover is requested, but the server has been fenced", {
         switching().with(manual).with(|w| {
             w.facts().super_read_only = true;
             w.restore_fence(Reason::LeaseLost);
         })
     });
-    case("W1", "switchover_refused", "Progress", "named again long after it was asked for", {
+    case(Rule::ValidateSwitchover, "switchover_refused", "Progress", "named again long after it was asked for", {
         asked().with(|w| {
             let age = Duration::from_millis(request(Progress::Requested).timeout_ms);
             w.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, age));
@@ -212,30 +257,30 @@ fn too_far_behind(case: Add<'_>) {
             w.facts().heartbeat_age = Some(Duration::from_secs(600));
         })
     };
-    case("R13", "fetching", "Fetch", "async, behind, and another candidate has more", {
+    case(Rule::Fetch, "fetching", "Fetch", "async, behind, and another candidate has more", {
         behind(vacant().lock(1, "db2", 9).lock(2, "db3", 11).only_candidate())
     });
-    case("R12", "catching_up", "WaitApplied", "async, behind by unapplied transactions", {
+    case(Rule::ApplyRelayLog, "catching_up", "WaitApplied", "async, behind by unapplied transactions", {
         behind(voted()).with(|w| w.facts().executed = gtids(7))
     });
-    case("R10", "too_far_behind", "", "async, behind, and no other server has more", behind(voted()));
+    case(Rule::AwaitQuorum, "too_far_behind", "", "async, behind, and no other server has more", behind(voted()));
     case(
-        "R14",
+        Rule::Claim,
         "mysql_down",
         "Claim",
         "async, has all that was published: its heartbeat is old by the clocks alone",
         behind(voted()).with(|w| w.lease().watermark = gtids(9)),
     );
-    case("R10", "too_far_behind", "", "async, behind, and the lease node was deleted", {
+    case(Rule::AwaitQuorum, "too_far_behind", "", "async, behind, and the lease node was deleted", {
         behind(voted()).with(|w| w.view.snapshot.lease = Node::Absent)
     });
-    case("R14", "mysql_down", "Claim", "async, behind, and the last writer has voted: nothing is missing", {
+    case(Rule::Claim, "mysql_down", "Claim", "async, behind, and the last writer has voted: nothing is missing", {
         behind(vacant().lock(1, "db2", 9).lock(2, "db1", 9).lock(3, "db3", 9))
     });
 }
 
-/// Asserts that rule `row` matches, and returns whether it releases the lease.
-fn releases(world: &World, rule: &str) -> bool {
+/// Asserts that `rule` matches, and returns whether it releases the lease.
+fn releases(world: &World, rule: Rule) -> bool {
     let decision = world.clone().step();
     assert_eq!(decision.rule, rule);
     write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, ..)))
@@ -250,9 +295,9 @@ fn killed_server_releases_its_role_before_it_exits() {
         w.view.server.termination = Some(Termination { terminator: Terminator::Fence, incarnation: "db1/1".into() });
         w.view.server.fence_returned(Reason::MysqlSilent, NOW);
     });
-    assert!(releases(&killed, "P3"));
+    assert!(releases(&killed, Rule::PrimaryUnresponsive));
     killed.facts().persisted_read_only = false;
-    assert!(!releases(&killed, "P3"), "the server would be writable after its next start");
+    assert!(!releases(&killed, Rule::PrimaryUnresponsive), "the server would be writable after its next start");
 }
 
 /// An in-flight statement may enable writes after the fence, so the others must wait for the lease to expire.
@@ -260,12 +305,12 @@ fn killed_server_releases_its_role_before_it_exits() {
 #[test]
 fn lease_is_not_released_while_writes_are_being_enabled() {
     type Change = fn(&mut World);
-    let causes: [(&str, Change); 3] = [
-        ("O3", |w| w.view.server.manually_fenced = true),
-        ("P3", |w| {
+    let causes: [(Rule, Change); 3] = [
+        (Rule::PrimaryManuallyFenced, |w| w.view.server.manually_fenced = true),
+        (Rule::PrimaryUnresponsive, |w| {
             w.view.server.health = Health::Failed { since: NOW - Duration::from_secs(1), why: "no answer".into() };
         }),
-        ("P6", |w| {
+        (Rule::PrimaryReadOnly, |w| {
             w.topology().primary = None;
             w.topology().reason = Reason::ReadOnlyByHand;
             let another = SwitchoverRequest { after_loss: true, ..request(Progress::Requested) };
@@ -277,11 +322,11 @@ fn lease_is_not_released_while_writes_are_being_enabled() {
             w.facts().super_read_only = true;
             w.restore_fence(Reason::Fenced);
         });
-        assert!(releases(&world, rule), "{rule}");
+        assert!(releases(&world, rule), "{rule:?}");
         let open = MysqlAction::Open { not_after: NOW + Duration::from_secs(8), acknowledgements: 1 };
         let running = world.start(open, NOW);
-        assert!(!releases(&world, rule), "{rule}: the pending action may still enable writes");
+        assert!(!releases(&world, rule), "{rule:?}: the pending action may still enable writes");
         world.succeed(running, NOW);
-        assert!(releases(&world, rule), "{rule}: the action has finished and the server is read-only");
+        assert!(releases(&world, rule), "{rule:?}: the action has finished and the server is read-only");
     }
 }

@@ -8,6 +8,7 @@ use mysql_ha_agent::core::readiness::forecast;
 use mysql_ha_agent::model::action::{Op, Record};
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::records::{DurabilityMode, IneligibleKind, Rehearsal, Rehearsals, Topology};
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::snapshot::Node;
 use support::world::{T, World, gtids, names, primary, replica, uuid, voted, write};
 
@@ -48,7 +49,7 @@ fn a_reset_primary_keeps_its_role_and_forgets_the_old_watermark() {
     assert_eq!(decision.watermark_limit, None, "the replicas may still be needed until the write succeeds");
     *world.topology() = next;
     let decision = world.step();
-    assert_ne!(decision.rule, "H2");
+    assert_ne!(decision.rule, Rule::Detach);
     assert_eq!(decision.watermark_limit, Some(gtids(1)));
 }
 
@@ -70,9 +71,9 @@ fn a_primary_that_may_not_degrade_detaches_itself_unless_it_has_committed() {
 #[test]
 fn a_reset_is_noticed_after_an_agent_restart() {
     let mut world = primary().with(|w| w.lease().watermark = gtids(9)).with(|w| w.facts().executed = gtids(1));
-    assert_ne!(world.step().rule, "H2", "the first reading may be older than the lease");
+    assert_ne!(world.step().rule, Rule::Detach, "the first reading may be older than the lease");
     read(&mut world, 2);
-    assert_eq!(world.step().rule, "H2");
+    assert_eq!(world.step().rule, Rule::Detach);
 }
 
 #[test]
@@ -80,14 +81,14 @@ fn overlapping_readings_and_restarts_are_no_reset() {
     let mut world = replica();
     world.step();
     world.facts().executed = gtids(8);
-    assert_ne!(world.step().rule, "H2");
+    assert_ne!(world.step().rule, Rule::Detach);
     world.facts().incarnation = "another".into();
     read(&mut world, 5);
-    assert_ne!(world.step().rule, "H2");
+    assert_ne!(world.step().rule, Rule::Detach);
     // The process is unknown.
     world.facts().uptime = Some(Duration::ZERO);
     read(&mut world, 1);
-    assert_ne!(world.step().rule, "H2");
+    assert_ne!(world.step().rule, Rule::Detach);
 }
 
 /// Returns whether a replica detaches itself after these readings of its retrieved and executed sets.
@@ -97,7 +98,7 @@ fn detaches(readings: &[(GtidSet, u64)]) -> bool {
     readings.iter().any(|(retrieved, executed)| {
         world.channel().retrieved = retrieved.clone();
         read(&mut world, *executed);
-        world.step().rule == "H2"
+        world.step().rule == Rule::Detach
     })
 }
 
@@ -127,7 +128,7 @@ fn a_detached_server_does_not_vote_even_as_the_last_writer() {
     for last_writer in ["db1", "db2"] {
         let mut world = voted().with(|w| detach(w, "db2"));
         (world.topology().last_writer, world.lease().name) = (Some(last_writer.into()), last_writer.into());
-        assert_eq!(world.step().rule, "R6");
+        assert_eq!(world.step().rule, Rule::Abstain);
     }
 }
 
@@ -136,8 +137,8 @@ fn a_replica_with_a_gap_does_not_vote() {
     let with_gap = |w: &mut World| {
         (w.facts().executed, w.lease().watermark) = (gtids(7).subtract(&gtids(5)).union(&gtids(4)), gtids(9));
     };
-    assert_eq!(voted().with(with_gap).step().rule, "R6");
-    assert_ne!(voted().with(with_gap).with(|w| w.facts().commits_in_order = false).step().rule, "R6");
+    assert_eq!(voted().with(with_gap).step().rule, Rule::Abstain);
+    assert_ne!(voted().with(with_gap).with(|w| w.facts().commits_in_order = false).step().rule, Rule::Abstain);
 }
 
 fn rehearse(world: &mut World, replica: &str, source: &str, result: Option<Rehearsal>) {

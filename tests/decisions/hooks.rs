@@ -8,6 +8,7 @@ use mysql_ha_agent::core::hooks::pre_promote::HOOK_RETRY_INTERVAL;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{MemberState, PrePromoteRecord, Progress};
 use mysql_ha_agent::model::results::{Answer, HookRun};
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::server::Process;
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Moment;
@@ -41,37 +42,37 @@ fn target_reports(operation: &str, refused: Option<&str>) -> impl FnOnce(&mut Wo
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
-    case("R17", "racing", "RunHook", "leads with everything: asks its hook", voted().with(with_hook));
-    case("R17", "racing", "", "the hook has not answered", voted().with(hook_ran("epoch 8", None)));
-    case("R14", "mysql_down", "Claim", "the hook agrees", voted().with(hook_ran("epoch 8", Some(Ok(())))));
+    case(Rule::AwaitHook, "racing", "RunHook", "leads with everything: asks its hook", voted().with(with_hook));
+    case(Rule::AwaitHook, "racing", "", "the hook has not answered", voted().with(hook_ran("epoch 8", None)));
+    case(Rule::Claim, "mysql_down", "Claim", "the hook agrees", voted().with(hook_ran("epoch 8", Some(Ok(())))));
     case(
-        "R17",
+        Rule::AwaitHook,
         "racing",
         "RunHook",
         "the hook approved another epoch",
         voted().with(hook_ran("epoch 7", Some(Ok(())))),
     );
     case(
-        "R17",
+        Rule::AwaitHook,
         "hook_failed",
         "Withdraw",
         "the hook refuses: another goes on",
         voted().with(hook_ran("epoch 8", veto())),
     );
-    case("R17", "hook_failed", "", "the hook refuses, and no other candidate may lead", {
+    case(Rule::AwaitHook, "hook_failed", "", "the hook refuses, and no other candidate may lead", {
         voted().with(hook_ran("epoch 8", veto())).with(|w| w.vote(2).priority = 0)
     });
-    case("R12", "catching_up", "WaitApplied RunHook", "the hook runs while the relay log is applied", {
+    case(Rule::ApplyRelayLog, "catching_up", "WaitApplied RunHook", "the hook runs while the relay log is applied", {
         voted().with(with_hook).with(|w| w.facts().executed = support::world::gtids(5))
     });
-    case("R14", "mysql_down", "Claim", "the last writer reclaims its role: no hook runs", {
+    case(Rule::Claim, "mysql_down", "Claim", "the last writer reclaims its role: no hook runs", {
         voted().with(with_hook).with(|w| {
             w.topology().last_writer = Some("db2".into());
             w.lease().name = "db2".into();
         })
     });
     case(
-        "F7",
+        Rule::SteadyReplica,
         "following",
         "FlushBinaryLog RunHook",
         "a switchover to this server: the hook runs while the primary is writable",
@@ -81,23 +82,37 @@ pub(crate) fn scenarios(case: Add<'_>) {
             })
         },
     );
-    case("W1", "switchover", "", "the target's hook has not answered", asked().with(target_reports("", None)));
-    case("W1", "switchover_refused", "Progress", "the target's hook refuses: nothing was touched", {
-        asked().with(target_reports("op", Some("exit status: 1")))
-    });
+    case(
+        Rule::ValidateSwitchover,
+        "switchover",
+        "",
+        "the target's hook has not answered",
+        asked().with(target_reports("", None)),
+    );
+    case(
+        Rule::ValidateSwitchover,
+        "switchover_refused",
+        "Progress",
+        "the target's hook refuses: nothing was touched",
+        { asked().with(target_reports("op", Some("exit status: 1"))) },
+    );
     let released = |w: &mut World| {
         w.view.snapshot.switchover = Node::Present(seen(request(Progress::Released), 0, Duration::ZERO));
     };
-    case("R4", "racing", "RunHook", "handed over by a primary that knows of no hooks: asked now", {
+    case(Rule::AcceptHandover, "racing", "RunHook", "handed over by a primary that knows of no hooks: asked now", {
         handed_over("db2").with(with_hook).with(released)
     });
-    case("R4", "hook_failed", "", "handed over, and it refuses: the old primary takes the role back", {
-        handed_over("db2").with(hook_ran("op", veto())).with(released)
-    });
-    case("R4", "mysql_down", "Claim", "handed over, and it had agreed before", {
+    case(
+        Rule::AcceptHandover,
+        "hook_failed",
+        "",
+        "handed over, and it refuses: the old primary takes the role back",
+        { handed_over("db2").with(hook_ran("op", veto())).with(released) },
+    );
+    case(Rule::AcceptHandover, "mysql_down", "Claim", "handed over, and it had agreed before", {
         handed_over("db2").with(hook_ran("op", Some(Ok(())))).with(released)
     });
-    case("R17", "racing", "RunHook", "handed over, and its time is over: it races, and asks for that", {
+    case(Rule::AwaitHook, "racing", "RunHook", "handed over, and its time is over: it races, and asks for that", {
         let late = handed_over("db2").with(hook_ran("op", Some(Ok(())))).with(released);
         late.lock(1, "db2", 9).lock(2, "db3", 9).with(|w| w.topology().handover.as_mut().unwrap().hold_ms = 1_000)
     });
@@ -120,7 +135,7 @@ fn returning_candidate_runs_immediately_while_others_veto() {
     let mut world = voted().with(hook_ran("epoch 8", veto()));
     assert_eq!(names(&world.step()), ["Withdraw"]);
     world = queue(world, 2, &["db3", "db2"]);
-    assert_eq!(world.step().rule, "R9", "db3 leads");
+    assert_eq!(world.step().rule, Rule::AwaitLeader, "db3 leads");
     world = queue(world, 3, &["db2", "db3"]);
     assert_eq!(names(&world.step()), Vec::<String>::new(), "db3 also refuses, so db2 waits for its next hook run");
     world = queue(world, 3, &["db2", "db3", "db1"]);

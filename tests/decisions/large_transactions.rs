@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mysql_ha_agent::model::facts::{IoThread, SemiSyncReplica};
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::snapshot::Node;
 use support::world::{World, address, gtids, master, names, replica, seen, vacant};
 
@@ -82,7 +83,7 @@ fn catch_up_timeout_starts_after_the_fetch() {
     advance(&mut world, 100);
     world.channel().retrieved = gtids(11);
     world.channel().io = IoThread::No;
-    assert_eq!(world.step().rule, "R12");
+    assert_eq!(world.step().rule, Rule::ApplyRelayLog);
     advance(&mut world, 61);
     assert_eq!(names(&world.step()), ["Withdraw"]);
 }
@@ -93,7 +94,7 @@ fn leader_with_the_only_copy_keeps_applying() {
     world.view.config.catch_up_timeout = Duration::from_secs(1);
     world.step();
     advance(&mut world, 2);
-    assert_eq!(world.step().rule, "R12");
+    assert_eq!(world.step().rule, Rule::ApplyRelayLog);
 }
 
 #[test]

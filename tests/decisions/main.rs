@@ -30,8 +30,6 @@ mod scenarios;
 mod takeover;
 mod unmanaged;
 
-use std::collections::BTreeSet;
-
 use mysql_ha_agent::model::rule::Rule;
 use support::world;
 
@@ -44,7 +42,7 @@ fn every_scenario_decides_as_written() {
         let found = (decision.rule, decision.outcome.reason.code(), world::names(&decision).join(" "));
         if found != (scenario.rule, scenario.reason, scenario.actions.to_owned()) {
             wrong.push(format!(
-                "{}\n  expected {} {} [{}]\n  decided  {} {} [{}]: {}",
+                "{}\n  expected {:?} {} [{}]\n  decided  {:?} {} [{}]: {}",
                 scenario.name,
                 scenario.rule,
                 scenario.reason,
@@ -60,10 +58,8 @@ fn every_scenario_decides_as_written() {
 }
 
 #[test]
-fn ids_are_unique_and_every_rule_has_a_scenario() {
-    let ids: BTreeSet<&str> = Rule::ALL.iter().map(|rule| rule.id()).collect();
-    assert_eq!(ids.len(), Rule::ALL.len(), "an id is used twice");
-
-    let decided: BTreeSet<&str> = scenarios::all().iter().map(|scenario| scenario.rule).collect();
-    assert_eq!(ids.difference(&decided).collect::<Vec<_>>(), Vec::<&&str>::new(), "rules without a scenario");
+fn every_rule_has_a_scenario() {
+    let decided: Vec<Rule> = scenarios::all().iter().map(|scenario| scenario.rule).collect();
+    let missing: Vec<_> = Rule::ALL.iter().filter(|rule| !decided.contains(rule)).collect();
+    assert!(missing.is_empty(), "rules without a scenario: {missing:?}");
 }

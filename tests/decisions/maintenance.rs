@@ -9,6 +9,7 @@ use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, Ineligibility, IneligibleKind, Maintenance, MemberState};
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
 use support::world::{World, address, gtids, primary, replica, seen, uuid, vacant};
@@ -56,21 +57,45 @@ fn use_old_source(world: &mut World) {
 
 pub(crate) fn scenarios(case: Add<'_>) {
     let held = || replica().with(|w| out(w, "db2"));
-    case("F21", "maintenance", "", "stopped threads stay stopped", held().with(stop_threads));
-    case("F21", "maintenance", "", "also after a role change", held().with(stop_threads).with(use_old_source));
-    case("F21", "maintenance", "", "a foreign source stays", held().with(|w| w.channel().source = "other:3306".into()));
-    case("F5", "repointing", "Follow", "running replication follows a new primary", held().with(use_old_source));
+    case(Rule::InMaintenance, "maintenance", "", "stopped threads stay stopped", held().with(stop_threads));
+    case(
+        Rule::InMaintenance,
+        "maintenance",
+        "",
+        "also after a role change",
+        held().with(stop_threads).with(use_old_source),
+    );
+    case(
+        Rule::InMaintenance,
+        "maintenance",
+        "",
+        "a foreign source stays",
+        held().with(|w| w.channel().source = "other:3306".into()),
+    );
+    case(
+        Rule::ChangeSource,
+        "repointing",
+        "Follow",
+        "running replication follows a new primary",
+        held().with(use_old_source),
+    );
     let leaving = replica().with(|w| planned(w, "db2")).with(stop_threads);
-    case("F5", "repointing", "Follow", "a member of the sync set is still repaired", leaving);
-    case("R6", "never_promoted", "", "a member in maintenance does not vote", vacant().with(|w| out(w, "db2")));
-    case("R8", "racing", "Vote", "but does until it has left the sync set", vacant().with(|w| planned(w, "db2")));
+    case(Rule::ChangeSource, "repointing", "Follow", "a member of the sync set is still repaired", leaving);
+    case(
+        Rule::Abstain,
+        "never_promoted",
+        "",
+        "a member in maintenance does not vote",
+        vacant().with(|w| out(w, "db2")),
+    );
+    case(Rule::Vote, "racing", "Vote", "but does until it has left the sync set", vacant().with(|w| planned(w, "db2")));
 
-    let mut ends = |name, world| case("O9", "maintenance", "Maintenance", name, world);
+    let mut ends = |name, world| case(Rule::EndMaintenance, "maintenance", "Maintenance", name, world);
     ends("maintenance has expired", primary().with(|w| out(w, "db3")).with(|w| request(w, "db3", until("09:59"))));
     ends("the member was removed", primary().with(|w| planned(w, "db9")));
     ends("mysqld is back", shutting_down("10:01").with(|w| w.facts().incarnation = "db2/restarted".into()));
     ends("the shutdown did not happen", shutting_down("09:59"));
-    case("F7", "following", "", "the shutdown is still to come", shutting_down("10:01"));
+    case(Rule::SteadyReplica, "following", "", "the shutdown is still to come", shutting_down("10:01"));
 }
 
 #[test]

@@ -12,6 +12,7 @@ use mysql_ha_agent::model::records::{
     AgentRecord, DurabilityMode, Ineligibility, IneligibleKind, MemberState, Progress, SwitchoverRequest, Topology,
 };
 use mysql_ha_agent::model::rejoin::Policy;
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
 use support::world::{
@@ -120,42 +121,54 @@ pub(super) fn status_of(world: &World) -> Status {
 
 pub(crate) fn scenarios(case: Add<'_>) {
     let outside = || vacant().with(|w| leave(w, "db2"));
-    case("R6", "never_promoted", "", "a non-sync replica does not vote", outside());
-    case("R6", "never_promoted", "", "nor for a sync target", outside().with(|w| promote(w, "db3", false)));
-    let mut votes = |name, world| case("R8", "racing", "Vote", name, world);
+    case(Rule::Abstain, "never_promoted", "", "a non-sync replica does not vote", outside());
+    case(Rule::Abstain, "never_promoted", "", "nor for a sync target", outside().with(|w| promote(w, "db3", false)));
+    let mut votes = |name, world| case(Rule::Vote, "racing", "Vote", name, world);
     votes("a non-sync target votes", outside().with(|w| promote(w, "db2", false)));
     votes("a forced promotion uses every copy", outside().with(|w| promote(w, "db3", true)));
     votes("it is still in the sync set", vacant().with(|w| configure(w, "db2")));
     votes("it claimed this epoch", outside().with(|w| (w.lease().name, w.lease().opened) = ("db2".into(), false)));
     let only_voter = vacant().with(|w| leave(w, "db3")).lock(1, "db2", 9);
-    case("R14", "mysql_down", "Claim", "the leader does not wait for a non-sync replica", only_voter);
+    case(Rule::Claim, "mysql_down", "Claim", "the leader does not wait for a non-sync replica", only_voter);
 
-    case("F7", "following", "", "a cascade is steady", cascade());
-    case("F7", "following", "", "it does not probe the primary", cascade().with(|w| w.lease().proof_ms = 9_500));
+    case(Rule::SteadyReplica, "following", "", "a cascade is steady", cascade());
     case(
-        "F7",
+        Rule::SteadyReplica,
+        "following",
+        "",
+        "it does not probe the primary",
+        cascade().with(|w| w.lease().proof_ms = 9_500),
+    );
+    case(
+        Rule::SteadyReplica,
         "following",
         "",
         "the source is the primary",
         direct().with(|w| w.view.config.replica_source = Some("db1".into())),
     );
-    case("F19", "following", "", "the sources form a cycle", direct().with(cycle));
-    case("F19", "following", "", "the source was removed", direct().with(|w| drop(w.topology().members.remove("db3"))));
-    case("F20", "following", "", "the source is down", direct().with(source_is_down));
+    case(Rule::RefuseSource, "following", "", "the sources form a cycle", direct().with(cycle));
     case(
-        "F20",
+        Rule::RefuseSource,
+        "following",
+        "",
+        "the source was removed",
+        direct().with(|w| drop(w.topology().members.remove("db3"))),
+    );
+    case(Rule::BypassSource, "following", "", "the source is down", direct().with(source_is_down));
+    case(
+        Rule::BypassSource,
         "following",
         "",
         "the source has not caught up",
         direct().with(|w| w.agent("db3").lag_ms = Some(20_000)),
     );
     let errant = cascade().with(|w| w.facts().executed = format!("{}:1", uuid("db3")).parse().unwrap());
-    case("F15", "following", "Compare", "the source has passed on an errant transaction", errant);
+    case(Rule::CompareGtids, "following", "Compare", "the source has passed on an errant transaction", errant);
     let enabled = cascade().with(|w| {
         w.topology().durability.mode = DurabilityMode::Async;
         w.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: true, active: false });
     });
-    case("F14", "following", "Acknowledge", "semi-sync is disabled in async too", enabled);
+    case(Rule::DisableAcks, "following", "Acknowledge", "semi-sync is disabled in async too", enabled);
 }
 
 /// See `docs/hazards.md#27-unsound-cascade`.
@@ -198,7 +211,7 @@ fn cascade_waits_before_it_leaves_a_failing_source_and_before_it_returns() {
 
         world.view = direct().view;
         wait(&mut world, 29);
-        assert_eq!(world.step().rule, "F20");
+        assert_eq!(world.step().rule, Rule::BypassSource);
         wait(&mut world, 1);
         assert_eq!(next_source(&mut world), Some(address("db3")));
     }

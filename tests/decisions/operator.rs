@@ -9,6 +9,7 @@ use mysql_ha_agent::core::report::status::status;
 use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{HistoryRecord, Lease, MemberState, Mode, Pause, Phases, Progress};
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::server::{Health, Process};
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Wall;
@@ -82,7 +83,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
 fn manual(case: Add<'_>) {
     let manual = |w: &mut World| w.view.config.mode = Mode::Manual;
     case(
-        "O6",
+        Rule::AwaitPermission,
         "not_automatic",
         "",
         "manual: no IO thread stops, no member votes",
@@ -90,36 +91,36 @@ fn manual(case: Add<'_>) {
             w.channel().io = mysql_ha_agent::model::facts::IoThread::Yes;
         }),
     );
-    case("R8", "racing", "Vote", "manual, another leads: its vote is given all the same", {
+    case(Rule::Vote, "racing", "Vote", "manual, another leads: its vote is given all the same", {
         vacant().with(manual).lock(2, "db3", 9)
     });
-    case("R9", "another_leads", "", "manual: the vote given does not lead", {
+    case(Rule::AwaitLeader, "another_leads", "", "manual: the vote given does not lead", {
         vacant().with(manual).lock(1, "db2", 9).lock(2, "db3", 9).with(|w| w.vote(1).priority = 0)
     });
-    case("R8", "racing", "Withdraw", "promotion requested since: votes again, to lead", {
+    case(Rule::Vote, "racing", "Withdraw", "promotion requested since: votes again, to lead", {
         voted().with(manual).with(|w| {
             w.vote(1).priority = 0;
             request_promotion(w, "db2", false);
         })
     });
     case(
-        "R14",
+        Rule::Claim,
         "promoted_by_hand",
         "Claim",
         "promotion requested, with a quorum",
         voted().with(manual).with(|w| request_promotion(w, "db2", false)),
     );
-    case("R10", "no_quorum", "", "promotion requested, without a quorum", {
+    case(Rule::AwaitQuorum, "no_quorum", "", "promotion requested, without a quorum", {
         vacant().with(manual).with(|w| request_promotion(w, "db2", false)).lock(1, "db2", 9)
     });
     case(
-        "R8",
+        Rule::Vote,
         "racing",
         "Withdraw",
         "another is named: gives its lead up",
         voted().with(|w| request_promotion(w, "db3", false)),
     );
-    case("O6", "not_automatic", "", "promotion requested too long ago", {
+    case(Rule::AwaitPermission, "not_automatic", "", "promotion requested too long ago", {
         lost().with(manual).with(|w| {
             request_promotion(w, "db2", false);
             if let Node::Present(request) = &mut w.view.snapshot.switchover {
@@ -127,26 +128,40 @@ fn manual(case: Add<'_>) {
             }
         })
     });
-    case("R7", "agent_lost", "Fence", "manual: the last writer reclaims its role once it is read-only", {
-        lost().with(manual).with(|w| {
-            w.topology().last_writer = Some("db2".into());
-            w.lease().name = "db2".into();
-            w.restart_with(|files| files.opened_incarnation = Some("db2/1".into()));
-        })
-    });
-    case("P2", "not_automatic", "Members", "manual, mysqld exited: keeps the role, and clears the primary", {
-        primary().with(manual).with(mysqld_exited)
-    });
-    case("P3", "not_automatic", "", "manual, mysqld silent: neither fenced nor given up", {
+    case(
+        Rule::StopIoThread,
+        "agent_lost",
+        "Fence",
+        "manual: the last writer reclaims its role once it is read-only",
+        {
+            lost().with(manual).with(|w| {
+                w.topology().last_writer = Some("db2".into());
+                w.lease().name = "db2".into();
+                w.restart_with(|files| files.opened_incarnation = Some("db2/1".into()));
+            })
+        },
+    );
+    case(
+        Rule::PrimaryExited,
+        "not_automatic",
+        "Members",
+        "manual, mysqld exited: keeps the role, and clears the primary",
+        { primary().with(manual).with(mysqld_exited) },
+    );
+    case(Rule::PrimaryUnresponsive, "not_automatic", "", "manual, mysqld silent: neither fenced nor given up", {
         primary().with(manual).with(|w| w.view.server.health = Health::Failed { since: NOW, why: "silent".into() })
     });
-    case("P2", "mysql_down", "Release", "manual, mysqld exited, promotion of another server requested", {
-        primary().with(manual).with(mysqld_exited).with(|w| request_promotion(w, "db2", false))
-    });
-    case("P11", "primary", "", "observe: reports what a primary would do, and does nothing", {
+    case(
+        Rule::PrimaryExited,
+        "mysql_down",
+        "Release",
+        "manual, mysqld exited, promotion of another server requested",
+        { primary().with(manual).with(mysqld_exited).with(|w| request_promotion(w, "db2", false)) },
+    );
+    case(Rule::SteadyPrimary, "primary", "", "observe: reports what a primary would do, and does nothing", {
         primary().with(|w| w.view.config.mode = Mode::Observe)
     });
-    case("F7", "following", "", "observe, nothing adopted: all is well for as long as it is", {
+    case(Rule::SteadyReplica, "following", "", "observe, nothing adopted: all is well for as long as it is", {
         unadopted("db2").with(|w| {
             w.view.config.mode = Mode::Observe;
             // The agent's own record is missing in the first cycle.
@@ -155,7 +170,7 @@ fn manual(case: Add<'_>) {
             w.view.snapshot.agents.extend(own.map(|own| ("db2".into(), own)));
         })
     });
-    case("R7", "racing", "", "observe, not adopted: would start an election if the primary failed", {
+    case(Rule::StopIoThread, "racing", "", "observe, not adopted: would start an election if the primary failed", {
         unadopted("db2").with(|w| {
             w.view.config.mode = Mode::Observe;
             w.step();
@@ -167,46 +182,58 @@ fn manual(case: Add<'_>) {
 
 fn cooldown(case: Add<'_>) {
     let secs = Duration::from_secs;
-    case("O6", "not_automatic", "", "a failover was seen 10 s ago", lost().with(|w| failover_seen(w, secs(10))));
-    case("R8", "racing", "Vote", "a failover was seen a cooldown ago", lost().with(|w| failover_seen(w, secs(60))));
-    case("R8", "racing", "Vote", "the observed promotion was not a failover", {
+    case(
+        Rule::AwaitPermission,
+        "not_automatic",
+        "",
+        "a failover was seen 10 s ago",
+        lost().with(|w| failover_seen(w, secs(10))),
+    );
+    case(
+        Rule::Vote,
+        "racing",
+        "Vote",
+        "a failover was seen a cooldown ago",
+        lost().with(|w| failover_seen(w, secs(60))),
+    );
+    case(Rule::Vote, "racing", "Vote", "the observed promotion was not a failover", {
         lost().with(|w| {
             failover_seen(w, secs(10));
             w.restart_with(|files| files.opened_epoch.as_mut().unwrap().failover = false);
         })
     });
     case(
-        "O6",
+        Rule::AwaitPermission,
         "not_automatic",
         "",
         "started while no server is writable: counts from now",
         lost().with(|w| w.restart_with(|files| files.opened_epoch = None)),
     );
-    case("R8", "racing", "Vote", "a manual promotion does not wait", {
+    case(Rule::Vote, "racing", "Vote", "a manual promotion does not wait", {
         lost().with(|w| {
             failover_seen(w, secs(10));
             request_promotion(w, "db2", false);
         })
     });
-    case("R8", "racing", "Vote", "a manually fenced primary is replaced at once", {
+    case(Rule::Vote, "racing", "Vote", "a manually fenced primary is replaced at once", {
         vacant().with(|w| {
             failover_seen(w, secs(10));
             w.topology().reason = Reason::FencedByHand;
         })
     });
-    case("R8", "racing", "Vote", "a winner that could not enable writes stepped down at once", {
+    case(Rule::Vote, "racing", "Vote", "a winner that could not enable writes stepped down at once", {
         vacant().with(|w| {
             failover_seen(w, secs(10));
             w.topology().reason = Reason::CannotOpen;
         })
     });
-    case("R8", "racing", "Vote", "a winner lost before it was published is replaced at once", {
+    case(Rule::Vote, "racing", "Vote", "a winner lost before it was published is replaced at once", {
         vacant().with(|w| {
             w.restart_with(|files| files.opened_epoch.as_mut().unwrap().epoch = 6);
             w.lease().name = "db3".into();
         })
     });
-    case("O6", "not_automatic", "Withdraw", "an old vote is withdrawn if no candidate leads", {
+    case(Rule::AwaitPermission, "not_automatic", "Withdraw", "an old vote is withdrawn if no candidate leads", {
         voted().with(|w| {
             failover_seen(w, secs(10));
             w.view.snapshot.locks.remove(&2);
@@ -221,59 +248,90 @@ fn pauses(case: Add<'_>) {
             age_lease(w, T * 10);
         })
     };
-    case("O2", "paused", "", "paused, the primary's session expired: it stays named", paused_and_gone());
-    case("O2", "paused", "", "resumed, and the primary has not renewed since", {
+    case(Rule::Paused, "paused", "", "paused, the primary's session expired: it stays named", paused_and_gone());
+    case(Rule::Paused, "paused", "", "resumed, and the primary has not renewed since", {
         paused_and_gone().with(|w| w.view.snapshot.pause = Node::Absent)
     });
-    case("R2", "agent_lost", "Members", "the pause was never acknowledged: as ever", {
+    case(Rule::ClearPrimary, "agent_lost", "Members", "the pause was never acknowledged: as ever", {
         paused_and_gone().with(|w| {
             w.lease().paused = None;
             w.lease().ttl_ms = 10_000;
         })
     });
-    case("R2", "agent_lost", "Members", "its time is over", paused_and_gone().with(|w| w.lease().ttl_ms = 60_000));
-    case("O1", "paused", "TakeOver", "paused, and the session expired: recreates master in the same epoch", {
-        primary().with(in_pause).with(|w| {
-            w.view.snapshot.master = Node::Absent;
-            age_lease(w, T * 10);
-        })
-    });
     case(
-        "P2",
+        Rule::ClearPrimary,
+        "agent_lost",
+        "Members",
+        "its time is over",
+        paused_and_gone().with(|w| w.lease().ttl_ms = 60_000),
+    );
+    case(
+        Rule::ResumeDuringPause,
+        "paused",
+        "TakeOver",
+        "paused, and the session expired: recreates master in the same epoch",
+        {
+            primary().with(in_pause).with(|w| {
+                w.view.snapshot.master = Node::Absent;
+                age_lease(w, T * 10);
+            })
+        },
+    );
+    case(
+        Rule::PrimaryExited,
         "paused",
         "Members",
         "paused, mysqld of the primary is being restarted",
         primary().with(in_pause).with(mysqld_exited),
     );
-    case("S5", "no_zookeeper", "", "paused without ZooKeeper: writes go on", {
+    case(Rule::AwaitZookeeper, "no_zookeeper", "", "paused without ZooKeeper: writes go on", {
         primary().with(in_pause).with(|w| {
             w.step();
             w.view.snapshot.session = Session::Lost { since: NOW };
         })
     });
-    case("O4", "primary", "Progress", "the pause's own time is over", {
+    case(Rule::ExpirePause, "primary", "Progress", "the pause's own time is over", {
         primary().with(in_pause).with(|w| {
             w.view.snapshot.pause = Node::Present(seen(pause(Some(5_000)), 0, Duration::from_secs(5)));
         })
     });
-    case("O4", "primary", "Progress", "the pause is over, and the primary that acknowledged it has failed", {
-        primary().with(|w| w.view.snapshot.pause = Node::Present(seen(pause(Some(5_000)), 0, Duration::from_secs(5))))
-    });
-    case("O8", "paused", "FenceRemote", "manual promotion during a paused lease: fences the old primary first", {
-        voted().with(|w| {
-            past_pause(w);
-            request_promotion(w, "db2", false);
-        })
-    });
-    case("O8", "paused", "", "set read-only, but a statement that enables writes may be in flight", {
-        voted().with(|w| {
-            past_pause(w);
-            request_promotion(w, "db2", false);
-            w.step();
-            w.succeeded(MysqlKind::FenceRemote, NOW);
-        })
-    });
-    case("R14", "promoted_by_hand", "Claim", "proven read-only and proven again later", {
+    case(
+        Rule::ExpirePause,
+        "primary",
+        "Progress",
+        "the pause is over, and the primary that acknowledged it has failed",
+        {
+            primary()
+                .with(|w| w.view.snapshot.pause = Node::Present(seen(pause(Some(5_000)), 0, Duration::from_secs(5))))
+        },
+    );
+    case(
+        Rule::FencePausedPrimary,
+        "paused",
+        "FenceRemote",
+        "manual promotion during a paused lease: fences the old primary first",
+        {
+            voted().with(|w| {
+                past_pause(w);
+                request_promotion(w, "db2", false);
+            })
+        },
+    );
+    case(
+        Rule::FencePausedPrimary,
+        "paused",
+        "",
+        "set read-only, but a statement that enables writes may be in flight",
+        {
+            voted().with(|w| {
+                past_pause(w);
+                request_promotion(w, "db2", false);
+                w.step();
+                w.succeeded(MysqlKind::FenceRemote, NOW);
+            })
+        },
+    );
+    case(Rule::Claim, "promoted_by_hand", "Claim", "proven read-only and proven again later", {
         voted().with(|w| {
             past_pause(w);
             request_promotion(w, "db2", false);
@@ -282,7 +340,7 @@ fn pauses(case: Add<'_>) {
             w.succeeded(MysqlKind::FenceRemote, w.now);
         })
     });
-    case("O8", "paused", "", "the old primary is unreachable: not promoted", {
+    case(Rule::FencePausedPrimary, "paused", "", "the old primary is unreachable: not promoted", {
         voted().with(|w| {
             past_pause(w);
             request_promotion(w, "db2", false);
@@ -296,9 +354,15 @@ fn pauses(case: Add<'_>) {
             w.topology().members.remove("db1");
         })
     };
-    case("O8", "paused", "", "the old primary is not a member: not promoted", without_member(false));
     case(
-        "R14",
+        Rule::FencePausedPrimary,
+        "paused",
+        "",
+        "the old primary is not a member: not promoted",
+        without_member(false),
+    );
+    case(
+        Rule::Claim,
         "forced",
         "Claim",
         "the old primary is not a member, and the promotion is forced",
@@ -313,40 +377,46 @@ fn past_pause(world: &mut World) {
 }
 
 fn fences(case: Add<'_>) {
-    case("O3", "fenced_by_hand", "Fence", "the marker of 'fence' was seen", {
+    case(Rule::PrimaryManuallyFenced, "fenced_by_hand", "Fence", "the marker of 'fence' was seen", {
         primary().with(|w| w.view.server.manually_fenced = true)
     });
-    case("O3", "fenced_by_hand", "Release", "proven read-only: the lease is given up", fenced());
-    case("O3", "fenced_by_hand", "Release", "promoted but still read-only: steps down without enabling writes", {
-        promoted().with(|w| {
-            w.view.server.manually_fenced = true;
-            w.restore_fence(Reason::FencedByHand);
-        })
-    });
+    case(Rule::PrimaryManuallyFenced, "fenced_by_hand", "Release", "proven read-only: the lease is given up", fenced());
     case(
-        "O6",
+        Rule::PrimaryManuallyFenced,
+        "fenced_by_hand",
+        "Release",
+        "promoted but still read-only: steps down without enabling writes",
+        {
+            promoted().with(|w| {
+                w.view.server.manually_fenced = true;
+                w.restore_fence(Reason::FencedByHand);
+            })
+        },
+    );
+    case(
+        Rule::AwaitPermission,
         "fenced_by_hand",
         "",
         "a fenced replica leads no election",
         lost().with(|w| w.view.server.manually_fenced = true),
     );
-    case("R8", "racing", "Vote", "a fenced replica votes for another", {
+    case(Rule::Vote, "racing", "Vote", "a fenced replica votes for another", {
         vacant().with(|w| w.view.server.manually_fenced = true).lock(2, "db3", 9)
     });
     case(
-        "F7",
+        Rule::SteadyReplica,
         "following",
         "",
         "a fenced replica replicates",
         replica().with(|w| w.view.server.manually_fenced = true),
     );
-    case("O6", "paused", "", "fenced during a pause: no failover before the pause ends", {
+    case(Rule::AwaitPermission, "paused", "", "fenced during a pause: no failover before the pause ends", {
         vacant().with(|w| {
             in_pause(w);
             w.lease().released = true;
         })
     });
-    case("R8", "racing", "Vote", "the time of that pause is over", {
+    case(Rule::Vote, "racing", "Vote", "the time of that pause is over", {
         vacant().with(|w| {
             in_pause(w);
             w.view.snapshot.pause = Node::Present(seen(pause(Some(5_000)), 0, Duration::from_secs(5)));
@@ -366,10 +436,14 @@ fn manually_closed(case: Add<'_>) {
         w.lease().name = "db2".into();
         w.topology().last_writer = Some("db2".into());
     };
-    case("O6", "read_only_by_hand", "Withdraw", "manually set read-only: the last writer does not reclaim its role", {
-        voted().with(last_writer).with(closed)
-    });
-    case("R8", "racing", "Vote", "the same, and another leads: its vote is given all the same", {
+    case(
+        Rule::AwaitPermission,
+        "read_only_by_hand",
+        "Withdraw",
+        "manually set read-only: the last writer does not reclaim its role",
+        { voted().with(last_writer).with(closed) },
+    );
+    case(Rule::Vote, "racing", "Vote", "the same, and another leads: its vote is given all the same", {
         vacant().with(last_writer).with(closed).lock(2, "db3", 9)
     });
     let lapsed = || {
@@ -378,8 +452,14 @@ fn manually_closed(case: Add<'_>) {
             w.topology().reason = Reason::ReadOnlyByHand;
         })
     };
-    case("P6", "read_only_by_hand", "", "the request expired before the lease was released: stays read-only", lapsed());
-    case("P6", "read_only_by_hand", "", "the same, and the fence has not returned yet", {
+    case(
+        Rule::PrimaryReadOnly,
+        "read_only_by_hand",
+        "",
+        "the request expired before the lease was released: stays read-only",
+        lapsed(),
+    );
+    case(Rule::PrimaryReadOnly, "read_only_by_hand", "", "the same, and the fence has not returned yet", {
         lapsed().with(|w| {
             w.view.server.fence.lift(NOW);
             w.view.server.fence.begin(Some(Reason::ReadOnlyByHand), NOW);
@@ -388,13 +468,13 @@ fn manually_closed(case: Add<'_>) {
 }
 
 fn forced(case: Add<'_>) {
-    case("R14", "forced", "Claim", "--allow-data-loss needs no votes", {
+    case(Rule::Claim, "forced", "Claim", "--allow-data-loss needs no votes", {
         vacant().lock(1, "db2", 9).with(|w| {
             request_promotion(w, "db2", true);
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
         })
     });
-    case("R14", "forced", "Claim", "--allow-data-loss past the watermark", {
+    case(Rule::Claim, "forced", "Claim", "--allow-data-loss past the watermark", {
         vacant().lock(1, "db2", 9).lock(2, "db3", 9).with(|w| {
             request_promotion(w, "db2", true);
             w.lease().watermark = gtids(20);
@@ -414,9 +494,13 @@ fn no_election_while_a_paused_lease_may_be_in_use() {
             (w.lease().ttl_ms, w.lease().paused) = (ttl_ms, paused.map(str::to_owned));
         })
     };
-    assert_eq!(resumed(Lease::FOREVER_MS, Some("pause")).step().rule, "O2");
-    assert_eq!(resumed(60_000, Some("pause")).step().rule, "R2", "the paused lease has expired");
-    assert_eq!(resumed(10_000, None).step().rule, "R2", "the lease was renewed without the pause and then lost");
+    assert_eq!(resumed(Lease::FOREVER_MS, Some("pause")).step().rule, Rule::Paused);
+    assert_eq!(resumed(60_000, Some("pause")).step().rule, Rule::ClearPrimary, "the paused lease has expired");
+    assert_eq!(
+        resumed(10_000, None).step().rule,
+        Rule::ClearPrimary,
+        "the lease was renewed without the pause and then lost"
+    );
 }
 
 #[test]
@@ -461,7 +545,7 @@ fn winner_enables_writes_after_a_manually_read_only_primary() {
         w.local_lease().opened = true;
     });
     let decision = holder.step();
-    assert_eq!((decision.rule, names(&decision).join(" ")), ("P7", "Open".to_owned()), "{reason:?}");
+    assert_eq!((decision.rule, names(&decision).join(" ")), (Rule::EnableWrites, "Open".to_owned()), "{reason:?}");
 }
 
 #[test]
@@ -515,7 +599,7 @@ fn no_fetch_while_a_claim_is_pending() {
         w.now = NOW + Duration::from_millis(100);
     });
     let waits = world.step();
-    assert_eq!((waits.rule, names(&waits)), ("R13", vec![]));
+    assert_eq!((waits.rule, names(&waits)), (Rule::Fetch, vec![]));
     world.now = NOW + Duration::from_secs(2);
     assert_eq!(names(&world.step()), ["Fetch"]);
 }

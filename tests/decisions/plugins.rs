@@ -4,6 +4,7 @@ use mysql_ha_agent::core::decision::Decision;
 use mysql_ha_agent::model::action::{Action, MysqlAction, MysqlKind};
 use mysql_ha_agent::model::facts::{SemiSync, SemiSyncReplica};
 use mysql_ha_agent::model::records::{DurabilityMode, Ineligibility, IneligibleKind};
+use mysql_ha_agent::model::rule::Rule;
 use support::world::{World, names, primary, replica};
 
 use super::eligibility::later;
@@ -73,7 +74,7 @@ fn probe_during_a_plugin_load_does_not_fence() {
     let mut world = without();
     world.step();
     world.facts().super_read_only = false;
-    assert_eq!(world.step().rule, "F7");
+    assert_eq!(world.step().rule, Rule::SteadyReplica);
     fails(&mut world, true);
     assert_eq!(names(&world.step()), ["Fence"], "the action has finished, but super_read_only is still off");
 }

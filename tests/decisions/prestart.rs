@@ -63,36 +63,45 @@ fn local_conditions_rule_out_a_rewind() {
         Ok(WROTE),
         "no data has been dropped for the clone yet"
     );
-    type Change = (&'static str, NoRewindKind, fn(&mut LastSeen), fn(&mut StoppedServer<'_>));
+    type Change = (RewindRule, NoRewindKind, fn(&mut LastSeen), fn(&mut StoppedServer<'_>));
     let none = |_: &mut LastSeen| {};
     let same = |_: &mut StoppedServer<'_>| {};
     let cases: [Change; 14] = [
-        ("L4", NoRewindKind::Refused, |last_seen| last_seen.cluster = "others".into(), same),
-        ("L4", NoRewindKind::Refused, none, |server| server.server_uuid = Some("another")),
-        ("L4", NoRewindKind::Refused, none, |server| server.server_uuid = None),
-        ("L18", NoRewindKind::Nothing, none, |server| (server.server_uuid, server.copied) = (None, true)),
-        ("L6", NoRewindKind::Nothing, none, |server| server.in_use = false),
-        ("L17", NoRewindKind::Refused, |last_seen| last_seen.ending = true, same),
-        ("L7", NoRewindKind::Nothing, |last_seen| last_seen.wrote = None, same),
-        ("L9", NoRewindKind::Refused, none, |server| server.incarnation = None),
-        ("L9", NoRewindKind::Refused, none, |server| server.incarnation = Some(FileId { born: 8, ..INCARNATION })),
+        (RewindRule::OtherServer, NoRewindKind::Refused, |last_seen| last_seen.cluster = "others".into(), same),
+        (RewindRule::OtherServer, NoRewindKind::Refused, none, |server| server.server_uuid = Some("another")),
+        (RewindRule::OtherServer, NoRewindKind::Refused, none, |server| server.server_uuid = None),
+        (RewindRule::FreshClone, NoRewindKind::Nothing, none, |server| {
+            (server.server_uuid, server.copied) = (None, true)
+        }),
+        (RewindRule::CleanShutdown, NoRewindKind::Nothing, none, |server| server.in_use = false),
+        (RewindRule::KilledInShutdown, NoRewindKind::Refused, |last_seen| last_seen.ending = true, same),
+        (RewindRule::NotWritable, NoRewindKind::Nothing, |last_seen| last_seen.wrote = None, same),
+        (RewindRule::Restarted, NoRewindKind::Refused, none, |server| server.incarnation = None),
+        (RewindRule::Restarted, NoRewindKind::Refused, none, |server| {
+            server.incarnation = Some(FileId { born: 8, ..INCARNATION })
+        }),
         (
-            "L10",
+            RewindRule::NotLossless,
             NoRewindKind::Refused,
             |last_seen| last_seen.wrote = Some(WriteConditions { lossless: false, ..WROTE }),
             same,
         ),
         (
-            "L10",
+            RewindRule::NotLossless,
             NoRewindKind::Refused,
             |last_seen| last_seen.wrote = Some(WriteConditions { waited: false, ..WROTE }),
             same,
         ),
-        ("L11", NoRewindKind::Refused, |last_seen| last_seen.synced = false, same),
-        ("L12", NoRewindKind::Refused, |last_seen| last_seen.unmanaged_replicas = vec!["stranger".into()], same),
+        (RewindRule::UnsyncedCommits, NoRewindKind::Refused, |last_seen| last_seen.synced = false, same),
+        (
+            RewindRule::UnmanagedReplicas,
+            NoRewindKind::Refused,
+            |last_seen| last_seen.unmanaged_replicas = vec!["stranger".into()],
+            same,
+        ),
         // The first rule that refuses is reported.
         (
-            "L6",
+            RewindRule::CleanShutdown,
             NoRewindKind::Nothing,
             |last_seen| last_seen.synced = false,
             |stopped_server| stopped_server.in_use = false,
@@ -104,7 +113,7 @@ fn local_conditions_rule_out_a_rewind() {
         let mut stopped_server = stopped_server(&last_seen);
         move_on(&mut stopped_server);
         let leave = check_local_state(&stopped_server).unwrap_err();
-        assert_eq!((leave.rule.id(), leave.kind), (rule, kind), "{leave:?}");
+        assert_eq!((leave.rule, leave.kind), (rule, kind), "{leave:?}");
     }
 }
 
@@ -115,14 +124,14 @@ fn only_the_binlog_of_the_last_start_counts_as_tried() {
     let rule = |path: &str, then, now| {
         let on = StartedOn { path: path.into(), id: then };
         check_local_state(&StoppedServer { id: now, started_on: Some(&on), ..stopped_server(&recorded) })
-            .map_err(|leave| leave.rule.id())
+            .map_err(|leave| leave.rule)
     };
     let another = Some(FileId { born: 5, ..LOG });
     assert_eq!(rule("binlog.000006", Some(LOG), Some(LOG)), Ok(WROTE));
     assert_eq!(rule("binlog.000007", another, Some(LOG)), Ok(WROTE));
     // If a file id is unknown, as with an older `prestart`, only the names are compared.
     for (then, now) in [(Some(LOG), Some(LOG)), (None, Some(LOG)), (another, None)] {
-        assert_eq!(rule("binlog.000007", then, now), Err("L8"), "{then:?} {now:?}");
+        assert_eq!(rule("binlog.000007", then, now), Err(RewindRule::InterruptedRecovery), "{then:?} {now:?}");
     }
 }
 
@@ -198,25 +207,29 @@ fn server_without_a_source_has_reported_all_its_gtids() {
 #[test]
 fn waits_only_while_roles_are_unsettled() {
     type Change = fn(&mut World);
-    let unsettled: [(&str, Change); 8] = [
+    let unsettled: [(RewindRule, Change); 8] = [
         // Nobody has been promoted, or not yet.
-        ("C3", |world| world.topology().epoch = 6),
-        ("C3", |world| (world.topology().epoch, world.topology().primary) = (6, None)),
+        (RewindRule::NoSuccessor, |world| world.topology().epoch = 6),
+        (RewindRule::NoSuccessor, |world| (world.topology().epoch, world.topology().primary) = (6, None)),
         // db1 has claimed the epoch and is enabling writes.
-        ("C8", |world| world.topology().primary = None),
-        ("C8", |world| world.topology().members.get_mut("db1").unwrap().state = MemberState::Na),
+        (RewindRule::PromotionInProgress, |world| world.topology().primary = None),
+        (RewindRule::PromotionInProgress, |world| {
+            world.topology().members.get_mut("db1").unwrap().state = MemberState::Na
+        }),
         // db1 was writable and has failed too.
-        ("C11", |world| (world.topology().primary, world.view.snapshot.master) = (None, Node::Absent)),
-        ("C11", |world| world.view.snapshot.master = Node::Absent),
+        (RewindRule::SuccessorLost, |world| {
+            (world.topology().primary, world.view.snapshot.master) = (None, Node::Absent)
+        }),
+        (RewindRule::SuccessorLost, |world| world.view.snapshot.master = Node::Absent),
         // db1 has failed, and only db2 is eligible.
-        ("C5", |world| {
+        (RewindRule::NoWritableSuccessor, |world| {
             world.view.snapshot.master = Node::Absent;
             for other in ["db1", "db3"] {
                 world.view.snapshot.agents.get_mut(other).unwrap().record.priority = 0;
             }
         }),
         // db1 failed before it enabled writes.
-        ("C5", |world| {
+        (RewindRule::NoWritableSuccessor, |world| {
             (world.topology().primary, world.view.snapshot.master) = (None, Node::Absent);
             (world.topology().last_writer, world.lease().opened) = (Some("db2".into()), false);
         }),
@@ -224,17 +237,19 @@ fn waits_only_while_roles_are_unsettled() {
     for (rule, change) in unsettled {
         let world = taken_over().with(change);
         let found = progress_of_db2(&world, true);
-        assert!(matches!(&found, TakeoverProgress::Unsettled(leave) if leave.rule.id() == rule), "{rule}: {found:?}");
+        assert!(matches!(&found, TakeoverProgress::Unsettled(leave) if leave.rule == rule), "{rule:?}: {found:?}");
     }
-    let never: [(&str, Change); 7] = [
-        ("C2", |world| world.view.snapshot.topology = Node::Absent),
-        ("C2", |world| world.topology().members.get_mut("db2").unwrap().server_uuid = "another".into()),
-        ("C2", |world| drop(world.topology().members.remove("db2"))),
-        ("C4", |world| world.topology().forced = Some(7)),
-        ("C4", |world| world.topology().kept_since = None),
-        ("C4", |world| world.topology().kept_since = Some(7)),
+    let never: [(RewindRule, Change); 7] = [
+        (RewindRule::NotInTopology, |world| world.view.snapshot.topology = Node::Absent),
+        (RewindRule::NotInTopology, |world| {
+            world.topology().members.get_mut("db2").unwrap().server_uuid = "another".into()
+        }),
+        (RewindRule::NotInTopology, |world| drop(world.topology().members.remove("db2"))),
+        (RewindRule::LossyPromotion, |world| world.topology().forced = Some(7)),
+        (RewindRule::LossyPromotion, |world| world.topology().kept_since = None),
+        (RewindRule::LossyPromotion, |world| world.topology().kept_since = Some(7)),
         // A pause prevents role changes.
-        ("C3", |world| {
+        (RewindRule::NoSuccessor, |world| {
             world.topology().epoch = 6;
             world.lease().paused = Some("op".into());
         }),
@@ -242,12 +257,12 @@ fn waits_only_while_roles_are_unsettled() {
     for (rule, change) in never {
         let world = taken_over().with(change);
         assert!(
-            matches!(progress_of_db2(&world, true), TakeoverProgress::Never(leave) if leave.rule.id() == rule),
-            "{rule}: {:?}",
+            matches!(progress_of_db2(&world, true), TakeoverProgress::Never(leave) if leave.rule == rule),
+            "{rule:?}: {:?}",
             progress_of_db2(&world, true)
         );
     }
-    // A non-member may use any source, because T8 checks its received set.
+    // A non-member may use any source, because rule `ReceivedElsewhere` checks its received set.
     let joins = taken_over().with(|world| {
         world.topology().members.remove("db3");
         world.agent("db3").source = None;
@@ -262,7 +277,7 @@ fn waits_only_while_roles_are_unsettled() {
     let own = taken_over().with(|world| world.topology().epoch = 6);
     assert!(matches!(
         progress_of_db2(&own, false),
-        TakeoverProgress::Never(leave) if leave.rule.id() == "C3" && leave.kind == NoRewindKind::Nothing
+        TakeoverProgress::Never(leave) if leave.rule == RewindRule::NoSuccessor && leave.kind == NoRewindKind::Nothing
     ));
 }
 
@@ -296,7 +311,8 @@ fn no_rewind_while_a_server_may_have_more() {
     ];
     for (number, change) in doubtful.into_iter().enumerate() {
         let found = progress_of_db2(&taken_over().with(change), true);
-        let right = matches!(&found, TakeoverProgress::Doubtful(primary, leave) if (primary.name.as_str(), leave.rule.id()) == ("db1", "C9"));
+        let right = matches!(&found, TakeoverProgress::Doubtful(primary, leave)
+            if primary.name == "db1" && leave.rule == RewindRule::UnknownReceiver);
         assert!(right, "{number}: {found:?}");
     }
 }
@@ -313,21 +329,24 @@ fn waits_for_a_leader_with_a_quorum() {
         WriteConditions { epoch, ..WROTE },
         may_move,
     ) {
-        TakeoverProgress::Unsettled(leave) => (leave.rule.id(), true),
-        TakeoverProgress::Never(leave) => (leave.rule.id(), false),
+        TakeoverProgress::Unsettled(leave) => (leave.rule, true),
+        TakeoverProgress::Never(leave) => (leave.rule, false),
         settled => panic!("{settled:?}"),
     };
     let progress_of = |world, may_move| since(7, world, may_move);
-    assert_eq!(progress_of(voted(), true), ("C8", true));
-    assert_eq!(progress_of(voted(), false), ("C8", true));
+    assert_eq!(progress_of(voted(), true), (RewindRule::PromotionInProgress, true));
+    assert_eq!(progress_of(voted(), false), (RewindRule::PromotionInProgress, true));
     let alone = || voted().with(|world| drop(world.view.snapshot.locks.remove(&2)));
-    assert_eq!(progress_of(alone(), true), ("C3", true));
-    assert_eq!(progress_of(alone(), false), ("C3", false));
+    assert_eq!(progress_of(alone(), true), (RewindRule::NoSuccessor, true));
+    assert_eq!(progress_of(alone(), false), (RewindRule::NoSuccessor, false));
     // db1's successor has failed too.
     let later = |world: World| since(6, world.with(|world| world.topology().kept_since = Some(3)), true);
-    assert_eq!((later(voted()), later(alone())), (("C8", true), ("C5", true)));
+    assert_eq!(
+        (later(voted()), later(alone())),
+        ((RewindRule::PromotionInProgress, true), (RewindRule::NoWritableSuccessor, true))
+    );
     // db1's own stale vote does not count.
-    assert_eq!(progress_of(vacant().lock(1, "db1", 9), true), ("C3", true));
+    assert_eq!(progress_of(vacant().lock(1, "db1", 9), true), (RewindRule::NoSuccessor, true));
 }
 
 fn gtid(name: &str, number: u64) -> GtidSet {
@@ -367,28 +386,32 @@ fn truncates_at_the_first_missing_transaction() {
 
 #[test]
 fn binlog_contents_rule_out_a_rewind() {
-    type Change = (&'static str, fn(&mut Tail), fn(&mut World));
+    type Change = (RewindRule, fn(&mut Tail), fn(&mut World));
     let same = |_: &mut Tail| {};
     let none = |_: &mut World| {};
     let cases: [Change; 10] = [
-        ("T2", |tail| tail.previous = gtid("db2", 5), none),
-        ("T2", |tail| tail.previous = gtid("db3", 1), none),
-        ("T3", |tail| tail.transactions.clear(), none),
-        ("T4", |tail| tail.transactions[1].missing = false, none),
-        ("T5", |tail| tail.transactions[1].gtid = gtid("db3", 1), none),
-        ("T6", |tail| tail.transactions[0].ending = Ending::Other("a statement".into()), none),
-        ("T6", |tail| tail.transactions[1].ending = Ending::Other("compressed".into()), none),
+        (RewindRule::EarlierFile, |tail| tail.previous = gtid("db2", 5), none),
+        (RewindRule::EarlierFile, |tail| tail.previous = gtid("db3", 1), none),
+        (RewindRule::NothingMissing, |tail| tail.transactions.clear(), none),
+        (RewindRule::NotASuffix, |tail| tail.transactions[1].missing = false, none),
+        (RewindRule::AlreadyApplied, |tail| tail.transactions[1].gtid = gtid("db3", 1), none),
+        (RewindRule::NotTransactional, |tail| tail.transactions[0].ending = Ending::Other("a statement".into()), none),
+        (RewindRule::NotTransactional, |tail| tail.transactions[1].ending = Ending::Other("compressed".into()), none),
         // MySQL 8.0.29 would keep the prepared XA transaction.
-        ("T7", |tail| tail.transactions[1].ending = Ending::XaPrepare, none),
-        ("T8", same, |world| world.agent("db3").retrieved = gtid("db2", 6)),
-        ("T8", same, |world| world.agent("db3").executed = gtid("db2", 5)),
+        (RewindRule::XaPrepare, |tail| tail.transactions[1].ending = Ending::XaPrepare, none),
+        (RewindRule::ReceivedElsewhere, same, |world| world.agent("db3").retrieved = gtid("db2", 6)),
+        (RewindRule::ReceivedElsewhere, same, |world| world.agent("db3").executed = gtid("db2", 5)),
     ];
     for (rule, change, elsewhere) in cases {
         let mut tail = tail([Ending::Xid, Ending::Definition]);
         change(&mut tail);
         let world = taken_over().with(elsewhere);
         let leave = cut(&tail, &default_last_seen(), &executed(), &world.view.snapshot, (8, 0, 29)).unwrap_err();
-        assert_eq!((leave.rule.id(), leave.kind == NoRewindKind::Nothing), (rule, rule == "T3"), "{leave:?}");
+        assert_eq!(
+            (leave.rule, leave.kind == NoRewindKind::Nothing),
+            (rule, rule == RewindRule::NothingMissing),
+            "{leave:?}"
+        );
     }
 }
 
@@ -400,25 +423,25 @@ fn waits_until_the_new_primary_responds() {
     let timeout = TakeoverTimeouts { catch_up: second * 60, begin: second * 15, cooldown: second * 50 };
     let (catch_up, begin) = (Some(timeout.catch_up), Some(timeout.begin));
     for (rule, fenced, died) in [
-        ("C1", Some(HOLD), catch_up),
-        ("C5", catch_up, None),
-        ("C7", Some(HOLD), catch_up),
-        ("C8", catch_up, catch_up),
-        ("C9", catch_up, catch_up),
-        ("C10", begin, begin),
-        ("C11", Some(HOLD), Some(second * 110)),
-        ("L14", catch_up, catch_up),
-        ("X1", catch_up, catch_up),
-        ("C2", None, None),
-        ("C3", None, None),
-        ("C4", None, None),
-        ("L2", None, None),
+        (RewindRule::NoZookeeper, Some(HOLD), catch_up),
+        (RewindRule::NoWritableSuccessor, catch_up, None),
+        (RewindRule::SuccessorUnreachable, Some(HOLD), catch_up),
+        (RewindRule::PromotionInProgress, catch_up, catch_up),
+        (RewindRule::UnknownReceiver, catch_up, catch_up),
+        (RewindRule::FailoverExpected, begin, begin),
+        (RewindRule::SuccessorLost, Some(HOLD), Some(second * 110)),
+        (RewindRule::DiskStalled, catch_up, catch_up),
+        (RewindRule::TimedOut, catch_up, catch_up),
+        (RewindRule::NotInTopology, None, None),
+        (RewindRule::NoSuccessor, None, None),
+        (RewindRule::LossyPromotion, None, None),
+        (RewindRule::NoStateFile, None, None),
     ] {
         let leave = refused(rule);
         for (recorded, bound) in [(ExitCause::Fenced, fenced), (ExitCause::by(&leave), died)] {
             let after = |ago| remaining_delay(&leave, Down { ago, recorded_cause: recorded }, timeout);
-            assert_eq!(after(second), bound.map(|bound| bound - second), "{rule} {recorded:?}");
-            assert_eq!(after(bound.unwrap_or(second)), None, "{rule} {recorded:?}: the wait must be over");
+            assert_eq!(after(second), bound.map(|bound| bound - second), "{rule:?} {recorded:?}");
+            assert_eq!(after(bound.unwrap_or(second)), None, "{rule:?} {recorded:?}: the wait must be over");
         }
     }
 }
@@ -429,22 +452,28 @@ fn server_about_to_be_replaced_is_not_started() {
     let rule = |ready| {
         let forecast =
             Forecast { ready, reason: "", text: "db2 would take over".into(), would_be_lost: None, estimated_ms: None };
-        expect_failover(NoRewind::nothing(RewindRule::NoSuccessor, "why"), &forecast).rule.id()
+        expect_failover(NoRewind::nothing(RewindRule::NoSuccessor, "why"), &forecast).rule
     };
-    assert_eq!([rule(true), rule(false)], ["C10", "C3"]);
+    assert_eq!([rule(true), rule(false)], [RewindRule::FailoverExpected, RewindRule::NoSuccessor]);
 }
 
 /// ZooKeeper returns 55 s after a power failure. The successor must still get its full time to catch up.
 #[test]
 fn waiting_for_zookeeper_does_not_use_up_the_time_for_a_takeover() {
     let recorded = |leave: &NoRewind| Down { ago: Duration::from_secs(55), recorded_cause: ExitCause::by(leave) };
-    assert!(exit_time_applies(&refused("C1"), recorded(&refused("C1"))));
-    assert!(!exit_time_applies(&refused("C8"), recorded(&refused("C1"))), "the timer must restart once");
+    assert!(exit_time_applies(&refused(RewindRule::NoZookeeper), recorded(&refused(RewindRule::NoZookeeper))));
     assert!(
-        exit_time_applies(&refused("C1"), recorded(&refused("C8"))),
+        !exit_time_applies(&refused(RewindRule::PromotionInProgress), recorded(&refused(RewindRule::NoZookeeper))),
+        "the timer must restart once"
+    );
+    assert!(
+        exit_time_applies(&refused(RewindRule::NoZookeeper), recorded(&refused(RewindRule::PromotionInProgress))),
         "the timer must not restart when ZooKeeper is unreachable again"
     );
-    assert!(exit_time_applies(&refused("C8"), Down { recorded_cause: ExitCause::Fenced, ..recorded(&refused("C1")) }));
+    assert!(exit_time_applies(
+        &refused(RewindRule::PromotionInProgress),
+        Down { recorded_cause: ExitCause::Fenced, ..recorded(&refused(RewindRule::NoZookeeper)) }
+    ));
 }
 
 #[test]
@@ -466,6 +495,6 @@ fn files_are_located_from_server_variables() {
     assert_eq!(ServerFiles::of("", "", "", None, "ibdata1", "ibtmp1"), None);
 }
 
-fn refused(id: &str) -> NoRewind {
-    NoRewind::refused(*RewindRule::ALL.iter().find(|rule| rule.id() == id).unwrap(), "why")
+fn refused(rule: RewindRule) -> NoRewind {
+    NoRewind::refused(rule, "why")
 }

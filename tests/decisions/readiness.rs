@@ -12,6 +12,7 @@ use mysql_ha_agent::model::filtered::FilteredData;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, Ineligibility, IneligibleKind, Mode};
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::server::Health;
 use support::world::{NOW, T, World, beat_at, gtids, handed_over, names, primary, replica, uuid, vacant, voted, write};
 
@@ -113,10 +114,10 @@ fn shared_filters_do_not_hide_an_earlier_filter() {
     let mut world = voted().with(|w| w.topology().filters = vec![SHARED.into()]);
     for (filter, excluded) in [(SHARED, false), ("Replicate_Ignore_DB: app", true), (SHARED, true)] {
         apply_with(&mut world, filter);
-        assert_eq!(world.clone().step().rule == "R6", excluded, "{filter}");
+        assert_eq!(world.clone().step().rule == Rule::Abstain, excluded, "{filter}");
     }
     world.view.server.filtered = FilteredData::after_data_complete(world.facts());
-    assert_ne!(world.step().rule, "R6");
+    assert_ne!(world.step().rule, Rule::Abstain);
 }
 
 #[test]

@@ -12,6 +12,7 @@ use mysql_ha_agent::model::records::{DurabilityMode, Handover, RejoinProgress};
 use mysql_ha_agent::model::rejoin::{
     ATTEMPTS, CloneProgress, CloneRecord, CloneState, CloneStatus, Policy, RejoinRequest,
 };
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::server::{Examined, Health, Process, Verdict};
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
@@ -25,7 +26,7 @@ fn rejoin_fails_with_a_reason_if_the_primary_refuses_the_login() {
     let locked = "error connecting: Account is locked";
     let mut world = replica().with(|world| world.view.server.rejoin = Some(request(false)));
     world.channel().io = IoThread::No;
-    assert_eq!(world.step().rule, "C3");
+    assert_eq!(world.step().rule, Rule::Rejoin);
     let later = |world: &mut World, seconds: u32| {
         world.now = NOW + SECOND * seconds;
         world.view.server.facts.as_mut().unwrap().1 = world.now;
@@ -37,7 +38,7 @@ fn rejoin_fails_with_a_reason_if_the_primary_refuses_the_login() {
     world.succeeded(MysqlKind::Follow, world.now);
     (world.channel().io, world.channel().io_error) = (IoThread::Connecting, locked.into());
     let decision = world.step();
-    assert_eq!(decision.rule, "C3");
+    assert_eq!(decision.rule, Rule::Rejoin);
     assert!(decision.outcome.detail.contains(locked), "{}", decision.outcome.detail);
     later(&mut world, 61);
     let decision = world.step();
@@ -176,24 +177,24 @@ fn diverge(world: &mut World, heartbeats: bool) {
 
 pub(crate) fn scenarios(case: Add<'_>) {
     let asked = |clone| replica().with(|world| world.view.server.rejoin = Some(request(clone)));
-    case("C2", "rebuilding", "StopIo", "to be rebuilt: stops receiving first", asked(true));
+    case(Rule::StartClone, "rebuilding", "StopIo", "to be rebuilt: stops receiving first", asked(true));
     case(
-        "C2",
+        Rule::StartClone,
         "rebuilding",
         "",
         "stopped, and ZooKeeper does not have it yet",
         ready().with(|world| world.agent("db2").acknowledges = Some(true)),
     );
     case(
-        "C2",
+        Rule::StartClone,
         "rebuilding",
         "",
         "counted on still",
         ready().with(|world| world.topology().durability.sync.push("db2".into())),
     );
-    case("C2", "rebuilding", "Clone Incident", "not in the sync set", ready());
+    case(Rule::StartClone, "rebuilding", "Clone Incident", "not in the sync set", ready());
     case(
-        "C2",
+        Rule::StartClone,
         "rebuilding",
         "",
         "no donor",
@@ -203,18 +204,18 @@ pub(crate) fn scenarios(case: Add<'_>) {
         }),
     );
     case(
-        "C2",
+        Rule::StartClone,
         "waiting_for_rejoin",
         "Rejoined",
         "asked for in an epoch that is over",
         ready().with(|world| world.view.server.rejoin.as_mut().unwrap().epoch = Some(6)),
     );
-    case("C1", "rebuilding", "", "copies", cloning(CloneState::InProgress));
-    case("C1", "rebuilding", "FinishClone", "complete", cloning(CloneState::Completed));
-    case("C1", "rebuilding", "", "broken a moment ago", cloning(CloneState::Failed));
-    case("C1", "rebuilding", "Clone", "broken, and rested", retry_due(cloning(CloneState::Failed)));
+    case(Rule::MonitorClone, "rebuilding", "", "copies", cloning(CloneState::InProgress));
+    case(Rule::MonitorClone, "rebuilding", "FinishClone", "complete", cloning(CloneState::Completed));
+    case(Rule::MonitorClone, "rebuilding", "", "broken a moment ago", cloning(CloneState::Failed));
+    case(Rule::MonitorClone, "rebuilding", "Clone", "broken, and rested", retry_due(cloning(CloneState::Failed)));
     case(
-        "C1",
+        Rule::MonitorClone,
         "rebuilding",
         "CancelClone",
         "the donor is dead and nothing comes",
@@ -224,14 +225,14 @@ pub(crate) fn scenarios(case: Add<'_>) {
         }),
     );
     case(
-        "C1",
+        Rule::MonitorClone,
         "waiting_for_rejoin",
         "",
         "given up, its data gone",
         retry_due(cloning(CloneState::Failed).with(|world| world.view.server.clone_record = Some(copy(ATTEMPTS)))),
     );
     case(
-        "C1",
+        Rule::MonitorClone,
         "rebuilding",
         "Rejoined",
         "given up, nothing dropped",
@@ -241,15 +242,21 @@ pub(crate) fn scenarios(case: Add<'_>) {
         }),
     );
     case(
-        "C3",
+        Rule::Rejoin,
         "repointing",
         "Follow",
         "requested without a clone",
         asked(false).with(|world| world.channel().io = IoThread::No),
     );
-    case("C3", "following", "Rejoined", "follows", asked(false).with(|world| world.succeeded(MysqlKind::Follow, NOW)));
     case(
-        "C3",
+        Rule::Rejoin,
+        "following",
+        "Rejoined",
+        "follows",
+        asked(false).with(|world| world.succeeded(MysqlKind::Follow, NOW)),
+    );
+    case(
+        Rule::Rejoin,
         "diverged",
         "Rejoined",
         "requested, but needs a clone",
@@ -259,14 +266,14 @@ pub(crate) fn scenarios(case: Add<'_>) {
         }),
     );
     case(
-        "F16",
+        Rule::CopyHeartbeats,
         "repointing",
         "ReconcileHeartbeats Incident",
         "holds heartbeats of an agent alone",
         returned().with(|world| diverge(world, true)),
     );
     case(
-        "F16",
+        Rule::CopyHeartbeats,
         "diverged",
         "",
         "requested, and the errant transactions are not analysed yet",
@@ -276,7 +283,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         }),
     );
     case(
-        "C4",
+        Rule::AwaitRejoin,
         "waiting_for_rejoin",
         "",
         "rejoin.policy: manual, comes back",
@@ -339,11 +346,12 @@ fn clone_does_not_start_while_it_is_unsafe() {
         ("votes", |world| *world = world.clone().lock(1, "db2", 9)),
     ] {
         let decision = ready().with(change).step();
-        assert!(!decision.rule.starts_with('C'), "{name}: {} {}", decision.rule, decision.outcome.detail);
+        let rejoining = [Rule::MonitorClone, Rule::StartClone, Rule::Rejoin, Rule::AwaitRejoin, Rule::StartAfterClone];
+        assert!(!rejoining.contains(&decision.rule), "{name}: {:?} {}", decision.rule, decision.outcome.detail);
         assert_eq!(from(&decision), None, "{name}");
     }
     let mut holder = primary().with(|world| world.view.server.rejoin = Some(request(true)));
-    assert_eq!(holder.step().rule, "P11");
+    assert_eq!(holder.step().rule, Rule::SteadyPrimary);
 }
 
 #[test]
@@ -381,14 +389,14 @@ fn server_being_cloned_does_not_vote() {
         world.view.server.cloning = Some(progress_in(CloneState::InProgress));
         world
     };
-    assert_eq!(vacant().step().rule, "R8");
+    assert_eq!(vacant().step().rule, Rule::Vote);
     let decision = begun(vacant()).step();
-    assert!(decision.rule == "C1" && decision.outcome.actions.is_empty(), "{} {decision:?}", decision.rule);
+    assert!(decision.rule == Rule::MonitorClone && decision.outcome.actions.is_empty(), "{decision:?}");
     let withdrawn = begun(vacant().lock(1, "db2", 9)).step();
     assert_eq!(support::world::names(&withdrawn), ["Withdraw"]);
     // It still votes if the requested clone has not started.
     let asked = vacant().with(|world| world.view.server.rejoin = Some(request(true))).step();
-    assert_eq!(asked.rule, "R8");
+    assert_eq!(asked.rule, Rule::Vote);
 }
 
 #[test]
@@ -411,7 +419,11 @@ fn policy_clones_only_diverged_servers() {
     };
     let mut by_policy =
         diverge(Policy::Clone, false).with(|world| world.view.server.examined = Some(examined(true, 0)));
-    assert_eq!(by_policy.step().rule, "F4", "errant transactions must be saved and reported before the clone");
+    assert_eq!(
+        by_policy.step().rule,
+        Rule::Diverged,
+        "errant transactions must be saved and reported before the clone"
+    );
     assert_eq!(from(&by_policy.step()), Some(("db3".into(), 1, false)));
     assert_eq!(diverge(Policy::Clone, true).step().outcome.reason, Reason::Diverged);
     assert_eq!(diverge(Policy::Auto, false).step().outcome.reason, Reason::Diverged);
@@ -421,7 +433,7 @@ fn policy_clones_only_diverged_servers() {
         world.channel().io_error = "Got fatal error 1236: the source has purged required binary logs".into();
     });
     assert!(from(&purged.clone().step()).is_some());
-    assert_eq!(replica().with(|world| world.view.config.rejoin = Policy::Clone).step().rule, "F7");
+    assert_eq!(replica().with(|world| world.view.config.rejoin = Policy::Clone).step().rule, Rule::SteadyReplica);
 }
 
 /// db2's errant transactions. The first `unacknowledged` were never acknowledged to a client.
@@ -445,7 +457,7 @@ fn policy_never_discards_the_only_copy() {
         if world.view.server.examined.is_none() {
             world.step_at(NOW - SECOND * 11, |_| {});
         }
-        assert!(names(&world.step()).contains(&"Incident".to_owned()), "F4 must report the divergence");
+        assert!(names(&world.step()).contains(&"Incident".to_owned()), "the divergence must be reported");
         let decision = world.step();
         (from(&decision).is_some(), decision.outcome.detail)
     };
@@ -584,20 +596,20 @@ fn starting_clone_is_not_interrupted() {
     world.now = NOW + SECOND * 10;
     world.facts().super_read_only = false;
     let decision = world.step();
-    assert!(decision.rule == "C1" && decision.outcome.actions.is_empty(), "{decision:?}");
+    assert!(decision.rule == Rule::MonitorClone && decision.outcome.actions.is_empty(), "{decision:?}");
     let joining = world.clone().with(|world| {
         world.view.config.managed = false;
         world.topology().members.remove("db2");
     });
     assert_eq!(
         joining.clone().step().rule,
-        "C1",
+        Rule::MonitorClone,
         "an empty server that joins by cloning must not be treated as a rogue writer"
     );
     // The action failed and left the data intact.
     let why = "access denied".to_owned();
     world.failed(MysqlKind::Clone, why, world.now, true);
-    assert_eq!(world.step().rule, "S4", "the server is writable after the clone returned");
+    assert_eq!(world.step().rule, Rule::WritableWithoutLease, "the server is writable after the clone returned");
     world.facts().super_read_only = true;
     let mut earlier = progress_in(CloneState::None);
     earlier.status.began = Some("before".into());
@@ -616,11 +628,11 @@ fn running_clone_causes_no_fence() {
         });
         world.step().rule
     };
-    assert_eq!(rule(None), "C1", "the clone status has not been read yet");
-    assert_eq!(rule(Some(progress_in(CloneState::InProgress))), "C1");
+    assert_eq!(rule(None), Rule::MonitorClone, "the clone status has not been read yet");
+    assert_eq!(rule(Some(progress_in(CloneState::InProgress))), Rule::MonitorClone);
     assert_eq!(
         rule(Some(progress_in(CloneState::Failed))),
-        "S4",
+        Rule::WritableWithoutLease,
         "the clone has ended and super_read_only is still off"
     );
 }
@@ -643,7 +655,11 @@ fn clone_waits_for_mysqld_to_restart() {
         world.view.server.health = Health::Failed { since: NOW, why: "mysqld has exited".into() };
     });
     let decision = ended.clone().step();
-    assert!(decision.rule == "C1" && decision.outcome.detail.contains("start mysqld"), "{}", decision.outcome.detail);
+    assert!(
+        decision.rule == Rule::MonitorClone && decision.outcome.detail.contains("start mysqld"),
+        "{}",
+        decision.outcome.detail
+    );
     assert!(decision.outcome.actions.is_empty());
 }
 
@@ -658,21 +674,25 @@ fn manual_policy_holds_only_returning_servers() {
         change(&mut world);
         world.step().rule
     };
-    assert_eq!(moved(|_| {}), "F5");
-    assert_eq!(moved(|world| world.channel().io = IoThread::No), "F5", "the applier is running after a vote");
+    assert_eq!(moved(|_| {}), Rule::ChangeSource);
+    assert_eq!(
+        moved(|world| world.channel().io = IoThread::No),
+        Rule::ChangeSource,
+        "the applier is running after a vote"
+    );
     let away = |world: &mut World| {
         world.channel().io = IoThread::No;
         world.channel().sql_running = false;
     };
-    assert_eq!(moved(away), "C4");
+    assert_eq!(moved(away), Rule::AwaitRejoin);
     assert_eq!(
         moved(|world| {
             world.facts().channel = None;
             world.view.server.fence.complete_for_switchover();
         }),
-        "F5"
+        Rule::ChangeSource
     );
-    assert_eq!(moved(|world| world.facts().channel = None), "C4", "an old primary");
+    assert_eq!(moved(|world| world.facts().channel = None), Rule::AwaitRejoin, "an old primary");
 }
 
 /// Only errant heartbeats are committed on the primary. In all other cases the server stays diverged.
@@ -683,30 +703,38 @@ fn errant_heartbeats_are_reconciled_when_safe() {
         change(&mut world);
         world.step().rule
     };
-    assert_eq!(rule(&|_| {}), "F16");
+    assert_eq!(rule(&|_| {}), Rule::CopyHeartbeats);
     assert_eq!(
         rule(&|world| world.view.config.rejoin = Policy::Manual),
-        "F16",
+        Rule::CopyHeartbeats,
         "the manual policy also reconciles heartbeats"
     );
-    assert_eq!(rule(&|world| world.view.config.rejoin = Policy::Clone), "F16", "heartbeats must not trigger a clone");
-    assert_eq!(rule(&|world| diverge(world, false)), "F4");
-    assert_eq!(rule(&|world| world.view.server.examined = None), "F4");
-    assert_eq!(rule(&|world| world.view.server.errant = gtids(3)), "F4", "the analysis is for another GTID set");
+    assert_eq!(
+        rule(&|world| world.view.config.rejoin = Policy::Clone),
+        Rule::CopyHeartbeats,
+        "heartbeats must not trigger a clone"
+    );
+    assert_eq!(rule(&|world| diverge(world, false)), Rule::Diverged);
+    assert_eq!(rule(&|world| world.view.server.examined = None), Rule::Diverged);
+    assert_eq!(
+        rule(&|world| world.view.server.errant = gtids(3)),
+        Rule::Diverged,
+        "the analysis is for another GTID set"
+    );
     let of = |world: &mut World, set: String| {
         let set: GtidSet = set.parse().unwrap();
         world.view.server.errant = set.clone();
         world.view.server.examined.as_mut().unwrap().extra = set;
     };
-    assert_eq!(rule(&|world| of(world, format!("{}:1-101", uuid("db2")))), "F4", "too many heartbeats");
+    assert_eq!(rule(&|world| of(world, format!("{}:1-101", uuid("db2")))), Rule::Diverged, "too many heartbeats");
     assert_eq!(
         rule(&|world| of(world, format!("{}:20", uuid("db1")))),
-        "F4",
+        Rule::Diverged,
         "the primary has lost transactions with its own UUID"
     );
     assert_ne!(
         rule(&|world| world.view.server.rejoin = Some(request(true))),
-        "F16",
+        Rule::CopyHeartbeats,
         "a forced rejoin discards the heartbeats"
     );
 }
@@ -717,7 +745,7 @@ fn errant_heartbeats_are_published_before_they_are_reconciled() {
     let mut world = returned().with(|world| diverge(world, true));
     world.agent("db2").given = GtidSet::new();
     let waits = world.step();
-    assert_eq!((waits.rule, names(&waits)), ("F16", Vec::new()));
+    assert_eq!((waits.rule, names(&waits)), (Rule::CopyHeartbeats, Vec::new()));
     assert!(!waits.outcome.urgent, "the wait must not be published urgently");
 }
 
@@ -728,13 +756,13 @@ fn failed_heartbeat_reconciliation_is_retried() {
     assert_eq!(names(&world.step()), ["ReconcileHeartbeats", "Incident"]);
     world.failed(MysqlKind::ReconcileHeartbeats, "no answer", NOW, true);
     let rests = world.step();
-    assert_eq!((rests.rule, names(&rests)), ("F16", Vec::new()));
+    assert_eq!((rests.rule, names(&rests)), (Rule::CopyHeartbeats, Vec::new()));
     assert!(rests.outcome.detail.contains("no answer"), "{}", rests.outcome.detail);
     let mut asked = world.clone();
     asked.view.server.rejoin = Some(request(false));
     asked.succeeded(MysqlKind::Follow, NOW);
     asked.failed(MysqlKind::ReconcileHeartbeats, "no answer", NOW, true);
-    assert_eq!(asked.step().rule, "C3");
+    assert_eq!(asked.step().rule, Rule::Rejoin);
     // Retry soon: with two servers, the primary's commits are waiting for this one.
     world.now = NOW + SECOND;
     world.view.server.facts.as_mut().unwrap().1 = world.now;

@@ -9,6 +9,7 @@ use mysql_ha_agent::model::action::{Action, MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{Lease, Progress};
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::snapshot::Node;
 use support::world::{NOW, World, primary, replica, request, seen};
 
@@ -30,16 +31,16 @@ fn applier_error(world: &mut World, code: u32) {
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
-    case("F12", "replication_broken", "", "stopped manually a moment ago", ran().with(manual));
+    case(Rule::RepairReplication, "replication_broken", "", "stopped manually a moment ago", ran().with(manual));
     case(
-        "F12",
+        Rule::RepairReplication,
         "replication_broken",
         "",
         "the applier has an error: tried in a moment",
         ran().with(|w| applier_error(w, 1205)),
     );
     case(
-        "F12",
+        Rule::RepairReplication,
         "replication_broken",
         "",
         "the same after a restart of the agent",
@@ -47,7 +48,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     );
     for code in [1032, 1062] {
         case(
-            "F6",
+            Rule::ReplicationBroken,
             "replication_broken",
             "",
             "its data differ: nothing is skipped",
@@ -55,15 +56,21 @@ pub(crate) fn scenarios(case: Add<'_>) {
         );
     }
     case(
-        "F12",
+        Rule::RepairReplication,
         "replication_broken",
         "",
         "the source was changed manually",
         ran().with(|w| w.channel().source = "db9:3306".into()),
     );
-    case("F12", "replication_broken", "", "replication was reset manually", ran().with(|w| w.facts().channel = None));
     case(
-        "F12",
+        Rule::RepairReplication,
+        "replication_broken",
+        "",
+        "replication was reset manually",
+        ran().with(|w| w.facts().channel = None),
+    );
+    case(
+        Rule::RepairReplication,
         "replication_broken",
         "",
         "stopped manually during a pause",
@@ -79,9 +86,9 @@ pub(crate) fn scenarios(case: Add<'_>) {
         w.succeeded(MysqlKind::StopIo, NOW + Duration::from_secs(1));
         later(w, Duration::from_secs(2));
     };
-    case("F5", "repointing", "Follow", "its IO thread was stopped by us", ran().with(frozen));
+    case(Rule::ChangeSource, "repointing", "Follow", "its IO thread was stopped by us", ran().with(frozen));
     case(
-        "F5",
+        Rule::ChangeSource,
         "repointing",
         "Follow",
         "the same, and its applier has got over an error",
@@ -97,14 +104,14 @@ pub(crate) fn scenarios(case: Add<'_>) {
         w.view.snapshot.switchover = Node::Present(seen(record, 0, Duration::from_secs(1)));
     };
     case(
-        "P6",
+        Rule::PrimaryReadOnly,
         "read_only_by_hand",
         "Fence",
         "manually set read-only, and another server is promoted",
         primary().with(promoted),
     );
     case(
-        "P6",
+        Rule::PrimaryReadOnly,
         "read_only_by_hand",
         "Release",
         "the same, and proven",
@@ -195,7 +202,7 @@ fn attempts_back_off_are_recorded_and_give_up() {
     world.channel().sql_running = true;
     world.channel().sql_error.clear();
     later(&mut world, Duration::from_secs(61));
-    assert_eq!(world.step().rule, "F7");
+    assert_eq!(world.step().rule, Rule::SteadyReplica);
     applier_error(&mut world, 1205);
     world.step();
     later(&mut world, Duration::from_secs(2));
@@ -225,7 +232,7 @@ fn cleanly_stopped_thread_gets_a_grace_period() {
         w.step();
         w.channel().sql_running = true;
         later(w, MANUAL_STOP_DELAY);
-        assert_eq!(w.step().rule, "F7");
+        assert_eq!(w.step().rule, Rule::SteadyReplica);
         w.channel().sql_running = false;
     };
     assert_eq!(first(once_before), MANUAL_STOP_DELAY);

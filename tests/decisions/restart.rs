@@ -8,6 +8,7 @@ use mysql_ha_agent::core::recovery::restart::{DELAY_WITHOUT_PRIMARY, INITIAL_DEL
 use mysql_ha_agent::model::action::Action;
 use mysql_ha_agent::model::records::{Lease, Mode, Role};
 use mysql_ha_agent::model::rejoin::CloneRecord;
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::server::{Health, Process};
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::unit::{Start, Termination, Terminator, Unit, UnitObservation};
@@ -64,39 +65,39 @@ fn with_restart_grace(mut world: World, timeout: Duration) -> World {
 
 pub(crate) fn scenarios(case: Add<'_>) {
     let fenced = || down(replica(), Terminator::Fence);
-    case("F13", "unhealthy", "", "ended by a fence: the service manager has its turn", fenced());
+    case(Rule::StartAsReplica, "unhealthy", "", "ended by a fence: the service manager has its turn", fenced());
     case(
-        "F13",
+        Rule::StartAsReplica,
         "unhealthy",
         "StartUnit Incident",
         "mysqld has not been restarted",
         with_restart_grace(fenced(), INITIAL_DELAY),
     );
     case(
-        "R16",
+        Rule::StartWithoutPrimary,
         "unhealthy",
         "",
         "killed by a fence, and an election can complete",
         with_restart_grace(down(vacant(), Terminator::Fence), INITIAL_DELAY),
     );
     case(
-        "R16",
+        Rule::StartWithoutPrimary,
         "unhealthy",
         "StartUnit Incident",
         "killed by a fence, and no election can complete",
         with_restart_grace(down(vacant(), Terminator::Fence), DELAY_WITHOUT_PRIMARY),
     );
     let copied = || down(replica().with(cloning), Terminator::Clone).with(|w| set_unit(w, Unit::Inactive));
-    case("C5", "rebuilding", "", "clone complete: waits for the service manager", copied());
+    case(Rule::StartAfterClone, "rebuilding", "", "clone complete: waits for the service manager", copied());
     case(
-        "C5",
+        Rule::StartAfterClone,
         "rebuilding",
         "StartUnit Incident",
         "clone complete, and mysqld has not been restarted",
         with_restart_grace(copied(), INITIAL_DELAY),
     );
     case(
-        "C1",
+        Rule::MonitorClone,
         "rebuilding",
         "",
         "mysqld exited in the middle of a clone",
@@ -108,7 +109,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         w.view.server.facts = None;
     };
     case(
-        "F13",
+        Rule::StartAsReplica,
         "unhealthy",
         "StartUnit Incident",
         "the agent was restarted between the kill and the start",
@@ -116,21 +117,21 @@ pub(crate) fn scenarios(case: Add<'_>) {
     );
     let no_termination = |w: &mut World| w.view.server.termination = None;
     case(
-        "F2",
+        Rule::ReplicaUnavailable,
         "unhealthy",
         "",
         "stopped manually, or crashed",
         with_restart_grace(fenced().with(no_termination), INITIAL_DELAY),
     );
     case(
-        "F2",
+        Rule::ReplicaUnavailable,
         "unhealthy",
         "",
         "no unit is named",
         with_restart_grace(fenced().with(|w| w.view.config.service_unit = None), INITIAL_DELAY),
     );
     case(
-        "F2",
+        Rule::ReplicaUnavailable,
         "unhealthy",
         "",
         "another mysqld is there",
@@ -156,7 +157,7 @@ fn a_primary_that_keeps_its_role_is_started() {
         let mut world = with_restart_grace(world, INITIAL_DELAY);
         world.local_lease().until = world.now + Duration::from_secs(3);
         let decision = world.step();
-        assert_eq!((decision.rule, decision.outcome.role), ("P2", Role::Primary));
+        assert_eq!((decision.rule, decision.outcome.role), (Rule::PrimaryExited, Role::Primary));
         (starts(&decision), decision.outcome.detail)
     };
     let (started, detail) = manual(Some(Terminator::Fence));

@@ -6,6 +6,7 @@ use mysql_ha_agent::model::action::MysqlKind;
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{MemberState, Progress};
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::server::{Health, Process};
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Moment;
@@ -19,7 +20,7 @@ use support::world::{
 /// A state and its expected decision.
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
-    pub(crate) rule: &'static str,
+    pub(crate) rule: Rule,
     pub(crate) reason: &'static str,
     /// As [`support::world::names`] gives them, separated by spaces.
     pub(crate) actions: &'static str,
@@ -41,7 +42,7 @@ pub(crate) fn all() -> Vec<Scenario> {
     let mut case =
         |rule, reason, actions, name, world: World| all.push(Scenario { name, rule, reason, actions, world });
     case(
-        "H1",
+        Rule::PrimaryLostData,
         "mysql_down",
         "Release",
         "the primary restarts with older data",
@@ -50,10 +51,10 @@ pub(crate) fn all() -> Vec<Scenario> {
             (w.facts().executed, w.facts().incarnation, w.facts().super_read_only) = (gtids(5), "db1/2".into(), true);
         }),
     );
-    case("H2", "diverged", "Members", "a replica's history is reset", replica().with(super::history::reset));
+    case(Rule::Detach, "diverged", "Members", "a replica's history is reset", replica().with(super::history::reset));
     for name in ["db1", "db2"] {
         let world = replica().with(|w| super::history::detach(w, name)).with(|w| w.channel().io = IoThread::No);
-        case("H3", "replication_broken", "", "no repair across a reset", world);
+        case(Rule::Detached, "replication_broken", "", "no repair across a reset", world);
     }
     before_roles(&mut case);
     adoption(&mut case);
@@ -77,11 +78,11 @@ pub(crate) fn all() -> Vec<Scenario> {
     all
 }
 
-pub(crate) type Add<'a> = &'a mut dyn FnMut(&'static str, &'static str, &'static str, &'static str, World);
+pub(crate) type Add<'a> = &'a mut dyn FnMut(Rule, &'static str, &'static str, &'static str, World);
 
 fn before_roles(case: Add<'_>) {
     case(
-        "S1",
+        Rule::UnsupportedServer,
         "unsupported",
         "Refuse",
         "MariaDB that is no member",
@@ -90,7 +91,7 @@ fn before_roles(case: Add<'_>) {
         }),
     );
     case(
-        "S2",
+        Rule::DuplicateUuid,
         "duplicate_uuid",
         "Refuse",
         "a copy of a member's data directory",
@@ -99,7 +100,7 @@ fn before_roles(case: Add<'_>) {
         }),
     );
     case(
-        "S3",
+        Rule::WritableNonMember,
         "not_member",
         "Refuse",
         "a writable unmanaged server",
@@ -110,7 +111,7 @@ fn before_roles(case: Add<'_>) {
         }),
     );
     case(
-        "S4",
+        Rule::WritableWithoutLease,
         "writable_without_lease",
         "Fence",
         "a writable replica",
@@ -119,7 +120,7 @@ fn before_roles(case: Add<'_>) {
         }),
     );
     case(
-        "F2",
+        Rule::ReplicaUnavailable,
         "unhealthy",
         "",
         "writable in an earlier incarnation; the new mysqld is still starting",
@@ -129,12 +130,18 @@ fn before_roles(case: Add<'_>) {
         }),
     );
     let adopted = |since: Moment| primary_since(since).with(|w| w.view.lease = None);
-    case("S4", "adopted", "", "its adoption stands in ZooKeeper, and the answer to it is still to come", adopted(NOW));
-    case("S4", "writable_without_lease", "Fence", "the same, and no answer comes", {
+    case(
+        Rule::WritableWithoutLease,
+        "adopted",
+        "",
+        "its adoption stands in ZooKeeper, and the answer to it is still to come",
+        adopted(NOW),
+    );
+    case(Rule::WritableWithoutLease, "writable_without_lease", "Fence", "the same, and no answer comes", {
         adopted(NOW - Duration::from_secs(60))
     });
     case(
-        "S4",
+        Rule::WritableWithoutLease,
         "lease_lost",
         "Fence",
         "a primary at the end of its lease",
@@ -143,7 +150,7 @@ fn before_roles(case: Add<'_>) {
         }),
     );
     case(
-        "S4",
+        Rule::WritableWithoutLease,
         "lease_lost",
         "Fence",
         "a primary whose epoch has ended",
@@ -152,7 +159,7 @@ fn before_roles(case: Add<'_>) {
         }),
     );
     case(
-        "S4",
+        Rule::WritableWithoutLease,
         "writable_without_lease",
         "Fence",
         "managed, writable, and no ZooKeeper since the start",
@@ -162,7 +169,7 @@ fn before_roles(case: Add<'_>) {
         }),
     );
     case(
-        "S5",
+        Rule::AwaitZookeeper,
         "no_zookeeper",
         "",
         "a primary without ZooKeeper, its lease still holds",
@@ -171,7 +178,7 @@ fn before_roles(case: Add<'_>) {
         }),
     );
     case(
-        "S5",
+        Rule::AwaitZookeeper,
         "starting",
         "",
         "a session in which the name is not taken yet",
@@ -180,7 +187,7 @@ fn before_roles(case: Add<'_>) {
         }),
     );
     case(
-        "S6",
+        Rule::UnreadableRecord,
         "unreadable_record",
         "",
         "topology is no JSON",
@@ -190,12 +197,18 @@ fn before_roles(case: Add<'_>) {
     );
     let garbage = || "no JSON".to_owned();
     let unknown_lease = |w: &mut World| w.view.snapshot.lease = Node::Unreadable { why: garbage(), version: 4 };
-    case("S6", "unreadable_record", "", "an unknown lease has not expired", vacant().with(unknown_lease));
-    case("F7", "following", "", "its holder is about to rewrite it", replica().with(unknown_lease));
-    case("S6", "unreadable_record", "", "an unknown master is not absent", {
+    case(
+        Rule::UnreadableRecord,
+        "unreadable_record",
+        "",
+        "an unknown lease has not expired",
+        vacant().with(unknown_lease),
+    );
+    case(Rule::SteadyReplica, "following", "", "its holder is about to rewrite it", replica().with(unknown_lease));
+    case(Rule::UnreadableRecord, "unreadable_record", "", "an unknown master is not absent", {
         replica().with(|w| w.view.snapshot.master = Node::Unreadable { why: garbage(), version: 1 })
     });
-    case("S6", "unreadable_record", "RecreateMaster", "our master was overwritten", {
+    case(Rule::UnreadableRecord, "unreadable_record", "RecreateMaster", "our master was overwritten", {
         primary().with(|w| {
             if let Node::Present(master) = &mut w.view.snapshot.master {
                 master.version = 1;
@@ -203,24 +216,52 @@ fn before_roles(case: Add<'_>) {
         })
     });
     let stray = |w: &mut World| w.view.snapshot.master = Node::Present(seen(master("db2", 7), 2, Duration::ZERO));
-    case("S7", "stray_master", "DropStrayMaster", "master is ours beside another's lease", replica().with(stray));
+    case(
+        Rule::StrayMaster,
+        "stray_master",
+        "DropStrayMaster",
+        "master is ours beside another's lease",
+        replica().with(stray),
+    );
     let claimed = || replica().with(stray).with(|w| w.lease().name = "db2".into());
-    case("S7", "stray_master", "", "its claim is unanswered: the next renewal shows the outcome", claimed());
-    case("S7", "stray_master", "DropStrayMaster", "a claim that was applied late: no renewal has confirmed it", {
-        claimed().with(|w| w.now = NOW + Duration::from_secs(4))
-    });
+    case(
+        Rule::StrayMaster,
+        "stray_master",
+        "",
+        "its claim is unanswered: the next renewal shows the outcome",
+        claimed(),
+    );
+    case(
+        Rule::StrayMaster,
+        "stray_master",
+        "DropStrayMaster",
+        "a claim that was applied late: no renewal has confirmed it",
+        { claimed().with(|w| w.now = NOW + Duration::from_secs(4)) },
+    );
     // The lease keeper has dropped the local lease, which was renewed a second ago.
     let unanswered = || primary().with(exited).with(|w| w.view.lease = None);
-    case("S7", "stray_master", "", "its release is unanswered: the next renewal shows the outcome", unanswered());
-    case("S7", "stray_master", "DropStrayMaster", "the same, and no renewal has shown it", {
+    case(
+        Rule::StrayMaster,
+        "stray_master",
+        "",
+        "its release is unanswered: the next renewal shows the outcome",
+        unanswered(),
+    );
+    case(Rule::StrayMaster, "stray_master", "DropStrayMaster", "the same, and no renewal has shown it", {
         unanswered().with(|w| w.now = NOW + Duration::from_secs(4))
     });
 }
 
 fn adoption(case: Add<'_>) {
-    case("A1", "starting", "", "own server not seen yet", unadopted("db2").with(|w| w.view.server.facts = None));
     case(
-        "A2",
+        Rule::AwaitFirstProbe,
+        "starting",
+        "",
+        "own server not seen yet",
+        unadopted("db2").with(|w| w.view.server.facts = None),
+    );
+    case(
+        Rule::SeveralWritable,
         "two_writable_servers",
         "Refuse",
         "two writable servers, ours is one",
@@ -229,7 +270,7 @@ fn adoption(case: Add<'_>) {
         }),
     );
     case(
-        "A2",
+        Rule::SeveralWritable,
         "two_writable_servers",
         "",
         "the same, and the other agent has not seen this one yet",
@@ -239,7 +280,7 @@ fn adoption(case: Add<'_>) {
         }),
     );
     case(
-        "A2",
+        Rule::SeveralWritable,
         "two_writable_servers",
         "",
         "two other writable servers",
@@ -247,9 +288,9 @@ fn adoption(case: Add<'_>) {
             w.agent("db3").writable = true;
         }),
     );
-    case("A3", "adopted", "Adopt", "the writable server that the others replicate from", unadopted("db1"));
+    case(Rule::Adopt, "adopted", "Adopt", "the writable server that the others replicate from", unadopted("db1"));
     case(
-        "A3",
+        Rule::Adopt,
         "nothing_follows",
         "",
         "a server without replicas",
@@ -258,7 +299,7 @@ fn adoption(case: Add<'_>) {
         }),
     );
     case(
-        "A3",
+        Rule::Adopt,
         "two_writable_servers",
         "",
         "writable and a replica at once",
@@ -268,7 +309,7 @@ fn adoption(case: Add<'_>) {
         }),
     );
     case(
-        "A3",
+        Rule::Adopt,
         "waiting_for_adoption",
         "",
         "a connected replica's agent is not there yet",
@@ -277,9 +318,9 @@ fn adoption(case: Add<'_>) {
             w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 1 };
         }),
     );
-    case("A4", "waiting_for_adoption", "", "a replica waits for the primary's agent", unadopted("db2"));
+    case(Rule::AwaitAdoption, "waiting_for_adoption", "", "a replica waits for the primary's agent", unadopted("db2"));
     case(
-        "A4",
+        Rule::AwaitAdoption,
         "no_writable_server",
         "",
         "no server is writable",
@@ -291,7 +332,7 @@ fn adoption(case: Add<'_>) {
 
 fn holder(case: Add<'_>) {
     case(
-        "P1",
+        Rule::ResumeAfterRestart,
         "agent_restarted",
         "TakeOver",
         "the nodes of our last process",
@@ -299,15 +340,15 @@ fn holder(case: Add<'_>) {
             w.view.snapshot.master = Node::Present(seen(master("db1", 7), 99, T));
         }),
     );
-    case("P2", "mysql_down", "Release", "mysqld of the primary has exited", primary().with(exited));
-    case("P2", "mysql_silent", "Release", "unresponsive, and killed by the fence", {
+    case(Rule::PrimaryExited, "mysql_down", "Release", "mysqld of the primary has exited", primary().with(exited));
+    case(Rule::PrimaryExited, "mysql_silent", "Release", "unresponsive, and killed by the fence", {
         primary().with(exited).with(|w| w.view.server.fence.begin(Some(Reason::MysqlSilent), NOW))
     });
-    case("P2", "fenced_by_hand", "Release", "killed by a manual fence", {
+    case(Rule::PrimaryExited, "fenced_by_hand", "Release", "killed by a manual fence", {
         primary().with(exited).with(|w| w.view.server.manually_fenced = true)
     });
     case(
-        "P3",
+        Rule::PrimaryUnresponsive,
         "mysql_silent",
         "Fence",
         "mysqld of the primary is silent",
@@ -317,7 +358,7 @@ fn holder(case: Add<'_>) {
         }),
     );
     case(
-        "P3",
+        Rule::PrimaryUnresponsive,
         "mysql_silent",
         "Release",
         "silent and fenced",
@@ -328,7 +369,7 @@ fn holder(case: Add<'_>) {
         }),
     );
     case(
-        "P3",
+        Rule::PrimaryUnresponsive,
         "mysql_silent",
         "Fence",
         "silent, reads read-only while the fence still waits for commits in flight",
@@ -338,7 +379,7 @@ fn holder(case: Add<'_>) {
         }),
     );
     case(
-        "P3",
+        Rule::PrimaryUnresponsive,
         "mysql_silent",
         "",
         "unresponsive, and no replica could take over",
@@ -348,45 +389,51 @@ fn holder(case: Add<'_>) {
             w.agent("db3").healthy = false;
         }),
     );
-    case("P4", "waiting_old_lease", "FenceRemote", "claimed, the old lease may be in use", {
+    case(Rule::AwaitOldLease, "waiting_old_lease", "FenceRemote", "claimed, the old lease may be in use", {
         promoted_over_lease(Duration::from_secs(5))
     });
     case(
-        "P4",
+        Rule::AwaitOldLease,
         "waiting_old_lease",
         "FenceRemote",
         "claimed by a process that died: waits the full lease TTL",
         promoted().with(World::restart_agent),
     );
     case(
-        "P4",
+        Rule::AwaitOldLease,
         "waiting_old_lease",
         "FenceRemote",
         "the old lease has expired, and its server is not confirmed read-only",
         promoted_over_lease(Duration::ZERO).with(|w| w.local_lease().opened = true),
     );
-    case("P4", "waiting_old_lease", "FenceRemote", "the same, and a person has asked for the promotion", {
-        promoted_over_lease(Duration::ZERO).with(|w| {
-            w.topology().reason = Reason::PromotedByHand;
-            w.local_lease().opened = true;
-        })
-    });
+    case(
+        Rule::AwaitOldLease,
+        "waiting_old_lease",
+        "FenceRemote",
+        "the same, and a person has asked for the promotion",
+        {
+            promoted_over_lease(Duration::ZERO).with(|w| {
+                w.topology().reason = Reason::PromotedByHand;
+                w.local_lease().opened = true;
+            })
+        },
+    );
     let fencing = || {
         let mut world = promoted_over_lease(Duration::ZERO).with(|w| w.local_lease().opened = true);
         world.step();
         world
     };
     let dropped = "asked for, and no answer yet: a busy lane may have dropped it";
-    case("P4", "waiting_old_lease", "FenceRemote", dropped, fencing());
+    case(Rule::AwaitOldLease, "waiting_old_lease", "FenceRemote", dropped, fencing());
     case(
-        "P7",
+        Rule::EnableWrites,
         "opening",
         "Open",
         "fenced over the network",
         fencing().with(|w| w.succeeded(MysqlKind::FenceRemote, NOW)),
     );
     case(
-        "P7",
+        Rule::EnableWrites,
         "opening",
         "Open",
         "tried to: not longer than that",
@@ -396,12 +443,24 @@ fn holder(case: Add<'_>) {
         w.topology().primary = None;
         w.topology().reason = Reason::ReadOnlyByHand;
     };
-    case("P5", "opening", "Publish", "the operator cleared read-only", primary().with(manual));
+    case(Rule::Republish, "opening", "Publish", "the operator cleared read-only", primary().with(manual));
     let half = |w: &mut World| w.facts().read_only = true;
-    case("P6", "read_only_by_hand", "Members", "read_only alone refuses applications, too", primary().with(half));
-    case("P6", "read_only_by_hand", "", "the same, and already reported", primary().with(manual).with(half));
     case(
-        "P6",
+        Rule::PrimaryReadOnly,
+        "read_only_by_hand",
+        "Members",
+        "read_only alone refuses applications, too",
+        primary().with(half),
+    );
+    case(
+        Rule::PrimaryReadOnly,
+        "read_only_by_hand",
+        "",
+        "the same, and already reported",
+        primary().with(manual).with(half),
+    );
+    case(
+        Rule::PrimaryReadOnly,
         "read_only_by_hand",
         "Members",
         "manually set read-only",
@@ -414,23 +473,29 @@ fn holder(case: Add<'_>) {
             w.view.server.fence.lift(NOW - Duration::from_secs(60));
         })
     };
-    case("P6", "opening", "Open", "fenced over the network just as ZooKeeper returned", {
+    case(Rule::PrimaryReadOnly, "opening", "Open", "fenced over the network just as ZooKeeper returned", {
         primary().with(|w| {
             w.step_at(NOW - Duration::from_secs(1), |past| past.view = super::failsafe::outage().view);
             w.step_at(NOW - Duration::from_secs(1), |_| {});
             w.facts().super_read_only = true;
         })
     });
-    case("P6", "opening", "Open", "mysqld was restarted, and its process is not known", without_process(2));
     case(
-        "P6",
+        Rule::PrimaryReadOnly,
+        "opening",
+        "Open",
+        "mysqld was restarted, and its process is not known",
+        without_process(2),
+    );
+    case(
+        Rule::PrimaryReadOnly,
         "read_only_by_hand",
         "Members",
         "manually set read-only, and its process is unknown",
         without_process(3600),
     );
     case(
-        "P6",
+        Rule::PrimaryReadOnly,
         "read_only_by_hand",
         "",
         "manually set read-only, and no longer published",
@@ -439,7 +504,7 @@ fn holder(case: Add<'_>) {
         }),
     );
     case(
-        "P6",
+        Rule::PrimaryReadOnly,
         "opening",
         "Open",
         "read-only by a fence of ours",
@@ -449,7 +514,7 @@ fn holder(case: Add<'_>) {
         }),
     );
     case(
-        "P6",
+        Rule::PrimaryReadOnly,
         "opening",
         "Open",
         "mysqld came back within its grace",
@@ -458,8 +523,14 @@ fn holder(case: Add<'_>) {
             w.facts().incarnation = "db1/2".into();
         }),
     );
-    case("P7", "opening", "", "opened is not recorded yet", promoted());
-    case("P7", "opening", "Open", "opened is recorded", promoted().with(|w| w.local_lease().opened = true));
+    case(Rule::EnableWrites, "opening", "", "opened is not recorded yet", promoted());
+    case(
+        Rule::EnableWrites,
+        "opening",
+        "Open",
+        "opened is recorded",
+        promoted().with(|w| w.local_lease().opened = true),
+    );
     let fails = |seconds: u64| {
         let mut world = promoted().with(|w| w.local_lease().opened = true);
         world.step();
@@ -469,14 +540,20 @@ fn holder(case: Add<'_>) {
         world.failed(kind, why, at, true);
         world
     };
-    case("P7", "opening", "Open", "failed for a moment", fails(4));
-    case("P7", "opening", "", "it has failed just now", fails(4).with(|w| w.now = w.now - Duration::from_millis(1)));
-    case("P7", "cannot_open", "Release", "failed for long, and another server could lead", fails(5));
-    case("P7", "opening", "Open", "the same, and no other server could lead", {
+    case(Rule::EnableWrites, "opening", "Open", "failed for a moment", fails(4));
+    case(
+        Rule::EnableWrites,
+        "opening",
+        "",
+        "it has failed just now",
+        fails(4).with(|w| w.now = w.now - Duration::from_millis(1)),
+    );
+    case(Rule::EnableWrites, "cannot_open", "Release", "failed for long, and another server could lead", fails(5));
+    case(Rule::EnableWrites, "opening", "Open", "the same, and no other server could lead", {
         fails(5).with(|w| ["db2", "db3"].into_iter().for_each(|name| w.agent(name).healthy = false))
     });
     case(
-        "P8",
+        Rule::Publish,
         "opening",
         "Publish",
         "writable and not named",
@@ -485,7 +562,7 @@ fn holder(case: Add<'_>) {
             w.facts().super_read_only = false;
         }),
     );
-    case("P9", "primary", "History", "named, history not written", {
+    case(Rule::RecordHistory, "primary", "History", "named, history not written", {
         let mut w = promoted();
         w.step();
         w.topology().primary = Some("db1".into());
@@ -493,24 +570,30 @@ fn holder(case: Add<'_>) {
         w.facts().super_read_only = false;
         w
     });
-    case("P10", "primary", "Withdraw", "its election lock remains", primary().lock(1, "db1", 9));
-    case("P11", "old_primary_unfenced", "FenceRemote", "the old primary is not confirmed read-only", {
+    case(Rule::WithdrawWinningVote, "primary", "Withdraw", "its election lock remains", primary().lock(1, "db1", 9));
+    case(Rule::SteadyPrimary, "old_primary_unfenced", "FenceRemote", "the old primary is not confirmed read-only", {
         old_primary_unfenced().with(|w| {
             w.view.snapshot.agents.remove("db3");
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
         })
     });
-    case("P11", "old_primary_unfenced", "", "the same, tried a moment ago", {
+    case(Rule::SteadyPrimary, "old_primary_unfenced", "", "the same, tried a moment ago", {
         old_primary_unfenced().with(|w| {
             w.view.snapshot.agents.remove("db3");
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
             w.failed(MysqlKind::FenceRemote, "no answer", NOW - Duration::from_millis(500), true);
         })
     });
-    case("P11", "primary", "", "the old primary's agent is back and reports read-only", old_primary_unfenced());
-    case("P11", "primary", "", "steady", primary());
     case(
-        "P11",
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "the old primary's agent is back and reports read-only",
+        old_primary_unfenced(),
+    );
+    case(Rule::SteadyPrimary, "primary", "", "steady", primary());
+    case(
+        Rule::SteadyPrimary,
         "primary",
         "Members",
         "a replica's agent has gone, and is not back in a moment",
@@ -520,7 +603,7 @@ fn holder(case: Add<'_>) {
         }),
     );
     case(
-        "P11",
+        Rule::SteadyPrimary,
         "primary",
         "PersistReadOnly",
         "read-only is not persisted",
@@ -529,7 +612,7 @@ fn holder(case: Add<'_>) {
         }),
     );
     case(
-        "P11",
+        Rule::SteadyPrimary,
         "primary",
         "CreateHeartbeatTable",
         "no heartbeat table",
@@ -548,10 +631,22 @@ fn holder(case: Add<'_>) {
         })
     };
     let member = primary().topology().members["db2"].address.clone();
-    case("P11", "primary", "RemoveSource", "the channel of the replica it was is left", with_channel(member.leak()));
-    case("P11", "primary", "", "an operator's channel to a server elsewhere", with_channel("elsewhere:3306"));
     case(
-        "P11",
+        Rule::SteadyPrimary,
+        "primary",
+        "RemoveSource",
+        "the channel of the replica it was is left",
+        with_channel(member.leak()),
+    );
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "an operator's channel to a server elsewhere",
+        with_channel("elsewhere:3306"),
+    );
+    case(
+        Rule::SteadyPrimary,
         "blocked",
         "",
         "a commit waits for its acknowledgement",
@@ -560,7 +655,7 @@ fn holder(case: Add<'_>) {
         }),
     );
     case(
-        "P11",
+        Rule::SteadyPrimary,
         "unhealthy",
         "",
         "a refused password",
@@ -572,7 +667,7 @@ fn holder(case: Add<'_>) {
 
 fn switchover(case: Add<'_>) {
     case(
-        "W1",
+        Rule::ValidateSwitchover,
         "switchover_refused",
         "Progress",
         "for an epoch that has ended",
@@ -589,7 +684,7 @@ fn switchover(case: Add<'_>) {
         }),
     );
     case(
-        "W1",
+        Rule::ValidateSwitchover,
         "switchover_refused",
         "Progress",
         "to a server that does not answer",
@@ -599,10 +694,10 @@ fn switchover(case: Add<'_>) {
     );
     let written =
         |w: &mut World| w.agent("db2").executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap();
-    case("W1", "switchover", "", "to a server whose errant transaction is not classified yet", {
+    case(Rule::ValidateSwitchover, "switchover", "", "to a server whose errant transaction is not classified yet", {
         switching().with(written)
     });
-    case("W1", "switchover_refused", "Progress", "to a server with manual writes", {
+    case(Rule::ValidateSwitchover, "switchover_refused", "Progress", "to a server with manual writes", {
         asked().with(written).with(|w| w.agent("db2").errant = format!("{}:1", uuid("db2")).parse().unwrap())
     });
     // A returning server reports `Repointing`, and then `Following` while its IO thread connects.
@@ -614,30 +709,42 @@ fn switchover(case: Add<'_>) {
         }
     };
     for reason in [Reason::Repointing, Reason::Following] {
-        case("W1", "switchover", "", "to a server that is just being pointed at us", asked().with(returning(reason)));
+        case(
+            Rule::ValidateSwitchover,
+            "switchover",
+            "",
+            "to a server that is just being pointed at us",
+            asked().with(returning(reason)),
+        );
     }
-    case("W1", "switchover_refused", "Progress", "which it was not before its time was over", {
+    case(Rule::ValidateSwitchover, "switchover_refused", "Progress", "which it was not before its time was over", {
         switching_until(NOW).with(returning(Reason::Repointing))
     });
     for reason in [Reason::ReplicationBroken, Reason::WaitingForRejoin] {
         case(
-            "W1",
+            Rule::ValidateSwitchover,
             "switchover_refused",
             "Progress",
             "to a server that is left as it is",
             asked().with(returning(reason)),
         );
     }
-    case("W1", "switchover", "", "to a server that is behind", asked().with(|w| w.agent("db2").lag_ms = Some(60_000)));
     case(
-        "W1",
+        Rule::ValidateSwitchover,
+        "switchover",
+        "",
+        "to a server that is behind",
+        asked().with(|w| w.agent("db2").lag_ms = Some(60_000)),
+    );
+    case(
+        Rule::ValidateSwitchover,
         "switchover_refused",
         "Progress",
         "behind at the deadline",
         switching_until(NOW).with(|w| w.agent("db2").lag_ms = None),
     );
-    case("W1", "switchover", "", "the target's record predates the request", asked());
-    case("W4", "switchover", "CheckBlockers", "the target has caught up", switching());
+    case(Rule::ValidateSwitchover, "switchover", "", "the target's record predates the request", asked());
+    case(Rule::DrainClients, "switchover", "CheckBlockers", "the target has caught up", switching());
     let after_check = |result: Result<(), &str>| {
         switching().with(|w| {
             w.assert_step(&["CheckBlockers"]);
@@ -648,22 +755,28 @@ fn switchover(case: Add<'_>) {
             }
         })
     };
-    case("W4", "switchover", "Members", "no blocking session: clients are drained", after_check(Ok(())));
-    case("W2", "switchover", "", "a blocking session: clients stay", after_check(Err("LOCK TABLES")));
-    case("W4", "switchover", "Drain", "clients finish their transactions", {
+    case(Rule::DrainClients, "switchover", "Members", "no blocking session: clients are drained", after_check(Ok(())));
+    case(Rule::DisableWrites, "switchover", "", "a blocking session: clients stay", after_check(Err("LOCK TABLES")));
+    case(Rule::DrainClients, "switchover", "Drain", "clients finish their transactions", {
         switching().with(|w| w.topology().closing = true)
     });
-    case("W2", "switchover", "Close", "they have finished", switching().with(led_away));
+    case(Rule::DisableWrites, "switchover", "Close", "they have finished", switching().with(led_away));
     let failed = |touched| {
         disabling_writes().with(|w| {
             let why = "a long statement";
             w.failed(MysqlKind::Close, why, NOW, touched);
         })
     };
-    case("W2", "switchover", "", "read-only did not come: writes go on for a while", failed(true));
-    case("W2", "switchover", "", "a blocking session: waits briefly before retrying", failed(false));
-    case("W2", "switchover", "Members", "clients that were led away may come back", failed(true).with(led_away));
-    case("P11", "primary", "Members", "drained for a switchover that was refused", {
+    case(Rule::DisableWrites, "switchover", "", "read-only did not come: writes go on for a while", failed(true));
+    case(Rule::DisableWrites, "switchover", "", "a blocking session: waits briefly before retrying", failed(false));
+    case(
+        Rule::DisableWrites,
+        "switchover",
+        "Members",
+        "clients that were led away may come back",
+        failed(true).with(led_away),
+    );
+    case(Rule::SteadyPrimary, "primary", "Members", "drained for a switchover that was refused", {
         primary().with(|w| {
             w.topology().closing = true;
         })
@@ -676,26 +789,36 @@ fn switchover(case: Add<'_>) {
         world.step_at(at, |_| {});
         world
     };
-    case("W2", "switchover", "", "not yet again", failed_before(switching(), 3999, true));
-    case("W4", "switchover", "CheckBlockers", "tried again", failed_before(switching(), 4000, true));
+    case(Rule::DisableWrites, "switchover", "", "not yet again", failed_before(switching(), 3999, true));
+    case(Rule::DrainClients, "switchover", "CheckBlockers", "tried again", failed_before(switching(), 4000, true));
     for (touched, reason, name) in [
         (true, "switchover_undone", "tried until its time was over: undone"),
         (false, "switchover_refused", "blocked until the timeout: refused"),
     ] {
-        case("W1", reason, "Progress", name, failed_before(switching_until(NOW), 4000, touched));
+        case(Rule::ValidateSwitchover, reason, "Progress", name, failed_before(switching_until(NOW), 4000, touched));
     }
-    case("W1", "switchover_undone", "Progress", "the target fails after a try", {
+    case(Rule::ValidateSwitchover, "switchover_undone", "Progress", "the target fails after a try", {
         failed_before(switching(), 4000, true).with(|w| w.agent("db2").healthy = false)
     });
     let blocked = |w: &mut World| {
         w.view.server.health = Health::Blocked { by: "a read lock".into() };
         w.agent("db2").lag_ms = Some(60_000);
     };
-    case("W1", "switchover", "", "local writes do not finish: waits and reports it", switching().with(blocked));
-    case("W1", "switchover", "CommitMarker", "for want of an acknowledgement: it sees to that itself", {
-        switching().with(blocked).with(|w| w.view.server.unacknowledged = Some(NOW))
-    });
-    case("W1", "switchover_refused", "Progress", "they did not until its time was over", {
+    case(
+        Rule::ValidateSwitchover,
+        "switchover",
+        "",
+        "local writes do not finish: waits and reports it",
+        switching().with(blocked),
+    );
+    case(
+        Rule::ValidateSwitchover,
+        "switchover",
+        "CommitMarker",
+        "for want of an acknowledgement: it sees to that itself",
+        { switching().with(blocked).with(|w| w.view.server.unacknowledged = Some(NOW)) },
+    );
+    case(Rule::ValidateSwitchover, "switchover_refused", "Progress", "they did not until its time was over", {
         switching_until(NOW).with(blocked)
     });
     let closed = |w: &mut World| {
@@ -703,23 +826,23 @@ fn switchover(case: Add<'_>) {
         w.view.server.fence.complete_for_switchover();
     };
     let overdue = || switching_until(NOW).disabling_writes_since(NOW - Duration::from_secs(1)).with(closed);
-    case("W3", "switchover", "Release", "read-only", disabling_writes().with(closed));
+    case(Rule::HandOver, "switchover", "Release", "read-only", disabling_writes().with(closed));
     case(
-        "W2",
+        Rule::DisableWrites,
         "switchover",
         "Close",
         "reads read-only while the statement still waits for commits in flight",
         disabling_writes().with(|w| w.facts().super_read_only = true),
     );
-    case("W3", "switchover_undone", "Progress", "read-only past the deadline", overdue());
-    case("W1", "switchover_undone", "Progress", "the same where that answer did not get out", {
+    case(Rule::HandOver, "switchover_undone", "Progress", "read-only past the deadline", overdue());
+    case(Rule::ValidateSwitchover, "switchover_undone", "Progress", "the same where that answer did not get out", {
         overdue().with(|w| drop(w.step()))
     });
 }
 
 fn election(case: Add<'_>) {
     case(
-        "R1",
+        Rule::AwaitRenewal,
         "settling",
         "",
         "ZooKeeper has just come back",
@@ -749,21 +872,21 @@ fn election(case: Add<'_>) {
         })
     };
     case(
-        "R2",
+        Rule::ClearPrimary,
         "agent_lost",
         "Members",
         "just back, and the primary had fallen silent early in its lease",
         back(Duration::from_secs(11)),
     );
     case(
-        "F7",
+        Rule::SteadyReplica,
         "following",
         "",
         "just back, and the primary wrote until its lease ended: it may be back with us",
         back(Duration::from_secs(3)).with(|w| w.channel().io = IoThread::Yes),
     );
     case(
-        "R2",
+        Rule::ClearPrimary,
         "agent_lost",
         "Members",
         "the primary's node has gone",
@@ -772,15 +895,21 @@ fn election(case: Add<'_>) {
             w.lease().released = false;
         }),
     );
-    case("R3", "held_back", "", "a switchover to another server", handed_over("db3"));
+    case(Rule::AwaitHandover, "held_back", "", "a switchover to another server", handed_over("db3"));
     let third = || {
         handed_over("db3").with(|w| {
             w.channel().io = IoThread::Yes;
         })
     };
-    case("R3", "held_back", "FollowTarget", "a switchover to another server, and this one still replicates", third());
     case(
-        "R3",
+        Rule::AwaitHandover,
+        "held_back",
+        "FollowTarget",
+        "a switchover to another server, and this one still replicates",
+        third(),
+    );
+    case(
+        Rule::AwaitHandover,
         "held_back",
         "",
         "we hold more than the final set: compared with the new primary first",
@@ -788,7 +917,7 @@ fn election(case: Add<'_>) {
             w.facts().executed = gtids(10);
         }),
     );
-    case("R3", "held_back", "", "we have voted", third().lock(1, "db2", 9));
+    case(Rule::AwaitHandover, "held_back", "", "we have voted", third().lock(1, "db2", 9));
     let giver = || {
         vacant().with(|w| {
             w.topology().handover = handed_over("db3").topology().handover.clone();
@@ -797,26 +926,38 @@ fn election(case: Add<'_>) {
             w.facts().channel = None;
         })
     };
-    case("R3", "held_back", "", "switchover from this server: another server can acknowledge", {
+    case(Rule::AwaitHandover, "held_back", "", "switchover from this server: another server can acknowledge", {
         giver().with(|w| {
             w.topology().members.get_mut("db1").unwrap().state = MemberState::Read;
         })
     });
-    case("R3", "held_back", "FollowTarget", "switchover from this server: only it can acknowledge", giver());
-    case("R4", "mysql_down", "Claim", "a switchover to this server, with everything applied", handed_over("db2"));
     case(
-        "R4",
+        Rule::AwaitHandover,
+        "held_back",
+        "FollowTarget",
+        "switchover from this server: only it can acknowledge",
+        giver(),
+    );
+    case(
+        Rule::AcceptHandover,
+        "mysql_down",
+        "Claim",
+        "a switchover to this server, with everything applied",
+        handed_over("db2"),
+    );
+    case(
+        Rule::AcceptHandover,
         "mysql_down",
         "Claim",
         "the target's IO thread is running, and enabling writes will stop it",
         handed_over("db2").with(|w| w.channel().io = IoThread::Yes),
     );
-    case("R4", "diverged", "", "the target, with manual writes", {
+    case(Rule::AcceptHandover, "diverged", "", "the target, with manual writes", {
         handed_over("db2")
             .with(|w| w.facts().executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap())
     });
     case(
-        "R4",
+        Rule::AcceptHandover,
         "catching_up",
         "WaitApplied",
         "named, and something is not applied",
@@ -825,7 +966,7 @@ fn election(case: Add<'_>) {
         }),
     );
     case(
-        "R5",
+        Rule::ReclaimHandover,
         "switchover_undone",
         "Claim",
         "switchover from this server, past its deadline",
@@ -834,32 +975,38 @@ fn election(case: Add<'_>) {
             w.view.snapshot.switchover = Node::Present(seen(request(Progress::Released), 0, T));
         }),
     );
-    case("R6", "unhealthy", "Withdraw", "a vote whose server has died", voted().with(exited));
+    case(Rule::Abstain, "unhealthy", "Withdraw", "a vote whose server has died", voted().with(exited));
     let foreign = |w: &mut World| {
         w.topology().durability.floor = gtids(5);
         w.facts().executed = format!("{}:1-9,{}:1-2", uuid("db1"), uuid("db3")).parse().unwrap();
     };
-    case("R6", "diverged", "", "transactions that cannot have come from the last primary", vacant().with(foreign));
-    case("R8", "racing", "Vote", "the same, known to the last primary", {
+    case(
+        Rule::Abstain,
+        "diverged",
+        "",
+        "transactions that cannot have come from the last primary",
+        vacant().with(foreign),
+    );
+    case(Rule::Vote, "racing", "Vote", "the same, known to the last primary", {
         vacant().with(foreign).with(|w| w.lease().watermark = format!("{}:1-2", uuid("db3")).parse().unwrap())
     });
-    case("R8", "racing", "Vote", "the same, and a server that has just returned gave it to the last primary", {
+    case(Rule::Vote, "racing", "Vote", "the same, and a server that has just returned gave it to the last primary", {
         vacant().with(foreign).with(|w| w.agent("db3").given = format!("{}:1-2", uuid("db3")).parse().unwrap())
     });
     let given = |w: &mut World| {
         let executed = w.facts().executed.clone();
         ["db2", "db3"].into_iter().for_each(|name| w.agent(name).executed = executed.clone());
     };
-    case("R8", "racing", "Vote", "the same, and another replica of the last primary has them too", {
+    case(Rule::Vote, "racing", "Vote", "the same, and another replica of the last primary has them too", {
         vacant().with(foreign).with(given)
     });
-    case("R6", "diverged", "", "the same, and that one has it from elsewhere", {
+    case(Rule::Abstain, "diverged", "", "the same, and that one has it from elsewhere", {
         vacant()
             .with(foreign)
             .with(given)
             .with(|w| w.agent("db3").source.as_mut().unwrap().server_uuid = Some(uuid("db4")))
     });
-    case("R6", "diverged", "", "errant transactions", vacant().with(|w| w.view.server.errant = gtids(3)));
+    case(Rule::Abstain, "diverged", "", "errant transactions", vacant().with(|w| w.view.server.errant = gtids(3)));
     let distinguished = |errant: &str| {
         let errant = errant.parse().unwrap();
         vacant().with(|w| {
@@ -869,17 +1016,17 @@ fn election(case: Add<'_>) {
         })
     };
     let (writer, other) = (uuid("db1"), uuid("db3"));
-    case("R8", "racing", "Vote", "the last writer's GTIDs, after a claim that never enabled writes", {
+    case(Rule::Vote, "racing", "Vote", "the last writer's GTIDs, after a claim that never enabled writes", {
         distinguished(&format!("{writer}:7-9"))
     });
-    case("R6", "diverged", "", "the same, and something that the last writer did not number", {
+    case(Rule::Abstain, "diverged", "", "the same, and something that the last writer did not number", {
         distinguished(&format!("{writer}:7-9,{other}:4"))
     });
-    case("R6", "diverged", "", "the same, after a claim that enabled writes", {
+    case(Rule::Abstain, "diverged", "", "the same, after a claim that enabled writes", {
         distinguished(&format!("{writer}:7-9")).with(|w| w.lease().opened = true)
     });
     case(
-        "R7",
+        Rule::StopIoThread,
         "mysql_down",
         "Fence",
         "master is gone, but this server is still writable under its lease: it must not vote",
@@ -891,10 +1038,16 @@ fn election(case: Add<'_>) {
                 Some(LocalLease { epoch, until, opened: true, inherited: false, failsafe_window: Duration::ZERO });
         }),
     );
-    case("R7", "racing", "StopIo", "the IO thread runs", vacant().with(|w| w.channel().io = IoThread::Connecting));
-    case("R8", "racing", "Vote", "frozen", vacant());
     case(
-        "R8",
+        Rule::StopIoThread,
+        "racing",
+        "StopIo",
+        "the IO thread runs",
+        vacant().with(|w| w.channel().io = IoThread::Connecting),
+    );
+    case(Rule::Vote, "racing", "Vote", "frozen", vacant());
+    case(
+        Rule::Vote,
         "racing",
         "",
         "another has received more and goes first",
@@ -903,7 +1056,7 @@ fn election(case: Add<'_>) {
         }),
     );
     case(
-        "R8",
+        Rule::Vote,
         "racing",
         "Withdraw",
         "a vote under an older topology",
@@ -911,9 +1064,15 @@ fn election(case: Add<'_>) {
             w.view.snapshot.locks.get_mut(&1).unwrap().record.topology_version = VERSION - 1;
         }),
     );
-    case("R9", "another_leads", "", "another's lock is lower", vacant().lock(1, "db3", 9).lock(2, "db2", 9));
     case(
-        "R9",
+        Rule::AwaitLeader,
+        "another_leads",
+        "",
+        "another's lock is lower",
+        vacant().lock(1, "db3", 9).lock(2, "db2", 9),
+    );
+    case(
+        Rule::AwaitLeader,
         "another_leads",
         "StartApplier",
         "another candidate leads, and will fetch this server's unapplied transactions",
@@ -923,7 +1082,7 @@ fn election(case: Add<'_>) {
         }),
     );
     case(
-        "R9",
+        Rule::AwaitLeader,
         "another_leads",
         "",
         "the same, and the applier has failed: only a person can help it",
@@ -935,7 +1094,7 @@ fn election(case: Add<'_>) {
         }),
     );
     case(
-        "R9",
+        Rule::AwaitLeader,
         "another_leads",
         "StartApplier",
         "the same, and the applier failed with a possibly transient error",
@@ -947,7 +1106,7 @@ fn election(case: Add<'_>) {
         }),
     );
     case(
-        "R9",
+        Rule::AwaitLeader,
         "never_promoted",
         "",
         "no candidate may be promoted",
@@ -956,9 +1115,9 @@ fn election(case: Add<'_>) {
             w.view.config.priority = 0;
         }),
     );
-    case("R10", "no_quorum", "", "alone of two", vacant().lock(1, "db2", 9));
+    case(Rule::AwaitQuorum, "no_quorum", "", "alone of two", vacant().lock(1, "db2", 9));
     case(
-        "R14",
+        Rule::Claim,
         "mysql_down",
         "Claim",
         "one of two, and the other had just enabled writes but was not published yet",
@@ -972,7 +1131,7 @@ fn election(case: Add<'_>) {
         },
     );
     case(
-        "R10",
+        Rule::AwaitQuorum,
         "behind_watermark",
         "",
         "no candidate has all acknowledged transactions",
@@ -981,7 +1140,7 @@ fn election(case: Add<'_>) {
         }),
     );
     case(
-        "R10",
+        Rule::AwaitQuorum,
         "too_far_behind",
         "",
         "async and of unknown age",
@@ -992,7 +1151,7 @@ fn election(case: Add<'_>) {
         }),
     );
     case(
-        "R13",
+        Rule::Fetch,
         "fetching",
         "Fetch",
         "async and of unknown age, and the last writer is back with everything behind it in the queue",
@@ -1003,7 +1162,7 @@ fn election(case: Add<'_>) {
         }),
     );
     case(
-        "R11",
+        Rule::Yield,
         "applier_broken",
         "Withdraw",
         "its applier is broken, another can go on",
@@ -1019,19 +1178,25 @@ fn election(case: Add<'_>) {
         *w = w.clone().lock(2, "db3", 2000);
         w.agent("db3").executed = gtids(1900);
     };
-    case("R11", "catching_up", "Withdraw", "far behind another candidate", voted().with(far_behind));
-    case("R12", "catching_up", "WaitApplied", "the same, and it lacks transactions that only this server has", {
-        voted().with(|w| {
-            *w = w.clone().lock(2, "db3", 1990);
-            w.agent("db3").executed = gtids(1990);
-            w.channel().retrieved = gtids(2000);
-        })
-    });
+    case(Rule::Yield, "catching_up", "Withdraw", "far behind another candidate", voted().with(far_behind));
+    case(
+        Rule::ApplyRelayLog,
+        "catching_up",
+        "WaitApplied",
+        "the same, and it lacks transactions that only this server has",
+        {
+            voted().with(|w| {
+                *w = w.clone().lock(2, "db3", 1990);
+                w.agent("db3").executed = gtids(1990);
+                w.channel().retrieved = gtids(2000);
+            })
+        },
+    );
     // It yields once because db3 has received more, and once because db3 will finish sooner.
     let yielded = || voted().with(far_behind).after_both_yielded().after_both_yielded();
-    case("R13", "fetching", "Fetch", "the same, and it has given way already", yielded());
+    case(Rule::Fetch, "fetching", "Fetch", "the same, and it has given way already", yielded());
     case(
-        "R11",
+        Rule::Yield,
         "catching_up",
         "Withdraw",
         "the same, long ago: the other leader has voted again behind this server",
@@ -1049,20 +1214,20 @@ fn election(case: Add<'_>) {
         w.channel().sql_errno = 1205;
     };
     case(
-        "R11",
+        Rule::Yield,
         "catching_up",
         "StartApplier",
         "its applier stopped with a possibly transient error",
         voted().with(passing),
     );
-    case("R11", "applier_broken", "Withdraw", "the same, and it fails again after a while", {
+    case(Rule::Yield, "applier_broken", "Withdraw", "the same, and it fails again after a while", {
         voted().with(passing).with(|w| {
             w.step();
             w.view.server.actions.applier_started = Some(NOW);
             w.succeeded(MysqlKind::WaitApplied, NOW);
         })
     });
-    case("R11", "applier_broken", "Withdraw", "the same, and a restart did not help", {
+    case(Rule::Yield, "applier_broken", "Withdraw", "the same, and a restart did not help", {
         voted().with(passing).with(|w| {
             w.step();
             let why = "lock wait timeout".to_owned();
@@ -1077,28 +1242,28 @@ fn election(case: Add<'_>) {
         })
     };
     case(
-        "R11",
+        Rule::Yield,
         "fetching",
         "Withdraw",
         "the missing transactions cannot be fetched: the complete candidate takes over",
         unfetched(vacant().lock(1, "db2", 9).lock(2, "db3", 11).after_both_yielded()),
     );
     case(
-        "R13",
+        Rule::Fetch,
         "fetching",
         "Fetch",
         "the same, and the complete candidate must not be promoted",
         unfetched(vacant().lock(1, "db2", 9).lock(2, "db3", 11).with(|w| w.vote(2).priority = 0)),
     );
     case(
-        "R12",
+        Rule::ApplyRelayLog,
         "catching_up",
         "WaitApplied",
         "received and not applied",
         voted().with(|w| w.facts().executed = gtids(7)),
     );
     case(
-        "R12",
+        Rule::ApplyRelayLog,
         "catching_up",
         "StartApplier",
         "not applied, the applier has stopped",
@@ -1108,23 +1273,23 @@ fn election(case: Add<'_>) {
         }),
     );
     case(
-        "R10",
+        Rule::AwaitQuorum,
         "racing",
         "",
         "enough votes, but another live member may have more",
         vacant().lock(1, "db2", 9).with(|w| w.topology().durability.sync = vec!["db2".into()]),
     );
     case(
-        "R13",
+        Rule::Fetch,
         "fetching",
         "Fetch",
         "an ineligible voter has received more",
         vacant().lock(1, "db2", 9).lock(2, "db3", 11).only_candidate(),
     );
-    case("R13", "fetching", "", "only our own vote has what this server lacks", voted().lock(1, "db2", 11));
-    case("R14", "mysql_down", "Claim", "everything is here", voted());
+    case(Rule::Fetch, "fetching", "", "only our own vote has what this server lacks", voted().lock(1, "db2", 11));
+    case(Rule::Claim, "mysql_down", "Claim", "everything is here", voted());
     case(
-        "R14",
+        Rule::Claim,
         "mysql_down",
         "Claim",
         "the last writer needs no quorum",
@@ -1134,7 +1299,7 @@ fn election(case: Add<'_>) {
         }),
     );
     case(
-        "R10",
+        Rule::AwaitQuorum,
         "no_quorum",
         "",
         "a later holder enabled writes and died unpublished: not the last writer",
@@ -1146,18 +1311,36 @@ fn election(case: Add<'_>) {
 }
 
 fn replicas(case: Add<'_>) {
-    case("F1", "repointing", "Withdraw", "the election is decided", replica().lock(1, "db2", 9));
+    case(Rule::LeaveElection, "repointing", "Withdraw", "the election is decided", replica().lock(1, "db2", 9));
     let voted_earlier = || {
         replica().lock(1, "db2", 9).with(|w| {
             w.view.snapshot.locks.values_mut().for_each(|lock| lock.record.topology_version -= 1);
         })
     };
     let stopped = |w: &mut World| w.channel().io = IoThread::No;
-    case("F1", "repointing", "Withdraw", "a vote that could still count", replica().lock(1, "db2", 9).with(stopped));
-    case("F5", "repointing", "Follow Withdraw", "a vote that the claim has outdated", voted_earlier().with(stopped));
-    case("F2", "unhealthy", "", "own server silent", replica().with(|w| w.view.server.health = failed()));
     case(
-        "F3",
+        Rule::LeaveElection,
+        "repointing",
+        "Withdraw",
+        "a vote that could still count",
+        replica().lock(1, "db2", 9).with(stopped),
+    );
+    case(
+        Rule::ChangeSource,
+        "repointing",
+        "Follow Withdraw",
+        "a vote that the claim has outdated",
+        voted_earlier().with(stopped),
+    );
+    case(
+        Rule::ReplicaUnavailable,
+        "unhealthy",
+        "",
+        "own server silent",
+        replica().with(|w| w.view.server.health = failed()),
+    );
+    case(
+        Rule::NonMember,
         "not_member",
         "",
         "not a member",
@@ -1166,7 +1349,7 @@ fn replicas(case: Add<'_>) {
         }),
     );
     case(
-        "F4",
+        Rule::Diverged,
         "diverged",
         "Follow",
         "errant transactions, to be compared again",
@@ -1176,34 +1359,34 @@ fn replicas(case: Add<'_>) {
     );
     let manual =
         || replica().with(|w| w.facts().executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap());
-    case("F15", "following", "Compare", "a manual write between two probes", manual());
-    case("F15", "following", "Compare", "the same, and its applier is broken", {
+    case(Rule::CompareGtids, "following", "Compare", "a manual write between two probes", manual());
+    case(Rule::CompareGtids, "following", "Compare", "the same, and its applier is broken", {
         manual().with(|w| {
             w.channel().sql_running = false;
             w.channel().sql_error = "duplicate key".into();
         })
     });
-    case("F7", "following", "", "the same, and the primary has it", {
+    case(Rule::SteadyReplica, "following", "", "the same, and the primary has it", {
         manual().with(|w| w.lease().watermark = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap())
     });
-    case("F7", "following", "", "the same, and compared a moment ago", {
+    case(Rule::SteadyReplica, "following", "", "the same, and compared a moment ago", {
         manual().with(|w| {
             w.step();
             w.succeeded(MysqlKind::Compare, NOW);
         })
     });
-    case("F7", "following", "", "has received a transaction that the primary is still committing", {
+    case(Rule::SteadyReplica, "following", "", "has received a transaction that the primary is still committing", {
         replica().with(|w| w.facts().executed = gtids(12))
     });
     case(
-        "F5",
+        Rule::ChangeSource,
         "repointing",
         "Follow",
         "replicates from another",
         replica().with(|w| w.channel().source = "db3:3306".into()),
     );
     case(
-        "F5",
+        Rule::ChangeSource,
         "repointing",
         "Follow",
         "came back with replication stopped",
@@ -1213,7 +1396,7 @@ fn replicas(case: Add<'_>) {
         }),
     );
     case(
-        "F6",
+        Rule::ReplicationBroken,
         "replication_broken",
         "",
         "the applier has an error",
@@ -1239,15 +1422,27 @@ fn replicas(case: Add<'_>) {
         })
     };
     case(
-        "F6",
+        Rule::ReplicationBroken,
         "replication_broken",
         "Follow",
         "the primary purged the missing transactions: rechecks periodically",
         purged(),
     );
-    case("F6", "replication_broken", "", "just rechecked", purged().with(|w| drop(w.step())));
-    case("F6", "replication_broken", "Follow", "access denied: tries the configured password", refused());
-    case("F6", "replication_broken", "", "tried it a moment ago", refused().with(|w| drop(w.step())));
+    case(Rule::ReplicationBroken, "replication_broken", "", "just rechecked", purged().with(|w| drop(w.step())));
+    case(
+        Rule::ReplicationBroken,
+        "replication_broken",
+        "Follow",
+        "access denied: tries the configured password",
+        refused(),
+    );
+    case(
+        Rule::ReplicationBroken,
+        "replication_broken",
+        "",
+        "tried it a moment ago",
+        refused().with(|w| drop(w.step())),
+    );
     let given = |named: bool| {
         replica().with(|w| {
             w.controller = disabling_writes().controller;
@@ -1259,16 +1454,22 @@ fn replicas(case: Add<'_>) {
             w.channel().source = "db3:3306".into();
         })
     };
-    case("F5", "repointing", "", "switchover from this server, and the new primary is not writable yet", given(false));
     case(
-        "F1",
+        Rule::ChangeSource,
+        "repointing",
+        "",
+        "switchover from this server, and the new primary is not writable yet",
+        given(false),
+    );
+    case(
+        Rule::LeaveElection,
         "switchover",
         "DisconnectClients",
         "switchover from this server, and the new primary is published",
         given(true),
     );
     case(
-        "F5",
+        Rule::ChangeSource,
         "repointing",
         "Follow",
         "the same, and the clients have been ended",
@@ -1283,23 +1484,29 @@ fn replicas(case: Add<'_>) {
         })
     };
     case(
-        "F5",
+        Rule::ChangeSource,
         "repointing",
         "",
         "alone with the new primary, and not recorded yet as one that acknowledges",
         cleared(Duration::from_millis(199)),
     );
-    case("F5", "repointing", "Follow", "that takes too long", cleared(Duration::from_millis(200)));
+    case(Rule::ChangeSource, "repointing", "Follow", "that takes too long", cleared(Duration::from_millis(200)));
     let named = || {
         replica().with(|w| {
             w.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, Duration::from_secs(1)));
         })
     };
-    case("F7", "following", "FlushBinaryLog", "a switchover to this server is requested", named());
-    case("F7", "following", "", "the same, prepared", named().with(|w| w.succeeded(MysqlKind::FlushBinaryLog, NOW)));
-    case("F7", "following", "", "steady", replica());
+    case(Rule::SteadyReplica, "following", "FlushBinaryLog", "a switchover to this server is requested", named());
     case(
-        "F7",
+        Rule::SteadyReplica,
+        "following",
+        "",
+        "the same, prepared",
+        named().with(|w| w.succeeded(MysqlKind::FlushBinaryLog, NOW)),
+    );
+    case(Rule::SteadyReplica, "following", "", "steady", replica());
+    case(
+        Rule::SteadyReplica,
         "following",
         "PersistReadOnly",
         "read-only is not persisted",
@@ -1308,7 +1515,7 @@ fn replicas(case: Add<'_>) {
         }),
     );
     case(
-        "F8",
+        Rule::AwaitRoles,
         "waiting_for_primary",
         "",
         "master of another epoch than topology",
@@ -1317,7 +1524,7 @@ fn replicas(case: Add<'_>) {
         }),
     );
     case(
-        "F8",
+        Rule::AwaitRoles,
         "waiting_for_primary",
         "",
         "master outlives a lease that still holds",
@@ -1334,7 +1541,11 @@ fn refused_login_is_reported_before_adoption() {
     world.view.server.facts = None;
     world.view.server.health = Health::Unreachable { why: "access denied".into() };
     let decision = world.step();
-    assert!(decision.rule == "A1" && decision.outcome.detail.contains("access denied"), "{}", decision.outcome.detail);
+    assert!(
+        decision.rule == Rule::AwaitFirstProbe && decision.outcome.detail.contains("access denied"),
+        "{}",
+        decision.outcome.detail
+    );
 }
 
 #[test]
@@ -1344,5 +1555,9 @@ fn errant_replica_reports_its_stopped_applier() {
     let channel = world.view.server.facts.as_mut().unwrap().0.channel.as_mut().unwrap();
     (channel.sql_running, channel.sql_errno) = (false, 1062);
     let decision = world.step();
-    assert!(decision.rule == "F4" && decision.outcome.detail.contains("error 1062"), "{}", decision.outcome.detail);
+    assert!(
+        decision.rule == Rule::Diverged && decision.outcome.detail.contains("error 1062"),
+        "{}",
+        decision.outcome.detail
+    );
 }

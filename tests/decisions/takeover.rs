@@ -9,6 +9,7 @@ use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, Mode, Progress, Report, SwitchoverRequest};
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Wall;
 use support::world::{
@@ -58,10 +59,16 @@ fn deposed() -> World {
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
-    case("F17", "following", "Reach", "the renewal is overdue", overdue());
-    case("F17", "following", "Reach", "one failed check proves nothing", overdue().with(|w| check(w, false)));
-    case("F18", "fast_takeover", "Depose", "a quorum suspects the primary", agreed());
-    let mut steady = |name, world| case("F7", "following", "", name, world);
+    case(Rule::CheckOverduePrimary, "following", "Reach", "the renewal is overdue", overdue());
+    case(
+        Rule::CheckOverduePrimary,
+        "following",
+        "Reach",
+        "one failed check proves nothing",
+        overdue().with(|w| check(w, false)),
+    );
+    case(Rule::DeposePrimary, "fast_takeover", "Depose", "a quorum suspects the primary", agreed());
+    let mut steady = |name, world| case(Rule::SteadyReplica, "following", "", name, world);
     steady("not overdue yet", overdue().with(|w| w.lease().overdue_ms = 1001));
     steady("the primary has not opted in", overdue().with(|w| w.lease().overdue_ms = 0));
     steady("this agent has not opted in", overdue().with(|w| w.view.config.fast_takeover = false));
@@ -91,7 +98,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         let report = Report { replicas: [("id".into(), "repl@host".into())].into(), protected: false };
         agreed().with(|w| w.agent("db1").unmanaged_semi_sync = Some(report))
     });
-    case("R7", "racing", "StopIo", "deposed: neither a grace period nor a remote fence", {
+    case(Rule::StopIoThread, "racing", "StopIo", "deposed: neither a grace period nor a remote fence", {
         deposed().with(|w| {
             w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 2 };
             w.channel().io = IoThread::Yes;
@@ -155,7 +162,7 @@ fn winner_skips_the_wait_only_if_the_votes_revoke_the_lease() {
 #[test]
 fn old_primary_is_fenced_after_writes_are_enabled() {
     let mut world = promoted_over_lease(Duration::ZERO).with(|w| w.topology().reason = Reason::FastTakeover);
-    assert_eq!(world.step().rule, "P7");
+    assert_eq!(world.step().rule, Rule::EnableWrites);
     let decision = world.published().with(|w| drop(w.view.snapshot.agents.remove("db3"))).step();
     assert_eq!(names(&decision), ["FenceRemote"]);
     assert!(decision.outcome.detail.contains("the old primary db3"), "{decision:?}");

@@ -5,6 +5,7 @@ use std::time::Duration;
 use mysql_ha_agent::core::durability::unmanaged::{RETENTION, Tracker};
 use mysql_ha_agent::model::action::{Action, MysqlAction};
 use mysql_ha_agent::model::facts::DumpThread;
+use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::server::Heartbeat;
 use support::world::{NOW, World, beat_at, gtids, primary, promoted, uuid};
 
@@ -55,16 +56,28 @@ fn blocked(world: World, received: u64) -> World {
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
-    let mut raises = |name, world| case("U1", "primary", "AwaitAcknowledgements", name, world);
+    let mut raises = |name, world| case(Rule::RaiseAckCount, "primary", "AwaitAcknowledgements", name, world);
     raises("an unmanaged replica", primary().with(|w| connect(w, "db4", true)));
     raises("an unmanaged replica under the failsafe", outage().with(|w| connect(w, "db4", true)));
     let member = primary().with(|w| connect(w, "db3", true));
     raises("a member outside the sync set", member.clone().with(|w| w.topology().durability.forget("db3")));
-    case("P11", "primary", "", "a member of the sync set", member);
-    case("P11", "primary", "", "an asynchronous replica", primary().with(|w| connect(w, "db4", false)));
-    case("P11", "primary", "", "the count stays raised for a reconnect", departed());
-    case("U2", "blocked", "DisconnectReplicas", "unmanaged replicas stall", blocked(protected(), 20));
-    case("D1", "primary", "AwaitAcknowledgements", "departed replicas block commits", blocked(departed(), 20));
+    case(Rule::SteadyPrimary, "primary", "", "a member of the sync set", member);
+    case(Rule::SteadyPrimary, "primary", "", "an asynchronous replica", primary().with(|w| connect(w, "db4", false)));
+    case(Rule::SteadyPrimary, "primary", "", "the count stays raised for a reconnect", departed());
+    case(
+        Rule::DisconnectUnmanaged,
+        "blocked",
+        "DisconnectReplicas",
+        "unmanaged replicas stall",
+        blocked(protected(), 20),
+    );
+    case(
+        Rule::EnforceSemiSync,
+        "primary",
+        "AwaitAcknowledgements",
+        "departed replicas block commits",
+        blocked(departed(), 20),
+    );
 }
 
 #[test]

@@ -108,9 +108,10 @@ async fn assert_failover_is_logged(cluster: &Cluster, primary: &str, before: &st
     })
     .await;
     println!("{} lines:\n{}", new_lines.len(), new_lines.join("\n"));
-    // Rules R7, R8, R10, R14 and P7 to P9 log seven lines. Waits add up to five: R9, R12, R13, and a second reason for
-    // R10 and R14. A ZooKeeper stall adds more, so count per connection. Scheduled events may also be logged if
-    // publishing the primary is slow.
+    // Rules `StopIoThread`, `Vote`, `AwaitQuorum`, `Claim`, `EnableWrites`, `Publish` and `RecordHistory` log seven
+    // lines. Waits add up to five: `AwaitLeader`, `ApplyRelayLog`, `Fetch`, and a second reason for `AwaitQuorum` and
+    // `Claim`. A ZooKeeper stall adds more, so count per connection. Scheduled events may also be logged if publishing
+    // the primary is slow.
     let parts = new_lines.split(|line| line.contains("event=\"connected\""));
     let beside = |line: &&String| ["slowly", "event=\"scheduled_events\""].iter().any(|part| line.contains(part));
     let line_count = parts.map(|part| part.iter().filter(|line| !beside(line)).count()).max().unwrap_or(0);

@@ -28,11 +28,11 @@ enum Loss {
 const STEPS: [(&str, &str, Loss); 9] = [
     ("IO thread stopped", "event=\"done\" action=\"stop IO thread\"", Loss::Mysqld),
     ("voted", "event=\"written\" purpose=\"vote\"", Loss::Mysqld),
-    ("applying the relay log", "rule=\"R12\"", Loss::Unapplied),
-    ("claiming", "rule=\"R14\"", Loss::Mysqld),
+    ("applying the relay log", "rule=\"ApplyRelayLog\"", Loss::Unapplied),
+    ("claiming", "rule=\"Claim\"", Loss::Mysqld),
     ("claimed", "event=\"written\" purpose=\"claim primary role\"", Loss::Mysqld),
-    ("fencing the old primary", "rule=\"P4\"", Loss::AgentToo),
-    ("fencing a writable old primary", "rule=\"R15\"", Loss::Unwatched),
+    ("fencing the old primary", "rule=\"AwaitOldLease\"", Loss::AgentToo),
+    ("fencing a writable old primary", "rule=\"FenceBeforeVoting\"", Loss::Unwatched),
     ("writes enabled", "event=\"done\" action=\"enable writes\"", Loss::Mysqld),
     ("published", "event=\"written\" purpose=\"publish primary\"", Loss::Mysqld),
 ];
@@ -141,7 +141,7 @@ fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
         }
         let (before, others) = (epoch(cluster).await, others(&primary));
         votes_first_with_less(&bed, &primary, others[0], others[1]).await;
-        let yields = kill_at(cluster, &others[..1], "rule=\"R11\"");
+        let yields = kill_at(cluster, &others[..1], "rule=\"Yield\"");
         let (dead, ()) = tokio::join!(yields, async { cluster.host(others[1]).resume(Kind::Agent) });
         let primary =
             wait_for_next_primary(&bed, &others, before, &dead, "yielding to a voter with more transactions").await;

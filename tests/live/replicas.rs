@@ -254,8 +254,8 @@ async fn change_privileges(cluster: &Cluster, host: &str, statement: &str) {
     server.resume(Kind::Agent);
 }
 
-/// db2 wins the election but lacks the privilege to enable writes. It gives up the role and db3 takes over (rule P7).
-/// db3's agent is paused in between, so that the test can inspect that state.
+/// db2 wins the election but lacks the privilege to enable writes. It gives up the role and db3 takes over (rule
+/// `EnableWrites`). db3's agent is paused in between, so that the test can inspect that state.
 #[test]
 #[ignore = "needs servers"]
 fn stuck_failover_is_undone_and_the_next_candidate_continues() {

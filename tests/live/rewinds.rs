@@ -97,7 +97,7 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
         // An unreachable new primary is reported as such, not as a general timeout.
         cluster.cut_mysql("db1", &primary, &Direction::BOTH);
         let silent = cluster.subcommand("db1", &["--json", "prestart", "--dry-run"]).await.expect_code(4).json();
-        assert!(silent["cut"] == false && silent["row"] == "C7", "{silent}");
+        assert!(silent["cut"] == false && silent["row"] == "SuccessorUnreachable", "{silent}");
         cluster.heal("db1");
         let would = cluster.subcommand("db1", &["--json", "prestart", "--dry-run"]).await.expect_code(0).json();
         assert!(would["cut"] == true && would["copy"].is_null(), "{would}");
@@ -122,7 +122,7 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
         .await;
         cluster.host("db1").kill(Kind::Mysqld);
         let replica = cluster.subcommand("db1", &["--json", "prestart"]).await.expect_code(0).json();
-        assert!(replica["cut"] == false && replica["row"] == "L7", "{replica}");
+        assert!(replica["cut"] == false && replica["row"] == "NotWritable", "{replica}");
         cluster.start_mysqld("db1").await;
         at_rest(cluster, &primary).await;
 
@@ -242,7 +242,7 @@ fn interrupted_clean_shutdown_rewinds_nothing() {
         .await;
         db1.kill(Kind::Mysqld);
         let left = cluster.may_start("db1").await;
-        assert!(left.code == 5 && left.stdout.contains("\"L17\""), "{left:?}");
+        assert!(left.code == 5 && left.stdout.contains("\"KilledInShutdown\""), "{left:?}");
     });
 }
 

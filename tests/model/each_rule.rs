@@ -74,7 +74,7 @@ fn release_requires_having_enabled_writes() {
     needs(Rule::ReleaseOpenedOnly, ONE_WRITER, Scope { epochs: 3, faults: 2, ..Scope::small() });
 }
 
-/// Rule P3: `super_read_only` already reads ON while commits are still completing.
+/// During a fence, `super_read_only` already reads ON while commits are still completing.
 #[test]
 #[ignore = "slow"]
 fn release_only_when_read_only_has_come() {
@@ -96,9 +96,10 @@ fn io_thread_must_stay_stopped_while_a_vote_exists() {
     needs(Rule::UnfreezeWithoutLock, NOTHING_LOST, Scope::small());
 }
 
-/// While a vote is in flight, the primary renews and enables writes again (rule P6, which does not write `topology`).
-/// The voter does not see its vote, resumes replication and acknowledges a write. The vote then arrives and counts
-/// without that write. A vote must therefore check both `topology` and `lease`. See `docs/hazards.md#3-stale-votes`.
+/// While a vote is in flight, the primary renews and enables writes again (rule `PrimaryReadOnly`, which does not write
+/// `topology`). The voter does not see its vote, resumes replication and acknowledges a write. The vote then arrives
+/// and counts without that write. A vote must therefore check both `topology` and `lease`. See
+/// `docs/hazards.md#3-stale-votes`.
 #[test]
 #[ignore = "slow"]
 fn delayed_vote_must_check_the_lease() {

@@ -13,7 +13,7 @@ pub(crate) fn vacancy(scope: &Scope, world: &World, server: Server) -> bool {
     tree.master != Some(server) && (tree.master.is_none() || tree.lease.age >= scope.lease)
 }
 
-/// Rule R2: clears `topology.primary`.
+/// Rule `ClearPrimary`: clears `topology.primary`.
 pub(crate) fn clear_primary(scope: &Scope, world: &World, server: Server) -> Option<World> {
     if !vacancy(scope, world, server) || world.tree.primary.is_none() {
         return None;
@@ -25,7 +25,7 @@ pub(crate) fn clear_primary(scope: &Scope, world: &World, server: Server) -> Opt
     Some(next)
 }
 
-/// Rule R7: stops acknowledging the old primary's commits.
+/// Rule `StopIoThread`: stops acknowledging the old primary's commits.
 pub(crate) fn freeze(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let may = host.up && host.mode == Mode::ReadOnly && host.held.is_none();
@@ -56,7 +56,7 @@ fn diverged(scope: &Scope, world: &World, server: Server) -> bool {
     tree.floor != 0 && received & !known != 0
 }
 
-/// Rule R8.
+/// Rule `Vote`.
 pub(crate) fn vote(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let frozen = (host.frozen_for.is_some() && !host.io) || !scope.keeps(Rule::FreezeIo);
@@ -89,7 +89,8 @@ fn received(scope: &Scope, world: &World) -> Writes {
     counting(scope, world).fold(0, |all, (_, lock)| all | lock.received)
 }
 
-/// Rules R12 and R13: applies all transactions in the counted votes, fetching them from reachable voters.
+/// Rules `ApplyRelayLog` and `Fetch`: applies all transactions in the counted votes, fetching them from reachable
+/// voters.
 ///
 /// A fetch of any length is one step: it acknowledges nothing, and it is stopped before the claim
 /// (`state::is_fetching`).
@@ -129,8 +130,8 @@ fn quorum(scope: &Scope, world: &World, counted: Servers) -> bool {
     size > 0 && have >= needed
 }
 
-/// Rules R10 and R14. Any voter with a quorum may claim, not only the first. This covers every order that yielding
-/// (R11) can produce.
+/// Rules `AwaitQuorum` and `Claim`. Any voter with a quorum may claim, not only the first. This covers every order that
+/// yielding (`Yield`) can produce.
 pub(crate) fn claim(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (host, tree) = (world.host(server), &world.tree);
     let counted = counted(scope, world);
@@ -153,7 +154,7 @@ pub(crate) fn claim(scope: &Scope, world: &World, server: Server) -> Option<Worl
     Some(next)
 }
 
-/// Rules R8 and F1: deletes a vote that is stale or whose election is over.
+/// Rules `Vote` and `LeaveElection`: deletes a vote that is stale or whose election is over.
 pub(crate) fn withdraw(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let lock = world.tree.locks[server as usize].as_ref()?;
     if world.tree.master == Some(server) || (lock.current && vacancy(scope, world, server)) {
@@ -165,8 +166,8 @@ pub(crate) fn withdraw(scope: &Scope, world: &World, server: Server) -> Option<W
     Some(next)
 }
 
-/// Rules F1 and F5: replicates from the holder of `master`. The member's vote must be gone or outdated, and it must have
-/// no errant transactions (F4).
+/// Rules `LeaveElection` and `ChangeSource`: replicates from the holder of `master`. The member's vote must be gone or
+/// outdated, and it must have no errant transactions (`Diverged`).
 pub(crate) fn follow(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (host, tree) = (world.host(server), &world.tree);
     let source = tree.master.filter(|source| *source != server && tree.lease.name == *source)?;
@@ -186,8 +187,8 @@ pub(crate) fn follow(scope: &Scope, world: &World, server: Server) -> Option<Wor
     Some(next)
 }
 
-/// Rule D12: counts a restarted member's vote again once it has caught up. An acknowledged heartbeat must first prove
-/// that enough members have all earlier transactions.
+/// Rule `RecordIncarnation`: counts a restarted member's vote again once it has caught up. An acknowledged heartbeat
+/// must first prove that enough members have all earlier transactions.
 pub(crate) fn record_incarnation(scope: &Scope, world: &World, member: Server) -> Option<World> {
     let primary = world.tree.primary.filter(|primary| holds(world, *primary))?;
     let (host, replica) = (world.host(primary), world.host(member));

@@ -84,7 +84,7 @@ fn write_lease(world: &mut World, lease: Lease) {
     world.lease_changed();
 }
 
-/// Rule R8. The vote records the `topology` version that it is based on.
+/// Rule `Vote`. The vote records the `topology` version that it is based on.
 fn vote(scope: &Scope, world: &mut World, server: Server, request: &Request, received: u8, frozen_for: u8) -> bool {
     if scope.keeps(Rule::VoteChecksLease) && !(request.topology && request.lease) {
         return false;
@@ -95,7 +95,7 @@ fn vote(scope: &Scope, world: &mut World, server: Server, request: &Request, rec
     true
 }
 
-/// Rule R14: the counted votes, `topology` and `lease` must be unchanged.
+/// Rule `Claim`: the counted votes, `topology` and `lease` must be unchanged.
 fn claim(scope: &Scope, world: &mut World, server: Server, request: &Request, epoch: u8, opened: bool) -> bool {
     let fresh = request.topology && request.locks && request.lease;
     if !fresh && scope.keeps(Rule::OneClaim) {

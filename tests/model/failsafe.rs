@@ -16,8 +16,9 @@
 //!    last acknowledged heartbeat was sent ([`a_heartbeat_counts_from_its_sending`]). The fencing task, the guard and
 //!    the lease file use that maximum. A heartbeat counts only if semi-sync was ON with the recorded ack count before
 //!    and after it (`docs/hazards.md#9-semi-sync-fallback`).
-//! 2. The failsafe only *extends* a writable period. Enabling writes always needs a lease (P6, P7). A mysqld restart
-//!    cancels the window. A new holder has no window until its own first heartbeat is acknowledged.
+//! 2. The failsafe only *extends* a writable period. Enabling writes always needs a lease (`PrimaryReadOnly`,
+//!    `EnableWrites`). A mysqld restart cancels the window. A new holder has no window until its own first heartbeat is
+//!    acknowledged.
 //! 3. The failsafe ends as soon as the primary *sees* a later epoch or another agent's `master`. A missing `master`, an
 //!    expired session or a rejected renewal in the same epoch does not end it. The primary then reclaims `master` in
 //!    one transaction, if it is still `Case::last_writer`: check the versions of `topology` and `lease`, rewrite both,
@@ -33,16 +34,16 @@
 //!
 //! 6. It keeps replicating and acknowledging while it cannot reach ZooKeeper, regardless of the lease. It stops or
 //!    starts its IO thread, enables semi-sync or changes its source only after a fresh read in a live session.
-//! 7. It stops its IO thread when there is no primary (R7). It may stop early if `master` exists and it has seen
-//!    `lease` unchanged for T − P in a live session. An early stop is not a vote and does not affect safety. The member
-//!    resumes if the lease is renewed.
+//! 7. It stops its IO thread when there is no primary (`StopIoThread`). It may stop early if `master` exists and it has
+//!    seen `lease` unchanged for T − P in a live session. An early stop is not a vote and does not affect safety. The
+//!    member resumes if the lease is renewed.
 //! 8. The IO thread stays stopped across mysqld and agent restarts ([`frozen_also_after_a_restart`]). Otherwise it
 //!    acknowledges a heartbeat after the vote, and the winner enables writes within the old primary's window.
 //! 9. **Its vote checks the versions of `topology` and `lease` that it is based on**
 //!    ([`a_vote_from_before_the_primary_was_back`]). Otherwise the primary can renew and enable writes while the vote
-//!    is in flight (P6 does not write `topology`). The member resumes and acknowledges a heartbeat. The vote then
-//!    arrives and counts, with a stop time before that heartbeat. `lossless` mode also needs this check without the
-//!    failsafe (`each_rule.rs`).
+//!    is in flight (`PrimaryReadOnly` does not write `topology`). The member resumes and acknowledges a heartbeat. The
+//!    vote then arrives and counts, with a stop time before that heartbeat. `lossless` mode also needs this check
+//!    without the failsafe (`each_rule.rs`).
 //! 10. It restarts its IO thread only once its vote is known to be gone ([`unfrozen_only_without_a_vote`]).
 //!
 //! *Winner.*
@@ -80,11 +81,11 @@
 //!
 //! # Liveness
 //!
-//! When ZooKeeper returns, all sessions have expired and `master` is gone. Members wait (R1) *before stopping their IO
-//! threads or clearing the primary*, because stopping blocks a healthy primary's commits. The wait exceeds the
-//! `renew_interval + 2 × op_timeout` that the primary needs to return. R1's shortcut for a primary that went silent
-//! earlier must check replication progress (`Growth`). If an election stopped a quorum before the outage, the primary
-//! still becomes read-only after P.
+//! When ZooKeeper returns, all sessions have expired and `master` is gone. Members wait (`AwaitRenewal`) *before
+//! stopping their IO threads or clearing the primary*, because stopping blocks a healthy primary's commits. The wait
+//! exceeds the `renew_interval + 2 × op_timeout` that the primary needs to return. That rule's shortcut for a primary
+//! that went silent earlier must check replication progress (`Growth`). If an election stopped a quorum before the
+//! outage, the primary still becomes read-only after P.
 
 use crate::invariants::ONE_WRITER;
 use crate::role::holds as holds_role;

@@ -34,7 +34,7 @@
 //! # Findings
 //!
 //! - A vote that arrives after the primary has recovered omits writes that the voter acknowledged since
-//!   (`each_rule::delayed_vote_must_check_the_lease`). R8 must check `topology` and `lease`.
+//!   (`each_rule::delayed_vote_must_check_the_lease`). The vote must check `topology` and `lease`.
 //! - A new primary must keep the members of the inherited sync set that already replicate from it.
 //! - A failsafe primary that publishes itself without a lease livelocks with the members that clear `topology.primary`.
 //!

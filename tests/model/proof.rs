@@ -83,8 +83,8 @@ pub(crate) fn reclaim_master(scope: &Scope, world: &World, server: Server) -> Op
     Some(next)
 }
 
-/// Rules R15 and P4: a voter or a waiting winner fences the old primary remotely. The old agent finds out later. It may
-/// enable writes again under its lease, and it keeps its failsafe window.
+/// Rules `FenceBeforeVoting` and `AwaitOldLease`: a voter or a waiting winner fences the old primary remotely. The old
+/// agent finds out later. It may enable writes again under its lease, and it keeps its failsafe window.
 pub(crate) fn fence_old(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (host, tree) = (world.host(server), &world.tree);
     let old = last_writer(scope, tree);

@@ -12,14 +12,15 @@ pub(crate) fn holds(world: &World, server: Server) -> bool {
     tree.master == Some(server) && tree.lease.name == server && lease.is_some_and(|lease| lease.epoch == tree.epoch)
 }
 
-/// Models `Case::last_writer`. A holder that recorded `opened` may have accepted writes before `topology` names it
+/// Models `Context::last_writer`. A holder that recorded `opened` may have accepted writes before `topology` names it
 /// (`docs/hazards.md#13-last-writer-lockout`).
 pub(crate) fn last_writer(scope: &Scope, tree: &Tree) -> Server {
     let opened = tree.lease.opened && tree.lease.epoch == tree.epoch && scope.keeps(Rule::OpenedIsLastWriter);
     if opened { tree.lease.name } else { tree.last_writer }
 }
 
-/// Models `RenewalTask::run`. A waiting winner also renews, and sets `opened` once its wait is over (rule P7).
+/// Models `RenewalTask::run`. A waiting winner also renews, and sets `opened` once its wait is over (rule
+/// `EnableWrites`).
 pub(crate) fn renew(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let lease = host.held.as_ref()?;
@@ -33,8 +34,8 @@ pub(crate) fn renew(scope: &Scope, world: &World, server: Server) -> Option<Worl
     Some(next)
 }
 
-/// Rules P4, P6 and P7: `opened` is recorded, the old lease has expired, and ours is valid. Uses only local state,
-/// because any read of ZooKeeper may be stale.
+/// Rules `AwaitOldLease`, `PrimaryReadOnly` and `EnableWrites`: `opened` is recorded, the old lease has expired, and
+/// ours is valid. Uses only local state, because any read of ZooKeeper may be stale.
 fn may_open(world: &World, server: Server) -> bool {
     let host = world.host(server);
     let ours = host.held.as_ref().is_some_and(|lease| lease.opened && lease.left > 0);
@@ -73,7 +74,7 @@ pub(crate) fn open(scope: &Scope, world: &World, server: Server) -> Option<World
     Some(next)
 }
 
-/// Rules P5 and P8: publishes the new primary and its sync set in `topology`.
+/// Rules `Republish` and `Publish`: publishes the new primary and its sync set in `topology`.
 pub(crate) fn publish(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     // Needs a valid lease. A failsafe primary would livelock with the members that clear `topology.primary`.
@@ -101,7 +102,7 @@ pub(crate) fn publish(scope: &Scope, world: &World, server: Server) -> Option<Wo
     Some(next)
 }
 
-/// Rule W2: starts disabling writes.
+/// Rule `DisableWrites`: starts a switchover by requesting read-only.
 pub(crate) fn close(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     if !scope.switches || !host.up || host.mode != Mode::Writable || !holds(world, server) {
@@ -122,7 +123,8 @@ pub(crate) fn closed(world: &World, server: Server) -> Option<World> {
     Some(next)
 }
 
-/// Rules P2, P3 and W3: releases the lease once the server is proven read-only or dead, so no successor has to wait.
+/// Rules `PrimaryExited`, `PrimaryUnresponsive` and `HandOver`: releases the lease once the server is proven read-only
+/// or dead, so no successor has to wait.
 pub(crate) fn release(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let opened = host.held.as_ref()?.opened || !scope.keeps(Rule::ReleaseOpenedOnly);
@@ -145,8 +147,8 @@ pub(crate) fn release(scope: &Scope, world: &World, server: Server) -> Option<Wo
     Some(next)
 }
 
-/// R5 without its safeguard: after the deadline, the old primary enables writes without claiming `master`
-/// (`docs/hazards.md#19-abandoned-switchover`).
+/// Rule `ReclaimHandover` without its safeguard: after the deadline, the old primary enables writes without claiming
+/// `master` (`docs/hazards.md#19-abandoned-switchover`).
 pub(crate) fn undo(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let lease = &world.tree.lease;
@@ -159,8 +161,8 @@ pub(crate) fn undo(scope: &Scope, world: &World, server: Server) -> Option<World
     Some(next)
 }
 
-/// Rules S4 and R7: steps down after losing `master`. With the failsafe, a writable primary of the current epoch
-/// reclaims a missing `master` instead.
+/// Rules `WritableWithoutLease` and `StopIoThread`: steps down after losing `master`. With the failsafe, a writable
+/// primary of the current epoch reclaims a missing `master` instead.
 pub(crate) fn step_down(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let lease = host.held.as_ref()?;
@@ -174,7 +176,7 @@ pub(crate) fn step_down(scope: &Scope, world: &World, server: Server) -> Option<
     Some(next)
 }
 
-/// Rule S7: removes a `master` that we own without a lease (`docs/hazards.md#20-ambiguous-write`).
+/// Rule `StrayMaster`: removes a `master` that we own without a lease (`docs/hazards.md#20-ambiguous-write`).
 pub(crate) fn drop_stray(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     if !scope.keeps(Rule::DropStray)

@@ -22,7 +22,7 @@ pub(crate) enum Rule {
     RenewOwnVersion,
     /// Only a holder that has enabled writes may release the lease (`docs/hazards.md#2-early-release`).
     ReleaseOpenedOnly,
-    /// Rule P3: the lease is released only after the fence has completed.
+    /// The lease of an unresponsive primary is released only after the fence has completed.
     ReleaseProven,
     /// A vote counts only under the `topology` version that it names (`docs/hazards.md#3-stale-votes`).
     VoteVersion,

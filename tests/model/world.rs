@@ -185,9 +185,9 @@ pub(crate) struct Request {
 pub(crate) enum Kind {
     /// `LeaseKeeper::renew`.
     Renew { opened: bool },
-    /// Rule R8.
+    /// Rule `Vote`.
     Vote { received: Writes, frozen_for: u8 },
-    /// Rules R4, R5, R14.
+    /// Rules `AcceptHandover`, `ReclaimHandover` and `Claim`.
     Claim { counted: Servers, epoch: u8, opened: bool },
     /// Failsafe: the primary of the current epoch reclaims `master`.
     ReclaimMaster { epoch: u8 },

@@ -270,7 +270,7 @@ impl World {
         let Decision { rule, outcome, .. } = &step.decision;
         let last = agent.decision.replace(step.decision.clone());
         if last.is_none_or(|last| last.rule != *rule || last.outcome.reason != outcome.reason) {
-            self.log(i, format!("{rule} {} {}", outcome.reason, outcome.detail));
+            self.log(i, format!("{rule:?} {} {}", outcome.reason, outcome.detail));
         }
         for command in step.commands {
             self.execute(i, command);

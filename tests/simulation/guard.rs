@@ -71,9 +71,10 @@ impl World {
             return;
         }
         let Some(verdict) = self.verdict(i) else { return };
-        if verdict.rule != self.guards[i].rule {
-            self.guards[i].rule = verdict.rule;
-            self.log(i, format!("guard: {} {}", verdict.rule, verdict.message));
+        let rule = verdict.rule.name();
+        if rule != self.guards[i].rule {
+            self.guards[i].rule = rule;
+            self.log(i, format!("guard: {rule} {}", verdict.message));
         }
         let now = self.now(i);
         match verdict.action {

@@ -1,6 +1,6 @@
 //! Hazards that random runs once found, as scripts. A hazard that a single decision shows is in `tests/decisions`.
 //!
-//! Scripts wait for states, not for times or rule ids, so they keep their meaning when the implementation changes.
+//! Scripts wait for states, not for times or rules, so they keep their meaning when the implementation changes.
 
 use mysql_ha_agent::model::action::{Action, MysqlAction, Op, Path, Record};
 use mysql_ha_agent::model::reason::Reason;

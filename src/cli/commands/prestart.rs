@@ -107,7 +107,7 @@ impl Report {
             NoRewindKind::Unknown => no_rewind.why,
             _ => format!("nothing was changed: {}", no_rewind.why),
         };
-        let (rule, warnings) = (Some(no_rewind.rule.id()), Vec::new());
+        let (rule, warnings) = (Some(no_rewind.rule.name()), Vec::new());
         Self {
             cut: false,
             dry_run,

@@ -227,7 +227,7 @@ impl Controller {
         failsafe::record_decision(ctx, &mut self.local.receiver, &outcome);
         let lease = ctx.view.lease.as_ref();
         Decision {
-            rule: rule.id(),
+            rule,
             epoch: lease.map_or(0, |lease| lease.epoch),
             heartbeat_write: ctx.may_write() && ctx.writable() && !self.local.switchover.is_disabling_writes(),
             // The lease keeper never clears `opened` during a lease, so a decision that predates the lease is harmless.

@@ -61,7 +61,7 @@ pub(super) fn duplicate_uuid(ctx: &Context<'_>) -> Option<Outcome> {
 /// Exits if this server is writable but was never a member. An operator must decide its role.
 pub(super) fn writable_non_member(ctx: &Context<'_>) -> Option<Outcome> {
     let topology = &ctx.topology()?.record;
-    // A clone disables `super_read_only` while it drops tables. S4 handles that case.
+    // A clone disables `super_read_only` while it drops tables. Rule `WritableWithoutLease` handles that case.
     if ctx.member().is_some() || !ctx.writable() || ctx.view.config.managed || ctx.view.server.clone_record.is_some() {
         return None;
     }

@@ -4,8 +4,9 @@
 //! `super_read_only` prevents that, so a replica disables it for a fraction of a second. `read_only` stays on, and only
 //! administrators could write. The hazards and their rules:
 //!
-//! - A probe may see the gap. S4 does not fence while the action may be running (`is_loading`).
-//! - The guard may see the gap. It fences only after 2 s (G13), and the action is then retried.
+//! - A probe may see the gap. Rule `WritableWithoutLease` does not fence while the action may be running
+//!   (`is_loading`).
+//! - The guard may see the gap. It fences only after 2 s (`AdminGrace`), and the action is then retried.
 //! - A long applier transaction could block `super_read_only` until a fence kills mysqld. The applier is therefore
 //!   stopped meanwhile, but never during a long transaction.
 //! - The action could undo a former primary's fence. `super_read_only` is disabled only while another member is

@@ -7,10 +7,10 @@
 //! server has failed. Only an operator can undo that.
 //!
 //! **IO threads keep running until a member may lead.** If the mode or the cooldown rules out every candidate, no
-//! member stops its IO thread or votes (rule O6). Whatever a replica acknowledges meanwhile is part of its later vote.
-//! Only acknowledgements *after* a vote are unsafe (`docs/hazards.md#3-stale-votes`). A stopped thread stays stopped
-//! (`docs/hazards.md#4-ack-after-vote`). A voter that finds no leader removes its lock, and restarts its IO thread only
-//! to replicate from a primary.
+//! member stops its IO thread or votes (rule `AwaitPermission`). Whatever a replica acknowledges meanwhile is part of
+//! its later vote. Only acknowledgements *after* a vote are unsafe (`docs/hazards.md#3-stale-votes`). A stopped thread
+//! stays stopped (`docs/hazards.md#4-ack-after-vote`). A voter that finds no leader removes its lock, and restarts its
+//! IO thread only to replicate from a primary.
 //!
 //! **The cooldown** starts when this agent first sees the epoch become writable. It uses the monotonic clock, because
 //! wall times such as `topology.since` can jump. The start is persisted in `state_dir` for the current boot. If it is
@@ -28,18 +28,19 @@
 //! - The reply to the first renewal after `resume` is lost. The holder assumes the shorter lease from the moment it
 //!   sends the renewal ([`crate::core::lease::Keeper::lease`]).
 //! - The agent restarts or its session expires. The holder of the unexpired paused lease recreates `master` in the same
-//!   epoch (rule O1). The `topology` version proves that no other epoch has started.
-//! - The host reboots. Rule O1 applies again, and the agent re-enables writes on the restarted server.
+//!   epoch (rule `ResumeDuringPause`). The `topology` version proves that no other epoch has started.
+//! - The host reboots. Rule `ResumeDuringPause` applies again, and the agent re-enables writes on the restarted server.
 //! - A second pause is requested. It has a new operation id and needs a new renewal. A shorter one shortens the lease
 //!   as `resume` does.
-//! - The primary's mysqld restarts. It keeps its role (rules P2, P3) and becomes writable again.
+//! - The primary's mysqld restarts. It keeps its role (rules `PrimaryExited`, `PrimaryUnresponsive`) and becomes
+//!   writable again.
 //! - `fence` runs on the primary. The lease is released, but elections wait for `resume`, `promote` or the pause's end.
 //! - A manual promotion overrides the pause while commits wait for acknowledgements. No member stops its IO thread
-//!   until the target has proven the old primary read-only (rules O6, O8).
+//!   until the target has proven the old primary read-only (rules `AwaitPermission`, `FencePausedPrimary`).
 //! - The old primary's agent reconnects between that proof and the claim. It renews or recreates `master`, so the claim
 //!   fails its version check on `lease`.
-//! - A statement that enables writes is in flight during that proof. It expires after [`OPEN_WITHIN`], and rule O8
-//!   checks again after that.
+//! - A statement that enables writes is in flight during that proof. It expires after [`OPEN_WITHIN`], and rule
+//!   `FencePausedPrimary` checks again after that.
 
 use std::time::Duration;
 

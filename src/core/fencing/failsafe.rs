@@ -21,27 +21,29 @@
 //!    moment it sends it (`LocalLease::proof`). **A winner replaces the lease of a still writable primary and
 //!    dies.** The next winner reads the new lease, so that keeps the larger P until its holder enables writes
 //!    (`core::roles::election::claim`, [`crate::core::lease::Renew`]).
-//! 6. **The primary reconnects after its lease expired.** If its session survived, it just renews. Otherwise rule P12
-//!    rewrites `topology` and recreates `master` in the same epoch, in one transaction that checks the `topology` and
-//!    `lease` versions. If a claim comes first, the primary sees the new epoch and fences (S4). It publishes nothing
-//!    else until its lease is valid (`leased`), or it would fight over `topology` with members that clear the primary.
+//! 6. **The primary reconnects after its lease expired.** If its session survived, it just renews. Otherwise rule
+//!    `ResumeAfterFailsafe` rewrites `topology` and recreates `master` in the same epoch, in one transaction that
+//!    checks the `topology` and `lease` versions. If a claim comes first, the primary sees the new epoch and fences
+//!    (`WritableWithoutLease`). It publishes nothing else until its lease is valid (`leased`), or it would fight over
+//!    `topology` with members that clear the primary.
 //! 7. **Replicas reconnect before the primary**, and see no `master` and an expired lease. Stopping their IO threads
-//!    would block a healthy primary. They wait (R1, `core::roles::election::voting`), for up to T while they keep
-//!    receiving transactions. Writes continue meanwhile.
+//!    would block a healthy primary. They wait (`AwaitRenewal` in `core::roles::election::voting`), for up to T while
+//!    they keep receiving transactions. Writes continue meanwhile.
 //! 8. **Only the primary loses ZooKeeper.** It cannot tell this from an outage, and would notice the election only by
 //!    missing acknowledgements. Its fence would block on those commits and end in SIGKILL, leaving errant transactions.
-//!    So a replica first fences it remotely, with a timeout, while still acknowledging (R15). Commits in flight then
-//!    finish normally. If that fence fails, P prevents a second writer.
-//! 9. **The primary's agent re-enables writes after a remote fence.** That needs a valid lease (P6, P7), not just
-//!    acknowledgements. A remote fence therefore replaces the wait for P only if it started after the lease expired. It
-//!    leaves `offline_mode` on, which lets the agent tell it from an operator's read-only.
+//!    So a replica first fences it remotely, with a timeout, while still acknowledging (`FenceBeforeVoting`). Commits
+//!    in flight then finish normally. If that fence fails, P prevents a second writer.
+//! 9. **The primary's agent re-enables writes after a remote fence.** That needs a valid lease (`PrimaryReadOnly`,
+//!    `EnableWrites`), not just acknowledgements. A remote fence therefore replaces the wait for P only if it started
+//!    after the lease expired. It leaves `offline_mode` on, which lets the agent tell it from an operator's read-only.
 //! 10. **A dead host must not cost T + P.** A replica stops its IO thread early if the lease is unchanged for T − P, it
-//!     receives nothing, and the primary answers no connections (F10). Its vote says how long it has been stopped, so P
-//!     ends together with T. If the ZooKeeper leader died with that host, waiting for a session would add delay
-//!     (measured: 4.9 s instead of 3.1 s). Stopping is always safe, so until the lease expires replicas also stop
-//!     without a session (F11). After a false alarm, the next renewal restarts replication (F5). **Without a session no
-//!     renewal is seen**, which would leave a healthy primary without acknowledgements. So until it sees a renewal
-//!     again, the replica needs two failed checks and a longer silence, and resumes as soon as the host answers.
+//!     receives nothing, and the primary answers no connections (`ProbePrimary`). Its vote says how long it has been
+//!     stopped, so P ends together with T. If the ZooKeeper leader died with that host, waiting for a session would add
+//!     delay (measured: 4.9 s instead of 3.1 s). Stopping is always safe, so until the lease expires replicas also stop
+//!     without a session (`ProbePrimaryWithoutSession`). After a false alarm, the next renewal restarts replication
+//!     (`ChangeSource`). **Without a session no renewal is seen**, which would leave a healthy primary without
+//!     acknowledgements. So until it sees a renewal again, the replica needs two failed checks and a longer silence,
+//!     and resumes as soon as the host answers.
 //! 11. **The agent, a restart or an operator starts a stopped IO thread.** [`IoStop`] counts from a stop that completed
 //!     after every possible start, within one mysqld process. Any reading that shows the thread running resets it.
 //! 12. **The agent restarts during the outage.** The new process has no `topology`, so heartbeats prove nothing. Its

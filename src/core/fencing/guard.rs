@@ -3,13 +3,14 @@
 //!
 //! The guard knows nothing about ZooKeeper or roles. It only decides whether the managed server may be writable now,
 //! and it never enables writes. It leaves a server in an unknown state alone, unless an expired lease from this boot
-//! shows that the server *was* writable (rule G7).
+//! shows that the server *was* writable (rule `UnresponsiveAfterLease`).
 
 use std::time::Duration;
 
 use super::escalation;
 use super::tracking::{FenceProgress, FenceReport, GuardReport, Killed, LeaseId};
 use crate::model::reason::Reason;
+use crate::model::rule::GuardRule;
 use crate::model::time::Moment;
 
 /// How long administrators may write to a server without a lease. A replica's agent needs a fraction of this to load
@@ -127,8 +128,8 @@ pub enum Action {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
-    /// The stable id of the rule that matched.
-    pub rule: &'static str,
+    /// The rule that matched.
+    pub rule: GuardRule,
     /// The log message.
     pub message: &'static str,
     /// Whether the guard cannot protect the server, which is logged as a warning.
@@ -217,20 +218,20 @@ pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdic
         state.record_answer(answer, expired.as_ref().filter(|_| lease_is_over), now);
     }
     if inputs.observe {
-        return verdict("G1", "failover.mode is observe: fencing is disabled", Action::Wait(None));
+        return verdict(GuardRule::ObserveOnly, "failover.mode is observe: fencing is disabled", Action::Wait(None));
     }
     if let Some(start) = until.map(|until| until - inputs.budget).filter(|start| now < *start) {
-        return verdict("G2", "the lease is valid", Action::Wait(Some(start)));
+        return verdict(GuardRule::LeaseValid, "the lease is valid", Action::Wait(Some(start)));
     }
     match (&inputs.marker, &state.uuid) {
         (Marker::Absent, _) => {
-            return verdict("G4", "the server is unmanaged: fencing is disabled", Action::Wait(None));
+            return verdict(GuardRule::Unmanaged, "the server is unmanaged: fencing is disabled", Action::Wait(None));
         }
         // Another server is using the socket. Keep querying, because the managed one may return.
         (Marker::Of(managed_uuid), Some(uuid)) if managed_uuid != uuid => {
             let action = if inputs.answer.is_some() { Action::Wait(None) } else { Action::Query };
             return warning(
-                "G5",
+                GuardRule::UuidChanged,
                 "server_uuid has changed (normal after a clone): fencing is disabled until the server rejoins",
                 action,
             );
@@ -243,30 +244,38 @@ pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdic
     match (&inputs.answer, unproven) {
         // The fence queries the server first anyway, so skip the extra round trip.
         (None, Some(lease)) if state.down == Some(false) => {
-            verdict("G6", "the lease was not renewed in time", fence(Some(lease)))
+            verdict(GuardRule::LeaseNotRenewed, "the lease was not renewed in time", fence(Some(lease)))
         }
-        (None, _) => verdict("G0", "no lease; checking the server", Action::Query),
+        (None, _) => verdict(GuardRule::QueryServer, "no lease; checking the server", Action::Query),
         // The server was writable under that lease, and may still be.
-        (Some(Answer::Unresponsive(_)), Some(lease)) => {
-            verdict("G7", "the lease has expired and the server is not responding", fence(Some(lease)))
-        }
-        (Some(Answer::Unresponsive(_)), None) => {
-            warning("G8", "the server is not responding, but was not seen writable without a lease", Action::Wait(None))
-        }
+        (Some(Answer::Unresponsive(_)), Some(lease)) => verdict(
+            GuardRule::UnresponsiveAfterLease,
+            "the lease has expired and the server is not responding",
+            fence(Some(lease)),
+        ),
+        (Some(Answer::Unresponsive(_)), None) => warning(
+            GuardRule::Unresponsive,
+            "the server is not responding, but was not seen writable without a lease",
+            Action::Wait(None),
+        ),
         // With an unreadable marker, only a lease shows that the server is managed.
         (Some(Answer::Writable { .. }), None) if inputs.marker == Marker::Unknown && until.is_none() => {
-            warning("G9", "cannot determine whether the server is managed", Action::Wait(None))
+            warning(GuardRule::UnreadableMarker, "cannot determine whether the server is managed", Action::Wait(None))
         }
-        (Some(Answer::Writable { admins_only: true, .. }), None) if within_grace => {
-            verdict("G13", "no lease, and super_read_only is off; read_only is still on", Action::Wait(None))
-        }
+        (Some(Answer::Writable { admins_only: true, .. }), None) if within_grace => verdict(
+            GuardRule::AdminGrace,
+            "no lease, and super_read_only is off; read_only is still on",
+            Action::Wait(None),
+        ),
         (Some(Answer::Writable { .. }), lease) => {
-            verdict("G10", "the server was found writable without a valid lease", fence(lease))
+            verdict(GuardRule::FoundWritable, "the server was found writable without a valid lease", fence(lease))
         }
         (Some(Answer::ReadOnly { .. }), _) => {
-            verdict("G11", "no lease, and the server is read-only", Action::Wait(None))
+            verdict(GuardRule::ReadOnly, "no lease, and the server is read-only", Action::Wait(None))
         }
-        (Some(Answer::Down), _) => verdict("G12", "no lease, and the server is down", Action::Wait(None)),
+        (Some(Answer::Down), _) => {
+            verdict(GuardRule::ServerDown, "no lease, and the server is down", Action::Wait(None))
+        }
     }
 }
 
@@ -308,7 +317,7 @@ mod tests {
         state.report.fence_report.as_ref().map(|report| report.state)
     }
 
-    fn rule(state: &mut GuardState, inputs: &GuardInputs, now: u64) -> &'static str {
+    fn rule(state: &mut GuardState, inputs: &GuardInputs, now: u64) -> GuardRule {
         step(state, inputs, at(now)).rule
     }
 
@@ -321,27 +330,34 @@ mod tests {
         let mut state = connected_guard();
         let inputs = inputs(Some(lease(Some(10))), None);
         let before = step(&mut state, &inputs, Moment(at(9).0 - 1));
-        assert_eq!((before.rule, before.action), ("G2", Action::Wait(Some(at(9)))));
+        assert_eq!((before.rule, before.action), (GuardRule::LeaseValid, Action::Wait(Some(at(9)))));
         let then = step(&mut state, &inputs, at(9));
         let id = LeaseId { until: at(10), instance: "agent".into() };
-        assert_eq!((then.rule, then.action), ("G6", Action::Fence { within: BUDGET, lease: Some(id) }));
+        assert_eq!(
+            (then.rule, then.action),
+            (GuardRule::LeaseNotRenewed, Action::Fence { within: BUDGET, lease: Some(id) })
+        );
     }
 
     #[test]
     fn renewal_counts_as_a_new_lease() {
         let mut state = connected_guard();
         let ended = step(&mut state, &inputs(Some(lease(Some(10))), read_only()), at(9));
-        assert_eq!(ended.rule, "G11");
-        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(10))), None), 11), "G0", "proven: asked, not fenced");
-        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(20))), None), 11), "G2");
-        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(20))), None), 19), "G6");
+        assert_eq!(ended.rule, GuardRule::ReadOnly);
+        assert_eq!(
+            rule(&mut state, &inputs(Some(lease(Some(10))), None), 11),
+            GuardRule::QueryServer,
+            "proven: asked, not fenced"
+        );
+        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(20))), None), 11), GuardRule::LeaseValid);
+        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(20))), None), 19), GuardRule::LeaseNotRenewed);
     }
 
     #[test]
     fn read_only_during_the_lease_proves_nothing_after_expiry() {
         let mut state = GuardState::default();
-        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(10))), read_only()), 5), "G2");
-        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(10))), None), 9), "G6");
+        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(10))), read_only()), 5), GuardRule::LeaseValid);
+        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(10))), None), 9), GuardRule::LeaseNotRenewed);
     }
 
     /// The guard fences every time writes are enabled after the deadline (`docs/hazards.md#14-late-write-enable`).
@@ -352,9 +368,9 @@ mod tests {
         assert!(fences(&mut state, &inputs(lease.clone(), None), 9));
         state.fence_ended(FenceResult::Fenced, Some(LeaseId { until: at(10), instance: "agent".into() }), at(9));
         for now in [11, 20, 3000] {
-            assert_eq!(rule(&mut state, &inputs(lease.clone(), None), now), "G0");
+            assert_eq!(rule(&mut state, &inputs(lease.clone(), None), now), GuardRule::QueryServer);
             assert!(fences(&mut state, &inputs(lease.clone(), writable()), now));
-            assert_eq!(rule(&mut state, &inputs(lease.clone(), read_only()), now), "G11");
+            assert_eq!(rule(&mut state, &inputs(lease.clone(), read_only()), now), GuardRule::ReadOnly);
         }
     }
 
@@ -362,13 +378,13 @@ mod tests {
     fn without_a_lease_only_a_responding_server_is_fenced() {
         for lease in [None, Some(lease(None))] {
             let mut state = connected_guard();
-            assert_eq!(rule(&mut state, &inputs(lease.clone(), None), 5), "G0");
+            assert_eq!(rule(&mut state, &inputs(lease.clone(), None), 5), GuardRule::QueryServer);
             assert!(fences(&mut state, &inputs(lease.clone(), writable()), 5));
-            assert_eq!(rule(&mut state, &inputs(lease.clone(), read_only()), 5), "G11");
-            assert_eq!(rule(&mut state, &inputs(lease.clone(), Some(Answer::Down)), 5), "G12");
+            assert_eq!(rule(&mut state, &inputs(lease.clone(), read_only()), 5), GuardRule::ReadOnly);
+            assert_eq!(rule(&mut state, &inputs(lease.clone(), Some(Answer::Down)), 5), GuardRule::ServerDown);
             // The guard ignores a replica that hangs or rejects an outdated password.
             let unresponsive = Some(Answer::Unresponsive("no answer".into()));
-            assert_eq!(rule(&mut state, &inputs(lease, unresponsive), 5), "G8");
+            assert_eq!(rule(&mut state, &inputs(lease, unresponsive), 5), GuardRule::Unresponsive);
         }
     }
 
@@ -376,10 +392,13 @@ mod tests {
     fn replica_may_briefly_lift_super_read_only() {
         let lifted = |lease| inputs(lease, Some(Answer::Writable { uuid: UUID.into(), admins_only: true }));
         let mut state = connected_guard();
-        assert_eq!(rule(&mut state, &lifted(None), 5), "G13");
-        assert_eq!(rule(&mut state, &inputs(None, read_only()), 6), "G11");
-        assert_eq!(rule(&mut state, &lifted(None), 20), "G13", "each time counts separately");
-        assert_eq!(rule(&mut state, &inputs(None, Some(Answer::Unresponsive(String::new()))), 21), "G8");
+        assert_eq!(rule(&mut state, &lifted(None), 5), GuardRule::AdminGrace);
+        assert_eq!(rule(&mut state, &inputs(None, read_only()), 6), GuardRule::ReadOnly);
+        assert_eq!(rule(&mut state, &lifted(None), 20), GuardRule::AdminGrace, "each time counts separately");
+        assert_eq!(
+            rule(&mut state, &inputs(None, Some(Answer::Unresponsive(String::new()))), 21),
+            GuardRule::Unresponsive
+        );
         assert!(fences(&mut state, &lifted(None), 22));
         assert!(fences(&mut connected_guard(), &lifted(Some(lease(Some(10)))), 9), "an expiring lease gets no grace");
     }
@@ -391,12 +410,19 @@ mod tests {
         let lease = Some(lease(Some(10)));
         assert_eq!(
             rule(&mut state, &inputs(lease.clone(), None), 20),
-            "G0",
+            GuardRule::QueryServer,
             "a guard that has just started asks first"
         );
-        assert_eq!(rule(&mut state, &inputs(lease.clone(), unresponsive.clone()), 20), "G7");
-        assert_eq!(rule(&mut state, &inputs(lease.clone(), Some(Answer::Down)), 20), "G12");
-        assert_eq!(rule(&mut state, &inputs(lease, unresponsive), 20), "G8", "a dead one that starts is read-only");
+        assert_eq!(
+            rule(&mut state, &inputs(lease.clone(), unresponsive.clone()), 20),
+            GuardRule::UnresponsiveAfterLease
+        );
+        assert_eq!(rule(&mut state, &inputs(lease.clone(), Some(Answer::Down)), 20), GuardRule::ServerDown);
+        assert_eq!(
+            rule(&mut state, &inputs(lease, unresponsive), 20),
+            GuardRule::Unresponsive,
+            "a dead one that starts is read-only"
+        );
     }
 
     #[test]
@@ -422,7 +448,7 @@ mod tests {
     #[test]
     fn lease_decides_if_the_marker_is_unreadable() {
         let unknown = |lease, answer| GuardInputs { marker: Marker::Unknown, ..inputs(lease, answer) };
-        assert_eq!(rule(&mut connected_guard(), &unknown(None, writable()), 20), "G9");
+        assert_eq!(rule(&mut connected_guard(), &unknown(None, writable()), 20), GuardRule::UnreadableMarker);
         assert!(fences(&mut connected_guard(), &unknown(Some(lease(Some(10))), writable()), 20));
     }
 

@@ -223,8 +223,8 @@ pub(crate) fn published(topology: &Topology, ctx: &Context<'_>) -> Topology {
 }
 
 /// Records the incarnation of each sync set member (`docs/hazards.md#7-relay-log-loss`). A new member's current
-/// incarnation is safe to record, because no commit depends on its earlier acknowledgements. Only rule D12 changes an
-/// existing entry.
+/// incarnation is safe to record, because no commit depends on its earlier acknowledgements. Only rule
+/// `RecordIncarnation` changes an existing entry.
 pub(crate) fn record_incarnations(durability: &mut Durability, ctx: &Context<'_>) {
     if durability.mode == DurabilityMode::Async {
         durability.incarnations.clear();
@@ -251,7 +251,7 @@ pub(crate) fn record_incarnations(durability: &mut Durability, ctx: &Context<'_>
 /// incarnation. With an entry from the handover, a cluster-wide power loss left no valid vote (found by simulation).
 ///
 /// A member without an entry or an agent gets an empty entry, because it could return, acknowledge and crash unnoticed.
-/// Its vote counts once it has caught up (rule D12).
+/// Its vote counts once it has caught up (rule `RecordIncarnation`).
 fn record_incarnations_at_claim(durability: &mut Durability, ctx: &Context<'_>) {
     record_incarnations(durability, ctx);
     if durability.mode == DurabilityMode::Async {
@@ -347,8 +347,8 @@ fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet
     }
     for agent in ctx.others().filter(|agent| is_attached(&ctx.view.snapshot, agent, &own_uuid)) {
         let Some(member) = replica_member(ctx, agent, &own_uuid) else { continue };
-        // Rule S2 refuses an agent with a duplicate server UUID, so never record one. Its entry would lock out the real
-        // member, and every election would wait for it.
+        // Rule `DuplicateUuid` refuses an agent with a duplicate server UUID, so never record one. Its entry would lock
+        // out the real member, and every election would wait for it.
         let is_duplicate =
             members.iter().any(|(name, other)| *name != agent.name && other.server_uuid == member.server_uuid);
         if !is_duplicate {

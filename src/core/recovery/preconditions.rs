@@ -22,8 +22,8 @@
 //!   until the tables are dropped, and `read_only` stays on. It is set again during the transfer (works on 9.7) and
 //!   persisted for the restart.
 //! - The server must not be fenced while `super_read_only` is off. The agent exempts it during the action, or if it
-//!   finds CLONE running after a restart (S4). The guard exempts it while the state file exists. That file is only
-//!   written for a read-only server without a lease.
+//!   finds CLONE running after a restart (`WritableWithoutLease`). The guard exempts it while the state file exists.
+//!   That file is only written for a read-only server without a lease.
 //! - Cloning a replica also copies its channel, with the wrong account and no relay log. The agent resets the channel
 //!   before it removes the state file, then configures replication from scratch.
 //! - As a future primary, the server could reuse a discarded GTID, which a long-absent replica would skip. It therefore

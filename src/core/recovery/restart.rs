@@ -1,5 +1,6 @@
 //! Starts `mysql.service_unit` if we caused mysqld to exit and nothing else restarts it. Attempts back off and are
-//! recorded as incidents. The rules are C5 (after a clone), R16 (no primary), F13 (replica) and P2 (role kept).
+//! recorded as incidents. The rules are `StartAfterClone` (after a clone), `StartWithoutPrimary` (no primary),
+//! `StartAsReplica` (replica) and `PrimaryExited` (role kept).
 //!
 //! **Scope.** The agent starts mysqld only after its own or the guard's fence killed it (`fencing.command` or SIGKILL),
 //! or after a completed clone (error 3707). Manual stops and crashes are left to the operator and the service manager.

@@ -34,7 +34,7 @@ pub fn agent_record(
         manually_fenced: server.manually_fenced,
         tags: config.tags.clone(),
         role: outcome.map_or(Role::Unknown, |outcome| outcome.role),
-        rule: decision.map_or_else(String::new, |decision| decision.rule.to_owned()),
+        rule: decision.map_or_else(String::new, |decision| decision.rule.name().to_owned()),
         reason: outcome.map_or(Reason::Starting, |outcome| outcome.reason),
         detail: outcome.map_or_else(String::new, |outcome| outcome.detail.clone()),
         proposes: Some(config.durability_settings()),
@@ -80,7 +80,7 @@ fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRec
         let status = server.cloning.as_ref().filter(|status| status.status.began != clone.before);
         // A new request replaces the clone's operation id.
         let new_operation = server.rejoin.as_ref().filter(|request| request.clone).map(|request| &request.operation);
-        // Rule C1 has handed the clone over to an operator.
+        // Rule `MonitorClone` has handed the clone over to an operator.
         let given_up = new_operation.is_none_or(|new_operation| *new_operation == clone.operation)
             && outcome.is_some_and(|outcome| outcome.reason == Reason::WaitingForRejoin);
         let progress = if given_up { RejoinProgress::Failed } else { RejoinProgress::Copying };

@@ -13,8 +13,9 @@
 //! transaction that the cluster keeps.
 //!
 //! **Rewound GTIDs are reused.** A server that received the old transaction would skip the new one and diverge
-//! permanently. So every other member's received set must be known (C9 in [`successor`]), none
-//! may contain a rewound GTID (T8), and no unmanaged replica may have been connected (L12).
+//! permanently. So every other member's received set must be known (`UnknownReceiver` in [`successor`]), none
+//! may contain a rewound GTID (`ReceivedElsewhere`), and no unmanaged replica may have been connected
+//! (`UnmanagedReplicas`).
 //!
 //! The engine may have committed a transaction anyway, if a shutdown released it before mysqld was killed. Its GTID is
 //! then in `mysql.gtid_executed`, so the agent reports the restarted server as diverged.

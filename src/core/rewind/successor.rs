@@ -104,19 +104,23 @@ pub struct TakeoverTimeouts {
 /// Starting commits the in-flight transactions in its binary log. The server diverges if a new primary lacks them, so
 /// the start is delayed in these cases:
 ///
-/// - A failover is nearly done. The winner is applying its relay log or enabling writes (C8), or is not reachable yet
-///   (C7). Or another server's received set is unknown (C9), because it has not changed its source, is down, or is
-///   still booting. At 500 writes/s this took up to 4 s, longer than one `prestart` attempt, and about 1 in 20 killed
-///   primaries diverged. The limit is one candidate's time, since the next leader may need this server's data.
-/// - The disk was slow (L14, X1). The roles are settled, and the file will be cached for the next attempt.
-/// - Our agent died with mysqld and could not release the lease, so the others wait for its expiry (C10).
-/// - A later primary is down too, but another candidate exists, so our data is not needed (C11).
-/// - A fence killed mysqld, so a failover is likely, but the cluster cannot be queried (C1, C7, C11). A server that
-///   died otherwise may be the last one left, and starts sooner. It still waits a while for ZooKeeper, which may be
-///   booting after a power loss and which it needs to become writable.
+/// - A failover is nearly done. The winner is applying its relay log or enabling writes (`PromotionInProgress`), or is
+///   not reachable yet (`SuccessorUnreachable`). Or another server's received set is unknown (`UnknownReceiver`),
+///   because it has not changed its source, is down, or is still booting. At 500 writes/s this took up to 4 s, longer
+///   than one `prestart` attempt, and about 1 in 20 killed primaries diverged. The limit is one candidate's time, since
+///   the next leader may need this server's data.
+/// - The disk was slow (`DiskStalled`, `TimedOut`). The roles are settled, and the file will be cached for the next
+///   attempt.
+/// - Our agent died with mysqld and could not release the lease, so the others wait for its expiry
+///   (`FailoverExpected`).
+/// - A later primary is down too, but another candidate exists, so our data is not needed (`SuccessorLost`).
+/// - A fence killed mysqld, so a failover is likely, but the cluster cannot be queried (`NoZookeeper`,
+///   `SuccessorUnreachable`, `SuccessorLost`). A server that died otherwise may be the last one left, and starts
+///   sooner. It still waits a while for ZooKeeper, which may be booting after a power loss and which it needs to become
+///   writable.
 ///
 /// The delay normally costs only stale reads, because mysqld starts read-only. If this server is the last writer and
-/// has no successor (C5), writes may be waiting for it.
+/// has no successor (`NoWritableSuccessor`), writes may be waiting for it.
 pub fn remaining_delay(no_rewind: &NoRewind, down: Down, timeouts: TakeoverTimeouts) -> Option<Duration> {
     let fenced = down.recorded_cause == ExitCause::Fenced;
     let bound = match no_rewind.rule {
@@ -135,8 +139,8 @@ pub fn remaining_delay(no_rewind: &NoRewind, down: Down, timeouts: TakeoverTimeo
     bound.checked_sub(down.ago).filter(|left| !left.is_zero())
 }
 
-/// Turns `no_rewind` (rule C3, no successor yet) into C10 if a failover is forecast. Our agent died with mysqld or lost
-/// ZooKeeper, so the others are waiting for its lease to expire.
+/// Turns `no_rewind` from `NoSuccessor` into `FailoverExpected` if a failover is forecast. Our agent died with mysqld
+/// or lost ZooKeeper, so the others are waiting for its lease to expire.
 pub fn expect_failover(no_rewind: NoRewind, forecast: &Forecast) -> NoRewind {
     if forecast.ready { NoRewind::refused(RewindRule::FailoverExpected, forecast.text.clone()) } else { no_rewind }
 }
@@ -232,8 +236,8 @@ fn has_other_candidate(snapshot: &ClusterSnapshot, me: &str) -> bool {
     snapshot.agents.values().any(|agent| agent.record.name != me && candidates::allows_promotion(&agent.record))
 }
 
-/// Returns C8 if another server has claimed the role, or leads the election with a quorum and is applying its relay
-/// log.
+/// Returns `PromotionInProgress` if another server has claimed the role, or leads the election with a quorum and is
+/// applying its relay log.
 fn taking_over(snapshot: &ClusterSnapshot, topology: &Versioned<Topology>, me: &str) -> Option<NoRewind> {
     let durability = &topology.record.durability;
     let is_current =
@@ -268,9 +272,10 @@ fn taking_over(snapshot: &ClusterSnapshot, topology: &Versioned<Topology>, me: &
 /// received from us, whatever its source is now.
 ///
 /// **A member that led a later epoch has nothing that we would roll back**, even if it is down. It had executed all it
-/// received when it claimed the role. That set became the floor, which every later leader had to have (C4 excludes
-/// forced promotions). The current primary lacks the transactions to roll back, so no leader after us had them or can
-/// pass them on. Without this rule, primaries killed in succession would wait for each other, time out and diverge.
+/// received when it claimed the role. That set became the floor, which every later leader had to have (`LossyPromotion`
+/// excludes forced promotions). The current primary lacks the transactions to roll back, so no leader after us had them
+/// or can pass them on. Without this rule, primaries killed in succession would wait for each other, time out and
+/// diverge.
 fn unknown_server(
     snapshot: &ClusterSnapshot,
     topology: &Topology,

@@ -132,7 +132,7 @@ fn wait_for_adoption(ctx: &Context<'_>) -> Outcome {
         None => Outcome::wait(
             Role::Unknown,
             Reason::NoWritableServer,
-            // Do not suggest enabling writes manually: S4 or the guard would fence a previously managed server.
+            // Do not suggest enabling writes manually: the agent or the guard would fence a previously managed server.
             "no server with an agent is writable; nothing was changed; \
              hint: start the primary's agent, or run 'mysql-ha-agent bootstrap' on the intended primary",
         ),

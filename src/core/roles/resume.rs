@@ -29,7 +29,8 @@ pub(crate) fn after_failsafe(ctx: &Context<'_>) -> Option<Outcome> {
         && record.proof_ms > 0
         && ctx.last_writer() == Some(ctx.me());
     let old_master = ctx.predecessors_master();
-    // If `master` and the lease survived, only the session was lost. P1 handles that without rewriting `topology`.
+    // If `master` and the lease survived, only the session was lost. Rule `ResumeAfterRestart` handles that without
+    // rewriting `topology`.
     let lost = ctx.view.snapshot.master.present().is_none() || (old_master.is_some() && !ctx.leased());
     if !holds_lease || !lost || !ctx.may_write() || !ctx.writable() {
         return None;

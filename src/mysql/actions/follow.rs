@@ -445,7 +445,7 @@ pub(crate) async fn fetch(
 
 async fn start_fetch(control: &mut Control, from: &str, limit: Duration) -> Result<(), ControlError> {
     crate::mysql::replication::semisync::set_replica(&mut control.conn, false).await?;
-    // Use at most half of the timeout. A late fetch could start after this server's claim (rule R14).
+    // Use at most half of the timeout. A late fetch could start after this server's claim (rule `Claim`).
     let account = account_for_fetching(control, from, limit / 2).await?;
     // A former primary's applier would otherwise wait forever for semi-sync acknowledgements.
     crate::mysql::replication::semisync::disable_source(&mut control.conn).await?;
@@ -471,7 +471,8 @@ async fn finish_fetch(
             return match position.channel {
                 Some(channel) if !channel.io_error.is_empty() => Err(ControlError::Replication(channel.io_error)),
                 // If packets are dropped, MySQL reports no error until `replica_net_timeout` (a minute). `NotYet` would
-                // make this leader retry forever. An error makes it yield to a voter that has everything (rule R11).
+                // make this leader retry forever. An error makes it yield to a voter that has everything (rule
+                // `Yield`).
                 Some(channel) if channel.io != IoThread::Yes => {
                     Err(ControlError::Replication(format!("not connected to {from}")))
                 }

@@ -79,7 +79,7 @@ async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Resul
     };
     // Restore it even after a failure.
     let restored = control.run("SET GLOBAL super_read_only=ON", "making the server read-only again").await;
-    // If STOP timed out, the applier stops later and rule F12 restarts it.
+    // If STOP timed out, the applier stops later and rule `RepairReplication` restarts it.
     let started = if applier_running { control.start_applier().await.map(drop) } else { Ok(()) };
     installed.and(restored).and(started)
 }

@@ -6,7 +6,7 @@
 //! - XA is in use. Read-only allows `XA COMMIT` of an earlier transaction, so only CONNECTION_ADMIN sessions stay. The
 //!   check runs after read-only takes effect, when new XA transactions cannot write.
 //! - The fence cannot be recorded in a file ([`crate::mysql::fencing::fence::Fence::mark`]). A restarted agent would
-//!   mistake read-only for an operator's change and never enable writes (rule P6).
+//!   mistake read-only for an operator's change and never enable writes (rule `PrimaryReadOnly`).
 //! - There are too many clients to kill individually in time.
 
 use tokio::time::{Instant, timeout_at};

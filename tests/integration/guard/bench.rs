@@ -10,6 +10,7 @@ use mysql_ha_agent::core::fencing::tracking::{FenceReport, GuardReport};
 use mysql_ha_agent::host::clock;
 use mysql_ha_agent::host::files::lease_file::LeaseFile;
 use mysql_ha_agent::host::files::presence;
+use mysql_ha_agent::model::rule::GuardRule;
 use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::store::{self, Member, StateDir};
 use support::mysqld::{LONG, Server};
@@ -183,9 +184,9 @@ impl Guard {
         }
     }
 
-    /// Waits until the guard logs a match of rule `row`.
-    pub(crate) async fn wait_for_rule(&self, row: &str) {
-        self.wait_for_log(&format!("rule=\"{row}\"")).await;
+    /// Waits until the guard logs a match of `rule`.
+    pub(crate) async fn wait_for_rule(&self, rule: GuardRule) {
+        self.wait_for_log(&format!("rule=\"{}\"", rule.name())).await;
     }
 
     pub(crate) fn signal(&self, name: &str) {

@@ -11,6 +11,7 @@ use mysql_ha_agent::host::clock::now;
 use mysql_ha_agent::host::files::lease_file::LeaseFile;
 use mysql_ha_agent::host::mysqld::process::Mysqld;
 use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::rule::GuardRule;
 use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::mysql::connection::Connection;
 use support::mysqld::LONG;
@@ -26,7 +27,7 @@ async fn fenced_at_the_end_of_the_lease_and_not_before() {
     let mut lease = bench.lease_file();
     lease.write(Some(now() + LEASE)).unwrap();
     let guard = bench.guard();
-    guard.wait_for_rule("G2").await;
+    guard.wait_for_rule(GuardRule::LeaseValid).await;
     for _ in 0..3 {
         bench.server.root_runs(&["DO SLEEP(0.5)"]).await;
         lease.write(Some(now() + LEASE)).unwrap();
@@ -60,7 +61,7 @@ async fn fence_is_reported_until_a_probe_sees_the_server_writable() {
     bench.server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF, GLOBAL offline_mode=OFF"]).await;
     bench.wait_for_cleared_report().await;
     bench.server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
-    guard.wait_for_rule("G6").await;
+    guard.wait_for_rule(GuardRule::LeaseNotRenewed).await;
     assert_eq!(bench.fence_report(), None, "the guard must not report an operator's read-only as a fence");
 }
 
@@ -84,7 +85,7 @@ async fn guard_paused_across_lease_expiry() {
     let mut lease = bench.lease_file();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
     let guard = bench.guard();
-    guard.wait_for_rule("G2").await;
+    guard.wait_for_rule(GuardRule::LeaseValid).await;
     guard.signal("STOP");
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
@@ -105,11 +106,11 @@ async fn fences_again_when_writes_are_reenabled() {
     let guard = bench.guard();
     bench.closes().await;
     for _ in 0..3 {
-        guard.wait_for_rule("G11").await;
+        guard.wait_for_rule(GuardRule::ReadOnly).await;
         guard.forget();
         bench.server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
         bench.closes().await;
-        guard.wait_for_rule("G10").await;
+        guard.wait_for_rule(GuardRule::FoundWritable).await;
     }
 }
 
@@ -122,10 +123,10 @@ async fn new_lease_allows_writes_again() {
     lease.write(None).unwrap();
     let guard = bench.guard();
     bench.closes().await;
-    guard.wait_for_rule("G11").await;
+    guard.wait_for_rule(GuardRule::ReadOnly).await;
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
     bench.server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF, GLOBAL offline_mode=OFF"]).await;
-    guard.wait_for_rule("G2").await;
+    guard.wait_for_rule(GuardRule::LeaseValid).await;
     assert!(bench.is_writable().await);
 }
 
@@ -154,7 +155,7 @@ async fn lease_file_is_corrupted_and_deleted() {
     let until = now() + LEASE;
     bench.lease_file().write(Some(until)).unwrap();
     let guard = bench.guard();
-    guard.wait_for_rule("G2").await;
+    guard.wait_for_rule(GuardRule::LeaseValid).await;
     std::fs::write(bench.lease_path(), "torn").unwrap();
     guard.wait_for_log("cannot read the lease file").await;
     std::fs::remove_file(bench.lease_path()).unwrap();
@@ -171,7 +172,7 @@ async fn agent_has_a_different_name() {
     let mut lease = LeaseFile::open(&path, &boot_id(), "agent").unwrap();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
     let guard = bench.guard();
-    guard.wait_for_rule("G2").await;
+    guard.wait_for_rule(GuardRule::LeaseValid).await;
     assert!(bench.is_writable().await);
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
@@ -188,10 +189,10 @@ async fn mysqld_restarts() {
     let guard = bench.guard();
     bench.closes().await;
     bench.server.kill();
-    guard.wait_for_rule("G12").await;
+    guard.wait_for_rule(GuardRule::ServerDown).await;
     bench.server.restart().await;
     bench.closes().await;
-    guard.wait_for_rule("G10").await;
+    guard.wait_for_rule(GuardRule::FoundWritable).await;
 }
 
 /// 12: the guard kills a server that hangs at lease expiry, but leaves a hung server without a lease alone.
@@ -202,7 +203,7 @@ async fn a_hanging_server_is_killed_only_after_a_lease() {
     let mut lease = bench.lease_file();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
     let guard = bench.guard();
-    guard.wait_for_rule("G2").await;
+    guard.wait_for_rule(GuardRule::LeaseValid).await;
     let mysqld = Mysqld::from_socket(&bench.server.socket()).unwrap();
     bench.server.signal("STOP");
     // Shorten the lease only now. A server that still responded at expiry would be made read-only instead.
@@ -216,15 +217,15 @@ async fn a_hanging_server_is_killed_only_after_a_lease() {
     // Both this guard and the next know that the old lease does not cover the new process.
     bench.server.restart().await;
     bench.server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
-    guard.wait_for_rule("G11").await;
+    guard.wait_for_rule(GuardRule::ReadOnly).await;
     drop(guard);
     // The guard may have fenced the restarted server before the test made it read-only.
     bench.server.root_runs(&["SET GLOBAL offline_mode=OFF"]).await;
     bench.server.signal("STOP");
     let guard = bench.guard();
-    guard.wait_for_rule("G8").await;
+    guard.wait_for_rule(GuardRule::Unresponsive).await;
     bench.server.signal("CONT");
-    guard.wait_for_rule("G11").await;
+    guard.wait_for_rule(GuardRule::ReadOnly).await;
     assert_eq!(bench.server.value("@@global.offline_mode").await, "0");
 }
 
@@ -236,7 +237,7 @@ async fn the_password_is_rotated() {
     let mut lease = bench.lease_file();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
     let guard = bench.guard();
-    guard.wait_for_rule("G2").await;
+    guard.wait_for_rule(GuardRule::LeaseValid).await;
     bench.server.root_runs(&["ALTER USER agent IDENTIFIED BY 'rotated'"]).await;
     bench.configure("rotated");
     guard.signal("HUP");
@@ -256,9 +257,11 @@ async fn the_password_is_rotated() {
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn unmanaged_server_is_left_alone() {
-    for (uuid, mode, row) in
-        [(None, "automatic", "G4"), (Some("another"), "automatic", "G5"), (Some(""), "observe", "G1")]
-    {
+    for (uuid, mode, rule) in [
+        (None, "automatic", GuardRule::Unmanaged),
+        (Some("another"), "automatic", GuardRule::UuidChanged),
+        (Some(""), "observe", GuardRule::ObserveOnly),
+    ] {
         let bench = Bench::start().await;
         match uuid {
             Some("") => bench.mark(&bench.server.uuid().await),
@@ -269,9 +272,9 @@ async fn unmanaged_server_is_left_alone() {
         // A long-expired lease would be the strongest reason to fence.
         bench.lease_file().write(Some(Moment(1))).unwrap();
         let guard = bench.guard();
-        guard.wait_for_rule(row).await;
-        assert!(bench.is_writable().await && bench.fence_report().is_none(), "{row}");
-        assert_eq!(bench.server.value("@@global.offline_mode").await, "0", "{row}");
+        guard.wait_for_rule(rule).await;
+        assert!(bench.is_writable().await && bench.fence_report().is_none(), "{rule:?}");
+        assert_eq!(bench.server.value("@@global.offline_mode").await, "0", "{rule:?}");
     }
 }
 
@@ -284,7 +287,7 @@ async fn a_replica_keeps_its_semi_sync() {
     bench.server.root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=ON", "SET GLOBAL super_read_only=ON"]).await;
     bench.lease_file().write(None).unwrap();
     let guard = bench.guard();
-    guard.wait_for_rule("G11").await;
+    guard.wait_for_rule(GuardRule::ReadOnly).await;
     assert_eq!(bench.server.value("@@global.offline_mode").await, "0");
     bench.server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
     bench.closes().await;
@@ -302,7 +305,7 @@ async fn a_waiting_commit_never_returns_ok() {
     bench.server.root_runs(&never).await;
     bench.lease_file().write(Some(now() + LEASE)).unwrap();
     let guard = bench.guard();
-    guard.wait_for_rule("G2").await;
+    guard.wait_for_rule(GuardRule::LeaseValid).await;
     let mut client = Connection::open(&bench.server.app(), LONG).await.unwrap();
     assert!(
         client.run("INSERT INTO app.x VALUES (1)", LONG).await.is_err(),
@@ -318,13 +321,13 @@ async fn a_second_guard_is_refused() {
     let bench = Bench::managed().await;
     bench.lease_file().write(Some(now() + Duration::from_secs(600))).unwrap();
     let first = bench.guard();
-    first.wait_for_rule("G2").await;
+    first.wait_for_rule(GuardRule::LeaseValid).await;
     let mut second = bench.guard();
     assert_eq!(second.ends().await, Some(5));
     second.wait_for_log("another guard").await;
     drop(first);
     let third = bench.guard();
-    third.wait_for_rule("G2").await;
+    third.wait_for_rule(GuardRule::LeaseValid).await;
     assert!(bench.is_writable().await);
 }
 

@@ -519,7 +519,7 @@ async fn remote_fence_leaves_offline_mode_on() {
     let error = fence("11111111-1111-1111-1111-111111111111", false).await.unwrap_err();
     assert!(matches!(&error, ControlError::WrongServer { .. }), "{error}");
     assert_eq!(closed().await, (false, false), "the action was meant for another server");
-    // `offline_mode` lets a returning agent distinguish this from an operator's read-only (rule P6).
+    // `offline_mode` lets a returning agent distinguish this from an operator's read-only (rule `PrimaryReadOnly`).
     assert_eq!(fence(&uuid, true).await.unwrap(), ActionResult::Done);
     assert_eq!(closed().await, (true, true));
     primary.reopen().await;

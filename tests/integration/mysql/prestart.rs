@@ -159,25 +159,25 @@ impl Bed {
         decided
     }
 
-    /// Kills mysqld and asserts that rule `row` prevents a rewind, with `part` in its reason.
-    fn assert_no_rewind(&mut self, row: &str, part: &str) {
+    /// Kills mysqld and asserts that `rule` prevents a rewind, with `part` in its reason.
+    fn assert_no_rewind(&mut self, rule: RewindRule, part: &str) {
         self.server.kill();
         let length = self.length();
         let leave = self.prestart(false).expect_err("the binlog is not truncated");
-        assert!(leave.rule.id() == row && leave.why.contains(part), "{leave:?}");
+        assert!(leave.rule == rule && leave.why.contains(part), "{leave:?}");
         assert_eq!(self.length(), length);
     }
 
-    /// Asserts that rule `row` prevents a rewind when another server may have received the commits in flight. If there
+    /// Asserts that `rule` prevents a rewind when another server may have received the commits in flight. If there
     /// are none, that doubt must not delay the start.
-    fn assert_no_rewind_if_received(&self, row: &str, executed: &GtidSet) {
+    fn assert_no_rewind_if_received(&self, rule: RewindRule, executed: &GtidSet) {
         let (binlog, length) = (self.stopped_binlog().unwrap(), self.length());
         let open = binlog.examine(self.state_dir.path(), "c").unwrap();
         let doubt = Some(NoRewind::refused(RewindRule::UnknownReceiver, "why"));
         let successor = Successor { executed: executed.clone(), doubt, ..Successor::default() };
         let keep = SaveOptions { state_dir: self.state_dir.path(), at: "now", dry_run: false };
         let leave = binlog.rewind(&open, &successor, keep, &|| false).expect_err("the binlog is not truncated");
-        assert_eq!((leave.rule.id(), self.length()), (row, length), "{leave:?}");
+        assert_eq!((leave.rule, self.length()), (rule, length), "{leave:?}");
     }
 
     /// Kills mysqld and asserts that `count` transactions are rewound, but only within the deadline. The server must
@@ -185,11 +185,11 @@ impl Bed {
     async fn rewound(&mut self, count: usize) -> Done {
         self.server.kill();
         let would = self.prestart(true).unwrap();
-        self.assert_no_rewind_if_received("T3", &self.before.union(&would.cut.gtids));
+        self.assert_no_rewind_if_received(RewindRule::NothingMissing, &self.before.union(&would.cut.gtids));
         let length = self.length();
         let late = self.decided(&self.stopped_binlog().unwrap(), false, true).expect_err("the binlog is not truncated");
-        assert_eq!((late.rule.id(), self.length()), ("L14", length), "{late:?}");
-        self.assert_no_rewind_if_received("C9", &self.before);
+        assert_eq!((late.rule, self.length()), (RewindRule::DiskStalled, length), "{late:?}");
+        self.assert_no_rewind_if_received(RewindRule::UnknownReceiver, &self.before);
         let done = self.prestart(false).unwrap();
         assert_eq!((&would.cut, would.copy, done.cut.count), (&done.cut, None, count));
         assert!(done.cut.at < length);
@@ -307,7 +307,7 @@ async fn three_in_flight_inserts_are_rewound() {
     assert!(output.status.success() && rows == [1, 1, 1, 3], "{output:?}");
     // After a second crash there is nothing to rewind.
     bed.begin().await;
-    bed.assert_no_rewind("T3", "has every transaction");
+    bed.assert_no_rewind(RewindRule::NothingMissing, "has every transaction");
 }
 
 /// Concurrent sessions cause group commits, and the binlog ends inside a transaction.
@@ -402,7 +402,10 @@ async fn other_ddl_and_engines_are_not_rewound() {
         let leave = bed.decided(&binlog, false, false).expect_err(statement);
         let matches_host = leave.why.starts_with(&format!("{} is ", transaction.gtid));
         let why = "might not roll it back";
-        assert!(leave.rule.id() == "T6" && matches_host && leave.why.contains(why), "{statement}: {leave:?}");
+        assert!(
+            leave.rule == RewindRule::NotTransactional && matches_host && leave.why.contains(why),
+            "{statement}: {leave:?}"
+        );
         bed.before = bed.before.union(&transaction.gtid);
     }
     assert_eq!(bed.length(), length);
@@ -430,7 +433,7 @@ async fn xa_prepare_is_rewound_and_xa_commit_is_not() {
     drop(root);
     bed.begin().await;
     bed.in_flight(&["XA COMMIT 'c'"]).await;
-    bed.assert_no_rewind("T6", "XA COMMIT");
+    bed.assert_no_rewind(RewindRule::NotTransactional, "XA COMMIT");
 }
 
 /// See `docs/hazards.md#11-unsafe-rewind`.
@@ -463,7 +466,7 @@ async fn compressed_transactions_are_rewound() {
 
     bed.begin().await;
     bed.in_flight(&["INSERT INTO app.myisam VALUES (REPEAT('x', 1000))"]).await;
-    bed.assert_no_rewind("T6", "non-transactional table");
+    bed.assert_no_rewind(RewindRule::NotTransactional, "non-transactional table");
 }
 
 /// See `docs/hazards.md#11-unsafe-rewind`.
@@ -474,7 +477,7 @@ async fn encrypted_files_are_not_rewound() {
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
     let mut bed = Bed::of(server, &[]).await;
     bed.in_flight(&["INSERT INTO app.x VALUES (11)"]).await;
-    bed.assert_no_rewind("T1", "binlog_encryption");
+    bed.assert_no_rewind(RewindRule::UnreadableBinlog, "binlog_encryption");
 }
 
 /// See `docs/hazards.md#11-unsafe-rewind`.
@@ -483,12 +486,12 @@ async fn encrypted_files_are_not_rewound() {
 async fn tagged_gtids_are_not_rewound() {
     let mut bed = Bed::with(&[]).await;
     bed.waits(&["SET gtid_next='AUTOMATIC:tag'"], "INSERT INTO app.x VALUES (11)").await;
-    bed.assert_no_rewind("T1", "tagged GTID");
+    bed.assert_no_rewind(RewindRule::UnreadableBinlog, "tagged GTID");
     // Tagged GTIDs in earlier binlogs also prevent a rewind.
     bed.server.restart().await;
     bed.begin().await;
     bed.in_flight(&["INSERT INTO app.x VALUES (12)"]).await;
-    bed.assert_no_rewind("T1", "Previous_gtids");
+    bed.assert_no_rewind(RewindRule::UnreadableBinlog, "Previous_gtids");
 }
 
 /// See `docs/hazards.md#11-unsafe-rewind`.
@@ -497,7 +500,7 @@ async fn tagged_gtids_are_not_rewound() {
 async fn no_rewind_without_checksums() {
     let mut bed = Bed::with(&["SET GLOBAL binlog_checksum=NONE"]).await;
     bed.in_flight(&THREE).await;
-    bed.assert_no_rewind("T1", "checksum");
+    bed.assert_no_rewind(RewindRule::UnreadableBinlog, "checksum");
 }
 
 /// The commits in flight are in a fresh binlog. A rotation that waits for them leaves that file unchanged.
@@ -521,19 +524,19 @@ async fn no_rewind_if_unsynced_degraded_or_async() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
     let mut recorded = Vec::new();
-    for (set, lossless, row, part) in [
-        ("SET GLOBAL sync_binlog=0", Some(true), "L11", "sync_binlog"),
-        ("SET GLOBAL sync_binlog=1", Some(false), "L10", "degraded"),
-        ("SET GLOBAL sync_binlog=1", None, "L7", "no record"),
-        ("SET GLOBAL rpl_semi_sync_source_wait_point=AFTER_COMMIT", Some(true), "L10", "semi-sync"),
+    for (set, lossless, rule, part) in [
+        ("SET GLOBAL sync_binlog=0", Some(true), RewindRule::UnsyncedCommits, "sync_binlog"),
+        ("SET GLOBAL sync_binlog=1", Some(false), RewindRule::NotLossless, "degraded"),
+        ("SET GLOBAL sync_binlog=1", None, RewindRule::NotWritable, "no record"),
+        ("SET GLOBAL rpl_semi_sync_source_wait_point=AFTER_COMMIT", Some(true), RewindRule::NotLossless, "semi-sync"),
     ] {
         bed.server.root_runs(&[set]).await;
         bed.write_last_seen(lossless).await;
-        recorded.push((std::mem::replace(&mut bed.state_dir, tempfile::tempdir().unwrap()), row, part));
+        recorded.push((std::mem::replace(&mut bed.state_dir, tempfile::tempdir().unwrap()), rule, part));
     }
-    for (state_dir, row, part) in recorded {
+    for (state_dir, rule, part) in recorded {
         bed.state_dir = state_dir;
-        bed.assert_no_rewind(row, part);
+        bed.assert_no_rewind(rule, part);
     }
 }
 
@@ -545,12 +548,12 @@ async fn no_rewind_while_mysqld_runs() {
     for signal in ["CONT", "STOP"] {
         bed.server.signal(signal);
         let leave = bed.prestart(false).unwrap_err();
-        assert!(leave.rule.id() == "L3" && leave.why.contains("mysqld is running"), "{leave:?}");
+        assert!(leave.rule == RewindRule::StillRunning && leave.why.contains("mysqld is running"), "{leave:?}");
     }
     bed.server.signal("CONT");
     bed.server.terminate().await;
     let leave = bed.prestart(false).unwrap_err();
-    assert!(leave.rule.id() == "L6", "{leave:?}");
+    assert!(leave.rule == RewindRule::CleanShutdown, "{leave:?}");
 }
 
 /// A clean shutdown returns OK to waiting clients, so their commits must be kept.
@@ -563,7 +566,7 @@ async fn no_rewind_after_a_clean_shutdown() {
     bed.server.terminate().await;
     waits.await.unwrap().expect("the statement completes");
     let leave = bed.prestart(false).unwrap_err();
-    assert!(leave.rule.id() == "L6", "{leave:?}");
+    assert!(leave.rule == RewindRule::CleanShutdown, "{leave:?}");
 }
 
 /// See `docs/hazards.md#11-unsafe-rewind`.
@@ -591,9 +594,13 @@ async fn mysqld_waits_for_prestart() {
 async fn no_rewind_after_a_failed_start() {
     for ahead in [false, true] {
         let leave = died_while_it_recovered(ahead).await.prestart(false).unwrap_err();
-        // A completed recovery clears the binlog's in-use flag (L6).
-        let expected = if ahead { ["L8", "L6"] } else { ["L9", "L6"] };
-        assert!(expected.contains(&leave.rule.id()), "{leave:?}");
+        // A completed recovery clears the binlog's in-use flag (`CleanShutdown`).
+        let expected = if ahead {
+            [RewindRule::InterruptedRecovery, RewindRule::CleanShutdown]
+        } else {
+            [RewindRule::Restarted, RewindRule::CleanShutdown]
+        };
+        assert!(expected.contains(&leave.rule), "{leave:?}");
     }
 }
 

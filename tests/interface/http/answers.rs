@@ -120,11 +120,11 @@ fn every_path_in_every_role() {
             })
             .collect();
         if found != expected {
-            let row = agent
+            let rule = agent
                 .last_cycle
                 .as_ref()
                 .map(|last_cycle| (last_cycle.decision.rule, last_cycle.decision.outcome.role));
-            wrong.push(format!("{name}: expected {expected}, found {found} ({row:?})"));
+            wrong.push(format!("{name}: expected {expected}, found {found} ({rule:?})"));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

@@ -291,7 +291,7 @@ pub(super) fn replication_accounts(config: &Config, report: &mut Report, snapsho
 }
 
 /// Warns about eviction locks that `topology` does not record, as after a restored backup or a deleted `topology`. On
-/// the primary, the agent takes them over (rule D13) once the member returns and is rejected.
+/// the primary, the agent takes them over (rule `RecoverEvictions`) once the member returns and is rejected.
 pub(super) async fn locked_accounts(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
     let Ok(locked) = accounts::locked_for_members(&mut LazyConnection::new(own_target(config)), QUERY_TIMEOUT).await
     else {
@@ -368,7 +368,8 @@ mod tests {
     fn agent(name: &str, address: &str, boot_id: &str, home: &str, uuid: &str) -> AgentRecord {
         let json = serde_json::json!({
             "name": name, "address": address, "boot_id": boot_id, "home": home, "instance": "i", "agent_version": "0",
-            "at": "2026-11-30T10:00:00.000Z", "priority": 100, "role": "replica", "row": "F7", "reason": "following", "detail": "",
+            "at": "2026-11-30T10:00:00.000Z", "priority": 100, "role": "replica", "row": "SteadyReplica",
+            "reason": "following", "detail": "",
             "server": {"server_uuid": uuid, "server_id": 1, "version": "9.7.0", "healthy": true, "writable": false,
                        "executed": "", "retrieved": ""},
         });

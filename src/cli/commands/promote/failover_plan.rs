@@ -113,7 +113,8 @@ mod tests {
         let lease = serde_json::json!({"name": "db1", "epoch": 2, "sequence": 7, "ttl_ms": 10_000, "opened": true});
         let agent = serde_json::json!({
             "name": "db1", "address": "10.0.0.1:3306", "boot_id": "b", "instance": "i", "agent_version": "0", "at": at(10),
-            "priority": 100, "role": "primary", "row": "P11", "reason": "primary", "detail": "", "server": null,
+            "priority": 100, "role": "primary", "row": "SteadyPrimary",
+            "reason": "primary", "detail": "", "server": null,
         });
         ClusterSnapshot {
             topology: Node::Present(seen(serde_json::from_value(topology).unwrap())),

@@ -16,7 +16,8 @@ const STALL_TIME: Duration = Duration::from_secs(2);
 const RESTART_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns true if a failed applier should be restarted: periodically, and at once after taking the lead at `led_at`.
-/// The error may be transient (lock timeout, full disk), and rule F12 only retries when there is a primary.
+/// The error may be transient (lock timeout, full disk), and rule `RepairReplication` only retries when there is a
+/// primary.
 pub(super) fn should_restart(ctx: &Context<'_>, channel: &Channel, led_at: Option<Moment>) -> bool {
     let recent = (ctx.now - RESTART_INTERVAL).max(led_at.unwrap_or(Moment(0)));
     !has_data_conflict(channel) && !started_since(ctx, recent)

@@ -191,7 +191,8 @@ pub(crate) fn stop_fetch(ctx: &Context<'_>, election: &Election) -> Option<Outco
     (channel.io != IoThread::No).then(|| outcome.mysql(MysqlAction::StopIo).urgent())
 }
 
-/// Returns true if the IO thread runs for a fetch that we, as the leader, still need. Otherwise rule R7 stops it.
+/// Returns true if the IO thread runs for a fetch that we, as the leader, still need. Otherwise rule `StopIoThread`
+/// stops it.
 ///
 /// MySQL resumes only at transaction boundaries, so stopping the thread discards the transaction in transit. Our vote
 /// stays valid meanwhile: the source is a read-only voter, and we acknowledge nothing.

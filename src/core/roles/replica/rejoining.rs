@@ -31,11 +31,11 @@ pub(super) fn start_clone(ctx: &Context<'_>, local: &mut LocalState) -> Option<O
     if let Some(outcome) = cancel_if_stale(ctx, topology.epoch) {
         return Some(outcome);
     }
-    // A former primary must be fenced first, which F5 does.
+    // A former primary must be fenced first, which rule `ChangeSource` does.
     if !ctx.healthy() || preconditions::clone_blocker(ctx, &pending).is_some() || local.may_still_commit(ctx) {
         return None;
     }
-    // Let F4 report the errant transactions first, once they have been saved if possible.
+    // Let rule `Diverged` report the errant transactions first, once they have been saved if possible.
     let errant = &ctx.view.server.errant;
     let reported = local.diverged.as_ref().is_some_and(|diverged| diverged.extra == *errant && diverged.reported);
     if !errant.is_empty() && !reported {

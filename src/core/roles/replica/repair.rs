@@ -1,4 +1,4 @@
-//! Repairs replication that broke after it had worked in this mysqld incarnation (rule F12).
+//! Repairs replication that broke after it had worked in this mysqld incarnation (rule `RepairReplication`).
 //!
 //! **Repaired.** A stopped thread is restarted, and a wrong or missing source is changed back to the primary. Attempts
 //! back off ([`crate::core::backoff`]) and are recorded as incidents. If they all fail, `status` reports that with a
@@ -13,7 +13,7 @@
 //! transactions. The exception is an unreadable relay log whose transactions the primary has.
 //!
 //! **The agent's own stops** are not faults. It remembers stopping the IO thread (`Receiver::io_stop`), and an election
-//! ends the replica role. Rule F5 then restarts replication without an incident.
+//! ends the replica role. Rule `ChangeSource` then restarts replication without an incident.
 
 use std::time::Duration;
 

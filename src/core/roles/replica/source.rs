@@ -71,7 +71,8 @@ pub(super) fn needs_change(facts: &ServerFacts, upstream: &Upstream<'_>) -> bool
     if channel.source != upstream.address || !channel.auto_position {
         return true;
     }
-    // Rule F12 handles threads that failed in this incarnation. A running applier's last error is obsolete.
+    // Rule `RepairReplication` handles threads that failed in this incarnation. A running applier's last error is
+    // obsolete.
     let broken = (!channel.sql_running && !channel.sql_error.is_empty()) || channel.is_purged();
     channel.io == IoThread::No && !broken
 }

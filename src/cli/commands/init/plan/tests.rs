@@ -98,7 +98,8 @@ impl Host {
     fn with_agent(mut self, name: &str, uuid: &str) -> Self {
         let record = json!({
             "name": name, "address": format!("{name}:3306"), "boot_id": "b", "instance": "i", "agent_version": "0",
-            "at": at(0), "priority": 100, "role": "replica", "row": "F7", "reason": "following", "detail": "",
+            "at": at(0), "priority": 100, "role": "replica", "row": "SteadyReplica",
+            "reason": "following", "detail": "",
             "server": {"server_uuid": uuid, "server_id": 7, "version": "9.7.0", "healthy": true,
                        "writable": name == "db1", "executed": "", "retrieved": ""},
         });
