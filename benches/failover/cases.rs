@@ -50,7 +50,7 @@ pub(crate) enum Case {
     /// Its host loses power, including the ZooKeeper leader. The next ZooKeeper leader restarts all session timeouts.
     Leader,
     /// A switchover with `promote`.
-    Switch,
+    Switchover,
     /// Its mysqld is suspended. Connections stay open but get no response.
     Frozen,
     /// All processes of its host are suspended, including a ZooKeeper follower. The kernel still accepts connections.
@@ -70,7 +70,7 @@ impl Case {
         Self::Mysqld,
         Self::Host,
         Self::Leader,
-        Self::Switch,
+        Self::Switchover,
         Self::Frozen,
         Self::Stalled,
         Self::Agent,
@@ -86,7 +86,7 @@ impl fmt::Display for Case {
             Self::Mysqld => "mysqld killed",
             Self::Host => "host killed",
             Self::Leader => "ZooKeeper leader's host killed",
-            Self::Switch => "switchover",
+            Self::Switchover => "switchover",
             Self::Frozen => "mysqld frozen",
             Self::Stalled => "all processes of the host frozen",
             Self::Agent => "agent killed and kept down",
@@ -239,7 +239,7 @@ impl Bench {
             }
             Case::Zookeeper => self.cluster.cut_zookeeper(&self.primary),
             Case::Cable => self.cluster.cut_host(&self.primary),
-            Case::Switch => {
+            Case::Switchover => {
                 let from = self.cluster.hosts.iter().find(|host| host.name != self.primary);
                 let from = from.map(|host| host.name.clone()).expect("there is a replica");
                 self.cluster.subcommand(&from, &["promote"]).await.expect_code(0);
@@ -277,7 +277,7 @@ impl Bench {
                 self.cluster.host(old).start(Kind::Agent);
                 self.cluster.host(old).start_if_ended(Kind::Guard);
             }
-            Case::Switch => {}
+            Case::Switchover => {}
             Case::Agent => self.cluster.host(old).start(Kind::Agent),
             Case::Unwatched => {
                 self.cluster.host(old).start(Kind::Agent);

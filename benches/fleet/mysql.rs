@@ -81,13 +81,13 @@ impl ReplicaSet {
         let server = &mut self.servers[host];
         match *action {
             MysqlAction::StopIo => (server.io_running, server.acknowledges) = (false, false),
-            MysqlAction::Follow { acknowledge, .. } => {
+            MysqlAction::Replicate { acknowledge, .. } => {
                 (server.source, server.io_running, server.acknowledges) = (peer, true, acknowledge);
                 (server.writable, server.ack_count) = (false, 0);
             }
             MysqlAction::Acknowledge { on } => server.acknowledges = on,
             MysqlAction::AwaitAcknowledgements { count } => server.ack_count = count,
-            MysqlAction::Open { acknowledgements, .. } => {
+            MysqlAction::EnableWrites { acknowledgements, .. } => {
                 (server.writable, server.io_running, server.ack_count) = (true, false, acknowledgements);
             }
             MysqlAction::RemoveSource => server.source = None,

@@ -101,7 +101,7 @@ impl ErrantExaminer {
             return;
         }
         let text = examined.text();
-        match &examined.fault {
+        match &examined.error {
             None => info!(event = "diverged", %extra, "found errant transactions: {text}"),
             Some(_) => warn!(event = "diverged", %extra, "found errant transactions: {text}"),
         }
@@ -150,7 +150,7 @@ pub fn examine(
     // Must live until the copy is made, which reads the decrypted files.
     let decrypted = Decrypted::new(state_dir, client);
     let without_copy =
-        |verdict, fault| Examined { extra: extra.clone(), verdict, copy: None, whole: false, fault, heartbeats: false };
+        |verdict, error| Examined { extra: extra.clone(), verdict, copy: None, whole: false, error, heartbeats: false };
     let files = files.clone().ok_or_else(|| "cannot locate the data files from the server's variables".to_owned());
     let findings = files.and_then(|files| {
         let owner = store::last_seen(state_dir).read().and_then(|last_seen| last_seen.files.owner);
@@ -200,7 +200,7 @@ fn examined_from_copy(extra: &GtidSet, path: &Path, about: About) -> Examined {
         verdict: Verdict { unacknowledged: about.unacknowledged, why: about.why },
         copy: Some(path.display().to_string()),
         whole,
-        fault: (!errors.is_empty()).then(|| errors.join("; ")),
+        error: (!errors.is_empty()).then(|| errors.join("; ")),
         heartbeats: false,
     }
 }
@@ -432,7 +432,7 @@ mod tests {
             schema: "mysql_ha".into(),
         };
         let attempt = || examine(&at("state"), &request, None, Client { tool: "no-such-tool".as_ref(), login: "" });
-        let error = attempt().fault.unwrap();
+        let error = attempt().error.unwrap();
         assert!(error.ends_with(&format!("--include-gtids='{extra}' --to-last-log binlog.000007")), "{error}");
         let server = ServerCell::new(None, HighWaterMark::default(), None);
         assert_eq!([(); 3].map(|()| store_result(&server, &attempt())), [true, false, false]);

@@ -42,7 +42,7 @@ const LOGGED_AT_INFO: [MysqlKind; 8] = [
     MysqlKind::RestoreFlushing,
     MysqlKind::FenceRemote,
     MysqlKind::RemoveSource,
-    MysqlKind::FollowTarget,
+    MysqlKind::ReplicateFromTarget,
     MysqlKind::PersistReadOnly,
     MysqlKind::LoadSemiSync,
     MysqlKind::CreateHeartbeatTable,
@@ -159,7 +159,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(300);
 const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long one attempt to enable writes waits for the `opened` state to be persisted.
-const PERSIST_OPENED: Duration = Duration::from_secs(1);
+const PERSIST_INCARNATION: Duration = Duration::from_secs(1);
 
 /// How long relaxing log flushing waits for its state file. After that, the catch-up continues at normal speed.
 const PERSIST_RELAXED: Duration = Duration::from_secs(1);
@@ -178,7 +178,7 @@ pub(super) struct MysqlExecutor {
     /// The file in which `prestop` records the incarnation that is being stopped.
     pub stop_file: Arc<StopFile>,
     /// The mysqld incarnation on which writes were enabled. Must be persisted before they are.
-    pub opened_file: Persisted<String>,
+    pub incarnation_file: Persisted<String>,
 }
 
 impl MysqlExecutor {
@@ -285,7 +285,7 @@ impl MysqlExecutor {
 
     /// Returns whether `prestop` has fenced this incarnation for a shutdown.
     async fn is_being_stopped(&self, incarnation: &str) -> bool {
-        self.stop_file.read().await.is_some_and(|stopped| stopped.keeps_closed(incarnation, now()))
+        self.stop_file.read().await.is_some_and(|stopped| stopped.keeps_read_only(incarnation, now()))
     }
 
     /// Makes `after` durable. Returns whether to execute the action.
@@ -296,7 +296,9 @@ impl MysqlExecutor {
         after: Option<Prerequisite>,
     ) -> Result<bool, ControlError> {
         match after {
-            Some(Prerequisite::OpenedIncarnation) if !self.opened_file.recoverable_within(PERSIST_OPENED).await => {
+            Some(Prerequisite::WritableIncarnation)
+                if !self.incarnation_file.recoverable_within(PERSIST_INCARNATION).await =>
+            {
                 let why = "cannot persist the `opened` state in state_dir or run_dir; hint: make state_dir writable";
                 Err(ControlError::NotInForce(why.to_owned()))
             }
@@ -310,7 +312,7 @@ impl MysqlExecutor {
                     .await
                     .map_err(ControlError::NotInForce)
             }
-            _ if action.kind() == MysqlKind::Open && self.is_being_stopped(&handle.incarnation()).await => {
+            _ if action.kind() == MysqlKind::EnableWrites && self.is_being_stopped(&handle.incarnation()).await => {
                 Err(ControlError::BeingStopped)
             }
             _ => Ok(true),

@@ -151,7 +151,7 @@ impl Fencer {
         if matches!(report.fenced, Fenced::ReadOnly | Fenced::Dead) {
             // The `fence` subcommand may have disabled writes first, but leaves the hook to the agent. Run it once,
             // even if the request repeats.
-            let by_subcommand = reason == Reason::FencedByHand && !self.shared.server.is_fenced();
+            let by_subcommand = reason == Reason::ManualFence && !self.shared.server.is_fenced();
             self.shared.metrics.fences.with_label_values(&[fence_step]).inc();
             self.shared.server.update(|server| server.fence_returned(reason, now()));
             // Without a record, a restarted agent would attribute read-only to an operator.

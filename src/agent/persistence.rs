@@ -10,7 +10,7 @@ use tracing::{info, warn};
 use super::shared::{ServerCell, ServerWriters, now};
 use crate::config::Config;
 use crate::core::controller::dispatcher::Persist;
-use crate::core::eligibility::policy::OpenedEpoch;
+use crate::core::eligibility::policy::WritableEpoch;
 use crate::core::local_state::DurableState;
 use crate::model::action::Demotion;
 use crate::model::filtered::FilteredData;
@@ -105,19 +105,19 @@ pub async fn persist_high_water_mark(server: ServerCell) {
 }
 
 /// Reads the persisted epoch. A timestamp from another boot is meaningless and is replaced by the later `now`.
-pub fn opened_epoch(file: &StateFile<InBoot<OpenedEpoch>>, boot_id: &str, now: Moment) -> Option<OpenedEpoch> {
+pub fn writable_epoch(file: &StateFile<InBoot<WritableEpoch>>, boot_id: &str, now: Moment) -> Option<WritableEpoch> {
     let stored = file.read()?;
-    Some(if stored.boot_id == boot_id { stored.value } else { OpenedEpoch { at: now, ..stored.value } })
+    Some(if stored.boot_id == boot_id { stored.value } else { WritableEpoch { at: now, ..stored.value } })
 }
 
 /// The only writers of the controller's state files.
 #[derive(Debug)]
 pub struct ControllerFiles {
     /// Shared with the MySQL executor, which waits for it before it enables writes.
-    pub opened: Persisted<String>,
+    pub writable_incarnation: Persisted<String>,
     /// Shared with the hook runner, which waits for it before `pre_demote`.
     pub demotion: Persisted<Demotion>,
-    epoch: Persisted<InBoot<OpenedEpoch>>,
+    epoch: Persisted<InBoot<WritableEpoch>>,
     unmanaged: Persisted<String>,
     member: Persisted<Member>,
     cluster: String,
@@ -127,12 +127,12 @@ pub struct ControllerFiles {
 impl ControllerFiles {
     /// Reads the files and starts their writers. Must run within tokio.
     pub fn open(config: &Config, boot_id: &str) -> (Self, DurableState) {
-        let (opened, epoch, unmanaged) =
-            (store::opened(config), store::epoch(config), store::unmanaged_replicas(config));
+        let (writable_incarnation, epoch, unmanaged) =
+            (store::writable_incarnation(config), store::epoch(config), store::unmanaged_replicas(config));
         let demotion = store::demotion(config);
         let state = DurableState {
-            opened_incarnation: opened.read(),
-            opened_epoch: opened_epoch(&epoch, boot_id, now()),
+            writable_incarnation: writable_incarnation.read(),
+            writable_epoch: writable_epoch(&epoch, boot_id, now()),
             unmanaged: unmanaged.read(),
             demotion: demotion.read(),
         };
@@ -144,7 +144,7 @@ impl ControllerFiles {
             );
         });
         let files = Self {
-            opened: Persisted::start(opened),
+            writable_incarnation: Persisted::start(writable_incarnation),
             demotion: Persisted::start(demotion),
             epoch: Persisted::start(epoch),
             unmanaged: Persisted::start(unmanaged),
@@ -158,8 +158,8 @@ impl ControllerFiles {
     /// Submits a change without blocking.
     pub fn write(&self, change: Persist) {
         match change {
-            Persist::OpenedIncarnation(incarnation) => self.opened.set(incarnation),
-            Persist::OpenedEpoch(value) => self.epoch.set(Some(InBoot { boot_id: self.boot_id.clone(), value })),
+            Persist::WritableIncarnation(incarnation) => self.writable_incarnation.set(incarnation),
+            Persist::WritableEpoch(value) => self.epoch.set(Some(InBoot { boot_id: self.boot_id.clone(), value })),
             Persist::Unmanaged(replicas) => self.unmanaged.set(replicas),
             Persist::Demotion(demotion) => self.demotion.set(demotion),
             Persist::Managed(server_uuid) => {

@@ -178,8 +178,8 @@ async fn new_session(mut snapshot: watch::Receiver<Arc<ClusterSnapshot>>, known:
 /// Writes the lease deadline to the file that the guard and a restarted agent read, and forwards the lease.
 ///
 /// The guard fences a writable server that has no lease in the file. A lease that permits more than before (acquired,
-/// `opened`, new epoch) therefore reaches the control loop only after the write attempt. A plain renewal is forwarded
-/// first, so that a stalled `run_dir` cannot make it look expired. A lease without `opened` permits no writes and is
+/// `writes_enabled`, new epoch) therefore reaches the control loop only after the write attempt. A plain renewal is forwarded
+/// first, so that a stalled `run_dir` cannot make it look expired. A lease without `writes_enabled` permits no writes and is
 /// written as no lease.
 ///
 /// With the failsafe, the file holds the later of the lease deadline and the failsafe deadline.
@@ -229,7 +229,7 @@ pub async fn mirror(
 }
 
 fn allows_no_more(new: &LocalLease, old: &LocalLease) -> bool {
-    new.epoch == old.epoch && new.opened == old.opened && new.inherited == old.inherited
+    new.epoch == old.epoch && new.writes_enabled == old.writes_enabled && new.inherited == old.inherited
 }
 
 /// Periodically checks whether the guard is running, for the agent's record and the log.
@@ -269,8 +269,14 @@ mod tests {
     use super::*;
     use crate::host::files::lease_file;
 
-    fn lease_until(until: u64, opened: bool) -> Option<LocalLease> {
-        Some(LocalLease { epoch: 1, until: Moment(until), opened, inherited: false, failsafe_window: Duration::ZERO })
+    fn lease_until(until: u64, writes_enabled: bool) -> Option<LocalLease> {
+        Some(LocalLease {
+            epoch: 1,
+            until: Moment(until),
+            writes_enabled,
+            inherited: false,
+            failsafe_window: Duration::ZERO,
+        })
     }
 
     /// The lease is in the file before any task can see it (case 6 in `src/guard/mod.rs`).

@@ -286,7 +286,7 @@ impl Startup {
         let handle = ServerHandle::new(&config, own.clone(), &boot_id, mysqld.clone(), viewer.view());
         tokio::spawn(Watcher::new(&config, own.clone(), &shared, mysqld.clone(), watermarks).run());
         let mysql = MysqlExecutor {
-            opened_file: files.opened.clone(),
+            incarnation_file: files.writable_incarnation.clone(),
             busy: BusyFlag::default(),
             handle,
             shared: shared.clone(),
@@ -397,7 +397,7 @@ fn inherited_lease(path: &std::path::Path, boot_id: &str) -> Option<LocalLease> 
     };
     let until = state.until.filter(|until| state.boot_id == boot_id && *until > now())?;
     // The file has no epoch. The core compares epochs only once `topology` is known, and then uses `master`.
-    Some(LocalLease { epoch: 0, until, opened: true, inherited: true, failsafe_window: Duration::ZERO })
+    Some(LocalLease { epoch: 0, until, writes_enabled: true, inherited: true, failsafe_window: Duration::ZERO })
 }
 
 /// Exits if mysqld appears at a different socket. systemd starts a new process, which takes over.

@@ -31,7 +31,7 @@ impl Backoff {
     }
 
     /// Records that the fault persists.
-    pub fn record_fault(&mut self, now: Moment) {
+    pub fn record_failure(&mut self, now: Moment) {
         self.last_failure = now;
     }
 

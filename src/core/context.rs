@@ -111,7 +111,7 @@ impl<'a> Context<'a> {
     /// released (`docs/hazards.md#2-early-release`). Our statement that enables writes may still be in flight (case 12
     /// in [`crate::core::fencing::tracking`]).
     pub fn stays_fenced(&self, lease: &LocalLease) -> bool {
-        lease.opened && self.actions().opening.is_none_or(|until| self.facts_at() > Some(until))
+        lease.writes_enabled && self.actions().enabling_writes_until.is_none_or(|until| self.facts_at() > Some(until))
     }
 
     /// Returns the `master` record if another agent holds it for the current epoch.
@@ -170,7 +170,7 @@ impl<'a> Context<'a> {
             let is_our_epoch = |epoch: u64| {
                 if lease.inherited { self.others_master().is_none() } else { epoch == lease.epoch }
             };
-            lease.opened && self.topology().is_none_or(|topology| is_our_epoch(topology.record.epoch))
+            lease.writes_enabled && self.topology().is_none_or(|topology| is_our_epoch(topology.record.epoch))
         })
     }
 
@@ -206,10 +206,10 @@ impl<'a> Context<'a> {
 
     /// Returns whether the current epoch was claimed but never enabled writes. If so, every acknowledged write is in
     /// its floor, or was explicitly abandoned.
-    fn was_never_opened(&self) -> bool {
+    fn never_enabled_writes(&self) -> bool {
         let Some(topology) = self.topology().map(|topology| &topology.record) else { return false };
         let lease = self.lease_node().map(|lease| &lease.record);
-        lease.is_some_and(|lease| lease.epoch == topology.epoch && !lease.opened) && topology.primary.is_none()
+        lease.is_some_and(|lease| lease.epoch == topology.epoch && !lease.writes_enabled) && topology.primary.is_none()
     }
 
     /// Returns the `topology.durability` by which votes are counted. If writes were never enabled in this epoch, the
@@ -222,7 +222,7 @@ impl<'a> Context<'a> {
     pub fn counted_by(&self) -> Option<Durability> {
         let topology = &self.topology()?.record;
         let mut durability = topology.durability.clone();
-        if self.was_never_opened() {
+        if self.never_enabled_writes() {
             durability.accept_any_boot();
         }
         if let Some(unpublished) = self.last_writer().filter(|name| topology.last_writer.as_deref() != Some(*name)) {
@@ -241,7 +241,7 @@ impl<'a> Context<'a> {
         let floor = self.topology().map(|topology| &topology.record.durability.floor);
         let errant = &floor.map_or_else(|| errant.clone(), |floor| errant.subtract(floor));
         let writer = self.last_writer().and_then(|name| self.topology()?.record.members.get(name));
-        match writer.filter(|_| self.was_never_opened()) {
+        match writer.filter(|_| self.never_enabled_writes()) {
             Some(writer) => errant.of_others(&writer.server_uuid),
             None => errant.clone(),
         }
@@ -299,8 +299,11 @@ impl<'a> Context<'a> {
 
 /// Returns until when acknowledged heartbeats allow writes regardless of the lease, or `None` if they do not.
 pub fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
-    let lease =
-        ctx.view.lease.as_ref().filter(|lease| lease.opened && !lease.inherited && !lease.failsafe_window.is_zero())?;
+    let lease = ctx
+        .view
+        .lease
+        .as_ref()
+        .filter(|lease| lease.writes_enabled && !lease.inherited && !lease.failsafe_window.is_zero())?;
     let topology = &ctx.topology()?.record;
     let server = &ctx.view.server;
     let heartbeats = server.heartbeat.iter().chain(&server.earlier_heartbeats);

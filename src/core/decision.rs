@@ -26,8 +26,8 @@ pub struct Outcome {
     pub urgent: bool,
     /// A periodic check that is not a change of state. It is not logged.
     pub routine: bool,
-    /// The server is about to become writable, so the lease must record `opened`.
-    pub opens_lease: bool,
+    /// The server is about to become writable, so the lease must record `writes_enabled`.
+    pub enables_writes: bool,
 }
 
 impl Outcome {
@@ -40,7 +40,7 @@ impl Outcome {
             actions: Vec::new(),
             urgent: false,
             routine: false,
-            opens_lease: false,
+            enables_writes: false,
         }
     }
 
@@ -132,8 +132,8 @@ pub struct Decision {
     pub epoch: u64,
     /// Whether probes write the heartbeat, as on a writable primary, or only read it.
     pub heartbeat_write: bool,
-    /// Whether to record `opened` in the lease.
-    pub want_opened: bool,
+    /// Whether to record `writes_enabled` in the lease.
+    pub want_writes_enabled: bool,
     /// Our server may acknowledge, or is about to. The agent publishes this and reads `topology` again before it
     /// enables semi-sync (`docs/hazards.md#18-stale-membership`).
     pub may_acknowledge: bool,
@@ -144,9 +144,9 @@ pub struct Decision {
     /// See [`Wanted::watermark_limit`].
     pub watermark_limit: Option<GtidSet>,
     /// The newest writable epoch, if it was seen before the latest reading of the local server.
-    pub read_in: Option<u64>,
+    pub last_seen_epoch: Option<u64>,
     /// The last epoch in which the local server was read while it was the primary.
-    pub led_in: Option<u64>,
+    pub last_primary_epoch: Option<u64>,
     /// The local server's eligibility problems.
     pub ineligible: Vec<Ineligibility>,
     /// Whether any table may lack rows, so that the server must not be read from.
@@ -169,7 +169,7 @@ impl Decision {
     /// Returns the values for the next lease renewal.
     pub fn wanted(&self) -> Wanted<'_> {
         Wanted {
-            opened: self.want_opened,
+            writes_enabled: self.want_writes_enabled,
             pause: self.pause.as_ref(),
             failsafe_window: self.failsafe_window,
             topology: None,
@@ -180,8 +180,9 @@ impl Decision {
     /// Returns whether to renew the lease or publish the agent record now, because something waits for it. `last` is
     /// the previous decision.
     pub fn needs_renewal(&self, last: Option<&Decision>, lease: Option<&LocalLease>) -> bool {
-        // A promotion waits for `opened` to be recorded before it enables writes.
-        let opened = lease.is_some_and(|lease| !lease.inherited && self.want_opened != lease.opened);
+        // A promotion waits for `writes_enabled` to be recorded before it enables writes.
+        let writes_enabled =
+            lease.is_some_and(|lease| !lease.inherited && self.want_writes_enabled != lease.writes_enabled);
         let changed = last.is_none_or(|last| last.rule != self.rule || last.outcome.reason != self.outcome.reason);
         let awaited = last.is_some_and(|last| {
             // In a switchover, the primary waits for our `pre_promote` result.
@@ -193,7 +194,7 @@ impl Decision {
                 // A fast takeover waits for our pre-vote.
                 || last.suspects != self.suspects
         });
-        opened || awaited || (changed && !self.outcome.urgent)
+        writes_enabled || awaited || (changed && !self.outcome.urgent)
     }
 }
 

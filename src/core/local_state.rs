@@ -6,7 +6,7 @@ use super::context::Context;
 use super::durability::history::History;
 use super::durability::plugins::Loading;
 use super::durability::unmanaged::Tracker;
-use super::eligibility::policy::{self, Epochs, OpenedEpoch};
+use super::eligibility::policy::{self, Epochs, WritableEpoch};
 use super::eligibility::problems::Eligibility;
 use super::fencing::failsafe::{self, FailsafeState, Receiver};
 use super::hooks::pre_demote::DemotionHooks;
@@ -24,7 +24,7 @@ pub struct LocalState {
     /// The incarnation that this agent made or found writable. None for a replica. If the primary is read-only without
     /// our fence, the same incarnation means that an operator set it, and a different one means a restart
     /// (`docs/hazards.md#13-last-writer-lockout`).
-    pub opened_incarnation: Option<String>,
+    pub writable_incarnation: Option<String>,
     /// Whether this process has held a lease that allowed writes. A lost lease has no deadline, so without this a
     /// second disconnect would leave MySQL unfenced.
     pub had_lease: bool,
@@ -61,10 +61,10 @@ pub struct LocalState {
 /// The part of [`LocalState`] that must survive an agent restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DurableState {
-    /// See [`LocalState::opened_incarnation`].
-    pub opened_incarnation: Option<String>,
+    /// See [`LocalState::writable_incarnation`].
+    pub writable_incarnation: Option<String>,
     /// See `Epochs::opened`.
-    pub opened_epoch: Option<OpenedEpoch>,
+    pub writable_epoch: Option<WritableEpoch>,
     /// See `Tracker::persisted`.
     pub unmanaged: Option<String>,
     /// See [`DemotionHooks::pending`].
@@ -75,8 +75,8 @@ impl LocalState {
     /// Restores the result of [`Self::persisted`].
     pub fn restore(persisted: DurableState) -> Self {
         Self {
-            opened_incarnation: persisted.opened_incarnation,
-            epochs: Epochs { opened: persisted.opened_epoch, led_in: None },
+            writable_incarnation: persisted.writable_incarnation,
+            epochs: Epochs { writable: persisted.writable_epoch, last_primary_epoch: None },
             unmanaged: Tracker::restore(&persisted.unmanaged.unwrap_or_default()),
             demotion_hooks: DemotionHooks::restore(persisted.demotion),
             ..Self::default()
@@ -86,8 +86,8 @@ impl LocalState {
     /// Returns what must survive an agent restart.
     pub fn persisted(&self) -> DurableState {
         DurableState {
-            opened_incarnation: self.opened_incarnation.clone(),
-            opened_epoch: self.epochs.opened.clone(),
+            writable_incarnation: self.writable_incarnation.clone(),
+            writable_epoch: self.epochs.writable.clone(),
             unmanaged: self.unmanaged.persisted(),
             demotion: self.demotion_hooks.pending.clone(),
         }
@@ -95,9 +95,9 @@ impl LocalState {
 
     /// Updates the state from the latest observations. Runs before every decision.
     pub fn observe(&mut self, ctx: &Context<'_>) {
-        self.had_lease |= ctx.view.lease.as_ref().is_some_and(|lease| lease.opened && !lease.inherited);
-        policy::record_opened_epoch(ctx, &mut self.epochs);
-        policy::record_led_epoch(ctx, &mut self.epochs);
+        self.had_lease |= ctx.view.lease.as_ref().is_some_and(|lease| lease.writes_enabled && !lease.inherited);
+        policy::record_writable_epoch(ctx, &mut self.epochs);
+        policy::record_primary_epoch(ctx, &mut self.epochs);
         self.pause = policy::acknowledge(ctx, self.pause.as_ref());
         failsafe::observe(ctx, &mut self.failsafe);
         failsafe::observe_receiver(ctx, &mut self.receiver);
@@ -111,15 +111,15 @@ impl LocalState {
 
     /// Returns whether mysqld has restarted since it was last writable.
     pub fn has_restarted(&self, ctx: &Context<'_>) -> bool {
-        let is_another = |(facts, opened): (&ServerFacts, &String)| facts.incarnation != *opened;
+        let is_another = |(facts, writable): (&ServerFacts, &String)| facts.incarnation != *writable;
         ctx.view.server.fence.lifted_at().is_some_and(|at| ctx.started_after(at))
-            || ctx.facts().zip(self.opened_incarnation.as_ref()).is_some_and(is_another)
+            || ctx.facts().zip(self.writable_incarnation.as_ref()).is_some_and(is_another)
     }
 
     /// Returns whether we enabled writes in this mysqld process and no fence has completed since. Commits may then
     /// still succeed, even if `super_read_only` reads ON.
     pub fn may_still_commit(&self, ctx: &Context<'_>) -> bool {
-        let is_opened = |facts: &ServerFacts| self.opened_incarnation.as_ref() == Some(&facts.incarnation);
-        ctx.facts().is_some_and(is_opened) && !ctx.view.server.fence.is_complete()
+        let is_same_incarnation = |facts: &ServerFacts| self.writable_incarnation.as_ref() == Some(&facts.incarnation);
+        ctx.facts().is_some_and(is_same_incarnation) && !ctx.view.server.fence.is_complete()
     }
 }

@@ -33,7 +33,7 @@ pub(super) fn counted<'a>(locks: impl DoubleEndedIterator<Item = Lock<'a>>, topo
         .rev()
         // A member that voted under an earlier version may have acknowledged commits since
         // (`docs/hazards.md#3-stale-votes`).
-        .filter(|(_, lock)| lock.record.frozen && lock.record.topology_version == topology_version)
+        .filter(|(_, lock)| lock.record.io_thread_stopped && lock.record.topology_version == topology_version)
         .filter(|(_, lock)| voters.insert(lock.record.name.clone()))
         .collect();
     counted.reverse();
@@ -203,8 +203,8 @@ mod tests {
             priority: 100,
             topology_version: version,
             incarnation: "life".into(),
-            frozen: true,
-            frozen_ms: 0,
+            io_thread_stopped: true,
+            io_thread_stopped_ms: 0,
             yielded: false,
         };
         Versioned { record, version: 0, owner: 1, created: 1, first_seen: Moment(0) }
@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn stale_and_unfrozen_votes_do_not_count() {
         let mut receiving = vote("c", 9, 4);
-        receiving.record.frozen = false;
+        receiving.record.io_thread_stopped = false;
         let all = [vote("a", 9, 3), vote("b", 9, 4), receiving];
         let locks: Vec<Lock<'_>> = all.iter().enumerate().map(|(at, lock)| (at as i64, lock)).collect();
         let counted = counted(locks.into_iter(), 4);

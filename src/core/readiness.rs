@@ -186,7 +186,7 @@ fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
     let (primary, durability) = (topology.primary.as_ref()?, &topology.durability);
     for name in durability.sync.iter().chain([primary]) {
         let mut problems = ctx.server_of(name).into_iter().flat_map(|server| &server.ineligible);
-        if let Some(problem) = problems.find(|problem| problem.fault == IneligibleKind::Unobserved) {
+        if let Some(problem) = problems.find(|problem| problem.kind == IneligibleKind::Unobserved) {
             return Some((Readiness::Unproven, format!("{name}: {}", problem.why)));
         }
     }
@@ -297,7 +297,7 @@ fn applier_backlog(ctx: &Context<'_>, agent: &AgentRecord) -> Duration {
     let timeout = ctx.view.config.catch_up_timeout;
     let lag = server.lag_ms.map_or(timeout, Duration::from_millis);
     let applying = server.source.as_ref().is_some_and(|source| source.sql_running)
-        && !server.ineligible.iter().any(|ineligible| ineligible.fault == IneligibleKind::NoProgress);
+        && !server.ineligible.iter().any(|ineligible| ineligible.kind == IneligibleKind::NoProgress);
     // Waiting does not help a stopped or blocked applier. An election restarts it and kills its blockers.
     if applying { lag } else { lag.min(timeout) }
 }
@@ -503,8 +503,8 @@ impl ExpectedVotes {
                 priority: agent.priority,
                 topology_version: 0,
                 incarnation: server.incarnation.clone().unwrap_or_default(),
-                frozen: true,
-                frozen_ms: 0,
+                io_thread_stopped: true,
+                io_thread_stopped_ms: 0,
                 yielded: false,
             };
             Some(Versioned { record, version: 0, owner: 0, created: 0, first_seen: Moment(0) })

@@ -110,7 +110,7 @@ struct Guard {
     fence: Fence,
     /// Records that a fence killed mysqld.
     killed: ExitRecord,
-    memory: GuardState,
+    state: GuardState,
     presence: Option<Presence>,
     notifier: Notifier,
     /// The content of the guard's state file.
@@ -142,7 +142,7 @@ impl Guard {
             files: Files::new(config, &boot_id),
             fence,
             killed: ExitRecord::new(config),
-            memory: GuardState { report: report.clone(), ..GuardState::default() },
+            state: GuardState { report: report.clone(), ..GuardState::default() },
             presence,
             notifier: Notifier::default(),
             written_report: report,
@@ -198,13 +198,13 @@ impl Guard {
         let lease = self.files.lease();
         let mut inputs =
             GuardInputs { lease, marker: Marker::Unknown, answer: None, observe: self.observe, budget: self.budget };
-        let verdict = step(&mut self.memory.clone(), &inputs, clock::now());
+        let verdict = step(&mut self.state.clone(), &inputs, clock::now());
         if matches!(verdict.action, Action::Wait(_)) {
             return (verdict, None);
         }
         // A fence may follow, so check that the server is managed.
         inputs.marker = self.files.marker().await;
-        let verdict = step(&mut self.memory, &inputs, clock::now());
+        let verdict = step(&mut self.state, &inputs, clock::now());
         if verdict.action != Action::Query {
             return (verdict, None);
         }
@@ -215,7 +215,7 @@ impl Guard {
             _ => self.files.lease(),
         };
         inputs.answer = Some(answer.clone());
-        (step(&mut self.memory, &inputs, clock::now()), Some(answer))
+        (step(&mut self.state, &inputs, clock::now()), Some(answer))
     }
 
     /// Trims and locks memory after startup, a reload or a fence.
@@ -264,7 +264,7 @@ impl Guard {
         let (lease, answer) = (self.files.lease(), Some(answer));
         let inputs = GuardInputs { lease, marker: Marker::Unknown, answer, observe: self.observe, budget: self.budget };
         // Only update the state. The next cycle decides.
-        let _ = step(&mut self.memory, &inputs, clock::now());
+        let _ = step(&mut self.state, &inputs, clock::now());
         if !unreachable {
             // The next attempt reopens a failed connection.
             let open = self.fence.keep_open(limit).await.is_ok();
@@ -287,7 +287,7 @@ impl Guard {
         let reason = if lease.is_some() { Reason::LeaseLost } else { Reason::WritableWithoutLease };
         let started = clock::now();
         // Report first, so that the agent does not mistake a partial fence for a manual change or a finished one.
-        self.memory.fence_begins(reason, started + within);
+        self.state.fence_begins(reason, started + within);
         self.write_report();
         let (files, budget) = (&self.files, self.budget);
         let report = self.fence.escalate(within, || !files.is_lease_renewed(budget, clock::now())).await;
@@ -297,10 +297,10 @@ impl Guard {
             Fenced::Withdrawn => FenceResult::Withdrawn,
             Fenced::Failed(_) => FenceResult::Failed,
         };
-        self.memory.fence_ended(result, lease, clock::now());
+        self.state.fence_ended(result, lease, clock::now());
         if let Some(incarnation) = &report.killed {
             self.killed.write_in_background(clock::now());
-            self.memory.killed(incarnation.in_boot(&self.boot_id), clock::now());
+            self.state.killed(incarnation.in_boot(&self.boot_id), clock::now());
         }
         // Without the report, the agent would assume that an operator set read-only.
         let reported = self.write_report() && self.files.has_same_name();
@@ -370,10 +370,10 @@ impl Guard {
     /// a disk. Returns `false` if the change could not be written.
     fn write_report(&mut self) -> bool {
         let Some(presence) = &self.presence else { return false };
-        if self.written_report == self.memory.report {
+        if self.written_report == self.state.report {
             return true;
         }
-        self.written_report.clone_from(&self.memory.report);
+        self.written_report.clone_from(&self.state.report);
         let written = presence.write(&self.written_report.text(&self.boot_id));
         if let Err(error) = &written {
             warn!(

@@ -42,11 +42,11 @@ impl Default for Metrics {
             Reason::AgentLost,
             Reason::FastTakeover,
             Reason::LeaseLost,
-            Reason::CannotOpen,
-            Reason::PromotedByHand,
+            Reason::CannotEnableWrites,
+            Reason::ManualPromotion,
             Reason::Forced,
-            Reason::FencedByHand,
-            Reason::ReadOnlyByHand,
+            Reason::ManualFence,
+            Reason::ManualReadOnly,
         ];
         let causes = causes.map(Reason::code);
         let fence_steps = [

@@ -114,7 +114,7 @@ pub enum MysqlAction {
         limit: Duration,
     },
     /// Check for errant transactions as `Compare` does, change the source to the primary, and start replication.
-    Follow {
+    Replicate {
         /// `host:port` of the primary.
         address: String,
         /// The primary's UUID. Any other server at that address is refused.
@@ -122,9 +122,9 @@ pub enum MysqlAction {
         /// Whether to enable or disable replica-side semi-sync.
         acknowledge: bool,
     },
-    /// Like `Follow`, but replicate through another replica, without semi-sync. It shares the kind of `Follow`.
+    /// Like `Replicate`, but replicate through another replica, without semi-sync. It shares the kind of `Replicate`.
     /// Leaves the current source only if `via` accepts connections.
-    FollowVia {
+    ReplicateVia {
         /// `host:port` of the primary, with which the GTIDs are compared.
         address: String,
         /// The primary's UUID. Any other server at that address is refused.
@@ -139,16 +139,16 @@ pub enum MysqlAction {
         /// The primary's UUID. Any other server at that address is refused.
         server_uuid: String,
     },
-    /// Like `Follow`, but for a switchover target that has not claimed the role yet. GTIDs in `final_set` are not
+    /// Like `Replicate`, but for a switchover target that has not claimed the role yet. GTIDs in `final_set` are not
     /// errant, because the target applies them before it enables writes.
-    FollowTarget {
+    ReplicateFromTarget {
         /// `host:port` of the target.
         address: String,
         /// The target's UUID. Any other server at that address is refused.
         server_uuid: String,
         /// The GTIDs that the target applies before its claim.
         final_set: GtidSet,
-        /// As for `Follow`.
+        /// As for `Replicate`.
         acknowledge: bool,
     },
     /// Commit this server's errant heartbeats on the primary under the same GTIDs, so that they are no longer errant.
@@ -193,13 +193,13 @@ pub enum MysqlAction {
     RemoveSource,
     /// Enable writes: stop replication, then clear read-only with a statement that includes the lease deadline
     /// (`docs/hazards.md#14-late-write-enable`).
-    Open {
+    EnableWrites {
         /// The lease expiry minus the fencing budget. After this time, the statement leaves the server read-only.
         not_after: Moment,
         /// The ack count for `lossless` mode. Semi-sync is enabled before writes are. 0 leaves semi-sync unchanged.
         acknowledgements: u32,
     },
-    /// Check whether a session would block [`MysqlAction::Close`], and record the disabled scheduled events. Clients
+    /// Check whether a session would block [`MysqlAction::DisableWrites`], and record the disabled scheduled events. Clients
     /// are not affected.
     CheckBlockers,
     /// Wait up to `limit` for the transactions that began before a switchover was announced
@@ -212,7 +212,7 @@ pub enum MysqlAction {
         limit: Duration,
     },
     /// Disable writes for a switchover within `limit`, or leave the server unchanged.
-    Close {
+    DisableWrites {
         /// How long to wait for read-only to take effect.
         limit: Duration,
     },
@@ -291,7 +291,7 @@ pub enum ActionResult {
     /// The action succeeded.
     Done,
     /// The server is read-only.
-    Closed {
+    WritesDisabled {
         /// Its final GTID set as the primary.
         executed: GtidSet,
     },
@@ -312,7 +312,7 @@ pub enum ActionResult {
         /// The members for which accounts are locked here.
         members: BTreeSet<String>,
     },
-    /// `Follow` or `Compare` found errant transactions and left replication unchanged.
+    /// `Replicate` or `Compare` found errant transactions and left replication unchanged.
     Diverged {
         /// The transactions that the primary lacks.
         extra: GtidSet,
@@ -341,9 +341,9 @@ pub enum MysqlKind {
     RestoreFlushing,
     LiftDelay,
     Fetch,
-    Follow,
+    Replicate,
     Compare,
-    FollowTarget,
+    ReplicateFromTarget,
     ReconcileHeartbeats,
     ReconcileNoOps,
     Acknowledge,
@@ -351,10 +351,10 @@ pub enum MysqlKind {
     LoadSemiSync,
     CommitMarker,
     RemoveSource,
-    Open,
+    EnableWrites,
     CheckBlockers,
     Drain,
-    Close,
+    DisableWrites,
     FenceRemote,
     Reach,
     FlushBinaryLog,
@@ -382,9 +382,9 @@ impl MysqlKind {
             Self::RestoreFlushing => "restore log flushing",
             Self::LiftDelay => "clear SOURCE_DELAY",
             Self::Fetch => "fetch transactions",
-            Self::Follow => "replicate from primary",
+            Self::Replicate => "replicate from primary",
             Self::Compare => "check for errant transactions",
-            Self::FollowTarget => "replicate from switchover target",
+            Self::ReplicateFromTarget => "replicate from switchover target",
             Self::ReconcileHeartbeats => "reconcile errant heartbeats",
             Self::ReconcileNoOps => "inject empty transactions",
             Self::Acknowledge => "configure replica semi-sync",
@@ -392,10 +392,10 @@ impl MysqlKind {
             Self::LoadSemiSync => "install semi-sync plugins",
             Self::CommitMarker => "commit marker",
             Self::RemoveSource => "remove replication source",
-            Self::Open => "enable writes",
+            Self::EnableWrites => "enable writes",
             Self::CheckBlockers => "check for blocking sessions",
             Self::Drain => "wait for open transactions",
-            Self::Close => "disable writes",
+            Self::DisableWrites => "disable writes",
             Self::FenceRemote => "fence old primary",
             Self::Reach => "test connection",
             Self::FlushBinaryLog => "rotate binary log",
@@ -419,8 +419,8 @@ impl MysqlAction {
     pub fn enables(&self) -> bool {
         matches!(
             self,
-            Self::Follow { acknowledge: true, .. }
-                | Self::FollowTarget { acknowledge: true, .. }
+            Self::Replicate { acknowledge: true, .. }
+                | Self::ReplicateFromTarget { acknowledge: true, .. }
                 | Self::Acknowledge { on: true }
         )
     }
@@ -430,10 +430,10 @@ impl MysqlAction {
     pub fn peer(&self) -> Option<&str> {
         match self {
             Self::Fetch { from, .. } => Some(from),
-            Self::Follow { address, .. }
-            | Self::FollowVia { address, .. }
+            Self::Replicate { address, .. }
+            | Self::ReplicateVia { address, .. }
             | Self::Compare { address, .. }
-            | Self::FollowTarget { address, .. }
+            | Self::ReplicateFromTarget { address, .. }
             | Self::ReconcileHeartbeats { address, .. }
             | Self::ReconcileNoOps { address, .. }
             | Self::FenceRemote { address, .. }
@@ -453,9 +453,9 @@ impl MysqlAction {
             Self::RestoreFlushing => MysqlKind::RestoreFlushing,
             Self::LiftDelay => MysqlKind::LiftDelay,
             Self::Fetch { .. } => MysqlKind::Fetch,
-            Self::Follow { .. } | Self::FollowVia { .. } => MysqlKind::Follow,
+            Self::Replicate { .. } | Self::ReplicateVia { .. } => MysqlKind::Replicate,
             Self::Compare { .. } => MysqlKind::Compare,
-            Self::FollowTarget { .. } => MysqlKind::FollowTarget,
+            Self::ReplicateFromTarget { .. } => MysqlKind::ReplicateFromTarget,
             Self::ReconcileHeartbeats { .. } => MysqlKind::ReconcileHeartbeats,
             Self::ReconcileNoOps { .. } => MysqlKind::ReconcileNoOps,
             Self::Acknowledge { .. } => MysqlKind::Acknowledge,
@@ -463,10 +463,10 @@ impl MysqlAction {
             Self::LoadSemiSync { .. } => MysqlKind::LoadSemiSync,
             Self::CommitMarker => MysqlKind::CommitMarker,
             Self::RemoveSource => MysqlKind::RemoveSource,
-            Self::Open { .. } => MysqlKind::Open,
+            Self::EnableWrites { .. } => MysqlKind::EnableWrites,
             Self::CheckBlockers => MysqlKind::CheckBlockers,
             Self::Drain { .. } => MysqlKind::Drain,
-            Self::Close { .. } => MysqlKind::Close,
+            Self::DisableWrites { .. } => MysqlKind::DisableWrites,
             Self::FenceRemote { .. } => MysqlKind::FenceRemote,
             Self::Reach { .. } => MysqlKind::Reach,
             Self::FlushBinaryLog => MysqlKind::FlushBinaryLog,

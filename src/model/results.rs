@@ -17,9 +17,9 @@ pub struct ActionResults {
     /// failing action, each would reset the other's backoff.
     remote_failure: Option<Failure>,
     /// When the agent last enabled writes.
-    pub opened: Option<Moment>,
+    pub writes_enabled_at: Option<Moment>,
     /// Until when a pending statement that enables writes may take effect. `None` once it has been answered.
-    pub opening: Option<Moment>,
+    pub enabling_writes_until: Option<Moment>,
     /// When the agent last started the applier.
     pub applier_started: Option<Moment>,
     /// The last successful remote fence: the UUID of the server proven read-only, and when the action *started*.

@@ -38,7 +38,7 @@ pub struct Server {
     pub until_on: Option<String>,
     /// The boot in which log flushing was relaxed, until it is restored ([`crate::core::flushing`]).
     pub relaxed_in: Option<String>,
-    /// The errant GTIDs found by the last `Follow` or `Compare`.
+    /// The errant GTIDs found by the last `Replicate` or `Compare`.
     pub errant: GtidSet,
     /// Details of the errant transactions. `None` until the binary log has been searched.
     pub examined: Option<Examined>,
@@ -223,7 +223,7 @@ pub struct Examined {
     /// Whether the copy contains all of the transactions.
     pub whole: bool,
     /// Why the copy is incomplete or missing, with a hint.
-    pub fault: Option<String>,
+    pub error: Option<String>,
     /// Whether all are agent heartbeats, which contain no client writes and need no copy
     /// (`core::roles::replica::heartbeats`).
     pub heartbeats: bool,
@@ -239,8 +239,8 @@ impl Examined {
     /// Returns the record for `agents/<name>`.
     #[must_use]
     pub fn record(&self) -> DivergenceRecord {
-        let Self { verdict, copy, fault, .. } = self.clone();
-        DivergenceRecord { unacknowledged: verdict.unacknowledged, why: verdict.why, copy, fault }
+        let Self { verdict, copy, error, .. } = self.clone();
+        DivergenceRecord { unacknowledged: verdict.unacknowledged, why: verdict.why, copy, error }
     }
 
     /// Returns a summary for the operator.
@@ -262,7 +262,7 @@ impl Examined {
             None => "no copy was saved".to_owned(),
         };
         let separator = if self.copy.is_some() { " but" } else { ":" };
-        let fault = self.fault.as_ref().map(|fault| format!("{separator} {fault}")).unwrap_or_default();
+        let fault = self.error.as_ref().map(|fault| format!("{separator} {fault}")).unwrap_or_default();
         format!("{class}; {copy}{fault}")
     }
 }

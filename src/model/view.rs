@@ -29,8 +29,8 @@ pub struct LocalLease {
     pub epoch: u64,
     /// sent(last acknowledged renewal) + T − drift. The server must be read-only by then.
     pub until: Moment,
-    /// ZooKeeper has confirmed `opened` in the lease record.
-    pub opened: bool,
+    /// ZooKeeper has confirmed `writes_enabled` in the lease record.
+    pub writes_enabled: bool,
     /// Read from the previous agent's lease file, and not yet confirmed in ZooKeeper by this process.
     pub inherited: bool,
     /// The failsafe window that ZooKeeper has confirmed in our lease record. Zero disables the failsafe.

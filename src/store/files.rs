@@ -11,7 +11,7 @@ use super::file::Durability::{self, Synced, Unsynced};
 use super::file::{Decode, Encode, RawFile, StateFile, to_json};
 use super::formats::{FenceState, InBoot, Killed, Member, decode_epoch, decode_term, encode_epoch};
 use crate::config::Config;
-use crate::core::eligibility::policy::OpenedEpoch;
+use crate::core::eligibility::policy::WritableEpoch;
 use crate::core::rewind::{LastSeen, StartedOn};
 use crate::model::action::Demotion;
 use crate::model::filtered::FilteredData;
@@ -42,12 +42,12 @@ pub fn fenced(config: &Config) -> StateFile<FenceState> {
 }
 
 /// The mysqld incarnation on which writes were enabled. Lets a restarted agent detect a mysqld restart.
-pub fn opened(config: &Config) -> StateFile<String> {
+pub fn writable_incarnation(config: &Config) -> StateFile<String> {
     journaled(config, "opened", Unsynced, String::clone, |text| Some(text.to_owned()))
 }
 
 /// The start of `failover.cooldown`.
-pub fn epoch(config: &Config) -> StateFile<InBoot<OpenedEpoch>> {
+pub fn epoch(config: &Config) -> StateFile<InBoot<WritableEpoch>> {
     journaled(config, "epoch", Unsynced, encode_epoch, decode_epoch)
 }
 
@@ -153,7 +153,7 @@ pub fn remove_all(config: &Config) -> Vec<StoreError> {
     let state_dir = &config.state_dir;
     let files = [
         fenced(config).into_raw(),
-        opened(config).into_raw(),
+        writable_incarnation(config).into_raw(),
         epoch(config).into_raw(),
         ended(config).into_raw(),
         term(config).into_raw(),

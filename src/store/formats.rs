@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::eligibility::policy::OpenedEpoch;
+use crate::core::eligibility::policy::WritableEpoch;
 use crate::core::rewind::FileId;
 use crate::core::rewind::successor::ExitCause;
 use crate::model::reason::Reason;
@@ -56,15 +56,15 @@ pub struct InBoot<T> {
     pub value: T,
 }
 
-pub(super) fn encode_epoch(InBoot { boot_id, value }: &InBoot<OpenedEpoch>) -> String {
+pub(super) fn encode_epoch(InBoot { boot_id, value }: &InBoot<WritableEpoch>) -> String {
     let kind = if value.failover { "failover" } else { "asked-for" };
     format!("{} {kind} {boot_id} {} {}", value.epoch, value.at.0, value.primary)
 }
 
-pub(super) fn decode_epoch(text: &str) -> Option<InBoot<OpenedEpoch>> {
+pub(super) fn decode_epoch(text: &str) -> Option<InBoot<WritableEpoch>> {
     let [epoch, kind, boot_id, at, primary] = text.splitn(5, ' ').collect::<Vec<_>>()[..] else { return None };
     let (epoch, at) = (epoch.parse().ok()?, Moment(at.parse().ok()?));
-    let value = OpenedEpoch { epoch, primary: primary.to_owned(), at, failover: kind == "failover" };
+    let value = WritableEpoch { epoch, primary: primary.to_owned(), at, failover: kind == "failover" };
     Some(InBoot { boot_id: boot_id.to_owned(), value })
 }
 

@@ -136,8 +136,8 @@ fn flushing_is_relaxed_only_for_a_large_backlog_on_a_replaceable_leader() {
 
 #[test]
 fn flushing_is_restored_before_the_claim_and_before_writes() {
-    let opening = promoted().with(|w| w.local_lease().opened = true);
-    for (world, next) in [(voted(), "Claim"), (handed_over("db2"), "Claim"), (opening, "Open")] {
+    let opening = promoted().with(|w| w.local_lease().writes_enabled = true);
+    for (world, next) in [(voted(), "Claim"), (handed_over("db2"), "Claim"), (opening, "EnableWrites")] {
         let mut world = world.with(relax);
         assert_eq!(names(&world.step()), ["RestoreFlushing"]);
         let restore = world.start(MysqlAction::RestoreFlushing, NOW);
@@ -171,7 +171,7 @@ fn a_leader_that_cannot_flush_yields() {
 fn a_reboot_with_relaxed_flushing_disqualifies_the_server() {
     let decision = vacant().with(relax).with(reboot).step();
     assert_eq!((decision.outcome.reason, names(&decision)), (Reason::NotTrusted, vec![]));
-    assert_eq!(decision.ineligible[0].fault, IneligibleKind::Filters);
+    assert_eq!(decision.ineligible[0].kind, IneligibleKind::Filters);
     assert!(decision.lacks_rows);
     assert!(names(&handed_over("db2").with(relax).with(reboot).step()).is_empty());
 

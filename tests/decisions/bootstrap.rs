@@ -85,7 +85,7 @@ fn bootstrap_never_replaces_another_primary() {
     refused(|w| w.channel().io = IoThread::Yes, "still running");
     refused(|w| drop(w.view.snapshot.agents.remove("db2")), "agent is not running");
     refused(
-        |w| (w.lease().name, w.lease().opened, w.lease().released) = ("db3".into(), true, false),
+        |w| (w.lease().name, w.lease().writes_enabled, w.lease().released) = ("db3".into(), true, false),
         "db3 has not released",
     );
 }

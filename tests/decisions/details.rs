@@ -40,7 +40,7 @@ fn a_claim_checks_each_counted_lock_and_replaces_exactly_what_was_seen() {
         Op::Set(Path::Lease, Record::Lease(lease), VERSION) => Some(lease),
         _ => None,
     });
-    assert!(lease.unwrap().opened, "a released lease needs no wait");
+    assert!(lease.unwrap().writes_enabled, "a released lease needs no wait");
 }
 
 /// See `docs/hazards.md#3-stale-votes`.
@@ -59,9 +59,11 @@ fn claim_over_an_unreleased_lease_does_not_enable_writes() {
     let mut world = voted();
     world.lease().released = false;
     let decision = world.step();
-    let opened =
-        write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, Record::Lease(l), _) if l.opened));
-    assert!(!opened, "the claim must not record `opened` before the wait ends");
+    let writes_enabled = write(&decision)
+        .ops
+        .iter()
+        .any(|op| matches!(op, Op::Set(Path::Lease, Record::Lease(l), _) if l.writes_enabled));
+    assert!(!writes_enabled, "the claim must not record `opened` before the wait ends");
     assert_eq!(wait_after_claim(world, &decision), Duration::from_secs(9));
 }
 
@@ -74,7 +76,7 @@ pub(super) fn wait_after_claim(mut world: World, claim: &Decision) -> Duration {
         if names(&world.step()) == ["FenceRemote"] {
             world.failed(MysqlKind::FenceRemote, "no answer", world.now, true);
         }
-        if world.step().want_opened {
+        if world.step().want_writes_enabled {
             return world.now.since(NOW);
         }
         world.wait(Duration::from_millis(length));
@@ -95,25 +97,25 @@ fn a_later_claim_never_waits_shorter_than_an_earlier_one() {
 #[test]
 fn enabling_writes_expires_before_the_lease_and_requires_acks() {
     let mut world = promoted();
-    world.local_lease().opened = true;
+    world.local_lease().writes_enabled = true;
     let until = world.local_lease().until;
     let decision = world.step();
-    let expected = MysqlAction::Open { not_after: until - Duration::from_secs(1), acknowledgements: 1 };
+    let expected = MysqlAction::EnableWrites { not_after: until - Duration::from_secs(1), acknowledgements: 1 };
     assert_eq!(decision.outcome.actions, [Action::Mysql(expected)], "enabling writes must include the lease deadline");
 }
 
 /// See `docs/hazards.md#2-early-release`.
 #[test]
 fn holder_that_never_enabled_writes_does_not_release_the_lease() {
-    for opened in [true, false] {
+    for writes_enabled in [true, false] {
         let mut world = promoted();
-        world.local_lease().opened = opened;
+        world.local_lease().writes_enabled = writes_enabled;
         world.view.server.process = mysql_ha_agent::model::server::Process::Exited { at: NOW };
         world.view.server.health = mysql_ha_agent::model::server::Health::Failed { since: NOW, why: "exited".into() };
         let decision = world.step();
         assert_eq!(decision.rule, Rule::PrimaryExited);
         let released = write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, ..)));
-        assert_eq!(released, opened, "only a holder that enabled writes may release the lease");
+        assert_eq!(released, writes_enabled, "only a holder that enabled writes may release the lease");
     }
 }
 
@@ -139,7 +141,7 @@ fn last_writer_is_the_holder_that_recorded_opened() {
         w.topology().last_writer = Some("db2".into());
         w.view.snapshot.agents.remove("db3");
     });
-    assert!(world.lease().opened && world.lease().name == "db1");
+    assert!(world.lease().writes_enabled && world.lease().name == "db1");
     assert_eq!(world.step().rule, Rule::AwaitQuorum);
 }
 
@@ -275,7 +277,7 @@ fn history_records_lost_transactions() {
     restarted.topology().lost = claimed.lost.clone();
     restarted.step();
     restarted.topology().primary = Some("db1".into());
-    restarted.local_lease().opened = true;
+    restarted.local_lease().writes_enabled = true;
     restarted.facts().super_read_only = false;
     let history = write(&restarted.step()).ops.iter().find_map(|op| match op {
         Op::Create(Path::History(_), Record::History(history)) => Some(history.lost.clone()),
@@ -293,7 +295,7 @@ fn downtime_counts_from_the_last_heartbeat() {
     world.view.server.facts.as_mut().unwrap().1 = world.now;
     world.facts().heartbeat_age = Some(Duration::from_millis(200));
     world.step();
-    world.local_lease().opened = true;
+    world.local_lease().writes_enabled = true;
     world.facts().super_read_only = false;
     assert_eq!(world.step().rule, Rule::Publish);
     world.topology().primary = Some("db1".into());
@@ -348,14 +350,14 @@ fn switchover_blocks_writes_for_seconds_at_most() {
     });
     let decision = world.step();
     let limit = decision.outcome.actions.iter().find_map(|action| match action {
-        Action::Mysql(MysqlAction::Close { limit }) => Some(*limit),
+        Action::Mysql(MysqlAction::DisableWrites { limit }) => Some(*limit),
         _ => None,
     });
     assert_eq!(limit, Some(Duration::from_secs(1)));
     // If disabling writes fails, heartbeats and client writes continue. The final result names the blocker.
-    world.failed(MysqlKind::Close, "a lock of app", world.now, true);
+    world.failed(MysqlKind::DisableWrites, "a lock of app", world.now, true);
     assert!(world.step().heartbeat_write);
-    let mut closed_at = Vec::new();
+    let mut disabled_at = Vec::new();
     for _ in 0..150 {
         world.now = world.now + Duration::from_millis(100);
         let (decision, at) = (world.step(), world.now);
@@ -365,15 +367,15 @@ fn switchover_blocks_writes_for_seconds_at_most() {
                 world.succeed(running, at);
             }
             "Drain" => world.view.server.actions.drained = Some(at),
-            "Members" => world.topology().closing = next_topology(&decision).closing,
-            "Close" => {
-                closed_at.push(at.since(NOW).as_secs());
-                world.failed(MysqlKind::Close, "a lock", at, true);
+            "Members" => world.topology().draining = next_topology(&decision).draining,
+            "DisableWrites" => {
+                disabled_at.push(at.since(NOW).as_secs());
+                world.failed(MysqlKind::DisableWrites, "a lock", at, true);
             }
             _ => {}
         }
     }
-    assert_eq!(closed_at, [4, 8, 13]);
+    assert_eq!(disabled_at, [4, 8, 13]);
     world.now = NOW + Duration::from_secs(20);
     let decision = world.step();
     assert!(decision.outcome.detail.contains("rolled back: tried 4 times: a lock"), "{}", decision.outcome.detail);
@@ -402,15 +404,18 @@ fn failed_switchover_enables_writes_again() {
     let mut world = disabling_writes().with(|w| {
         w.facts().super_read_only = true;
         w.view.server.fence.begin(None, NOW - Duration::from_secs(1));
-        w.failed(MysqlKind::Close, "two-phase commits", NOW, true);
+        w.failed(MysqlKind::DisableWrites, "two-phase commits", NOW, true);
     });
     assert_eq!(world.step().rule, Rule::DisableWrites);
     let undone = world.step();
     assert_eq!((undone.rule, undone.outcome.reason), (Rule::ValidateSwitchover, Reason::SwitchoverUndone));
     assert!(undone.outcome.detail.contains("two-phase commits"), "{}", undone.outcome.detail);
     world.view.snapshot.switchover = Node::Present(seen(request(Progress::Undone), 0, Duration::ZERO));
-    let opened = world.step();
-    assert_eq!((opened.rule, names(&opened).join(" ")), (Rule::PrimaryReadOnly, "Open".to_owned()));
+    let writes_enabled = world.step();
+    assert_eq!(
+        (writes_enabled.rule, names(&writes_enabled).join(" ")),
+        (Rule::PrimaryReadOnly, "EnableWrites".to_owned())
+    );
 }
 
 #[test]

@@ -27,14 +27,14 @@ fn action_for_a_busy_executor_is_dropped_and_repeated() {
     let later = NOW + Duration::from_millis(5);
     let commands = dispatcher.step(&world.view, Busy::default(), later).commands;
     assert!(
-        matches!(commands[..], [Command::Mysql { id, action: MysqlAction::Follow { .. }, .. }] if id == ActionId(later)),
+        matches!(commands[..], [Command::Mysql { id, action: MysqlAction::Replicate { .. }, .. }] if id == ActionId(later)),
         "{commands:?}"
     );
 }
 
 #[test]
 fn state_is_persisted_when_it_changes_and_never_in_observe_mode() {
-    let opened = |persist: &[Persist]| persist.iter().any(|change| matches!(change, Persist::OpenedIncarnation(_)));
+    let opened = |persist: &[Persist]| persist.iter().any(|change| matches!(change, Persist::WritableIncarnation(_)));
     let mut world = primary();
     let mut dispatcher = Dispatcher::default();
     assert!(opened(&dispatcher.step(&world.view, Busy::default(), NOW).persist));

@@ -30,7 +30,7 @@ fn draining() -> World {
 }
 
 fn announced(mut world: World) -> World {
-    world.topology().closing = next_topology(&world.step()).closing;
+    world.topology().draining = next_topology(&world.step()).draining;
     assert_eq!(actions(&mut world), "Drain");
     world
 }
@@ -41,7 +41,7 @@ fn actions(world: &mut World) -> String {
 
 /// Disables writes, and returns the drain that the release records.
 fn recorded_drain(world: &mut World) -> Option<DrainRecord> {
-    assert_eq!(actions(world), "Close");
+    assert_eq!(actions(world), "DisableWrites");
     world.now = world.now + ms(1);
     world.facts().super_read_only = true;
     world.view.server.facts.as_mut().unwrap().1 = world.now;
@@ -77,7 +77,7 @@ fn drain_leaves_time_for_the_handover() {
     let mut world = announced(checked(switching_until(NOW + ms(400))));
     world.view.config.drain_timeout = Duration::from_secs(300);
     world.now = NOW + ms(200);
-    assert_eq!(actions(&mut world), "Close");
+    assert_eq!(actions(&mut world), "DisableWrites");
 }
 
 #[test]
@@ -91,8 +91,8 @@ fn drain_does_not_delay_a_fence() {
 fn interrupted_drain_releases_the_clients_and_starts_over() {
     let mut world = draining();
     world.view.server.health = Health::Blocked { by: "a read lock".into() };
-    world.topology().closing = next_topology(&world.step()).closing;
-    assert!(!world.topology().closing);
+    world.topology().draining = next_topology(&world.step()).draining;
+    assert!(!world.topology().draining);
     (world.now, world.view.server.health) = (NOW + ms(2_000), Health::Healthy);
     assert_eq!(actions(&mut world), "CheckBlockers");
 }
@@ -127,7 +127,7 @@ fn announcement_waits_for_pre_demote() {
     let (mut world, pre_demote, _) = in_pre_demote();
     assert_eq!(actions(&mut world), "");
     finish_hook(&mut world, &pre_demote, Ok(()));
-    assert!(next_topology(&world.step()).closing);
+    assert!(next_topology(&world.step()).draining);
 }
 
 #[test]
@@ -150,8 +150,8 @@ fn next_attempt_waits_for_switchover_aborted() {
     let (mut world, pre_demote, aborted) = in_pre_demote();
     finish_hook(&mut world, &pre_demote, Ok(()));
     support::world::led_away(&mut world);
-    assert_eq!(actions(&mut world), "Close");
-    world.failed(MysqlKind::Close, "a lock", NOW, true);
+    assert_eq!(actions(&mut world), "DisableWrites");
+    world.failed(MysqlKind::DisableWrites, "a lock", NOW, true);
     assert_eq!(start_hook(&mut world), Some(aborted.clone()));
     world.now = NOW + ms(4_000);
     assert_eq!(start_hook(&mut world), None);

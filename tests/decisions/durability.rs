@@ -464,7 +464,7 @@ fn sync_set(case: Add<'_>) {
             w.channel().sql_error = "disk full".into();
         })
     });
-    case(Rule::Diverged, "diverged", "Follow", "errant transactions, and not acknowledging", {
+    case(Rule::Diverged, "diverged", "Replicate", "errant transactions, and not acknowledging", {
         replica().with(retiring).with(silent).with(|w| w.view.server.errant = gtids(3))
     });
     case(Rule::DisableAcks, "following", "Acknowledge", "semi-sync is off, but the IO thread was not restarted", {
@@ -578,14 +578,14 @@ fn incarnations(case: Add<'_>) {
         "the same, and the last epoch never enabled writes: its floor has everything",
         {
             voted().with(another(2)).with(|w| {
-                w.lease().opened = false;
+                w.lease().writes_enabled = false;
                 w.topology().durability.floor = gtids(9);
             })
         },
     );
     let cloned_once = |incarnation: &'static str| {
         voted().with(|w| {
-            w.lease().opened = false;
+            w.lease().writes_enabled = false;
             w.topology().durability.floor = gtids(9);
             w.topology().durability.incarnations.insert("db3".into(), "boot+1".into());
             w.vote(2).incarnation = incarnation.into();
@@ -819,11 +819,11 @@ fn async_empties_the_sync_set_and_lossless_fills_it() {
 fn adoption_and_promotion_need_no_prior_successes() {
     let primary_policy = primary().view.config.degrade;
     assert!(!Counters::default().may_restore(primary_policy));
-    let opened = promoted().with(|w| {
-        w.local_lease().opened = true;
+    let writes_enabled = promoted().with(|w| {
+        w.local_lease().writes_enabled = true;
         w.facts().super_read_only = false;
     });
-    for mut world in [unadopted("db1"), opened] {
+    for mut world in [unadopted("db1"), writes_enabled] {
         let rule = world.step().rule;
         // ZooKeeper now shows this server as the primary.
         world.view = primary().view;

@@ -111,7 +111,7 @@ fn ineligibility_is_reported_and_does_not_stop_replication() {
     for (fault, change, part) in all_hard().chain(filters).chain([disk_space, login]) {
         let decision = replica().with(change).step();
         let found: Vec<(IneligibleKind, bool)> =
-            decision.ineligible.iter().map(|one| (one.fault, one.why.contains(part))).collect();
+            decision.ineligible.iter().map(|one| (one.kind, one.why.contains(part))).collect();
         assert_eq!((decision.rule, found), (Rule::SteadyReplica, vec![(fault, true)]), "{:?}", decision.ineligible);
     }
     assert_eq!(replica().step().ineligible, vec![]);
@@ -177,12 +177,12 @@ fn failure_to_enable_writes_defers_to_other_candidates() {
     let mut gave_up = voted();
     let claim = gave_up.step();
     gave_up.commit(&claim);
-    gave_up.assert_step(&["Open"]);
+    gave_up.assert_step(&["EnableWrites"]);
     gave_up.wait(Duration::from_secs(5));
-    gave_up.failed(MysqlKind::Open, "no plugin", gave_up.now, true);
+    gave_up.failed(MysqlKind::EnableWrites, "no plugin", gave_up.now, true);
     gave_up.assert_step(&["Release"]);
     gave_up.view = vacant().view;
-    gave_up.restore_fence(Reason::CannotOpen);
+    gave_up.restore_fence(Reason::CannotEnableWrites);
     gave_up.topology().last_writer = Some("db2".into());
     let priority_after = |mut world: World, seconds| {
         world.wait(Duration::from_secs(seconds));
@@ -236,7 +236,7 @@ fn ineligible_candidate_still_votes() {
     for change in all_hard().map(|(_, change, _)| change).chain(FILTERS) {
         let last = votes(vacant().with(change)).with(|w| {
             w.topology().last_writer = Some("db2".into());
-            w.lease().opened = false;
+            w.lease().writes_enabled = false;
         });
         assert_eq!(vote(&last.clone().step()).map(|vote| vote.priority), Some(100));
     }
@@ -272,7 +272,7 @@ fn removed_filter_counts_until_the_data_is_replaced() {
         read(w, 1, gone);
     };
     let reported = replica().with(add_filter).step().ineligible;
-    assert_eq!(reported.iter().map(|ineligible| ineligible.fault).collect::<Vec<_>>(), [IneligibleKind::Filters]);
+    assert_eq!(reported.iter().map(|ineligible| ineligible.kind).collect::<Vec<_>>(), [IneligibleKind::Filters]);
     for part in ["Replicate_Do_DB: app", "earlier replication filter", "rejoin --clone", "--data-complete"] {
         assert!(reported[0].why.contains(part), "{}", reported[0].why);
     }
@@ -322,7 +322,7 @@ fn binlog_filters_shared_by_all_members_are_accepted() {
 }
 
 fn filters(world: &mut World, name: &str) {
-    world.agent(name).ineligible = vec![Ineligibility { fault: IneligibleKind::Filters, why: "filters".into() }];
+    world.agent(name).ineligible = vec![Ineligibility { kind: IneligibleKind::Filters, why: "filters".into() }];
 }
 
 #[test]
@@ -354,7 +354,7 @@ fn cluster_wide_problems_only_lower_the_priority() {
     assert_eq!(priority(vacant()), 0);
     let ineligible = |w: &mut World| {
         let why = "full".to_owned();
-        w.agent("db3").ineligible = vec![Ineligibility { fault: IneligibleKind::DiskNearlyFull, why }];
+        w.agent("db3").ineligible = vec![Ineligibility { kind: IneligibleKind::DiskNearlyFull, why }];
     };
     assert_eq!(priority(vacant().with(ineligible)), 100, "all disks are full");
     assert_eq!(priority(vacant().with(|w| w.agent("db3").healthy = false)), 100, "no other candidate is healthy");
@@ -383,12 +383,12 @@ fn cluster_wide_problems_only_lower_the_priority() {
 fn replicas_sharing_an_address_lead_as_a_last_resort() {
     let shares = |w: &mut World, name: &str| {
         w.view.snapshot.agents.get_mut("db3").unwrap().record.address = address(name);
-        w.agent("db3").ineligible = vec![Ineligibility { fault: IneligibleKind::SharedAddress, why: String::new() }];
+        w.agent("db3").ineligible = vec![Ineligibility { kind: IneligibleKind::SharedAddress, why: String::new() }];
     };
     let reported = replica().with(|w| shares(w, "db2")).step().ineligible;
     assert!(
         reported.len() == 1
-            && reported[0].fault == IneligibleKind::SharedAddress
+            && reported[0].kind == IneligibleKind::SharedAddress
             && reported[0].why.starts_with("db3 has"),
         "{reported:?}"
     );
@@ -402,7 +402,7 @@ fn stalled_threads_are_reported_after_a_delay() {
     let mut world = replica();
     let read = |world: &mut World, second: u64| {
         later(world, second);
-        world.step().ineligible.into_iter().map(|ineligible| (ineligible.fault, ineligible.why)).collect::<Vec<_>>()
+        world.step().ineligible.into_iter().map(|ineligible| (ineligible.kind, ineligible.why)).collect::<Vec<_>>()
     };
     world.facts().executed = gtids(5);
     for second in 0..30 {
@@ -480,7 +480,7 @@ fn diverged_server_is_reported_once_with_details() {
         verdict: verdict.clone(),
         copy: Some("/state/diverged/1".into()),
         whole: true,
-        fault: None,
+        error: None,
         heartbeats: false,
     };
     world.view.server.examined = Some(examined(gtids(1)));
@@ -514,7 +514,7 @@ fn readiness_finds_automatic_candidates() {
     assert!(detail_after(|_| ()).starts_with("db2 or db3 would be promoted automatically"), "{}", detail_after(|_| ()));
     assert!(detail_after(manual).starts_with("db2 would be promoted automatically"), "{}", detail_after(manual));
     let copied = |w: &mut World| {
-        w.agent("db3").ineligible = vec![Ineligibility { fault: IneligibleKind::Address, why: String::new() }]
+        w.agent("db3").ineligible = vec![Ineligibility { kind: IneligibleKind::Address, why: String::new() }]
     };
     assert!(detail_after(copied).starts_with("db2 would be promoted automatically"), "{}", detail_after(copied));
     let late = |w: &mut World| {

@@ -360,10 +360,16 @@ fn used_as_recorded(case: Add<'_>) {
             w.topology().durability.accounts.get_mut("db2").unwrap().insert("repl".into());
         })
     };
-    case(Rule::SteadyReplica, "following", "Follow", "the file names another account, and both are recorded", both());
+    case(
+        Rule::SteadyReplica,
+        "following",
+        "Replicate",
+        "the file names another account, and both are recorded",
+        both(),
+    );
     case(Rule::SteadyReplica, "following", "", "the same, and not readmitted by this server", {
         both().with(|w| {
-            w.failed(MysqlKind::Follow, "denied", NOW - ms(60_000), true);
+            w.failed(MysqlKind::Replicate, "denied", NOW - ms(60_000), true);
         })
     });
 }

@@ -25,7 +25,7 @@ fn ms(ms: u64) -> Duration {
 
 /// Enables the failsafe and records a 4 s window in the lease.
 fn with_failsafe(mut world: World) -> World {
-    world.lease().proof_ms = 4000;
+    world.lease().failsafe_window_ms = 4000;
     world.view.config.failsafe = true;
     if let Some(lease) = &mut world.view.lease {
         lease.failsafe_window = P;
@@ -172,7 +172,10 @@ fn entered_at(case: Add<'_>) {
     let foreign = outage().with(|w| w.view.snapshot.master = Node::Present(seen(master("db2", 7), 2, T)));
     case(Rule::WritableWithoutLease, "lease_lost", "Fence", "another holds master", foreign);
     let inherited = outage().with(|w| w.local_lease().inherited = true);
-    assert!(!inherited.clone().step().want_opened, "an inherited lease must not let a later claim skip its wait");
+    assert!(
+        !inherited.clone().step().want_writes_enabled,
+        "an inherited lease must not let a later claim skip its wait"
+    );
     case(Rule::WritableWithoutLease, "lease_lost", "Fence", "a restarted agent knows of no proof", inherited);
     let new_session = back().with(|w| {
         w.topology().epoch = 8;
@@ -271,7 +274,7 @@ fn zookeeper_is_back(case: Add<'_>) {
     case(
         Rule::PrimaryReadOnly,
         "opening",
-        "Open",
+        "EnableWrites",
         "fenced over the network and back in time: not attributed to an operator",
         offline,
     );
@@ -324,7 +327,7 @@ fn the_others(case: Add<'_>) {
     });
     case(Rule::FenceBeforeVoting, "agent_lost", "FenceRemote", "no answer yet", asked());
     case(Rule::StopIoThread, "racing", "StopIo", "none at all", asked().with(|w| w.now = NOW + ms(900)));
-    let plain = cut_off().with(|w| w.lease().proof_ms = 0);
+    let plain = cut_off().with(|w| w.lease().failsafe_window_ms = 0);
     case(Rule::StopIoThread, "racing", "StopIo", "without a failsafe it has fenced itself by then", plain);
 
     case(Rule::SteadyReplica, "following", "", "unrenewed, not for long enough", unrenewed(ms(5699)));
@@ -340,7 +343,7 @@ fn the_others(case: Add<'_>) {
         "following",
         "",
         "the same without a failsafe",
-        unrenewed(ms(5700)).with(|w| w.lease().proof_ms = 0),
+        unrenewed(ms(5700)).with(|w| w.lease().failsafe_window_ms = 0),
     );
     // `growth` is the time since the last transaction arrived.
     let after_check = |growth: u64, silent: bool| {
@@ -371,19 +374,19 @@ fn the_others(case: Add<'_>) {
     );
     let again = after_check(5000, false).with(|w| w.now = NOW + ms(1000));
     case(Rule::ProbePrimary, "following", "Reach", "and is checked again", again);
-    let frozen = after_check(1000, true).with(|w| {
+    let io_stopped = after_check(1000, true).with(|w| {
         w.step();
         w.channel().io = IoThread::No;
     });
-    case(Rule::ProbePrimary, "frozen_early", "", "the IO thread stays stopped", frozen.clone());
-    let renewed = frozen.clone().with(|w| {
+    case(Rule::ProbePrimary, "frozen_early", "", "the IO thread stays stopped", io_stopped.clone());
+    let renewed = io_stopped.clone().with(|w| {
         if let Node::Present(lease) = &mut w.view.snapshot.lease {
             (lease.version, lease.first_seen) = (VERSION + 1, w.now);
         }
     });
-    case(Rule::ChangeSource, "repointing", "Follow", "the lease is renewed after all: replication resumes", renewed);
+    case(Rule::ChangeSource, "repointing", "Replicate", "the lease is renewed after all: replication resumes", renewed);
     let seen_later = |sent: u64| {
-        frozen.clone().with(move |w| {
+        io_stopped.clone().with(move |w| {
             if let Node::Present(lease) = &mut w.view.snapshot.lease {
                 (lease.version, lease.first_seen) = (VERSION + 1, w.now - ms(sent));
             }
@@ -396,7 +399,7 @@ fn the_others(case: Add<'_>) {
         "a renewal of before, seen after a break, changes nothing",
         seen_later(5700),
     );
-    case(Rule::ChangeSource, "repointing", "Follow", "one that is younger does", seen_later(5699));
+    case(Rule::ChangeSource, "repointing", "Replicate", "one that is younger does", seen_later(5699));
     let blind = |w: &mut World| {
         w.view.snapshot.session = Session::Lost { since: w.now };
         w.view.snapshot.complete = false;
@@ -469,7 +472,7 @@ fn the_others(case: Add<'_>) {
     case(
         Rule::ProbePrimaryWithoutSession,
         "following",
-        "Follow",
+        "Replicate",
         "the primary answers again: replicates, with or without ZooKeeper",
         back,
     );
@@ -478,7 +481,7 @@ fn the_others(case: Add<'_>) {
         "frozen_early",
         "",
         "stopped during a session: waits for a new session",
-        frozen.clone().with(blind),
+        io_stopped.clone().with(blind),
     );
     case(Rule::AwaitZookeeper, "no_zookeeper", "", "it does not begin then", unrenewed(ms(10_000)).with(blind));
     case(Rule::AwaitZookeeper, "no_zookeeper", "", "nor before it is old", unrenewed(ms(5699)).with(blind));
@@ -492,17 +495,17 @@ fn the_others(case: Add<'_>) {
     );
     let cooling = unrenewed(ms(6000)).with(|w| {
         w.restart_with(|files| {
-            let opened = files.opened_epoch.as_mut().unwrap();
-            (opened.failover, opened.at) = (true, NOW);
+            let writable = files.writable_epoch.as_mut().unwrap();
+            (writable.failover, writable.at) = (true, NOW);
         });
     });
     case(Rule::SteadyReplica, "following", "", "no IO thread stops before a candidate may lead", cooling);
 
     // The old lease has expired, but the failsafe window has not.
     let waiting = promoted_after(|w| {
-        (w.lease().released, w.lease().proof_ms) = (false, 4000);
+        (w.lease().released, w.lease().failsafe_window_ms) = (false, 4000);
         first_seen(w, NOW - T - ms(1));
-        (w.vote(1).frozen_ms, w.vote(2).frozen_ms) = (1000, 1000);
+        (w.vote(1).io_thread_stopped_ms, w.vote(2).io_thread_stopped_ms) = (1000, 1000);
     });
     case(
         Rule::AwaitOldLease,
@@ -548,7 +551,7 @@ fn reclaiming_master_checks_and_rewrites_the_topology() {
     let topology = topology_of(ops);
     assert_eq!((topology.epoch, topology.primary.as_deref()), (7, Some("db1")), "the epoch must not change");
     assert_eq!(topology.durability.sync, ["db2", "db3"], "the sync set must not change");
-    assert!(lease_of(ops).opened && lease_of(ops).sequence == 4);
+    assert!(lease_of(ops).writes_enabled && lease_of(ops).sequence == 4);
     assert!(ops.iter().any(|op| matches!(op, Op::Create(Path::Master, _))));
 }
 
@@ -566,16 +569,16 @@ fn waits(change: impl FnOnce(&mut World)) -> Duration {
 #[test]
 fn winner_waits_the_failsafe_window_after_its_quorum_stopped() {
     assert_eq!(waits(|_| {}), P, "without stop times, the full window applies");
-    let since = |w: &mut World, db2, db3| (w.vote(1).frozen_ms, w.vote(2).frozen_ms) = (db2, db3);
+    let since = |w: &mut World, db2, db3| (w.vote(1).io_thread_stopped_ms, w.vote(2).io_thread_stopped_ms) = (db2, db3);
     assert_eq!(waits(|w| since(w, 6000, 3000)), ms(1000), "the latest stop counts");
     assert_eq!(waits(|w| since(w, 6000, 4000)), Duration::ZERO);
     assert_eq!(waits(|w| w.lease().released = true), Duration::ZERO, "released");
-    assert_eq!(waits(|w| w.lease().proof_ms = 0), Duration::ZERO, "no failsafe");
+    assert_eq!(waits(|w| w.lease().failsafe_window_ms = 0), Duration::ZERO, "no failsafe");
     let last_writer = waits(|w| *w = w.clone().lock(3, "db1", 9));
     assert_eq!(last_writer, Duration::ZERO, "the last writer has voted, so it is read-only");
     let outside = waits(|w| {
         w.topology().durability.sync = vec!["db2".into()];
-        w.vote(1).frozen_ms = 6000;
+        w.vote(1).io_thread_stopped_ms = 6000;
     });
     assert_eq!(outside, Duration::ZERO, "a server outside the sync set has acknowledged nothing");
 }
@@ -585,7 +588,7 @@ fn forced_promotion_without_quorum_waits_the_window_after_notice() {
     let forced = waits(|w| {
         w.view.snapshot.locks.remove(&2);
         w.view.snapshot.agents.remove("db3");
-        w.vote(1).frozen_ms = 6000;
+        w.vote(1).io_thread_stopped_ms = 6000;
         let forced_request = SwitchoverRequest { after_loss: true, force: true, ..request(Progress::Requested) };
         w.view.snapshot.switchover = Node::Present(seen(forced_request, 0, Duration::ZERO));
     });
@@ -595,7 +598,7 @@ fn forced_promotion_without_quorum_waits_the_window_after_notice() {
 #[test]
 fn valid_lease_is_still_awaited() {
     let rest = waits(|w| {
-        (w.vote(1).frozen_ms, w.vote(2).frozen_ms) = (6000, 6000);
+        (w.vote(1).io_thread_stopped_ms, w.vote(2).io_thread_stopped_ms) = (6000, 6000);
         first_seen(w, NOW - ms(9000));
     });
     assert_eq!(rest, ms(1000));
@@ -608,16 +611,20 @@ fn claim_keeps_the_larger_window_until_writes_are_enabled() {
         w.view.config.failsafe = false;
         first_seen(w, NOW - T);
     });
-    assert_eq!(lease_of(&write(&world.step()).ops).proof_ms, 4000, "the next winner must wait for the old primary too");
+    assert_eq!(
+        lease_of(&write(&world.step()).ops).failsafe_window_ms,
+        4000,
+        "the next winner must wait for the old primary too"
+    );
     world.lease().released = true;
-    assert_eq!(lease_of(&write(&world.step()).ops).proof_ms, 0);
+    assert_eq!(lease_of(&write(&world.step()).ops).failsafe_window_ms, 0);
 }
 
 /// The probe time in ms, the IO thread's state, and the last completed action with its time.
 type Reading = (u64, IoThread, Option<(MysqlKind, u64)>);
 
 /// Returns since when db2's IO thread counts as stopped, given these probes.
-fn frozen_since(readings: &[Reading]) -> Option<Moment> {
+fn io_stopped_since(readings: &[Reading]) -> Option<Moment> {
     let mut world = cut_off().with(|w| w.topology().primary = Some("db1".into()));
     for (at, io, done) in readings {
         world.now = NOW + ms(*at);
@@ -637,7 +644,7 @@ fn stopped_since(world: &World) -> Option<Moment> {
     voter.view.snapshot = vacant().view.snapshot;
     voter.wait(ms(1000));
     let stopped_for = write(&voter.step()).ops.iter().find_map(|op| match op {
-        Op::Create(Path::NewLock, Record::Vote(vote)) => Some(ms(vote.frozen_ms)),
+        Op::Create(Path::NewLock, Record::Vote(vote)) => Some(ms(vote.io_thread_stopped_ms)),
         _ => None,
     });
     let stopped_for = stopped_for.expect("a vote");
@@ -649,12 +656,16 @@ fn stop_time_counts_only_after_every_possible_io_thread_start() {
     use IoThread::{No, Yes};
     let stop = |at| Some((MysqlKind::StopIo, at));
     let at = |at| Some(NOW + ms(at));
-    assert_eq!(frozen_since(&[(0, Yes, None), (10, No, None)]), None, "the IO thread was not stopped by the agent");
-    assert_eq!(frozen_since(&[(0, Yes, None), (10, No, stop(5))]), at(5));
-    assert_eq!(frozen_since(&[(0, Yes, None), (10, No, stop(5)), (90, No, stop(80))]), at(5), "the first stop counts");
-    assert_eq!(frozen_since(&[(0, Yes, None), (10, No, stop(5)), (20, Yes, stop(5)), (30, No, stop(5))]), None);
+    assert_eq!(io_stopped_since(&[(0, Yes, None), (10, No, None)]), None, "the IO thread was not stopped by the agent");
+    assert_eq!(io_stopped_since(&[(0, Yes, None), (10, No, stop(5))]), at(5));
     assert_eq!(
-        frozen_since(&[(0, Yes, None), (10, Yes, stop(10)), (20, No, stop(30))]),
+        io_stopped_since(&[(0, Yes, None), (10, No, stop(5)), (90, No, stop(80))]),
+        at(5),
+        "the first stop counts"
+    );
+    assert_eq!(io_stopped_since(&[(0, Yes, None), (10, No, stop(5)), (20, Yes, stop(5)), (30, No, stop(5))]), None);
+    assert_eq!(
+        io_stopped_since(&[(0, Yes, None), (10, Yes, stop(10)), (20, No, stop(30))]),
         at(30),
         "a restart of the IO thread resets the time"
     );
@@ -668,7 +679,7 @@ fn stop_time_resets_before_an_action_that_may_start_the_io_thread() {
     });
     assert_eq!(stopped_since(&world), Some(NOW - T));
     let decision = world.step();
-    assert!(matches!(names(&decision).as_slice(), [only] if only == "Follow"), "{decision:?}");
+    assert!(matches!(names(&decision).as_slice(), [only] if only == "Replicate"), "{decision:?}");
     assert_eq!(stopped_since(&world), None);
     for (stop, expected) in [(NOW, None), (NOW + ms(1), Some(NOW + ms(1)))] {
         world.succeeded(MysqlKind::StopIo, stop);
@@ -707,7 +718,7 @@ fn probing_the_primary_is_reported_only_when_its_renewal_is_overdue() {
     let at_age = |age| {
         unrenewed(ms(age)).with(|w| {
             w.lease().ttl_ms = 4000;
-            w.lease().proof_ms = 3070;
+            w.lease().failsafe_window_ms = 3070;
         })
     };
     let mut reported = mysql_ha_agent::core::decision::Reported::default();

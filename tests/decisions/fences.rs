@@ -27,7 +27,7 @@ fn read_at(world: &mut World, age: Duration) {
 /// db2 was writable, and its fence completed at `NOW`.
 fn voter_of_before_the_fence() -> World {
     vacant().with(|w| {
-        w.restart_with(|files| files.opened_incarnation = Some("db2/1".into()));
+        w.restart_with(|files| files.writable_incarnation = Some("db2/1".into()));
         w.view.server.fence_returned(Reason::LeaseLost, NOW);
     })
 }
@@ -66,7 +66,7 @@ fn readings(case: Add<'_>) {
     case(
         Rule::DisableWrites,
         "switchover",
-        "Close",
+        "DisableWrites",
         "read-only by a fence, the final set read before",
         closed(NOW + MOMENT),
     );
@@ -96,19 +96,29 @@ fn readings(case: Add<'_>) {
 
 /// A primary with a valid lease undoes leftover fences, but respects an operator's read-only setting.
 fn not_manually(case: Add<'_>) {
-    case(Rule::PrimaryReadOnly, "opening", "Open", "a fence that was not needed any more has left it offline", {
-        primary().with(|w| w.facts().offline_mode = true)
-    });
-    case(Rule::PrimaryReadOnly, "opening", "Open", "a fence over the network, sent late by a host that thawed", {
-        primary().with(|w| {
-            w.facts().offline_mode = true;
-            w.facts().super_read_only = true;
-        })
-    });
     case(
         Rule::PrimaryReadOnly,
         "opening",
-        "Open",
+        "EnableWrites",
+        "a fence that was not needed any more has left it offline",
+        { primary().with(|w| w.facts().offline_mode = true) },
+    );
+    case(
+        Rule::PrimaryReadOnly,
+        "opening",
+        "EnableWrites",
+        "a fence over the network, sent late by a host that thawed",
+        {
+            primary().with(|w| {
+                w.facts().offline_mode = true;
+                w.facts().super_read_only = true;
+            })
+        },
+    );
+    case(
+        Rule::PrimaryReadOnly,
+        "opening",
+        "EnableWrites",
         "a fence of ours has begun: its first rungs are not an operator's",
         {
             primary().with(|w| {
@@ -120,7 +130,7 @@ fn not_manually(case: Add<'_>) {
     case(
         Rule::PrimaryReadOnly,
         "opening",
-        "Open",
+        "EnableWrites",
         "read-only for a switchover whose agent died while the statement waited",
         {
             primary().with(|w| {
@@ -132,13 +142,13 @@ fn not_manually(case: Add<'_>) {
     let opened = |ago: u64| {
         primary().with(|w| {
             w.facts().super_read_only = true;
-            w.view.server.actions.opened = Some(NOW - Duration::from_secs(ago));
+            w.view.server.actions.writes_enabled_at = Some(NOW - Duration::from_secs(ago));
         })
     };
     case(
         Rule::PrimaryReadOnly,
         "opening",
-        "Open",
+        "EnableWrites",
         "a fence over the network, broken off after read-only, met an agent that was back",
         opened(1),
     );
@@ -208,7 +218,7 @@ fn back_as_a_replica(case: Add<'_>) {
         replica().with(|w| {
             w.channel().io = IoThread::No;
             w.channel().source = "db3:3306".into();
-            w.restart_with(|files| files.opened_incarnation = Some("db2/1".into()));
+            w.restart_with(|files| files.writable_incarnation = Some("db2/1".into()));
         })
     };
     case(
@@ -218,10 +228,10 @@ fn back_as_a_replica(case: Add<'_>) {
         "another is primary, and no fence of ours is known to have returned",
         was_writable(),
     );
-    case(Rule::ChangeSource, "repointing", "Follow", "the same, fenced", {
+    case(Rule::ChangeSource, "repointing", "Replicate", "the same, fenced", {
         was_writable().with(|w| w.restore_fence(Reason::LeaseLost))
     });
-    case(Rule::ChangeSource, "repointing", "Follow", "the same, mysqld was restarted", {
+    case(Rule::ChangeSource, "repointing", "Replicate", "the same, mysqld was restarted", {
         was_writable().with(|w| w.facts().incarnation = "db2/2".into())
     });
 }
@@ -230,15 +240,21 @@ fn back_as_a_replica(case: Add<'_>) {
 fn left_over(case: Add<'_>) {
     let manual = |w: &mut World| {
         w.topology().primary = None;
-        w.topology().reason = Reason::ReadOnlyByHand;
+        w.topology().reason = Reason::ManualReadOnly;
         w.topology().members.get_mut("db1").unwrap().state = MemberState::Read;
     };
-    case(Rule::PrimaryReadOnly, "opening", "Open", "a switchover is requested, but the server has been fenced", {
-        switching().with(manual).with(|w| {
-            w.facts().super_read_only = true;
-            w.restore_fence(Reason::LeaseLost);
-        })
-    });
+    case(
+        Rule::PrimaryReadOnly,
+        "opening",
+        "EnableWrites",
+        "a switchover is requested, but the server has been fenced",
+        {
+            switching().with(manual).with(|w| {
+                w.facts().super_read_only = true;
+                w.restore_fence(Reason::LeaseLost);
+            })
+        },
+    );
     case(Rule::ValidateSwitchover, "switchover_refused", "Progress", "named again long after it was asked for", {
         asked().with(|w| {
             let age = Duration::from_millis(request(Progress::Requested).timeout_ms);
@@ -312,7 +328,7 @@ fn lease_is_not_released_while_writes_are_being_enabled() {
         }),
         (Rule::PrimaryReadOnly, |w| {
             w.topology().primary = None;
-            w.topology().reason = Reason::ReadOnlyByHand;
+            w.topology().reason = Reason::ManualReadOnly;
             let another = SwitchoverRequest { after_loss: true, ..request(Progress::Requested) };
             w.view.snapshot.switchover = Node::Present(seen(another, 0, Duration::ZERO));
         }),
@@ -323,7 +339,7 @@ fn lease_is_not_released_while_writes_are_being_enabled() {
             w.restore_fence(Reason::Fenced);
         });
         assert!(releases(&world, rule), "{rule:?}");
-        let open = MysqlAction::Open { not_after: NOW + Duration::from_secs(8), acknowledgements: 1 };
+        let open = MysqlAction::EnableWrites { not_after: NOW + Duration::from_secs(8), acknowledgements: 1 };
         let running = world.start(open, NOW);
         assert!(!releases(&world, rule), "{rule:?}: the pending action may still enable writes");
         world.succeed(running, NOW);

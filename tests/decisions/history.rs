@@ -170,7 +170,7 @@ fn readiness_needs_recent_readings() {
     assert_eq!(reason(&replica().with(|w| rehearse(w, "db1", "db3", Some(Rehearsal::Silent)))), "unproven");
     let mut world = replica().with(|w| w.now = w.now + T);
     let problems = world.step().ineligible;
-    assert_eq!(problems[0].fault, IneligibleKind::Unobserved);
+    assert_eq!(problems[0].kind, IneligibleKind::Unobserved);
     for name in ["db1", "db3"] {
         assert_eq!(reason(&replica().with(|w| w.agent(name).ineligible.clone_from(&problems))), "unproven");
     }

@@ -75,12 +75,12 @@ pub(crate) fn scenarios(case: Add<'_>) {
     case(
         Rule::ChangeSource,
         "repointing",
-        "Follow",
+        "Replicate",
         "running replication follows a new primary",
         held().with(use_old_source),
     );
     let leaving = replica().with(|w| planned(w, "db2")).with(stop_threads);
-    case(Rule::ChangeSource, "repointing", "Follow", "a member of the sync set is still repaired", leaving);
+    case(Rule::ChangeSource, "repointing", "Replicate", "a member of the sync set is still repaired", leaving);
     case(
         Rule::Abstain,
         "never_promoted",
@@ -153,7 +153,7 @@ fn commands_wait_for_each_step() {
 
     let back = || {
         primary().with(|w| {
-            record(w, "db3").reason = Reason::Following;
+            record(w, "db3").reason = Reason::Replicating;
             (w.agent("db3").lag_ms, w.agent("db3").acknowledging) = (Some(0), true);
         })
     };
@@ -182,7 +182,7 @@ fn only_planned_maintenance_silences_a_member() {
 fn replica_under_a_backup_is_not_listed_as_the_next_primary() {
     let world = primary().with(|w| {
         w.agent("db3").source.as_mut().unwrap().sql_running = false;
-        w.agent("db3").ineligible = vec![Ineligibility { fault: IneligibleKind::NoProgress, why: "a backup".into() }];
+        w.agent("db3").ineligible = vec![Ineligibility { kind: IneligibleKind::NoProgress, why: "a backup".into() }];
     });
     assert!(status_of(&world).not_promoted["db3"].contains("a backup"));
     let text = forecast(&Context { view: &world.view, now: world.now }, None).text;

@@ -97,8 +97,8 @@ fn wait(world: &mut World, seconds: u64) {
 /// Returns the address that the next step changes the source to, if any.
 fn next_source(world: &mut World) -> Option<String> {
     world.step().outcome.actions.into_iter().find_map(|action| match action {
-        Action::Mysql(MysqlAction::Follow { address, acknowledge: false, .. }) => Some(address),
-        Action::Mysql(MysqlAction::FollowVia { address: primary, via, .. }) => {
+        Action::Mysql(MysqlAction::Replicate { address, acknowledge: false, .. }) => Some(address),
+        Action::Mysql(MysqlAction::ReplicateVia { address: primary, via, .. }) => {
             assert_eq!(primary, address("db1"), "GTIDs are compared with the primary's");
             Some(via)
         }
@@ -127,7 +127,10 @@ pub(crate) fn scenarios(case: Add<'_>) {
     votes("a non-sync target votes", outside().with(|w| promote(w, "db2", false)));
     votes("a forced promotion uses every copy", outside().with(|w| promote(w, "db3", true)));
     votes("it is still in the sync set", vacant().with(|w| configure(w, "db2")));
-    votes("it claimed this epoch", outside().with(|w| (w.lease().name, w.lease().opened) = ("db2".into(), false)));
+    votes(
+        "it claimed this epoch",
+        outside().with(|w| (w.lease().name, w.lease().writes_enabled) = ("db2".into(), false)),
+    );
     let only_voter = vacant().with(|w| leave(w, "db3")).lock(1, "db2", 9);
     case(Rule::Claim, "mysql_down", "Claim", "the leader does not wait for a non-sync replica", only_voter);
 
@@ -137,7 +140,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "following",
         "",
         "it does not probe the primary",
-        cascade().with(|w| w.lease().proof_ms = 9_500),
+        cascade().with(|w| w.lease().failsafe_window_ms = 9_500),
     );
     case(
         Rule::SteadyReplica,
@@ -175,7 +178,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
 #[test]
 fn cascade_leaves_an_unsound_source_at_once() {
     let has =
-        |kind| move |w: &mut World| w.agent("db3").ineligible = vec![Ineligibility { fault: kind, why: String::new() }];
+        |kind| move |w: &mut World| w.agent("db3").ineligible = vec![Ineligibility { kind: kind, why: String::new() }];
     let faults: [&dyn Fn(&mut World); 8] = [
         &source_is_down,
         &cycle,
@@ -217,13 +220,13 @@ fn cascade_waits_before_it_leaves_a_failing_source_and_before_it_returns() {
     }
 }
 
-/// `FollowVia` fails without touching the channel if the source cannot be reached.
+/// `ReplicateVia` fails without touching the channel if the source cannot be reached.
 #[test]
 fn cascade_stays_on_the_primary_if_the_change_of_source_fails() {
     let mut world = direct();
     for _ in 0..3 {
         assert_eq!(next_source(&mut world), Some(address("db3")));
-        world.failed(MysqlKind::Follow, "no route to db3", world.now, false);
+        world.failed(MysqlKind::Replicate, "no route to db3", world.now, false);
         for seconds in [1, 29] {
             wait(&mut world, seconds);
             let outcome = world.step().outcome;

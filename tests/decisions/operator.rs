@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mysql_ha_agent::core::context::Context;
-use mysql_ha_agent::core::eligibility::policy::{OPEN_WITHIN, OpenedEpoch};
+use mysql_ha_agent::core::eligibility::policy::{ENABLE_WRITES_WITHIN, WritableEpoch};
 use mysql_ha_agent::core::readiness::{Ages, estimate_cooldown};
 use mysql_ha_agent::core::report::status::status;
 use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
@@ -53,8 +53,8 @@ fn request_promotion(world: &mut World, to: &str, force: bool) {
 }
 
 fn failover_seen(world: &mut World, age: Duration) {
-    let opened = OpenedEpoch { epoch: 7, primary: "db1".into(), at: NOW - age, failover: true };
-    world.restart_with(|files| files.opened_epoch = Some(opened));
+    let writable = WritableEpoch { epoch: 7, primary: "db1".into(), at: NOW - age, failover: true };
+    world.restart_with(|files| files.writable_epoch = Some(writable));
 }
 
 fn mysqld_exited(world: &mut World) {
@@ -66,7 +66,7 @@ fn mysqld_exited(world: &mut World) {
 fn fenced() -> World {
     primary().with(|w| {
         w.view.server.manually_fenced = true;
-        w.restore_fence(Reason::FencedByHand);
+        w.restore_fence(Reason::ManualFence);
         w.facts().super_read_only = true;
     })
 }
@@ -76,7 +76,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     cooldown(case);
     pauses(case);
     fences(case);
-    manually_closed(case);
+    manually_read_only(case);
     forced(case);
 }
 
@@ -137,7 +137,7 @@ fn manual(case: Add<'_>) {
             lost().with(manual).with(|w| {
                 w.topology().last_writer = Some("db2".into());
                 w.lease().name = "db2".into();
-                w.restart_with(|files| files.opened_incarnation = Some("db2/1".into()));
+                w.restart_with(|files| files.writable_incarnation = Some("db2/1".into()));
             })
         },
     );
@@ -199,7 +199,7 @@ fn cooldown(case: Add<'_>) {
     case(Rule::Vote, "racing", "Vote", "the observed promotion was not a failover", {
         lost().with(|w| {
             failover_seen(w, secs(10));
-            w.restart_with(|files| files.opened_epoch.as_mut().unwrap().failover = false);
+            w.restart_with(|files| files.writable_epoch.as_mut().unwrap().failover = false);
         })
     });
     case(
@@ -207,7 +207,7 @@ fn cooldown(case: Add<'_>) {
         "not_automatic",
         "",
         "started while no server is writable: counts from now",
-        lost().with(|w| w.restart_with(|files| files.opened_epoch = None)),
+        lost().with(|w| w.restart_with(|files| files.writable_epoch = None)),
     );
     case(Rule::Vote, "racing", "Vote", "a manual promotion does not wait", {
         lost().with(|w| {
@@ -218,18 +218,18 @@ fn cooldown(case: Add<'_>) {
     case(Rule::Vote, "racing", "Vote", "a manually fenced primary is replaced at once", {
         vacant().with(|w| {
             failover_seen(w, secs(10));
-            w.topology().reason = Reason::FencedByHand;
+            w.topology().reason = Reason::ManualFence;
         })
     });
     case(Rule::Vote, "racing", "Vote", "a winner that could not enable writes stepped down at once", {
         vacant().with(|w| {
             failover_seen(w, secs(10));
-            w.topology().reason = Reason::CannotOpen;
+            w.topology().reason = Reason::CannotEnableWrites;
         })
     });
     case(Rule::Vote, "racing", "Vote", "a winner lost before it was published is replaced at once", {
         vacant().with(|w| {
-            w.restart_with(|files| files.opened_epoch.as_mut().unwrap().epoch = 6);
+            w.restart_with(|files| files.writable_epoch.as_mut().unwrap().epoch = 6);
             w.lease().name = "db3".into();
         })
     });
@@ -336,7 +336,7 @@ fn pauses(case: Add<'_>) {
             past_pause(w);
             request_promotion(w, "db2", false);
             w.step();
-            w.now = NOW + OPEN_WITHIN;
+            w.now = NOW + ENABLE_WRITES_WITHIN;
             w.succeeded(MysqlKind::FenceRemote, w.now);
         })
     });
@@ -389,7 +389,7 @@ fn fences(case: Add<'_>) {
         {
             promoted().with(|w| {
                 w.view.server.manually_fenced = true;
-                w.restore_fence(Reason::FencedByHand);
+                w.restore_fence(Reason::ManualFence);
             })
         },
     );
@@ -426,9 +426,9 @@ fn fences(case: Add<'_>) {
 }
 
 /// An operator made the primary read-only. Its agent fenced it for a promotion that then did not happen.
-fn manually_closed(case: Add<'_>) {
+fn manually_read_only(case: Add<'_>) {
     let closed = |w: &mut World| {
-        w.restore_fence(Reason::ReadOnlyByHand);
+        w.restore_fence(Reason::ManualReadOnly);
         w.facts().offline_mode = true;
         w.facts().super_read_only = true;
     };
@@ -449,7 +449,7 @@ fn manually_closed(case: Add<'_>) {
     let lapsed = || {
         primary().with(closed).with(|w| {
             w.topology().primary = None;
-            w.topology().reason = Reason::ReadOnlyByHand;
+            w.topology().reason = Reason::ManualReadOnly;
         })
     };
     case(
@@ -462,7 +462,7 @@ fn manually_closed(case: Add<'_>) {
     case(Rule::PrimaryReadOnly, "read_only_by_hand", "", "the same, and the fence has not returned yet", {
         lapsed().with(|w| {
             w.view.server.fence.lift(NOW);
-            w.view.server.fence.begin(Some(Reason::ReadOnlyByHand), NOW);
+            w.view.server.fence.begin(Some(Reason::ManualReadOnly), NOW);
         })
     });
 }
@@ -510,7 +510,7 @@ fn a_manual_vote_is_cast_with_priority_0_and_counts() {
     let Some(Op::Create(Path::NewLock, Record::Vote(vote))) = write(&decision).ops.last() else {
         panic!("{decision:?}")
     };
-    assert_eq!((vote.priority, vote.frozen, &vote.received), (0, true, &gtids(9)));
+    assert_eq!((vote.priority, vote.io_thread_stopped, &vote.received), (0, true, &gtids(9)));
 }
 
 #[test]
@@ -535,17 +535,21 @@ fn manual_claim_answers_the_request_and_a_forced_one_marks_the_epoch() {
 /// An operator made the last primary read-only. It stepped down for a promotion that then did not happen.
 #[test]
 fn winner_enables_writes_after_a_manually_read_only_primary() {
-    let claim = voted().with(|w| w.topology().reason = Reason::ReadOnlyByHand).step();
+    let claim = voted().with(|w| w.topology().reason = Reason::ManualReadOnly).step();
     let reason = write(&claim).ops.iter().find_map(|op| match op {
         Op::Set(Path::Topology, Record::Topology(next), _) => Some(next.reason),
         _ => None,
     });
     let mut holder = promoted().with(|w| {
         w.topology().reason = reason.expect("a claim");
-        w.local_lease().opened = true;
+        w.local_lease().writes_enabled = true;
     });
     let decision = holder.step();
-    assert_eq!((decision.rule, names(&decision).join(" ")), (Rule::EnableWrites, "Open".to_owned()), "{reason:?}");
+    assert_eq!(
+        (decision.rule, names(&decision).join(" ")),
+        (Rule::EnableWrites, "EnableWrites".to_owned()),
+        "{reason:?}"
+    );
 }
 
 #[test]
@@ -618,15 +622,15 @@ fn only_failovers_to_another_server_count() {
         (Reason::MysqlDown, "db3", true),
         (Reason::AgentLost, "db1", false),
         (Reason::Switchover, "db3", false),
-        (Reason::PromotedByHand, "db3", false),
+        (Reason::ManualPromotion, "db3", false),
     ] {
         let mut world = replica().with(|w| {
             w.topology().reason = reason;
-            let opened = OpenedEpoch { epoch: 6, primary: primary_before.into(), at: NOW - T, failover: false };
-            w.restart_with(|files| files.opened_epoch = Some(opened));
+            let writable = WritableEpoch { epoch: 6, primary: primary_before.into(), at: NOW - T, failover: false };
+            w.restart_with(|files| files.writable_epoch = Some(writable));
         });
         world.step();
-        let observed = world.controller.persisted().opened_epoch.unwrap();
+        let observed = world.controller.persisted().writable_epoch.unwrap();
         assert_eq!((observed.epoch, observed.at, observed.failover), (7, NOW, counts), "{reason}");
     }
 }

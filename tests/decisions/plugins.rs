@@ -85,6 +85,6 @@ fn replicas_do_not_acknowledge_to_a_primary_without_plugins() {
     let mut world = replica();
     world.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: true, active: false });
     assert_eq!(names(&world.clone().step()), ["Acknowledge"]);
-    world.agent("db1").ineligible = vec![Ineligibility { fault: IneligibleKind::SemiSync, why: String::new() }];
+    world.agent("db1").ineligible = vec![Ineligibility { kind: IneligibleKind::SemiSync, why: String::new() }];
     assert_eq!(names(&world.step()), Vec::<String>::new());
 }

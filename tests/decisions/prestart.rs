@@ -169,7 +169,8 @@ fn later_primary_need_not_be_replicating() {
     let settled = |led| {
         let world = taken_over().with(|world| {
             let other = world.agent("db3");
-            (other.source, other.healthy, other.read_in, other.led_in) = (None, false, None, Some(led));
+            (other.source, other.healthy, other.last_seen_epoch, other.last_primary_epoch) =
+                (None, false, None, Some(led));
         });
         matches!(
             takeover_progress_of(&world, "db2", &default_last_seen(), WriteConditions { epoch: 4, ..WROTE }, true),
@@ -231,7 +232,7 @@ fn waits_only_while_roles_are_unsettled() {
         // db1 failed before it enabled writes.
         (RewindRule::NoWritableSuccessor, |world| {
             (world.topology().primary, world.view.snapshot.master) = (None, Node::Absent);
-            (world.topology().last_writer, world.lease().opened) = (Some("db2".into()), false);
+            (world.topology().last_writer, world.lease().writes_enabled) = (Some("db2".into()), false);
         }),
     ];
     for (rule, change) in unsettled {
@@ -288,8 +289,8 @@ fn no_rewind_while_a_server_may_have_more() {
         |world| drop(world.view.snapshot.agents.remove("db3")),
         |world| world.view.snapshot.agents.get_mut("db3").unwrap().record.server = None,
         // db3 is down and has not been primary since, so its published received set may be stale.
-        |world| (world.agent("db3").source, world.agent("db3").read_in) = (None, None),
-        |world| (world.agent("db3").read_in, world.agent("db3").led_in) = (None, Some(5)),
+        |world| (world.agent("db3").source, world.agent("db3").last_seen_epoch) = (None, None),
+        |world| (world.agent("db3").last_seen_epoch, world.agent("db3").last_primary_epoch) = (None, Some(5)),
         // Data that was in transit when db2 died may still arrive.
         |world| world.agent("db3").source.as_mut().unwrap().server_uuid = Some(uuid("db2")),
         |world| {
@@ -302,11 +303,11 @@ fn no_rewind_while_a_server_may_have_more() {
             (source.server_uuid, source.io_running) = (Some(uuid("db2")), false);
         },
         // db3's last report is from epoch 5. It may have replicated from db2 in epoch 6.
-        |world| world.agent("db3").read_in = Some(5),
+        |world| world.agent("db3").last_seen_epoch = Some(5),
         // A server that is not yet a member may also have replicated from db2.
         |world| {
             world.topology().members.remove("db3");
-            (world.agent("db3").source, world.agent("db3").read_in) = (None, Some(6));
+            (world.agent("db3").source, world.agent("db3").last_seen_epoch) = (None, Some(6));
         },
     ];
     for (number, change) in doubtful.into_iter().enumerate() {

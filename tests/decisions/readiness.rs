@@ -54,7 +54,7 @@ fn no_ops_are_published_before_they_are_reconciled() {
     let mut world = replica().with(flush);
     assert!(names(&world.step()).is_empty());
     world.agent("db2").no_ops = gtid("db2");
-    assert!(names(&world.clone().with(|w| w.topology().closing = true).step()).is_empty());
+    assert!(names(&world.clone().with(|w| w.topology().draining = true).step()).is_empty());
     assert_eq!(names(&world.step()), ["ReconcileNoOps"]);
     assert!(names(&world.step()).is_empty(), "attempts are spaced out");
 }
@@ -150,7 +150,7 @@ fn failover_is_not_ready_when_every_candidate_refuses_logins() {
     let mut world = primary();
     for (name, reason) in [("db2", "ready"), ("db3", "login_refused")] {
         world.agent(name).ineligible =
-            vec![Ineligibility { fault: IneligibleKind::LoginRefused, why: "expired".into() }];
+            vec![Ineligibility { kind: IneligibleKind::LoginRefused, why: "expired".into() }];
         assert_eq!(forecast(&Context { view: &world.view, now: NOW }, None).reason, reason);
     }
 }

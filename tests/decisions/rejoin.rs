@@ -35,7 +35,7 @@ fn rejoin_fails_with_a_reason_if_the_primary_refuses_the_login() {
         }
     };
     later(&mut world, 2);
-    world.succeeded(MysqlKind::Follow, world.now);
+    world.succeeded(MysqlKind::Replicate, world.now);
     (world.channel().io, world.channel().io_error) = (IoThread::Connecting, locked.into());
     let decision = world.step();
     assert_eq!(decision.rule, Rule::Rejoin);
@@ -172,7 +172,7 @@ fn diverge(world: &mut World, heartbeats: bool) {
     if heartbeats {
         world.agent("db2").given = extra.clone();
     }
-    world.view.server.examined = Some(Examined { extra, verdict, copy: None, whole: false, fault: None, heartbeats });
+    world.view.server.examined = Some(Examined { extra, verdict, copy: None, whole: false, error: None, heartbeats });
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
@@ -244,7 +244,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     case(
         Rule::Rejoin,
         "repointing",
-        "Follow",
+        "Replicate",
         "requested without a clone",
         asked(false).with(|world| world.channel().io = IoThread::No),
     );
@@ -253,7 +253,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "following",
         "Rejoined",
         "follows",
-        asked(false).with(|world| world.succeeded(MysqlKind::Follow, NOW)),
+        asked(false).with(|world| world.succeeded(MysqlKind::Replicate, NOW)),
     );
     case(
         Rule::Rejoin,
@@ -261,7 +261,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "Rejoined",
         "requested, but needs a clone",
         asked(false).with(|world| {
-            world.succeeded(MysqlKind::Follow, NOW);
+            world.succeeded(MysqlKind::Replicate, NOW);
             diverge(world, false);
         }),
     );
@@ -278,7 +278,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "",
         "requested, and the errant transactions are not analysed yet",
         asked(false).with(|world| {
-            world.succeeded(MysqlKind::Follow, NOW);
+            world.succeeded(MysqlKind::Replicate, NOW);
             world.view.server.errant = gtids(3);
         }),
     );
@@ -440,7 +440,7 @@ fn policy_clones_only_diverged_servers() {
 fn examined(whole: bool, unacknowledged: u64) -> Examined {
     let unacknowledged = if unacknowledged == 0 { GtidSet::new() } else { gtids(unacknowledged) };
     let verdict = Verdict { unacknowledged, why: "by hand".into() };
-    Examined { extra: gtids(2), verdict, copy: Some("/state/diverged/1".into()), whole, fault: None, heartbeats: false }
+    Examined { extra: gtids(2), verdict, copy: Some("/state/diverged/1".into()), whole, error: None, heartbeats: false }
 }
 
 /// The policy waits indefinitely for a saved copy, even after the incident has been reported.
@@ -760,7 +760,7 @@ fn failed_heartbeat_reconciliation_is_retried() {
     assert!(rests.outcome.detail.contains("no answer"), "{}", rests.outcome.detail);
     let mut asked = world.clone();
     asked.view.server.rejoin = Some(request(false));
-    asked.succeeded(MysqlKind::Follow, NOW);
+    asked.succeeded(MysqlKind::Replicate, NOW);
     asked.failed(MysqlKind::ReconcileHeartbeats, "no answer", NOW, true);
     assert_eq!(asked.step().rule, Rule::Rejoin);
     // Retry soon: with two servers, the primary's commits are waiting for this one.

@@ -81,23 +81,23 @@ pub(crate) fn scenarios(case: Add<'_>) {
         }),
     );
     // An IO thread that the agent stopped is not a fault, and restarts immediately.
-    let frozen = |w: &mut World| {
+    let io_stopped = |w: &mut World| {
         w.channel().io = IoThread::No;
         w.succeeded(MysqlKind::StopIo, NOW + Duration::from_secs(1));
         later(w, Duration::from_secs(2));
     };
-    case(Rule::ChangeSource, "repointing", "Follow", "its IO thread was stopped by us", ran().with(frozen));
+    case(Rule::ChangeSource, "repointing", "Replicate", "its IO thread was stopped by us", ran().with(io_stopped));
     case(
         Rule::ChangeSource,
         "repointing",
-        "Follow",
+        "Replicate",
         "the same, and its applier has got over an error",
-        ran().with(frozen).with(|w| w.channel().sql_error = "an error".into()),
+        ran().with(io_stopped).with(|w| w.channel().sql_error = "an error".into()),
     );
     // An operator made the primary read-only and promotes another server.
     let promoted = |w: &mut World| {
         w.topology().primary = None;
-        w.topology().reason = Reason::ReadOnlyByHand;
+        w.topology().reason = Reason::ManualReadOnly;
         w.facts().super_read_only = true;
         let mut record = request(Progress::Requested);
         record.after_loss = true;
@@ -115,7 +115,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "read_only_by_hand",
         "Release",
         "the same, and proven",
-        primary().with(promoted).with(|w| w.restore_fence(Reason::ReadOnlyByHand)),
+        primary().with(promoted).with(|w| w.restore_fence(Reason::ManualReadOnly)),
     );
 }
 
@@ -162,12 +162,12 @@ pub(super) fn incident_detail(decision: &Decision) -> Option<String> {
 
 /// Returns whether the decision restarts replication, and its incident.
 fn repair_and_incident(decision: &Decision) -> (bool, Option<String>) {
-    let follows = decision
+    let replicates = decision
         .outcome
         .actions
         .iter()
-        .any(|action| matches!(action, Action::Mysql(action) if action.kind() == MysqlKind::Follow));
-    (follows, incident_detail(decision))
+        .any(|action| matches!(action, Action::Mysql(action) if action.kind() == MysqlKind::Replicate));
+    (replicates, incident_detail(decision))
 }
 
 /// Steps once per second for an hour. Returns the times of the repair attempts, and the incidents.
@@ -175,8 +175,8 @@ fn an_hour(world: &mut World) -> (Vec<u64>, Vec<String>) {
     let (mut tries, mut reported) = (Vec::new(), Vec::new());
     for second in 1..=3600 {
         later(world, Duration::from_secs(1));
-        let (follows, incident) = repair_and_incident(&world.step());
-        tries.extend(follows.then_some(second));
+        let (replicates, incident) = repair_and_incident(&world.step());
+        tries.extend(replicates.then_some(second));
         reported.extend(incident);
     }
     (tries, reported)
@@ -221,7 +221,7 @@ fn cleanly_stopped_thread_gets_a_grace_period() {
     // The agent died while it turned the old primary into a replica.
     let half_way = |w: &mut World| {
         w.channel().sql_running = false;
-        w.restart_with(|files| files.opened_incarnation = Some("db2/1".into()));
+        w.restart_with(|files| files.writable_incarnation = Some("db2/1".into()));
     };
     assert_eq!(first(half_way), Duration::from_secs(2));
     assert_eq!(first(|w| w.channel().io = IoThread::No), Duration::from_secs(2));

@@ -12,13 +12,13 @@ fn at(stage: Stage) -> Option<Rotation> {
 fn a_replica_reconnects_only_while_it_switches() {
     for stage in [Stage::Prepared, Stage::Switching, Stage::Reconnected, Stage::Finished] {
         let decision = replica().with(|world| world.view.server.rotation = at(stage)).step();
-        assert_eq!(names(&decision).contains(&"Follow".to_owned()), stage == Stage::Switching, "{stage:?}");
+        assert_eq!(names(&decision).contains(&"Replicate".to_owned()), stage == Stage::Switching, "{stage:?}");
     }
 }
 
 #[test]
 fn an_action_that_began_with_the_old_secrets_does_not_count() {
-    let follow = MysqlAction::Follow { address: address("db1"), server_uuid: uuid("db1"), acknowledge: true };
+    let follow = MysqlAction::Replicate { address: address("db1"), server_uuid: uuid("db1"), acknowledge: true };
     let mut world = replica();
     let early = world.start(follow.clone(), NOW);
     world.view.server.rotation = at(Stage::Switching);

@@ -404,7 +404,7 @@ fn holder(case: Add<'_>) {
         "waiting_old_lease",
         "FenceRemote",
         "the old lease has expired, and its server is not confirmed read-only",
-        promoted_over_lease(Duration::ZERO).with(|w| w.local_lease().opened = true),
+        promoted_over_lease(Duration::ZERO).with(|w| w.local_lease().writes_enabled = true),
     );
     case(
         Rule::AwaitOldLease,
@@ -413,13 +413,13 @@ fn holder(case: Add<'_>) {
         "the same, and a person has asked for the promotion",
         {
             promoted_over_lease(Duration::ZERO).with(|w| {
-                w.topology().reason = Reason::PromotedByHand;
-                w.local_lease().opened = true;
+                w.topology().reason = Reason::ManualPromotion;
+                w.local_lease().writes_enabled = true;
             })
         },
     );
     let fencing = || {
-        let mut world = promoted_over_lease(Duration::ZERO).with(|w| w.local_lease().opened = true);
+        let mut world = promoted_over_lease(Duration::ZERO).with(|w| w.local_lease().writes_enabled = true);
         world.step();
         world
     };
@@ -428,20 +428,20 @@ fn holder(case: Add<'_>) {
     case(
         Rule::EnableWrites,
         "opening",
-        "Open",
+        "EnableWrites",
         "fenced over the network",
         fencing().with(|w| w.succeeded(MysqlKind::FenceRemote, NOW)),
     );
     case(
         Rule::EnableWrites,
         "opening",
-        "Open",
+        "EnableWrites",
         "tried to: not longer than that",
         fencing().with(|w| w.now = NOW + Duration::from_millis(400)),
     );
     let manual = |w: &mut World| {
         w.topology().primary = None;
-        w.topology().reason = Reason::ReadOnlyByHand;
+        w.topology().reason = Reason::ManualReadOnly;
     };
     case(Rule::Republish, "opening", "Publish", "the operator cleared read-only", primary().with(manual));
     let half = |w: &mut World| w.facts().read_only = true;
@@ -473,7 +473,7 @@ fn holder(case: Add<'_>) {
             w.view.server.fence.lift(NOW - Duration::from_secs(60));
         })
     };
-    case(Rule::PrimaryReadOnly, "opening", "Open", "fenced over the network just as ZooKeeper returned", {
+    case(Rule::PrimaryReadOnly, "opening", "EnableWrites", "fenced over the network just as ZooKeeper returned", {
         primary().with(|w| {
             w.step_at(NOW - Duration::from_secs(1), |past| past.view = super::failsafe::outage().view);
             w.step_at(NOW - Duration::from_secs(1), |_| {});
@@ -483,7 +483,7 @@ fn holder(case: Add<'_>) {
     case(
         Rule::PrimaryReadOnly,
         "opening",
-        "Open",
+        "EnableWrites",
         "mysqld was restarted, and its process is not known",
         without_process(2),
     );
@@ -506,7 +506,7 @@ fn holder(case: Add<'_>) {
     case(
         Rule::PrimaryReadOnly,
         "opening",
-        "Open",
+        "EnableWrites",
         "read-only by a fence of ours",
         primary().with(|w| {
             w.facts().super_read_only = true;
@@ -516,7 +516,7 @@ fn holder(case: Add<'_>) {
     case(
         Rule::PrimaryReadOnly,
         "opening",
-        "Open",
+        "EnableWrites",
         "mysqld came back within its grace",
         primary().with(|w| {
             w.facts().super_read_only = true;
@@ -527,20 +527,20 @@ fn holder(case: Add<'_>) {
     case(
         Rule::EnableWrites,
         "opening",
-        "Open",
+        "EnableWrites",
         "opened is recorded",
-        promoted().with(|w| w.local_lease().opened = true),
+        promoted().with(|w| w.local_lease().writes_enabled = true),
     );
     let fails = |seconds: u64| {
-        let mut world = promoted().with(|w| w.local_lease().opened = true);
+        let mut world = promoted().with(|w| w.local_lease().writes_enabled = true);
         world.step();
         world.now = NOW + Duration::from_secs(seconds);
         world.local_lease().until = world.now + Duration::from_secs(3);
-        let (kind, why, at) = (MysqlKind::Open, "no plugin", world.now - Duration::from_millis(100));
+        let (kind, why, at) = (MysqlKind::EnableWrites, "no plugin", world.now - Duration::from_millis(100));
         world.failed(kind, why, at, true);
         world
     };
-    case(Rule::EnableWrites, "opening", "Open", "failed for a moment", fails(4));
+    case(Rule::EnableWrites, "opening", "EnableWrites", "failed for a moment", fails(4));
     case(
         Rule::EnableWrites,
         "opening",
@@ -549,7 +549,7 @@ fn holder(case: Add<'_>) {
         fails(4).with(|w| w.now = w.now - Duration::from_millis(1)),
     );
     case(Rule::EnableWrites, "cannot_open", "Release", "failed for long, and another server could lead", fails(5));
-    case(Rule::EnableWrites, "opening", "Open", "the same, and no other server could lead", {
+    case(Rule::EnableWrites, "opening", "EnableWrites", "the same, and no other server could lead", {
         fails(5).with(|w| ["db2", "db3"].into_iter().for_each(|name| w.agent(name).healthy = false))
     });
     case(
@@ -558,7 +558,7 @@ fn holder(case: Add<'_>) {
         "Publish",
         "writable and not named",
         promoted().with(|w| {
-            w.local_lease().opened = true;
+            w.local_lease().writes_enabled = true;
             w.facts().super_read_only = false;
         }),
     );
@@ -566,7 +566,7 @@ fn holder(case: Add<'_>) {
         let mut w = promoted();
         w.step();
         w.topology().primary = Some("db1".into());
-        w.local_lease().opened = true;
+        w.local_lease().writes_enabled = true;
         w.facts().super_read_only = false;
         w
     });
@@ -700,7 +700,7 @@ fn switchover(case: Add<'_>) {
     case(Rule::ValidateSwitchover, "switchover_refused", "Progress", "to a server with manual writes", {
         asked().with(written).with(|w| w.agent("db2").errant = format!("{}:1", uuid("db2")).parse().unwrap())
     });
-    // A returning server reports `Repointing`, and then `Following` while its IO thread connects.
+    // A returning server reports `Repointing`, and then `Replicating` while its IO thread connects.
     let returning = |reason| {
         move |w: &mut World| {
             w.topology().members.get_mut("db2").unwrap().state = MemberState::Na;
@@ -708,7 +708,7 @@ fn switchover(case: Add<'_>) {
             w.agent("db2").source.as_mut().unwrap().io_running = false;
         }
     };
-    for reason in [Reason::Repointing, Reason::Following] {
+    for reason in [Reason::Repointing, Reason::Replicating] {
         case(
             Rule::ValidateSwitchover,
             "switchover",
@@ -758,13 +758,13 @@ fn switchover(case: Add<'_>) {
     case(Rule::DrainClients, "switchover", "Members", "no blocking session: clients are drained", after_check(Ok(())));
     case(Rule::DisableWrites, "switchover", "", "a blocking session: clients stay", after_check(Err("LOCK TABLES")));
     case(Rule::DrainClients, "switchover", "Drain", "clients finish their transactions", {
-        switching().with(|w| w.topology().closing = true)
+        switching().with(|w| w.topology().draining = true)
     });
-    case(Rule::DisableWrites, "switchover", "Close", "they have finished", switching().with(led_away));
+    case(Rule::DisableWrites, "switchover", "DisableWrites", "they have finished", switching().with(led_away));
     let failed = |touched| {
         disabling_writes().with(|w| {
             let why = "a long statement";
-            w.failed(MysqlKind::Close, why, NOW, touched);
+            w.failed(MysqlKind::DisableWrites, why, NOW, touched);
         })
     };
     case(Rule::DisableWrites, "switchover", "", "read-only did not come: writes go on for a while", failed(true));
@@ -778,14 +778,14 @@ fn switchover(case: Add<'_>) {
     );
     case(Rule::SteadyPrimary, "primary", "Members", "drained for a switchover that was refused", {
         primary().with(|w| {
-            w.topology().closing = true;
+            w.topology().draining = true;
         })
     });
     // After an attempt that has blocked writes, the next is due in 4 s.
     let failed_before = |world: World, ago_ms: u64, touched: bool| {
         let at = NOW - Duration::from_millis(ago_ms);
         let mut world = world.disabling_writes_since(at);
-        world.failed(MysqlKind::Close, "a long statement", at, touched);
+        world.failed(MysqlKind::DisableWrites, "a long statement", at, touched);
         world.step_at(at, |_| {});
         world
     };
@@ -830,7 +830,7 @@ fn switchover(case: Add<'_>) {
     case(
         Rule::DisableWrites,
         "switchover",
-        "Close",
+        "DisableWrites",
         "reads read-only while the statement still waits for commits in flight",
         disabling_writes().with(|w| w.facts().super_read_only = true),
     );
@@ -904,7 +904,7 @@ fn election(case: Add<'_>) {
     case(
         Rule::AwaitHandover,
         "held_back",
-        "FollowTarget",
+        "ReplicateFromTarget",
         "a switchover to another server, and this one still replicates",
         third(),
     );
@@ -934,7 +934,7 @@ fn election(case: Add<'_>) {
     case(
         Rule::AwaitHandover,
         "held_back",
-        "FollowTarget",
+        "ReplicateFromTarget",
         "switchover from this server: only it can acknowledge",
         giver(),
     );
@@ -1010,7 +1010,7 @@ fn election(case: Add<'_>) {
     let distinguished = |errant: &str| {
         let errant = errant.parse().unwrap();
         vacant().with(|w| {
-            w.lease().opened = false;
+            w.lease().writes_enabled = false;
             w.topology().last_writer = Some("db1".into());
             w.view.server.errant = errant;
         })
@@ -1023,7 +1023,7 @@ fn election(case: Add<'_>) {
         distinguished(&format!("{writer}:7-9,{other}:4"))
     });
     case(Rule::Abstain, "diverged", "", "the same, after a claim that enabled writes", {
-        distinguished(&format!("{writer}:7-9")).with(|w| w.lease().opened = true)
+        distinguished(&format!("{writer}:7-9")).with(|w| w.lease().writes_enabled = true)
     });
     case(
         Rule::StopIoThread,
@@ -1034,8 +1034,13 @@ fn election(case: Add<'_>) {
             w.facts().super_read_only = false;
             let until = NOW + Duration::from_secs(60);
             let epoch = w.topology().epoch;
-            w.view.lease =
-                Some(LocalLease { epoch, until, opened: true, inherited: false, failsafe_window: Duration::ZERO });
+            w.view.lease = Some(LocalLease {
+                epoch,
+                until,
+                writes_enabled: true,
+                inherited: false,
+                failsafe_window: Duration::ZERO,
+            });
         }),
     );
     case(
@@ -1125,7 +1130,7 @@ fn election(case: Add<'_>) {
             vacant().lock(1, "db2", 9).with(|w| {
                 let epoch = w.topology().epoch;
                 let lease = w.lease();
-                (lease.name, lease.epoch, lease.opened) = ("db3".into(), epoch, true);
+                (lease.name, lease.epoch, lease.writes_enabled) = ("db3".into(), epoch, true);
                 w.view.snapshot.agents.remove("db3");
             })
         },
@@ -1328,7 +1333,7 @@ fn replicas(case: Add<'_>) {
     case(
         Rule::ChangeSource,
         "repointing",
-        "Follow Withdraw",
+        "Replicate Withdraw",
         "a vote that the claim has outdated",
         voted_earlier().with(stopped),
     );
@@ -1351,7 +1356,7 @@ fn replicas(case: Add<'_>) {
     case(
         Rule::Diverged,
         "diverged",
-        "Follow",
+        "Replicate",
         "errant transactions, to be compared again",
         replica().with(|w| {
             w.view.server.errant = gtids(2);
@@ -1381,14 +1386,14 @@ fn replicas(case: Add<'_>) {
     case(
         Rule::ChangeSource,
         "repointing",
-        "Follow",
+        "Replicate",
         "replicates from another",
         replica().with(|w| w.channel().source = "db3:3306".into()),
     );
     case(
         Rule::ChangeSource,
         "repointing",
-        "Follow",
+        "Replicate",
         "came back with replication stopped",
         replica().with(|w| {
             w.channel().io = IoThread::No;
@@ -1424,7 +1429,7 @@ fn replicas(case: Add<'_>) {
     case(
         Rule::ReplicationBroken,
         "replication_broken",
-        "Follow",
+        "Replicate",
         "the primary purged the missing transactions: rechecks periodically",
         purged(),
     );
@@ -1432,7 +1437,7 @@ fn replicas(case: Add<'_>) {
     case(
         Rule::ReplicationBroken,
         "replication_broken",
-        "Follow",
+        "Replicate",
         "access denied: tries the configured password",
         refused(),
     );
@@ -1471,7 +1476,7 @@ fn replicas(case: Add<'_>) {
     case(
         Rule::ChangeSource,
         "repointing",
-        "Follow",
+        "Replicate",
         "the same, and the clients have been ended",
         given(true).with(|w| w.succeeded(MysqlKind::DisconnectClients, NOW)),
     );
@@ -1490,7 +1495,7 @@ fn replicas(case: Add<'_>) {
         "alone with the new primary, and not recorded yet as one that acknowledges",
         cleared(Duration::from_millis(199)),
     );
-    case(Rule::ChangeSource, "repointing", "Follow", "that takes too long", cleared(Duration::from_millis(200)));
+    case(Rule::ChangeSource, "repointing", "Replicate", "that takes too long", cleared(Duration::from_millis(200)));
     let named = || {
         replica().with(|w| {
             w.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, Duration::from_secs(1)));

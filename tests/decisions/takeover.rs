@@ -53,7 +53,7 @@ fn agreed() -> World {
 /// db1 was deposed with 9 s of its lease left, and both replicas have voted.
 fn deposed() -> World {
     voted().with(opted_in).with(|w| {
-        (w.lease().released, w.lease().proof_ms) = (false, 5000);
+        (w.lease().released, w.lease().failsafe_window_ms) = (false, 5000);
         w.topology().reason = Reason::FastTakeover;
     })
 }
@@ -86,8 +86,8 @@ pub(crate) fn scenarios(case: Add<'_>) {
         // The checks run before the cooldown is configured.
         let mut world = overdue().with(|w| w.view.config.cooldown = Duration::ZERO);
         world.restart_with(|files| {
-            let opened = files.opened_epoch.as_mut().unwrap();
-            (opened.at, opened.failover) = (NOW - T, true);
+            let writable = files.writable_epoch.as_mut().unwrap();
+            (writable.at, writable.failover) = (NOW - T, true);
         });
         (0..2).for_each(|_| check(&mut world, false));
         (world.view.snapshot, world.view.config) = (agreed().view.snapshot, agreed().view.config);
@@ -133,8 +133,8 @@ fn claim(mut world: World) -> (Reason, bool) {
     world.step();
     world.now = NOW + Duration::from_secs(1);
     let decision = world.step();
-    let opened = |op: &Op| matches!(op, Op::Set(_, Record::Lease(lease), _) if lease.opened);
-    (decision.outcome.reason, write(&decision).ops.iter().any(opened))
+    let writable = |op: &Op| matches!(op, Op::Set(_, Record::Lease(lease), _) if lease.writes_enabled);
+    (decision.outcome.reason, write(&decision).ops.iter().any(writable))
 }
 
 /// See `docs/hazards.md#21-unrevoked-primary`.
@@ -146,7 +146,7 @@ fn winner_skips_the_wait_only_if_the_votes_revoke_the_lease() {
         |w| w.view.config.fast_takeover = false,
         |w| w.topology().durability.mode = DurabilityMode::Async,
         |w| w.topology().reason = Reason::AgentLost,
-        |w| w.lease().opened = false,
+        |w| w.lease().writes_enabled = false,
     ];
     for change in changes {
         assert_eq!(claim(deposed().with(change)), (Reason::AgentLost, false));

@@ -110,7 +110,10 @@ fn an_unmanaged_acknowledgement_neither_extends_nor_ends_the_failsafe() {
 #[test]
 fn a_promotion_starts_with_the_raised_count() {
     let mut world = promoted().with(|w| connect(w, "db4", true));
-    world.local_lease().opened = true;
+    world.local_lease().writes_enabled = true;
     let actions = world.step().outcome.actions;
-    assert!(matches!(actions[..], [Action::Mysql(MysqlAction::Open { acknowledgements: 2, .. })]), "{actions:?}");
+    assert!(
+        matches!(actions[..], [Action::Mysql(MysqlAction::EnableWrites { acknowledgements: 2, .. })]),
+        "{actions:?}"
+    );
 }

@@ -5,10 +5,10 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::time::Duration;
 
-use mysql_ha_agent::agent::persistence::{opened_epoch, restore_server};
+use mysql_ha_agent::agent::persistence::{restore_server, writable_epoch};
 use mysql_ha_agent::agent::renewal::mirror;
 use mysql_ha_agent::config::{self, Config};
-use mysql_ha_agent::core::eligibility::policy::OpenedEpoch;
+use mysql_ha_agent::core::eligibility::policy::WritableEpoch;
 use mysql_ha_agent::core::rewind::{FileId, StartedOn};
 use mysql_ha_agent::guard::files::Files;
 use mysql_ha_agent::host::files::lease_file::{self, LeaseFile};
@@ -50,7 +50,7 @@ fn names_and_formats_are_stable_and_remove_all_leaves_nothing() {
     assert_eq!(round_trip(fenced(config), "fenced", "begun"), FenceState::Begun);
     fenced(config).remove().unwrap();
     round_trip(fenced(config), "fenced", "lease_lost");
-    round_trip(opened(config), "opened", "boot/7/9");
+    round_trip(writable_incarnation(config), "opened", "boot/7/9");
     round_trip(epoch(config), "epoch", "7 asked-for boot 5 db 1");
     round_trip(ended(config), "ended", "copy boot/7/9");
     round_trip(term(config), "term", "boot 7");
@@ -72,7 +72,7 @@ fn names_and_formats_are_stable_and_remove_all_leaves_nothing() {
         fs::write(dir.join(name), "{").unwrap();
     }
     assert!(last_seen(dir).try_read().unwrap_err().to_string().contains("server.json"));
-    assert_eq!(opened(config).read().as_deref(), Some("{"), "the journal takes precedence");
+    assert_eq!(writable_incarnation(config).read().as_deref(), Some("{"), "the journal takes precedence");
     assert_eq!(topology_cache::<()>(dir).path(), dir.join("topology.json"));
 
     fs::write(LeaseFile::path_in(dir, "c", "db1"), "").unwrap();
@@ -118,13 +118,13 @@ fn a_malformed_file_is_named_and_can_be_replaced() {
 async fn the_epoch_is_restored_and_its_time_restarts_after_a_reboot() {
     let directory = tempfile::tempdir().unwrap();
     let file = epoch(&configuration(directory.path()));
-    assert_eq!(opened_epoch(&file, "boot", Moment(9)), None);
-    let opened = OpenedEpoch { epoch: 7, primary: "db 1".into(), at: Moment(5), failover: true };
+    assert_eq!(writable_epoch(&file, "boot", Moment(9)), None);
+    let writable = WritableEpoch { epoch: 7, primary: "db 1".into(), at: Moment(5), failover: true };
     let writer = Persisted::start(file.clone());
-    writer.set(Some(InBoot { boot_id: "boot".into(), value: opened.clone() }));
+    writer.set(Some(InBoot { boot_id: "boot".into(), value: writable.clone() }));
     assert!(writer.recoverable_within(Duration::from_secs(60)).await);
-    assert_eq!(opened_epoch(&file, "boot", Moment(9)), Some(opened.clone()));
-    assert_eq!(opened_epoch(&file, "later", Moment(9)), Some(OpenedEpoch { at: Moment(9), ..opened }));
+    assert_eq!(writable_epoch(&file, "boot", Moment(9)), Some(writable.clone()));
+    assert_eq!(writable_epoch(&file, "later", Moment(9)), Some(WritableEpoch { at: Moment(9), ..writable }));
 }
 
 /// Otherwise a power failure can bring back a withdrawn `rejoin --clone` request. inotify cannot report an fsync, but a
@@ -132,7 +132,8 @@ async fn the_epoch_is_restored_and_its_time_restarts_after_a_reboot() {
 #[test]
 fn removing_a_durable_file_syncs_its_directory() {
     let directory = tempfile::tempdir().unwrap();
-    let (durable, volatile) = (rejoin_request(directory.path()), opened(&configuration(directory.path())));
+    let (durable, volatile) =
+        (rejoin_request(directory.path()), writable_incarnation(&configuration(directory.path())));
     for path in [durable.path(), volatile.path()] {
         fs::write(path, "content").unwrap();
     }

@@ -56,7 +56,7 @@ const MAINTENANCE: [&[u8]; 7] = [
     b"OPTIMIZE TABLE app.scratch",
 ];
 
-async fn following_without_errant(cluster: &Cluster, name: &str) {
+async fn replicating_without_errant(cluster: &Cluster, name: &str) {
     let executed: String = cluster.host(name).value("SELECT @@gtid_executed").await;
     let executed: GtidSet = executed.parse().expect("a GTID set");
     wait_for(&format!("{name} has classified all"), LIMIT, async || {
@@ -82,7 +82,7 @@ fn many_and_large_maintenance_statements_leave_the_replicas_promotable() {
         }
         let bed = TestBed::of(cluster).await;
         for name in ["db2", "db3"] {
-            following_without_errant(&bed.cluster, name).await;
+            replicating_without_errant(&bed.cluster, name).await;
         }
         bed.cluster.host("db1").kill(Kind::Mysqld);
         bed.failed_over_from("db1").await;

@@ -5,8 +5,8 @@ use crate::rules::{Delay, Faults, Rule, Scope, Slow};
 use crate::search::needs;
 use crate::whole::NO_FAULTS;
 
-fn switches() -> Scope {
-    Scope { switches: true, kinds: NO_FAULTS, ..Scope::small() }
+fn switchovers() -> Scope {
+    Scope { switchovers: true, kinds: NO_FAULTS, ..Scope::small() }
 }
 
 fn sync_changes() -> Scope {
@@ -71,14 +71,14 @@ fn renewal_must_check_the_lease_version() {
 #[test]
 #[ignore = "slow"]
 fn release_requires_having_enabled_writes() {
-    needs(Rule::ReleaseOpenedOnly, ONE_WRITER, Scope { epochs: 3, faults: 2, ..Scope::small() });
+    needs(Rule::ReleaseOnlyIfEnabled, ONE_WRITER, Scope { epochs: 3, faults: 2, ..Scope::small() });
 }
 
 /// During a fence, `super_read_only` already reads ON while commits are still completing.
 #[test]
 #[ignore = "slow"]
 fn release_only_when_read_only_has_come() {
-    needs(Rule::ReleaseProven, ONE_WRITER, switches());
+    needs(Rule::ReleaseProven, ONE_WRITER, switchovers());
 }
 
 /// A winner accepts a write and loses its lease before deleting its vote. That stale vote then counts as the last
@@ -93,7 +93,7 @@ fn votes_must_match_the_topology_version() {
 #[test]
 #[ignore = "slow"]
 fn io_thread_must_stay_stopped_while_a_vote_exists() {
-    needs(Rule::UnfreezeWithoutLock, NOTHING_LOST, Scope::small());
+    needs(Rule::ResumeWithoutLock, NOTHING_LOST, Scope::small());
 }
 
 /// While a vote is in flight, the primary renews and enables writes again (rule `PrimaryReadOnly`, which does not write
@@ -110,14 +110,14 @@ fn delayed_vote_must_check_the_lease() {
 #[test]
 #[ignore = "slow"]
 fn vote_requires_a_stopped_io_thread() {
-    needs(Rule::FreezeIo, NOTHING_LOST, Scope::small());
+    needs(Rule::StopIoBeforeVote, NOTHING_LOST, Scope::small());
 }
 
 /// See `docs/hazards.md#4-ack-after-vote`.
 #[test]
 #[ignore = "slow"]
 fn replication_must_not_resume_after_a_restart() {
-    needs(Rule::FreezeSurvivesRestart, NOTHING_LOST, Scope { faults: 2, ..Scope::small() });
+    needs(Rule::StopSurvivesRestart, NOTHING_LOST, Scope { faults: 2, ..Scope::small() });
 }
 
 /// See `docs/hazards.md#7-relay-log-loss`.
@@ -150,21 +150,21 @@ fn new_incarnation_must_catch_up_before_it_counts() {
 #[test]
 #[ignore = "slow"]
 fn last_writer_must_have_recorded_opened() {
-    needs(Rule::OpenedIsLastWriter, NOTHING_LOST, Scope { epochs: 3, faults: 0, ..Scope::small() });
+    needs(Rule::LeaseNamesLastWriter, NOTHING_LOST, Scope { epochs: 3, faults: 0, ..Scope::small() });
 }
 
 /// See `docs/hazards.md#14-late-write-enable`.
 #[test]
 #[ignore = "slow"]
 fn enabling_writes_must_include_the_lease_deadline() {
-    needs(Rule::OpenCarriesEnd, ONE_WRITER, Scope { faults: 2, ..Scope::small() });
+    needs(Rule::EnableCarriesDeadline, ONE_WRITER, Scope { faults: 2, ..Scope::small() });
 }
 
 /// See `docs/hazards.md#19-abandoned-switchover`.
 #[test]
 #[ignore = "slow"]
 fn switchover_rollback_must_reclaim_master_first() {
-    needs(Rule::UndoTakesMaster, ONE_WRITER, switches());
+    needs(Rule::UndoTakesMaster, ONE_WRITER, switchovers());
 }
 
 /// A claim is applied after it has timed out. Its `master` node blocks all other claims.

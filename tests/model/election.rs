@@ -26,10 +26,10 @@ pub(crate) fn clear_primary(scope: &Scope, world: &World, server: Server) -> Opt
 }
 
 /// Rule `StopIoThread`: stops acknowledging the old primary's commits.
-pub(crate) fn freeze(scope: &Scope, world: &World, server: Server) -> Option<World> {
+pub(crate) fn stop_io_for_election(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let may = host.up && host.mode == Mode::ReadOnly && host.held.is_none();
-    if !may || !vacancy(scope, world, server) || (host.frozen_for.is_some() && !host.io) {
+    if !may || !vacancy(scope, world, server) || (host.io_stopped_for.is_some() && !host.io) {
         return None;
     }
     let mut next = world.clone();
@@ -40,7 +40,7 @@ pub(crate) fn freeze(scope: &Scope, world: &World, server: Server) -> Option<Wor
 /// Disables replica-side semi-sync and stops the IO thread, both confirmed (`docs/hazards.md#4-ack-after-vote`).
 pub(crate) fn stop_io(scope: &Scope, next: &mut World, server: Server) {
     let host = next.host_mut(server);
-    (host.io, host.semi, host.enabling, host.frozen_for) = (false, false, false, Some(0));
+    (host.io, host.semi, host.enabling, host.io_stopped_for) = (false, false, false, Some(0));
     if scope.sync_changes && next.tree.intent & bit(server) != 0 {
         next.tree.intent &= !bit(server);
         next.agent_changed(server);
@@ -59,14 +59,14 @@ fn diverged(scope: &Scope, world: &World, server: Server) -> bool {
 /// Rule `Vote`.
 pub(crate) fn vote(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
-    let frozen = (host.frozen_for.is_some() && !host.io) || !scope.keeps(Rule::FreezeIo);
+    let io_stopped = (host.io_stopped_for.is_some() && !host.io) || !scope.keeps(Rule::StopIoBeforeVote);
     let may = host.up && host.mode == Mode::ReadOnly && host.held.is_none() && host.request.is_none();
     let nobody = vacancy(scope, world, server) && world.tree.primary.is_none();
-    if !frozen || !may || !nobody || world.tree.locks[server as usize].is_some() || diverged(scope, world, server) {
+    if !io_stopped || !may || !nobody || world.tree.locks[server as usize].is_some() || diverged(scope, world, server) {
         return None;
     }
     let received = if scope.keeps(Rule::Received) { host.received() } else { host.executed };
-    let vote = Kind::Vote { received, frozen_for: host.frozen_for.unwrap_or(0) };
+    let vote = Kind::Vote { received, io_stopped_for: host.io_stopped_for.unwrap_or(0) };
     let mut next = world.clone();
     send(scope, &mut next, server, vote);
     Some(next)
@@ -121,7 +121,7 @@ fn quorum(scope: &Scope, world: &World, counted: Servers) -> bool {
     }
     let size = tree.sync.count_ones() as u8;
     // `Case::counted_by`: if an epoch never enabled writes, its floor covers all acknowledged writes.
-    let unopened = tree.lease.epoch == tree.epoch && !tree.lease.opened && tree.primary.is_none();
+    let unopened = tree.lease.epoch == tree.epoch && !tree.lease.writes_enabled && tree.primary.is_none();
     let all = unopened || !scope.keeps(Rule::KnownIncarnation);
     let lives = counting(scope, world).filter(|(_, lock)| lock.known || all);
     let in_incarnation = lives.fold(0, |set, (server, _)| set | bit(server));
@@ -150,7 +150,7 @@ pub(crate) fn claim(scope: &Scope, world: &World, server: Server) -> Option<Worl
     let mut next = world.clone();
     next.host_mut(server).wait = wait;
     next.host_mut(server).wait_lease = old_lease.max(host.wait_lease);
-    send(scope, &mut next, server, Kind::Claim { counted, epoch: tree.epoch + 1, opened: wait == 0 });
+    send(scope, &mut next, server, Kind::Claim { counted, epoch: tree.epoch + 1, writes_enabled: wait == 0 });
     Some(next)
 }
 
@@ -168,11 +168,11 @@ pub(crate) fn withdraw(scope: &Scope, world: &World, server: Server) -> Option<W
 
 /// Rules `LeaveElection` and `ChangeSource`: replicates from the holder of `master`. The member's vote must be gone or
 /// outdated, and it must have no errant transactions (`Diverged`).
-pub(crate) fn follow(scope: &Scope, world: &World, server: Server) -> Option<World> {
+pub(crate) fn replicate(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (host, tree) = (world.host(server), &world.tree);
     let source = tree.master.filter(|source| *source != server && tree.lease.name == *source)?;
-    let unlocked = tree.locks[server as usize].as_ref().is_none_or(|lock| !lock.current)
-        || !scope.keeps(Rule::UnfreezeWithoutLock);
+    let unlocked =
+        tree.locks[server as usize].as_ref().is_none_or(|lock| !lock.current) || !scope.keeps(Rule::ResumeWithoutLock);
     let may = host.up && host.mode == Mode::ReadOnly && host.held.is_none() && unlocked;
     let from = world.host(source);
     let subset = host.received() & !from.executed == 0 && from.up && !from.frozen;
@@ -183,7 +183,7 @@ pub(crate) fn follow(scope: &Scope, world: &World, server: Server) -> Option<Wor
     }
     let mut next = world.clone();
     let host = next.host_mut(server);
-    (host.source, host.io, host.semi, host.frozen_for) = (Some(source), true, acknowledges, None);
+    (host.source, host.io, host.semi, host.io_stopped_for) = (Some(source), true, acknowledges, None);
     Some(next)
 }
 

@@ -55,16 +55,16 @@ pub(crate) fn land_late(scope: &Scope, world: &World, server: Server) -> Option<
 /// Applies a transaction atomically. Returns whether it succeeded.
 fn commit(scope: &Scope, world: &mut World, server: Server, request: &Request) -> bool {
     match &request.kind {
-        Kind::Renew { opened } => renew(scope, world, server, request, *opened),
-        Kind::Vote { received, frozen_for } => vote(scope, world, server, request, *received, *frozen_for),
-        Kind::Claim { epoch, opened, .. } => claim(scope, world, server, request, *epoch, *opened),
+        Kind::Renew { writes_enabled } => renew(scope, world, server, request, *writes_enabled),
+        Kind::Vote { received, io_stopped_for } => vote(scope, world, server, request, *received, *io_stopped_for),
+        Kind::Claim { epoch, writes_enabled, .. } => claim(scope, world, server, request, *epoch, *writes_enabled),
         Kind::ReclaimMaster { .. } => reclaim_master(scope, world, server, request),
         Kind::Remove { member, floor } => remove(scope, world, request, *member, *floor),
     }
 }
 
 /// Models `LeaseKeeper::renew`: `master` must exist, and `lease` must be unchanged since our last write.
-fn renew(scope: &Scope, world: &mut World, server: Server, request: &Request, opened: bool) -> bool {
+fn renew(scope: &Scope, world: &mut World, server: Server, request: &Request, writes_enabled: bool) -> bool {
     let own = match scope.keeps(Rule::RenewOwnVersion) {
         true => world.tree.master == Some(server) && request.lease,
         // Each new `master` has version 0 (`docs/hazards.md#1-stale-renewal`).
@@ -74,8 +74,8 @@ fn renew(scope: &Scope, world: &mut World, server: Server, request: &Request, op
         return false;
     }
     let epoch = world.tree.lease.epoch;
-    let opened = opened || (world.tree.lease.name == server && world.tree.lease.opened);
-    write_lease(world, Lease { name: server, epoch, opened, released: false, age: 0 });
+    let writes_enabled = writes_enabled || (world.tree.lease.name == server && world.tree.lease.writes_enabled);
+    write_lease(world, Lease { name: server, epoch, writes_enabled, released: false, age: 0 });
     true
 }
 
@@ -85,25 +85,25 @@ fn write_lease(world: &mut World, lease: Lease) {
 }
 
 /// Rule `Vote`. The vote records the `topology` version that it is based on.
-fn vote(scope: &Scope, world: &mut World, server: Server, request: &Request, received: u8, frozen_for: u8) -> bool {
+fn vote(scope: &Scope, world: &mut World, server: Server, request: &Request, received: u8, io_stopped_for: u8) -> bool {
     if scope.keeps(Rule::VoteChecksLease) && !(request.topology && request.lease) {
         return false;
     }
     let known = world.tree.known & bit(server) != 0;
-    world.tree.locks[server as usize] = Some(Lock { received, current: request.topology, known, frozen_for });
+    world.tree.locks[server as usize] = Some(Lock { received, current: request.topology, known, io_stopped_for });
     world.lock_changed(server);
     true
 }
 
 /// Rule `Claim`: the counted votes, `topology` and `lease` must be unchanged.
-fn claim(scope: &Scope, world: &mut World, server: Server, request: &Request, epoch: u8, opened: bool) -> bool {
+fn claim(scope: &Scope, world: &mut World, server: Server, request: &Request, epoch: u8, writes_enabled: bool) -> bool {
     let fresh = request.topology && request.locks && request.lease;
     if !fresh && scope.keeps(Rule::OneClaim) {
         return false;
     }
     let floor = world.host(server).executed;
     let tree = &mut world.tree;
-    // As in `topology::claimed`, the last writer changes only when another server records `opened`.
+    // As in `topology::claimed`, the last writer changes only when another server records `writes_enabled`.
     tree.last_writer = last_writer(scope, tree);
     tree.epoch = epoch;
     tree.primary = None;
@@ -112,7 +112,7 @@ fn claim(scope: &Scope, world: &mut World, server: Server, request: &Request, ep
     tree.known |= bit(server);
     tree.master = Some(server);
     world.topology_changed();
-    write_lease(world, Lease { name: server, epoch, opened, released: false, age: 0 });
+    write_lease(world, Lease { name: server, epoch, writes_enabled, released: false, age: 0 });
     true
 }
 
@@ -126,7 +126,7 @@ fn reclaim_master(scope: &Scope, world: &mut World, server: Server, request: &Re
     world.tree.primary = Some(server);
     world.topology_changed();
     let epoch = world.tree.epoch;
-    write_lease(world, Lease { name: server, epoch, opened: true, released: false, age: 0 });
+    write_lease(world, Lease { name: server, epoch, writes_enabled: true, released: false, age: 0 });
     true
 }
 
@@ -157,16 +157,18 @@ fn answer_now(scope: &Scope, next: &mut World, server: Server) {
     let from = if scope.keeps(Rule::LeaseFromSending) { request.age } else { 0 };
     let left = time::lease_length(scope).saturating_sub(from);
     match (request.kind, request.landed == Some(true)) {
-        (Kind::Renew { opened }, true) => {
+        (Kind::Renew { writes_enabled }, true) => {
             if let Some(lease) = &mut host.held {
                 lease.left = left.max(lease.left);
-                lease.opened |= opened;
+                lease.writes_enabled |= writes_enabled;
             }
         }
         // `Renewal::Lost`. With the failsafe, the agent checks `topology` before it gives up the lease.
         (Kind::Renew { .. }, false) if !scope.failsafe => lose(host),
-        (Kind::Claim { epoch, opened, .. }, true) => host.held = Some(LocalLease { epoch, opened, left }),
-        (Kind::ReclaimMaster { epoch }, true) => host.held = Some(LocalLease { epoch, opened: true, left }),
+        (Kind::Claim { epoch, writes_enabled, .. }, true) => {
+            host.held = Some(LocalLease { epoch, writes_enabled, left })
+        }
+        (Kind::ReclaimMaster { epoch }, true) => host.held = Some(LocalLease { epoch, writes_enabled: true, left }),
         _ => {}
     }
 }
@@ -174,7 +176,7 @@ fn answer_now(scope: &Scope, next: &mut World, server: Server) {
 /// Drops a lease that is known to be lost, and disables writes.
 pub(crate) fn lose(host: &mut crate::world::Host) {
     host.held = None;
-    host.opening = false;
+    host.enabling_writes = false;
     host.wait = 0;
     host.wait_lease = 0;
     if host.mode != Mode::ReadOnly {

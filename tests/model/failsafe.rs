@@ -73,7 +73,7 @@
 //!   defaults give P ≤ 10 − 4.8 = 5.2 s.
 //! - P ≤ T, so that a primary without ZooKeeper and replicas is read-only within the session timeout
 //!   ([`without_ensemble_and_replicas_it_is_read_only_within_the_ttl`]).
-//! - All agents must use the same P, so `lease` records it as `proof_ms`.
+//! - All agents must use the same P, so `lease` records it as `failsafe_window_ms`.
 //!
 //! The agents use `model::timing::failsafe_window` (5 s by default), which also allows a full timeout for reading the
 //! server's state before each heartbeat. If no P fits, the failsafe is off and `check` reports it. The agents do not
@@ -157,40 +157,40 @@ fn one_writer_and_healing() {
 #[test]
 #[ignore = "slow"]
 fn one_writer_and_healing_with_early_freezing() {
-    holds(&Scope { early_freeze: true, heals: true, ..failsafe() });
+    holds(&Scope { stop_io_early: true, heals: true, ..failsafe() });
 }
 
 /// T = 3, P = 2: members stop their IO threads early, at T − P = 1.
 #[test]
 #[ignore = "slow"]
 fn early_freezing_within_a_longer_lease() {
-    let longer = Scope { lease: 3, early_freeze: true, faults: 0, ..failsafe() };
+    let longer = Scope { lease: 3, stop_io_early: true, faults: 0, ..failsafe() };
     holds(&bounds(longer.clone(), Scope { faults: 1, ..longer }));
 }
 
 #[test]
 #[ignore = "slow"]
 fn nothing_acknowledged_is_lost() {
-    let writes = Scope { writes: 1, faults: 0, early_freeze: true, ..failsafe() };
+    let writes = Scope { writes: 1, faults: 0, stop_io_early: true, ..failsafe() };
     holds(&bounds(writes.clone(), Scope { faults: 1, ..writes }));
 }
 
 #[test]
 #[ignore = "slow"]
 fn servers_that_crash_and_restart() {
-    holds(&Scope { early_freeze: true, kinds: Faults { crash: true, ..NO_FAULTS }, ..failsafe() });
+    holds(&Scope { stop_io_early: true, kinds: Faults { crash: true, ..NO_FAULTS }, ..failsafe() });
 }
 
 #[test]
 #[ignore = "slow"]
 fn paused_hosts() {
-    holds(&Scope { early_freeze: true, kinds: Faults { pause: true, ..NO_FAULTS }, ..failsafe() });
+    holds(&Scope { stop_io_early: true, kinds: Faults { pause: true, ..NO_FAULTS }, ..failsafe() });
 }
 
 #[test]
 #[ignore = "slow"]
 fn two_acknowledgements() {
-    holds(&Scope { k: 2, early_freeze: true, ..failsafe() });
+    holds(&Scope { k: 2, stop_io_early: true, ..failsafe() });
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn members_leave_and_join_the_sync_set() {
 #[test]
 #[ignore = "slow"]
 fn winner_waits_the_failsafe_window() {
-    needs(Rule::WaitProof, ONE_WRITER, failsafe());
+    needs(Rule::WaitFailsafeWindow, ONE_WRITER, failsafe());
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn remote_fence_counts_only_after_the_lease() {
 #[test]
 #[ignore = "slow"]
 fn a_heartbeat_counts_from_its_sending() {
-    needs(Rule::ProofFromSending, ONE_WRITER, failsafe());
+    needs(Rule::WindowFromSending, ONE_WRITER, failsafe());
 }
 
 #[test]
@@ -245,19 +245,19 @@ fn quorum_intersects_all_acknowledgers() {
 #[test]
 #[ignore = "slow"]
 fn votes_of_frozen_members_only() {
-    needs(Rule::FreezeIo, ONE_WRITER, Scope { faults: 0, ..failsafe() });
+    needs(Rule::StopIoBeforeVote, ONE_WRITER, Scope { faults: 0, ..failsafe() });
 }
 
 #[test]
 #[ignore = "slow"]
 fn frozen_also_after_a_restart() {
-    needs(Rule::FreezeSurvivesRestart, ONE_WRITER, Scope { kinds: Faults { crash: true, ..NO_FAULTS }, ..failsafe() });
+    needs(Rule::StopSurvivesRestart, ONE_WRITER, Scope { kinds: Faults { crash: true, ..NO_FAULTS }, ..failsafe() });
 }
 
 #[test]
 #[ignore = "slow"]
 fn unfrozen_only_without_a_vote() {
-    needs(Rule::UnfreezeWithoutLock, ONE_WRITER, Scope { faults: 0, ..failsafe() });
+    needs(Rule::ResumeWithoutLock, ONE_WRITER, Scope { faults: 0, ..failsafe() });
 }
 
 #[test]

@@ -17,7 +17,7 @@ pub(crate) fn crash(scope: &Scope, world: &World, server: Server) -> Option<Worl
     let mut next = one_more(world, scope.kinds.crash && world.host(server).up)?;
     let host = next.host_mut(server);
     host.up = false;
-    host.opening = false;
+    host.enabling_writes = false;
     host.make_read_only();
     if !scope.keeps(crate::rules::Rule::RelaySurvives) {
         host.relay = 0;
@@ -31,7 +31,7 @@ pub(crate) fn power(scope: &Scope, world: &World, server: Server) -> Option<Worl
     let mut next = one_more(world, scope.kinds.power && world.host(server).up)?;
     let host = next.host_mut(server);
     host.up = false;
-    host.opening = false;
+    host.enabling_writes = false;
     host.make_read_only();
     host.relay = 0;
     next.tree.known &= !bit(server);

@@ -33,10 +33,10 @@ pub(crate) fn all(scope: &Scope) -> Vec<Property<Scope>> {
     if scope.without.is_none() && scope.writes > 0 {
         all.push(Property::sometimes("an acknowledged write survives a failover", |_, world: &World| {
             (0..world.sent)
-                .any(|write| acknowledged(world, write) && world.numbered[write as usize] != world.last_opened)
+                .any(|write| acknowledged(world, write) && world.numbered[write as usize] != world.last_writable)
         }));
         all.push(Property::sometimes("a new primary has a write acknowledged", |_, world: &World| {
-            let by_last = |write: u8| world.numbered[write as usize] == world.last_opened;
+            let by_last = |write: u8| world.numbered[write as usize] == world.last_writable;
             world.tree.epoch > 1 && (0..world.sent).any(|write| acknowledged(world, write) && by_last(write))
         }));
     }
@@ -61,7 +61,7 @@ fn one_writer(world: &World) -> bool {
 
 /// Every acknowledged write is on the server that last enabled writes.
 fn nothing_lost(world: &World) -> bool {
-    world.acknowledged & !world.host(world.last_opened).executed == 0
+    world.acknowledged & !world.host(world.last_writable).executed == 0
 }
 
 /// The maximum length of a fault-free run.
@@ -125,7 +125,7 @@ fn is_whole(world: &World) -> bool {
     let executed = world.host(primary).executed;
     writes
         && servers().filter(|server| *server != primary).map(|server| world.host(server)).all(|host| {
-            let follows = host.io && host.source == Some(primary);
-            host.up && !host.frozen && host.mode == Mode::ReadOnly && (follows || host.received() & !executed != 0)
+            let replicates = host.io && host.source == Some(primary);
+            host.up && !host.frozen && host.mode == Mode::ReadOnly && (replicates || host.received() & !executed != 0)
         })
 }

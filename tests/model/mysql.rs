@@ -86,7 +86,7 @@ pub(crate) fn restart(scope: &Scope, world: &World, server: Server) -> Option<Wo
     let mut next = world.clone();
     let host = next.host_mut(server);
     host.up = true;
-    if scope.keeps(Rule::FreezeSurvivesRestart) {
+    if scope.keeps(Rule::StopSurvivesRestart) {
         host.io = false;
         host.semi = false;
     } else {

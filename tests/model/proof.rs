@@ -11,7 +11,7 @@ use crate::world::{Kind, Mode, Server, Servers, World, bit, servers};
 pub(crate) fn heartbeat_sent(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let writable = host.up && host.mode == Mode::Writable && time::may_write(host);
-    if !scope.failsafe || !writable || host.heartbeat.is_some() || host.proof >= scope.proof {
+    if !scope.failsafe || !writable || host.heartbeat.is_some() || host.failsafe_left >= scope.failsafe_window {
         return None;
     }
     let mut next = world.clone();
@@ -36,11 +36,11 @@ pub(crate) fn heartbeat_done(scope: &Scope, world: &World, server: Server) -> Op
     if !world.host(server).unmanaged.unwrap_or_default().heartbeat_counts(scope, by.count_ones()) {
         return None;
     }
-    let from = if scope.keeps(Rule::ProofFromSending) { age } else { 0 };
+    let from = if scope.keeps(Rule::WindowFromSending) { age } else { 0 };
     let mut next = world.clone();
     let host = next.host_mut(server);
     host.heartbeat = None;
-    host.proof = host.proof.max(scope.proof.saturating_sub(from));
+    host.failsafe_left = host.failsafe_left.max(scope.failsafe_window.saturating_sub(from));
     Some(next)
 }
 
@@ -49,20 +49,22 @@ pub(crate) fn heartbeat_done(scope: &Scope, world: &World, server: Server) -> Op
 pub(crate) fn wait(scope: &Scope, world: &World, counted: Servers) -> u8 {
     let tree = &world.tree;
     let last_writer = tree.lease.released || counted & bit(last_writer(scope, tree)) != 0;
-    if !scope.failsafe || !scope.keeps(Rule::WaitProof) || last_writer {
+    if !scope.failsafe || !scope.keeps(Rule::WaitFailsafeWindow) || last_writer {
         return 0;
     }
     let votes = servers().filter(|server| counted & bit(*server) != 0 && in_sync(world, *server));
-    let frozen_for = votes.filter_map(|server| tree.locks[server as usize].as_ref()).map(|lock| lock.frozen_for);
-    scope.proof - frozen_for.min().unwrap_or(0).min(scope.proof)
+    let io_stopped_for =
+        votes.filter_map(|server| tree.locks[server as usize].as_ref()).map(|lock| lock.io_stopped_for);
+    scope.failsafe_window - io_stopped_for.min().unwrap_or(0).min(scope.failsafe_window)
 }
 
 /// A member that has seen the lease unchanged for T − P stops its IO thread early, without voting.
-pub(crate) fn early_freeze(scope: &Scope, world: &World, server: Server) -> Option<World> {
+pub(crate) fn stop_io_early(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (host, tree) = (world.host(server), &world.tree);
     let may = host.up && host.mode == Mode::ReadOnly && host.held.is_none() && host.io;
-    let silent = tree.lease.age >= scope.lease - scope.proof && tree.master.is_some_and(|master| master != server);
-    if !scope.early_freeze || !may || !silent || vacancy(scope, world, server) {
+    let silent =
+        tree.lease.age >= scope.lease - scope.failsafe_window && tree.master.is_some_and(|master| master != server);
+    if !scope.stop_io_early || !may || !silent || vacancy(scope, world, server) {
         return None;
     }
     let mut next = world.clone();
@@ -89,7 +91,8 @@ pub(crate) fn fence_old(scope: &Scope, world: &World, server: Server) -> Option<
     let (host, tree) = (world.host(server), &world.tree);
     let old = last_writer(scope, tree);
     let answers = world.host(old).up && !world.host(old).frozen;
-    let waits = tree.master == Some(server) && host.wait > 0 && host.held.as_ref().is_some_and(|lease| !lease.opened);
+    let waits =
+        tree.master == Some(server) && host.wait > 0 && host.held.as_ref().is_some_and(|lease| !lease.writes_enabled);
     let races = host.held.is_none() && vacancy(scope, world, server);
     if !scope.failsafe || old == server || !answers || !(waits || races) {
         return None;
@@ -97,9 +100,9 @@ pub(crate) fn fence_old(scope: &Scope, world: &World, server: Server) -> Option<
     let mut next = world.clone();
     let closed = next.host_mut(old);
     if closed.mode != Mode::ReadOnly {
-        let (proof, heartbeat) = (closed.proof, closed.heartbeat);
+        let (failsafe_left, heartbeat) = (closed.failsafe_left, closed.heartbeat);
         closed.make_read_only();
-        (closed.proof, closed.heartbeat) = (proof, heartbeat);
+        (closed.failsafe_left, closed.heartbeat) = (failsafe_left, heartbeat);
     }
     if waits && (host.wait_lease == 0 || !scope.keeps(Rule::FenceAfterLease)) {
         next.host_mut(server).wait = host.wait_lease;

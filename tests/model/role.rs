@@ -12,65 +12,69 @@ pub(crate) fn holds(world: &World, server: Server) -> bool {
     tree.master == Some(server) && tree.lease.name == server && lease.is_some_and(|lease| lease.epoch == tree.epoch)
 }
 
-/// Models `Context::last_writer`. A holder that recorded `opened` may have accepted writes before `topology` names it
+/// Models `Context::last_writer`. A holder that recorded `writes_enabled` may have accepted writes before `topology` names it
 /// (`docs/hazards.md#13-last-writer-lockout`).
 pub(crate) fn last_writer(scope: &Scope, tree: &Tree) -> Server {
-    let opened = tree.lease.opened && tree.lease.epoch == tree.epoch && scope.keeps(Rule::OpenedIsLastWriter);
-    if opened { tree.lease.name } else { tree.last_writer }
+    let writes_enabled =
+        tree.lease.writes_enabled && tree.lease.epoch == tree.epoch && scope.keeps(Rule::LeaseNamesLastWriter);
+    if writes_enabled { tree.lease.name } else { tree.last_writer }
 }
 
-/// Models `RenewalTask::run`. A waiting winner also renews, and sets `opened` once its wait is over (rule
+/// Models `RenewalTask::run`. A waiting winner also renews, and sets `writes_enabled` once its wait is over (rule
 /// `EnableWrites`).
 pub(crate) fn renew(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let lease = host.held.as_ref()?;
-    let opened = lease.opened || host.wait == 0;
-    let fresh = lease.left >= time::lease_length(scope) && lease.opened == opened;
+    let writes_enabled = lease.writes_enabled || host.wait == 0;
+    let fresh = lease.left >= time::lease_length(scope) && lease.writes_enabled == writes_enabled;
     if fresh || host.request.is_some() || (!holds(world, server) && scope.keeps(Rule::RenewOwnVersion)) {
         return None;
     }
     let mut next = world.clone();
-    send(scope, &mut next, server, Kind::Renew { opened });
+    send(scope, &mut next, server, Kind::Renew { writes_enabled });
     Some(next)
 }
 
-/// Rules `AwaitOldLease`, `PrimaryReadOnly` and `EnableWrites`: `opened` is recorded, the old lease has expired, and
+/// Rules `AwaitOldLease`, `PrimaryReadOnly` and `EnableWrites`: `writes_enabled` is recorded, the old lease has expired, and
 /// ours is valid. Uses only local state, because any read of ZooKeeper may be stale.
-fn may_open(world: &World, server: Server) -> bool {
+fn may_enable_writes(world: &World, server: Server) -> bool {
     let host = world.host(server);
-    let ours = host.held.as_ref().is_some_and(|lease| lease.opened && lease.left > 0);
+    let ours = host.held.as_ref().is_some_and(|lease| lease.writes_enabled && lease.left > 0);
     host.up && host.mode == Mode::ReadOnly && host.wait == 0 && ours
 }
 
 /// With the rule disabled, checking the lease and enabling writes are separate steps
 /// (`docs/hazards.md#14-late-write-enable`).
-pub(crate) fn check_open(scope: &Scope, world: &World, server: Server) -> Option<World> {
-    if scope.keeps(Rule::OpenCarriesEnd) || !may_open(world, server) || world.host(server).opening {
+pub(crate) fn check_enable_writes(scope: &Scope, world: &World, server: Server) -> Option<World> {
+    if scope.keeps(Rule::EnableCarriesDeadline)
+        || !may_enable_writes(world, server)
+        || world.host(server).enabling_writes
+    {
         return None;
     }
     let mut next = world.clone();
-    next.host_mut(server).opening = true;
+    next.host_mut(server).enabling_writes = true;
     Some(next)
 }
 
-/// Models `MysqlAction::Open`. The statement itself checks the lease deadline, so the step is atomic.
-pub(crate) fn open(scope: &Scope, world: &World, server: Server) -> Option<World> {
+/// Models `MysqlAction::EnableWrites`. The statement itself checks the lease deadline, so the step is atomic.
+pub(crate) fn enable_writes(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
-    let may = match scope.keeps(Rule::OpenCarriesEnd) {
-        true => may_open(world, server),
-        false => host.opening && host.up,
+    let may = match scope.keeps(Rule::EnableCarriesDeadline) {
+        true => may_enable_writes(world, server),
+        false => host.enabling_writes && host.up,
     };
     if !may {
         return None;
     }
     let mut next = world.clone();
-    next.last_opened = server;
+    next.last_writable = server;
     let host = next.host_mut(server);
-    host.opening = false;
+    host.enabling_writes = false;
     host.mode = Mode::Writable;
     // `RESET REPLICA ALL` discards unapplied transactions.
     host.relay = 0;
-    (host.source, host.io, host.semi, host.enabling, host.frozen_for) = (None, false, false, false, None);
+    (host.source, host.io, host.semi, host.enabling, host.io_stopped_for) = (None, false, false, false, None);
     Some(next)
 }
 
@@ -103,19 +107,19 @@ pub(crate) fn publish(scope: &Scope, world: &World, server: Server) -> Option<Wo
 }
 
 /// Rule `DisableWrites`: starts a switchover by requesting read-only.
-pub(crate) fn close(scope: &Scope, world: &World, server: Server) -> Option<World> {
+pub(crate) fn disable_writes(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
-    if !scope.switches || !host.up || host.mode != Mode::Writable || !holds(world, server) {
+    if !scope.switchovers || !host.up || host.mode != Mode::Writable || !holds(world, server) {
         return None;
     }
     let mut next = world.clone();
-    next.host_mut(server).mode = Mode::Closing;
+    next.host_mut(server).mode = Mode::DisablingWrites;
     Some(next)
 }
 
 /// Read-only takes effect. Waiting commits have returned, or their clients were disconnected.
-pub(crate) fn closed(world: &World, server: Server) -> Option<World> {
-    if world.host(server).mode != Mode::Closing {
+pub(crate) fn writes_disabled(world: &World, server: Server) -> Option<World> {
+    if world.host(server).mode != Mode::DisablingWrites {
         return None;
     }
     let mut next = world.clone();
@@ -127,13 +131,13 @@ pub(crate) fn closed(world: &World, server: Server) -> Option<World> {
 /// or dead, so no successor has to wait.
 pub(crate) fn release(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
-    let opened = host.held.as_ref()?.opened || !scope.keeps(Rule::ReleaseOpenedOnly);
+    let writes_enabled = host.held.as_ref()?.writes_enabled || !scope.keeps(Rule::ReleaseOnlyIfEnabled);
     let proven = match host.mode {
-        Mode::ReadOnly => !host.up || scope.switches,
-        Mode::Closing => !scope.keeps(Rule::ReleaseProven),
+        Mode::ReadOnly => !host.up || scope.switchovers,
+        Mode::DisablingWrites => !scope.keeps(Rule::ReleaseProven),
         Mode::Writable => false,
     };
-    if !opened || !proven || host.request.is_some() || !holds(world, server) {
+    if !writes_enabled || !proven || host.request.is_some() || !holds(world, server) {
         return None;
     }
     let mut next = world.clone();
@@ -153,7 +157,7 @@ pub(crate) fn undo(scope: &Scope, world: &World, server: Server) -> Option<World
     let host = world.host(server);
     let lease = &world.tree.lease;
     let ours = lease.released && lease.name == server && world.tree.master.is_none();
-    if scope.keeps(Rule::UndoTakesMaster) || !scope.switches || !host.up || host.mode != Mode::ReadOnly || !ours {
+    if scope.keeps(Rule::UndoTakesMaster) || !scope.switchovers || !host.up || host.mode != Mode::ReadOnly || !ours {
         return None;
     }
     let mut next = world.clone();

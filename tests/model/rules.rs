@@ -21,19 +21,19 @@ pub(crate) enum Rule {
     /// A renewal names the version that the holder's last write produced (`docs/hazards.md#1-stale-renewal`).
     RenewOwnVersion,
     /// Only a holder that has enabled writes may release the lease (`docs/hazards.md#2-early-release`).
-    ReleaseOpenedOnly,
+    ReleaseOnlyIfEnabled,
     /// The lease of an unresponsive primary is released only after the fence has completed.
     ReleaseProven,
     /// A vote counts only under the `topology` version that it names (`docs/hazards.md#3-stale-votes`).
     VoteVersion,
     /// A member restarts its IO thread only once its lock is known to be gone (`docs/hazards.md#3-stale-votes`).
-    UnfreezeWithoutLock,
+    ResumeWithoutLock,
     /// A vote is created only if the lease has not been renewed since it was read (`docs/hazards.md#3-stale-votes`).
     VoteChecksLease,
     /// A vote requires a stopped IO thread (`docs/hazards.md#4-ack-after-vote`).
-    FreezeIo,
+    StopIoBeforeVote,
     /// With `skip_replica_start`, a restarted mysqld does not resume replication (`docs/hazards.md#4-ack-after-vote`).
-    FreezeSurvivesRestart,
+    StopSurvivesRestart,
     /// With `relay_log_recovery=OFF`, a killed replica keeps what it has received (`docs/hazards.md#7-relay-log-loss`).
     RelaySurvives,
     /// A vote does not count if its incarnation may have lost acknowledged transactions
@@ -42,11 +42,11 @@ pub(crate) enum Rule {
     /// A new incarnation is recorded only after a later heartbeat is acknowledged and the member has caught up
     /// (`docs/hazards.md#7-relay-log-loss`).
     CaughtUp,
-    /// `lease.opened` identifies the last writer, without which an election needs a quorum
+    /// `lease.writes_enabled` identifies the last writer, without which an election needs a quorum
     /// (`docs/hazards.md#13-last-writer-lockout`).
-    OpenedIsLastWriter,
+    LeaseNamesLastWriter,
     /// The statement that enables writes includes the lease deadline (`docs/hazards.md#14-late-write-enable`).
-    OpenCarriesEnd,
+    EnableCarriesDeadline,
     /// Undoing a switchover claims `master` before it enables writes (`docs/hazards.md#19-abandoned-switchover`).
     UndoTakesMaster,
     /// An agent removes a `master` that it owns without a lease (`docs/hazards.md#20-ambiguous-write`).
@@ -64,11 +64,11 @@ pub(crate) enum Rule {
     /// A new primary's sync set keeps every member that may already acknowledge its commits.
     NewSetKeepsMembers,
     /// The winner waits for the failsafe window after its quorum stopped replicating.
-    WaitProof,
+    WaitFailsafeWindow,
     /// A remote fence replaces the failsafe wait only if it began after the old lease expired.
     FenceAfterLease,
     /// The failsafe window counts from when the heartbeat was sent.
-    ProofFromSending,
+    WindowFromSending,
     /// Failsafe: reclaiming `master` checks the version of `topology`.
     RecreateMasterVersion,
     /// The ack count is raised for an unmanaged replica.
@@ -87,7 +87,7 @@ pub(crate) struct Scope {
     /// The lease TTL in ticks, as counted by the other members.
     pub(crate) lease: u8,
     /// The failsafe window in ticks.
-    pub(crate) proof: u8,
+    pub(crate) failsafe_window: u8,
     /// The ack count (`sync_replicas`).
     pub(crate) k: u8,
     /// How many writes clients send.
@@ -104,7 +104,7 @@ pub(crate) struct Scope {
     /// Whether applying the relay log is a separate step.
     pub(crate) relay: bool,
     /// Whether switchovers happen.
-    pub(crate) switches: bool,
+    pub(crate) switchovers: bool,
     /// Whether members leave and join the sync set while the primary is writable.
     pub(crate) sync_changes: bool,
     /// db1 has an unmanaged semi-sync replica that connects and disconnects at any time.
@@ -112,7 +112,7 @@ pub(crate) struct Scope {
     /// `failover.failsafe`.
     pub(crate) failsafe: bool,
     /// Whether members stop their IO threads early, at T − P.
-    pub(crate) early_freeze: bool,
+    pub(crate) stop_io_early: bool,
     /// Whether to also check that the cluster can recover from every state.
     pub(crate) heals: bool,
     /// The only guarantee to check. `None` checks all.
@@ -163,7 +163,7 @@ impl Scope {
     pub(crate) fn small() -> Self {
         Scope {
             lease: 2,
-            proof: 2,
+            failsafe_window: 2,
             k: 1,
             writes: 1,
             epochs: 2,
@@ -172,11 +172,11 @@ impl Scope {
             delay: Delay::None,
             symmetry: true,
             relay: false,
-            switches: false,
+            switchovers: false,
             sync_changes: false,
             unmanaged: false,
             failsafe: false,
-            early_freeze: false,
+            stop_io_early: false,
             heals: false,
             only: None,
             without: None,

@@ -145,8 +145,11 @@ fn writes(bits: u8) -> String {
 fn tree(world: &World) -> String {
     let tree = &world.tree;
     let lease = &tree.lease;
-    let flags =
-        format!("{}{}", if lease.opened { ", opened" } else { "" }, if lease.released { ", released" } else { "" });
+    let flags = format!(
+        "{}{}",
+        if lease.writes_enabled { ", opened" } else { "" },
+        if lease.released { ", released" } else { "" }
+    );
     let mut text = format!(
         "zookeeper: epoch {}, primary {}, master {}, S {}, lease {} (age {}{flags})",
         tree.epoch,
@@ -170,7 +173,7 @@ fn host(server: Server, host: &Host) -> String {
         _ if !host.up => "down",
         Mode::ReadOnly => "read-only",
         Mode::Writable => "WRITABLE",
-        Mode::Closing => "closing",
+        Mode::DisablingWrites => "closing",
     };
     let mut text = format!("db{}: {mode}, executed {}", server + 1, writes(host.executed));
     let mut add_if = |condition: bool, what: String| {
@@ -189,12 +192,12 @@ fn host(server: Server, host: &Host) -> String {
                 "lease of epoch {} for {} ticks{}",
                 lease.epoch,
                 lease.left,
-                if lease.opened { "" } else { ", not opened" }
+                if lease.writes_enabled { "" } else { ", not opened" }
             ),
         );
     }
     add_if(host.wait > 0, format!("waits {} ticks", host.wait));
-    add_if(host.proof > 0, format!("acknowledgements prove {} ticks", host.proof));
+    add_if(host.failsafe_left > 0, format!("acknowledgements prove {} ticks", host.failsafe_left));
     for request in host.request.iter().chain(&host.late) {
         add_if(true, format!("{:?} on its way for {} ticks", request.kind, request.age));
     }

@@ -26,10 +26,10 @@ fn rank(world: &World, server: Server) -> Rank {
     let is = |other: Option<Server>| u8::from(other == Some(server));
     let in_set = |set: Servers| u8::from(set & (1 << server) != 0);
     let flags = |all: [u8; 8]| all.iter().fold(0, |sum, flag| sum * 2 + flag);
-    let lease = host.held.as_ref().map_or(0, |lease| 1 + lease.left * 2 + u8::from(lease.opened));
+    let lease = host.held.as_ref().map_or(0, |lease| 1 + lease.left * 2 + u8::from(lease.writes_enabled));
     let lock = tree.locks[server as usize].as_ref().map_or(0, |lock| 1 + lock.received * 2 + u8::from(lock.current));
     let roles = [
-        is(Some(world.last_opened)),
+        is(Some(world.last_writable)),
         is(tree.master),
         is(tree.primary),
         is(Some(tree.lease.name)),
@@ -45,7 +45,7 @@ fn rank(world: &World, server: Server) -> Rank {
         host.mode as u8 >> 1,
         u8::from(host.io),
         u8::from(host.semi),
-        u8::from(host.frozen_for.is_some()),
+        u8::from(host.io_stopped_for.is_some()),
         u8::from(host.request.is_some()),
     ];
     let numbered = world.numbered[..world.sent as usize].iter().fold(0, |sum, by| sum * 2 + is(Some(*by)));
@@ -56,7 +56,7 @@ fn rank(world: &World, server: Server) -> Rank {
         lease,
         lock,
         numbered,
-        (host.wait * 4 + host.wait_lease) * 4 + host.proof,
+        (host.wait * 4 + host.wait_lease) * 4 + host.failsafe_left,
     )
 }
 
@@ -72,7 +72,7 @@ fn rename(world: &World, names: &Names) -> World {
     tree.lease.name = new(tree.lease.name);
     tree.known = set(tree.known);
     tree.intent = set(tree.intent);
-    next.last_opened = new(next.last_opened);
+    next.last_writable = new(next.last_writable);
     for by in &mut next.numbered[..world.sent as usize] {
         *by = new(*by);
     }
@@ -86,7 +86,9 @@ fn rename(world: &World, names: &Names) -> World {
 fn rename_host(host: &Host, new: &impl Fn(Server) -> Server, set: &impl Fn(Servers) -> Servers) -> Host {
     let request = |request: &Request| {
         let kind = match request.kind.clone() {
-            Kind::Claim { counted, epoch, opened } => Kind::Claim { counted: set(counted), epoch, opened },
+            Kind::Claim { counted, epoch, writes_enabled } => {
+                Kind::Claim { counted: set(counted), epoch, writes_enabled }
+            }
             Kind::Remove { member, floor } => Kind::Remove { member: new(member), floor },
             kind => kind,
         };

@@ -54,14 +54,14 @@ pub(crate) fn remove(scope: &Scope, world: &World, member: Server) -> Option<Wor
 }
 
 /// Returns whether the member replicates from the current holder of `master`.
-fn follows(scope: &Scope, world: &World, member: Server) -> bool {
+fn replicates(scope: &Scope, world: &World, member: Server) -> bool {
     let host = world.host(member);
     scope.sync_changes && host.up && host.io && host.source == world.tree.master && !vacancy(scope, world, member)
 }
 
 /// Publishes the member's intent to acknowledge in `agents/<name>`.
 pub(crate) fn intend(scope: &Scope, world: &World, member: Server) -> Option<World> {
-    if !follows(scope, world, member) || world.host(member).semi || world.tree.intent & bit(member) != 0 {
+    if !replicates(scope, world, member) || world.host(member).semi || world.tree.intent & bit(member) != 0 {
         return None;
     }
     let mut next = world.clone();
@@ -75,7 +75,7 @@ pub(crate) fn read_topology(scope: &Scope, world: &World, member: Server) -> Opt
     let host = world.host(member);
     let intends = world.tree.intent & bit(member) != 0 || !scope.keeps(Rule::IntentBeforeEnabling);
     let recorded = in_sync(world, member) || !scope.keeps(Rule::RecordBeforeEnabling);
-    if !follows(scope, world, member) || host.semi || host.enabling || !intends || !recorded {
+    if !replicates(scope, world, member) || host.semi || host.enabling || !intends || !recorded {
         return None;
     }
     let mut next = world.clone();

@@ -10,7 +10,7 @@
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 const ONE_ACKNOWLEDGES: &str = "the new primary has every commit that the old one acknowledges";
-const CONSENT: &str = "only a primary that opted in is replaced early";
+const OPT_IN: &str = "only a primary that opted in is replaced early";
 const PAUSE: &str = "a paused primary is not replaced";
 const NO_HARM: &str = "one bad link deposes no primary";
 
@@ -23,7 +23,7 @@ type Replicas = u8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rule {
     /// `takeover::revocable_lease`: the lease says that its holder opted in.
-    Consent,
+    OptIn,
     /// `takeover::revocable_lease`: the mode is undegraded `lossless`.
     NeedsAcks,
     /// `takeover::revocable_lease`: the lease is not paused.
@@ -45,7 +45,7 @@ enum Rule {
     /// That write checks the version of `topology`.
     ChangeChecksTopology,
     /// A replica replicates only from the holder of `master`.
-    FollowsMaster,
+    ReplicatesFromMaster,
     /// A restarted mysqld neither replicates nor acknowledges.
     StaysStopped,
 }
@@ -101,7 +101,7 @@ struct World {
     // ZooKeeper.
     master: Master,
     settings: Settings,
-    consents: bool,
+    opted_in: bool,
     paused: bool,
     /// Pre-votes for the current `lease` version.
     suspects: Replicas,
@@ -155,7 +155,7 @@ impl Takeover {
     }
 
     fn is_revocable(&self, world: &World) -> bool {
-        (world.consents || !self.keeps(Rule::Consent))
+        (world.opted_in || !self.keeps(Rule::OptIn))
             && (world.settings.k > 0 || !self.keeps(Rule::NeedsAcks))
             && (!world.paused || !self.keeps(Rule::NotPaused))
     }
@@ -203,10 +203,10 @@ impl Model for Takeover {
 
     fn init_states(&self) -> Vec<World> {
         let settings = (0..=2).flat_map(|k| [0b011, 0b111].map(|sync| Settings { k, sync }));
-        let world = |settings: Settings, consents| World {
+        let world = |settings: Settings, opted_in| World {
             master: Master::Old,
             settings,
-            consents,
+            opted_in,
             paused: false,
             suspects: 0,
             votes: 0,
@@ -275,7 +275,7 @@ impl Model for Takeover {
                     next.request.take_if(|sent| matches!(sent.what, Request::Claim { .. }));
                 }
                 let is_leaving = world.change.is_some_and(|sent| sent.what.sync & (1 << replica) == 0);
-                if !is_leaving && (world.master == Master::Old || !self.keeps(Rule::FollowsMaster)) {
+                if !is_leaving && (world.master == Master::Old || !self.keeps(Rule::ReplicatesFromMaster)) {
                     next.receiving |= world.settings.sync & (1 << replica);
                 }
             }
@@ -310,7 +310,7 @@ impl Model for Takeover {
             Property::always(ONE_ACKNOWLEDGES, |_, world: &World| {
                 !(world.acknowledged && world.master == Master::New { has_commit: false })
             }),
-            Property::always(CONSENT, |_, world: &World| world.consents || world.master == Master::Old),
+            Property::always(OPT_IN, |_, world: &World| world.opted_in || world.master == Master::Old),
             Property::always(PAUSE, |_, world: &World| !world.paused || world.master == Master::Old),
             Property::always(NO_HARM, |_, world: &World| {
                 world.master == Master::Old || world.bad_links.count_ones() > 1
@@ -349,14 +349,14 @@ fn votes_must_revoke_the_lease() {
     for rule in [NeedsAcks, Quorum, VotersInSyncSet, RecordFirst, ChangeChecksTopology, ChecksTopology] {
         needs(rule, ONE_ACKNOWLEDGES);
     }
-    needs(Rule::Consent, CONSENT);
+    needs(Rule::OptIn, OPT_IN);
 }
 
 /// See `docs/hazards.md#22-restored-acknowledgements`.
 #[test]
 #[ignore = "slow"]
 fn voters_must_not_return_to_the_old_primary() {
-    needs(Rule::FollowsMaster, ONE_ACKNOWLEDGES);
+    needs(Rule::ReplicatesFromMaster, ONE_ACKNOWLEDGES);
     needs(Rule::StaysStopped, ONE_ACKNOWLEDGES);
 }
 

@@ -12,7 +12,7 @@ pub(crate) fn tick(scope: &Scope, world: &World) -> Option<World> {
     let tree = &mut next.tree;
     tree.lease.age = (tree.lease.age + 1).min(scope.lease);
     for lock in tree.locks.iter_mut().flatten() {
-        lock.frozen_for = (lock.frozen_for + 1).min(scope.proof);
+        lock.io_stopped_for = (lock.io_stopped_for + 1).min(scope.failsafe_window);
     }
     for host in &mut next.hosts {
         tick_host(scope, host);
@@ -27,9 +27,9 @@ fn tick_host(scope: &Scope, host: &mut Host) {
     }
     host.wait = host.wait.saturating_sub(1);
     host.wait_lease = host.wait_lease.saturating_sub(1);
-    host.proof = host.proof.saturating_sub(1);
-    host.frozen_for = host.frozen_for.map(|age| (age + 1).min(scope.proof));
-    host.heartbeat = host.heartbeat.map(|(age, by)| ((age + 1).min(scope.proof), by));
+    host.failsafe_left = host.failsafe_left.saturating_sub(1);
+    host.io_stopped_for = host.io_stopped_for.map(|age| (age + 1).min(scope.failsafe_window));
+    host.heartbeat = host.heartbeat.map(|(age, by)| ((age + 1).min(scope.failsafe_window), by));
     for request in host.request.iter_mut().chain(host.late.iter_mut()) {
         request.age = (request.age + 1).min(scope.lease);
     }
@@ -41,7 +41,7 @@ fn tick_host(scope: &Scope, host: &mut Host) {
 
 /// Returns whether the lease or the failsafe window is still valid.
 pub(crate) fn may_write(host: &Host) -> bool {
-    host.proof > 0 || host.held.as_ref().is_some_and(|lease| lease.left > 0)
+    host.failsafe_left > 0 || host.held.as_ref().is_some_and(|lease| lease.left > 0)
 }
 
 /// Returns the holder's lease length in ticks. On the slowest clock, a nominal T − drift lasts T.

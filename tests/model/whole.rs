@@ -51,7 +51,7 @@ fn hosts_pause_and_resume() {
 #[test]
 #[ignore = "slow"]
 fn switchovers_and_their_outcomes() {
-    holds(&Scope { switches: true, heals: true, kinds: NO_FAULTS, ..Scope::small() });
+    holds(&Scope { switchovers: true, heals: true, kinds: NO_FAULTS, ..Scope::small() });
 }
 
 #[test]

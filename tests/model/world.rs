@@ -45,7 +45,7 @@ pub(crate) struct World {
     /// Writes acknowledged to clients. Used only to check the guarantees.
     pub(crate) acknowledged: Writes,
     /// The server that last enabled writes. Used only to check the guarantees.
-    pub(crate) last_opened: Server,
+    pub(crate) last_writable: Server,
     /// How many more faults this run may have.
     pub(crate) faults: u8,
 }
@@ -79,7 +79,7 @@ pub(crate) struct Tree {
 pub(crate) struct Lease {
     pub(crate) name: Server,
     pub(crate) epoch: u8,
-    pub(crate) opened: bool,
+    pub(crate) writes_enabled: bool,
     pub(crate) released: bool,
     /// Ticks since this version was written, capped at the lease TTL.
     pub(crate) age: u8,
@@ -94,7 +94,7 @@ pub(crate) struct Lock {
     /// The vote comes from the member's recorded incarnation (`docs/hazards.md#7-relay-log-loss`).
     pub(crate) known: bool,
     /// Ticks for which the voter's IO thread is known to have been stopped, capped at the failsafe window.
-    pub(crate) frozen_for: u8,
+    pub(crate) io_stopped_for: u8,
 }
 
 /// A host: mysqld, agent and guard.
@@ -126,7 +126,7 @@ pub(crate) struct Host {
     /// The member has seen itself in the sync set and will enable `semi` (`docs/hazards.md#18-stale-membership`).
     pub(crate) enabling: bool,
     /// Ticks since the agent stopped the IO thread for an election, if it did.
-    pub(crate) frozen_for: Option<u8>,
+    pub(crate) io_stopped_for: Option<u8>,
     /// The agent's lease as it knows it.
     pub(crate) held: Option<LocalLease>,
     /// Ticks until the previous primary can no longer be writable.
@@ -135,13 +135,13 @@ pub(crate) struct Host {
     pub(crate) wait_lease: u8,
     /// The checks have passed, but the statement that enables writes is not sent yet
     /// (`docs/hazards.md#14-late-write-enable`).
-    pub(crate) opening: bool,
+    pub(crate) enabling_writes: bool,
     /// The transaction in flight.
     pub(crate) request: Option<Request>,
     /// A request that has timed out but may still be applied (`docs/hazards.md#20-ambiguous-write`).
     pub(crate) late: Option<Request>,
     /// Ticks left in the failsafe window.
-    pub(crate) proof: u8,
+    pub(crate) failsafe_left: u8,
     /// A pending heartbeat's age, and the servers that have acknowledged it.
     pub(crate) heartbeat: Option<(u8, Servers)>,
 }
@@ -152,15 +152,15 @@ pub(crate) enum Mode {
     ReadOnly,
     Writable,
     /// Read-only is pending. New writes are blocked, but waiting commits may still return OK.
-    Closing,
+    DisablingWrites,
 }
 
 /// A lease as its holder knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct LocalLease {
     pub(crate) epoch: u8,
-    /// The record is known to say `opened`.
-    pub(crate) opened: bool,
+    /// The record is known to say `writes_enabled`.
+    pub(crate) writes_enabled: bool,
     /// Ticks until expiry, on the slowest allowed clock.
     pub(crate) left: u8,
 }
@@ -184,11 +184,11 @@ pub(crate) struct Request {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Kind {
     /// `LeaseKeeper::renew`.
-    Renew { opened: bool },
+    Renew { writes_enabled: bool },
     /// Rule `Vote`.
-    Vote { received: Writes, frozen_for: u8 },
+    Vote { received: Writes, io_stopped_for: u8 },
     /// Rules `AcceptHandover`, `ReclaimHandover` and `Claim`.
-    Claim { counted: Servers, epoch: u8, opened: bool },
+    Claim { counted: Servers, epoch: u8, writes_enabled: bool },
     /// Failsafe: the primary of the current epoch reclaims `master`.
     ReclaimMaster { epoch: u8 },
     /// A member leaves the sync set.
@@ -212,14 +212,14 @@ impl World {
             io: true,
             semi: true,
             enabling: false,
-            frozen_for: None,
+            io_stopped_for: None,
             held: None,
             wait: 0,
             wait_lease: 0,
-            opening: false,
+            enabling_writes: false,
             request: None,
             late: None,
-            proof: 0,
+            failsafe_left: 0,
             heartbeat: None,
         };
         let primary = Host {
@@ -227,7 +227,7 @@ impl World {
             source: None,
             io: false,
             semi: false,
-            held: Some(LocalLease { epoch: 1, opened: true, left: lease }),
+            held: Some(LocalLease { epoch: 1, writes_enabled: true, left: lease }),
             ..replica.clone()
         };
         World {
@@ -238,7 +238,7 @@ impl World {
                 sync: others(0),
                 floor: 0,
                 master: Some(0),
-                lease: Lease { name: 0, epoch: 1, opened: true, released: false, age: 0 },
+                lease: Lease { name: 0, epoch: 1, writes_enabled: true, released: false, age: 0 },
                 locks: [None, None, None],
                 known: 0b111,
                 intent: others(0),
@@ -247,7 +247,7 @@ impl World {
             sent: 0,
             numbered: [0; 3],
             acknowledged: 0,
-            last_opened: 0,
+            last_writable: 0,
             faults,
         }
     }
@@ -312,7 +312,7 @@ impl Host {
         // Its state does not matter while read-only, and every state is reachable again afterwards.
         self.unmanaged = self.unmanaged.map(|_| Default::default());
         self.heartbeat = None;
-        self.proof = 0;
+        self.failsafe_left = 0;
         self.thawing = false;
     }
 }

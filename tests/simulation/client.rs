@@ -15,7 +15,7 @@ pub(crate) enum Caller {
     /// The running lease operation.
     Lease,
     /// The executor of the controller's other writes.
-    Lane,
+    Executor,
 }
 
 pub(crate) enum Request {
@@ -171,7 +171,7 @@ impl World {
             let reply = call.received(t, cut).cloned().unwrap_or_else(|| call.timeout());
             let (caller, session) = (call.caller.take(), call.session);
             match (caller, reply) {
-                (Some(Caller::Lane), Reply::Written(outcome)) => self.wrote(i, &outcome),
+                (Some(Caller::Executor), Reply::Written(outcome)) => self.wrote(i, &outcome),
                 (_, reply) => self.continue_lease_operation(i, session, reply),
             }
             self.agents[i].dirty = true;

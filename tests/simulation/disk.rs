@@ -21,8 +21,8 @@ pub(crate) struct StateFiles {
 impl StateFiles {
     pub(crate) fn apply(&mut self, change: Persist) {
         match change {
-            Persist::OpenedIncarnation(incarnation) => self.controller.opened_incarnation = incarnation,
-            Persist::OpenedEpoch(epoch) => self.controller.opened_epoch = Some(epoch),
+            Persist::WritableIncarnation(incarnation) => self.controller.writable_incarnation = incarnation,
+            Persist::WritableEpoch(epoch) => self.controller.writable_epoch = Some(epoch),
             Persist::Unmanaged(replicas) => self.controller.unmanaged = replicas,
             Persist::Demotion(demotion) => self.controller.demotion = demotion,
             Persist::Managed(_) => self.managed = true,
@@ -45,7 +45,7 @@ pub(crate) struct Disk {
     /// The current fault, and when it ends.
     pub(crate) fault: Option<(DiskFault, u64)>,
     /// A reboot has lost the record that writes were enabled.
-    lost_opened: bool,
+    lost_incarnation: bool,
     /// A reboot has lost the record that `pre_demote` ran.
     pub(crate) lost_demotion: bool,
 }
@@ -53,8 +53,8 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn lose_power(&mut self) {
         self.lost_demotion |= self.read().controller.demotion != self.state_dir.controller.demotion;
-        let pending = self.journal.take().is_some_and(|journal| journal.controller.opened_incarnation.is_some());
-        self.lost_opened |= pending && self.state_dir.controller.opened_incarnation.is_none();
+        let pending = self.journal.take().is_some_and(|journal| journal.controller.writable_incarnation.is_some());
+        self.lost_incarnation |= pending && self.state_dir.controller.writable_incarnation.is_none();
     }
 
     /// Returns what a restarted agent reads. `managed` and `relaxed_in` have no journal.
@@ -85,9 +85,9 @@ impl World {
     /// Returns whether the last writer takes its restart for an operator's `read_only`, because a reboot lost the file
     /// that tells them apart. That needs an operator (`docs/state-files.md`).
     pub(crate) fn is_read_only_after_lost_state(&self) -> bool {
-        let topology = self.topology().filter(|topology| topology.reason == Reason::ReadOnlyByHand);
+        let topology = self.topology().filter(|topology| topology.reason == Reason::ManualReadOnly);
         let last_writer = topology.and_then(|topology| topology.last_writer.as_deref());
-        last_writer.is_some_and(|name| self.hosts[host_of(name)].disk.lost_opened)
+        last_writer.is_some_and(|name| self.hosts[host_of(name)].disk.lost_incarnation)
     }
 
     pub(crate) fn inject_disk_fault(&mut self) {

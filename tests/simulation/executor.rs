@@ -40,9 +40,9 @@ impl World {
             return;
         }
         let (action, started) = (action_in_progress.execution.action().clone(), action_in_progress.started);
-        let opened = |files: &StateFiles| files.controller.opened_incarnation.clone();
+        let opened = |files: &StateFiles| files.controller.writable_incarnation.clone();
         let unpersisted = match action_in_progress.after {
-            Some(Prerequisite::OpenedIncarnation) => {
+            Some(Prerequisite::WritableIncarnation) => {
                 opened(&self.hosts[i].disk.read()) != opened(&self.agents[i].files)
             }
             Some(Prerequisite::RelaxedIn) => self.hosts[i].disk.read().relaxed_in != self.agents[i].server.relaxed_in,
@@ -61,7 +61,7 @@ impl World {
             (Done::NotYet, _) => return,
             (Done::Failed(why), _) => Err(ActionError { touched: true, may_still_act: why == UNANSWERED, why }),
             (Done::Diverged(extra), _) => Ok(ActionResult::Diverged { extra }),
-            (Done::Yes, MysqlAction::Close { .. }) => Ok(ActionResult::Closed { executed: executed() }),
+            (Done::Yes, MysqlAction::DisableWrites { .. }) => Ok(ActionResult::WritesDisabled { executed: executed() }),
             (Done::Yes, MysqlAction::Drain { .. }) if self.t < self.servers[i].transaction_until => {
                 Ok(ActionResult::Draining)
             }
@@ -140,10 +140,10 @@ impl World {
                 }
                 Done::NotYet
             }
-            MysqlAction::Follow { address, server_uuid, acknowledge } => {
+            MysqlAction::Replicate { address, server_uuid, acknowledge } => {
                 self.follow(i, [host_of(address); 2], server_uuid, &GtidSet::new(), *acknowledge)
             }
-            MysqlAction::FollowVia { address, server_uuid, via } => {
+            MysqlAction::ReplicateVia { address, server_uuid, via } => {
                 self.follow(i, [host_of(address), host_of(via)], server_uuid, &GtidSet::new(), false)
             }
             MysqlAction::Compare { address, server_uuid } => {
@@ -154,7 +154,7 @@ impl World {
                 let extra = self.errant_gtids(i, primary, server_uuid, &GtidSet::new());
                 if extra.is_empty() { Done::Yes } else { Done::Diverged(extra) }
             }
-            MysqlAction::FollowTarget { address, server_uuid, final_set, acknowledge } => {
+            MysqlAction::ReplicateFromTarget { address, server_uuid, final_set, acknowledge } => {
                 self.follow(i, [host_of(address); 2], server_uuid, final_set, *acknowledge)
             }
             MysqlAction::Acknowledge { on } => {
@@ -191,7 +191,7 @@ impl World {
                 server.channel = None;
                 Done::Yes
             }
-            MysqlAction::Open { not_after, acknowledgements } => {
+            MysqlAction::EnableWrites { not_after, acknowledgements } => {
                 let server = &mut self.servers[i];
                 if server.channel.is_some() && !server.executed.gtids().contains(&server.received()) {
                     return Done::Failed("not everything received is applied".into());
@@ -207,7 +207,7 @@ impl World {
                 if now > *not_after {
                     return Done::Failed("too late".into());
                 }
-                (server.super_read_only, server.closing) = (false, false);
+                (server.super_read_only, server.disabling_writes) = (false, false);
                 Done::Yes
             }
             MysqlAction::CheckBlockers => Done::Yes,
@@ -218,15 +218,15 @@ impl World {
                     Done::NotYet
                 }
             }
-            MysqlAction::Close { limit } => {
+            MysqlAction::DisableWrites { limit } => {
                 let late = over(*limit);
                 let server = &mut self.servers[i];
-                server.closing = true;
+                server.disabling_writes = true;
                 if server.waiting.is_empty() {
-                    (server.super_read_only, server.closing) = (true, false);
+                    (server.super_read_only, server.disabling_writes) = (true, false);
                     Done::Yes
                 } else if late {
-                    server.closing = false;
+                    server.disabling_writes = false;
                     Done::Failed("commits wait".into())
                 } else {
                     Done::NotYet
@@ -252,10 +252,10 @@ impl World {
                     let server = &mut self.servers[old];
                     // Block new writes, and give waiting commits half the timeout to be acknowledged.
                     if *acknowledged && !over(*limit / 2) && !server.waiting.is_empty() {
-                        server.closing = true;
+                        server.disabling_writes = true;
                         return Done::NotYet;
                     }
-                    server.closing = false;
+                    server.disabling_writes = false;
                     // `offline_mode` and read-only take separate round trips. The local agent may enable writes in
                     // between.
                     let (t, action_in_progress) = (self.t, self.agents[i].action_in_progress.as_mut().unwrap());
@@ -271,7 +271,7 @@ impl World {
                 if late {
                     // Our blocked statement is killed or ends with its connection. On an unreachable server, the
                     // pending statement is the local agent's and continues.
-                    self.servers[old].closing &= !self.reaches(i, old);
+                    self.servers[old].disabling_writes &= !self.reaches(i, old);
                     return Done::Failed("no answer in time".into());
                 }
                 Done::NotYet
@@ -371,7 +371,7 @@ impl World {
             return Done::Failed("commits wait".into());
         }
         let server = &mut self.servers[i];
-        (server.super_read_only, server.offline, server.closing) = (true, false, false);
+        (server.super_read_only, server.offline, server.disabling_writes) = (true, false, false);
         let extra = self.errant_gtids(i, primary, server_uuid, final_set);
         if !extra.is_empty() {
             return Done::Diverged(extra);

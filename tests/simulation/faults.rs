@@ -114,7 +114,7 @@ impl World {
                 "applier changes its speed"
             }
             _ => {
-                self.ask_for_a_switch(any);
+                self.ask_for_a_switchover(any);
                 "a switch is asked for"
             }
         };
@@ -303,7 +303,7 @@ impl World {
         let inherited = until.map(|until| LocalLease {
             epoch: 0,
             until,
-            opened: true,
+            writes_enabled: true,
             inherited: true,
             failsafe_window: Duration::ZERO,
         });

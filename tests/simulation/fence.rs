@@ -35,7 +35,7 @@ impl World {
     /// Starts an escalation with a budget of `within` milliseconds.
     pub(crate) fn begin_escalation(&mut self, i: usize, within: u64) -> Escalation {
         let takes = self.more.between(10, 100);
-        self.servers[i].closing = self.servers[i].answers() && !self.servers[i].super_read_only;
+        self.servers[i].disabling_writes = self.servers[i].answers() && !self.servers[i].super_read_only;
         Escalation { started: self.t, within, takes, offline: false }
     }
 
@@ -53,7 +53,7 @@ impl World {
                 server.go_offline();
             }
             if closes {
-                (server.super_read_only, server.closing) = (true, false);
+                (server.super_read_only, server.disabling_writes) = (true, false);
                 return EscalationResult::Done;
             }
         }
@@ -86,7 +86,7 @@ impl World {
             let age = t - fencing.escalation.started;
             if renewed && age >= fencing.escalation.within * 45 / 100 {
                 self.log(i, "fence: the lease was renewed, not needed any more".into());
-                self.servers[i].closing = false;
+                self.servers[i].disabling_writes = false;
                 self.agents[i].last_fence = Some(t);
                 return;
             }

@@ -24,7 +24,7 @@ pub(crate) struct Guard {
     pub(crate) frozen: bool,
     /// When the guard last started or resumed.
     pub(crate) since: u64,
-    memory: GuardState,
+    state: GuardState,
     escalation: Option<(Escalation, Option<LeaseId>)>,
     /// The server was already read-only or down when the fence began.
     nothing_to_do: bool,
@@ -38,12 +38,12 @@ pub(crate) struct Guard {
 impl Guard {
     /// `guard_report` is the fence report left by the previous guard.
     pub(crate) fn new(alive: bool, guard_report: GuardReport, now: u64) -> Self {
-        let memory = GuardState { report: guard_report, ..GuardState::default() };
+        let state = GuardState { report: guard_report, ..GuardState::default() };
         Self {
             alive,
             frozen: false,
             since: now,
-            memory,
+            state,
             escalation: None,
             nothing_to_do: false,
             asking: None,
@@ -80,10 +80,10 @@ impl World {
         match verdict.action {
             Action::Fence { within, lease } => {
                 // Report before and after the fence, so that the agent attributes read-only to the guard.
-                self.guards[i].memory.fence_begins(reason(lease.as_ref()), now + within);
+                self.guards[i].state.fence_begins(reason(lease.as_ref()), now + within);
                 self.tell(i);
                 let server = &self.servers[i];
-                self.guards[i].nothing_to_do = !server.up || (server.super_read_only && !server.closing);
+                self.guards[i].nothing_to_do = !server.up || (server.super_read_only && !server.disabling_writes);
                 let escalation = self.begin_escalation(i, u64::try_from(within.as_millis()).unwrap());
                 self.guards[i].escalation = Some((escalation, lease));
             }
@@ -102,7 +102,7 @@ impl World {
         let budget = Duration::from_millis(BUDGET);
         if until.is_some_and(|until| now < until - budget) {
             self.log(i, "guard: a lease holds again: fences no more".into());
-            self.servers[i].closing = false;
+            self.servers[i].disabling_writes = false;
             let lease = self.guards[i].escalation.take().and_then(|(_, lease)| lease);
             self.fence_ended(i, FenceResult::Withdrawn, lease);
             return;
@@ -121,13 +121,13 @@ impl World {
     fn fence_ended(&mut self, i: usize, ended: FenceResult, lease: Option<LeaseId>) {
         // The agent runs first in a tick, so its reading at the same timestamp must count as earlier.
         let now = self.now(i) + Duration::from_nanos(1);
-        self.guards[i].memory.fence_ended(ended, lease, now);
+        self.guards[i].state.fence_ended(ended, lease, now);
         self.tell(i);
     }
 
     /// Writes the guard's fence report.
     fn tell(&mut self, i: usize) {
-        self.hosts[i].guard_report.clone_from(&self.guards[i].memory.report);
+        self.hosts[i].guard_report.clone_from(&self.guards[i].state.report);
     }
 
     /// Returns the guard's decision, or `None` while a query is pending.
@@ -141,13 +141,13 @@ impl World {
             observe: false,
             budget: Duration::from_millis(BUDGET),
         };
-        let first = step(&mut self.guards[i].memory.clone(), &inputs, now);
+        let first = step(&mut self.guards[i].state.clone(), &inputs, now);
         if self.guards[i].asking.is_none() && matches!(first.action, Action::Wait(_)) {
             return Some(first);
         }
         inputs.marker = marker;
         if self.guards[i].asking.is_none() {
-            let verdict = step(&mut self.guards[i].memory, &inputs, now);
+            let verdict = step(&mut self.guards[i].state, &inputs, now);
             if verdict.action != Action::Query {
                 return Some(verdict);
             }
@@ -158,7 +158,7 @@ impl World {
         }
         self.guards[i].asking = None;
         inputs.answer = Some(self.asked(i));
-        let verdict = step(&mut self.guards[i].memory, &inputs, now);
+        let verdict = step(&mut self.guards[i].state, &inputs, now);
         self.tell(i);
         Some(verdict)
     }
@@ -188,7 +188,7 @@ impl World {
             budget: Duration::from_millis(BUDGET),
         };
         let now = self.now(i);
-        let _ = step(&mut self.guards[i].memory, &inputs, now);
+        let _ = step(&mut self.guards[i].state, &inputs, now);
         self.tell(i);
     }
 }

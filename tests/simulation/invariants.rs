@@ -167,7 +167,8 @@ impl World {
         if epoch > seen.began {
             seen.began = epoch;
             let opted_in = |host: &usize| self.plan.fast_takeover.contains(host);
-            let skipped_wait = lease.as_ref().is_some_and(|lease| lease.opened && opted_in(&host_of(&lease.name)));
+            let skipped_wait =
+                lease.as_ref().is_some_and(|lease| lease.writes_enabled && opted_in(&host_of(&lease.name)));
             let old = seen.lease.as_ref().map(|before| host_of(&before.name)).filter(opted_in);
             if let Some(old) = old.filter(|_| seen.taking_over && skipped_wait) {
                 seen.revoked.insert(old, floor.clone());
@@ -190,8 +191,8 @@ impl World {
     fn end_exemption(&mut self) {
         let Some(DeposedPrimary { host: i, .. }) = self.seen.deposed else { return };
         let primary = self.primary();
-        let follows = self.servers[i].channel.as_ref().is_some_and(|channel| Some(channel.source) == primary);
-        if primary == Some(i) || (follows && self.servers[i].super_read_only) {
+        let replicates = self.servers[i].channel.as_ref().is_some_and(|channel| Some(channel.source) == primary);
+        if primary == Some(i) || (replicates && self.servers[i].super_read_only) {
             self.seen.deposed = None;
         }
     }
@@ -225,7 +226,7 @@ impl World {
         let over = lease.ttl_ms < Lease::FOREVER_MS; // the pause may have expired
         let epoch = lease.epoch;
         let Some(topology) = self.topology() else { return };
-        let manual = [Reason::Switchover, Reason::SwitchoverUndone, Reason::PromotedByHand, Reason::Forced];
+        let manual = [Reason::Switchover, Reason::SwitchoverUndone, Reason::ManualPromotion, Reason::Forced];
         let asked = manual.contains(&topology.reason);
         let began = topology.epoch;
         if let Some(paused) = self.seen.paused {
@@ -238,7 +239,7 @@ impl World {
     /// from its `replica.source`.
     pub(crate) fn healed(&mut self) -> bool {
         let Some(p) = self.primary().filter(|p| self.servers[*p].accepts()) else { return false };
-        let follows = |i: usize| {
+        let replicates = |i: usize| {
             let server = &self.servers[i];
             let named = !self.agents[i].server.errant.is_empty();
             // Include transactions that were received but not applied.
@@ -253,7 +254,7 @@ impl World {
             let flushes = !server.relaxed && !server.unflushed;
             server.super_read_only && flushes && ((runs && caught_up && !named) || (named && extra()))
         };
-        let healed = (0..self.plan.hosts).all(|i| (i == p || follows(i)) && self.hosts[i].proxy_drained.is_none());
+        let healed = (0..self.plan.hosts).all(|i| (i == p || replicates(i)) && self.hosts[i].proxy_drained.is_none());
         if healed {
             self.assert_nothing_lost(p);
             self.assert_losses_are_listed();

@@ -127,7 +127,7 @@ impl World {
             let step = Commit::start(&mut self.agents[i].keeper, connection, ops, now);
             self.drive_commit(i, connection.session, step);
         } else {
-            self.send(i, Caller::Lane, connection.session, Request::Write(ops));
+            self.send(i, Caller::Executor, connection.session, Request::Write(ops));
         }
     }
 

@@ -109,7 +109,7 @@ pub(crate) struct Mysqld {
     pub(crate) super_read_only: bool,
     pub(crate) offline: bool,
     /// A `SET GLOBAL super_read_only=ON` waits for commits and keeps new ones waiting.
-    pub(crate) closing: bool,
+    pub(crate) disabling_writes: bool,
     /// Until when a client has an open transaction.
     pub(crate) transaction_until: u64,
     pub(crate) log: Vec<Tx>,
@@ -169,7 +169,7 @@ impl Mysqld {
             incarnation: 1,
             super_read_only: id > 0,
             offline: false,
-            closing: false,
+            disabling_writes: false,
             transaction_until: 0,
             log: vec![],
             executed: Set::default(),
@@ -204,7 +204,7 @@ impl Mysqld {
 
     /// Clients can write at this instant.
     pub(crate) fn accepts(&self) -> bool {
-        self.answers() && !self.super_read_only && !self.offline && !self.closing
+        self.answers() && !self.super_read_only && !self.offline && !self.disabling_writes
     }
 
     /// Disconnects waiting clients, so that their commits can never return OK.
@@ -398,7 +398,7 @@ impl Mysqld {
         self.incarnation += 1;
         self.super_read_only = true;
         self.offline = false;
-        self.closing = false;
+        self.disabling_writes = false;
         self.acknowledgements = 0;
         // Never persisted: a returning replica must not acknowledge before it is recorded.
         self.replica_enabled = false;
@@ -449,8 +449,8 @@ impl Mysqld {
             version: "9.7.0".into(),
             losses: 0,
             // The variable reads ON while the statement still waits for commits.
-            read_only: self.super_read_only || self.closing,
-            super_read_only: self.super_read_only || self.closing,
+            read_only: self.super_read_only || self.disabling_writes,
+            super_read_only: self.super_read_only || self.disabling_writes,
             offline_mode: self.offline,
             uptime: None,
             persisted_read_only: true,

@@ -155,10 +155,10 @@ fn replica_is_promoted_only_by_name() {
 #[test]
 fn cascade_can_be_the_target_of_a_switchover() {
     run(remote_site, |w| {
-        w.ask_for_a_switch(4);
+        w.ask_for_a_switchover(4);
         assert_eq!(w.run_until_replaced(0), 4);
         w.run_for(1_000);
-        w.ask_for_a_switch(1);
+        w.ask_for_a_switchover(1);
         assert_eq!(w.run_until_replaced(4), 1);
         w.run_until("it cascades again", |w| w.source(4) == Some(3) && !w.in_sync_set(4));
     });
@@ -174,7 +174,7 @@ fn cascade_is_untouched_by_a_failover_and_a_switchover() {
         w.cut_power(0);
         w.assert_for(3 * T, "db5 keeps its source", untouched);
         let primary = w.primary().unwrap();
-        w.ask_for_a_switch(3 - primary);
+        w.ask_for_a_switchover(3 - primary);
         w.assert_for(2 * T, "db5 keeps its source", untouched);
         assert_eq!(w.primary(), Some(3 - primary));
     });

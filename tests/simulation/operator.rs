@@ -81,7 +81,7 @@ impl World {
         self.write(Path::Switchover, Record::Switchover(request));
     }
 
-    pub(super) fn ask_for_a_switch(&mut self, to: usize) {
+    pub(super) fn ask_for_a_switchover(&mut self, to: usize) {
         let Some(topology) = self.topology().filter(|_| !self.outages.lasts()) else { return };
         let Some(from) = topology.primary.clone() else { return };
         let epoch = topology.epoch;

@@ -43,17 +43,17 @@ fn write_past_db2(w: &mut World) {
     assert!(!w.servers[DB2].has_received(tx));
 }
 
-/// The renewal uses a decision from before the claim, which did not ask for `opened`.
+/// The renewal uses a decision from before the claim, which did not ask for `writes_enabled`.
 #[test]
 fn renewal_right_after_a_claim_keeps_opened() {
     run(lossless, |w| {
         w.crash_mysqld(DB1);
         let winner = w.run_until_claim_is_sent();
-        assert!(!w.agents[winner].decision.as_ref().unwrap().want_opened);
+        assert!(!w.agents[winner].decision.as_ref().unwrap().want_writes_enabled);
         w.agents[winner].schedule.request();
         w.run_until("the claim is applied", |w| w.epoch() == 2);
         let claimed = w.lease().unwrap().sequence;
-        w.assert_for(500, "the lease is opened", |w| w.lease().unwrap().opened);
+        w.assert_for(500, "the lease is opened", |w| w.lease().unwrap().writes_enabled);
         assert!(w.lease().unwrap().sequence > claimed);
     });
 }
@@ -69,7 +69,7 @@ fn dropped_source_change_is_repeated_at_once() {
         w.occupy_executor(replica, 60_000);
         w.run_until("the executor drops the source change", |w| {
             let actions = &w.agents[replica].decision.as_ref().unwrap().outcome.actions;
-            actions.iter().any(|action| matches!(action, Action::Mysql(MysqlAction::Follow { .. })))
+            actions.iter().any(|action| matches!(action, Action::Mysql(MysqlAction::Replicate { .. })))
         });
         assert_eq!(w.source(replica), None);
         w.occupy_executor(replica, 0);
@@ -228,7 +228,7 @@ fn restart_of_agent_and_mysqld_is_not_a_manual_read_only() {
         w.tick();
         w.run_until("the new agent holds the lease", |w| w.agents[DB1].lease.is_some());
         assert!(w.servers[DB1].super_read_only);
-        w.assert_for(1_000, "the read-only is not manual", |w| w.topology().unwrap().reason != Reason::ReadOnlyByHand);
+        w.assert_for(1_000, "the read-only is not manual", |w| w.topology().unwrap().reason != Reason::ManualReadOnly);
         assert!(w.servers[DB1].accepts());
         assert_eq!(w.epoch(), 1);
     });
@@ -252,7 +252,7 @@ fn commits_that_wait_on_a_remotely_fenced_server_are_ended() {
 }
 
 fn hand_over_to_db2(w: &mut World) {
-    w.ask_for_a_switch(DB2);
+    w.ask_for_a_switchover(DB2);
     w.run_until("db1 has released the lease to db2", |w| w.switchover_progress() == Some(Progress::Released));
     assert_eq!((w.epoch(), w.master()), (1, None));
 }
@@ -331,7 +331,7 @@ fn claim_after_an_abandoned_forced_promotion(w: &mut World) {
     w.reconnect(DB3);
     w.run_until("db3 reports errant transactions", |w| w.is_diverged(DB3));
     w.run_until("db2's session has expired", |w| w.master().is_none());
-    assert!(!w.lease().unwrap().opened);
+    assert!(!w.lease().unwrap().writes_enabled);
     w.restart_agent(DB2);
     w.run_until("db3 has claimed the role", |w| w.master() == Some(DB3));
     assert!(w.is_diverged(DB3));
@@ -354,7 +354,7 @@ fn transactions_in_the_floor_do_not_exclude_their_claimant() {
         claim_after_an_abandoned_forced_promotion(w);
         w.crash_agent(DB2);
         w.occupy_executor(DB3, 60_000);
-        w.run_until("the lease is opened", |w| w.lease().unwrap().opened);
+        w.run_until("the lease is opened", |w| w.lease().unwrap().writes_enabled);
         w.cut_zookeeper(DB3);
         w.run_until("db3's session has expired", |w| w.master().is_none());
         assert!(w.is_diverged(DB3) && w.servers[DB3].super_read_only);
@@ -513,7 +513,7 @@ fn pre_promote_veto_refuses_a_switchover_without_downtime() {
         || with_hook(1_000),
         |w| {
             w.hosts[DB2].hook.as_mut().unwrap().vetoes = true;
-            w.ask_for_a_switch(DB2);
+            w.ask_for_a_switchover(DB2);
             w.assert_for(2_000, "db1 is the primary", db1_keeps_its_role);
             assert_eq!(w.switchover_progress(), Some(Progress::Refused));
         },
@@ -522,9 +522,9 @@ fn pre_promote_veto_refuses_a_switchover_without_downtime() {
 
 /// Starts a switchover to db2 while a client keeps a transaction open, and runs until the drain has begun.
 fn start_draining(w: &mut World) {
-    w.ask_for_a_switch(DB2);
+    w.ask_for_a_switchover(DB2);
     w.servers[DB1].transaction_until = u64::MAX;
-    w.run_until("the switchover is announced", |w| w.topology().is_some_and(|topology| topology.closing));
+    w.run_until("the switchover is announced", |w| w.topology().is_some_and(|topology| topology.draining));
 }
 
 #[test]
@@ -547,7 +547,7 @@ fn agent_restart_during_a_drain_resumes_the_proxy() {
             w.restart_agent(DB1);
             w.run_until("switchover_aborted has run", |w| w.hosts[DB1].proxy_drained.is_none());
             assert!(db1_keeps_its_role(w));
-            w.run_until("clients are released", |w| w.topology().is_some_and(|topology| !topology.closing));
+            w.run_until("clients are released", |w| w.topology().is_some_and(|topology| !topology.draining));
         },
     );
 }
@@ -571,7 +571,7 @@ fn pre_demote_veto_refuses_a_switchover_without_downtime() {
         || with_hook(400),
         |w| {
             w.hosts[DB1].hook.as_mut().unwrap().vetoes = true;
-            w.ask_for_a_switch(DB2);
+            w.ask_for_a_switchover(DB2);
             w.run_until("pre_demote runs", |w| w.hosts[DB1].proxy_drained.is_some());
             w.assert_for(1_000, "db1 is the primary", db1_keeps_its_role);
             assert_eq!((w.switchover_progress(), w.hosts[DB1].proxy_drained), (Some(Progress::Refused), None));

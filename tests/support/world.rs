@@ -8,7 +8,7 @@ use std::time::Duration;
 use mysql_ha_agent::core::controller::Controller;
 use mysql_ha_agent::core::controller::execution::{Execution, ReadBack};
 use mysql_ha_agent::core::decision::Decision;
-use mysql_ha_agent::core::eligibility::policy::OpenedEpoch;
+use mysql_ha_agent::core::eligibility::policy::WritableEpoch;
 use mysql_ha_agent::core::local_state::DurableState;
 use mysql_ha_agent::model::action::{Action, ActionId, ActionResult, MysqlAction, MysqlKind, Op, Path, Record, Write};
 use mysql_ha_agent::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
@@ -91,8 +91,8 @@ fn running(me: &'static str) -> World {
         Server { health: Health::Healthy, process: Process::Alive, facts: Some((facts(me), NOW)), ..Server::default() };
     let view = View { config: own(me), snapshot, server, lease: None, wall: Wall::default() };
     // The current epoch's promotion was an hour ago.
-    let opened = OpenedEpoch { epoch: 7, primary: "db1".into(), at: NOW - T * 360, failover: false };
-    let controller = Controller::restore(DurableState { opened_epoch: Some(opened), ..DurableState::default() });
+    let writable = WritableEpoch { epoch: 7, primary: "db1".into(), at: NOW - T * 360, failover: false };
+    let controller = Controller::restore(DurableState { writable_epoch: Some(writable), ..DurableState::default() });
     World { view, controller, now: NOW }
 }
 
@@ -114,7 +114,7 @@ pub fn primary_since(at: Moment) -> World {
     world.view.lease = Some(LocalLease {
         epoch: 7,
         until: NOW + Duration::from_secs(9),
-        opened: true,
+        writes_enabled: true,
         inherited: false,
         failsafe_window: Duration::ZERO,
     });
@@ -157,7 +157,7 @@ pub fn promoted_after(change: impl FnOnce(&mut World)) -> World {
     world.topology().primary = None;
     world.topology().last_writer = Some("db3".into());
     world.facts().super_read_only = true;
-    world.local_lease().opened = false;
+    world.local_lease().writes_enabled = false;
     world
 }
 
@@ -253,7 +253,7 @@ pub fn request(progress: Progress) -> SwitchoverRequest {
 /// Records that the clients of db1 have drained, if the next step is the first to see the announcement.
 pub fn led_away(world: &mut World) {
     world.view.server.actions.drained = Some(world.now);
-    world.topology().closing = true;
+    world.topology().draining = true;
 }
 
 fn topology() -> Topology {
@@ -289,7 +289,7 @@ fn topology() -> Topology {
         forced: None,
         kept_since: None,
         filters: Vec::new(),
-        closing: false,
+        draining: false,
         lost: GtidSet::new(),
     }
 }
@@ -312,9 +312,9 @@ fn lease(name: &str) -> Lease {
         epoch: 7,
         sequence: 3,
         ttl_ms,
-        proof_ms: 0,
+        failsafe_window_ms: 0,
         overdue_ms: 0,
-        opened: true,
+        writes_enabled: true,
         watermark: gtids(9),
         released: false,
         paused: None,
@@ -436,7 +436,7 @@ fn agent(name: &str) -> AgentRecord {
         tags: BTreeMap::new(),
         role: if replicates { Role::Replica } else { Role::Primary },
         rule: String::new(),
-        reason: Reason::Following,
+        reason: Reason::Replicating,
         detail: String::new(),
         guard: Some(true),
         rejoin: None,
@@ -482,8 +482,8 @@ fn agent(name: &str) -> AgentRecord {
             ineligible: Vec::new(),
             divergence: None,
             incarnation: Some(name.into()),
-            read_in: Some(7),
-            led_in: None,
+            last_seen_epoch: Some(7),
+            last_primary_epoch: None,
             rehearsals: None,
         }),
     }
@@ -577,8 +577,8 @@ impl World {
             priority: 100,
             topology_version: VERSION,
             incarnation: name.into(),
-            frozen: true,
-            frozen_ms: 0,
+            io_thread_stopped: true,
+            io_thread_stopped_ms: 0,
             yielded: false,
         };
         self.view.snapshot.locks.insert(sequence, seen(vote, session(name), Duration::ZERO));
@@ -607,7 +607,7 @@ impl World {
 
     /// Completes db1's promotion, and replaces the view with that of `primary`.
     pub fn published(mut self) -> Self {
-        self.local_lease().opened = true;
+        self.local_lease().writes_enabled = true;
         self.facts().super_read_only = false;
         self.assert_step(&["Publish"]);
         self.view = primary().view;
@@ -617,7 +617,7 @@ impl World {
 
     /// Lets the switchover drain its clients and begin to disable writes at `at`.
     pub fn disabling_writes_since(mut self, at: Moment) -> Self {
-        assert_eq!(names(&self.step_at(at, led_away)), ["Close"]);
+        assert_eq!(names(&self.step_at(at, led_away)), ["DisableWrites"]);
         self
     }
 
@@ -631,7 +631,7 @@ impl World {
                     self.view.lease = (!lease.released).then(|| LocalLease {
                         epoch: lease.epoch,
                         until: NOW + T,
-                        opened: lease.opened,
+                        writes_enabled: lease.writes_enabled,
                         inherited: false,
                         failsafe_window: Duration::ZERO,
                     });

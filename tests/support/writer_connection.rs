@@ -101,7 +101,7 @@ impl Task {
             tokio::time::timeout(self.timeout, conn.query_drop(format!("INSERT INTO app.t (id) VALUES ({id})"))).await;
         let (outcome, usable) = match answer {
             Ok(Ok(())) => (Outcome::Acknowledged(Instant::now()), true),
-            Ok(Err(error)) => (judge(&error), !error.is_fatal()),
+            Ok(Err(error)) => (classify(&error), !error.is_fatal()),
             Err(_) => (Outcome::Unknown, false),
         };
         if let Some(write) = entries(&self.log).get_mut(&id) {
@@ -118,7 +118,7 @@ impl Task {
 }
 
 /// Classifies an error. Only a rejection before execution proves that the write was not committed.
-fn judge(error: &mysql_async::Error) -> Outcome {
+fn classify(error: &mysql_async::Error) -> Outcome {
     const READ_ONLY: u16 = 1290;
     const READ_ONLY_TRANSACTION: u16 = 1836;
     const OFFLINE: u16 = 3032;

@@ -246,7 +246,7 @@ pub fn topology(epoch: u64) -> Record {
         forced: None,
         kept_since: None,
         filters: Vec::new(),
-        closing: false,
+        draining: false,
         lost: GtidSet::new(),
     }))
 }
@@ -268,9 +268,9 @@ pub fn lease(name: &str, epoch: u64, sequence: u64) -> Lease {
         epoch,
         sequence,
         ttl_ms: 20_000,
-        proof_ms: 0,
+        failsafe_window_ms: 0,
         overdue_ms: 0,
-        opened: false,
+        writes_enabled: false,
         watermark: GtidSet::new(),
         released: false,
         paused: None,

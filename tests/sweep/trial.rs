@@ -325,13 +325,16 @@ fn is_ready(status: &Value) -> bool {
 }
 
 fn is_at_rest(status: &Value) -> bool {
-    let follows = |member: &&Value| {
+    let replicates = |member: &&Value| {
         let server = &member["agent"]["server"];
         let has_own_account = server["source"]["user"].as_str().is_some_and(|user| user.starts_with("repl_"));
         member["in_sync_set"] == true && server["acknowledging"] == true && server["lag_ms"].is_u64() && has_own_account
     };
     let is_clean = status["healthy"] == true && warnings(status).count() == 0;
-    is_ready(status) && is_clean && status["primary"] == "db1" && items(status, "members").filter(follows).count() == 2
+    is_ready(status)
+        && is_clean
+        && status["primary"] == "db1"
+        && items(status, "members").filter(replicates).count() == 2
 }
 
 /// Returns whether `status` says that a member cannot be promoted, and therefore promises nothing about its data.

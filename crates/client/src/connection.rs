@@ -205,7 +205,8 @@ impl Origin {
     /// ignores a change to read-only, and maintenance of a server that still answers.
     pub async fn gone(&self) {
         let (mut snapshots, name) = (self.source.watcher().snapshot(), self.source.member());
-        let gone = snapshots.wait_for(|now| !now.still_valid(name, self.opened, false) && !now.is_draining(name));
+        let gone = snapshots
+            .wait_for(|now| !now.still_valid(name, self.opened, false) && !now.is_drained_for_maintenance(name));
         // Cannot fail: see `lost`.
         let _ = gone.await.map(drop);
     }

@@ -120,7 +120,7 @@ impl DsSelector for ReadingDsSelector {
 
 /// A primary that is draining for a switchover still counts.
 pub(super) fn is_primary(server: &dyn StateDataSource) -> bool {
-    server.is_writable() || server.is_closing()
+    server.is_writable() || server.is_draining()
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ pub struct LastTopology {
 impl LastTopology {
     /// Clears `closing` for use without ZooKeeper. No update would end the drain.
     pub(super) fn without_drain(mut self) -> Self {
-        self.topology.closing = false;
+        self.topology.draining = false;
         self
     }
 }
@@ -109,12 +109,12 @@ impl Snapshot {
     }
 
     /// Whether `name` is a primary that is draining for a switchover.
-    pub(super) fn is_closing(&self, name: &str) -> bool {
-        self.last.as_ref().is_some_and(|last| is_closing(&last.topology, name))
+    pub(super) fn is_draining(&self, name: &str) -> bool {
+        self.last.as_ref().is_some_and(|last| is_draining(&last.topology, name))
     }
 
     /// Whether `name` takes no new work because of maintenance, but still answers.
-    pub(super) fn is_draining(&self, name: &str) -> bool {
+    pub(super) fn is_drained_for_maintenance(&self, name: &str) -> bool {
         self.last.as_ref().and_then(|last| last.topology.members.get(name)).is_some_and(|member| member.draining)
     }
 
@@ -178,7 +178,7 @@ impl Snapshot {
 
     /// Whether that connection is valid and may start new work.
     pub(super) fn still_good(&self, name: &str, opened: u64, writes: bool) -> bool {
-        self.still_valid(name, opened, writes) && !(writes && self.is_closing(name))
+        self.still_valid(name, opened, writes) && !(writes && self.is_draining(name))
     }
 
     /// Whether `name` is the primary, a readable replica exists, and either is new since snapshot `opened`. If neither
@@ -193,11 +193,11 @@ impl Snapshot {
 /// Returns a member's state for clients. A draining primary counts as `Read`. It stays writable so that running work can
 /// finish, but new work might be rejected.
 fn state(topology: &Topology, name: &str, member: &Member) -> DsState {
-    if is_closing(topology, name) { DsState::Read } else { DsState::of(member.state) }
+    if is_draining(topology, name) { DsState::Read } else { DsState::of(member.state) }
 }
 
-fn is_closing(topology: &Topology, name: &str) -> bool {
-    topology.closing && topology.primary.as_deref() == Some(name)
+fn is_draining(topology: &Topology, name: &str) -> bool {
+    topology.draining && topology.primary.as_deref() == Some(name)
 }
 
 impl fmt::Display for Snapshot {
@@ -318,13 +318,13 @@ mod tests {
     #[test]
     fn draining_primary_is_read_only_while_zookeeper_is_connected() {
         let mut topology = topology("db1=READ_WRITE db2=READ");
-        (topology.primary, topology.closing) = (Some("db1".to_owned()), true);
+        (topology.primary, topology.draining) = (Some("db1".to_owned()), true);
         let (snapshot, _) = Snapshot::default().next(stamp(1, 0, 1), &topology);
         assert_eq!((snapshot.state("db1"), snapshot.state("db2")), (DsState::Read, DsState::Read));
-        assert_eq!((snapshot.is_closing("db1"), snapshot.is_closing("db2")), (true, false));
+        assert_eq!((snapshot.is_draining("db1"), snapshot.is_draining("db2")), (true, false));
         let last = snapshot.last.clone().unwrap().without_drain();
         let (offline, _) = snapshot.next(last.stamp, &last.topology);
-        assert_eq!((offline.state("db1"), offline.is_closing("db1")), (DsState::ReadWrite, false));
+        assert_eq!((offline.state("db1"), offline.is_draining("db1")), (DsState::ReadWrite, false));
     }
 
     #[test]
@@ -332,7 +332,7 @@ mod tests {
         let mut topology = topology("db1=READ_WRITE db2=READ");
         topology.primary = Some("db1".to_owned());
         let (before, _) = Snapshot::default().next(stamp(1, 0, 1), &topology);
-        let (draining, _) = before.next(stamp(1, 1, 1), &Topology { closing: true, ..topology.clone() });
+        let (draining, _) = before.next(stamp(1, 1, 1), &Topology { draining: true, ..topology.clone() });
         assert!(draining.still_valid("db1", 1, true) && !draining.still_good("db1", 1, true));
         assert!(draining.next(stamp(1, 2, 1), &topology).0.still_good("db1", 1, true), "the drain was aborted");
         assert!(!draining.next(stamp(1, 5, 2), &topology).0.still_valid("db1", 1, true), "it was rolled back later");

@@ -126,7 +126,7 @@ pub trait StateDataSource: NamedDataSource {
 
     /// Whether it is a primary that is draining for a switchover. Its state is then
     /// [`DsState::Read`], but it is not a replica yet. Its sessions are killed when it is demoted.
-    fn is_closing(&self) -> bool {
+    fn is_draining(&self) -> bool {
         false
     }
 }
@@ -178,8 +178,8 @@ impl StateDataSource for ZkStateDataSource {
         self.watcher().lag(self.name())
     }
 
-    fn is_closing(&self) -> bool {
-        self.watcher().snapshot().borrow().is_closing(self.name())
+    fn is_draining(&self) -> bool {
+        self.watcher().snapshot().borrow().is_draining(self.name())
     }
 }
 

@@ -384,8 +384,8 @@ impl WatchTask {
     /// Cancels a drain when ZooKeeper is lost. The primary may stay writable throughout the outage, and clients would
     /// otherwise have no server for writes.
     fn cancel_drain(&self) {
-        let closing = self.snapshot.borrow().last.clone().filter(|last| last.topology.closing);
-        if let Some(last) = closing.map(LastTopology::without_drain) {
+        let draining = self.snapshot.borrow().last.clone().filter(|last| last.topology.draining);
+        if let Some(last) = draining.map(LastTopology::without_drain) {
             self.publish(last.stamp, &last.topology);
         }
     }

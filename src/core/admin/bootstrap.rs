@@ -81,7 +81,7 @@ pub fn first(
         );
     }
     if let Some(lease) =
-        snapshot.lease.record().filter(|lease| lease.opened && !lease.released && lease.name != candidate.name)
+        snapshot.lease.record().filter(|lease| lease.writes_enabled && !lease.released && lease.name != candidate.name)
     {
         return Err(format!(
             "{} has not released its lease and may still be writable; \

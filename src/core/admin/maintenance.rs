@@ -101,7 +101,7 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs_failover: bool) -> Re
     }
     let mut replicas = rehearsals::possible_replicas(snapshot, primary);
     replicas.retain(|agent| {
-        let replicates = topology::follows(agent, &source.server_uuid) && topology::receives(agent);
+        let replicates = topology::replicates_from(agent, &source.server_uuid) && topology::receives(agent);
         agent.name != name && replicates && !non_sync::is_configured(snapshot, &agent.name)
     });
     // A switchover uses up one of them.
@@ -168,11 +168,11 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
         return None;
     }
     let mut damage = agent.server.iter().filter(|server| server.lacks_rows).flat_map(|server| &server.ineligible);
-    if let Some(problem) = damage.find(|problem| problem.fault == IneligibleKind::Filters) {
+    if let Some(problem) = damage.find(|problem| problem.kind == IneligibleKind::Filters) {
         return Some(format!("{name} is not back: {}", problem.why));
     }
     let is_readable = topology.members.get(name).is_some_and(|member| member.state == MemberState::Read);
-    let replicates = is_readable && agent.reason == Reason::Following && topology::receives(agent);
+    let replicates = is_readable && agent.reason == Reason::Replicating && topology::receives(agent);
     let Some(server) = agent.server.as_ref().filter(|_| replicates) else {
         return Some(format!("{name} is not back yet: {}", agent.detail));
     };
@@ -205,6 +205,6 @@ pub(crate) fn needs_operator(snapshot: &ClusterSnapshot, name: &str) -> bool {
         let reasons = [Reason::WaitingForRejoin, Reason::Diverged, Reason::ReplicationBroken, Reason::NotMember];
         agent.detail.contains(ACCESS_DENIED)
             || reasons.contains(&agent.reason)
-            || (agent.reason == Reason::Following && problems::lacks_data(agent))
+            || (agent.reason == Reason::Replicating && problems::lacks_data(agent))
     })
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Controller;
 use crate::core::context::Context;
 use crate::core::decision::Decision;
-use crate::core::eligibility::policy::OpenedEpoch;
+use crate::core::eligibility::policy::WritableEpoch;
 use crate::core::local_state::DurableState;
 use crate::core::roles::election::takeover;
 use crate::model::action::{Action, ActionId, AwaitedHook, Demotion, MysqlAction, Purpose, Write};
@@ -35,10 +35,10 @@ pub struct Busy {
 /// A change to a state file. Writing it must not block the next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Persist {
-    /// See [`DurableState::opened_incarnation`].
-    OpenedIncarnation(Option<String>),
-    /// See [`DurableState::opened_epoch`].
-    OpenedEpoch(OpenedEpoch),
+    /// See [`DurableState::writable_incarnation`].
+    WritableIncarnation(Option<String>),
+    /// See [`DurableState::writable_epoch`].
+    WritableEpoch(WritableEpoch),
     /// See [`DurableState::unmanaged`].
     Unmanaged(Option<String>),
     /// See [`DurableState::demotion`].
@@ -51,9 +51,9 @@ pub enum Persist {
 /// State that must be durable before an action runs. The action fails if it cannot be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Prerequisite {
-    /// The last [`Persist::OpenedIncarnation`]. Without it, a restarted agent could not tell a restart of mysqld from
+    /// The last [`Persist::WritableIncarnation`]. Without it, a restarted agent could not tell a restart of mysqld from
     /// an operator's `read_only`.
-    OpenedIncarnation,
+    WritableIncarnation,
     /// The record of this clone attempt. Without it, a restarted agent would trust incomplete data.
     CloneRecord,
     /// `Server::relaxed_in`, synced to disk. Without it, a restarted agent would neither restore the settings nor
@@ -185,9 +185,9 @@ impl Dispatcher {
         let old = std::mem::replace(&mut self.persisted, self.controller.persisted());
         let new = &self.persisted;
         let changes = [
-            (new.opened_incarnation != old.opened_incarnation)
-                .then(|| Persist::OpenedIncarnation(new.opened_incarnation.clone())),
-            new.opened_epoch.clone().filter(|_| new.opened_epoch != old.opened_epoch).map(Persist::OpenedEpoch),
+            (new.writable_incarnation != old.writable_incarnation)
+                .then(|| Persist::WritableIncarnation(new.writable_incarnation.clone())),
+            new.writable_epoch.clone().filter(|_| new.writable_epoch != old.writable_epoch).map(Persist::WritableEpoch),
             (new.unmanaged != old.unmanaged).then(|| Persist::Unmanaged(new.unmanaged.clone())),
             (new.demotion != old.demotion).then(|| Persist::Demotion(new.demotion.clone())),
             managed_uuid(view).map(Persist::Managed),
@@ -198,7 +198,7 @@ impl Dispatcher {
 
 fn prerequisite(action: &MysqlAction) -> Option<Prerequisite> {
     match action {
-        MysqlAction::Open { .. } => Some(Prerequisite::OpenedIncarnation),
+        MysqlAction::EnableWrites { .. } => Some(Prerequisite::WritableIncarnation),
         MysqlAction::RelaxFlushing { .. } => Some(Prerequisite::RelaxedIn),
         MysqlAction::Clone(_) => Some(Prerequisite::CloneRecord),
         _ => None,
@@ -211,6 +211,6 @@ fn managed_uuid(view: &View) -> Option<String> {
     let (facts, _) = view.server.facts.as_ref()?;
     // The guard fences a marked, writable server that has no lease in the file. During adoption, the `topology` watch
     // fires before the reply that grants the lease.
-    let guarded = facts.super_read_only || view.lease.as_ref().is_some_and(|lease| lease.opened);
+    let guarded = facts.super_read_only || view.lease.as_ref().is_some_and(|lease| lease.writes_enabled);
     (guarded && member.server_uuid == facts.server_uuid).then(|| facts.server_uuid.clone())
 }

@@ -16,7 +16,7 @@ pub struct Execution {
     action: MysqlAction,
     started: Moment,
     /// The previous `ActionResults::opening`. An earlier action may still enable writes, even if this one fails.
-    earlier_opening: Option<Moment>,
+    earlier_enabling_writes: Option<Moment>,
     /// The executor had a rotation's new secrets before this action started.
     has_new_secrets: bool,
 }
@@ -36,19 +36,19 @@ impl Execution {
     /// Records that the action may take effect from now on. Call before the next step, so that no decision relies on
     /// state that the action is about to undo.
     pub fn start(server: &mut Server, id: ActionId, action: MysqlAction, now: Moment) -> Self {
-        let earlier_opening = server.actions.opening;
+        let earlier_enabling_writes = server.actions.enabling_writes_until;
         match action {
             // A member that is being readmitted must never count as evicted.
             MysqlAction::Evict { .. } | MysqlAction::Readmit { .. } => server.actions.accounts = None,
-            MysqlAction::Open { not_after, .. } => server.actions.opening = Some(not_after),
+            MysqlAction::EnableWrites { not_after, .. } => server.actions.enabling_writes_until = Some(not_after),
             // The statement can take effect after a timeout or an agent crash.
-            MysqlAction::Close { .. } => server.fence.begin(None, now),
+            MysqlAction::DisableWrites { .. } => server.fence.begin(None, now),
             MysqlAction::RelaxFlushing { ref boot_id } => server.relaxed_in = Some(boot_id.clone()),
             _ if action.enables() => server.actions.enabling = Enabling::UnderWay,
             _ => {}
         }
         let has_new_secrets = server.is_switching_secrets();
-        Self { id, action, started: now, earlier_opening, has_new_secrets }
+        Self { id, action, started: now, earlier_enabling_writes, has_new_secrets }
     }
 
     /// Returns the action.
@@ -63,13 +63,13 @@ impl Execution {
     pub fn confirm(&self, server: &mut Server, result: &ActionResult, now: Moment) {
         // Advancing a reading's time keeps an earlier probe from overwriting it.
         match (&self.action, result) {
-            (MysqlAction::Close { .. }, ActionResult::Closed { executed }) => {
+            (MysqlAction::DisableWrites { .. }, ActionResult::WritesDisabled { executed }) => {
                 if let Some((facts, at)) = &mut server.facts {
                     (facts.read_only, facts.super_read_only, facts.executed, *at) = (true, true, executed.clone(), now);
                 }
                 server.fence.complete_for_switchover();
             }
-            (MysqlAction::Open { .. }, ActionResult::Done) => {
+            (MysqlAction::EnableWrites { .. }, ActionResult::Done) => {
                 if let Some((facts, at)) = &mut server.facts {
                     (facts.read_only, facts.super_read_only, facts.offline_mode, *at) = (false, false, false, now);
                 }
@@ -90,16 +90,16 @@ impl Execution {
         if server.actions.enabling == Enabling::UnderWay {
             server.actions.enabling = Enabling::Returned(read.sent);
         }
-        let follows = kind == MysqlKind::Follow && result == Ok(ActionResult::Done);
+        let replicates = kind == MysqlKind::Replicate && result == Ok(ActionResult::Done);
         match result {
             Ok(result) => self.record_success(server, result, now),
             Err(error) => self.record_failure(server, error, now),
         }
         let Some(facts) = read.facts else { return };
         // Lift the fence together with the reading that shows the new source. A step in between would see an unfenced
-        // former primary without a source, and fence it. Keep the fence after `FollowTarget`: an undone switchover or
-        // an election needs what `Close` recorded.
-        if follows {
+        // former primary without a source, and fence it. Keep the fence after `ReplicateFromTarget`: an undone switchover or
+        // an election needs what `DisableWrites` recorded.
+        if replicates {
             server.fence.lift(self.started);
         }
         server.take_reading(facts, read.sent, read.fence_report.as_ref(), now);
@@ -107,8 +107,8 @@ impl Execution {
 
     fn record_failure(&self, server: &mut Server, error: ActionError, now: Moment) {
         let kind = self.action.kind();
-        if kind == MysqlKind::Open && !error.may_still_act {
-            server.actions.opening = self.earlier_opening;
+        if kind == MysqlKind::EnableWrites && !error.may_still_act {
+            server.actions.enabling_writes_until = self.earlier_enabling_writes;
         }
         server.actions.record_failure(Failure { id: self.id, kind, why: error.why, at: now, touched: error.touched });
     }
@@ -123,10 +123,16 @@ impl Execution {
             (_, ActionResult::Locked { members }) => actions.locked = Some(LockedFor { members, begun: *started }),
             // A writable server's data is authoritative. GTIDs found errant against an earlier, unfinished promotion
             // would otherwise exclude it from the next election.
-            (MysqlAction::Open { .. }, _) => {
-                (actions.opened, actions.opening, server.errant) = (Some(now), None, GtidSet::new());
+            (MysqlAction::EnableWrites { .. }, _) => {
+                (actions.writes_enabled_at, actions.enabling_writes_until, server.errant) =
+                    (Some(now), None, GtidSet::new());
             }
-            (MysqlAction::Follow { .. } | MysqlAction::FollowVia { .. } | MysqlAction::FollowTarget { .. }, _) => {
+            (
+                MysqlAction::Replicate { .. }
+                | MysqlAction::ReplicateVia { .. }
+                | MysqlAction::ReplicateFromTarget { .. },
+                _,
+            ) => {
                 server.errant = GtidSet::new();
                 let has_reconnected = self.has_new_secrets && server.is_switching_secrets();
                 if let Some(rotation) = server.rotation.as_mut().filter(|_| has_reconnected) {

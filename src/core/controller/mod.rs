@@ -230,15 +230,16 @@ impl Controller {
             rule,
             epoch: lease.map_or(0, |lease| lease.epoch),
             heartbeat_write: ctx.may_write() && ctx.writable() && !self.local.switchover.is_disabling_writes(),
-            // The lease keeper never clears `opened` during a lease, so a decision that predates the lease is harmless.
+            // The lease keeper never clears `writes_enabled` during a lease, so a decision that predates the lease is harmless.
             // An inherited lease must not count, or a new claim would be marked opened before the old lease expires.
-            want_opened: outcome.opens_lease || lease.is_some_and(|lease| lease.opened && !lease.inherited),
+            want_writes_enabled: outcome.enables_writes
+                || lease.is_some_and(|lease| lease.writes_enabled && !lease.inherited),
             may_acknowledge: acks::allowed(ctx),
             non_sync: non_sync::is_local(ctx),
             pause: self.local.pause.clone(),
             watermark_limit: history::watermark_limit(ctx),
-            read_in: policy::read_in(ctx, &self.local.epochs),
-            led_in: self.local.epochs.led_in,
+            last_seen_epoch: policy::last_seen_epoch(ctx, &self.local.epochs),
+            last_primary_epoch: self.local.epochs.last_primary_epoch,
             failsafe_window: ctx.connected().map(|_| failsafe::window(ctx)),
             acknowledged_until: failsafe_deadline(ctx),
             ineligible: problems::local_problems(ctx, &self.local.eligibility),
@@ -294,15 +295,15 @@ fn step_without_primary(ctx: &Context<'_>, state: &mut State, local: &mut LocalS
 /// Checks a decision's invariants, in release builds too. A violation stops the agent, which fences the server.
 fn assert_safe(ctx: &Context<'_>, decision: &Decision) {
     for action in &decision.outcome.actions {
-        if let Action::Mysql(MysqlAction::Open { not_after, .. }) = action {
+        if let Action::Mysql(MysqlAction::EnableWrites { not_after, .. }) = action {
             let lease = ctx.lease().expect("invariant: enabling writes requires a valid lease");
             assert!(
-                lease.opened && *not_after < lease.until,
+                lease.writes_enabled && *not_after < lease.until,
                 "invariant: enabling writes requires a lease marked opened and a deadline before its expiry"
             );
         }
         let claims = matches!(action, Action::Write(write) if write.purpose == Purpose::Claim);
-        if claims || matches!(action, Action::Mysql(MysqlAction::Open { .. })) {
+        if claims || matches!(action, Action::Mysql(MysqlAction::EnableWrites { .. })) {
             assert!(!flushing::is_relaxed(ctx), "invariant: a claim and enabling writes require restored log flushing");
         }
         if *action == Action::StartUnit {

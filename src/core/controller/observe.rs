@@ -33,7 +33,7 @@ pub(super) fn report_only(mut decision: Decision) -> Decision {
     decision.outcome.urgent = false;
     Decision {
         heartbeat_write: false,
-        want_opened: false,
+        want_writes_enabled: false,
         may_acknowledge: false,
         pause: None,
         failsafe_window: None,
@@ -46,7 +46,7 @@ pub(super) fn report_only(mut decision: Decision) -> Decision {
 fn describe(action: &Action) -> String {
     match action {
         Action::Fence(_) => "make this server read-only".to_owned(),
-        Action::Mysql(MysqlAction::Follow { address, .. } | MysqlAction::FollowVia { via: address, .. }) => {
+        Action::Mysql(MysqlAction::Replicate { address, .. } | MysqlAction::ReplicateVia { via: address, .. }) => {
             format!("replicate from {address}")
         }
         Action::Mysql(action) => action.kind().name().to_owned(),
@@ -110,7 +110,7 @@ pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now:
         next.lease = is_primary.then_some(LocalLease {
             epoch: topology.epoch,
             until,
-            opened: true,
+            writes_enabled: true,
             inherited: false,
             failsafe_window: Duration::ZERO,
         });
@@ -129,9 +129,9 @@ fn just_renewed(name: &str, epoch: u64, view: &View) -> Lease {
         epoch,
         sequence: 0,
         ttl_ms: milliseconds(view.config.fencing_budget * 4),
-        proof_ms: 0,
+        failsafe_window_ms: 0,
         overdue_ms: 0,
-        opened: true,
+        writes_enabled: true,
         watermark: GtidSet::new(),
         released: false,
         paused: None,

@@ -107,7 +107,9 @@ pub(super) fn writable_without_lease(
             Reason::LeaseLost,
             format!("epoch {} has started, but this agent's lease is for epoch {}", topology.record.epoch, lease.epoch),
         ),
-        (Some(lease), _) if lease.opened => (Reason::LeaseLost, "the lease could not be renewed in time".to_owned()),
+        (Some(lease), _) if lease.writes_enabled => {
+            (Reason::LeaseLost, "the lease could not be renewed in time".to_owned())
+        }
         _ => (Reason::WritableWithoutLease, "the server is writable without a lease".to_owned()),
     };
     Some(
@@ -124,7 +126,7 @@ fn started_current_epoch(ctx: &Context<'_>) -> bool {
     let master_epoch = ctx.own_master().map(|master| master.record.epoch);
     epoch.is_some()
         && epoch == master_epoch
-        && ctx.lease().is_some_and(|lease| lease.opened && Some(lease.epoch) < epoch)
+        && ctx.lease().is_some_and(|lease| lease.writes_enabled && Some(lease.epoch) < epoch)
 }
 
 /// Returns true while a first adoption may be awaiting confirmation. The other members respect the lease it wrote.
@@ -139,7 +141,7 @@ pub(super) fn no_zookeeper(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
         return None;
     }
     Some(match ctx.lease() {
-        Some(lease) if lease.opened => Outcome::wait(
+        Some(lease) if lease.writes_enabled => Outcome::wait(
             Role::Primary,
             Reason::NoZookeeper,
             match &local.pause {

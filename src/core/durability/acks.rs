@@ -16,13 +16,13 @@ pub(crate) fn reconcile(ctx: &Context<'_>) -> Option<Outcome> {
     let on = required_change(ctx)?;
     if on && !announced(ctx) {
         let text = "this replica is in the sync set; preparing to enable semi-sync";
-        return Some(Outcome::wait(Role::Replica, Reason::Following, text).urgent());
+        return Some(Outcome::wait(Role::Replica, Reason::Replicating, text).urgent());
     }
     let text = match on {
         true => "enabling semi-sync on this replica",
         false => "disabling semi-sync: this replica is not an active member of the sync set",
     };
-    Some(Outcome::wait(Role::Replica, Reason::Following, text).mysql(MysqlAction::Acknowledge { on }))
+    Some(Outcome::wait(Role::Replica, Reason::Replicating, text).mysql(MysqlAction::Acknowledge { on }))
 }
 
 /// Disables replica-side semi-sync, ahead of the rules that make a replica wait. Otherwise a diverged or broken replica

@@ -37,7 +37,7 @@ pub(super) fn retry_is_due(ctx: &Context<'_>) -> bool {
 /// Returns a member's record if it replicates from this server.
 pub(super) fn replica_record<'a>(ctx: &Context<'a>, name: &str) -> Option<&'a AgentRecord> {
     let facts = ctx.facts()?;
-    ctx.agent(name).filter(|agent| topology::follows(agent, &facts.server_uuid))
+    ctx.agent(name).filter(|agent| topology::replicates_from(agent, &facts.server_uuid))
 }
 
 /// Returns true if a member replicates from this server and reports that it acknowledges.

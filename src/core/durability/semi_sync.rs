@@ -90,7 +90,7 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
 /// would change its source to this server. Neither can a deposed primary, whose last record outlasts it.
 fn running_replicas(ctx: &Context<'_>, topology: &Topology) -> usize {
     let is_deposed = |server: &ServerRecord| topology.reason == Reason::FastTakeover && server.writable;
-    let is_late = ctx.actions().opened.is_some_and(|at| ctx.now.since(at) > ATTACH_TIMEOUT);
+    let is_late = ctx.actions().writes_enabled_at.is_some_and(|at| ctx.now.since(at) > ATTACH_TIMEOUT);
     let is_refused = |agent: &AgentRecord, server: &ServerRecord| {
         let source = server.source.as_ref().filter(|source| source.address == ctx.view.config.address);
         source.is_none_or(|source| !source.io_running)

@@ -46,7 +46,7 @@ pub(crate) fn yields_for_backup(snapshot: &ClusterSnapshot, topology: &Topology,
     let backup = |name: &str| {
         let server = snapshot.agents.get(name)?.record.server.as_ref()?;
         server.source.as_ref().filter(|source| !source.sql_running)?;
-        server.ineligible.iter().find(|problem| problem.fault == IneligibleKind::NoProgress)
+        server.ineligible.iter().find(|problem| problem.kind == IneligibleKind::NoProgress)
     };
     let is_preferred = |other: &String| {
         let is_replica = topology.primary.as_ref() != Some(other);
@@ -141,7 +141,7 @@ pub(crate) fn deprioritized(ctx: &Context<'_>, state: &Eligibility) -> Option<St
     let topology = &ctx.topology()?.record;
     let mut problems = problems::local_problems(ctx, state);
     // Missing evidence changes only the forecast. The vote itself needs a new reading.
-    problems.retain(|problem| problem.fault != IneligibleKind::Unobserved);
+    problems.retain(|problem| problem.kind != IneligibleKind::Unobserved);
     if let Some(problem) = problems.iter().find(|problem| !problem.is_last_resort()) {
         return Some(problem.why.clone());
     }

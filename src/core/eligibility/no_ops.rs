@@ -117,7 +117,7 @@ pub(crate) fn known(ctx: &Context<'_>) -> GtidSet {
 pub(crate) fn reconcile(ctx: &Context<'_>, last_attempt: &mut Option<Moment>, primary: &Master) -> Option<MysqlAction> {
     let set = ctx.view.server.no_ops.of_others(&primary.server_uuid);
     let topology = &ctx.topology()?.record;
-    let stable = topology.primary.is_some() && !topology.closing;
+    let stable = topology.primary.is_some() && !topology.draining;
     // Publish first: if the primary dies right after the commit, the other replicas need our proof.
     let published = ctx.server_of(ctx.me())?.no_ops.contains(&set);
     let due = last_attempt.is_none_or(|at| ctx.now.since(at) >= RECONCILE_INTERVAL);

@@ -39,7 +39,7 @@
 //!   until the target has proven the old primary read-only (rules `AwaitPermission`, `FencePausedPrimary`).
 //! - The old primary's agent reconnects between that proof and the claim. It renews or recreates `master`, so the claim
 //!   fails its version check on `lease`.
-//! - A statement that enables writes is in flight during that proof. It expires after [`OPEN_WITHIN`], and rule
+//! - A statement that enables writes is in flight during that proof. It expires after [`ENABLE_WRITES_WITHIN`], and rule
 //!   `FencePausedPrimary` checks again after that.
 
 use std::time::Duration;
@@ -52,7 +52,7 @@ use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// The maximum validity of a statement that enables writes, however long the lease is.
-pub const OPEN_WITHIN: Duration = Duration::from_secs(5);
+pub const ENABLE_WRITES_WITHIN: Duration = Duration::from_secs(5);
 
 /// Why this agent must not promote its server now.
 pub type Blocker = (Reason, String);
@@ -61,14 +61,14 @@ pub type Blocker = (Reason, String);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Epochs {
     /// The newest epoch seen to be writable. `failover.cooldown` counts from it.
-    pub opened: Option<OpenedEpoch>,
+    pub writable: Option<WritableEpoch>,
     /// The last epoch in which the local server was read while it was the primary.
-    pub led_in: Option<u64>,
+    pub last_primary_epoch: Option<u64>,
 }
 
 /// An epoch in which a primary enabled writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OpenedEpoch {
+pub struct WritableEpoch {
     pub epoch: u64,
     pub primary: String,
     /// When this agent first saw it, on its own clock.
@@ -151,17 +151,17 @@ pub(crate) fn promotion_blocker(ctx: &Context<'_>, epochs: &Epochs) -> Option<Bl
         return Some((Reason::Paused, why));
     }
     if ctx.view.server.manually_fenced {
-        return Some((Reason::FencedByHand, "the server is manually fenced; hint: mysql-ha-agent unfence".to_owned()));
+        return Some((Reason::ManualFence, "the server is manually fenced; hint: mysql-ha-agent unfence".to_owned()));
     }
     if ctx.last_writer() == Some(ctx.me()) {
         // This applies only until another member takes over and becomes the last writer.
-        return (ctx.view.server.fence.completed() == Some(Reason::ReadOnlyByHand)).then(|| {
+        return (ctx.view.server.fence.completed() == Some(Reason::ManualReadOnly)).then(|| {
             let text = format!(
                 "the server was manually set read-only and no other member took over; \
                  hint: SET GLOBAL super_read_only=OFF, read_only=OFF, or run 'promote {}'",
                 ctx.me()
             );
-            (Reason::ReadOnlyByHand, text)
+            (Reason::ManualReadOnly, text)
         });
     }
     if config.mode == Mode::Manual {
@@ -179,24 +179,25 @@ pub(crate) fn describe_cooldown(left: Duration) -> String {
 /// Returns the remaining `failover.cooldown`, if any.
 pub(crate) fn cooldown_left(ctx: &Context<'_>, epochs: &Epochs) -> Option<Duration> {
     let topology = &ctx.topology()?.record;
-    let opened = epochs.opened.as_ref()?;
+    let writable = epochs.writable.as_ref()?;
     // The cooldown guards against faults that move with the primary role. Skip it after a manual fence, and if the
     // primary served few or no writes: it could not enable them, or failed before it was published.
     let unpublished = ctx.last_writer() != topology.last_writer.as_deref();
-    let given_up = matches!(topology.reason, Reason::FencedByHand | Reason::CannotOpen);
+    let given_up = matches!(topology.reason, Reason::ManualFence | Reason::CannotEnableWrites);
     let exempt = topology.primary.is_none() && (unpublished || given_up);
-    let left = (opened.at + ctx.view.config.cooldown).until(ctx.now);
-    (opened.failover && !exempt && !left.is_zero()).then_some(left)
+    let left = (writable.at + ctx.view.config.cooldown).until(ctx.now);
+    (writable.failover && !exempt && !left.is_zero()).then_some(left)
 }
 
 /// Records when this agent first sees that an epoch has enabled writes.
-pub(crate) fn record_opened_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
+pub(crate) fn record_writable_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
     let Some(topology) = ctx.connected().and_then(|_| ctx.topology()) else { return };
     let topology = &topology.record;
-    let previous = epochs.opened.as_ref();
-    // A winner that died before it was published still recorded `opened` in its lease.
+    let previous = epochs.writable.as_ref();
+    // A winner that died before it was published still recorded `writes_enabled` in its lease.
     let lease = ctx.lease_node().map(|lease| &lease.record);
-    let unpublished = lease.filter(|lease| lease.opened && lease.epoch == topology.epoch).map(|lease| &lease.name);
+    let unpublished =
+        lease.filter(|lease| lease.writes_enabled && lease.epoch == topology.epoch).map(|lease| &lease.name);
     let primary = topology.primary.as_ref().or(unpublished);
     if previous.is_some_and(|previous| previous.epoch >= topology.epoch || primary.is_none()) {
         return;
@@ -204,7 +205,7 @@ pub(crate) fn record_opened_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
     // If the primary is already lost, `reason` describes that loss. The epoch may then have begun with a failover.
     let failover = topology.reason.is_failover();
     let same_primary = primary.is_some() && previous.is_some_and(|previous| primary == Some(&previous.primary));
-    epochs.opened = Some(OpenedEpoch {
+    epochs.writable = Some(WritableEpoch {
         epoch: topology.epoch,
         primary: primary.cloned().unwrap_or_default(),
         at: ctx.now,
@@ -213,15 +214,15 @@ pub(crate) fn record_opened_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
 }
 
 /// Returns the newest writable epoch, if this agent saw it before the latest reading of its server.
-pub(crate) fn read_in(ctx: &Context<'_>, epochs: &Epochs) -> Option<u64> {
-    epochs.opened.as_ref().filter(|opened| ctx.facts_at() >= Some(opened.at)).map(|opened| opened.epoch)
+pub(crate) fn last_seen_epoch(ctx: &Context<'_>, epochs: &Epochs) -> Option<u64> {
+    epochs.writable.as_ref().filter(|writable| ctx.facts_at() >= Some(writable.at)).map(|writable| writable.epoch)
 }
 
 /// Records that the local server was read while it was the primary of the newest epoch.
-pub(crate) fn record_led_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
-    let led = epochs.opened.as_ref().is_some_and(|opened| opened.primary == *ctx.me());
-    if let Some(epoch) = read_in(ctx, epochs).filter(|_| led) {
-        epochs.led_in = Some(epoch);
+pub(crate) fn record_primary_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
+    let led = epochs.writable.as_ref().is_some_and(|writable| writable.primary == *ctx.me());
+    if let Some(epoch) = last_seen_epoch(ctx, epochs).filter(|_| led) {
+        epochs.last_primary_epoch = Some(epoch);
     }
 }
 

@@ -240,7 +240,7 @@ fn find_gap(ctx: &Context<'_>) -> Option<GtidSet> {
     let (topology, lease) = (&ctx.topology()?.record, &ctx.lease_node()?.record);
     // The lease also covers the election, in which the gap matters most.
     let writer = topology.members.get(&lease.name).filter(|_| lease.name != ctx.me())?;
-    let facts = ctx.facts().filter(|_| lease.opened && lease.epoch == topology.epoch)?;
+    let facts = ctx.facts().filter(|_| lease.writes_enabled && lease.epoch == topology.epoch)?;
     let gap_in = |set: &GtidSet| {
         let from_writer = set.of_server(&writer.server_uuid);
         // The writer assigns its numbers in order.
@@ -322,7 +322,7 @@ fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibili
     Some(Ineligibility::new(IneligibleKind::SharedAddress, why))
 }
 
-/// In `lossless` mode, `MysqlAction::Open` fails without the semi-sync source plugin.
+/// In `lossless` mode, `MysqlAction::EnableWrites` fails without the semi-sync source plugin.
 fn semi_sync_unavailable(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibility> {
     let durability = &ctx.topology()?.record.durability;
     (durability.mode == DurabilityMode::Lossless && facts.semi_sync.source.is_none()).then(|| {
@@ -337,7 +337,7 @@ pub(super) fn write_enable_failed(ctx: &Context<'_>, state: &Eligibility) -> Opt
     let (at, why) = state.write_enable_failure.as_ref().filter(|(at, _)| ctx.now < *at + WRITE_ENABLE_PENALTY)?;
     let ago = ctx.now.since(*at).as_secs();
     Some(Ineligibility::new(
-        IneligibleKind::CannotOpen,
+        IneligibleKind::CannotEnableWrites,
         format!("the server could not be made writable when promoted {ago} s ago: {why}"),
     ))
 }
@@ -404,5 +404,5 @@ pub(crate) fn lacks_semi_sync_source(agent: &AgentRecord) -> bool {
 
 /// Returns whether `agent` has published a problem of this kind.
 pub(crate) fn has(agent: &AgentRecord, kind: IneligibleKind) -> bool {
-    agent.server.as_ref().is_some_and(|server| server.ineligible.iter().any(|problem| problem.fault == kind))
+    agent.server.as_ref().is_some_and(|server| server.ineligible.iter().any(|problem| problem.kind == kind))
 }

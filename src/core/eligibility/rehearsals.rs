@@ -43,7 +43,7 @@ pub(crate) fn between(replica: &AgentRecord, source: &str) -> Option<Break> {
 pub(crate) fn is_excluded(topology: &Topology, agent: &AgentRecord) -> bool {
     let Some((member, server)) = topology.members.get(&agent.name).zip(agent.server.as_ref()) else { return false };
     let excludes = |kind| matches!(kind, IneligibleKind::Filters | IneligibleKind::ApplierUntil);
-    member.server_uuid != server.server_uuid || server.ineligible.iter().any(|problem| excludes(problem.fault))
+    member.server_uuid != server.server_uuid || server.ineligible.iter().any(|problem| excludes(problem.kind))
 }
 
 /// Returns whether a replica's data conflicts with its last source. It may still fit the next one.

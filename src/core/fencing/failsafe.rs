@@ -5,7 +5,7 @@
 //! heartbeat sent at t, their IO threads were running at t. An election needs |S| − k + 1 members with stopped threads,
 //! so at least one voter stopped after t. The primary may therefore write until t + P − drift(P), and a winner waits
 //! until P after its quorum stopped. P comes from `timing::failsafe_window`, and all agents use the value in
-//! `lease` (`proof_ms`). The model check in `tests/model/failsafe.rs` shows that each of its fourteen rules is needed.
+//! `lease` (`failsafe_window_ms`). The model check in `tests/model/failsafe.rs` shows that each of its fourteen rules is needed.
 //!
 //! # Race conditions, case by case
 //!
@@ -151,23 +151,25 @@ pub(crate) fn window(ctx: &Context<'_>) -> Duration {
         .unwrap_or_default()
 }
 
-/// Returns `proof_ms` for a claim. It covers the window of the old primary too, which may still be writable.
+/// Returns `failsafe_window_ms` for a claim. It covers the window of the old primary too, which may still be writable.
 pub(crate) fn window_for_claim(ctx: &Context<'_>) -> u64 {
-    let replaced = ctx.lease_node().filter(|lease| !lease.record.released).map_or(0, |lease| lease.record.proof_ms);
+    let replaced =
+        ctx.lease_node().filter(|lease| !lease.record.released).map_or(0, |lease| lease.record.failsafe_window_ms);
     milliseconds(window(ctx)).max(replaced)
 }
 
 /// Returns when the lease holder's failsafe window ends, according to the votes. The caller must also wait for the
 /// lease to expire.
 pub(crate) fn window_end(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Moment {
-    let Some(lease) = ctx.lease_node().filter(|lease| !lease.record.released && lease.record.proof_ms > 0) else {
+    let Some(lease) = ctx.lease_node().filter(|lease| !lease.record.released && lease.record.failsafe_window_ms > 0)
+    else {
         return Moment(0);
     };
     // The last writer's vote proves that it is read-only, and no other server can be using the failsafe.
     if ctx.last_writer().is_some_and(|last| counted.iter().any(|(_, lock)| lock.record.name == last)) {
         return Moment(0);
     }
-    let window = Duration::from_millis(lease.record.proof_ms);
+    let window = Duration::from_millis(lease.record.failsafe_window_ms);
     let Some(durability) = &ctx.counted_by() else { return ctx.now + window };
     // In a forced promotion, members that did not vote keep acknowledging until they see the claim and change their
     // source (found by simulation).
@@ -177,7 +179,7 @@ pub(crate) fn window_end(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Moment {
     let stop_times = counted
         .iter()
         .filter(|(_, lock)| durability.sync.contains(&lock.record.name))
-        .map(|(_, lock)| lock.first_seen - Duration::from_millis(lock.record.frozen_ms));
+        .map(|(_, lock)| lock.first_seen - Duration::from_millis(lock.record.io_thread_stopped_ms));
     stop_times.max().unwrap_or(ctx.now) + window
 }
 
@@ -234,7 +236,11 @@ pub(crate) fn record_decision(ctx: &Context<'_>, receiver: &mut Receiver, outcom
         let Action::Mysql(action) = action else { return false };
         matches!(
             action.kind(),
-            MysqlKind::Follow | MysqlKind::FollowTarget | MysqlKind::Fetch | MysqlKind::Acknowledge | MysqlKind::Open
+            MysqlKind::Replicate
+                | MysqlKind::ReplicateFromTarget
+                | MysqlKind::Fetch
+                | MysqlKind::Acknowledge
+                | MysqlKind::EnableWrites
         )
     };
     if outcome.actions.iter().any(starts) {

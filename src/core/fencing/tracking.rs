@@ -11,7 +11,7 @@
 //!
 //! # Race conditions, case by case
 //!
-//! 1. **`Open` or `Follow` returns between reading the guard's report and using it.** A report counts only if it is
+//! 1. **`EnableWrites` or `Replicate` returns between reading the guard's report and using it.** A report counts only if it is
 //!    newer than the start of the last action that lifted a fence (`FenceStatus::lifted_at`). This is checked at the
 //!    time of use.
 //! 2. **An operator sets read-only while an old report remains.** The guard clears it only at its next check, and a
@@ -31,11 +31,11 @@
 //! 9. **A fence is interrupted**, because the lease is valid again or the process is killed. The server may be
 //!    read-only without a report. If that counted as manual, it would stay read-only forever (found by simulation). So
 //!    `FenceStatus::is_active` stays true until the server is made or seen writable.
-//! 10. **An `Open` returns after a fence that overtook it.** It lifts only fences that returned before it started.
+//! 10. **An `EnableWrites` returns after a fence that overtook it.** It lifts only fences that returned before it started.
 //! 11. **The agent's state file is written late or out of order.** Updates are queued under the view's lock, and a
 //!     single writer persists the latest. If the agent dies first, either case 3 applies or an operator must enable
 //!     writes.
-//! 12. **A fence finds the server read-only while an `Open` is in flight.** Releasing the lease could then produce two
+//! 12. **A fence finds the server read-only while an `EnableWrites` is in flight.** Releasing the lease could then produce two
 //!     writers. `ActionResults::opening` holds that statement's deadline. Without a later reading, the lease is left
 //!     to expire (`Context::stays_fenced`).
 
@@ -103,7 +103,7 @@ impl Server {
 
     /// Returns why mysqld exited: the reason of the fence that killed it, or otherwise `MysqlDown`.
     pub fn exit_cause(&self) -> Reason {
-        if self.manually_fenced { Reason::FencedByHand } else { self.fence.begun_for().unwrap_or(Reason::MysqlDown) }
+        if self.manually_fenced { Reason::ManualFence } else { self.fence.begun_for().unwrap_or(Reason::MysqlDown) }
     }
 
     /// Records that a fence completed at `at`, leaving the server read-only or dead.
@@ -275,7 +275,7 @@ mod tests {
         server.fence.begin(None, Moment(8));
         assert_eq!(server.exit_cause(), Reason::MysqlDown);
         server.manually_fenced = true;
-        assert_eq!(server.exit_cause(), Reason::FencedByHand);
+        assert_eq!(server.exit_cause(), Reason::ManualFence);
     }
 
     #[test]

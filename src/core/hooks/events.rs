@@ -260,7 +260,7 @@ fn makes_progress(reason: Reason) -> bool {
         Reason::CatchingUp
             | Reason::Fetching
             | Reason::HeldBack
-            | Reason::Opening
+            | Reason::EnablingWrites
             | Reason::Settling
             | Reason::WaitingOldLease
     )

@@ -141,9 +141,11 @@ impl Keeper {
         self.is_ours(&latest.record).then(|| LocalLease {
             epoch: confirmed.record.epoch,
             until: confirmed.until().min(latest.until()),
-            opened: confirmed.record.opened,
+            writes_enabled: confirmed.record.writes_enabled,
             inherited: false,
-            failsafe_window: Duration::from_millis(confirmed.record.proof_ms.min(latest.record.proof_ms)),
+            failsafe_window: Duration::from_millis(
+                confirmed.record.failsafe_window_ms.min(latest.record.failsafe_window_ms),
+            ),
         })
     }
 
@@ -249,8 +251,8 @@ pub(super) fn describe_loss(node: Option<&LeaseNode>) -> String {
 }
 
 /// Returns until when the server may be writable: the later of the lease deadline and the failsafe deadline. Without an
-/// `opened` lease, it may not.
+/// `writes_enabled` lease, it may not.
 pub fn writable_until(lease: Option<&LocalLease>, failsafe: Option<Moment>) -> Option<Moment> {
-    let until = lease.filter(|lease| lease.opened)?.until;
+    let until = lease.filter(|lease| lease.writes_enabled)?.until;
     Some(failsafe.map_or(until, |failsafe| until.max(failsafe)))
 }

@@ -26,10 +26,10 @@ pub struct PauseTerm {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Wanted<'a> {
     /// The server is writable, or is about to be.
-    pub opened: bool,
+    pub writes_enabled: bool,
     /// The pause to record in the lease.
     pub pause: Option<&'a PauseTerm>,
-    /// The failsafe window (`proof_ms`). `None` keeps the current one.
+    /// The failsafe window (`failsafe_window_ms`). `None` keeps the current one.
     pub failsafe_window: Option<Duration>,
     /// The epoch and version of `topology`, as last read. Needed to replace a damaged `lease`.
     pub topology: Option<(u64, i32)>,
@@ -65,7 +65,7 @@ pub enum Renewal {
 #[derive(Debug)]
 pub struct Renew {
     connection: Connection,
-    opened: bool,
+    writes_enabled: bool,
     pause: Option<PauseTerm>,
     failsafe_window: Option<Duration>,
     topology: Option<(u64, i32)>,
@@ -103,11 +103,11 @@ impl Renew {
         agent_update: Option<Op>,
         now: Moment,
     ) -> Step<Self> {
-        let Wanted { opened, pause, failsafe_window, topology, watermark_limit } = wanted;
+        let Wanted { writes_enabled, pause, failsafe_window, topology, watermark_limit } = wanted;
         let (pause, reading, replacing, sent) = (pause.cloned(), Reading::EarlierWrite, None, now);
         let renew = Self {
             connection,
-            opened,
+            writes_enabled,
             pause,
             failsafe_window,
             topology,
@@ -164,20 +164,20 @@ impl Renew {
         // The granted timeout can change with `session_timeout` or the ensemble's limits.
         let granted = self.connection.granted;
         let ttl = self.pause.as_ref().map_or(granted, |pause| pause.until.until(now).max(granted));
-        let proof_ms = match self.failsafe_window.map(milliseconds) {
-            None => last.proof_ms,
-            Some(wanted) if last.opened => wanted,
+        let failsafe_window_ms = match self.failsafe_window.map(milliseconds) {
+            None => last.failsafe_window_ms,
+            Some(wanted) if last.writes_enabled => wanted,
             // The previous holder may still be in failsafe mode, and our successor must wait for that too.
-            Some(wanted) => wanted.max(last.proof_ms),
+            Some(wanted) => wanted.max(last.failsafe_window_ms),
         };
         // Earlier acknowledgements still count, even if this process has seen no heartbeat yet.
         let watermark = last.watermark.union(&self.watermark);
         Lease {
             sequence: last.sequence + 1,
             ttl_ms: milliseconds(ttl).min(Lease::FOREVER_MS),
-            proof_ms,
-            // Never clear `opened`: the request may predate the acquisition.
-            opened: last.opened || self.opened,
+            failsafe_window_ms,
+            // Never clear `writes_enabled`: the request may predate the acquisition.
+            writes_enabled: last.writes_enabled || self.writes_enabled,
             watermark: self.watermark_limit.iter().fold(watermark, |all, limit| all.intersection(limit)),
             paused: self.pause.as_ref().map(|pause| pause.operation.clone()),
             ..last.clone()

@@ -18,9 +18,9 @@ fn lease() -> Lease {
         epoch: 1,
         sequence: 0,
         ttl_ms: 10_000,
-        proof_ms: 4_000,
+        failsafe_window_ms: 4_000,
         overdue_ms: 0,
-        opened: true,
+        writes_enabled: true,
         watermark: GtidSet::new(),
         released: false,
         paused: None,
@@ -90,7 +90,7 @@ fn renewal_counts_from_its_sending_once_confirmed() {
     let result = expect_done(renewal.on_write(&mut keeper, applied(), at(1_500)));
     assert_eq!(result, Renewal::Renewed { took: Duration::from_millis(500) });
     assert_eq!(until(&keeper), Some(at(10_800)));
-    assert!(keeper.lease().unwrap().opened, "the renewal did not ask for it, but must keep it");
+    assert!(keeper.lease().unwrap().writes_enabled, "the renewal did not ask for it, but must keep it");
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn deleted_lease_is_recreated_only_in_the_same_epoch() {
 #[test]
 fn shorter_lease_applies_as_soon_as_it_is_sent() {
     let (mut keeper, _) = holder();
-    expect_write(commit(&mut keeper, Lease { ttl_ms: 1_000, proof_ms: 500, ..lease() }, at(100)));
+    expect_write(commit(&mut keeper, Lease { ttl_ms: 1_000, failsafe_window_ms: 500, ..lease() }, at(100)));
     let local = keeper.lease().unwrap();
     assert_eq!((local.until, local.failsafe_window), (at(1_080), Duration::from_millis(500)));
 }

@@ -43,16 +43,16 @@ fn overdue_ms(config: &NodeConfig) -> u64 {
 }
 
 /// Returns a new lease for this server. The watermark is our executed set, which later candidates must have.
-pub(crate) fn own_lease(ctx: &Context<'_>, epoch: u64, opened: bool) -> Option<Lease> {
+pub(crate) fn own_lease(ctx: &Context<'_>, epoch: u64, writes_enabled: bool) -> Option<Lease> {
     let (_, session_timeout) = ctx.connected()?;
     Some(Lease {
         name: ctx.me().to_owned(),
         epoch,
         sequence: 0,
         ttl_ms: milliseconds(session_timeout),
-        proof_ms: milliseconds(failsafe::window(ctx)),
+        failsafe_window_ms: milliseconds(failsafe::window(ctx)),
         overdue_ms: overdue_ms(&ctx.view.config),
-        opened,
+        writes_enabled,
         watermark: ctx.facts()?.executed.clone(),
         released: false,
         paused: None,
@@ -69,10 +69,10 @@ pub(crate) fn write_lease(ctx: &Context<'_>, lease: Lease) -> Op {
     }
 }
 
-/// Returns the lease for a claim. If no wait is needed it is already `opened`, which saves a renewal.
+/// Returns the lease for a claim. If no wait is needed it is already `writes_enabled`, which saves a renewal.
 pub(crate) fn claim_lease(ctx: &Context<'_>, epoch: u64, wait_until: Moment) -> Option<Lease> {
     let lease = own_lease(ctx, epoch, ctx.now >= wait_until)?;
-    Some(Lease { proof_ms: failsafe::window_for_claim(ctx), ..lease })
+    Some(Lease { failsafe_window_ms: failsafe::window_for_claim(ctx), ..lease })
 }
 
 /// Gives up the role. `proven` means that this server had writes enabled and is now certainly read-only or dead

@@ -65,7 +65,7 @@ pub(crate) fn without_primary(topology: &Topology, ctx: &Context<'_>, reason: Re
     next.since = ctx.view.wall.clone();
     next.reason = reason;
     next.handover = None;
-    next.closing = false;
+    next.draining = false;
     next
 }
 
@@ -99,7 +99,7 @@ pub(crate) fn reclaimed(topology: &Topology, ctx: &Context<'_>) -> Topology {
     next.primary = Some(ctx.me().to_owned());
     next.last_writer = next.primary.clone();
     next.handover = None;
-    next.closing = false;
+    next.draining = false;
     if let Some(member) = next.members.get_mut(ctx.me()) {
         member.state = MemberState::ReadWrite;
     }
@@ -273,7 +273,7 @@ pub(crate) fn members_changed(
 ) -> Option<Topology> {
     let mut next = topology.clone();
     // The announced switchover did not happen.
-    next.closing = false;
+    next.draining = false;
     next.members = current_members(topology, ctx, &briefly_unreported(topology, ctx, unreported_since));
     next.filters = filters::to_record(&next, ctx);
     let own_uuid = next.members.get(ctx.me()).map(|member| member.server_uuid.clone());
@@ -293,9 +293,11 @@ pub(crate) fn members_changed(
             let is_non_sync = non_sync::is_configured(&ctx.view.snapshot, name);
             let eligible = reports_acks && receives && has_all_data && !excluded_by_zone && !is_non_sync;
             // Right after a claim, a member can be readable without replicating from us yet.
-            let follows =
-                ctx.agent(name).zip(own_uuid.as_ref()).is_some_and(|(agent, own_uuid)| follows(agent, own_uuid));
-            let joins = member.state == MemberState::Read && follows && eligible && !durability.sync.contains(name);
+            let replicates = ctx
+                .agent(name)
+                .zip(own_uuid.as_ref())
+                .is_some_and(|(agent, own_uuid)| replicates_from(agent, own_uuid));
+            let joins = member.state == MemberState::Read && replicates && eligible && !durability.sync.contains(name);
             (name != ctx.me() && joins && has_no_errant(ctx, name)).then(|| name.clone())
         };
         let joining: Vec<String> = next.members.iter().filter_map(joins).collect();
@@ -367,7 +369,7 @@ fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet
 }
 
 /// Whether an agent's server replicates from the server with this UUID and can be read from.
-pub(crate) fn follows(agent: &AgentRecord, primary_uuid: &str) -> bool {
+pub(crate) fn replicates_from(agent: &AgentRecord, primary_uuid: &str) -> bool {
     let source = agent.server.as_ref().and_then(|server| server.source.as_ref());
     is_readable(agent)
         && source.is_some_and(|source| source.server_uuid.as_deref() == Some(primary_uuid) && source.sql_running)
@@ -375,7 +377,8 @@ pub(crate) fn follows(agent: &AgentRecord, primary_uuid: &str) -> bool {
 
 /// Like [`follows`], but also accepts replication through the agent's `replica.source`.
 pub(crate) fn is_attached(snapshot: &ClusterSnapshot, agent: &AgentRecord, primary_uuid: &str) -> bool {
-    follows(agent, primary_uuid) || non_sync::source_uuid(snapshot, agent).is_some_and(|uuid| follows(agent, uuid))
+    replicates_from(agent, primary_uuid)
+        || non_sync::source_uuid(snapshot, agent).is_some_and(|uuid| replicates_from(agent, uuid))
 }
 
 /// Returns whether the server is healthy, read-only and free of errant transactions.

@@ -139,7 +139,7 @@ mod tests {
             kept_since: Some(5),
             filters: Vec::new(),
             detached: Default::default(),
-            closing: false,
+            draining: false,
             lost: GtidSet::new(),
         }
     }

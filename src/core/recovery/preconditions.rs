@@ -249,7 +249,7 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
         return if server.writable { Ok(agent) } else { Err("the primary is not writable") };
     }
     let primary = topology.primary.as_ref().and_then(|primary| topology.members.get(primary));
-    if !primary.is_some_and(|primary| topology::follows(agent, &primary.server_uuid)) {
+    if !primary.is_some_and(|primary| topology::replicates_from(agent, &primary.server_uuid)) {
         return Err("the server does not replicate from the primary");
     }
     let running = server.source.as_ref().is_some_and(|source| source.io_running && source.sql_running);

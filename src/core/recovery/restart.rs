@@ -142,7 +142,7 @@ fn start(
     let wait = |text: String| Outcome::wait(Role::Replica, reason, format!("{cause}; {text}"));
     let initial = Restart { since: ctx.now, backoff: Backoff::new(ctx.now, INITIAL_DELAY) };
     let restart = state.get_or_insert(initial);
-    restart.backoff.record_fault(ctx.now);
+    restart.backoff.record_failure(ctx.now);
     if let Some(why) = why_not_start(ctx, down) {
         return wait(why);
     }

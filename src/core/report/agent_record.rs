@@ -56,8 +56,8 @@ pub fn agent_record(
                 lacks_rows: decision.is_some_and(|decision| decision.lacks_rows),
                 receives_nothing: decision.is_some_and(|decision| decision.receives_nothing),
                 // The observation may be newer than the decision, but never older.
-                read_in: decision.and_then(|decision| decision.read_in),
-                led_in: decision.and_then(|decision| decision.led_in),
+                last_seen_epoch: decision.and_then(|decision| decision.last_seen_epoch),
+                last_primary_epoch: decision.and_then(|decision| decision.last_primary_epoch),
                 ..server_record(server, facts, facts.lag(now.since(*at), config.heartbeat_interval), may_acknowledge)
             }
         }),
@@ -144,8 +144,8 @@ fn server_record(server: &Server, facts: &ServerFacts, lag: Option<Duration>, ma
         ineligible: Vec::new(),
         divergence: examined(server).map(Examined::record),
         incarnation: Some(facts.data_incarnation()),
-        read_in: None,
-        led_in: None,
+        last_seen_epoch: None,
+        last_primary_epoch: None,
         rehearsals: server.rehearsals.clone(),
     }
 }

@@ -198,7 +198,7 @@ fn diagram(status: &Status) -> Vec<DiagramNode> {
 fn channel_state(member: &MemberStatus, server: &ServerRecord, source: &SourceRecord) -> (Level, &'static str) {
     match (source.io_running, source.sql_running) {
         // The record keeps the last reading of a server that no longer responds.
-        _ if !server.healthy || member.last_word_ms.is_some() => (Level::Problem, "unknown"),
+        _ if !server.healthy || member.stale_ms.is_some() => (Level::Problem, "unknown"),
         (false, false) => (Level::Problem, "stopped"),
         (false, true) => (Level::Problem, "not connected"),
         (true, false) => (Level::Problem, "applier stopped"),

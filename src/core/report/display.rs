@@ -22,7 +22,7 @@ impl Level {
     /// Problem: unavailable, or no recent agent report. Warning: in maintenance, or not in its desired role.
     /// Good: writable.
     pub(crate) fn of_member(member: &MemberStatus) -> Self {
-        let role = member.agent.as_ref().filter(|_| member.last_word_ms.is_none()).map(|agent| agent.role);
+        let role = member.agent.as_ref().filter(|_| member.stale_ms.is_none()).map(|agent| agent.role);
         match (member.state, role) {
             _ if member.maintenance.as_ref().is_some_and(|entry| entry.stopping.is_none()) => Self::Warning,
             (Some(MemberState::Na) | None, _) | (_, None) => Self::Problem,

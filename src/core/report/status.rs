@@ -75,15 +75,15 @@ pub struct MemberStatus {
     /// Received and not yet applied transactions.
     pub unapplied: Option<u64>,
     /// Equals `age_ms` if the record is older than a live agent would allow.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_word_ms: Option<u64>,
+    #[serde(rename = "last_word_ms", skip_serializing_if = "Option::is_none")]
+    pub stale_ms: Option<u64>,
 }
 
 impl MemberStatus {
     /// Returns the agent's status message, with its age if it is stale.
     pub fn message(&self) -> String {
         let detail = self.agent.as_ref().map_or("-", |agent| &agent.detail);
-        match self.last_word_ms {
+        match self.stale_ms {
             Some(ms) => format!("last report {:.0} s ago: {detail}", ms as f64 / 1000.0),
             None => detail.to_owned(),
         }
@@ -105,7 +105,7 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
         let age = member.agent.as_ref().and_then(|agent| (ages.between)(&agent.at, &ages.now));
         let in_ms = |age: Duration| u64::try_from(age.as_millis()).ok();
         member.age_ms = age.and_then(in_ms);
-        member.last_word_ms = age.filter(|age| *age > ages.fresh_within).and_then(in_ms);
+        member.stale_ms = age.filter(|age| *age > ages.fresh_within).and_then(in_ms);
         if let Some(server) = member.agent.as_mut().and_then(|agent| agent.server.as_mut())
             && server.lag_ms == Some(0)
             && age > Some(ServerRecord::ZERO_LAG_LIFETIME)
@@ -180,7 +180,7 @@ fn member(name: &str, snapshot: &ClusterSnapshot) -> MemberStatus {
         unapplied: server.map(|server| server.retrieved.subtract(&server.executed).count()),
         agent,
         age_ms: None,
-        last_word_ms: None,
+        stale_ms: None,
     }
 }
 
@@ -203,10 +203,10 @@ fn wanted(name: &str, topology: &Topology, snapshot: &ClusterSnapshot) -> Option
 
 /// Returns true if a healthy member is still changing its source to the new primary.
 fn is_rejoining(member: &MemberStatus) -> bool {
-    let Some(agent) = member.agent.as_ref().filter(|_| member.last_word_ms.is_none()) else { return false };
+    let Some(agent) = member.agent.as_ref().filter(|_| member.stale_ms.is_none()) else { return false };
     let in_transition = matches!(
         agent.reason,
-        Reason::Switchover | Reason::HeldBack | Reason::WaitingForPrimary | Reason::Repointing | Reason::Following
+        Reason::Switchover | Reason::HeldBack | Reason::WaitingForPrimary | Reason::Repointing | Reason::Replicating
     );
     let server = agent.server.as_ref();
     member.state == Some(MemberState::Na)
@@ -300,7 +300,7 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
                     agent.reason,
                     Reason::OldPrimaryUnfenced
                         | Reason::NotAutomatic
-                        | Reason::FencedByHand
+                        | Reason::ManualFence
                         | Reason::Blocked
                         | Reason::ReplicationBroken
                 ) || agent.detail.contains(eviction::FAILED) =>
@@ -360,7 +360,7 @@ fn overdue_renewal(snapshot: &ClusterSnapshot, members: &[MemberStatus]) -> Opti
     // Age means nothing without ZooKeeper, and a paused lease stays valid without renewals.
     let renews = |lease: &&Lease| lease.name == *primary && !lease.released && lease.paused.is_none();
     let lease = snapshot.lease.record().filter(|_| snapshot.is_usable()).filter(renews)?;
-    let age_ms = members.iter().find(|member| member.name == *primary)?.last_word_ms?;
+    let age_ms = members.iter().find(|member| member.name == *primary)?.stale_ms?;
     let seconds = |ms: u64| Duration::from_millis(ms).as_secs_f64();
     Some(format!(
         "{primary} (primary) has not renewed its lease for {:.0} s; the lease expires in {:.0} s",
@@ -398,7 +398,8 @@ fn unapplied_replica_keys(snapshot: &ClusterSnapshot, member: &MemberStatus) -> 
         return Some(with_hint(&format!("{name} {cause}, but is still in the sync set"), hint));
     }
     // The warning must not clear during each attempt to return to the source.
-    let agent = member.agent.as_ref().filter(|agent| matches!(agent.reason, Reason::Following | Reason::Repointing))?;
+    let agent =
+        member.agent.as_ref().filter(|agent| matches!(agent.reason, Reason::Replicating | Reason::Repointing))?;
     let is_bypassed = agent.replica_source.is_some() && agent.replica_source != member.source;
     (is_bypassed && invalid_source(snapshot, member).is_none()).then(|| format!("{name}: {}", member.message()))
 }

@@ -284,7 +284,7 @@ fn unknown_server(
 ) -> Option<String> {
     let DownServer { name: me, seen: last_seen, wrote, published_after } = down_server;
     let server = |name: &String| snapshot.agents.get(name).and_then(|agent| agent.record.server.as_ref());
-    let read_since = |server: &ServerRecord| server.read_in >= Some(topology.epoch);
+    let read_since = |server: &ServerRecord| server.last_seen_epoch >= Some(topology.epoch);
     let published_since =
         |name: &String| snapshot.agents.get(name).is_some_and(|agent| agent.first_seen >= published_after);
     let our_address = topology.members.get(me).map(|member| &member.address);
@@ -299,7 +299,8 @@ fn unknown_server(
         server(name).is_some_and(|server| {
             let is_up_to_date =
                 read_since(server) && !server.source.as_ref().is_some_and(|source| may_receive(name, source));
-            server.server_uuid == *server_uuid && (is_up_to_date || server.led_in.is_some_and(|led| led > wrote.epoch))
+            server.server_uuid == *server_uuid
+                && (is_up_to_date || server.last_primary_epoch.is_some_and(|led| led > wrote.epoch))
         })
     };
     let members = topology.members.iter().filter(|(name, member)| !known(name, &member.server_uuid));

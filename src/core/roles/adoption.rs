@@ -83,11 +83,11 @@ fn adopt(ctx: &Context<'_>, state: &mut Unadopted, local: &mut LocalState) -> Op
         return Some(Outcome::wait(Role::Unknown, Reason::TwoWritableServers, text));
     }
     let replicas: Vec<&AgentRecord> =
-        ctx.others().filter(|agent| topology::follows(agent, &facts.server_uuid)).collect();
+        ctx.others().filter(|agent| topology::replicates_from(agent, &facts.server_uuid)).collect();
     if replicas.is_empty() {
         let text = "this server is writable but has no replica with an agent; \
              hint: start the replicas' agents, or run 'mysql-ha-agent bootstrap' for a new cluster";
-        return Some(Outcome::wait(Role::Unknown, Reason::NothingFollows, text));
+        return Some(Outcome::wait(Role::Unknown, Reason::NoReplicas, text));
     }
     // Give the agents of connected replicas one session timeout to appear, so that the first `topology` is complete.
     // Later ones join afterwards.
@@ -100,7 +100,7 @@ fn adopt(ctx: &Context<'_>, state: &mut Unadopted, local: &mut LocalState) -> Op
         let text = format!("adoption is waiting for the agents of connected replicas ({missing} missing)");
         return Some(Outcome::wait(Role::Unknown, Reason::WaitingForAdoption, text).urgent());
     }
-    local.opened_incarnation = Some(facts.incarnation.clone());
+    local.writable_incarnation = Some(facts.incarnation.clone());
     state.adopting = Some(ctx.now);
     let text = format!("adopting the replica set with this server as primary (replicas: {})", replicas.len());
     Some(

@@ -23,10 +23,10 @@ pub(crate) fn after_failsafe(ctx: &Context<'_>) -> Option<Outcome> {
     let record = &lease.record;
     let holds_lease = record.name == ctx.me()
         && record.epoch == topology.record.epoch
-        && record.opened
+        && record.writes_enabled
         && !record.released
         && record.paused.is_none()
-        && record.proof_ms > 0
+        && record.failsafe_window_ms > 0
         && ctx.last_writer() == Some(ctx.me());
     let old_master = ctx.predecessors_master();
     // If `master` and the lease survived, only the session was lost. Rule `ResumeAfterRestart` handles that without
@@ -35,7 +35,7 @@ pub(crate) fn after_failsafe(ctx: &Context<'_>) -> Option<Outcome> {
     if !holds_lease || !lost || !ctx.may_write() || !ctx.writable() {
         return None;
     }
-    let next = Lease { proof_ms: milliseconds(failsafe::window(ctx)), ..next_lease(ctx)? };
+    let next = Lease { failsafe_window_ms: milliseconds(failsafe::window(ctx)), ..next_lease(ctx)? };
     let mut ops = vec![Op::set_topology(topology::reclaimed(&topology.record, ctx), topology.version)];
     ops.extend(old_master.map(|master| Op::Delete(Path::Master, master.version)));
     ops.push(Op::Create(Path::Master, Record::Master(own_master(ctx, topology.record.epoch)?)));

@@ -29,20 +29,20 @@ pub(super) struct WritesDisabled {
 }
 
 /// Disables writes, or waits for the next attempt if this one has failed.
-pub(super) fn disable_writes(request: Request<'_>, switch: &mut ActiveSwitchover) -> Checked<WritesDisabled> {
+pub(super) fn disable_writes(request: Request<'_>, switchover: &mut ActiveSwitchover) -> Checked<WritesDisabled> {
     let ctx = request.ctx;
-    if let Phase::DisablingWrites { since, drain } = switch.phase {
-        let failure = ctx.actions().failure_of(MysqlKind::Close);
+    if let Phase::DisablingWrites { since, drain } = switchover.phase {
+        let failure = ctx.actions().failure_of(MysqlKind::DisableWrites);
         if let Some(failure) = failure.filter(|failure| failure.at >= since) {
-            switch.back_off(&failure.why, failure.touched, ctx.now);
+            switchover.back_off(&failure.why, failure.touched, ctx.now);
         } else if let Some(final_set) = final_set(ctx, since) {
             return Ok(WritesDisabled { final_set, since, drain });
         } else {
-            let limit = (switch.deadline.until(ctx.now) / 2).min(DISABLE_WRITES_TIMEOUT);
-            return Err(request.report("disabling writes").mysql(MysqlAction::Close { limit }));
+            let limit = (switchover.deadline.until(ctx.now) / 2).min(DISABLE_WRITES_TIMEOUT);
+            return Err(request.report("disabling writes").mysql(MysqlAction::DisableWrites { limit }));
         }
     }
-    let why = switch.failure.as_deref().unwrap_or_default();
+    let why = switchover.failure.as_deref().unwrap_or_default();
     let outcome = request.report(&format!("retrying until the timeout: {why}"));
     // If the server is still read-only, writes must be enabled first. The steady primary then releases the clients.
     Err(if ctx.writable() { request.announce(outcome, false) } else { outcome })
@@ -61,26 +61,26 @@ fn final_set(ctx: &Context<'_>, since: Moment) -> Option<GtidSet> {
 /// Releases the lease to the target with the final GTID set, in one transaction.
 pub(super) fn release(
     request: Request<'_>,
-    switch: &mut ActiveSwitchover,
+    switchover: &mut ActiveSwitchover,
     disabled: WritesDisabled,
 ) -> Option<Outcome> {
     let Request { ctx, node, topology } = request;
-    switch.deadline = switch.deadline.min(disabled.since + HANDOVER_TIMEOUT);
-    if ctx.now >= switch.deadline {
+    switchover.deadline = switchover.deadline.min(disabled.since + HANDOVER_TIMEOUT);
+    if ctx.now >= switchover.deadline {
         // We still hold `master`, so `primary::read_only` will re-enable writes.
         let why = "the deadline passed before the role could be released".to_owned();
         // Record that writes were blocked, so that validation gives the same answer if this one is lost.
-        switch.back_off(&why, true, ctx.now);
+        switchover.back_off(&why, true, ctx.now);
         let ops = vec![request.answer(Progress::Undone, why)];
         let outcome = Outcome::wait(Role::Primary, Reason::SwitchoverUndone, "switchover rolled back: timed out");
         return Some(outcome.write(Purpose::Progress, ops).urgent());
     }
-    let remaining = switch.deadline.until(ctx.now);
+    let remaining = switchover.deadline.until(ctx.now);
     // The others wait a little longer than we do, so a rollback needs no election.
     let hold = remaining + ctx.view.config.op_timeout * 2;
     let handover = Handover {
-        operation: switch.operation.clone(),
-        to: switch.to.clone(),
+        operation: switchover.operation.clone(),
+        to: switchover.to.clone(),
         final_set: disabled.final_set,
         hold_ms: milliseconds(hold),
     };
@@ -93,6 +93,6 @@ pub(super) fn release(
         released_lease(ctx)?,
         Op::Set(Path::Switchover, Record::Switchover(released), node.version),
     ];
-    let text = format!("switchover: writes are disabled; handing over to {}", switch.to);
+    let text = format!("switchover: writes are disabled; handing over to {}", switchover.to);
     Some(Outcome::wait(Role::Replica, Reason::Switchover, text).write(Purpose::Release, ops).urgent())
 }

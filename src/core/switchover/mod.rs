@@ -37,24 +37,24 @@ pub(super) fn validate(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outc
 
 /// Drains the clients, disables writes and releases the lease. The release is repeated until ZooKeeper shows it.
 pub(super) fn hand_over(ctx: &Context<'_>, state: &mut Switchover) -> Option<Ruling> {
-    let (request, switch) = (Request::pending(ctx)?, state.switch.as_mut()?);
-    try_rule!(Rule::DrainClients, prepare::drain_clients(request, switch));
-    let disabled = require!(Rule::DisableWrites, handover::disable_writes(request, switch));
-    Some(handover::release(request, switch, disabled)?.by(Rule::HandOver))
+    let (request, switchover) = (Request::pending(ctx)?, state.active.as_mut()?);
+    try_rule!(Rule::DrainClients, prepare::drain_clients(request, switchover));
+    let disabled = require!(Rule::DisableWrites, handover::disable_writes(request, switchover));
+    Some(handover::release(request, switchover, disabled)?.by(Rule::HandOver))
 }
 
 /// Clears the state of a finished or abandoned switchover.
 pub(super) fn clear_if_finished(ctx: &Context<'_>, state: &mut Switchover) {
-    let Some(switch) = &state.switch else { return };
+    let Some(switchover) = &state.active else { return };
     let is_published = ctx.topology().is_some_and(|topology| topology.record.primary.as_deref() == Some(ctx.me()));
     if !is_published && !state.is_disabling_writes() && ctx.own_master().is_some() {
         // The server became read-only for another reason, which `primary::read_only` handles.
-        state.switch = None;
+        state.active = None;
         return;
     }
     let request = ctx.view.snapshot.switchover.record();
     let finished = request.is_none_or(|request| {
-        request.operation != switch.operation
+        request.operation != switchover.operation
             || matches!(request.progress, Progress::Done | Progress::Refused | Progress::Undone)
     });
     if finished {
@@ -64,6 +64,6 @@ pub(super) fn clear_if_finished(ctx: &Context<'_>, state: &mut Switchover) {
             .is_some_and(|topology| topology.record.primary.as_deref().is_some_and(|primary| primary != ctx.me()));
         let disconnect = has_successor && state.is_disabling_writes() && ctx.view.config.kill_connections;
         state.demoted_at = disconnect.then_some(ctx.now);
-        state.switch = None;
+        state.active = None;
     }
 }

@@ -13,34 +13,34 @@ use crate::model::time::milliseconds;
 const DRAIN_SLICE: Duration = Duration::from_millis(100);
 
 /// Returns `None` only in the phases `DisablingWrites`, once the clients have drained, and `BackingOff`.
-pub(super) fn drain_clients(request: Request<'_>, switch: &mut ActiveSwitchover) -> Option<Outcome> {
+pub(super) fn drain_clients(request: Request<'_>, switchover: &mut ActiveSwitchover) -> Option<Outcome> {
     let ctx = request.ctx;
-    let (prepared, announced) = match switch.phase {
+    let (prepared, announced) = match switchover.phase {
         Phase::DisablingWrites { .. } => return None,
         Phase::BackingOff { until } if ctx.now < until => return None,
         Phase::AwaitingTarget | Phase::BackingOff { .. } => {
-            switch.phase = Phase::Preparing { since: ctx.now };
+            switchover.phase = Phase::Preparing { since: ctx.now };
             (ctx.now, ctx.now)
         }
         Phase::Preparing { since } => (since, ctx.now),
         Phase::Draining { prepared, announced } => (prepared, announced),
     };
-    let is_announced = request.topology.record.closing;
+    let is_announced = request.topology.record.draining;
     match ctx.actions().result_of(MysqlKind::CheckBlockers, prepared) {
         // After the announcement the check has passed, even if a later action replaced its result.
         None if !is_announced => {
             return Some(request.report("checking for blocking sessions").mysql(MysqlAction::CheckBlockers));
         }
         Some(Err(failure)) => {
-            switch.back_off(&failure.why, false, ctx.now);
+            switchover.back_off(&failure.why, false, ctx.now);
             return None;
         }
         _ => {}
     }
-    if ctx.view.config.demotion_hooks && switch.demotion.is_none() {
-        switch.demotion = pre_demote::new_attempt(ctx, &switch.operation, &switch.to);
+    if ctx.view.config.demotion_hooks && switchover.demotion.is_none() {
+        switchover.demotion = pre_demote::new_attempt(ctx, &switchover.operation, &switchover.to);
     }
-    if switch.demotion.as_ref().is_some_and(|demotion| !pre_demote::has_succeeded(ctx, demotion)) {
+    if switchover.demotion.as_ref().is_some_and(|demotion| !pre_demote::has_succeeded(ctx, demotion)) {
         // An interrupted attempt may have left its announcement, which would hold clients while the hooks run.
         return Some(request.announce(request.report("waiting for hooks.pre_demote"), false));
     }
@@ -48,14 +48,14 @@ pub(super) fn drain_clients(request: Request<'_>, switch: &mut ActiveSwitchover)
         return Some(request.announce(request.report("telling clients to drain"), true));
     }
     // Leave half of the request's remaining time for the handover.
-    let until = announced + ctx.view.config.drain_timeout.min(switch.deadline.until(announced) / 2);
+    let until = announced + ctx.view.config.drain_timeout.min(switchover.deadline.until(announced) / 2);
     let is_drained = ctx.actions().drained == Some(announced);
     if !is_drained && ctx.now < until {
-        switch.phase = Phase::Draining { prepared, announced };
+        switchover.phase = Phase::Draining { prepared, announced };
         let limit = until.until(ctx.now).min(DRAIN_SLICE);
         return Some(request.report("waiting for open transactions").mysql(MysqlAction::Drain { announced, limit }));
     }
     let drain = DrainRecord { ms: milliseconds(ctx.now.since(announced)), timed_out: !is_drained };
-    switch.phase = Phase::DisablingWrites { since: ctx.now, drain };
+    switchover.phase = Phase::DisablingWrites { since: ctx.now, drain };
     None
 }

@@ -36,7 +36,7 @@ pub enum Phase {
 /// This agent's side of a switchover away from its server. It outlasts the primary role.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Switchover {
-    pub(crate) switch: Option<ActiveSwitchover>,
+    pub(crate) active: Option<ActiveSwitchover>,
     /// When a switchover demoted this server, if its clients must still be disconnected.
     pub(crate) demoted_at: Option<Moment>,
 }
@@ -44,17 +44,17 @@ pub struct Switchover {
 impl Switchover {
     /// Returns whether the switchover has begun to disable writes.
     pub fn is_disabling_writes(&self) -> bool {
-        self.switch.as_ref().is_some_and(|switch| matches!(switch.phase, Phase::DisablingWrites { .. }))
+        self.active.as_ref().is_some_and(|switchover| matches!(switchover.phase, Phase::DisablingWrites { .. }))
     }
 
     /// Like [`Self::is_disabling_writes`], but only until the switchover's deadline.
     pub fn is_handing_over(&self, now: Moment) -> bool {
-        self.is_disabling_writes() && self.switch.as_ref().is_some_and(|switch| now < switch.deadline)
+        self.is_disabling_writes() && self.active.as_ref().is_some_and(|switchover| now < switchover.deadline)
     }
 
     /// Returns the attempt in progress, if it has hooks.
     pub(crate) fn demotion(&self, now: Moment) -> Option<&Demotion> {
-        self.switch.as_ref().filter(|switch| now < switch.deadline)?.demotion.as_ref()
+        self.active.as_ref().filter(|switchover| now < switchover.deadline)?.demotion.as_ref()
     }
 
     /// Ends an attempt that cannot proceed because ZooKeeper, the lease or the server is lost.
@@ -66,16 +66,16 @@ impl Switchover {
 
     /// Ends the current attempt, unless it has begun to disable writes.
     pub(super) fn end_preparation(&mut self) {
-        if let Some(switch) = &mut self.switch
-            && matches!(switch.phase, Phase::Preparing { .. } | Phase::Draining { .. })
+        if let Some(switchover) = &mut self.active
+            && matches!(switchover.phase, Phase::Preparing { .. } | Phase::Draining { .. })
         {
-            (switch.phase, switch.demotion) = (Phase::AwaitingTarget, None);
+            (switchover.phase, switchover.demotion) = (Phase::AwaitingTarget, None);
         }
     }
 
     /// Returns the switchover in progress if it led to this handover.
     pub fn source_of(&self, handover: &Handover) -> Option<&ActiveSwitchover> {
-        self.switch.as_ref().filter(|switch| switch.operation == handover.operation)
+        self.active.as_ref().filter(|switchover| switchover.operation == handover.operation)
     }
 }
 
@@ -136,11 +136,11 @@ impl<'a> Request<'a> {
     }
 
     /// Adds the write that tells clients to drain, or to resume, unless `topology` says so already.
-    pub(super) fn announce(self, outcome: Outcome, closing: bool) -> Outcome {
-        if self.topology.record.closing == closing {
+    pub(super) fn announce(self, outcome: Outcome, draining: bool) -> Outcome {
+        if self.topology.record.draining == draining {
             return outcome;
         }
-        let next = Topology { closing, ..self.topology.record.clone() };
+        let next = Topology { draining, ..self.topology.record.clone() };
         outcome.write(Purpose::Members, vec![Op::set_topology(next, self.topology.version)])
     }
 }

@@ -66,7 +66,7 @@ fn is_cascading(ctx: &Context<'_>, topology: &Topology, to: &str) -> bool {
 /// its agent's record, because the rule that updates its state in `topology` does not run while we wait.
 fn not_replicating(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<Obstacle> {
     let (agent, primary) = (ctx.agent(to)?, topology.members.get(topology.primary.as_ref()?)?);
-    if topology::follows(agent, &primary.server_uuid) && topology::receives(agent) {
+    if topology::replicates_from(agent, &primary.server_uuid) && topology::receives(agent) {
         return None;
     }
     let needs_operator = match agent.reason {

@@ -29,8 +29,8 @@ pub(super) fn refuse_or_wait(request: Request<'_>, state: &mut Switchover) -> Op
         let why = format!("the request is for epoch {}, but the current epoch is {epoch}", record.epoch);
         return Some(refuse(state, request, why));
     }
-    state.switch.take_if(|switch| switch.operation != record.operation);
-    let switch = state.switch.get_or_insert_with(|| ActiveSwitchover {
+    state.active.take_if(|switchover| switchover.operation != record.operation);
+    let switchover = state.active.get_or_insert_with(|| ActiveSwitchover {
         operation: record.operation.clone(),
         to: record.to.clone(),
         started: ctx.now,
@@ -41,10 +41,10 @@ pub(super) fn refuse_or_wait(request: Request<'_>, state: &mut Switchover) -> Op
         failure: None,
         tries: 0,
     });
-    let text = match check(request, switch) {
+    let text = match check(request, switchover) {
         Ok(()) => return None,
         Err(Objection::NoReport) => format!("switchover: waiting for a status update from {}", record.to),
-        Err(Objection::Transient(why)) if ctx.now < switch.deadline => {
+        Err(Objection::Transient(why)) if ctx.now < switchover.deadline => {
             format!("switchover to {} is waiting: {why}", record.to)
         }
         Err(Objection::Transient(why) | Objection::Permanent(why)) => return Some(refuse(state, request, why)),
@@ -54,14 +54,14 @@ pub(super) fn refuse_or_wait(request: Request<'_>, state: &mut Switchover) -> Op
     Some(request.announce(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent(), false))
 }
 
-fn check(Request { ctx, node, topology }: Request<'_>, switch: &ActiveSwitchover) -> Result<(), Objection> {
+fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitchover) -> Result<(), Objection> {
     let (record, me, to) = (&node.record, ctx.me(), &node.record.to);
-    if matches!(switch.phase, Phase::DisablingWrites { .. }) {
+    if matches!(switchover.phase, Phase::DisablingWrites { .. }) {
         return Ok(());
     }
     // A restart, fence or operator disabled writes. Refuse now, so that `primary::read_only` can handle it.
     if !ctx.writable() {
-        let why = switch.failure.clone().unwrap_or_else(|| format!("the primary {me} is currently read-only"));
+        let why = switchover.failure.clone().unwrap_or_else(|| format!("the primary {me} is currently read-only"));
         return Err(Objection::Permanent(why));
     }
     if let Some(obstacle) = target::obstacle(ctx, &topology.record, to, record.allow_newer) {
@@ -80,22 +80,22 @@ fn check(Request { ctx, node, topology }: Request<'_>, switch: &ActiveSwitchover
             return Err(Objection::Permanent(format!("hooks.pre_promote on {to} refused the promotion: {why}")));
         }
     }
-    if let Some(why) = switch.failure.as_ref().filter(|_| ctx.now >= switch.deadline) {
-        let times = if switch.tries > 1 { format!("tried {} times: ", switch.tries) } else { String::new() };
+    if let Some(why) = switchover.failure.as_ref().filter(|_| ctx.now >= switchover.deadline) {
+        let times = if switchover.tries > 1 { format!("tried {} times: ", switchover.tries) } else { String::new() };
         return Err(Objection::Permanent(format!("{times}{why}")));
     }
     // Check this first: if our heartbeat is blocked, the target only appears to lag.
     if let Health::Blocked { by } | Health::Slow { why: by } = &ctx.view.server.health {
         return Err(Objection::Transient(format!("a write on {me} is blocked: {by}")));
     }
-    check_catch_up(ctx, switch, to)
+    check_catch_up(ctx, switchover, to)
 }
 
 /// Passes if the target has caught up before the request's timeout.
-fn check_catch_up(ctx: &Context<'_>, switch: &ActiveSwitchover, to: &str) -> Result<(), Objection> {
-    let late = ctx.now >= switch.deadline;
+fn check_catch_up(ctx: &Context<'_>, switchover: &ActiveSwitchover, to: &str) -> Result<(), Objection> {
+    let late = ctx.now >= switchover.deadline;
     // Require a probe taken after the request. A record published within one heartbeat interval may predate it.
-    let fresh = switch.started + ctx.view.config.heartbeat_interval;
+    let fresh = switchover.started + ctx.view.config.heartbeat_interval;
     if ctx.view.snapshot.agents.get(to).is_none_or(|agent| agent.first_seen <= fresh) && !late {
         return Err(Objection::NoReport);
     }
@@ -111,7 +111,7 @@ fn check_catch_up(ctx: &Context<'_>, switch: &ActiveSwitchover, to: &str) -> Res
     if !late {
         return Ok(());
     }
-    let awaits_hook = switch.demotion.as_ref().is_some_and(|demotion| !pre_demote::has_succeeded(ctx, demotion));
+    let awaits_hook = switchover.demotion.as_ref().is_some_and(|demotion| !pre_demote::has_succeeded(ctx, demotion));
     Err(Objection::Permanent(match awaits_hook {
         true => format!("the request timed out while waiting for hooks.pre_demote on {}", ctx.me()),
         false => "the request timed out before the switchover could start".to_owned(),
@@ -121,9 +121,9 @@ fn check_catch_up(ctx: &Context<'_>, switch: &ActiveSwitchover, to: &str) -> Res
 /// Ends a request as refused if writes were never blocked, and otherwise as rolled back. Later rules clean up.
 fn refuse(state: &mut Switchover, request: Request<'_>, why: String) -> Outcome {
     // Keep the count so that a repeated answer is the same. `clear_if_finished` clears it once the answer is visible.
-    state.switch.take_if(|switch| switch.tries == 0);
+    state.active.take_if(|switchover| switchover.tries == 0);
     state.end_preparation();
-    let (progress, reason, verb) = match state.switch {
+    let (progress, reason, verb) = match state.active {
         None => (Progress::Refused, Reason::SwitchoverRefused, "refused"),
         Some(_) => (Progress::Undone, Reason::SwitchoverUndone, "rolled back"),
     };

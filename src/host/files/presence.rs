@@ -57,7 +57,7 @@ impl BeingStopped {
     }
 
     /// Returns whether `incarnation` must stay read-only at `now`.
-    pub fn keeps_closed(&self, incarnation: &str, now: Moment) -> bool {
+    pub fn keeps_read_only(&self, incarnation: &str, now: Moment) -> bool {
         self.incarnation == incarnation && now.since(self.since) < STOPPING
     }
 }
@@ -203,8 +203,10 @@ mod tests {
             write_stop_record(&path, incarnation, since).unwrap();
             let record = BeingStopped::read(&path).unwrap();
             assert_eq!(record, BeingStopped { incarnation: incarnation.to_owned(), since });
-            assert!(record.keeps_closed(incarnation, since + STOPPING / 2));
-            assert!(!record.keeps_closed(incarnation, since + STOPPING) && !record.keeps_closed("boot/9/11", since));
+            assert!(record.keeps_read_only(incarnation, since + STOPPING / 2));
+            assert!(
+                !record.keeps_read_only(incarnation, since + STOPPING) && !record.keeps_read_only("boot/9/11", since)
+            );
         }
     }
 

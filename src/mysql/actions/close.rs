@@ -34,10 +34,10 @@ const COUNTERS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_xa_start
 /// Timeout for each statement that records disabled events.
 const EVENTS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long [`precheck_switchover`] stays valid. `Close` repeats its scans only after a long drain or hook.
+/// How long [`precheck_switchover`] stays valid. `DisableWrites` repeats its scans only after a long drain or hook.
 const PRECHECK_VALID: Duration = Duration::from_millis(200);
 
-/// See `MysqlAction::Close`. If XA transactions do not finish, the server stays read-only and
+/// See `MysqlAction::DisableWrites`. If XA transactions do not finish, the server stays read-only and
 /// the caller re-enables writes under its lease.
 pub(crate) async fn disable_writes_for_switchover(
     control: &mut Control,
@@ -149,7 +149,7 @@ fn final_gtids(control: &Control, row: &Row) -> Result<ActionResult, ControlErro
     }
     let at = control.conn.target().location().to_string();
     let executed = facts::set(&row.text_or_empty("executed"), &at).doing("reading gtid_executed")?;
-    Ok(ActionResult::Closed { executed })
+    Ok(ActionResult::WritesDisabled { executed })
 }
 
 /// After a timeout, either confirms that the server is read-only or restores its previous state.
@@ -166,7 +166,7 @@ async fn resolve_timeout(control: &mut Control, limit: Duration, was_read_only: 
         // Only read_only was set. Turning it off never blocks.
         control.run("SET GLOBAL read_only=OFF", "making the server writable again").await?;
     }
-    Err(ControlError::NotClosed { limit, blockers })
+    Err(ControlError::WritesNotDisabled { limit, blockers })
 }
 
 /// See `MysqlAction::FenceRemote`.

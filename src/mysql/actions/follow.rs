@@ -1,4 +1,4 @@
-//! Changes the replication source: to the primary (`Follow`) or to another voter (`Fetch`).
+//! Changes the replication source: to the primary (`Replicate`) or to another voter (`Fetch`).
 //!
 //! With both threads stopped, any `CHANGE REPLICATION SOURCE` purges the relay log, which may hold the last copy of an
 //! acknowledged write. The log is kept if the applier is running (`docs/hazards.md#15-relay-log-purge`). So never run
@@ -43,9 +43,9 @@ const REACH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the primary to commit a transaction that this server has already received, in seconds.
 const COMMIT_WAIT_SECONDS: f64 = 1.0;
 
-/// See `MysqlAction::Follow`, `FollowVia` and `FollowTarget`. Changes the source to `source`, unless this server has
+/// See `MysqlAction::Replicate`, `ReplicateVia` and `ReplicateFromTarget`. Changes the source to `source`, unless this server has
 /// transactions that the primary at `address` lacks. GTIDs in `assumed` count as present there.
-pub(crate) async fn follow(
+pub(crate) async fn replicate(
     control: &mut Control,
     address: &str,
     server_uuid: &str,
@@ -199,7 +199,7 @@ fn replication_account(control: &Control) -> Account {
 ///
 /// A former primary may have evicted this server, and cannot unlock the account while read-only. A fence may also have
 /// left it in `offline_mode`, which requires CONNECTION_ADMIN. The agent's account never acknowledges: semi-sync is off
-/// during an election, and `Follow` always uses the replication account.
+/// during an election, and `Replicate` always uses the replication account.
 async fn account_for_fetching(control: &Control, from: &str, limit: Duration) -> Result<Account, ControlError> {
     let account = replication_account(control);
     let agent = control.conn.target();

@@ -31,7 +31,7 @@ use crate::model::gtid::GtidSet;
 use super::connection::error::{MysqlError, code};
 use super::connection::outcome::{ActionResult, ControlError, WithOperation};
 use super::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, identifier};
-use super::replication::semisync::restarts_closed;
+use super::replication::semisync::restarts_read_only;
 use super::sessions::blockers::{Session, end_sessions};
 use super::sessions::{blockers, drain, lock_waits};
 use control::Control;
@@ -50,10 +50,10 @@ const RELAPSE_POLL: Duration = Duration::from_millis(200);
 
 impl Control {
     pub async fn execute(&mut self, action: &MysqlAction) -> Result<ActionResult, ControlError> {
-        use MysqlAction::{Fetch, LiftDelay, Open, StartApplier, StopIo};
+        use MysqlAction::{EnableWrites, Fetch, LiftDelay, StartApplier, StopIo};
         // Writes are down until these finish. A statement may also be queued behind another session's STOP REPLICA,
         // which waits for a blocked applier.
-        let is_awaited = matches!(action, StopIo | StartApplier | LiftDelay | Fetch { .. } | Open { .. });
+        let is_awaited = matches!(action, StopIo | StartApplier | LiftDelay | Fetch { .. } | EnableWrites { .. });
         let watchdog = lock_waits::keep_unblocked(self.conn.target().clone(), self.conn.id());
         tokio::select! {
             result = self.perform(action) => result,
@@ -87,15 +87,15 @@ impl Control {
             MysqlAction::RestoreFlushing => flushing::restore(&mut self.conn).await,
             MysqlAction::LiftDelay => delay::lift(self).await,
             MysqlAction::Fetch { from, set, limit } => follow::fetch(self, from, set, *limit).await,
-            MysqlAction::Follow { address, server_uuid, acknowledge } => {
-                follow::follow(self, address, server_uuid, address, &GtidSet::new(), *acknowledge).await
+            MysqlAction::Replicate { address, server_uuid, acknowledge } => {
+                follow::replicate(self, address, server_uuid, address, &GtidSet::new(), *acknowledge).await
             }
-            MysqlAction::FollowVia { address, server_uuid, via } => {
-                follow::follow(self, address, server_uuid, via, &GtidSet::new(), false).await
+            MysqlAction::ReplicateVia { address, server_uuid, via } => {
+                follow::replicate(self, address, server_uuid, via, &GtidSet::new(), false).await
             }
             MysqlAction::Compare { address, server_uuid } => follow::compare(self, address, server_uuid).await,
-            MysqlAction::FollowTarget { address, server_uuid, final_set, acknowledge } => {
-                follow::follow(self, address, server_uuid, address, final_set, *acknowledge).await
+            MysqlAction::ReplicateFromTarget { address, server_uuid, final_set, acknowledge } => {
+                follow::replicate(self, address, server_uuid, address, final_set, *acknowledge).await
             }
             MysqlAction::ReconcileHeartbeats { address, server_uuid, set } => {
                 heartbeats::commit_on_primary(self, address, server_uuid, set).await
@@ -113,12 +113,14 @@ impl Control {
             }
             MysqlAction::CommitMarker => self.commit_marker().await,
             MysqlAction::RemoveSource => open::forget_source(self).await,
-            MysqlAction::Open { not_after, acknowledgements } => open::open(self, *not_after, *acknowledgements).await,
+            MysqlAction::EnableWrites { not_after, acknowledgements } => {
+                open::enable_writes(self, *not_after, *acknowledgements).await
+            }
             MysqlAction::CheckBlockers => close::precheck_switchover(self).await,
             MysqlAction::Drain { announced, limit } => {
                 Ok(drain::wait(&mut self.conn, &mut self.killer, &mut self.draining, *announced, *limit).await)
             }
-            MysqlAction::Close { limit } => close::disable_writes_for_switchover(self, *limit).await,
+            MysqlAction::DisableWrites { limit } => close::disable_writes_for_switchover(self, *limit).await,
             MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
                 close::fence_remote(self, address, server_uuid, *limit, *acknowledged).await
             }
@@ -209,7 +211,7 @@ impl Control {
     }
 
     async fn is_persisted(&mut self) -> Result<bool, ControlError> {
-        const SQL: &str = concat!("SELECT ", restarts_closed!(), " AS persisted");
+        const SQL: &str = concat!("SELECT ", restarts_read_only!(), " AS persisted");
         Ok(self.row(SQL, "reading persisted variables").await?.is_on("persisted"))
     }
 

@@ -22,8 +22,8 @@ use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperatio
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal};
 use crate::mysql::sessions::lock_waits;
 
-/// See `MysqlAction::Open`.
-pub(crate) async fn open(
+/// See `MysqlAction::EnableWrites`.
+pub(crate) async fn enable_writes(
     control: &mut Control,
     not_after: Moment,
     acknowledgements: u32,

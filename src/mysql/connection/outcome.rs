@@ -42,7 +42,7 @@ pub enum ControlError {
     /// The server did not become read-only in time; it is as writable as before.
     #[error(
         "the server did not become read-only within {} ms and stays writable; blockers: {blockers}", limit.as_millis())]
-    NotClosed { limit: Duration, blockers: String },
+    WritesNotDisabled { limit: Duration, blockers: String },
     /// Read-only was not attempted, because it would block and stall all writes.
     #[error("super_read_only would be blocked by {blockers}")]
     Blocked { blockers: String },

@@ -19,7 +19,7 @@ use super::connection::dialect::{Flavor, SemiSync as Generation, Version};
 use super::connection::error::{MysqlError, code};
 use super::connection::{Connection, LazyConnection, Location, Row, identifier, literal};
 use super::replication::channel::{self, Channels};
-use super::replication::semisync::restarts_closed;
+use super::replication::semisync::restarts_read_only;
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reading {
@@ -59,7 +59,7 @@ const SETTINGS: &str = concat!(
      (SELECT COUNT(*) FROM performance_schema.replication_group_members WHERE MEMBER_STATE <> 'OFFLINE' \
       AND MEMBER_ID <> '') AS group_members, \
      ",
-    restarts_closed!(),
+    restarts_read_only!(),
     " AS restarts_closed, \
      (SELECT GROUP_CONCAT(PLUGIN_NAME) FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE' \
       AND PLUGIN_NAME LIKE 'rpl_semi_sync_%') AS semi_sync"

@@ -44,7 +44,7 @@ pub(crate) async fn replica_side(conn: &mut LazyConnection) -> Result<Option<Sem
 /// SQL that tests whether mysqld would restart read-only, with replication stopped and replica-side semi-sync off.
 /// Persisted values need `persisted_globals_load`, and the command line overrides them. Leftover values of uninstalled
 /// plugins are ignored.
-macro_rules! restarts_closed {
+macro_rules! restarts_read_only {
     () => {
         "@@global.persisted_globals_load AND (SELECT COUNT(*) = 3 FROM performance_schema.persisted_variables \
          WHERE VARIABLE_VALUE IN ('ON', '1') AND VARIABLE_NAME IN ('super_read_only', 'read_only', 'skip_replica_start')) \
@@ -58,7 +58,7 @@ macro_rules! restarts_closed {
           WHERE VARIABLE_NAME = 'rpl_semi_sync_slave_enabled' AND VARIABLE_VALUE IN ('OFF', '0')))))"
     };
 }
-pub(crate) use restarts_closed;
+pub(crate) use restarts_read_only;
 
 /// Makes every commit wait indefinitely for `count` acknowledgements (`AFTER_SYNC`). 0 disables semi-sync.
 pub(crate) async fn await_acknowledgements(

@@ -38,7 +38,7 @@ pub(crate) async fn act(server: &Server, action: MysqlAction) -> Result<ActionRe
 
 pub(crate) async fn follow(server: &Server, primary: &Server) -> Result<ActionResult, ControlError> {
     let action =
-        MysqlAction::Follow { address: primary.address(), server_uuid: primary.uuid().await, acknowledge: false };
+        MysqlAction::Replicate { address: primary.address(), server_uuid: primary.uuid().await, acknowledge: false };
     act(server, action).await
 }
 
@@ -47,7 +47,7 @@ async fn fetch(server: &Server, from: &Server, set: &GtidSet, limit: Duration) -
 }
 
 pub(crate) async fn open_until(server: &Server, not_after: Moment) -> Result<ActionResult, ControlError> {
-    act(server, MysqlAction::Open { not_after, acknowledgements: 0 }).await
+    act(server, MysqlAction::EnableWrites { not_after, acknowledgements: 0 }).await
 }
 
 pub(crate) async fn executed(server: &Server) -> GtidSet {
@@ -222,7 +222,7 @@ async fn new_server_replicates_unless_it_has_errant_transactions() {
     assert_eq!(status(&fresh, "Relay_Log_File").await, relay_log, "repeating the source change must change nothing");
 
     let server_uuid = "11111111-1111-1111-1111-111111111111".to_owned();
-    let another = MysqlAction::Follow { address: primary.address(), server_uuid, acknowledge: false };
+    let another = MysqlAction::Replicate { address: primary.address(), server_uuid, acknowledge: false };
     let error = act(&fresh, another).await.unwrap_err();
     assert!(matches!(&error, ControlError::WrongServer { .. }), "{error}");
     assert!(!is_read_only(&primary).await);
@@ -332,10 +332,9 @@ async fn server_resumed_after_lease_expiry_stays_read_only() {
     assert!(control.warm(LONG).await);
     server.signal("STOP");
     let until = clock::now() + SHORT;
-    let opening =
-        tokio::spawn(
-            async move { control.execute(&MysqlAction::Open { not_after: until, acknowledgements: 0 }).await },
-        );
+    let opening = tokio::spawn(async move {
+        control.execute(&MysqlAction::EnableWrites { not_after: until, acknowledgements: 0 }).await
+    });
     while clock::now() < until {
         tokio::time::sleep(until.until(clock::now())).await;
     }
@@ -398,12 +397,12 @@ async fn disabling_writes_times_out_and_leaves_the_server_writable() {
     let error = loop {
         // Keep the lock holder recently active. After a machine stall it looks idle, and no attempt is made.
         lock.run("DO 1", LONG).await.unwrap();
-        match act(&server, MysqlAction::Close { limit: SHORT }).await.unwrap_err() {
+        match act(&server, MysqlAction::DisableWrites { limit: SHORT }).await.unwrap_err() {
             ControlError::Blocked { .. } => {}
             error => break error,
         }
     };
-    assert!(matches!(&error, ControlError::NotClosed { .. }) && ActionError::from(&error).touched, "{error}");
+    assert!(matches!(&error, ControlError::WritesNotDisabled { .. }) && ActionError::from(&error).touched, "{error}");
     assert!(error.to_string().contains("app"), "{error}");
     // The statement must not take effect later. A busy server needs a moment to end it after `KILL`, and shows the
     // variables as set until then.
@@ -411,9 +410,9 @@ async fn disabling_writes_times_out_and_leaves_the_server_writable() {
     assert_eq!(server.value("CONCAT(@@global.read_only, @@global.super_read_only)").await, "00");
     drop(lock);
     for _ in 0..2 {
-        let done = act(&server, MysqlAction::Close { limit: LONG }).await.unwrap();
+        let done = act(&server, MysqlAction::DisableWrites { limit: LONG }).await.unwrap();
         // The final GTID set is returned even if the server was already read-only.
-        assert_eq!(done, ActionResult::Closed { executed: executed(&server).await });
+        assert_eq!(done, ActionResult::WritesDisabled { executed: executed(&server).await });
         assert!(is_read_only(&server).await);
     }
 }
@@ -432,7 +431,7 @@ async fn disabling_writes_is_not_attempted_while_a_lock_is_held() {
         let lock = hold(&target, &[statement]).await;
         let session = format!("SELECT 1 FROM performance_schema.processlist WHERE ID = {}", lock.id());
         server.until(&format!("EXISTS ({session} AND TIME >= 2)")).await;
-        let error = act(&server, MysqlAction::Close { limit: LONG }).await.unwrap_err();
+        let error = act(&server, MysqlAction::DisableWrites { limit: LONG }).await.unwrap_err();
         assert!(
             matches!(&error, ControlError::Blocked { .. }) && !ActionError::from(&error).touched,
             "{statement}: {error}"
@@ -443,7 +442,10 @@ async fn disabling_writes_is_not_attempted_while_a_lock_is_held() {
         drop(lock);
         server.until(&format!("NOT EXISTS ({session})")).await;
     }
-    assert!(matches!(act(&server, MysqlAction::Close { limit: LONG }).await, Ok(ActionResult::Closed { .. })));
+    assert!(matches!(
+        act(&server, MysqlAction::DisableWrites { limit: LONG }).await,
+        Ok(ActionResult::WritesDisabled { .. })
+    ));
 }
 
 /// Only the privileges of active roles count.
@@ -650,7 +652,7 @@ async fn disconnects_clients_except_replicas_spared_users_and_later_readers() {
     // Readers may use the old primary as a replica as soon as it is read-only.
     let mut control = control(&primary);
     let mut client = hold(&primary.app(), &["SELECT 1"]).await;
-    control.execute(&MysqlAction::Close { limit: LONG }).await.unwrap();
+    control.execute(&MysqlAction::DisableWrites { limit: LONG }).await.unwrap();
     let mut reader = hold(&primary.app(), &["SELECT 1"]).await;
     control.execute(&MysqlAction::DisconnectClients).await.unwrap();
     assert!(client.run("SELECT 1", LONG).await.is_err());

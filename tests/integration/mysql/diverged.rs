@@ -257,7 +257,7 @@ async fn reports_transactions_that_cannot_be_saved() {
     // Simulate a full disk with a file in place of the directory.
     std::fs::write(bed.state_dir.path().join("diverged"), "").unwrap();
     let found = bed.examined(&topology()).await;
-    assert!(found.copy.is_none() && found.fault.unwrap().contains("free disk space"), "{:?}", found.verdict);
+    assert!(found.copy.is_none() && found.error.unwrap().contains("free disk space"), "{:?}", found.verdict);
     assert_eq!(found.verdict.unacknowledged, found.extra, "the available details must be reported");
     std::fs::remove_file(bed.state_dir.path().join("diverged")).unwrap();
     bed.server.root_runs(&["FLUSH BINARY LOGS", "FLUSH BINARY LOGS"]).await;
@@ -265,13 +265,13 @@ async fn reports_transactions_that_cannot_be_saved() {
     bed.server.root_runs(&[&format!("PURGE BINARY LOGS TO '{newest}'")]).await;
     let found = bed.examined(&topology()).await;
     assert!(
-        found.copy.is_some() && found.fault.as_ref().unwrap().contains("not in this server's binlogs"),
+        found.copy.is_some() && found.error.as_ref().unwrap().contains("not in this server's binlogs"),
         "{found:?}"
     );
     assert!(found.verdict.unacknowledged.is_empty());
     let asked = ExamineRequest { server_uuid: "another".into(), ..bed.asked.clone() };
     let found = examine(bed.state_dir.path(), &asked, None, Client { tool: "no-such-tool".as_ref(), login: "" });
-    assert!(found.fault.unwrap().contains("same host"));
+    assert!(found.error.unwrap().contains("same host"));
 }
 
 impl Bed {
@@ -424,7 +424,7 @@ async fn heartbeat_is_reconciled_on_a_primary_that_waits_for_this_server() {
     act(&bed.server, give.clone()).await.expect_err("the commit waits for an acknowledgement");
     assert_eq!(act(&bed.server, give).await.unwrap(), ActionResult::Done);
     assert!(!executed(&primary).await.contains(&set));
-    let follow = MysqlAction::Follow { address, server_uuid, acknowledge: true };
+    let follow = MysqlAction::Replicate { address, server_uuid, acknowledge: true };
     assert_eq!(act(&bed.server, follow).await.unwrap(), ActionResult::Done);
     // Acknowledging a later commit also releases the earlier ones.
     primary.root_runs(&["INSERT INTO app.x VALUES (72)"]).await;

@@ -87,16 +87,16 @@ async fn a_panic_in_another_thread_makes_the_server_read_only() {
 async fn manual_fence_runs_the_hook_once() {
     let server = Server::start().await;
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
-    for (recorded, tells) in [(None, true), (Some(FenceState::Fenced(Reason::FencedByHand)), false)] {
+    for (recorded, tells) in [(None, true), (Some(FenceState::Fenced(Reason::ManualFence)), false)] {
         let folder = tempfile::tempdir().unwrap();
         let (fencer, orders, mut reported) = fencing_task(&server, folder.path(), recorded, PanicFlag::default()).await;
         let mut observed = fencer.shared.server.changes();
         let running = tokio::spawn(fencer.run());
-        orders.send(Reason::FencedByHand).await.unwrap();
+        orders.send(Reason::ManualFence).await.unwrap();
         // No race: the task shares this thread, and notifies the hooks before it yields.
         observed.wait_for(|server| server.fence.completed_at().is_some()).await.unwrap();
         let order = reported.try_recv().ok();
-        assert_eq!(matches!(order, Some(HookRequest::Fenced(Reason::FencedByHand))), tells, "{recorded:?}: {order:?}");
+        assert_eq!(matches!(order, Some(HookRequest::Fenced(Reason::ManualFence))), tells, "{recorded:?}: {order:?}");
         running.abort();
     }
 }

@@ -124,7 +124,7 @@ async fn reports_a_server_without_tls() {
 async fn follow(replica: &Server, primary: &Server, files: Option<Files>) -> Result<ActionResult, ControlError> {
     let own = files.map_or(replica.agent(), |files| replica.agent().with_tls(files));
     let action =
-        MysqlAction::Follow { address: primary.address(), server_uuid: primary.uuid().await, acknowledge: false };
+        MysqlAction::Replicate { address: primary.address(), server_uuid: primary.uuid().await, acknowledge: false };
     Control::new(own, settings(true)).execute(&action).await
 }
 

@@ -39,8 +39,8 @@ fn vote(name: &str) -> Record {
         priority: 100,
         topology_version: 0,
         incarnation: "i".into(),
-        frozen: true,
-        frozen_ms: 0,
+        io_thread_stopped: true,
+        io_thread_stopped_ms: 0,
         yielded: false,
     })
 }
@@ -69,8 +69,8 @@ fn assert_done(outcome: &Outcome) {
 }
 
 /// The renewal request of a writable primary.
-const OPENED: Wanted<'static> =
-    Wanted { opened: true, pause: None, failsafe_window: None, topology: None, watermark_limit: None };
+const WRITES_ENABLED: Wanted<'static> =
+    Wanted { writes_enabled: true, pause: None, failsafe_window: None, topology: None, watermark_limit: None };
 
 #[track_caller]
 fn assert_renewed(renewal: &Renewal) {
@@ -92,8 +92,8 @@ async fn the_view_follows_what_others_write() {
     let first_seen = snapshot.lease.present().unwrap().first_seen;
     let again = b.fresh_snapshot().await;
     assert_eq!(again.lease.present().unwrap().first_seen, first_seen, "a second read must not change first_seen");
-    assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
-    let renewed = b.until(|view| view.lease.record().is_some_and(|lease| lease.opened)).await;
+    assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await);
+    let renewed = b.until(|view| view.lease.record().is_some_and(|lease| lease.writes_enabled)).await;
     assert!(renewed.lease.present().unwrap().first_seen > first_seen);
 
     let lock = write(Purpose::Vote, vec![Op::Create(Path::NewLock, vote("db1"))]);
@@ -153,8 +153,8 @@ async fn of_two_claims_on_the_same_state_one_wins() {
 async fn deposed_primary(server: &Server) -> (Agent, Agent) {
     let a = Agent::ready(server, "db1").await;
     assert_done(&a.keeper.commit(&adopt("db1")).await);
-    assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
-    assert!(a.keeper.lease().borrow().as_ref().is_some_and(|lease| lease.opened && lease.epoch == 1));
+    assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await);
+    assert!(a.keeper.lease().borrow().as_ref().is_some_and(|lease| lease.writes_enabled && lease.epoch == 1));
     let b = Agent::ready(server, "db2").await;
     assert_done(&b.writer.commit(&write(Purpose::DropStrayMaster, vec![Op::Delete(Path::Master, 0)])).await);
     let outcome = b.keeper.commit(&claim("db2", 2, &*b.fresh_snapshot().await)).await;
@@ -168,13 +168,13 @@ async fn deposed_primary(server: &Server) -> (Agent, Agent) {
 async fn deposed_primary_cannot_renew() {
     let server = Server::start().await;
     let (a, b) = deposed_primary(&server).await;
-    let renewal = a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await;
+    let renewal = a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await;
     assert!(matches!(renewal, Renewal::Lost { .. }), "{renewal:?}");
     assert_eq!(*a.keeper.lease().borrow(), None);
     assert_eq!(a.keeper.until().load(Ordering::Acquire), 0);
     assert_eq!(b.fresh_snapshot().await.lease.record().unwrap().name, "db2");
-    assert_renewed(&b.keeper.renew(&b.record(), &GtidSet::new(), OPENED).await);
-    assert_eq!(a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await, Renewal::NotHeld);
+    assert_renewed(&b.keeper.renew(&b.record(), &GtidSet::new(), WRITES_ENABLED).await);
+    assert_eq!(a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await, Renewal::NotHeld);
 }
 
 /// Control case for the previous test: without the lease version check, the stale write succeeds.
@@ -218,10 +218,10 @@ async fn release_uses_the_latest_version_and_ends_the_lease() {
     assert_done(&a.keeper.commit(&adopt("db1")).await);
     let snapshot = a.fresh_snapshot().await;
     for _ in 0..3 {
-        assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
+        assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await);
     }
     let mut released = lease("db1", 1, 2);
-    (released.opened, released.released) = (true, true);
+    (released.writes_enabled, released.released) = (true, true);
     let version = snapshot.lease.present().unwrap().version;
     let release = write(
         Purpose::Release,
@@ -248,7 +248,8 @@ async fn unknown_outcome_is_read_back() {
     server.freeze();
     let (record, watermark) = (a.record(), GtidSet::new());
     let progress = write(Purpose::Progress, vec![Op::Create(Path::Switchover, request("x"))]);
-    let (renewal, outcome) = tokio::join!(a.keeper.renew(&record, &watermark, OPENED), a.writer.commit(&progress));
+    let (renewal, outcome) =
+        tokio::join!(a.keeper.renew(&record, &watermark, WRITES_ENABLED), a.writer.commit(&progress));
     assert!(matches!(renewal, Renewal::Unknown { .. }), "{renewal:?}");
     assert!(matches!(outcome, Outcome::Unknown { .. }), "{outcome:?}");
     assert_eq!(a.keeper.lease().borrow().clone(), Some(before.clone()), "the lease must stay valid until it expires");
@@ -260,9 +261,9 @@ async fn unknown_outcome_is_read_back() {
     a.until(|view| view.complete).await;
     let snapshot = a.fresh_snapshot().await;
     assert!(matches!(snapshot.switchover, Node::Present(_) | Node::Absent));
-    assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
+    assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await);
     let local_lease = a.keeper.lease().borrow().clone().unwrap();
-    assert!(local_lease.opened && local_lease.until > before.until, "{local_lease:?}");
+    assert!(local_lease.writes_enabled && local_lease.until > before.until, "{local_lease:?}");
     assert_eq!(a.keeper.until().load(Ordering::Acquire), local_lease.until.0);
     // If the first renewal was committed, its sequence number is not reused.
     let now = a.fresh_snapshot().await;
@@ -310,7 +311,7 @@ async fn cancelled_claim() -> (Server, Agent, Moment) {
 #[ignore = "needs servers"]
 async fn cancelled_claim_is_renewed() {
     let (_server, a, _) = cancelled_claim().await;
-    assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
+    assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await);
     assert_eq!(a.fresh_snapshot().await.lease.record().unwrap().sequence, 2);
 }
 
@@ -332,10 +333,12 @@ async fn cancelled_renewal_is_not_forgotten() {
     let (server, mut a) = long_timeout_holder().await;
     server.freeze();
     let record = a.record();
-    assert!(timeout(Duration::from_millis(50), a.keeper.renew(&record, &GtidSet::new(), OPENED)).await.is_err());
+    assert!(
+        timeout(Duration::from_millis(50), a.keeper.renew(&record, &GtidSet::new(), WRITES_ENABLED)).await.is_err()
+    );
     server.thaw();
     a.until(|view| view.complete && view.lease.record().is_some_and(|lease| lease.sequence == 2)).await;
-    assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), OPENED).await);
+    assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), WRITES_ENABLED).await);
     assert_eq!(a.fresh_snapshot().await.lease.record().unwrap().sequence, 3);
 }
 
@@ -351,7 +354,7 @@ async fn paused_lease_is_shortened_from_the_send_time() {
     let usual = until(&a);
 
     let pause = PauseTerm { operation: "p".into(), until: clock() + hour };
-    assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), Wanted { pause: Some(&pause), ..OPENED }).await);
+    assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), Wanted { pause: Some(&pause), ..WRITES_ENABLED }).await);
     let lease = a.fresh_snapshot().await.lease.record().unwrap().clone();
     assert_eq!(lease.paused.as_deref(), Some("p"));
     assert!(lease.ttl_ms > 3_500_000 && lease.ttl_ms <= 3_600_000, "{}", lease.ttl_ms);
@@ -360,11 +363,13 @@ async fn paused_lease_is_shortened_from_the_send_time() {
 
     // The renewal that ends the pause gets no response.
     server.freeze();
-    assert!(timeout(Duration::from_millis(50), a.keeper.renew(&record, &GtidSet::new(), OPENED)).await.is_err());
+    assert!(
+        timeout(Duration::from_millis(50), a.keeper.renew(&record, &GtidSet::new(), WRITES_ENABLED)).await.is_err()
+    );
     assert!(until(&a) < usual + hour / 2, "other agents may have seen the shorter lease");
     server.thaw();
     a.until(|view| view.complete && view.lease.record().is_some_and(|lease| lease.paused.is_none())).await;
-    assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), OPENED).await);
+    assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), WRITES_ENABLED).await);
     let lease = a.fresh_snapshot().await.lease.record().unwrap().clone();
     assert!(lease.paused.is_none() && lease.ttl_ms < 60_000, "{lease:?}");
     assert!(until(&a) < usual + hour / 2);
@@ -389,8 +394,8 @@ async fn session_and_view_survive_a_server_restart() {
     let after = b.now();
     assert_eq!(session(&after), session(&before));
     assert_eq!(after.lease, before.lease, "first_seen must be retained");
-    assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
-    b.until(|view| view.lease.record().is_some_and(|lease| lease.opened)).await;
+    assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await);
+    b.until(|view| view.lease.record().is_some_and(|lease| lease.writes_enabled)).await;
 }
 
 /// The client crate reconnects automatically but does not restore recursive watches. The agent's tasks miss the
@@ -457,10 +462,10 @@ async fn lease_taken_during_a_lost_session_is_detected() {
     a.own.claim(&a.record(), false, &mut a.view).await.unwrap();
     // The lease can still be reclaimed, and the agent's observation is still published.
     let record = AgentRecord { detail: "seen in the new session".into(), ..a.record() };
-    assert_eq!(a.keeper.renew(&record, &GtidSet::new(), OPENED).await, Renewal::OtherSession);
+    assert_eq!(a.keeper.renew(&record, &GtidSet::new(), WRITES_ENABLED).await, Renewal::OtherSession);
     assert_eq!(a.fresh_snapshot().await.agents["db1"].record.detail, record.detail);
     assert_done(&b.keeper.commit(&claim("db2", 2, &*b.fresh_snapshot().await)).await);
-    let renewal = a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await;
+    let renewal = a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await;
     assert!(matches!(renewal, Renewal::Lost { .. }), "{renewal:?}");
     assert_eq!(*a.keeper.lease().borrow(), None);
 }
@@ -472,7 +477,7 @@ async fn expired_session_is_replaced_and_master_must_be_recreated() {
     let (mut a, _gate) = expired(&server).await;
     let after = session(&a.now()).unwrap();
 
-    assert_eq!(a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await, Renewal::OtherSession);
+    assert_eq!(a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await, Renewal::OtherSession);
     assert!(matches!(a.own.publish(&a.record()).await, Outcome::NotDone { .. }), "another session owns the name");
     a.own.claim(&a.record(), false, &mut a.view).await.unwrap();
     let snapshot = a.fresh_snapshot().await;
@@ -482,7 +487,7 @@ async fn expired_session_is_replaced_and_master_must_be_recreated() {
         Op::Set(Path::Lease, Record::Lease(lease("db1", 1, 2)), snapshot.lease.present().unwrap().version),
     ];
     assert_done(&a.keeper.commit(&write(Purpose::TakeOver, ops)).await);
-    assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
+    assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await);
     assert_eq!(a.fresh_snapshot().await.master.present().unwrap().owner, after);
 }
 
@@ -620,7 +625,7 @@ async fn unreachable_zookeeper_gives_a_hint() {
 }
 
 /// The holder relies on a smaller failsafe window as soon as it sends it. The lease keeps the larger window until the
-/// holder has recorded `opened`.
+/// holder has recorded `writes_enabled`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn failsafe_window_shrinks_from_the_send_time_once_writes_are_enabled() {
@@ -629,19 +634,19 @@ async fn failsafe_window_shrinks_from_the_send_time_once_writes_are_enabled() {
     for op in &mut claim.ops {
         if let Op::Create(Path::Lease, Record::Lease(lease)) = op {
             // Inherited from the previous primary, which may stay writable that long.
-            (lease.opened, lease.proof_ms) = (false, 5000);
+            (lease.writes_enabled, lease.failsafe_window_ms) = (false, 5000);
         }
     }
     assert_done(&a.keeper.commit(&claim).await);
     let record = a.record();
     let proof =
         |agent: &Agent| agent.keeper.lease().borrow().as_ref().map(|local_lease| local_lease.failsafe_window).unwrap();
-    let second = Wanted { failsafe_window: Some(Duration::from_secs(1)), ..OPENED };
+    let second = Wanted { failsafe_window: Some(Duration::from_secs(1)), ..WRITES_ENABLED };
 
-    assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), Wanted { opened: false, ..second }).await);
+    assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), Wanted { writes_enabled: false, ..second }).await);
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), second).await);
     assert_eq!(
-        a.fresh_snapshot().await.lease.record().unwrap().proof_ms,
+        a.fresh_snapshot().await.lease.record().unwrap().failsafe_window_ms,
         5000,
         "writes were not enabled when the renewal was sent"
     );
@@ -650,10 +655,10 @@ async fn failsafe_window_shrinks_from_the_send_time_once_writes_are_enabled() {
     assert!(timeout(Duration::from_millis(50), a.keeper.renew(&record, &GtidSet::new(), second)).await.is_err());
     assert_eq!(proof(&a), Duration::from_secs(1), "other agents may have seen the smaller window");
     server.thaw();
-    a.until(|view| view.complete && view.lease.record().is_some_and(|lease| lease.proof_ms == 1000)).await;
-    assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), OPENED).await);
+    a.until(|view| view.complete && view.lease.record().is_some_and(|lease| lease.failsafe_window_ms == 1000)).await;
+    assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), WRITES_ENABLED).await);
     assert_eq!(
-        a.fresh_snapshot().await.lease.record().unwrap().proof_ms,
+        a.fresh_snapshot().await.lease.record().unwrap().failsafe_window_ms,
         1000,
         "an unknown window must leave the value unchanged"
     );
@@ -664,9 +669,9 @@ async fn failsafe_window_shrinks_from_the_send_time_once_writes_are_enabled() {
 #[ignore = "needs servers"]
 async fn a_shorter_lease_in_a_takeover_applies_as_soon_as_it_is_sent() {
     let (server, a) = long_timeout_holder().await;
-    let wanted = Wanted { failsafe_window: Some(Duration::from_secs(2)), ..OPENED };
+    let wanted = Wanted { failsafe_window: Some(Duration::from_secs(2)), ..WRITES_ENABLED };
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), wanted).await);
-    let shorter = Lease { opened: true, ttl_ms: 1000, proof_ms: 500, ..lease("db1", 1, 3) };
+    let shorter = Lease { writes_enabled: true, ttl_ms: 1000, failsafe_window_ms: 500, ..lease("db1", 1, 3) };
     let takeover = write(Purpose::TakeOver, vec![Op::Set(Path::Lease, Record::Lease(shorter), 1)]);
 
     server.freeze();

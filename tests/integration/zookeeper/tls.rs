@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use zookeeper_client::{Acls, Client, Error, TlsOptions};
 
 use super::acl::{TOPOLOGY, primary, repair};
-use super::{OPENED, assert_done, assert_renewed};
+use super::{WRITES_ENABLED, assert_done, assert_renewed};
 
 /// A server whose secure port requires client certificates.
 struct Secure {
@@ -81,7 +81,7 @@ async fn a_lease_is_held_over_tls_with_authentication_and_a_renewed_certificate_
     agent.writer.prepare().await.unwrap();
     agent.own.claim(&agent.record(), false, &mut agent.view).await.unwrap();
     assert_done(&agent.keeper.commit(&adopt("db1")).await);
-    assert_renewed(&agent.keeper.renew(&agent.record(), &GtidSet::new(), OPENED).await);
+    assert_renewed(&agent.keeper.renew(&agent.record(), &GtidSet::new(), WRITES_ENABLED).await);
 
     // An unauthenticated client can read only the public nodes.
     let untrusted = Client::connector().connect(&secure.plain_port()[0]).await.unwrap();
@@ -100,7 +100,7 @@ async fn a_lease_is_held_over_tls_with_authentication_and_a_renewed_certificate_
     secure.restart_with(&second, &second.sign(&["127.0.0.1"]));
     let again = async {
         loop {
-            let renewal = agent.keeper.renew(&agent.record(), &GtidSet::new(), OPENED).await;
+            let renewal = agent.keeper.renew(&agent.record(), &GtidSet::new(), WRITES_ENABLED).await;
             if matches!(renewal, Renewal::Renewed { .. }) {
                 return;
             }

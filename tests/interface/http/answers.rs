@@ -38,7 +38,7 @@ fn situations() -> Vec<(&'static str, World, &'static str)> {
         ("a primary without a lease", primary().with(|w| w.view.lease = None), "00000111"),
         (
             "a primary whose lease does not allow writes yet",
-            primary().with(|w| w.local_lease().opened = false),
+            primary().with(|w| w.local_lease().writes_enabled = false),
             "00000111",
         ),
         ("a primary whose lease has run out", primary().with(|w| w.local_lease().until = NOW), "00000111"),

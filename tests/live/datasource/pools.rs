@@ -25,7 +25,7 @@ async fn open(manual: &ManualTopology, what: &str, expected: [u64; 2]) {
 /// Covers a group and a single server.
 pub(crate) async fn a_pool_is_emptied_and_filled_with_and_without_a_group(manual: &ManualTopology) {
     let options = PoolOptions::default().max(5).min(3);
-    for (grouped, after_switch) in [(true, 3), (false, 0)] {
+    for (grouped, after_switchover) in [(true, 3), (false, 0)] {
         let pool = if grouped {
             ConnectionPool::new(manual.primary().await, options)
         } else {
@@ -36,12 +36,12 @@ pub(crate) async fn a_pool_is_emptied_and_filled_with_and_without_a_group(manual
         let mut used = pool.get_connection().await.expect("db1 is available");
         assert_eq!(used.server(), Some("db1"));
         manual.publish(["NA", "READ_WRITE"]).await;
-        open(manual, "db1 is lost", [1, after_switch]).await;
+        open(manual, "db1 is lost", [1, after_switchover]).await;
         assert!(!used.is_good());
         let answer: Option<u8> = used.query_first("SELECT 1").await.expect("a connection in use stays open");
         assert_eq!(answer, Some(1));
         drop(used);
-        open(manual, "returned", [0, after_switch]).await;
+        open(manual, "returned", [0, after_switchover]).await;
         manual.publish(["READ_WRITE", "READ"]).await;
         open(manual, "db1 is back", [3, 0]).await;
         drop(pool);

@@ -483,14 +483,14 @@ impl Run<'_> {
     /// Asserts that no automatic failover began during a pause. Checks only the first new epoch, because a manually
     /// promoted primary needs a moment to acknowledge the pause again.
     async fn paused_means_no_role_change(&mut self) {
-        const BY_HAND: [&str; 3] = ["switchover", "switchover_undone", "promoted_by_hand"];
+        const MANUAL_CAUSES: [&str; 3] = ["switchover", "switchover_undone", "promoted_by_hand"];
         let pauses = std::mem::take(&mut *self.struck.pauses.lock().unwrap_or_else(PoisonError::into_inner));
         for began in pauses {
             self.figures.pauses += 1;
             let Some(epoch) = began else { continue };
             let history = self.cluster.tree.get(&format!("history/{epoch}")).await.ok().flatten().unwrap_or_default();
             // An epoch that never enabled writes has no history.
-            if history["cause"].as_str().is_some_and(|cause| !BY_HAND.contains(&cause)) {
+            if history["cause"].as_str().is_some_and(|cause| !MANUAL_CAUSES.contains(&cause)) {
                 self.tell(self.figures.to_string());
                 panic!("epoch {epoch} began automatically during a pause: {history}");
             }

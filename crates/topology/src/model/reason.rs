@@ -67,13 +67,13 @@ reasons! {
     /// The old primary has not been confirmed read-only since its agent was lost.
     OldPrimaryUnfenced = "old_primary_unfenced",
     /// This server replicates from the primary.
-    Following = "following",
+    Replicating = "following",
     /// No session with ZooKeeper.
     NoZookeeper = "no_zookeeper",
     /// ZooKeeper is unavailable. The primary stays writable while replicas acknowledge (`failover.failsafe`).
     Failsafe = "failsafe",
     /// The IO thread was stopped early because the primary neither renews its lease nor responds.
-    FrozenEarly = "frozen_early",
+    IoThreadStoppedEarly = "frozen_early",
     /// A record in ZooKeeper cannot be read.
     UnreadableRecord = "unreadable_record",
     /// No `topology` exists. Waiting for the primary's agent to create it.
@@ -83,7 +83,7 @@ reasons! {
     /// No `topology` exists, and several servers are writable.
     TwoWritableServers = "two_writable_servers",
     /// No `topology` exists, and this writable server has no replica with an agent.
-    NothingFollows = "nothing_follows",
+    NoReplicas = "nothing_follows",
     /// Two servers of the cluster have the same `server_uuid`.
     DuplicateUuid = "duplicate_uuid",
     /// The agent cannot manage this server (MariaDB, Group Replication, no GTIDs).
@@ -99,7 +99,7 @@ reasons! {
     /// This server is not responding and cannot take part in elections.
     Unhealthy = "unhealthy",
     /// Election: this server stops its IO thread and votes.
-    Racing = "racing",
+    Electing = "racing",
     /// Election: another candidate leads.
     AnotherLeads = "another_leads",
     /// Election: too few votes for a lossless promotion.
@@ -123,19 +123,19 @@ reasons! {
     /// Automatic role changes are paused.
     Paused = "paused",
     /// Promoted manually after the primary was lost.
-    PromotedByHand = "promoted_by_hand",
+    ManualPromotion = "promoted_by_hand",
     /// Promoted manually with `--allow-data-loss`.
     Forced = "forced",
     /// Fenced manually with `fence`, until `unfence`.
-    FencedByHand = "fenced_by_hand",
+    ManualFence = "fenced_by_hand",
     /// `failover.mode` or `failover.cooldown` prevents an automatic failover.
     NotAutomatic = "not_automatic",
     /// Promotion: waiting until the old lease can no longer be in use.
     WaitingOldLease = "waiting_old_lease",
     /// Promotion: enabling writes and publishing the new primary.
-    Opening = "opening",
+    EnablingWrites = "opening",
     /// Promotion: writes could not be enabled, so the agent gives up the role.
-    CannotOpen = "cannot_open",
+    CannotEnableWrites = "cannot_open",
     /// Waiting for the new primary to enable writes.
     WaitingForPrimary = "waiting_for_primary",
     /// Changing the replication source to the primary.
@@ -145,7 +145,7 @@ reasons! {
     /// mysqld is running but writes block (missing acknowledgement, backup lock).
     Blocked = "blocked",
     /// The primary was made read-only manually.
-    ReadOnlyByHand = "read_only_by_hand",
+    ManualReadOnly = "read_only_by_hand",
     /// This server is not recorded in `topology`.
     NotMember = "not_member",
     /// A replication thread that should be running is not.
@@ -185,10 +185,10 @@ impl Reason {
                 | Self::Primary
                 | Self::Switchover
                 | Self::SwitchoverUndone
-                | Self::PromotedByHand
+                | Self::ManualPromotion
                 | Self::Forced
-                | Self::FencedByHand
-                | Self::ReadOnlyByHand
+                | Self::ManualFence
+                | Self::ManualReadOnly
                 | Self::Failsafe
         )
     }

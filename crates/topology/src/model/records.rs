@@ -268,8 +268,8 @@ pub struct Topology {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_since: Option<u64>,
     /// A switchover is imminent. The primary is still writable, but clients should drain and wait for the next one.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub closing: bool,
+    #[serde(rename = "closing", default, skip_serializing_if = "std::ops::Not::not")]
+    pub draining: bool,
     /// Acknowledged transactions that this epoch's primary is known to lack. They are stored here because the winner
     /// may restart or die before it writes the history record.
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
@@ -311,7 +311,7 @@ impl Topology {
             handover: None,
             forced: None,
             kept_since: None,
-            closing: false,
+            draining: false,
             lost: GtidSet::new(),
             filters: Vec::new(),
             detached: BTreeSet::new(),
@@ -371,14 +371,15 @@ pub struct Lease {
     pub ttl_ms: u64,
     /// The failsafe window in milliseconds (`failover.failsafe`), or 0 if disabled. The holder may stay writable this
     /// long after an acknowledged heartbeat. A successor waits as long after its quorum stopped replicating.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub proof_ms: u64,
+    #[serde(rename = "proof_ms", default, skip_serializing_if = "is_zero")]
+    pub failsafe_window_ms: u64,
     /// How long after this version a renewal is overdue, in milliseconds. Above 0 only if the holder consents to being
     /// replaced before its lease expires (`failover.fast_takeover`).
     #[serde(default, skip_serializing_if = "is_zero")]
     pub overdue_ms: u64,
     /// Whether the holder has made its server writable (or is about to).
-    pub opened: bool,
+    #[serde(rename = "opened")]
+    pub writes_enabled: bool,
     /// Transactions known to be executed *and* acknowledged. A candidate that lacks any has lost writes.
     #[serde(default)]
     pub watermark: GtidSet,
@@ -433,10 +434,11 @@ pub struct Vote {
     /// The [`ServerRecord::incarnation`] that received these transactions (`docs/hazards.md#7-relay-log-loss`).
     pub incarnation: String,
     /// The IO thread is stopped, so the voter can acknowledge nothing more.
-    pub frozen: bool,
+    #[serde(rename = "frozen")]
+    pub io_thread_stopped: bool,
     /// How long the IO thread had been stopped when the vote was written, in milliseconds on the voter's clock.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub frozen_ms: u64,
+    #[serde(rename = "frozen_ms", default, skip_serializing_if = "is_zero")]
+    pub io_thread_stopped_ms: u64,
     /// The voter has led this election and could not finish, so its priority no longer earns it the lead.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub yielded: bool,
@@ -627,12 +629,12 @@ pub struct ServerRecord {
     pub incarnation: Option<String>,
     /// The last epoch known to have enabled writes before this observation. The record therefore covers everything
     /// received in earlier epochs. None before the first such observation, and from older agents.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub read_in: Option<u64>,
+    #[serde(rename = "read_in", default, skip_serializing_if = "Option::is_none")]
+    pub last_seen_epoch: Option<u64>,
     /// The last epoch in which the server was observed as the primary. It had applied everything by then, and received
-    /// nothing more in that epoch. Unlike `read_in`, this is kept when mysqld dies.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub led_in: Option<u64>,
+    /// nothing more in that epoch. Unlike `last_seen_epoch`, this is kept when mysqld dies.
+    #[serde(rename = "led_in", default, skip_serializing_if = "Option::is_none")]
+    pub last_primary_epoch: Option<u64>,
     /// Whether it could replicate from each other member. None in `observe` mode, and from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rehearsals: Option<Rehearsals>,
@@ -950,7 +952,8 @@ pub enum IneligibleKind {
     /// The agent has no recent reading of the server.
     Unobserved,
     /// A recent promotion failed to enable writes.
-    CannotOpen,
+    #[serde(rename = "cannot_open")]
+    CannotEnableWrites,
     /// `mysql.advertise` points to another server.
     Address,
     /// Another server has the same address.
@@ -964,26 +967,27 @@ pub enum IneligibleKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ineligibility {
     /// The kind of problem.
-    pub fault: IneligibleKind,
+    #[serde(rename = "fault")]
+    pub kind: IneligibleKind,
     /// A description with a hint.
     pub why: String,
 }
 
 impl Ineligibility {
     /// Creates a problem of this kind.
-    pub fn new(fault: IneligibleKind, why: impl Into<String>) -> Self {
-        Self { fault, why: why.into() }
+    pub fn new(kind: IneligibleKind, why: impl Into<String>) -> Self {
+        Self { kind, why: why.into() }
     }
 
     /// Returns whether the server may still be promoted as a last resort.
     #[must_use]
     pub fn is_last_resort(&self) -> bool {
         matches!(
-            self.fault,
+            self.kind,
             IneligibleKind::NoProgress
                 | IneligibleKind::DiskNearlyFull
                 | IneligibleKind::LoginRefused
-                | IneligibleKind::CannotOpen
+                | IneligibleKind::CannotEnableWrites
                 | IneligibleKind::SharedAddress
         )
     }
@@ -1002,8 +1006,8 @@ pub struct DivergenceRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<String>,
     /// Why the copy is incomplete or missing.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fault: Option<String>,
+    #[serde(rename = "fault", default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// The hook's result for the current switchover, as published in `agents/<name>`.

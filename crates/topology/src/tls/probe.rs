@@ -15,7 +15,7 @@ use super::diagnosis::{self, PLAIN_PORT};
 use super::files::{Files, trusting};
 
 /// Tries a handshake with `address` (`host:port`). Returns the TLS problem, if one is found within `limit`.
-pub async fn fault(address: &str, files: &Files, limit: Duration) -> Option<String> {
+pub async fn find_error(address: &str, files: &Files, limit: Duration) -> Option<String> {
     let material = match files.current().await {
         Ok(material) => material,
         Err(error) => return Some(error.to_string()),

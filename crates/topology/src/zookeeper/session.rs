@@ -417,7 +417,7 @@ impl SessionTask {
     async fn tls_problem(&self, server: &str) -> Option<String> {
         let limit = self.options.op_timeout;
         match &self.options.tls {
-            Some(files) => probe::fault(server, files, limit).await,
+            Some(files) => probe::find_error(server, files, limit).await,
             None => probe::speaks_tls(server, limit).await.then(|| SPEAKS_TLS.to_owned()),
         }
     }

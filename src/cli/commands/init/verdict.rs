@@ -55,11 +55,11 @@ fn join_problem(cluster: &ClusterSnapshot, name: &str) -> Option<String> {
                 Reason::Starting | Reason::Unsupported | Reason::DuplicateUuid | Reason::TwoWritableServers
             ),
             // The first host can get no further until a replica has an agent.
-            None => agent.reason == Reason::NothingFollows,
+            None => agent.reason == Reason::NoReplicas,
             Some(topology) if topology.primary.as_deref() == Some(name) => server.writable,
             Some(topology) => {
                 let is_attached = topology.members.get(name).is_some_and(|member| member.state != MemberState::Na);
-                is_attached && agent.reason == Reason::Following
+                is_attached && agent.reason == Reason::Replicating
             }
         }
     });

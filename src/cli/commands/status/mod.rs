@@ -383,7 +383,7 @@ mod tests {
         let snapshot = switched("diverged");
         let first_problem = |second, max_age| {
             let status = status_with_max_age(&snapshot, second, max_age);
-            (status.problems[0].clone(), status.members[0].last_word_ms)
+            (status.problems[0].clone(), status.members[0].stale_ms)
         };
         assert_eq!(first_problem(14, 4), ("db1: changing the source to db2".into(), None));
         let text = "db1: last report 17 s ago: changing the source to db2".to_owned();

@@ -36,7 +36,7 @@ pub(super) fn as_leader(
     let request = policy::promotion_for_us(ctx);
     let cause = match mandate {
         Mandate::Forced(_) => Reason::Forced,
-        Mandate::Quorum(_) if request.is_some() => Reason::PromotedByHand,
+        Mandate::Quorum(_) if request.is_some() => Reason::ManualPromotion,
         Mandate::Quorum(_) => election.cause,
     };
     let received = ctx.facts().map(ServerFacts::received).unwrap_or_default();
@@ -54,7 +54,7 @@ pub(super) fn after_handover(
 }
 
 fn incomplete() -> Outcome {
-    wait(Reason::Racing, "caught up; waiting for ZooKeeper and the local server before the claim")
+    wait(Reason::Electing, "caught up; waiting for ZooKeeper and the local server before the claim")
 }
 
 /// Returns true if a fetch may still be running, as when the vote that called for it has disappeared.

@@ -67,7 +67,7 @@ pub(super) fn accept(
     // The hook has normally run already. An older primary does not wait for it, and reclaims the role on a refusal.
     match pre_promote::for_switchover(ctx, &handover.operation) {
         PrePromoteState::Approved => Ok(FinalSetApplied(handover.final_set.clone())),
-        PrePromoteState::Pending => Err(wait(Reason::Racing, "switchover: waiting for hooks.pre_promote")),
+        PrePromoteState::Pending => Err(wait(Reason::Electing, "switchover: waiting for hooks.pre_promote")),
         PrePromoteState::Refused(why) => {
             Err(wait(Reason::HookFailed, format!("switchover: hooks.pre_promote refused the promotion: {why}")))
         }
@@ -82,7 +82,7 @@ pub(super) fn reclaimable(ctx: &Context<'_>, local: &LocalState) -> Option<Final
     let request = ctx.view.snapshot.switchover.record();
     let released = request
         .is_some_and(|request| request.operation == handover.operation && request.progress == Progress::Released);
-    let is_fit = ctx.healthy() && !ctx.view.server.manually_fenced;
+    let is_eligible = ctx.healthy() && !ctx.view.server.manually_fenced;
     let has_final_set = ctx.facts()?.executed.contains(&handover.final_set);
-    (is_ours && released && is_fit && has_final_set).then(|| FinalSetApplied(GtidSet::new()))
+    (is_ours && released && is_eligible && has_final_set).then(|| FinalSetApplied(GtidSet::new()))
 }

@@ -93,7 +93,7 @@ fn await_likely_voters(candidate: Candidate<'_>, election: &Election) -> Checked
     let awaited =
         ctx.others().find(|agent| !candidate.has_vote_of(&agent.name) && candidates::is_likely_voter(ctx, agent));
     let Some(agent) = awaited.filter(|_| has_time) else { return Ok(()) };
-    Err(wait(Reason::Racing, format!("leading the election, waiting briefly for the vote of {}", agent.name)))
+    Err(wait(Reason::Electing, format!("leading the election, waiting briefly for the vote of {}", agent.name)))
 }
 
 /// In `async` mode, blocks automatic promotion if the lag is unknown or exceeds `failover.max_lag`.
@@ -180,7 +180,7 @@ pub(super) fn await_hook(candidate: Candidate<'_>, election: &mut Election) -> C
     let why = match pre_promote::for_election(candidate.ctx, election.noticed) {
         PrePromoteState::Approved => return Ok(Approved(())),
         PrePromoteState::Pending => {
-            return Err(wait(Reason::Racing, "leading the election, waiting for hooks.pre_promote"));
+            return Err(wait(Reason::Electing, "leading the election, waiting for hooks.pre_promote"));
         }
         PrePromoteState::Refused(why) => format!("hooks.pre_promote refused the promotion: {why}"),
     };

@@ -6,7 +6,7 @@ use super::state::{Candidate, Election, wait};
 use super::takeover;
 use crate::core::context::Context;
 use crate::core::decision::{Checked, Outcome};
-use crate::core::eligibility::policy::{self, OPEN_WITHIN};
+use crate::core::eligibility::policy::{self, ENABLE_WRITES_WITHIN};
 use crate::core::fencing::remote::RemoteFence;
 use crate::core::message::with_hint;
 use crate::model::facts::IoThread;
@@ -60,7 +60,7 @@ pub(super) fn paused_primary(candidate: Candidate<'_>, election: &mut Election) 
     let fence = *election.proving.get_or_insert(RemoteFence { since: ctx.now });
     let result = fence.result(ctx);
     election.proven = match result {
-        Some(Ok(at)) => at >= fence.since + OPEN_WITHIN,
+        Some(Ok(at)) => at >= fence.since + ENABLE_WRITES_WITHIN,
         Some(Err(_)) => request.record.force,
         None => false,
     };
@@ -82,11 +82,11 @@ pub(super) fn before_voting(ctx: &Context<'_>, election: &mut Election, cause: R
     if takeover::is_deposed(ctx) {
         return None;
     }
-    let lease = ctx.lease_node().filter(|lease| !lease.record.released && lease.record.proof_ms > 0)?;
+    let lease = ctx.lease_node().filter(|lease| !lease.record.released && lease.record.failsafe_window_ms > 0)?;
     let receives = ctx.facts()?.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
     let old = ctx.last_writer().filter(|old| *old != ctx.me() && *old == lease.record.name)?;
     let member = ctx.topology()?.record.members.get(old)?;
-    let fence = *election.closing.get_or_insert(RemoteFence { since: ctx.now });
+    let fence = *election.remote_fence.get_or_insert(RemoteFence { since: ctx.now });
     if !receives || fence.has_ended(ctx, FENCE_TIMEOUT * 3 / 2) {
         return None;
     }

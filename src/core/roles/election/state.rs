@@ -54,7 +54,7 @@ pub struct Election {
     /// `None` for a voter that was ahead but not eligible.
     pub(super) yielded_to: BTreeMap<String, Option<i64>>,
     /// The remote fence that precedes stopping the IO thread.
-    pub(super) closing: Option<RemoteFence>,
+    pub(super) remote_fence: Option<RemoteFence>,
 }
 
 impl Election {
@@ -72,7 +72,7 @@ impl Election {
             proven: false,
             requeued: None,
             yielded_to: BTreeMap::new(),
-            closing: None,
+            remote_fence: None,
         }
     }
 

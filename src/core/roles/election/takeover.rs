@@ -111,7 +111,7 @@ fn revocable_lease<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Lease>> {
     let (record, durability) = (&lease.record, &topology.durability);
     let opted_in = ctx.view.config.fast_takeover && record.overdue_ms > 0;
     let published = record.epoch == topology.epoch && topology.last_writer.as_ref() == Some(&record.name);
-    let in_use = record.opened && !record.released && record.paused.is_none();
+    let in_use = record.writes_enabled && !record.released && record.paused.is_none();
     let needs_acks = durability.mode == DurabilityMode::Lossless && !durability.degraded;
     (opted_in && published && in_use && needs_acks).then_some(lease)
 }
@@ -125,7 +125,7 @@ fn check(ctx: &Context<'_>, checks: &mut Checks, primary: &str) -> Option<Outcom
     let text = format!("the lease renewal of {primary} is overdue; checking that it is reachable");
     // A saturated server may be slow to greet, and must not be deposed.
     let reach = MysqlAction::Reach { address, limit: CONNECT_TIMEOUT, greeting: false };
-    Some(Outcome::wait(Role::Replica, Reason::Following, text).mysql(reach).urgent().routine())
+    Some(Outcome::wait(Role::Replica, Reason::Replicating, text).mysql(reach).urgent().routine())
 }
 
 /// Deletes `master` and clears `topology.primary`, if an election would then promote a server

@@ -29,7 +29,7 @@ pub(crate) fn cause(ctx: &Context<'_>, growth: &Growth) -> Option<Reason> {
         _ if !released => Reason::AgentLost,
         // The role was released for a manual promotion, which may have been abandoned. A winner that inherited this
         // reason would appear manually read-only and never enable writes.
-        Reason::ReadOnlyByHand => Reason::PromotedByHand,
+        Reason::ManualReadOnly => Reason::ManualPromotion,
         reason => reason,
     };
     if ctx.view.snapshot.master.present().is_none() {
@@ -60,7 +60,7 @@ fn fell_silent_early(ctx: &Context<'_>, growth: &Growth) -> bool {
 /// timeouts, or a full lease TTL while its writes keep arriving.
 fn grace_period(ctx: &Context<'_>, growth: &Growth, calls: u32) -> Duration {
     let config = &ctx.view.config;
-    let failsafe = ctx.lease_node().is_some_and(|lease| lease.record.proof_ms > 0);
+    let failsafe = ctx.lease_node().is_some_and(|lease| lease.record.failsafe_window_ms > 0);
     let grace = config.renew_interval + config.op_timeout * if failsafe { 2 } else { calls };
     let recent = config.heartbeat_interval * 3;
     let is_writing = growth.grew().is_some_and(|at| ctx.now.since(at) <= recent);

@@ -108,7 +108,7 @@ fn errant_transactions(ctx: &Context<'_>) -> Option<GtidSet> {
     let extra = ctx.facts()?.received().subtract(&known).of_others(&writer.server_uuid);
     let servers = ctx.view.snapshot.agents.values().filter_map(|agent| agent.record.server.as_ref());
     let extra = servers.fold(extra, |extra, server| extra.subtract(&server.given));
-    let replicas = ctx.others().filter(|agent| topology::follows(agent, &writer.server_uuid));
+    let replicas = ctx.others().filter(|agent| topology::replicates_from(agent, &writer.server_uuid));
     let extra = replicas
         .filter_map(|agent| agent.server.as_ref())
         .fold(extra, |extra, server| extra.subtract(&server.received()));
@@ -139,7 +139,7 @@ pub(super) fn stop_io_thread(candidate: Candidate<'_>, election: &Election, caus
     if (stopped || fetching) && settled && ctx.facts_at() >= Some(election.noticed) && ctx.read_since_fence() {
         return Ok(IoStopped(()));
     }
-    Err(wait(Reason::Racing, "no primary; stopping the IO thread").mysql(MysqlAction::StopIo))
+    Err(wait(Reason::Electing, "no primary; stopping the IO thread").mysql(MysqlAction::StopIo))
 }
 
 /// Casts one vote under the current `topology` version, and withdraws outdated ones.
@@ -161,17 +161,17 @@ pub(super) fn vote(candidate: Candidate<'_>, election: &Election, _: IoStopped) 
         [(_, lock)] if is_valid(lock) => Ok(Voted(())),
         [(sequence, lock), ..] => {
             let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
-            Err(wait(Reason::Racing, "withdrawing an outdated vote").write(Purpose::Withdraw, ops))
+            Err(wait(Reason::Electing, "withdrawing an outdated vote").write(Purpose::Withdraw, ops))
         }
         [] => {
             let rank = rank(ctx, facts);
             // The delay only orders the votes, so it ends once the higher-ranked members have voted.
             let all_ahead_voted = u32::try_from(votes.len()).is_ok_and(|voted| voted >= rank);
             if !all_ahead_voted && ctx.now < election.noticed + RANK_DELAY * rank {
-                return Err(wait(Reason::Racing, "waiting briefly for a higher-ranked replica to vote first"));
+                return Err(wait(Reason::Electing, "waiting briefly for a higher-ranked replica to vote first"));
             }
             let ops = vote_ops(candidate, election);
-            Err(wait(Reason::Racing, "voting in the election").write(Purpose::Vote, ops))
+            Err(wait(Reason::Electing, "voting in the election").write(Purpose::Vote, ops))
         }
     }
 }
@@ -206,8 +206,8 @@ pub(super) fn vote_ops(candidate: Candidate<'_>, election: &Election) -> Vec<Op>
         priority: priority(ctx, local),
         topology_version: topology.version,
         incarnation: facts.data_incarnation(),
-        frozen: true,
-        frozen_ms: milliseconds(failsafe::io_stopped_for(ctx, &local.receiver)),
+        io_thread_stopped: true,
+        io_thread_stopped_ms: milliseconds(failsafe::io_stopped_for(ctx, &local.receiver)),
         yielded: election.requeued.is_some(),
     };
     let mut ops = vec![Op::Check(Path::Topology, topology.version)];

@@ -43,23 +43,25 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
     // operator's change. So assume a fence just after enabling writes, and during or just after the failsafe.
     let recent = |at: Option<Moment>| at.is_some_and(|at| ctx.now.since(at) < LATE_FENCE);
     // A write-enable overtaken by a remote fence counts as failed, but has already cleared `offline_mode`.
-    let tried = ctx.actions().returned_since(MysqlKind::Open, ctx.now - LATE_FENCE);
-    let late =
-        tried || recent(ctx.actions().opened) || recent(local.failsafe.resumed) || local.failsafe.entered_at.is_some();
+    let tried = ctx.actions().returned_since(MysqlKind::EnableWrites, ctx.now - LATE_FENCE);
+    let late = tried
+        || recent(ctx.actions().writes_enabled_at)
+        || recent(local.failsafe.resumed)
+        || local.failsafe.entered_at.is_some();
     // The fence from [`release_for_promotion`] must not undo the operator's setting. The promotion request may expire
     // before the lease is released.
-    let fenced_for_promotion = server.fence.completed().or(server.fence.begun_for()) == Some(Reason::ReadOnlyByHand);
+    let fenced_for_promotion = server.fence.completed().or(server.fence.begun_for()) == Some(Reason::ManualReadOnly);
     // `closing` is recorded before a switchover disables writes. It may be the only trace if the agent then died.
-    let for_switchover = topology.record.closing;
+    let for_switchover = topology.record.draining;
     let fenced_by_agent = server.fence.is_active() || facts.offline_mode || late || for_switchover;
     if !restarted && (fenced_for_promotion || !fenced_by_agent) {
         let text = "the primary was manually set read-only, so no server is writable; \
              hint: SET GLOBAL super_read_only=OFF, read_only=OFF";
-        let outcome = Outcome::wait(Role::Primary, Reason::ReadOnlyByHand, text);
+        let outcome = Outcome::wait(Role::Primary, Reason::ManualReadOnly, text);
         if !writes::is_published(ctx, &topology.record) {
             return Some(outcome);
         }
-        let mut next = topology::without_primary(&topology.record, ctx, Reason::ReadOnlyByHand);
+        let mut next = topology::without_primary(&topology.record, ctx, Reason::ManualReadOnly);
         if let Some(member) = next.members.get_mut(ctx.me()) {
             member.state = MemberState::Read;
         }
@@ -67,7 +69,7 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
     }
     let outcome = Outcome::wait(
         Role::Primary,
-        Reason::Opening,
+        Reason::EnablingWrites,
         "the primary is read-only but still holds the lease; enabling writes",
     )
     .urgent();
@@ -80,12 +82,12 @@ fn release_for_promotion(ctx: &Context<'_>, Term { topology, lease, .. }: Term<'
     let fenced = ctx.view.server.fence.is_complete() && ctx.facts().is_some_and(|facts| facts.super_read_only);
     if !fenced {
         let text = format!("manually set read-only; fencing this server so that {to} can be promoted");
-        let fence = Action::Fence(Reason::ReadOnlyByHand);
-        return Some(Outcome::wait(Role::Primary, Reason::ReadOnlyByHand, text).act(fence).urgent());
+        let fence = Action::Fence(Reason::ManualReadOnly);
+        return Some(Outcome::wait(Role::Primary, Reason::ManualReadOnly, text).act(fence).urgent());
     }
     let text = format!("manually set read-only; releasing the lease so that {to} can be promoted");
-    let ops = release_ops(ctx, topology, Reason::ReadOnlyByHand, ctx.stays_fenced(lease))?;
-    Some(Outcome::wait(Role::Replica, Reason::ReadOnlyByHand, text).write(Purpose::Release, ops).urgent())
+    let ops = release_ops(ctx, topology, Reason::ManualReadOnly, ctx.stays_fenced(lease))?;
+    Some(Outcome::wait(Role::Replica, Reason::ManualReadOnly, text).write(Purpose::Release, ops).urgent())
 }
 
 /// Publishes this server as the primary again after an operator clears read-only.
@@ -97,8 +99,12 @@ pub(super) fn republish(ctx: &Context<'_>, topology: &Versioned<Topology>) -> Op
     next.reason = Reason::Primary;
     let ops = vec![Op::set_topology(next, topology.version)];
     Some(
-        Outcome::wait(Role::Primary, Reason::Opening, "writes are enabled again; publishing this server as primary")
-            .write(Purpose::Publish, ops)
-            .urgent(),
+        Outcome::wait(
+            Role::Primary,
+            Reason::EnablingWrites,
+            "writes are enabled again; publishing this server as primary",
+        )
+        .write(Purpose::Publish, ops)
+        .urgent(),
     )
 }

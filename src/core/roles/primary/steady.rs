@@ -39,7 +39,7 @@ pub(super) fn maintain(
     if let Some(facts) = ctx.facts()
         && ctx.writable()
     {
-        local.opened_incarnation = Some(facts.incarnation.clone());
+        local.writable_incarnation = Some(facts.incarnation.clone());
     }
     let (reason, text) = match &ctx.view.server.health {
         Health::Blocked { by } => {

@@ -60,7 +60,7 @@ fn mysqld_exited(ctx: &Context<'_>, local: &mut LocalState, Term { topology, lea
         _ => format!("mysqld was stopped by a fence ({cause}); releasing the lease"),
     };
     let outcome = Outcome::wait(Role::Replica, cause, text);
-    Some(outcome.write(Purpose::Release, release_ops(ctx, topology, cause, lease.opened)?).urgent())
+    Some(outcome.write(Purpose::Release, release_ops(ctx, topology, cause, lease.writes_enabled)?).urgent())
 }
 
 /// Fences an unresponsive mysqld, with SIGKILL if necessary. Gives up the role once the fence is confirmed.
@@ -116,13 +116,13 @@ fn manually_fenced(
     if !read_only {
         let text = "manually fenced; disabling writes";
         return Some(
-            Outcome::wait(Role::Primary, Reason::FencedByHand, text).act(Action::Fence(Reason::FencedByHand)).urgent(),
+            Outcome::wait(Role::Primary, Reason::ManualFence, text).act(Action::Fence(Reason::ManualFence)).urgent(),
         );
     }
-    local.switchover.switch = None;
+    local.switchover.active = None;
     let text = "manually fenced and read-only; releasing the lease";
-    let ops = release_ops(ctx, topology, Reason::FencedByHand, ctx.stays_fenced(lease))?;
-    Some(Outcome::wait(Role::Replica, Reason::FencedByHand, text).write(Purpose::Release, ops).urgent())
+    let ops = release_ops(ctx, topology, Reason::ManualFence, ctx.stays_fenced(lease))?;
+    Some(Outcome::wait(Role::Replica, Reason::ManualFence, text).write(Purpose::Release, ops).urgent())
 }
 
 /// The primary has failed but keeps its role. If mysqld has exited, `topology` stops naming it

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
-use crate::core::eligibility::policy::{self, OPEN_WITHIN};
+use crate::core::eligibility::policy::{self, ENABLE_WRITES_WITHIN};
 use crate::core::flushing;
 use crate::core::local_state::LocalState;
 use crate::model::action::{MysqlAction, MysqlKind};
@@ -21,17 +21,17 @@ pub(super) fn is_published(ctx: &Context<'_>, topology: &Topology) -> bool {
 
 /// Returns true if an operator made the primary read-only.
 pub(super) fn is_manually_read_only(topology: &Topology) -> bool {
-    topology.primary.is_none() && topology.reason == Reason::ReadOnlyByHand
+    topology.primary.is_none() && topology.reason == Reason::ManualReadOnly
 }
 
-/// Adds the write-enable action once a renewal has recorded `opened` (`Decision::want_opened`) and no retry delay runs.
+/// Adds the write-enable action once a renewal has recorded `writes_enabled` (`Decision::want_writes_enabled`) and no retry delay runs.
 /// It also waits for log flushing to be restored, in case a restarted agent has found an outdated state file.
 pub(super) fn enable(ctx: &Context<'_>, local: &LocalState, topology: &Topology, outcome: Outcome) -> Outcome {
-    let failed = ctx.actions().failure_of(MysqlKind::Open);
+    let failed = ctx.actions().failure_of(MysqlKind::EnableWrites);
     let backing_off = failed.is_some_and(|failure| ctx.now.since(failure.at) < RETRY_DELAY);
-    let outcome = Outcome { opens_lease: true, ..outcome };
+    let outcome = Outcome { enables_writes: true, ..outcome };
     match ctx.lease() {
-        Some(lease) if lease.opened && !backing_off && !flushing::is_relaxed(ctx) => {
+        Some(lease) if lease.writes_enabled && !backing_off && !flushing::is_relaxed(ctx) => {
             outcome.mysql(enable_action(ctx, local, lease, topology))
         }
         _ => outcome,
@@ -47,6 +47,6 @@ fn enable_action(ctx: &Context<'_>, local: &LocalState, lease: &LocalLease, topo
     // A paused lease is long. Limit the deadline so that an old decision cannot take effect
     // (`docs/hazards.md#14-late-write-enable`).
     let end = lease.until - ctx.view.config.fencing_budget;
-    let not_after = if policy::paused_lease(ctx) { end.min(ctx.now + OPEN_WITHIN) } else { end };
-    MysqlAction::Open { not_after, acknowledgements }
+    let not_after = if policy::paused_lease(ctx) { end.min(ctx.now + ENABLE_WRITES_WITHIN) } else { end };
+    MysqlAction::EnableWrites { not_after, acknowledgements }
 }

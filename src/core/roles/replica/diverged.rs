@@ -79,5 +79,5 @@ pub(super) fn compare(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstr
     let primary = upstream.primary;
     let text = format!("checking whether {} also has {extra}", primary.name);
     let compare = MysqlAction::Compare { address: primary.address.clone(), server_uuid: primary.server_uuid.clone() };
-    ended.is_none().then(|| Outcome::wait(Role::Replica, Reason::Following, text).mysql(compare))
+    ended.is_none().then(|| Outcome::wait(Role::Replica, Reason::Replicating, text).mysql(compare))
 }

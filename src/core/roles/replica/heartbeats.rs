@@ -87,7 +87,7 @@ fn await_scan(ctx: &Context<'_>) -> Option<Outcome> {
     if server.rejoin.is_none() || server.examined.as_ref().is_some_and(|examined| examined.extra == server.errant) {
         return None;
     }
-    let compared = server.actions.succeeded_at(MysqlKind::Follow)?;
+    let compared = server.actions.succeeded_at(MysqlKind::Replicate)?;
     let text = "inspecting errant transactions in the binlog";
     (ctx.now.since(compared) < SCAN_TIMEOUT).then(|| Outcome::wait(Role::Replica, Reason::Diverged, text))
 }

@@ -181,15 +181,15 @@ fn probing(ctx: &Context<'_>, lease: &Versioned<Lease>) -> Outcome {
     let name = &lease.record.name;
     if !is_overdue(ctx, lease) && !has_no_session(ctx) {
         let text = format!("routine connectivity check of {name}");
-        return Outcome::wait(Role::Replica, Reason::Following, text).urgent().routine();
+        return Outcome::wait(Role::Replica, Reason::Replicating, text).urgent().routine();
     }
     let text = format!("no recent lease renewal seen from {name}; checking that it is reachable");
-    Outcome::wait(Role::Replica, Reason::Following, text).urgent()
+    Outcome::wait(Role::Replica, Reason::Replicating, text).urgent()
 }
 
 fn stopped_early(name: &str) -> Outcome {
     let text = format!("{name} is unreachable; stopping the IO thread while waiting for a lease renewal");
-    Outcome::wait(Role::Replica, Reason::FrozenEarly, text).urgent()
+    Outcome::wait(Role::Replica, Reason::IoThreadStoppedEarly, text).urgent()
 }
 
 /// Resumes replication from a primary that is reachable again, although no renewal has been seen.
@@ -201,7 +201,7 @@ fn resume(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState) -> O
     let primary = &ctx.others_master()?.record;
     local.receiver.reachability = None;
     let text = format!("{} is reachable again; resuming replication", primary.name);
-    Some(source::change(ctx, replica, &Upstream::direct(primary), Reason::Following, text))
+    Some(source::change(ctx, replica, &Upstream::direct(primary), Reason::Replicating, text))
 }
 
 /// Returns the primary's lease if little more than the failsafe window remains of it and this agent could vote.
@@ -212,7 +212,7 @@ fn ageing_lease<'a>(ctx: &Context<'a>, epochs: &Epochs) -> Option<&'a Versioned<
     let lease = ctx.lease_node()?;
     let record = &lease.record;
     let is_current = record.name == master.name && record.epoch == epoch && master.epoch == epoch;
-    if !is_current || record.released || record.paused.is_some() || record.proof_ms == 0 || !ctx.healthy() {
+    if !is_current || record.released || record.paused.is_some() || record.failsafe_window_ms == 0 || !ctx.healthy() {
         return None;
     }
     // Do not stop replicating while the promotion policy forbids an election (`policy`).
@@ -220,6 +220,6 @@ fn ageing_lease<'a>(ctx: &Context<'a>, epochs: &Epochs) -> Option<&'a Versioned<
         return None;
     }
     let threshold =
-        Duration::from_millis(record.ttl_ms.saturating_sub(record.proof_ms)).saturating_sub(CONNECT_TIMEOUT);
+        Duration::from_millis(record.ttl_ms.saturating_sub(record.failsafe_window_ms)).saturating_sub(CONNECT_TIMEOUT);
     (ctx.now >= lease.first_seen + threshold).then_some(lease)
 }

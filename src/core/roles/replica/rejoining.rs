@@ -93,7 +93,7 @@ pub(super) fn on_request(
     let errant = &ctx.view.server.errant;
     let channel = facts.channel.as_ref().filter(|channel| channel.source == upstream.address);
     let end = |done: bool, detail: String| {
-        let reason = if done { Reason::Following } else { Reason::Diverged };
+        let reason = if done { Reason::Replicating } else { Reason::Diverged };
         Some(Outcome::wait(Role::Replica, reason, detail.clone()).act(clone::finish(&request.operation, done, detail)))
     };
     if let Some(why) = channel.and_then(errors::describe_purged) {
@@ -115,7 +115,7 @@ pub(super) fn on_request(
             ),
         );
     }
-    let result = ctx.actions().result_of(MysqlKind::Follow, asked);
+    let result = ctx.actions().result_of(MysqlKind::Replicate, asked);
     if let Some(Ok(_)) = result {
         if !errant.is_empty() {
             let (errant, name) = (describe_errant(errant), &upstream.primary.name);
@@ -171,9 +171,10 @@ pub(super) fn await_request(
     {
         return None;
     }
-    let ran = replica.follow.as_ref().is_some_and(|attempt| attempt.ran && attempt.incarnation == facts.incarnation);
+    let ran =
+        replica.source_change.as_ref().is_some_and(|attempt| attempt.ran && attempt.incarnation == facts.incarnation);
     let running = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No || channel.sql_running);
-    let switched = ctx.view.server.fence.completed() == Some(Reason::Switchover) || local.switchover.switch.is_some();
+    let switched = ctx.view.server.fence.completed() == Some(Reason::Switchover) || local.switchover.active.is_some();
     if ran || running || switched {
         return None;
     }

@@ -9,7 +9,7 @@
 //! cleanly stopped applier is left alone for [`MANUAL_STOP_DELAY`], for an inspection or a backup's last step. That
 //! delay does not apply if an agent died while turning an old primary into a replica.
 //!
-//! **Safety.** A repair uses `MysqlAction::Follow`, which never purges unapplied
+//! **Safety.** A repair uses `MysqlAction::Replicate`, which never purges unapplied
 //! transactions. The exception is an unreadable relay log whose transactions the primary has.
 //!
 //! **The agent's own stops** are not faults. It remembers stopping the IO thread (`Receiver::io_stop`), and an election
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use super::cascade::Upstream;
 use super::source;
-use super::state::{Repair, Replica, ReplicationFault};
+use super::state::{Repair, Replica, ReplicationFailure};
 use crate::core::admin::maintenance;
 use crate::core::backoff::{Backoff, TRIES};
 use crate::core::context::Context;
@@ -45,16 +45,17 @@ fn diagnose(
     replica: &Replica,
     local: &LocalState,
     upstream: &Upstream<'_>,
-) -> Option<(ReplicationFault, String)> {
+) -> Option<(ReplicationFailure, String)> {
     let facts = ctx.facts()?;
-    let ran = replica.follow.as_ref().is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation));
+    let ran =
+        replica.source_change.as_ref().is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation));
     let Some(channel) = facts.channel.as_ref() else {
-        return ran.then(|| (ReplicationFault::Source, "replication was reset".to_owned()));
+        return ran.then(|| (ReplicationFailure::Source, "replication was reset".to_owned()));
     };
     if channel.source != upstream.address {
         return ran.then(|| {
             (
-                ReplicationFault::Source,
+                ReplicationFailure::Source,
                 format!("the replication source is {} instead of {}", channel.source, upstream.address),
             )
         });
@@ -68,24 +69,29 @@ fn diagnose(
     // A mysqld restart also leaves both threads stopped. That is a fault only if they ran in this incarnation.
     if !channel.sql_running && (!stopped || !channel.sql_error.is_empty() || (both_stopped_cleanly && ran)) {
         return Some((
-            ReplicationFault::Applier,
+            ReplicationFailure::Applier,
             format!("the applier stopped ({})", describe_error(&channel.sql_error)),
         ));
     }
     let stopped_by_agent =
         local.receiver.io_stop.since.as_ref().is_some_and(|(_, incarnation)| *incarnation == facts.incarnation);
-    (stopped && ran && !stopped_by_agent)
-        .then(|| (ReplicationFault::Receiver, format!("the IO thread stopped ({})", describe_error(&channel.io_error))))
+    (stopped && ran && !stopped_by_agent).then(|| {
+        (ReplicationFailure::Receiver, format!("the IO thread stopped ({})", describe_error(&channel.io_error)))
+    })
 }
 
 /// Returns the delay between detecting a fault and the first repair.
-fn initial_delay(ctx: &Context<'_>, replica: &Replica, local: &LocalState, kind: ReplicationFault) -> Duration {
+fn initial_delay(ctx: &Context<'_>, replica: &Replica, local: &LocalState, kind: ReplicationFailure) -> Duration {
     let Some(facts) = ctx.facts() else { return INITIAL_DELAY };
     let clean = facts.channel.as_ref().is_some_and(|channel| channel.sql_error.is_empty());
     // The previous agent process died while turning this former primary into a replica.
     let interrupted_demotion =
-        replica.follow.is_none() && local.opened_incarnation.as_ref() == Some(&facts.incarnation);
-    if kind == ReplicationFault::Applier && clean && !interrupted_demotion { MANUAL_STOP_DELAY } else { INITIAL_DELAY }
+        replica.source_change.is_none() && local.writable_incarnation.as_ref() == Some(&facts.incarnation);
+    if kind == ReplicationFailure::Applier && clean && !interrupted_demotion {
+        MANUAL_STOP_DELAY
+    } else {
+        INITIAL_DELAY
+    }
 }
 
 /// Keeps the later rules from changing a server in maintenance, except for `rejoin` and a change of primary. This waits
@@ -108,8 +114,8 @@ pub(super) fn respect_maintenance(
         return None;
     }
     // Whatever is stopped when maintenance ends starts without the usual delay.
-    replica.follow = None;
-    replica.repair = Some(Repair { kind: ReplicationFault::Applier, backoff: Backoff::new(ctx.now, Duration::ZERO) });
+    replica.source_change = None;
+    replica.repair = Some(Repair { kind: ReplicationFailure::Applier, backoff: Backoff::new(ctx.now, Duration::ZERO) });
     Some(Outcome::wait(Role::Replica, Reason::Maintenance, maintenance::describe(ctx.me(), entry)))
 }
 
@@ -162,7 +168,7 @@ pub(super) fn repair_replication(
         return None;
     };
     let wait = |text: String| Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text));
-    if policy::paused_lease(ctx) && kind != ReplicationFault::Source {
+    if policy::paused_lease(ctx) && kind != ReplicationFailure::Source {
         replica.repair = None;
         return wait(format!(
             "{description}; not repairing during the pause; hint: run 'mysql-ha-agent resume' or START REPLICA"
@@ -172,7 +178,7 @@ pub(super) fn repair_replication(
     let initial = Repair { kind, backoff: Backoff::new(ctx.now, delay) };
     let repair = replica.repair.take().filter(|repair| repair.kind == kind).unwrap_or(initial);
     let repair = replica.repair.insert(repair);
-    repair.backoff.record_fault(ctx.now);
+    repair.backoff.record_failure(ctx.now);
     if let Some(left) = repair.backoff.left(ctx.now) {
         return wait(describe_wait(&description, repair, left));
     }
@@ -184,7 +190,7 @@ pub(super) fn repair_replication(
     let text = if tries > TRIES { given_up.clone() } else { repairing.clone() };
     let outcome = source::change(ctx, replica, upstream, Reason::ReplicationBroken, text);
     // Otherwise replication would look as if it had never run, and be restarted without backoff.
-    if let Some(attempt) = &mut replica.follow {
+    if let Some(attempt) = &mut replica.source_change {
         attempt.ran = true;
     }
     let detail = match tries {
@@ -207,20 +213,20 @@ fn describe_wait(description: &str, repair: &Repair, left: Duration) -> String {
     )
 }
 
-fn describe_repair(kind: ReplicationFault, upstream: &Upstream<'_>) -> String {
+fn describe_repair(kind: ReplicationFailure, upstream: &Upstream<'_>) -> String {
     match kind {
-        ReplicationFault::Receiver | ReplicationFault::Applier => "restarting replication".to_owned(),
-        ReplicationFault::Source => format!("changing the source to {} ({})", upstream.name, upstream.address),
+        ReplicationFailure::Receiver | ReplicationFailure::Applier => "restarting replication".to_owned(),
+        ReplicationFailure::Source => format!("changing the source to {} ({})", upstream.name, upstream.address),
     }
 }
 
-fn describe_failure(kind: ReplicationFault) -> &'static str {
+fn describe_failure(kind: ReplicationFailure) -> &'static str {
     match kind {
-        ReplicationFault::Receiver | ReplicationFault::Applier => {
+        ReplicationFailure::Receiver | ReplicationFailure::Applier => {
             "repeated repairs failed, retrying every 10 minutes; \
              hint: fix the cause and run START REPLICA, or rebuild this server"
         }
-        ReplicationFault::Source => {
+        ReplicationFailure::Source => {
             "repeated repairs failed, retrying every 10 minutes; \
              hint: find out what runs CHANGE REPLICATION SOURCE on this server"
         }

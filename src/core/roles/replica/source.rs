@@ -49,14 +49,14 @@ pub(super) fn change_if_needed(
         let text = format!("switchover: preparing to replicate with semi-sync from {}", upstream.name);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
     }
-    let failed = ctx.actions().failure_of(MysqlKind::Follow);
+    let failed = ctx.actions().failure_of(MysqlKind::Replicate);
     let text = match failed {
         Some(failure) => {
             format!("changing the replication source to {}; the last attempt failed: {}", upstream.name, failure.why)
         }
         None => format!("changing the replication source to {}", upstream.name),
     };
-    if let Some(resubmit) = must_resubmit(ctx, replica, upstream.address, MysqlKind::Follow) {
+    if let Some(resubmit) = must_resubmit(ctx, replica, upstream.address, MysqlKind::Replicate) {
         let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
         return Some(if resubmit { outcome.mysql(change_action(ctx, upstream)) } else { outcome });
     }
@@ -86,23 +86,23 @@ pub(super) fn change(
     text: String,
 ) -> Outcome {
     let incarnation = ctx.facts().map_or("", |facts| &facts.incarnation);
-    replica.follow = Some(SourceChange::new(upstream.address, incarnation, ctx.now));
+    replica.source_change = Some(SourceChange::new(upstream.address, incarnation, ctx.now));
     Outcome::wait(Role::Replica, reason, text).mysql(change_action(ctx, upstream)).urgent()
 }
 
 fn change_action(ctx: &Context<'_>, upstream: &Upstream<'_>) -> MysqlAction {
     let (address, server_uuid) = (upstream.primary.address.clone(), upstream.primary.server_uuid.clone());
     if upstream.is_direct() {
-        MysqlAction::Follow { address, server_uuid, acknowledge: acks::allowed(ctx) && acks::announced(ctx) }
+        MysqlAction::Replicate { address, server_uuid, acknowledge: acks::allowed(ctx) && acks::announced(ctx) }
     } else {
-        MysqlAction::FollowVia { address, server_uuid, via: upstream.address.to_owned() }
+        MysqlAction::ReplicateVia { address, server_uuid, via: upstream.address.to_owned() }
     }
 }
 
 /// Returns whether a recent attempt must be resubmitted, or `None` if there was none. A busy executor drops actions,
 /// and commits may be waiting for this one.
 fn must_resubmit(ctx: &Context<'_>, replica: &Replica, source: &str, kind: MysqlKind) -> Option<bool> {
-    let attempt = replica.follow.as_ref().filter(|attempt| attempt.source == source)?;
+    let attempt = replica.source_change.as_ref().filter(|attempt| attempt.source == source)?;
     (ctx.now.since(attempt.at) < RETRY_DELAY).then(|| !ctx.actions().returned_since(kind, attempt.at))
 }
 
@@ -112,7 +112,7 @@ pub(super) fn retry_is_due(ctx: &Context<'_>, replica: &Replica, upstream: &Upst
 }
 
 pub(super) fn last_attempt_age(ctx: &Context<'_>, replica: &Replica, upstream: &Upstream<'_>) -> Option<Duration> {
-    let attempt = replica.follow.as_ref().filter(|attempt| attempt.source == upstream.address)?;
+    let attempt = replica.source_change.as_ref().filter(|attempt| attempt.source == upstream.address)?;
     Some(ctx.now.since(attempt.at))
 }
 
@@ -121,7 +121,7 @@ pub(crate) fn pending_handover<'a>(ctx: &Context<'a>, switchover: &Switchover) -
     let topology = ctx.topology()?;
     let handover = topology.record.handover.as_ref()?;
     let until = match switchover.source_of(handover) {
-        Some(switch) => switch.deadline,
+        Some(switchover) => switchover.deadline,
         None => pre_promote::held_until(topology, &handover.operation)?,
     };
     (handover.to != ctx.me() && ctx.now < until).then_some(handover)
@@ -173,15 +173,15 @@ fn connect_to_target(
         Some(channel) => is_old_primary || (channel.io != IoThread::No && channel.sql_running && channel.auto_position),
         None => is_old_primary,
     };
-    let recent = must_resubmit(ctx, replica, &target.address, MysqlKind::FollowTarget);
+    let recent = must_resubmit(ctx, replica, &target.address, MysqlKind::ReplicateFromTarget);
     let waits = recent == Some(false) || (is_old_primary && is_announcing_acks(ctx));
     if !may_connect || waits || ctx.own_locks().next().is_some() || !handover.final_set.contains(&facts.received()) {
         return None;
     }
     if recent.is_none() {
-        replica.follow = Some(SourceChange::new(&target.address, &facts.incarnation, ctx.now));
+        replica.source_change = Some(SourceChange::new(&target.address, &facts.incarnation, ctx.now));
     }
-    Some(MysqlAction::FollowTarget {
+    Some(MysqlAction::ReplicateFromTarget {
         address: target.address.clone(),
         server_uuid: target.server_uuid.clone(),
         final_set: handover.final_set.clone(),

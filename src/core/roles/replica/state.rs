@@ -10,7 +10,7 @@ use crate::model::time::Moment;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Replica {
     /// The last attempt to change the replication source.
-    pub(super) follow: Option<SourceChange>,
+    pub(super) source_change: Option<SourceChange>,
     /// The replication repair in progress.
     pub(super) repair: Option<Repair>,
     /// The check of possibly errant transactions against the primary.
@@ -62,13 +62,13 @@ pub(super) struct Comparison {
 /// A replication repair in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Repair {
-    pub(super) kind: ReplicationFault,
+    pub(super) kind: ReplicationFailure,
     pub(super) backoff: Backoff,
 }
 
 /// A repairable replication fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ReplicationFault {
+pub(super) enum ReplicationFailure {
     /// The IO thread is stopped.
     Receiver,
     /// The applier is stopped, with or without an error.

@@ -66,21 +66,21 @@ pub(super) fn maintain(
     upstream: &Upstream<'_>,
 ) -> Option<Outcome> {
     let facts = ctx.facts()?;
-    if !replica.follow.as_ref().is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation)) {
+    if !replica.source_change.as_ref().is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation)) {
         // Replication has run, so a later stop of both threads in this incarnation is deliberate.
-        replica.follow =
+        replica.source_change =
             Some(SourceChange { ran: true, ..SourceChange::new(upstream.address, &facts.incarnation, ctx.now) });
     }
     if let Some(outcome) = change_account(ctx, replica, upstream) {
         return Some(outcome);
     }
     // It no longer matters that this incarnation was once writable.
-    local.opened_incarnation = None;
+    local.writable_incarnation = None;
     let text = match &upstream.bypass {
         Some(Bypass::Refused(why) | Bypass::Fallback(why)) => format!("replicating from {}; {why}", upstream.name),
         None => format!("replicating from {}", upstream.name),
     };
-    let outcome = Outcome::wait(Role::Replica, Reason::Following, text);
+    let outcome = Outcome::wait(Role::Replica, Reason::Replicating, text);
     // Load the plugins first, so that the persisted settings include theirs.
     if let Some(load) = plugins::load(ctx, &mut local.loading, &local.eligibility.progress, true) {
         return Some(outcome.mysql(load));
@@ -101,7 +101,7 @@ pub(super) fn maintain(
 fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
     let channel = ctx.channel()?;
     let configured_user = &ctx.view.config.replication_user;
-    let failed = ctx.actions().failure_of(MysqlKind::Follow);
+    let failed = ctx.actions().failure_of(MysqlKind::Replicate);
     let retry_due = failed.is_none_or(|failure| ctx.now.since(failure.at) > ACCOUNT_RETRY_DELAY);
     let is_rotating = ctx.view.server.is_switching_secrets();
     let is_current = !is_rotating && (configured_user.is_empty() || channel.user == *configured_user);
@@ -115,9 +115,9 @@ fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<
     };
     // Keep the executor free during a switchover to this server.
     if !retry_due || is_switchover_target(ctx) {
-        return failed.is_some().then(|| Outcome::wait(Role::Replica, Reason::Following, text));
+        return failed.is_some().then(|| Outcome::wait(Role::Replica, Reason::Replicating, text));
     }
-    Some(source::change(ctx, replica, upstream, Reason::Following, text))
+    Some(source::change(ctx, replica, upstream, Reason::Replicating, text))
 }
 
 /// Returns true if a pending switchover targets this server and it has not prepared yet. Preparing while the primary is

@@ -32,7 +32,7 @@ const ENABLE_WRITES_TIMEOUT: Duration = Duration::from_secs(5);
 enum Phase {
     /// This agent holds `master`, and the old primary may still accept writes.
     AwaitingOldLease { since: Moment },
-    /// The lease records `opened`, and then the server becomes writable.
+    /// The lease records `writes_enabled`, and then the server becomes writable.
     EnablingWrites { since: Moment },
     /// The server has become writable, and `topology` does not name it yet.
     Publishing { since: Moment },
@@ -133,7 +133,7 @@ fn newest_heartbeat(ctx: &Context<'_>) -> Option<Moment> {
     (read_at.since(Moment(0)) > age).then(|| read_at - age)
 }
 
-/// Enables writes after `opened` is recorded in the lease. The statement carries the lease's deadline.
+/// Enables writes after `writes_enabled` is recorded in the lease. The statement carries the lease's deadline.
 fn enable_writes(
     ctx: &Context<'_>,
     promotion: &mut Promotion,
@@ -153,7 +153,7 @@ fn enable_writes(
     if !promotion.enabled_writes() {
         promotion.heartbeat = newest_heartbeat(ctx);
     }
-    let failed = ctx.actions().result_of(MysqlKind::Open, promotion.phase.since()).and_then(Result::err);
+    let failed = ctx.actions().result_of(MysqlKind::EnableWrites, promotion.phase.since()).and_then(Result::err);
     let text = match failed {
         Some(failure) if now >= promotion.phase.since() + ENABLE_WRITES_TIMEOUT => {
             if candidates::other_eligible(ctx, &topology.record).is_some() {
@@ -165,11 +165,15 @@ fn enable_writes(
         Some(failure) => format!("enabling writes; the last attempt failed: {}", failure.why),
         None => "enabling writes".to_owned(),
     };
-    let outcome =
-        writes::enable(ctx, local, &topology.record, Outcome::wait(Role::Replica, Reason::Opening, text).urgent());
+    let outcome = writes::enable(
+        ctx,
+        local,
+        &topology.record,
+        Outcome::wait(Role::Replica, Reason::EnablingWrites, text).urgent(),
+    );
     if !outcome.actions.is_empty() {
         // Record it first. Otherwise a restarted agent could vote while this server still has commits in flight.
-        local.opened_incarnation = ctx.facts().map(|facts| facts.incarnation.clone());
+        local.writable_incarnation = ctx.facts().map(|facts| facts.incarnation.clone());
     }
     Some(outcome)
 }
@@ -178,8 +182,8 @@ fn enable_writes(
 /// expire. The statement's deadline passes before it does (`docs/hazards.md#2-early-release`).
 fn give_up(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &str) -> Option<Outcome> {
     let text = format!("cannot enable writes, giving up the primary role: {why}");
-    let ops = release_ops(ctx, topology, Reason::CannotOpen, false)?;
-    Some(Outcome::wait(Role::Replica, Reason::CannotOpen, text).write(Purpose::Release, ops).urgent())
+    let ops = release_ops(ctx, topology, Reason::CannotEnableWrites, false)?;
+    Some(Outcome::wait(Role::Replica, Reason::CannotEnableWrites, text).write(Purpose::Release, ops).urgent())
 }
 
 /// Publishes this server as the primary once it is writable.
@@ -194,7 +198,7 @@ fn publish(
     if !ctx.accepts_writes() || !ctx.leased() {
         return None;
     }
-    local.opened_incarnation = ctx.facts().map(|facts| facts.incarnation.clone());
+    local.writable_incarnation = ctx.facts().map(|facts| facts.incarnation.clone());
     local.switchover.demoted_at = None;
     if !promotion.enabled_writes() {
         promotion.durations.promoted = in_ms(ctx.now.since(promotion.phase.since()));
@@ -205,7 +209,7 @@ fn publish(
     ops.extend(finished_request(ctx));
     ops.extend(ctx.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
     let text = "writes are enabled; publishing the new primary";
-    Some(Outcome::wait(Role::Primary, Reason::Opening, text).write(Purpose::Publish, ops).urgent())
+    Some(Outcome::wait(Role::Primary, Reason::EnablingWrites, text).write(Purpose::Publish, ops).urgent())
 }
 
 /// Marks a released switchover request as done or undone, in the transaction that publishes the primary.

@@ -51,7 +51,8 @@ enum Risk {
 impl OldLease {
     /// Takes the waits from our claim. Without one, as after a restart, they apply in full.
     pub(super) fn new(ctx: &Context<'_>, term: Term<'_>, holder: Option<&str>, claim: Option<&Claim>) -> Self {
-        let failsafe_window = Duration::from_millis(ctx.lease_node().map_or(0, |lease| lease.record.proof_ms));
+        let failsafe_window =
+            Duration::from_millis(ctx.lease_node().map_or(0, |lease| lease.record.failsafe_window_ms));
         Self {
             holder: holder.filter(|name| *name != ctx.me()).map(str::to_owned),
             lease_over: claim.map_or(ctx.now + term.ttl, |claim| claim.lease_over),
@@ -71,8 +72,8 @@ impl OldLease {
     ) -> Checked<OldPrimaryFenced> {
         let waiting = |text: String| Outcome::wait(Role::Replica, Reason::WaitingOldLease, text).urgent();
         let fenced_remotely = self.is_fenced_after_expiry(ctx, term);
-        // Our lease records `opened` only once this wait has ended.
-        if !fenced_remotely && !term.lease.opened && ctx.now < self.wait_until {
+        // Our lease records `writes_enabled` only once this wait has ended.
+        if !fenced_remotely && !term.lease.writes_enabled && ctx.now < self.wait_until {
             let seconds = self.wait_until.until(ctx.now).as_secs_f64();
             let (risk, text) = if ctx.now < self.lease_over {
                 (Risk::Lease, format!("{seconds:.1} s for the old primary's lease to expire"))
