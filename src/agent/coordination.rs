@@ -167,14 +167,14 @@ async fn watch_timing(session_handle: SessionHandle, config: Config, fatal: mpsc
                         "the granted session timeout is sufficient"
                     )
                 }
-                Err(fault) if first => {
+                Err(error) if first => {
                     let text =
-                        format!("ZooKeeper granted a session timeout of {:.1} s: {fault}", granted.as_secs_f64());
+                        format!("ZooKeeper granted a session timeout of {:.1} s: {error}", granted.as_secs_f64());
                     let _ = fatal.send((Exit::Usage, text)).await;
                     return;
                 }
-                Err(fault) => {
-                    error!(event = "timing", error = %fault, "ZooKeeper now grants a session timeout that is too short")
+                Err(error) => {
+                    error!(event = "timing", %error, "ZooKeeper now grants a session timeout that is too short")
                 }
             }
             first = false;

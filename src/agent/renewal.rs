@@ -178,9 +178,9 @@ async fn new_session(mut snapshot: watch::Receiver<Arc<ClusterSnapshot>>, known:
 /// Writes the lease deadline to the file that the guard and a restarted agent read, and forwards the lease.
 ///
 /// The guard fences a writable server that has no lease in the file. A lease that permits more than before (acquired,
-/// `writes_enabled`, new epoch) therefore reaches the control loop only after the write attempt. A plain renewal is forwarded
-/// first, so that a stalled `run_dir` cannot make it look expired. A lease without `writes_enabled` permits no writes and is
-/// written as no lease.
+/// `writes_enabled`, new epoch) therefore reaches the control loop only after the write attempt. A plain renewal is
+/// forwarded first, so that a stalled `run_dir` cannot make it look expired. A lease without `writes_enabled` permits
+/// no writes and is written as no lease.
 ///
 /// With the failsafe, the file holds the later of the lease deadline and the failsafe deadline.
 pub async fn mirror(

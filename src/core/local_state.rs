@@ -63,7 +63,7 @@ pub struct LocalState {
 pub struct DurableState {
     /// See [`LocalState::writable_incarnation`].
     pub writable_incarnation: Option<String>,
-    /// See `Epochs::opened`.
+    /// See `Epochs::writable`.
     pub writable_epoch: Option<WritableEpoch>,
     /// See `Tracker::persisted`.
     pub unmanaged: Option<String>,

@@ -239,7 +239,7 @@ impl Guard {
             Ok(State { read_only, uuid, .. }) => Answer::Writable { uuid, admins_only: read_only },
             // During shutdown mysqld refuses connections but still completes commits. It is down only once it exits.
             Err(MysqlError::Refused { .. }) if !self.fence.process_is_alive() => Answer::Down,
-            Err(fault) => Answer::Unresponsive(fault.to_string()),
+            Err(error) => Answer::Unresponsive(error.to_string()),
         }
     }
 

@@ -199,8 +199,8 @@ pub enum MysqlAction {
         /// The ack count for `lossless` mode. Semi-sync is enabled before writes are. 0 leaves semi-sync unchanged.
         acknowledgements: u32,
     },
-    /// Check whether a session would block [`MysqlAction::DisableWrites`], and record the disabled scheduled events. Clients
-    /// are not affected.
+    /// Check whether a session would block [`MysqlAction::DisableWrites`], and record the disabled scheduled events.
+    /// Clients are not affected.
     CheckBlockers,
     /// Wait up to `limit` for the transactions that began before a switchover was announced
     /// ([`crate::core::switchover::drain`]).

@@ -262,8 +262,8 @@ impl Examined {
             None => "no copy was saved".to_owned(),
         };
         let separator = if self.copy.is_some() { " but" } else { ":" };
-        let fault = self.error.as_ref().map(|fault| format!("{separator} {fault}")).unwrap_or_default();
-        format!("{class}; {copy}{fault}")
+        let error = self.error.as_ref().map(|error| format!("{separator} {error}")).unwrap_or_default();
+        format!("{class}; {copy}{error}")
     }
 }
 

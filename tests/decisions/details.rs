@@ -63,7 +63,7 @@ fn claim_over_an_unreleased_lease_does_not_enable_writes() {
         .ops
         .iter()
         .any(|op| matches!(op, Op::Set(Path::Lease, Record::Lease(l), _) if l.writes_enabled));
-    assert!(!writes_enabled, "the claim must not record `opened` before the wait ends");
+    assert!(!writes_enabled, "the claim must not record `writes_enabled` before the wait ends");
     assert_eq!(wait_after_claim(world, &decision), Duration::from_secs(9));
 }
 
@@ -136,7 +136,7 @@ fn the_last_writer_needs_no_quorum() {
 /// A server may enable writes and die before `topology` names it. Its predecessor may lack those writes.
 /// See `docs/hazards.md#13-last-writer-lockout`.
 #[test]
-fn last_writer_is_the_holder_that_recorded_opened() {
+fn last_writer_is_the_holder_that_recorded_writes_enabled() {
     let mut world = vacant().lock(1, "db2", 9).with(|w| {
         w.topology().last_writer = Some("db2".into());
         w.view.snapshot.agents.remove("db3");
@@ -411,11 +411,8 @@ fn failed_switchover_enables_writes_again() {
     assert_eq!((undone.rule, undone.outcome.reason), (Rule::ValidateSwitchover, Reason::SwitchoverUndone));
     assert!(undone.outcome.detail.contains("two-phase commits"), "{}", undone.outcome.detail);
     world.view.snapshot.switchover = Node::Present(seen(request(Progress::Undone), 0, Duration::ZERO));
-    let writes_enabled = world.step();
-    assert_eq!(
-        (writes_enabled.rule, names(&writes_enabled).join(" ")),
-        (Rule::PrimaryReadOnly, "EnableWrites".to_owned())
-    );
+    let resumed = world.step();
+    assert_eq!((resumed.rule, names(&resumed).join(" ")), (Rule::PrimaryReadOnly, "EnableWrites".to_owned()));
 }
 
 #[test]

@@ -27,7 +27,8 @@ fn action_for_a_busy_executor_is_dropped_and_repeated() {
     let later = NOW + Duration::from_millis(5);
     let commands = dispatcher.step(&world.view, Busy::default(), later).commands;
     assert!(
-        matches!(commands[..], [Command::Mysql { id, action: MysqlAction::Replicate { .. }, .. }] if id == ActionId(later)),
+        matches!(commands[..], [Command::Mysql { id, action: MysqlAction::Replicate { .. }, .. }]
+            if id == ActionId(later)),
         "{commands:?}"
     );
 }

@@ -130,7 +130,7 @@ fn durability_settings(case: Add<'_>) {
         "degraded",
         "AwaitAcknowledgements",
         "degraded: the ack count is raised only after the restore",
-        { wants(2).with(|w| w.topology().durability.degraded = true) },
+        wants(2).with(|w| w.topology().durability.degraded = true),
     );
 
     let wants_async = || primary().with(|w| w.view.config.durability = DurabilityMode::Async);
@@ -164,7 +164,7 @@ fn durability_settings(case: Add<'_>) {
         "durability_changed",
         "AwaitAcknowledgements",
         "off by a reading from before our action",
-        { giving_up().with(|w| set_earlier(w, 0)) },
+        giving_up().with(|w| set_earlier(w, 0)),
     );
     case(Rule::ChangeDurability, "primary", "Members", "then async is recorded", giving_up().with(|w| settled(w, 0)));
     case(
@@ -172,7 +172,7 @@ fn durability_settings(case: Add<'_>) {
         "degraded",
         "AwaitAcknowledgements",
         "the file is back at lossless in between: restored",
-        { giving_up().with(|w| w.view.config.durability = DurabilityMode::Lossless) },
+        giving_up().with(|w| w.view.config.durability = DurabilityMode::Lossless),
     );
 
     let in_async = || {
@@ -234,7 +234,7 @@ fn sync_set(case: Add<'_>) {
         "degraded",
         "AwaitAcknowledgements",
         "commits wait, but an earlier action may still undo that",
-        { degraded().with(|w| beat(w, 1)) },
+        degraded().with(|w| beat(w, 1)),
     );
     let settled = |w: &mut World| settled(w, 1);
     case(Rule::SteadyPrimary, "degraded", "", "commits wait, and the last heartbeat is from before", {
@@ -320,7 +320,7 @@ fn sync_set(case: Add<'_>) {
         "primary",
         "Members",
         "degraded before the agent restarted: its pending actions are unknown",
-        { degraded_since().with(World::restart_agent) },
+        degraded_since().with(World::restart_agent),
     );
     case(Rule::SteadyPrimary, "primary", "", "degrade.allow_times 0: blocks", {
         unacknowledged(2).with(|w| {
@@ -543,7 +543,7 @@ fn incarnations(case: Add<'_>) {
         "primary",
         "Members",
         "an agent of an earlier version has come back: counted as it always was",
-        { primary().with(|w| w.agent("db3").incarnation = None) },
+        primary().with(|w| w.agent("db3").incarnation = None),
     );
     case(Rule::SteadyPrimary, "primary", "Members", "a member without a recorded incarnation is accepted", {
         primary().with(|w| drop(w.topology().durability.incarnations.remove("db3")))
@@ -614,7 +614,7 @@ fn incarnations(case: Add<'_>) {
         "no_quorum",
         "",
         "the last writer's commits were not synced, and it has a new incarnation",
-        { vacant().lock(1, "db2", 9).with(unsynced) },
+        vacant().lock(1, "db2", 9).with(unsynced),
     );
     case(Rule::Fetch, "fetching", "Fetch", "a vote from another incarnation has received more: still fetched from", {
         vacant()
@@ -728,7 +728,7 @@ fn zones(case: Add<'_>) {
         "primary",
         "Members",
         "left out, and the file asks for more than are elsewhere: it joins",
-        { filtered().with(|w| w.view.config.sync_replicas = 2) },
+        filtered().with(|w| w.view.config.sync_replicas = 2),
     );
     case(
         Rule::SteadyPrimary,
@@ -819,11 +819,11 @@ fn async_empties_the_sync_set_and_lossless_fills_it() {
 fn adoption_and_promotion_need_no_prior_successes() {
     let primary_policy = primary().view.config.degrade;
     assert!(!Counters::default().may_restore(primary_policy));
-    let writes_enabled = promoted().with(|w| {
+    let writable = promoted().with(|w| {
         w.local_lease().writes_enabled = true;
         w.facts().super_read_only = false;
     });
-    for mut world in [unadopted("db1"), writes_enabled] {
+    for mut world in [unadopted("db1"), writable] {
         let rule = world.step().rule;
         // ZooKeeper now shows this server as the primary.
         world.view = primary().view;

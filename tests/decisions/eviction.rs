@@ -184,7 +184,7 @@ fn eviction(case: Add<'_>) {
         "old_primary_unfenced",
         "",
         "it has failed just now, and a fence over the network since",
-        { both_fail([MysqlKind::Evict, MysqlKind::FenceRemote]) },
+        both_fail([MysqlKind::Evict, MysqlKind::FenceRemote]),
     );
     case(Rule::SteadyPrimary, "old_primary_unfenced", "", "the same the other way round", {
         both_fail([MysqlKind::FenceRemote, MysqlKind::Evict])
@@ -342,14 +342,14 @@ fn used_as_recorded(case: Add<'_>) {
         "following",
         "Acknowledge",
         "the recorded account is another than the file's: switches off",
-        { replica().with(|w| entry(w, "repl")) },
+        replica().with(|w| entry(w, "repl")),
     );
     case(
         Rule::DisableAcks,
         "following",
         "Acknowledge",
         "the recorded account is another than the channel's: switches off",
-        { replica().with(|w| w.channel().user = "repl".into()) },
+        replica().with(|w| w.channel().user = "repl".into()),
     );
     case(Rule::SteadyReplica, "following", "", "no account is recorded: as in earlier versions", {
         replica().with(|w| w.topology().durability.accounts.clear())

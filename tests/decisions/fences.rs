@@ -101,7 +101,7 @@ fn not_manually(case: Add<'_>) {
         "opening",
         "EnableWrites",
         "a fence that was not needed any more has left it offline",
-        { primary().with(|w| w.facts().offline_mode = true) },
+        primary().with(|w| w.facts().offline_mode = true),
     );
     case(
         Rule::PrimaryReadOnly,
@@ -179,7 +179,7 @@ fn not_settled(case: Add<'_>) {
         "racing",
         "StopIo",
         "an action that is to acknowledge is under way: it starts the IO thread last",
-        { vacant().with(|w| w.view.server.actions.enabling = Enabling::UnderWay) },
+        vacant().with(|w| w.view.server.actions.enabling = Enabling::UnderWay),
     );
     let refused = || {
         primary().with(|w| {
@@ -193,7 +193,7 @@ fn not_settled(case: Add<'_>) {
         "agent_restarted",
         "TakeOver",
         "the password in its file is wrong: no reason for a change of roles",
-        { refused().with(|w| w.view.snapshot.master = Node::Present(seen(master("db1", 7), 99, T))) },
+        refused().with(|w| w.view.snapshot.master = Node::Present(seen(master("db1", 7), 99, T))),
     );
     case(Rule::SteadyPrimary, "unhealthy", "", "the same, with the lease taken over", refused());
     let begun = |owner: &str| {

@@ -94,7 +94,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "switchover_refused",
         "Progress",
         "the target's hook refuses: nothing was touched",
-        { asked().with(target_reports("op", Some("exit status: 1"))) },
+        asked().with(target_reports("op", Some("exit status: 1"))),
     );
     let released = |w: &mut World| {
         w.view.snapshot.switchover = Node::Present(seen(request(Progress::Released), 0, Duration::ZERO));
@@ -107,7 +107,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "hook_failed",
         "",
         "handed over, and it refuses: the old primary takes the role back",
-        { handed_over("db2").with(hook_ran("op", veto())).with(released) },
+        handed_over("db2").with(hook_ran("op", veto())).with(released),
     );
     case(Rule::AcceptHandover, "mysql_down", "Claim", "handed over, and it had agreed before", {
         handed_over("db2").with(hook_ran("op", Some(Ok(())))).with(released)

@@ -177,8 +177,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
 /// See `docs/hazards.md#27-unsound-cascade`.
 #[test]
 fn cascade_leaves_an_unsound_source_at_once() {
-    let has =
-        |kind| move |w: &mut World| w.agent("db3").ineligible = vec![Ineligibility { kind: kind, why: String::new() }];
+    let has = |kind| move |w: &mut World| w.agent("db3").ineligible = vec![Ineligibility { kind, why: String::new() }];
     let faults: [&dyn Fn(&mut World); 8] = [
         &source_is_down,
         &cycle,

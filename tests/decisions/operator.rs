@@ -146,7 +146,7 @@ fn manual(case: Add<'_>) {
         "not_automatic",
         "Members",
         "manual, mysqld exited: keeps the role, and clears the primary",
-        { primary().with(manual).with(mysqld_exited) },
+        primary().with(manual).with(mysqld_exited),
     );
     case(Rule::PrimaryUnresponsive, "not_automatic", "", "manual, mysqld silent: neither fenced nor given up", {
         primary().with(manual).with(|w| w.view.server.health = Health::Failed { since: NOW, why: "silent".into() })
@@ -156,7 +156,7 @@ fn manual(case: Add<'_>) {
         "mysql_down",
         "Release",
         "manual, mysqld exited, promotion of another server requested",
-        { primary().with(manual).with(mysqld_exited).with(|w| request_promotion(w, "db2", false)) },
+        primary().with(manual).with(mysqld_exited).with(|w| request_promotion(w, "db2", false)),
     );
     case(Rule::SteadyPrimary, "primary", "", "observe: reports what a primary would do, and does nothing", {
         primary().with(|w| w.view.config.mode = Mode::Observe)
@@ -441,7 +441,7 @@ fn manually_read_only(case: Add<'_>) {
         "read_only_by_hand",
         "Withdraw",
         "manually set read-only: the last writer does not reclaim its role",
-        { voted().with(last_writer).with(closed) },
+        voted().with(last_writer).with(closed),
     );
     case(Rule::Vote, "racing", "Vote", "the same, and another leads: its vote is given all the same", {
         vacant().with(last_writer).with(closed).lock(2, "db3", 9)

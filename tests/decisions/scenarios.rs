@@ -236,7 +236,7 @@ fn before_roles(case: Add<'_>) {
         "stray_master",
         "DropStrayMaster",
         "a claim that was applied late: no renewal has confirmed it",
-        { claimed().with(|w| w.now = NOW + Duration::from_secs(4)) },
+        claimed().with(|w| w.now = NOW + Duration::from_secs(4)),
     );
     // The lease keeper has dropped the local lease, which was renewed a second ago.
     let unanswered = || primary().with(exited).with(|w| w.view.lease = None);
@@ -816,7 +816,7 @@ fn switchover(case: Add<'_>) {
         "switchover",
         "CommitMarker",
         "for want of an acknowledgement: it sees to that itself",
-        { switching().with(blocked).with(|w| w.view.server.unacknowledged = Some(NOW)) },
+        switching().with(blocked).with(|w| w.view.server.unacknowledged = Some(NOW)),
     );
     case(Rule::ValidateSwitchover, "switchover_refused", "Progress", "they did not until its time was over", {
         switching_until(NOW).with(blocked)

@@ -133,8 +133,8 @@ fn claim(mut world: World) -> (Reason, bool) {
     world.step();
     world.now = NOW + Duration::from_secs(1);
     let decision = world.step();
-    let writable = |op: &Op| matches!(op, Op::Set(_, Record::Lease(lease), _) if lease.writes_enabled);
-    (decision.outcome.reason, write(&decision).ops.iter().any(writable))
+    let enables_writes = |op: &Op| matches!(op, Op::Set(_, Record::Lease(lease), _) if lease.writes_enabled);
+    (decision.outcome.reason, write(&decision).ops.iter().any(enables_writes))
 }
 
 /// See `docs/hazards.md#21-unrevoked-primary`.

@@ -149,7 +149,7 @@ fn new_incarnation_must_catch_up_before_it_counts() {
 /// See `docs/hazards.md#13-last-writer-lockout`.
 #[test]
 #[ignore = "slow"]
-fn last_writer_must_have_recorded_opened() {
+fn last_writer_must_have_recorded_writes_enabled() {
     needs(Rule::LeaseNamesLastWriter, NOTHING_LOST, Scope { epochs: 3, faults: 0, ..Scope::small() });
 }
 

@@ -73,7 +73,7 @@
 //!   defaults give P ≤ 10 − 4.8 = 5.2 s.
 //! - P ≤ T, so that a primary without ZooKeeper and replicas is read-only within the session timeout
 //!   ([`without_ensemble_and_replicas_it_is_read_only_within_the_ttl`]).
-//! - All agents must use the same P, so `lease` records it as `failsafe_window_ms`.
+//! - All agents must use the same P, so `lease` records it.
 //!
 //! The agents use `model::timing::failsafe_window` (5 s by default), which also allows a full timeout for reading the
 //! server's state before each heartbeat. If no P fits, the failsafe is off and `check` reports it. The agents do not

@@ -12,8 +12,8 @@ pub(crate) fn holds(world: &World, server: Server) -> bool {
     tree.master == Some(server) && tree.lease.name == server && lease.is_some_and(|lease| lease.epoch == tree.epoch)
 }
 
-/// Models `Context::last_writer`. A holder that recorded `writes_enabled` may have accepted writes before `topology` names it
-/// (`docs/hazards.md#13-last-writer-lockout`).
+/// Models `Context::last_writer`. A holder that recorded `writes_enabled` may have accepted writes before `topology`
+/// names it (`docs/hazards.md#13-last-writer-lockout`).
 pub(crate) fn last_writer(scope: &Scope, tree: &Tree) -> Server {
     let writes_enabled =
         tree.lease.writes_enabled && tree.lease.epoch == tree.epoch && scope.keeps(Rule::LeaseNamesLastWriter);
@@ -35,8 +35,8 @@ pub(crate) fn renew(scope: &Scope, world: &World, server: Server) -> Option<Worl
     Some(next)
 }
 
-/// Rules `AwaitOldLease`, `PrimaryReadOnly` and `EnableWrites`: `writes_enabled` is recorded, the old lease has expired, and
-/// ours is valid. Uses only local state, because any read of ZooKeeper may be stale.
+/// Rules `AwaitOldLease`, `PrimaryReadOnly` and `EnableWrites`: `writes_enabled` is recorded, the old lease has
+/// expired, and ours is valid. Uses only local state, because any read of ZooKeeper may be stale.
 fn may_enable_writes(world: &World, server: Server) -> bool {
     let host = world.host(server);
     let ours = host.held.as_ref().is_some_and(|lease| lease.writes_enabled && lease.left > 0);

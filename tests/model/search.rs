@@ -147,7 +147,7 @@ fn tree(world: &World) -> String {
     let lease = &tree.lease;
     let flags = format!(
         "{}{}",
-        if lease.writes_enabled { ", opened" } else { "" },
+        if lease.writes_enabled { ", writes enabled" } else { "" },
         if lease.released { ", released" } else { "" }
     );
     let mut text = format!(
@@ -173,7 +173,7 @@ fn host(server: Server, host: &Host) -> String {
         _ if !host.up => "down",
         Mode::ReadOnly => "read-only",
         Mode::Writable => "WRITABLE",
-        Mode::DisablingWrites => "closing",
+        Mode::DisablingWrites => "disabling writes",
     };
     let mut text = format!("db{}: {mode}, executed {}", server + 1, writes(host.executed));
     let mut add_if = |condition: bool, what: String| {
@@ -184,7 +184,7 @@ fn host(server: Server, host: &Host) -> String {
     add_if(host.relay != 0, format!("relay log {}", writes(host.relay)));
     add_if(host.waiting != 0, format!("{} waiting", writes(host.waiting)));
     add_if(host.io, format!("receives from {}{}", name(host.source), if host.semi { " and acknowledges" } else { "" }));
-    add_if(host.frozen, "STANDS STILL".to_owned());
+    add_if(host.frozen, "SUSPENDED".to_owned());
     if let Some(lease) = &host.held {
         add_if(
             true,
@@ -192,7 +192,7 @@ fn host(server: Server, host: &Host) -> String {
                 "lease of epoch {} for {} ticks{}",
                 lease.epoch,
                 lease.left,
-                if lease.writes_enabled { "" } else { ", not opened" }
+                if lease.writes_enabled { "" } else { ", writes not enabled" }
             ),
         );
     }

@@ -232,7 +232,8 @@ impl World {
         self.mirror(i);
     }
 
-    /// Writes the deadline to the lease file for the guard and the next agent. Without `writes_enabled`, it allows no writes.
+    /// Writes the deadline to the lease file for the guard and the next agent. Without `writes_enabled`, it allows no
+    /// writes.
     fn mirror(&mut self, i: usize) {
         let agent = &mut self.agents[i];
         let failsafe = agent.decision.as_ref().and_then(|decision| decision.acknowledged_until);

@@ -45,7 +45,7 @@ fn write_past_db2(w: &mut World) {
 
 /// The renewal uses a decision from before the claim, which did not ask for `writes_enabled`.
 #[test]
-fn renewal_right_after_a_claim_keeps_opened() {
+fn renewal_right_after_a_claim_keeps_writes_enabled() {
     run(lossless, |w| {
         w.crash_mysqld(DB1);
         let winner = w.run_until_claim_is_sent();
@@ -53,7 +53,7 @@ fn renewal_right_after_a_claim_keeps_opened() {
         w.agents[winner].schedule.request();
         w.run_until("the claim is applied", |w| w.epoch() == 2);
         let claimed = w.lease().unwrap().sequence;
-        w.assert_for(500, "the lease is opened", |w| w.lease().unwrap().writes_enabled);
+        w.assert_for(500, "the lease records that writes are enabled", |w| w.lease().unwrap().writes_enabled);
         assert!(w.lease().unwrap().sequence > claimed);
     });
 }
@@ -354,7 +354,7 @@ fn transactions_in_the_floor_do_not_exclude_their_claimant() {
         claim_after_an_abandoned_forced_promotion(w);
         w.crash_agent(DB2);
         w.occupy_executor(DB3, 60_000);
-        w.run_until("the lease is opened", |w| w.lease().unwrap().writes_enabled);
+        w.run_until("the lease records that writes are enabled", |w| w.lease().unwrap().writes_enabled);
         w.cut_zookeeper(DB3);
         w.run_until("db3's session has expired", |w| w.master().is_none());
         assert!(w.is_diverged(DB3) && w.servers[DB3].super_read_only);

@@ -43,7 +43,7 @@ pub struct LastTopology {
 }
 
 impl LastTopology {
-    /// Clears `closing` for use without ZooKeeper. No update would end the drain.
+    /// Clears `draining` for use without ZooKeeper. No update would end the drain.
     pub(super) fn without_drain(mut self) -> Self {
         self.topology.draining = false;
         self

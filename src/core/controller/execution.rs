@@ -15,7 +15,8 @@ pub struct Execution {
     id: ActionId,
     action: MysqlAction,
     started: Moment,
-    /// The previous `ActionResults::opening`. An earlier action may still enable writes, even if this one fails.
+    /// The previous `ActionResults::enabling_writes_until`. An earlier action may still enable writes, even if this one
+    /// fails.
     earlier_enabling_writes: Option<Moment>,
     /// The executor had a rotation's new secrets before this action started.
     has_new_secrets: bool,
@@ -97,8 +98,8 @@ impl Execution {
         }
         let Some(facts) = read.facts else { return };
         // Lift the fence together with the reading that shows the new source. A step in between would see an unfenced
-        // former primary without a source, and fence it. Keep the fence after `ReplicateFromTarget`: an undone switchover or
-        // an election needs what `DisableWrites` recorded.
+        // former primary without a source, and fence it. Keep the fence after `ReplicateFromTarget`: an undone
+        // switchover or an election needs what `DisableWrites` recorded.
         if replicates {
             server.fence.lift(self.started);
         }

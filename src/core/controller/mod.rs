@@ -230,8 +230,9 @@ impl Controller {
             rule,
             epoch: lease.map_or(0, |lease| lease.epoch),
             heartbeat_write: ctx.may_write() && ctx.writable() && !self.local.switchover.is_disabling_writes(),
-            // The lease keeper never clears `writes_enabled` during a lease, so a decision that predates the lease is harmless.
-            // An inherited lease must not count, or a new claim would be marked opened before the old lease expires.
+            // The lease keeper never clears `writes_enabled` during a lease, so a decision that predates the lease is
+            // harmless. An inherited lease must not count, or a new claim would record `writes_enabled` before the old
+            // lease expires.
             want_writes_enabled: outcome.enables_writes
                 || lease.is_some_and(|lease| lease.writes_enabled && !lease.inherited),
             may_acknowledge: acks::allowed(ctx),

@@ -39,8 +39,8 @@
 //!   until the target has proven the old primary read-only (rules `AwaitPermission`, `FencePausedPrimary`).
 //! - The old primary's agent reconnects between that proof and the claim. It renews or recreates `master`, so the claim
 //!   fails its version check on `lease`.
-//! - A statement that enables writes is in flight during that proof. It expires after [`ENABLE_WRITES_WITHIN`], and rule
-//!   `FencePausedPrimary` checks again after that.
+//! - A statement that enables writes is in flight during that proof. It expires after [`ENABLE_WRITES_WITHIN`], and
+//!   rule `FencePausedPrimary` checks again after that.
 
 use std::time::Duration;
 

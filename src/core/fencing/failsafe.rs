@@ -5,7 +5,8 @@
 //! heartbeat sent at t, their IO threads were running at t. An election needs |S| − k + 1 members with stopped threads,
 //! so at least one voter stopped after t. The primary may therefore write until t + P − drift(P), and a winner waits
 //! until P after its quorum stopped. P comes from `timing::failsafe_window`, and all agents use the value in
-//! `lease` (`failsafe_window_ms`). The model check in `tests/model/failsafe.rs` shows that each of its fourteen rules is needed.
+//! `lease` (`failsafe_window_ms`). The model check in `tests/model/failsafe.rs` shows that each of its fourteen rules
+//! is needed.
 //!
 //! # Race conditions, case by case
 //!
@@ -18,7 +19,7 @@
 //!    of `master` changes S or k, in the order of `core::durability::sync_set`, so S contains every
 //!    acknowledging replica even after an ambiguous write. If that write recorded `degraded`, no replica is promoted.
 //! 5. **P shrinks after a configuration change, and the reply is lost.** The holder assumes the smaller P from the
-//!    moment it sends it (`LocalLease::proof`). **A winner replaces the lease of a still writable primary and
+//!    moment it sends it (`LocalLease::failsafe_window`). **A winner replaces the lease of a still writable primary and
 //!    dies.** The next winner reads the new lease, so that keeps the larger P until its holder enables writes
 //!    (`core::roles::election::claim`, [`crate::core::lease::Renew`]).
 //! 6. **The primary reconnects after its lease expired.** If its session survived, it just renews. Otherwise rule

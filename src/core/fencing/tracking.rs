@@ -11,9 +11,9 @@
 //!
 //! # Race conditions, case by case
 //!
-//! 1. **`EnableWrites` or `Replicate` returns between reading the guard's report and using it.** A report counts only if it is
-//!    newer than the start of the last action that lifted a fence (`FenceStatus::lifted_at`). This is checked at the
-//!    time of use.
+//! 1. **`EnableWrites` or `Replicate` returns between reading the guard's report and using it.** A report counts only
+//!    if it is newer than the start of the last action that lifted a fence (`FenceStatus::lifted_at`). This is checked
+//!    at the time of use.
 //! 2. **An operator sets read-only while an old report remains.** The guard clears it only at its next check, and a
 //!    dead guard never does. A report is therefore ignored if a later reading showed the server writable.
 //! 3. **A fenced server is found writable**, because an operator enabled writes, or the previous agent did and died
@@ -31,13 +31,13 @@
 //! 9. **A fence is interrupted**, because the lease is valid again or the process is killed. The server may be
 //!    read-only without a report. If that counted as manual, it would stay read-only forever (found by simulation). So
 //!    `FenceStatus::is_active` stays true until the server is made or seen writable.
-//! 10. **An `EnableWrites` returns after a fence that overtook it.** It lifts only fences that returned before it started.
+//! 10. **`EnableWrites` returns after a fence that overtook it.** It lifts only fences that returned before it started.
 //! 11. **The agent's state file is written late or out of order.** Updates are queued under the view's lock, and a
 //!     single writer persists the latest. If the agent dies first, either case 3 applies or an operator must enable
 //!     writes.
-//! 12. **A fence finds the server read-only while an `EnableWrites` is in flight.** Releasing the lease could then produce two
-//!     writers. `ActionResults::opening` holds that statement's deadline. Without a later reading, the lease is left
-//!     to expire (`Context::stays_fenced`).
+//! 12. **A fence finds the server read-only while `EnableWrites` is in flight.** Releasing the lease could then produce
+//!     two writers. `ActionResults::enabling_writes_until` holds that statement's deadline. Without a later reading,
+//!     the lease is left to expire (`Context::stays_fenced`).
 
 use crate::core::eligibility::no_ops;
 use crate::model::facts::ServerFacts;

@@ -250,8 +250,8 @@ pub(super) fn describe_loss(node: Option<&LeaseNode>) -> String {
     }
 }
 
-/// Returns until when the server may be writable: the later of the lease deadline and the failsafe deadline. Without an
-/// `writes_enabled` lease, it may not.
+/// Returns until when the server may be writable: the later of the lease deadline and the failsafe deadline. Unless
+/// the lease records `writes_enabled`, it may not.
 pub fn writable_until(lease: Option<&LocalLease>, failsafe: Option<Moment>) -> Option<Moment> {
     let until = lease.filter(|lease| lease.writes_enabled)?.until;
     Some(failsafe.map_or(until, |failsafe| until.max(failsafe)))

@@ -69,7 +69,7 @@ pub(crate) fn write_lease(ctx: &Context<'_>, lease: Lease) -> Op {
     }
 }
 
-/// Returns the lease for a claim. If no wait is needed it is already `writes_enabled`, which saves a renewal.
+/// Returns the lease for a claim. If no wait is needed it already records `writes_enabled`, which saves a renewal.
 pub(crate) fn claim_lease(ctx: &Context<'_>, epoch: u64, wait_until: Moment) -> Option<Lease> {
     let lease = own_lease(ctx, epoch, ctx.now >= wait_until)?;
     Some(Lease { failsafe_window_ms: failsafe::window_for_claim(ctx), ..lease })

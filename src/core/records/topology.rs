@@ -375,7 +375,7 @@ pub(crate) fn replicates_from(agent: &AgentRecord, primary_uuid: &str) -> bool {
         && source.is_some_and(|source| source.server_uuid.as_deref() == Some(primary_uuid) && source.sql_running)
 }
 
-/// Like [`follows`], but also accepts replication through the agent's `replica.source`.
+/// Like [`replicates_from`], but also accepts replication through the agent's `replica.source`.
 pub(crate) fn is_attached(snapshot: &ClusterSnapshot, agent: &AgentRecord, primary_uuid: &str) -> bool {
     replicates_from(agent, primary_uuid)
         || non_sync::source_uuid(snapshot, agent).is_some_and(|uuid| replicates_from(agent, uuid))

@@ -43,8 +43,8 @@ const REACH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the primary to commit a transaction that this server has already received, in seconds.
 const COMMIT_WAIT_SECONDS: f64 = 1.0;
 
-/// See `MysqlAction::Replicate`, `ReplicateVia` and `ReplicateFromTarget`. Changes the source to `source`, unless this server has
-/// transactions that the primary at `address` lacks. GTIDs in `assumed` count as present there.
+/// See `MysqlAction::Replicate`, `ReplicateVia` and `ReplicateFromTarget`. Changes the source to `source`, unless this
+/// server has transactions that the primary at `address` lacks. GTIDs in `assumed` count as present there.
 pub(crate) async fn replicate(
     control: &mut Control,
     address: &str,

@@ -54,14 +54,15 @@ impl ClusterSnapshot {
 
     /// Returns the last server that was allowed to enable writes.
     ///
-    /// A holder records `writes_enabled` in the lease before it enables writes, and updates `topology` afterwards. If it dies
-    /// in between, it may have accepted writes while `topology` still names its predecessor (found by simulation).
+    /// A holder records `writes_enabled` in the lease before it enables writes, and updates `topology` afterwards. If
+    /// it dies in between, it may have accepted writes while `topology` still names its predecessor (found by
+    /// simulation).
     #[must_use]
     pub fn last_writer(&self) -> Option<&str> {
         let topology = &self.topology.present()?.record;
         let lease = self.lease.present().map(|lease| &lease.record);
-        let writes_enabled = lease.filter(|lease| lease.writes_enabled && lease.epoch == topology.epoch);
-        writes_enabled.map(|lease| lease.name.as_str()).or(topology.last_writer.as_deref())
+        let writer = lease.filter(|lease| lease.writes_enabled && lease.epoch == topology.epoch);
+        writer.map(|lease| lease.name.as_str()).or(topology.last_writer.as_deref())
     }
 
     /// Returns a member's maintenance, which may be an orderly shutdown.

@@ -51,7 +51,7 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
     // The fence from [`release_for_promotion`] must not undo the operator's setting. The promotion request may expire
     // before the lease is released.
     let fenced_for_promotion = server.fence.completed().or(server.fence.begun_for()) == Some(Reason::ManualReadOnly);
-    // `closing` is recorded before a switchover disables writes. It may be the only trace if the agent then died.
+    // `draining` is recorded before a switchover disables writes. It may be the only trace if the agent then died.
     let for_switchover = topology.record.draining;
     let fenced_by_agent = server.fence.is_active() || facts.offline_mode || late || for_switchover;
     if !restarted && (fenced_for_promotion || !fenced_by_agent) {

@@ -24,8 +24,9 @@ pub(super) fn is_manually_read_only(topology: &Topology) -> bool {
     topology.primary.is_none() && topology.reason == Reason::ManualReadOnly
 }
 
-/// Adds the write-enable action once a renewal has recorded `writes_enabled` (`Decision::want_writes_enabled`) and no retry delay runs.
-/// It also waits for log flushing to be restored, in case a restarted agent has found an outdated state file.
+/// Adds the write-enable action once a renewal has recorded `writes_enabled` (`Decision::want_writes_enabled`) and no
+/// retry delay runs. It also waits for log flushing to be restored, in case a restarted agent has found an outdated
+/// state file.
 pub(super) fn enable(ctx: &Context<'_>, local: &LocalState, topology: &Topology, outcome: Outcome) -> Outcome {
     let failed = ctx.actions().failure_of(MysqlKind::EnableWrites);
     let backing_off = failed.is_some_and(|failure| ctx.now.since(failure.at) < RETRY_DELAY);

@@ -121,7 +121,7 @@ pub(crate) fn pending_handover<'a>(ctx: &Context<'a>, switchover: &Switchover) -
     let topology = ctx.topology()?;
     let handover = topology.record.handover.as_ref()?;
     let until = match switchover.source_of(handover) {
-        Some(switchover) => switchover.deadline,
+        Some(active) => active.deadline,
         None => pre_promote::held_until(topology, &handover.operation)?,
     };
     (handover.to != ctx.me() && ctx.now < until).then_some(handover)
