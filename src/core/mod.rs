@@ -1,7 +1,7 @@
 //! All decisions of the agent and the guard, as pure functions of the observed state. Start at [`controller`].
 //!
-//! This module must not use clocks, I/O, async, logging, randomness, or any crate other than `serde` (derives) and
-//! `thiserror`. Time is passed in. The `layers` test enforces this, and that no modules import each other.
+//! This module must not use clocks, I/O, async, logging, randomness, or any crate other than the derives of `serde`,
+//! `strum` and `thiserror`. Time is passed in. The `layers` test enforces this, and that no modules import each other.
 
 pub mod admin;
 pub mod backoff;

@@ -27,7 +27,8 @@ const SLOW_FAILOVER_MS: u64 = 10_000;
 const SMALL_LAG_MS: u64 = 5_000;
 
 /// The expected result of a failover. The codes are metric labels and must stay stable.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum Readiness {
     /// Another server would be promoted automatically.
     Ready,
@@ -63,44 +64,12 @@ pub enum Readiness {
 
 impl Readiness {
     /// All variants.
-    pub const ALL: [Readiness; 15] = [
-        Readiness::Ready,
-        Readiness::NoZookeeper,
-        Readiness::NotAdopted,
-        Readiness::NoPrimary,
-        Readiness::Paused,
-        Readiness::Degraded,
-        Readiness::UnmanagedReplica,
-        Readiness::NoCandidate,
-        Readiness::NotAutomatic,
-        Readiness::TooFarBehind,
-        Readiness::NoQuorum,
-        Readiness::Cooldown,
-        Readiness::LoginRefused,
-        Readiness::Unproven,
-        Readiness::WouldBlock,
-    ];
+    pub const ALL: &[Self] = <Self as strum::VariantArray>::VARIANTS;
 
     /// Returns the metric label.
     #[must_use]
     pub fn code(self) -> &'static str {
-        match self {
-            Readiness::Ready => "ready",
-            Readiness::NoZookeeper => "no_zookeeper",
-            Readiness::NotAdopted => "not_adopted",
-            Readiness::NoPrimary => "no_primary",
-            Readiness::Paused => "paused",
-            Readiness::Degraded => "degraded",
-            Readiness::UnmanagedReplica => "unmanaged_replica",
-            Readiness::NoCandidate => "no_candidate",
-            Readiness::NotAutomatic => "not_automatic",
-            Readiness::TooFarBehind => "too_far_behind",
-            Readiness::NoQuorum => "no_quorum",
-            Readiness::Cooldown => "cooldown",
-            Readiness::LoginRefused => "login_refused",
-            Readiness::Unproven => "unproven",
-            Readiness::WouldBlock => "would_block",
-        }
+        self.into()
     }
 }
 

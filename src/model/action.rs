@@ -76,7 +76,8 @@ pub struct Demotion {
 }
 
 /// An action on a MySQL server. Only one runs at a time.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, strum::EnumDiscriminants)]
+#[strum_discriminants(name(MysqlKind), derive(Hash), doc = "The variant of a MySQL action, without its arguments.")]
 pub enum MysqlAction {
     /// Stop the IO thread and disable replica-side semi-sync, then read both back. The replica then acknowledges
     /// nothing, even if someone restarts the thread (`docs/hazards.md#4-ack-after-vote`).
@@ -330,46 +331,6 @@ pub struct ActionError {
     pub may_still_act: bool,
 }
 
-/// The variant of a MySQL action, without its arguments.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[allow(missing_docs)] // each is documented at its action
-pub enum MysqlKind {
-    StopIo,
-    StartApplier,
-    WaitApplied,
-    RelaxFlushing,
-    RestoreFlushing,
-    LiftDelay,
-    Fetch,
-    Replicate,
-    Compare,
-    ReplicateFromTarget,
-    ReconcileHeartbeats,
-    ReconcileNoOps,
-    Acknowledge,
-    AwaitAcknowledgements,
-    LoadSemiSync,
-    CommitMarker,
-    RemoveSource,
-    EnableWrites,
-    CheckBlockers,
-    Drain,
-    DisableWrites,
-    FenceRemote,
-    Reach,
-    FlushBinaryLog,
-    PersistReadOnly,
-    CreateHeartbeatTable,
-    DisconnectClients,
-    Evict,
-    Readmit,
-    DisconnectReplicas,
-    FindLocked,
-    Clone,
-    CancelClone,
-    FinishClone,
-}
-
 impl MysqlKind {
     /// Returns the name for logs and for `observe` mode.
     #[must_use]
@@ -382,7 +343,7 @@ impl MysqlKind {
             Self::RestoreFlushing => "restore log flushing",
             Self::LiftDelay => "clear SOURCE_DELAY",
             Self::Fetch => "fetch transactions",
-            Self::Replicate => "replicate from primary",
+            Self::Replicate | Self::ReplicateVia => "replicate from primary",
             Self::Compare => "check for errant transactions",
             Self::ReplicateFromTarget => "replicate from switchover target",
             Self::ReconcileHeartbeats => "reconcile errant heartbeats",
@@ -442,45 +403,10 @@ impl MysqlAction {
         }
     }
 
-    /// Returns the variant without its arguments.
+    /// Returns the variant without its arguments. Both ways to change the source count as [`MysqlKind::Replicate`].
     #[must_use]
     pub fn kind(&self) -> MysqlKind {
-        match self {
-            Self::StopIo => MysqlKind::StopIo,
-            Self::StartApplier => MysqlKind::StartApplier,
-            Self::WaitApplied { .. } => MysqlKind::WaitApplied,
-            Self::RelaxFlushing { .. } => MysqlKind::RelaxFlushing,
-            Self::RestoreFlushing => MysqlKind::RestoreFlushing,
-            Self::LiftDelay => MysqlKind::LiftDelay,
-            Self::Fetch { .. } => MysqlKind::Fetch,
-            Self::Replicate { .. } | Self::ReplicateVia { .. } => MysqlKind::Replicate,
-            Self::Compare { .. } => MysqlKind::Compare,
-            Self::ReplicateFromTarget { .. } => MysqlKind::ReplicateFromTarget,
-            Self::ReconcileHeartbeats { .. } => MysqlKind::ReconcileHeartbeats,
-            Self::ReconcileNoOps { .. } => MysqlKind::ReconcileNoOps,
-            Self::Acknowledge { .. } => MysqlKind::Acknowledge,
-            Self::AwaitAcknowledgements { .. } => MysqlKind::AwaitAcknowledgements,
-            Self::LoadSemiSync { .. } => MysqlKind::LoadSemiSync,
-            Self::CommitMarker => MysqlKind::CommitMarker,
-            Self::RemoveSource => MysqlKind::RemoveSource,
-            Self::EnableWrites { .. } => MysqlKind::EnableWrites,
-            Self::CheckBlockers => MysqlKind::CheckBlockers,
-            Self::Drain { .. } => MysqlKind::Drain,
-            Self::DisableWrites { .. } => MysqlKind::DisableWrites,
-            Self::FenceRemote { .. } => MysqlKind::FenceRemote,
-            Self::Reach { .. } => MysqlKind::Reach,
-            Self::FlushBinaryLog => MysqlKind::FlushBinaryLog,
-            Self::PersistReadOnly => MysqlKind::PersistReadOnly,
-            Self::CreateHeartbeatTable => MysqlKind::CreateHeartbeatTable,
-            Self::DisconnectClients => MysqlKind::DisconnectClients,
-            Self::Evict { .. } => MysqlKind::Evict,
-            Self::Readmit { .. } => MysqlKind::Readmit,
-            Self::DisconnectReplicas { .. } => MysqlKind::DisconnectReplicas,
-            Self::FindLocked => MysqlKind::FindLocked,
-            Self::Clone(_) => MysqlKind::Clone,
-            Self::CancelClone => MysqlKind::CancelClone,
-            Self::FinishClone { .. } => MysqlKind::FinishClone,
-        }
+        if matches!(self, Self::ReplicateVia { .. }) { MysqlKind::Replicate } else { MysqlKind::from(self) }
     }
 }
 

@@ -5,11 +5,13 @@
 use super::time::Moment;
 
 /// Which of our operations terminated mysqld.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display, strum::EnumString)]
 pub enum Terminator {
     /// A fence by the agent or the guard, using `fencing.command` or SIGKILL.
+    #[strum(serialize = "fence")]
     Fence,
     /// A completed clone. mysqld then exits if no supervisor restarts it (error 3707).
+    #[strum(serialize = "copy")]
     Clone,
 }
 
@@ -26,23 +28,14 @@ impl Termination {
     /// Serializes it for the next agent process.
     #[must_use]
     pub fn text(&self) -> String {
-        let terminator = match self.terminator {
-            Terminator::Fence => "fence",
-            Terminator::Clone => "copy",
-        };
-        format!("{terminator} {}", self.incarnation)
+        format!("{} {}", self.terminator, self.incarnation)
     }
 
     /// Parses the persisted form. Returns `None` if it is malformed.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (terminator, incarnation) = text.split_once(' ')?;
-        let terminator = match terminator {
-            "fence" => Terminator::Fence,
-            "copy" => Terminator::Clone,
-            _ => return None,
-        };
-        Some(Self { terminator, incarnation: incarnation.to_owned() })
+        Some(Self { terminator: terminator.parse().ok()?, incarnation: incarnation.to_owned() })
     }
 
     /// Returns whether the incarnation ran in this boot.

@@ -100,7 +100,7 @@ fn every_reason_code_and_phase_is_listed() {
     let expected: Vec<&str> = reasons.iter().map(|reason| reason.code()).chain(phases).collect();
     assert_eq!(listed, expected);
     let runbook = read("docs/troubleshooting.md");
-    for code in Readiness::ALL.map(Readiness::code) {
+    for code in Readiness::ALL.iter().copied().map(Readiness::code) {
         assert!(runbook.contains(&format!("`{code}`")), "the readiness reason {code} is not in the runbook");
     }
 }

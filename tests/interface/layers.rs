@@ -89,7 +89,8 @@ const NOT_IN_CORE: &[&str] = &[
 ];
 
 /// Crates that core may use; `proptest` in its unit tests.
-const CORE_CRATES: &[&str] = &["std", "serde", "thiserror", "proptest", "mysql_ha_topology", "crate", "super", "self"];
+const CORE_CRATES: &[&str] =
+    &["std", "serde", "strum", "thiserror", "proptest", "mysql_ha_topology", "crate", "super", "self"];
 
 /// Each directory of `crates`, and its dependencies. Application hosts must not need the agent or its dependencies.
 const CRATES: &[(&str, &[&str])] = &[

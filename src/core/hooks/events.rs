@@ -15,7 +15,8 @@ use crate::model::records::Topology;
 use crate::model::time::Moment;
 
 /// An event that triggers a hook.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum Event {
     /// This server is about to be promoted.
     PrePromote,
@@ -34,28 +35,12 @@ pub enum Event {
 }
 
 impl Event {
-    pub const ALL: [Event; 7] = [
-        Self::PrePromote,
-        Self::PostPromote,
-        Self::PreDemote,
-        Self::SwitchoverAborted,
-        Self::PostDemote,
-        Self::Fenced,
-        Self::FailoverFailed,
-    ];
+    pub const ALL: &[Self] = <Self as strum::VariantArray>::VARIANTS;
 
     /// Returns the name used in `hooks.<event>` and `MYSQL_HA_EVENT`.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Self::PrePromote => "pre_promote",
-            Self::PostPromote => "post_promote",
-            Self::PreDemote => "pre_demote",
-            Self::SwitchoverAborted => "switchover_aborted",
-            Self::PostDemote => "post_demote",
-            Self::Fenced => "fenced",
-            Self::FailoverFailed => "failover_failed",
-        }
+        self.into()
     }
 }
 
