@@ -9,7 +9,6 @@ use crate::core::fencing::escalation::FenceStep;
 use crate::core::readiness::{self, Readiness};
 use crate::core::report::health_checks::HealthCheck;
 use crate::core::report::status::is_silenced;
-use crate::model::phase_code::phase_code;
 use crate::model::reason::Reason;
 use crate::model::records::{HistoryRecord, Role};
 
@@ -123,7 +122,7 @@ fn server_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
     for role in [Role::Primary, Role::Replica, Role::Unknown] {
         roles.with_label_values(&[role.to_string()]).set(f64::from(role == outcome.role));
     }
-    let phase = phase_code(outcome.reason);
+    let phase = outcome.reason.phase_code();
     scrape.gauge("phase_code", "The number of the reason code (docs/reference/reason-codes.md).", Some(phase));
     let lease = last_cycle.view.lease.as_ref().map(|local_lease| local_lease.until.until(now).as_secs_f64());
     scrape.gauge("lease_remaining_seconds", "Time until this server's lease expires; absent without a lease.", lease);

@@ -10,7 +10,6 @@ pub mod fence;
 pub mod filtered;
 pub mod high_water_mark;
 pub mod node_config;
-pub mod phase_code;
 pub mod rejoin;
 pub mod results;
 pub mod rule;

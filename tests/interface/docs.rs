@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use clap::CommandFactory;
 use mysql_ha_agent::cli::args::Cli;
 use mysql_ha_agent::core::readiness::Readiness;
-use mysql_ha_agent::model::phase_code::phase_code;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::Phases;
 
@@ -90,13 +89,13 @@ fn the_readme_configuration_is_valid() {
 fn every_reason_code_and_phase_is_listed() {
     let page = read("docs/reference/reason-codes.md");
     for reason in Reason::ALL {
-        let (line, number) = (row(&page, reason.code()), phase_code(*reason));
+        let (line, number) = (row(&page, reason.code()), reason.phase_code());
         assert!(line.contains(&format!("| {number} |")), "the number is {number}: {line}");
     }
     let listed: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
     let phases = Phases::default().in_order().map(|(name, _)| name);
     let mut reasons = Reason::ALL.to_vec();
-    reasons.sort_by_key(|reason| phase_code(*reason));
+    reasons.sort_by_key(|reason| reason.phase_code());
     let expected: Vec<&str> = reasons.iter().map(|reason| reason.code()).chain(phases).collect();
     assert_eq!(listed, expected);
     let runbook = read("docs/troubleshooting.md");

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::process::Command;
 
 use mysql_ha_agent::core::readiness::Readiness;
-use mysql_ha_agent::model::phase_code::phase_code;
 use mysql_ha_agent::model::reason::Reason;
 use serde_json::Value;
 use support::doc_blocks::block_in;
@@ -106,6 +105,6 @@ fn dashboard_is_complete() {
     let phases = panels.iter().find(|panel| panel["title"] == "Reason code of each agent").unwrap();
     let names = &phases["fieldConfig"]["defaults"]["mappings"][0]["options"];
     for reason in Reason::ALL {
-        assert_eq!(names[phase_code(*reason).to_string()]["text"], reason.code());
+        assert_eq!(names[reason.phase_code().to_string()]["text"], reason.code());
     }
 }
