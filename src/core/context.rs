@@ -1,7 +1,9 @@
 //! The context of a decision: named queries over a view, shared by all rules.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::model::action::MysqlKind;
 use crate::model::facts::{Channel, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::records::{
@@ -89,6 +91,16 @@ impl<'a> Context<'a> {
     /// Returns the results of our actions.
     pub fn actions(&self) -> &'a ActionResults {
         &self.view.server.actions
+    }
+
+    /// Returns whether an action of this kind failed less than `delay` ago, and no later result has replaced that.
+    pub fn failed_within(&self, kind: MysqlKind, delay: Duration) -> bool {
+        self.actions().failure_of(kind).is_some_and(|failure| self.now.since(failure.at) < delay)
+    }
+
+    /// Updates `since`, which holds when a condition began for each member. It now holds for exactly `names`.
+    pub fn track<'n>(&self, since: &mut BTreeMap<String, Moment>, names: impl Iterator<Item = &'n String>) {
+        *since = names.map(|name| (name.clone(), since.get(name).copied().unwrap_or(self.now))).collect();
     }
 
     /// Returns when the latest reading started.
@@ -288,22 +300,14 @@ impl<'a> Context<'a> {
     /// Returns our election locks with their sequence numbers, lowest first.
     pub fn own_locks(&self) -> impl Iterator<Item = (i64, &'a Versioned<Vote>)> {
         let me = self.me();
-        self.view
-            .snapshot
-            .locks
-            .iter()
-            .filter(move |(_, lock)| lock.record.name == me)
-            .map(|(sequence, lock)| (*sequence, lock))
+        let locks = self.view.snapshot.locks.iter().map(|(sequence, lock)| (*sequence, lock));
+        locks.filter(move |(_, lock)| lock.record.name == me)
     }
 }
 
 /// Returns until when acknowledged heartbeats allow writes regardless of the lease, or `None` if they do not.
 pub fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
-    let lease = ctx
-        .view
-        .lease
-        .as_ref()
-        .filter(|lease| lease.writes_enabled && !lease.inherited && !lease.failsafe_window.is_zero())?;
+    let lease = ctx.view.lease.as_ref().filter(|lease| lease.writes_enabled && !lease.inherited)?;
     let topology = &ctx.topology()?.record;
     let server = &ctx.view.server;
     let heartbeats = server.heartbeat.iter().chain(&server.earlier_heartbeats);
@@ -313,7 +317,7 @@ pub fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
     // An unlogged heartbeat returns without an acknowledgement.
     let logged = ctx.facts().is_none_or(|facts| facts.heartbeat_not_logged.is_none());
     let applies = logged && ctx.view.config.failsafe && topology.epoch == lease.epoch && ctx.others_master().is_none();
-    applies.then(|| heartbeat.sent + lease_length(lease.failsafe_window))
+    (applies && !lease.failsafe_window.is_zero()).then(|| heartbeat.sent + lease_length(lease.failsafe_window))
 }
 
 /// Returns whether enough sync set members acknowledged the heartbeat in the current epoch.

@@ -50,8 +50,7 @@ pub(super) fn relax(
 /// empty relay log, a lost election, a lost session or a restarted agent.
 pub(super) fn restore(ctx: &Context<'_>, outcome: &Outcome) -> Option<MysqlAction> {
     let is_idle = !outcome.actions.iter().any(|action| matches!(action, Action::Mysql(_)));
-    let failed = ctx.actions().failure_of(MysqlKind::RestoreFlushing);
-    let is_due = failed.is_none_or(|failure| ctx.now.since(failure.at) >= RETRY_DELAY);
+    let is_due = !ctx.failed_within(MysqlKind::RestoreFlushing, RETRY_DELAY);
     (is_relaxed(ctx) && !was_interrupted(ctx) && ctx.healthy() && is_idle && is_due)
         .then_some(MysqlAction::RestoreFlushing)
 }

@@ -1,8 +1,8 @@
 //! Recreating a lost `topology` with `bootstrap`.
 
-use mysql_ha_agent::core::admin::bootstrap::{Candidate, first};
+use mysql_ha_agent::core::admin::bootstrap::first;
 use mysql_ha_agent::model::facts::IoThread;
-use mysql_ha_agent::model::records::{DurabilityMode, DurabilitySettings, Mode, Topology};
+use mysql_ha_agent::model::records::{DurabilityMode, Mode, Topology};
 use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
@@ -20,15 +20,9 @@ fn lost() -> World {
 }
 
 fn bootstrapped(world: &mut World) -> Result<Topology, String> {
-    let own = world.view.config.clone();
-    let candidate = Candidate {
-        cluster: own.cluster,
-        name: own.name,
-        address: own.address,
-        mode: Mode::Automatic,
-        priority: 100,
-        durability_settings: DurabilitySettings { durability: DurabilityMode::Lossless, sync_replicas: 1 },
-    };
+    let mut candidate = world.view.config.clone();
+    (candidate.mode, candidate.priority) = (Mode::Automatic, 100);
+    (candidate.durability, candidate.sync_replicas) = (DurabilityMode::Lossless, 1);
     let facts = world.facts().clone();
     first(&candidate, &world.view.snapshot, &facts, Wall::default())
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::cli::session::{self, Tree};
 use crate::config::Config;
-use crate::core::admin::bootstrap::{Candidate, first};
+use crate::core::admin::bootstrap::first;
 use crate::core::eligibility::problems;
 use crate::host::clock;
 use crate::host::runtime::exit::{Exit, refused};
@@ -17,7 +17,6 @@ use crate::local::directories::trusted_directories;
 use crate::local::target::own_target;
 use crate::model::action::{Op, Path, Purpose, Record, Write};
 use crate::model::facts::ServerFacts;
-use crate::model::records::DurabilitySettings;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::facts::{self, Reading};
@@ -33,17 +32,7 @@ pub(crate) async fn bootstrap(config: &Config) -> Result<String, (Exit, String)>
     trusted_directories(config).map_err(|(_, why)| refused(why))?;
     let mut tree = session::open(config).await?;
     let facts = read_facts(config).await?;
-    let candidate = Candidate {
-        cluster: config.cluster.clone(),
-        name: config.name.clone(),
-        address: config.mysql.advertise.to_string(),
-        mode: config.failover.mode,
-        priority: config.failover.priority,
-        durability_settings: DurabilitySettings {
-            durability: config.failover.durability,
-            sync_replicas: config.failover.sync_replicas,
-        },
-    };
+    let candidate = session::node_config(config, "bootstrap")?;
     let topology = first(&candidate, &tree.now(), &facts, clock::wall()).map_err(refused)?;
     let ops = vec![Op::Create(Path::Topology, Record::Topology(Box::new(topology)))];
     match tree.writer.commit(&Write { purpose: Purpose::Adopt, ops }).await {

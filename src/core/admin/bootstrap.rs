@@ -14,38 +14,21 @@
 use std::collections::BTreeMap;
 
 use crate::core::eligibility::non_sync;
+use crate::core::records::topology::new_member;
 use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
-use crate::model::records::{
-    AgentRecord, Durability, DurabilityMode, DurabilitySettings, Member, MemberState, Mode, ServerRecord, Topology,
-};
+use crate::model::records::{AgentRecord, Durability, DurabilityMode, MemberState, Mode, ServerRecord, Topology};
 use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::model::time::Wall;
 use crate::model::voting::VotingRules;
 
-/// The configuration of the intended first primary.
-#[derive(Debug, Clone)]
-pub struct Candidate {
-    /// `cluster`.
-    pub cluster: String,
-    /// `name`.
-    pub name: String,
-    /// `mysql.advertise`.
-    pub address: String,
-    /// `failover.mode`.
-    pub mode: Mode,
-    /// `failover.priority`.
-    pub priority: u32,
-    /// `failover.durability`, `failover.sync_replicas`.
-    pub durability_settings: DurabilitySettings,
-}
-
-/// Returns the first `topology`.
+/// Returns the first `topology`. `candidate` is the configuration of the intended first primary.
 ///
 /// # Errors
 /// The reason for refusing, usually with a hint.
 pub fn first(
-    candidate: &Candidate,
+    candidate: &NodeConfig,
     snapshot: &ClusterSnapshot,
     facts: &ServerFacts,
     since: Wall,
@@ -93,19 +76,11 @@ pub fn first(
         return Err(format!("this server replicates from {}, which is still running", channel.source));
     }
     let mut others = snapshot.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != candidate.name);
-    if let Some(why) = others.find_map(|agent| bootstrap_blocker(snapshot, agent, facts)) {
+    let blocker = others.find_map(|agent| bootstrap_blocker(snapshot, agent, facts));
+    if let Some(why) = blocker.or_else(|| left_behind(snapshot, facts)) {
         return Err(why);
     }
-    if let Some(why) = left_behind(snapshot, facts) {
-        return Err(why);
-    }
-    let member = Member {
-        address: candidate.address.clone(),
-        server_uuid: facts.server_uuid.clone(),
-        state: MemberState::Read,
-        non_sync: false,
-        draining: false,
-    };
+    let member = new_member(&candidate.address, &facts.server_uuid, MemberState::Read);
     let members = BTreeMap::from([(candidate.name.clone(), member)]);
     // Never reuse an epoch if the cluster ran before. The claim increments it again.
     let epoch = snapshot.lease.record().map_or(0, |lease| lease.epoch + 1);
@@ -161,10 +136,10 @@ fn left_behind(snapshot: &ClusterSnapshot, facts: &ServerFacts) -> Option<String
 }
 
 /// Returns the initial durability record: an empty sync set, and this server's current incarnation.
-fn alone(candidate: &Candidate, own: &AgentRecord, facts: &ServerFacts) -> Durability {
-    let lossless = candidate.durability_settings.durability == DurabilityMode::Lossless;
+fn alone(candidate: &NodeConfig, own: &AgentRecord, facts: &ServerFacts) -> Durability {
+    let lossless = candidate.durability == DurabilityMode::Lossless;
     let mut durability =
-        Durability { degraded: lossless, ..Durability::without_members(candidate.durability_settings) };
+        Durability { degraded: lossless, ..Durability::without_members(candidate.durability_settings()) };
     let incarnation = own.server.as_ref().and_then(|server| server.incarnation.clone()).unwrap_or_default();
     durability.record_own_incarnation(&candidate.name, incarnation, facts.synced_commits);
     durability

@@ -15,6 +15,7 @@ use std::time::Duration;
 use crate::core::context::Context;
 use crate::core::decision::Decision;
 use crate::core::durability::eviction;
+use crate::core::records::ownership::master_of;
 use crate::core::records::topology;
 use crate::model::action::{Action, AwaitedHook, MysqlAction};
 use crate::model::gtid::GtidSet;
@@ -88,22 +89,15 @@ pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now:
     let mut next = view.clone();
     let is_primary = name == view.config.name;
     // A failed primary's agent may still be running, so check the health that it reports.
-    let alive =
-        agents.iter().any(|agent| agent.name == name && agent.server.as_ref().is_some_and(|server| server.healthy));
+    let alive = ctx.server_of(&name).is_some_and(|server| server.healthy);
     if alive || is_primary {
         let owner = match view.snapshot.session {
             Session::Connected { id, .. } if is_primary => id,
             _ => 0,
         };
         let member = topology.members.get(&name)?;
-        let master = Master {
-            name: name.clone(),
-            epoch: topology.epoch,
-            address: member.address.clone(),
-            server_uuid: member.server_uuid.clone(),
-            boot_id: view.config.boot_id.clone(),
-            instance: view.config.instance.clone(),
-        };
+        let own = master_of(&view.config, topology.epoch, member.server_uuid.clone());
+        let master = Master { name: name.clone(), address: member.address.clone(), ..own };
         next.snapshot.master = Node::Present(versioned(master, owner, now));
         next.snapshot.lease = Node::Present(versioned(just_renewed(&name, topology.epoch, view), 0, now));
         let until = now + view.config.cooldown.max(view.config.fencing_budget * 4);
@@ -160,29 +154,15 @@ fn adopted(
             false => MemberState::Na,
         };
         let non_sync = !topology::is_adopted_into_sync_set(agent, uuid);
-        let member = Member {
-            address: agent.address.clone(),
-            server_uuid: server.server_uuid.clone(),
-            state,
-            non_sync,
-            draining: false,
-        };
-        members.insert(agent.name.clone(), member);
+        let member = topology::new_member(&agent.address, &server.server_uuid, state);
+        members.insert(agent.name.clone(), Member { non_sync, ..member });
     }
     let durability = Durability {
         sync: members.keys().filter(|name| **name != primary.name && !members[*name].non_sync).cloned().collect(),
         ..Durability::without_members(view.config.durability_settings())
     };
     // As in a real adoption, a primary needs at least one replica.
-    members.values().any(|member| member.state == MemberState::Read).then(|| {
-        Topology::initial(
-            &view.config.cluster,
-            epoch,
-            &primary.name,
-            view.wall.clone(),
-            Reason::Adopted,
-            members,
-            durability,
-        )
-    })
+    members.values().find(|member| member.state == MemberState::Read)?;
+    let since = view.wall.clone();
+    Some(Topology::initial(&view.config.cluster, epoch, &primary.name, since, Reason::Adopted, members, durability))
 }

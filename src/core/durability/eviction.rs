@@ -169,10 +169,7 @@ fn member_to_evict<'a>(
     let (_, session_timeout) = ctx.connected()?;
     let durability = &topology.durability;
     let agents = &ctx.view.snapshot.agents;
-    for name in durability.sync.iter().filter(|name| !agents.contains_key(*name)) {
-        state.absent.entry(name.clone()).or_insert(ctx.now);
-    }
-    state.absent.retain(|name, _| durability.sync.contains(name) && !agents.contains_key(name));
+    ctx.track(&mut state.absent, durability.sync.iter().filter(|name| !agents.contains_key(*name)));
     if durability.degraded || policy::paused_lease(ctx) || ctx.view.snapshot.pause.present().is_some() {
         return None;
     }

@@ -88,14 +88,7 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     if durability.degraded {
         return None;
     }
-    for name in &durability.sync {
-        if is_acknowledging(ctx, name) {
-            state.missed.remove(name);
-        } else {
-            state.missed.entry(name.clone()).or_insert(ctx.now);
-        }
-    }
-    state.missed.retain(|name, _| durability.sync.contains(name));
+    ctx.track(&mut state.missed, durability.sync.iter().filter(|name| !is_acknowledging(ctx, name)));
     let acknowledging_without = |leaving: &String| {
         // Replicas with errant transactions must be able to leave one at a time, or none could be cloned.
         let rejoin = ctx.agent(leaving).and_then(|agent| agent.rejoin.as_ref());

@@ -14,14 +14,14 @@ use crate::model::time::Moment;
 use crate::model::voting::VotingRules;
 
 /// Returns the first topology of a running replica set, with this server as the primary.
-pub(crate) fn adopted(ctx: &Context<'_>, reason: Reason) -> Option<Topology> {
+pub(crate) fn adopted(ctx: &Context<'_>) -> Option<Topology> {
     let config = &ctx.view.config;
     let facts = ctx.facts()?;
     let mut members: BTreeMap<String, Member> = ctx
         .others()
         .filter_map(|agent| Some((agent.name.clone(), replica_member(ctx, agent, &facts.server_uuid)?)))
         .collect();
-    members.insert(config.name.clone(), own_member(ctx, MemberState::ReadWrite)?);
+    members.insert(config.name.clone(), own_member(ctx)?);
     // If an earlier `topology` was deleted, continue from its lease. Epochs and `history` nodes must be unique.
     let epoch = ctx.lease_node().map_or(1, |lease| lease.record.epoch + 1);
     let durability = Durability {
@@ -30,8 +30,9 @@ pub(crate) fn adopted(ctx: &Context<'_>, reason: Reason) -> Option<Topology> {
             && !facts.semi_sync.waits_for(config.sync_replicas.max(1)),
         ..Durability::without_members(config.durability_settings())
     };
+    let since = ctx.view.wall.clone();
     let mut topology =
-        Topology::initial(&config.cluster, epoch, &config.name, ctx.view.wall.clone(), reason, members, durability);
+        Topology::initial(&config.cluster, epoch, &config.name, since, Reason::Adopted, members, durability);
     topology.filters = filters::to_record(&topology, ctx);
     // An operator may have enabled semi-sync on any replica.
     if config.durability == DurabilityMode::Lossless {
@@ -140,10 +141,7 @@ pub(crate) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) ->
 /// set before we enable writes, and stay until we evict them ourselves.
 fn evicted_by_others(topology: &Topology, ctx: &Context<'_>) -> Vec<String> {
     let durability = &topology.durability;
-    let confirmed_off = |name: &String| {
-        let server = ctx.server_of(name);
-        server.is_some_and(|server| server.acknowledges == Some(false))
-    };
+    let confirmed_off = |name: &String| ctx.server_of(name).is_some_and(|server| server.acknowledges == Some(false));
     let counts = |name: &&String| {
         topology.members.get(*name).is_some_and(|member| !member.non_sync)
             && *name != ctx.me()
@@ -180,13 +178,8 @@ pub(crate) fn unpublished_gtids(ctx: &Context<'_>) -> Option<GtidSet> {
     // The lease may still be the previous primary's.
     let current = primary.epoch == topology.epoch && ctx.lease_node()?.record.epoch == topology.epoch;
     let facts = ctx.facts().filter(|_| current && topology.primary.is_some())?;
-    Some(
-        facts
-            .received()
-            .subtract(&acknowledged(topology, ctx))
-            .subtract(&no_ops::known(ctx))
-            .of_others(&primary.server_uuid),
-    )
+    let known = acknowledged(topology, ctx).union(&no_ops::known(ctx));
+    Some(facts.received().subtract(&known).of_others(&primary.server_uuid))
 }
 
 /// Returns the GTIDs that a replica reports and this primary lacks. Returns `None` if the report is newer than our
@@ -280,31 +273,28 @@ pub(crate) fn members_changed(
     let durability = &mut next.durability;
     if durability.mode == DurabilityMode::Lossless {
         // Adding members is safe: the quorum grows with the sync set, so it still covers every earlier write.
-        let joins = |(name, member): (&String, &Member)| {
-            let reports_acks = ctx.agent(name).is_some_and(|agent| {
-                let acknowledges = agent.server.as_ref().and_then(|server| server.acknowledges);
-                // An observing agent never enables semi-sync, so its server joins only if an operator did.
-                if agent.mode == Mode::Observe { acknowledges == Some(true) } else { acknowledges.is_some() }
-            });
-            // A replica that cannot receive (purged logs) never acknowledges, yet elections would wait for its vote.
-            let receives = ctx.agent(name).is_some_and(receives);
-            let excluded_by_zone = enough_remote && ctx.in_our_zone(name);
-            let has_all_data = !ctx.agent(name).is_some_and(problems::lacks_data);
-            let is_non_sync = non_sync::is_configured(&ctx.view.snapshot, name);
-            let eligible = reports_acks && receives && has_all_data && !excluded_by_zone && !is_non_sync;
-            // Right after a claim, a member can be readable without replicating from us yet.
-            let replicates = ctx
-                .agent(name)
-                .zip(own_uuid.as_ref())
-                .is_some_and(|(agent, own_uuid)| replicates_from(agent, own_uuid));
-            let joins = member.state == MemberState::Read && replicates && eligible && !durability.sync.contains(name);
-            (name != ctx.me() && joins && has_no_errant(ctx, name)).then(|| name.clone())
+        let joins = |(name, member): &(&String, &Member)| {
+            let is_new = *name != ctx.me() && member.state == MemberState::Read && !durability.sync.contains(name);
+            is_new && !(enough_remote && ctx.in_our_zone(name)) && may_join(ctx, name, own_uuid.as_deref())
         };
-        let joining: Vec<String> = next.members.iter().filter_map(joins).collect();
+        let joining: Vec<String> = next.members.iter().filter(joins).map(|(name, _)| name.clone()).collect();
         durability.sync.extend(joining);
         record_incarnations(durability, ctx);
     }
     (next != *topology).then_some(next)
+}
+
+/// Returns whether a replica is fit to join the sync set of the primary with this UUID.
+fn may_join(ctx: &Context<'_>, name: &str, primary_uuid: Option<&str>) -> bool {
+    let Some(agent) = ctx.agent(name) else { return false };
+    let acknowledges = agent.server.as_ref().and_then(|server| server.acknowledges);
+    // An observing agent never enables semi-sync, so its server joins only if an operator did.
+    let reports_acks = if agent.mode == Mode::Observe { acknowledges == Some(true) } else { acknowledges.is_some() };
+    // Right after a claim, a member can be readable without replicating from us yet. A replica that cannot receive
+    // (purged logs) never acknowledges, yet elections would wait for its vote.
+    let replicates = primary_uuid.is_some_and(|uuid| replicates_from(agent, uuid)) && receives(agent);
+    let has_right_data = !problems::lacks_data(agent) && has_no_errant(ctx, name);
+    reports_acks && replicates && has_right_data && !non_sync::is_configured(&ctx.view.snapshot, name)
 }
 
 /// How long after a claim a replica stays readable without replicating from the new primary. Changing the source takes
@@ -321,18 +311,14 @@ fn briefly_unreported(
     ctx: &Context<'_>,
     unreported_since: &mut BTreeMap<String, Moment>,
 ) -> BTreeSet<String> {
-    let has_report = |name: &String| ctx.agent(name).is_some_and(|agent| agent.server.is_some());
-    unreported_since.retain(|name, _| topology.members.contains_key(name) && !has_report(name));
-    for name in topology.members.keys().filter(|name| !has_report(name)) {
-        unreported_since.entry(name.clone()).or_insert(ctx.now);
-    }
+    ctx.track(unreported_since, topology.members.keys().filter(|name| ctx.server_of(name).is_none()));
     let recent = unreported_since.iter().filter(|(_, since)| ctx.now.since(**since) < AGENT_RESTART_GRACE);
     recent.map(|(name, _)| name.clone()).collect()
 }
 
 fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet<String>) -> BTreeMap<String, Member> {
     let mut members = topology.members.clone();
-    let Some(primary) = own_member(ctx, MemberState::ReadWrite) else { return members };
+    let Some(primary) = own_member(ctx) else { return members };
     let own_uuid = primary.server_uuid.clone();
     let claimed = ctx.own_master().is_some_and(|master| ctx.now.since(master.first_seen) < SOURCE_CHANGE_GRACE);
     for (name, member) in &mut members {
@@ -400,22 +386,15 @@ fn replica_member(ctx: &Context<'_>, agent: &AgentRecord, primary_uuid: &str) ->
     let server = agent.server.as_ref()?;
     let serves_reads = is_attached(&ctx.view.snapshot, agent, primary_uuid) && !lacks_rows(agent);
     let state = if serves_reads { MemberState::Read } else { MemberState::Na };
-    Some(Member {
-        address: agent.address.clone(),
-        server_uuid: server.server_uuid.clone(),
-        state,
-        non_sync: false,
-        draining: false,
-    })
+    Some(new_member(&agent.address, &server.server_uuid, state))
 }
 
-fn own_member(ctx: &Context<'_>, state: MemberState) -> Option<Member> {
-    let facts = ctx.facts()?;
-    Some(Member {
-        address: ctx.view.config.address.clone(),
-        server_uuid: facts.server_uuid.clone(),
-        state,
-        non_sync: false,
-        draining: false,
-    })
+/// Returns the entry of this server as the primary.
+fn own_member(ctx: &Context<'_>) -> Option<Member> {
+    Some(new_member(&ctx.view.config.address, &ctx.facts()?.server_uuid, MemberState::ReadWrite))
+}
+
+/// Returns the entry of a member that is neither non-sync nor draining.
+pub(crate) fn new_member(address: &str, server_uuid: &str, state: MemberState) -> Member {
+    Member { address: address.to_owned(), server_uuid: server_uuid.to_owned(), state, non_sync: false, draining: false }
 }

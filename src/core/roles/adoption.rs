@@ -103,16 +103,12 @@ fn adopt(ctx: &Context<'_>, state: &mut Unadopted, local: &mut LocalState) -> Op
     local.writable_incarnation = Some(facts.incarnation.clone());
     state.adopting = Some(ctx.now);
     let text = format!("adopting the replica set with this server as primary (replicas: {})", replicas.len());
-    Some(
-        Outcome::wait(Role::Unknown, Reason::Adopted, text)
-            .write(Purpose::Adopt, adoption_ops(ctx, Reason::Adopted)?)
-            .urgent(),
-    )
+    Some(Outcome::wait(Role::Unknown, Reason::Adopted, text).write(Purpose::Adopt, adoption_ops(ctx)?).urgent())
 }
 
 /// The transaction that makes us the primary of the first epoch.
-fn adoption_ops(ctx: &Context<'_>, reason: Reason) -> Option<Vec<Op>> {
-    let topology = topology::adopted(ctx, reason)?;
+fn adoption_ops(ctx: &Context<'_>) -> Option<Vec<Op>> {
+    let topology = topology::adopted(ctx)?;
     let lease = own_lease(ctx, topology.epoch, true)?;
     let mut ops = vec![Op::Create(Path::Topology, Record::Topology(Box::new(topology.clone())))];
     // We still hold `master` if someone deleted the `topology` of a running cluster.
@@ -123,18 +119,12 @@ fn adoption_ops(ctx: &Context<'_>, reason: Reason) -> Option<Vec<Op>> {
 }
 
 fn wait_for_adoption(ctx: &Context<'_>) -> Outcome {
-    match ctx.others().find(|agent| is_writable(agent)) {
-        Some(primary) => Outcome::wait(
-            Role::Unknown,
-            Reason::WaitingForAdoption,
-            format!("waiting for the writable server {} to adopt the replica set", primary.name),
-        ),
-        None => Outcome::wait(
-            Role::Unknown,
-            Reason::NoWritableServer,
-            // Do not suggest enabling writes manually: the agent or the guard would fence a previously managed server.
-            "no server with an agent is writable; nothing was changed; \
-             hint: start the primary's agent, or run 'mysql-ha-agent bootstrap' on the intended primary",
-        ),
+    if let Some(primary) = ctx.others().find(|agent| is_writable(agent)) {
+        let text = format!("waiting for the writable server {} to adopt the replica set", primary.name);
+        return Outcome::wait(Role::Unknown, Reason::WaitingForAdoption, text);
     }
+    // Do not suggest enabling writes manually: the agent or the guard would fence a previously managed server.
+    let text = "no server with an agent is writable; nothing was changed; \
+         hint: start the primary's agent, or run 'mysql-ha-agent bootstrap' on the intended primary";
+    Outcome::wait(Role::Unknown, Reason::NoWritableServer, text)
 }

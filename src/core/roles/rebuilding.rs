@@ -199,24 +199,21 @@ fn handle_failure(
             return await_operator(ctx, since, text);
         }
     }
-    let (text, retry_donor) = match preconditions::donor(ctx, from, Some(&record.donor)) {
-        Err(reason) => (join(&failure_text, &format!("waiting for a donor: {reason}")), None),
-        Ok(_) if ctx.facts().is_none_or(|facts| !facts.super_read_only) => {
-            (format!("cannot retry until this server is read-only; {failure_text}"), None)
-        }
-        Ok(donor) if ctx.now.since(since) < RETRY_DELAY || failed_just_now(ctx) => {
-            (format!("retrying from {} shortly; {failure_text}", donor.name), None)
-        }
-        Ok(donor) => (format!("retrying from {}; {failure_text}", donor.name), Some(donor)),
+    let donor = match preconditions::donor(ctx, from, Some(&record.donor)) {
+        Ok(donor) => donor,
+        Err(reason) => return clone::waiting(join(&failure_text, &format!("waiting for a donor: {reason}"))),
     };
-    match retry_donor {
-        None => clone::waiting(text),
-        Some(donor) => {
-            clone::record_attempt(ctx, last, operation, next);
-            // Attempts are numbered per request, and a new request supersedes the old one.
-            clone::waiting(text).mysql(preconditions::clone_action(donor, operation, from, next, dropped)).urgent()
-        }
+    if ctx.facts().is_none_or(|facts| !facts.super_read_only) {
+        return clone::waiting(format!("cannot retry until this server is read-only; {failure_text}"));
     }
+    // The action can fail before it has recorded the new attempt.
+    if ctx.now.since(since) < RETRY_DELAY || ctx.failed_within(MysqlKind::Clone, RETRY_DELAY) {
+        return clone::waiting(format!("retrying from {} shortly; {failure_text}", donor.name));
+    }
+    // Attempts are numbered per request, and a new request supersedes the old one.
+    clone::record_attempt(ctx, last, operation, next);
+    let action = preconditions::clone_action(donor, operation, from, next, dropped);
+    clone::waiting(format!("retrying from {}; {failure_text}", donor.name)).mysql(action).urgent()
 }
 
 /// Handles a backup restored after a failed clone. Only an operator may accept or discard it.
@@ -243,10 +240,4 @@ fn handle_restored_backup(
         );
         await_operator(ctx, since, text)
     })
-}
-
-/// Returns true if the clone action just failed, even before it could record the new attempt.
-fn failed_just_now(ctx: &Context<'_>) -> bool {
-    let failure = ctx.actions().failure_of(MysqlKind::Clone);
-    failure.is_some_and(|failure| ctx.now.since(failure.at) < RETRY_DELAY)
 }

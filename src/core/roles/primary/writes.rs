@@ -28,8 +28,7 @@ pub(super) fn is_manually_read_only(topology: &Topology) -> bool {
 /// retry delay runs. It also waits for log flushing to be restored, in case a restarted agent has found an outdated
 /// state file.
 pub(super) fn enable(ctx: &Context<'_>, local: &LocalState, topology: &Topology, outcome: Outcome) -> Outcome {
-    let failed = ctx.actions().failure_of(MysqlKind::EnableWrites);
-    let backing_off = failed.is_some_and(|failure| ctx.now.since(failure.at) < RETRY_DELAY);
+    let backing_off = ctx.failed_within(MysqlKind::EnableWrites, RETRY_DELAY);
     let outcome = Outcome { enables_writes: true, ..outcome };
     match ctx.lease() {
         Some(lease) if lease.writes_enabled && !backing_off && !flushing::is_relaxed(ctx) => {
