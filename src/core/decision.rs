@@ -63,6 +63,13 @@ impl Outcome {
         self.act(Action::Mysql(action))
     }
 
+    /// Adds an action on MySQL, if there is one.
+    #[must_use]
+    pub fn maybe_mysql(mut self, action: Option<MysqlAction>) -> Self {
+        self.actions.extend(action.map(Action::Mysql));
+        self
+    }
+
     /// Adds a transaction on ZooKeeper.
     #[must_use]
     pub fn write(self, purpose: Purpose, ops: Vec<Op>) -> Self {

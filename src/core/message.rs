@@ -1,7 +1,8 @@
 //! Helpers for the messages and incidents that rules produce.
 
 use super::context::Context;
-use crate::model::action::{Op, Path, Record};
+use super::decision::Outcome;
+use crate::model::action::{Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::Incident;
@@ -11,6 +12,11 @@ pub(super) fn incident(ctx: &Context<'_>, kind: Reason, subject: &str, detail: S
     let at = ctx.view.wall.clone();
     let record = Incident { at, kind, subject: subject.to_owned(), noticed_by: ctx.me().to_owned(), detail };
     Op::Create(Path::NewIncident, Record::Incident(record))
+}
+
+/// Adds an incident about this server to `outcome`, as a write that nothing waits for.
+pub(super) fn record_incident(ctx: &Context<'_>, outcome: Outcome, kind: Reason, detail: String) -> Outcome {
+    outcome.write(Purpose::Incident, vec![incident(ctx, kind, ctx.me(), detail)])
 }
 
 /// Separates the problem from the fix in a message.

@@ -90,12 +90,9 @@ impl State {
     }
 
     fn become_primary(&mut self) -> &mut Primary {
-        let new = match self {
-            Self::Unadopted(unadopted) if unadopted.adopting.is_some() => Primary::adopted,
-            Self::Promoting(promotion) if promotion.enabled_writes() => Primary::promoted,
-            _ => Primary::default,
-        };
-        enter!(self, Primary, new())
+        let adopted = matches!(self, Self::Unadopted(unadopted) if unadopted.adopting.is_some());
+        let promoted = matches!(self, Self::Promoting(promotion) if promotion.enabled_writes());
+        enter!(self, Primary, if adopted || promoted { Primary::new_term(promoted) } else { Primary::default() })
     }
 
     fn become_rebuilding(&mut self) -> &mut Rebuilding {

@@ -10,9 +10,10 @@ use crate::core::records::ownership::master_of;
 use crate::core::recovery::clone;
 use crate::model::action::{Action, Op, Path, Purpose, Record};
 use crate::model::reason::Reason;
-use crate::model::records::{Lease, Role};
-use crate::model::snapshot::Node;
+use crate::model::records::{AgentRecord, Lease, Master, Role, Topology};
+use crate::model::snapshot::{Node, Versioned};
 use crate::model::time::Moment;
+use crate::model::view::LocalLease;
 
 /// Exits without changing anything if the agent cannot manage this server.
 pub(super) fn unsupported(ctx: &Context<'_>) -> Option<Outcome> {
@@ -20,34 +21,27 @@ pub(super) fn unsupported(ctx: &Context<'_>) -> Option<Outcome> {
         problems::settings(ctx.facts()?, ctx.view.config.durability).into_iter().next().map(|ineligible| ineligible.why)
     };
     let why = ctx.view.server.unsupported.clone().or_else(bad_setting)?;
-    let outcome = Outcome::wait(Role::Unknown, Reason::Unsupported, why.clone());
     // An existing member still needs its agent, to renew the lease or to fence.
-    if ctx.member().is_some() { None } else { Some(outcome.act(Action::Refuse(why))) }
+    ctx.member().is_none().then(|| refuse(Reason::Unsupported, why))
+}
+
+fn refuse(reason: Reason, why: String) -> Outcome {
+    Outcome::wait(Role::Unknown, reason, why.clone()).act(Action::Refuse(why))
 }
 
 /// Exits if another server has our `server_uuid`, because their GTIDs would collide.
 pub(super) fn duplicate_uuid(ctx: &Context<'_>) -> Option<Outcome> {
     let uuid = &ctx.facts()?.server_uuid;
     ctx.connected()?;
-    let recorded = ctx.topology().and_then(|topology| {
-        topology
-            .record
-            .members
-            .iter()
-            .find(|(name, member)| *name != ctx.me() && member.server_uuid == *uuid)
-            .map(|(name, _)| name.clone())
-    });
-    let present = || {
-        let duplicate =
-            ctx.others().find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == *uuid));
-        duplicate.map(|agent| agent.name.clone())
-    };
+    let mut members = ctx.topology().into_iter().flat_map(|topology| &topology.record.members);
+    let recorded = members.find(|(name, member)| *name != ctx.me() && member.server_uuid == *uuid);
+    let has_our_uuid = |agent: &&AgentRecord| agent.server.as_ref().is_some_and(|server| server.server_uuid == *uuid);
     if ctx.member().is_some() && recorded.is_none() {
         return None; // the newcomer must exit instead
     }
-    let duplicate = recorded.or_else(present)?;
+    let duplicate = recorded.map(|(name, _)| name).or_else(|| Some(&ctx.others().find(has_our_uuid)?.name))?;
     let fix_copy = "stop mysqld, remove auto.cnf from the copied data directory, then start mysqld and the agent";
-    let hint = match ctx.agent(&duplicate) {
+    let hint = match ctx.agent(duplicate) {
         Some(agent) if agent.boot_id == ctx.view.config.boot_id => {
             "two agents on one host manage the same server; stop one of them".to_owned()
         }
@@ -55,7 +49,7 @@ pub(super) fn duplicate_uuid(ctx: &Context<'_>) -> Option<Outcome> {
         None => format!("if this server was renamed, set name: {duplicate} in agent.yaml; otherwise {fix_copy}"),
     };
     let text = format!("server_uuid {uuid} is already used by {duplicate}; nothing was changed; hint: {hint}");
-    Some(Outcome::wait(Role::Unknown, Reason::DuplicateUuid, text.clone()).act(Action::Refuse(text)))
+    Some(refuse(Reason::DuplicateUuid, text))
 }
 
 /// Exits if this server is writable but was never a member. An operator must decide its role.
@@ -72,7 +66,7 @@ pub(super) fn writable_non_member(ctx: &Context<'_>) -> Option<Outcome> {
         topology.members.keys().cloned().collect::<Vec<_>>().join(", "),
         topology.primary.as_deref().unwrap_or("currently none"),
     );
-    Some(Outcome::wait(Role::Unknown, Reason::NotMember, text.clone()).act(Action::Refuse(text)))
+    Some(refuse(Reason::NotMember, text))
 }
 
 /// Fences a managed server that is writable without a valid lease, in any state (`docs/protocol.md#guarantees`). The
@@ -140,31 +134,29 @@ pub(super) fn no_zookeeper(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
     if ctx.connected().is_some() {
         return None;
     }
-    Some(match ctx.lease() {
-        Some(lease) if lease.writes_enabled => Outcome::wait(
-            Role::Primary,
-            Reason::NoZookeeper,
-            match &local.pause {
-                Some(_) => "paused: ZooKeeper is unavailable, but the primary stays writable".to_owned(),
-                None => format!(
-                    "waiting for ZooKeeper; the lease allows writes for another {:.1} s; if it expires, {}",
-                    (lease.until - ctx.view.config.fencing_budget).until(ctx.now).as_secs_f64(),
-                    match failsafe_deadline(ctx) {
-                        Some(_) => "writes continue while replicas acknowledge them (failover.failsafe)",
-                        None => "the server is fenced",
-                    }
-                ),
-            },
-        ),
-        _ if ctx.may_write() && ctx.writable() => {
-            Outcome::wait(Role::Primary, Reason::Failsafe, describe_failsafe(ctx))
-        }
+    let (role, reason, text) = match ctx.lease() {
+        Some(lease) if lease.writes_enabled => (Role::Primary, Reason::NoZookeeper, describe_lease(ctx, local, lease)),
+        _ if ctx.may_write() && ctx.writable() => (Role::Primary, Reason::Failsafe, describe_failsafe(ctx)),
+        // Not urgent: we will see the registration when it appears, and it may never succeed.
         _ if ctx.view.snapshot.complete => {
-            // Not urgent: we will see the registration when it appears, and it may never succeed.
-            Outcome::wait(Role::Unknown, Reason::Starting, "registering this agent in ZooKeeper")
+            (Role::Unknown, Reason::Starting, "registering this agent in ZooKeeper".into())
         }
-        _ => Outcome::wait(Role::Unknown, Reason::NoZookeeper, "waiting for a ZooKeeper session"),
-    })
+        _ => (Role::Unknown, Reason::NoZookeeper, "waiting for a ZooKeeper session".into()),
+    };
+    Some(Outcome::wait(role, reason, text))
+}
+
+/// Describes a primary that has lost ZooKeeper, and whose lease is still valid.
+fn describe_lease(ctx: &Context<'_>, local: &LocalState, lease: &LocalLease) -> String {
+    if local.pause.is_some() {
+        return "paused: ZooKeeper is unavailable, but the primary stays writable".to_owned();
+    }
+    let left = (lease.until - ctx.view.config.fencing_budget).until(ctx.now).as_secs_f64();
+    let then = match failsafe_deadline(ctx) {
+        Some(_) => "writes continue while replicas acknowledge them (failover.failsafe)",
+        None => "the server is fenced",
+    };
+    format!("waiting for ZooKeeper; the lease allows writes for another {left:.1} s; if it expires, {then}")
 }
 
 /// Describes a primary that the failsafe keeps writable after its lease expired.
@@ -197,14 +189,9 @@ pub(super) fn unreadable_record(ctx: &Context<'_>) -> Option<Outcome> {
 pub(super) fn overwritten_master(ctx: &Context<'_>) -> Option<Outcome> {
     let (topology, master) = (ctx.term()?.topology, ctx.own_master().filter(|node| node.version != MASTER_VERSION)?);
     let text = "the master znode was overwritten; recreating it";
-    let ops = vec![
-        Op::Check(Path::Topology, topology.version),
-        Op::Delete(Path::Master, master.version),
-        Op::Create(
-            Path::Master,
-            Record::Master(master_of(&ctx.view.config, master.record.epoch, ctx.member()?.server_uuid.clone())),
-        ),
-    ];
+    let next = master_of(&ctx.view.config, master.record.epoch, ctx.member()?.server_uuid.clone());
+    let mut ops = delete_master(topology, master);
+    ops.push(Op::Create(Path::Master, Record::Master(next)));
     Some(Outcome::wait(Role::Primary, Reason::UnreadableRecord, text).write(Purpose::RecreateMaster, ops).urgent())
 }
 
@@ -226,23 +213,17 @@ pub(super) fn stray_master(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
         let text = "this agent owns the master node; waiting for ZooKeeper to confirm the lease";
         return Some(Outcome::wait(Role::Replica, Reason::StrayMaster, text).urgent());
     }
-    // Every claim rewrites `topology`, but each new `master` has version 0. Without the `topology` check, this could
-    // delete the next holder's node (`docs/hazards.md#1-stale-renewal`).
-    let topology = ctx.topology()?;
     // Let the lease expire. Only a holder that enabled writes and is proven read-only may release it
     // (`docs/hazards.md#2-early-release`).
-    Some(
-        Outcome::wait(
-            Role::Replica,
-            Reason::StrayMaster,
-            "removing the master node, which this agent owns without a lease",
-        )
-        .write(
-            Purpose::DropStrayMaster,
-            vec![Op::Check(Path::Topology, topology.version), Op::Delete(Path::Master, master.version)],
-        )
-        .urgent(),
-    )
+    let ops = delete_master(ctx.topology()?, master);
+    let text = "removing the master node, which this agent owns without a lease";
+    Some(Outcome::wait(Role::Replica, Reason::StrayMaster, text).write(Purpose::DropStrayMaster, ops).urgent())
+}
+
+/// Every claim rewrites `topology`, but each new `master` has version 0. Without the `topology` check, this could
+/// delete the next holder's node (`docs/hazards.md#1-stale-renewal`).
+fn delete_master(topology: &Versioned<Topology>, master: &Versioned<Master>) -> Vec<Op> {
+    vec![Op::Check(Path::Topology, topology.version), Op::Delete(Path::Master, master.version)]
 }
 
 /// Returns true if the recorded lease may still be ours, which the next renewal will show.

@@ -132,12 +132,8 @@ pub(crate) fn detach_self(ctx: &Context<'_>, history: &mut History) -> Option<Ou
     let mut next = ctx.topology().filter(|_| history.is_broken)?.record.clone();
     next.detached.insert(ctx.member()?.server_uuid.clone());
     let role = if ctx.may_write() { Role::Primary } else { Role::Replica };
-    Some(record(
-        ctx,
-        role,
-        next,
-        "the GTID history was reset or edited; this server cannot vote or be promoted".to_owned(),
-    ))
+    let text = "the GTID history was reset or edited; this server cannot vote or be promoted";
+    Some(record(ctx, role, next, text.to_owned()))
 }
 
 fn record(ctx: &Context<'_>, role: Role, next: Topology, text: String) -> Outcome {
@@ -165,9 +161,8 @@ pub(crate) fn on_replica(ctx: &Context<'_>) -> Option<Outcome> {
     } else {
         DETACHED.to_owned()
     };
-    let mut outcome = Outcome::wait(Role::Replica, Reason::ReplicationBroken, text.clone());
-    outcome.actions.extend(request.map(|request| clone::finish(&request.operation, false, text)));
-    Some(outcome)
+    let finished = request.map(|request| clone::finish(&request.operation, Reason::ReplicationBroken, &text));
+    finished.or(Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text)))
 }
 
 /// Returns the detached server that an operator is promoting with `--allow-data-loss`. It is the only voter, because

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::preconditions;
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
-use crate::core::message::{describe_errant, incident};
-use crate::model::action::{Action, MysqlKind, Purpose};
+use crate::core::message::{describe_errant, record_incident};
+use crate::model::action::{Action, MysqlKind};
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Role};
 use crate::model::rejoin::RejoinResult;
@@ -67,10 +67,7 @@ pub(crate) fn start(
     let lost = if errant.is_empty() { String::new() } else { format!(", including {},", describe_errant(errant)) };
     let text = format!("dropping this server's data{lost} and cloning from {}", donor.name);
     let outcome = waiting(text.clone()).mysql(preconditions::clone_action(donor, operation, from, 1, false)).urgent();
-    match is_first {
-        true => outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Rebuilding, ctx.me(), text)]),
-        false => outcome,
-    }
+    if is_first { record_incident(ctx, outcome, Reason::Rebuilding, text) } else { outcome }
 }
 
 /// Records when an attempt was first requested.
@@ -84,8 +81,11 @@ pub(crate) fn waiting(text: impl Into<String>) -> Outcome {
     Outcome::wait(Role::Replica, Reason::Rebuilding, text)
 }
 
-pub(crate) fn finish(operation: &str, done: bool, detail: impl Into<String>) -> Action {
-    Action::Rejoined(RejoinResult { operation: operation.to_owned(), done, detail: detail.into() })
+/// Finishes a `rejoin` request. It has succeeded only if `reason` is [`Reason::Replicating`].
+pub(crate) fn finish(operation: &str, reason: Reason, detail: &str) -> Outcome {
+    let done = reason == Reason::Replicating;
+    let result = RejoinResult { operation: operation.to_owned(), done, detail: detail.to_owned() };
+    Outcome::wait(Role::Replica, reason, detail).act(Action::Rejoined(result))
 }
 
 /// Clears the state of a finished clone.

@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use crate::core::context::Context;
+use crate::core::decision::Outcome;
+use crate::core::message::record_incident;
 use crate::model::gtid::GtidSet;
+use crate::model::reason::Reason;
+use crate::model::server::Examined;
 use crate::model::time::Moment;
 
 /// How long the incident for a diverged server waits for the binlog scan.
@@ -22,22 +26,30 @@ pub struct Diverged {
     pub(crate) reported: bool,
 }
 
-/// Returns true if the divergence incident is due. It is written once per errant set, after the binlog scan finishes or
-/// times out.
-pub(crate) fn incident_is_due(ctx: &Context<'_>, last: &mut Option<Diverged>, examined: bool) -> bool {
+/// Adds the divergence incident to `outcome`, once per errant set, after the binlog scan finishes or times out.
+pub(crate) fn report_once(
+    ctx: &Context<'_>,
+    last: &mut Option<Diverged>,
+    examined: bool,
+    outcome: Outcome,
+    detail: String,
+) -> Outcome {
     let errant = &ctx.view.server.errant;
     let initial = Diverged { extra: errant.clone(), since: ctx.now, reported: false };
     let diverged = last.take().filter(|diverged| diverged.extra == *errant).unwrap_or(initial);
     let is_due = !diverged.reported && (examined || ctx.now.since(diverged.since) > SCAN_TIMEOUT);
     *last = Some(Diverged { reported: diverged.reported || is_due, ..diverged });
-    is_due
+    if is_due { record_incident(ctx, outcome, Reason::Diverged, detail) } else { outcome }
+}
+
+/// Returns the result of the binlog scan for the current errant transactions.
+pub(crate) fn examined<'a>(ctx: &Context<'a>) -> Option<&'a Examined> {
+    ctx.view.server.examined.as_ref().filter(|examined| examined.extra == ctx.view.server.errant)
 }
 
 /// Returns true if all errant transactions are heartbeats that can be copied to the primary.
 pub(crate) fn are_only_heartbeats(ctx: &Context<'_>) -> bool {
-    let server = &ctx.view.server;
-    let errant = &server.errant;
-    let examined = server.examined.as_ref().filter(|examined| examined.extra == *errant);
+    let errant = &ctx.view.server.errant;
     let of_others = || ctx.other_primary().is_some_and(|primary| errant.of_others(&primary.server_uuid) == *errant);
-    examined.is_some_and(|examined| examined.heartbeats) && errant.count() <= MAX_ERRANT_HEARTBEATS && of_others()
+    examined(ctx).is_some_and(|examined| examined.heartbeats) && errant.count() <= MAX_ERRANT_HEARTBEATS && of_others()
 }

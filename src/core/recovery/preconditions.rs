@@ -74,11 +74,8 @@ pub(crate) fn pending_clone<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
     // Errant heartbeats do not justify a clone, and the primary may need this server's acknowledgements.
     let needs_clone = (!server.errant.is_empty() && !errant::are_only_heartbeats(ctx)) || purged();
     let is_managed = ctx.member().is_some() && ctx.view.snapshot.planned_maintenance(ctx.me()).is_none();
-    (ctx.view.config.rejoin == Policy::Clone && needs_clone && is_managed).then_some(PendingClone {
-        operation: POLICY_OPERATION,
-        from: None,
-        manual: false,
-    })
+    let automatic = PendingClone { operation: POLICY_OPERATION, from: None, manual: false };
+    (ctx.view.config.rejoin == Policy::Clone && needs_clone && is_managed).then_some(automatic)
 }
 
 /// Returns true if this server must stop acknowledging because its data is about to be replaced.
@@ -104,8 +101,7 @@ pub(crate) fn rejoin_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> O
     if topology.primary.as_deref() == Some(ctx.me()) || ctx.own_master().is_some() {
         return Some("this server is the primary; hint: promote another member first".to_owned());
     }
-    let master = ctx.others_master().filter(|master| master.record.epoch == topology.epoch);
-    if master.is_none() || topology.primary.is_none() {
+    if ctx.other_primary().is_none() || topology.primary.is_none() {
         return Some("the cluster has no primary".to_owned());
     }
     let switchover = ctx.view.snapshot.switchover.record().filter(|request| request.epoch == topology.epoch);
@@ -163,9 +159,7 @@ fn holds_only_copy(ctx: &Context<'_>) -> Option<String> {
     if server.errant.is_empty() {
         return None;
     }
-    let Some(examined) =
-        server.examined.as_ref().filter(|examined| examined.extra == server.errant && !server.scanning_no_ops)
-    else {
+    let Some(examined) = errant::examined(ctx).filter(|_| !server.scanning_no_ops) else {
         return Some("the binlog scan for the errant transactions has not finished".to_owned());
     };
     (!examined.can_be_discarded()).then(|| {
@@ -198,8 +192,7 @@ pub(crate) fn holds_other_data(server: &Server, record: &CloneRecord) -> bool {
 /// # Errors
 /// No member qualifies. The message gives the reason for each.
 pub(crate) fn donor<'a>(ctx: &Context<'a>, from: Option<&str>, avoid: Option<&str>) -> Result<&'a AgentRecord, String> {
-    let Some(topology) = ctx.topology() else { return Err("the cluster has no topology".to_owned()) };
-    let topology = &topology.record;
+    let topology = &ctx.topology().ok_or("the cluster has no topology")?.record;
     let mut eligible = Vec::new();
     let mut rejections = Vec::new();
     for name in topology.members.keys().filter(|name| *name != ctx.me()) {

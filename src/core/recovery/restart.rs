@@ -38,8 +38,8 @@ use crate::core::backoff::{Backoff, TRIES};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::policy;
-use crate::core::message::{incident, join};
-use crate::model::action::{Action, Purpose};
+use crate::core::message::{join, record_incident};
+use crate::model::action::Action;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::time::Moment;
@@ -162,7 +162,7 @@ fn start(
         _ if tries == TRIES + 1 => format!("{cause}; {given_up}"),
         _ => return outcome,
     };
-    outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Repaired, ctx.me(), detail)])
+    record_incident(ctx, outcome, Reason::Repaired, detail)
 }
 
 /// Returns why the unit must not be started now.

@@ -182,21 +182,18 @@ fn handle_failure(
     if next > ATTEMPTS {
         if !dropped {
             let detail = format!("gave up, and this server's data is unchanged; {failure_text}");
-            return clone::waiting(detail.clone()).act(clone::finish(operation, false, detail));
+            return clone::finish(operation, Reason::Rebuilding, &detail);
         }
         // If the state file is unreadable, the data may be good. Only an operator may discard it.
         let unknown = record.incarnation.is_empty();
         if unknown || ctx.now.since(since) < SLOW_RETRY_DELAY {
             let tries = if unknown { "" } else { ", retrying every 10 minutes" };
-            let text = with_hint(
-                &format!("gave up, and this server's data is gone{tries}; {failure_text}"),
-                &format!(
-                    "fix the cause and run 'rejoin --clone' on {}, or restore a backup and run 'rejoin \
-                     --data-complete'",
-                    ctx.me()
-                ),
+            let text = format!("gave up, and this server's data is gone{tries}; {failure_text}");
+            let hint = format!(
+                "fix the cause and run 'rejoin --clone' on {}, or restore a backup and run 'rejoin --data-complete'",
+                ctx.me()
             );
-            return await_operator(ctx, since, text);
+            return await_operator(ctx, since, with_hint(&text, &hint));
         }
     }
     let donor = match preconditions::donor(ctx, from, Some(&record.donor)) {
@@ -228,7 +225,7 @@ fn handle_restored_backup(
     // A server without any GTIDs cannot be complete, even with `--data-complete`.
     if declared_complete && ctx.facts().is_some_and(|facts| !facts.executed.is_empty()) {
         let detail = format!("clone cancelled by --data-complete; {failure_text}");
-        return Some(clone::waiting(detail.clone()).act(clone::finish(&record.operation, false, detail)));
+        return Some(clone::finish(&record.operation, Reason::Rebuilding, &detail));
     }
     preconditions::holds_other_data(server, record).then(|| {
         let text = with_hint(

@@ -4,11 +4,11 @@ use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::policy;
 use crate::core::fencing::failsafe;
-use crate::core::records::ownership::{master_of, next_lease, own_master};
+use crate::core::records::ownership::{master_of, next_lease, own_master, write_lease};
 use crate::core::records::topology;
 use crate::model::action::{Op, Path, Purpose, Record};
 use crate::model::reason::Reason;
-use crate::model::records::{Lease, Role};
+use crate::model::records::{Lease, Master, Role};
 use crate::model::server::Health;
 use crate::model::time::milliseconds;
 
@@ -36,12 +36,19 @@ pub(crate) fn after_failsafe(ctx: &Context<'_>) -> Option<Outcome> {
         return None;
     }
     let next = Lease { failsafe_window_ms: milliseconds(failsafe::window(ctx)), ..next_lease(ctx)? };
-    let mut ops = vec![Op::set_topology(topology::reclaimed(&topology.record, ctx), topology.version)];
-    ops.extend(old_master.map(|master| Op::Delete(Path::Master, master.version)));
-    ops.push(Op::Create(Path::Master, Record::Master(own_master(ctx, topology.record.epoch)?)));
-    ops.push(Op::Set(Path::Lease, Record::Lease(next), lease.version));
+    let reclaim = Op::set_topology(topology::reclaimed(&topology.record, ctx), topology.version);
+    let ops = retake_ops(ctx, reclaim, own_master(ctx, topology.record.epoch)?, next);
     let text = "ZooKeeper is available again; recreating the master node in the same epoch";
     Some(Outcome::wait(Role::Primary, Reason::Failsafe, text).write(Purpose::RecreateMaster, ops).urgent())
+}
+
+/// Returns the transaction that replaces our predecessor's `master`, if any, and renews the lease. The versions ensure
+/// that no other epoch has begun (`on_topology`) and that the lease was not renewed.
+fn retake_ops(ctx: &Context<'_>, on_topology: Op, master: Master, lease: Lease) -> Vec<Op> {
+    let mut ops = vec![on_topology];
+    ops.extend(ctx.predecessors_master().map(|old| Op::Delete(Path::Master, old.version)));
+    ops.extend([Op::Create(Path::Master, Record::Master(master)), write_lease(ctx, lease)]);
+    ops
 }
 
 /// Takes over `master` and the lease from this agent's previous session.
@@ -61,24 +68,9 @@ pub(crate) fn after_restart(ctx: &Context<'_>) -> Option<Outcome> {
         true => master_of(&ctx.view.config, topology.record.epoch, master.record.server_uuid.clone()),
         false => own_master(ctx, topology.record.epoch)?,
     };
-    Some(
-        Outcome::wait(
-            Role::Primary,
-            Reason::AgentRestarted,
-            "taking over the lease from this agent's previous session",
-        )
-        .write(
-            Purpose::TakeOver,
-            vec![
-                // The versions ensure that no other epoch has begun and that the lease was not renewed.
-                Op::Check(Path::Topology, topology.version),
-                Op::Delete(Path::Master, master.version),
-                Op::Create(Path::Master, Record::Master(new_master)),
-                Op::Set(Path::Lease, Record::Lease(next_lease(ctx)?), lease.version),
-            ],
-        )
-        .urgent(),
-    )
+    let ops = retake_ops(ctx, Op::Check(Path::Topology, topology.version), new_master, next_lease(ctx)?);
+    let text = "taking over the lease from this agent's previous session";
+    Some(Outcome::wait(Role::Primary, Reason::AgentRestarted, text).write(Purpose::TakeOver, ops).urgent())
 }
 
 /// Recreates `master` after a session loss, while a pause keeps our lease valid.
@@ -91,12 +83,8 @@ pub(crate) fn during_pause(ctx: &Context<'_>) -> Option<Outcome> {
     if !holds_lease || ctx.view.snapshot.master.present().is_some() {
         return None;
     }
-    let ops = vec![
-        // Ensures that no other epoch has begun.
-        Op::Check(Path::Topology, topology.version),
-        Op::Create(Path::Master, Record::Master(own_master(ctx, topology.record.epoch)?)),
-        Op::Set(Path::Lease, Record::Lease(next_lease(ctx)?), lease.version),
-    ];
+    let master = own_master(ctx, topology.record.epoch)?;
+    let ops = retake_ops(ctx, Op::Check(Path::Topology, topology.version), master, next_lease(ctx)?);
     let text = "paused: recreating the master node after losing the ZooKeeper session";
     Some(Outcome::wait(Role::Primary, Reason::Paused, text).write(Purpose::TakeOver, ops).urgent())
 }

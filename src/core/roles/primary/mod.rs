@@ -35,14 +35,9 @@ pub struct Primary {
 }
 
 impl Primary {
-    /// Returns the state of a primary that has just been adopted. No acknowledgement has been missed yet.
-    pub fn adopted() -> Self {
-        Self { sync: SyncState::new_term(false), ..Self::default() }
-    }
-
-    /// Like [`Self::adopted`], after a promotion.
-    pub fn promoted() -> Self {
-        Self { sync: SyncState::new_term(true), ..Self::default() }
+    /// Returns the state of a primary that has just been adopted or promoted. No acknowledgement has been missed yet.
+    pub fn new_term(just_promoted: bool) -> Self {
+        Self { sync: SyncState::new_term(just_promoted), ..Self::default() }
     }
 
     /// Keeps the primary writable and its commits protected, or gives up the role.

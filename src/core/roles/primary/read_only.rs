@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use super::writes;
+use super::{step_down, writes};
 use crate::core::context::{Context, Term};
 use crate::core::decision::Outcome;
 use crate::core::eligibility::policy;
 use crate::core::local_state::LocalState;
-use crate::core::records::ownership::release_ops;
 use crate::core::records::topology;
-use crate::model::action::{Action, MysqlKind, Op, Purpose};
+use crate::model::action::{MysqlKind, Op, Purpose};
 use crate::model::reason::Reason;
 use crate::model::records::{MemberState, Role, Topology};
 use crate::model::snapshot::Versioned;
@@ -67,27 +66,20 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
         }
         return Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]));
     }
-    let outcome = Outcome::wait(
-        Role::Primary,
-        Reason::EnablingWrites,
-        "the primary is read-only but still holds the lease; enabling writes",
-    )
-    .urgent();
+    let text = "the primary is read-only but still holds the lease; enabling writes";
+    let outcome = Outcome::wait(Role::Primary, Reason::EnablingWrites, text).urgent();
     Some(writes::enable(ctx, local, &topology.record, outcome))
 }
 
 /// Gives up the role of a manually read-only primary when an operator promotes another member. An election follows. Our
 /// own fence must complete first, since the variable reads ON while the operator's statement waits for commits.
-fn release_for_promotion(ctx: &Context<'_>, Term { topology, lease, .. }: Term<'_>, to: &str) -> Option<Outcome> {
-    let fenced = ctx.view.server.fence.is_complete() && ctx.facts().is_some_and(|facts| facts.super_read_only);
-    if !fenced {
+fn release_for_promotion(ctx: &Context<'_>, term: Term<'_>, to: &str) -> Option<Outcome> {
+    if !step_down::is_fenced(ctx) {
         let text = format!("manually set read-only; fencing this server so that {to} can be promoted");
-        let fence = Action::Fence(Reason::ManualReadOnly);
-        return Some(Outcome::wait(Role::Primary, Reason::ManualReadOnly, text).act(fence).urgent());
+        return Some(step_down::fence(Reason::ManualReadOnly, &text));
     }
     let text = format!("manually set read-only; releasing the lease so that {to} can be promoted");
-    let ops = release_ops(ctx, topology, Reason::ManualReadOnly, ctx.stays_fenced(lease))?;
-    Some(Outcome::wait(Role::Replica, Reason::ManualReadOnly, text).write(Purpose::Release, ops).urgent())
+    step_down::release(ctx, term, Reason::ManualReadOnly, &text)
 }
 
 /// Publishes this server as the primary again after an operator clears read-only.
@@ -98,13 +90,6 @@ pub(super) fn republish(ctx: &Context<'_>, topology: &Versioned<Topology>) -> Op
     let mut next = topology::published(&topology.record, ctx);
     next.reason = Reason::Primary;
     let ops = vec![Op::set_topology(next, topology.version)];
-    Some(
-        Outcome::wait(
-            Role::Primary,
-            Reason::EnablingWrites,
-            "writes are enabled again; publishing this server as primary",
-        )
-        .write(Purpose::Publish, ops)
-        .urgent(),
-    )
+    let text = "writes are enabled again; publishing this server as primary";
+    Some(Outcome::wait(Role::Primary, Reason::EnablingWrites, text).write(Purpose::Publish, ops).urgent())
 }

@@ -9,7 +9,7 @@ use crate::core::durability::{eviction, history, plugins, semi_sync, settings};
 use crate::core::eligibility::policy;
 use crate::core::fencing::remote::RETRY_DELAY;
 use crate::core::local_state::LocalState;
-use crate::core::message::{incident, join};
+use crate::core::message::{join, record_incident};
 use crate::core::quorum;
 use crate::model::action::{MysqlAction, Op, Path, Purpose};
 use crate::model::facts::{IoThread, ServerFacts};
@@ -17,15 +17,12 @@ use crate::model::reason::Reason;
 use crate::model::records::{Role, Topology};
 use crate::model::server::Health;
 use crate::model::snapshot::Versioned;
-use crate::model::time::Moment;
 
 /// Removes our votes from the election that we won.
 pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
     let ops = quorum::withdraw_ops(ctx)?;
-    Some(
-        Outcome::wait(Role::Primary, Reason::Primary, "the election is over; withdrawing this server's vote")
-            .write(Purpose::Withdraw, ops),
-    )
+    let text = "the election is over; withdrawing this server's vote";
+    Some(Outcome::wait(Role::Primary, Reason::Primary, text).write(Purpose::Withdraw, ops))
 }
 
 /// The primary's steady state: persists settings, updates the members and reports status.
@@ -53,34 +50,29 @@ pub(super) fn maintain(
         }
     };
     let (reason, text) = history::describe_primary(ctx).map_or((reason, text), |why| (Reason::Blocked, why.to_owned()));
-    let (reason, text) = match semi_sync::describe(ctx) {
-        Some(detail) if reason == Reason::Primary => (Reason::Degraded, join(&text, &detail)),
-        Some(detail) => (reason, join(&text, &detail)),
-        None => (reason, text),
+    let (degraded, unfenced) = (semi_sync::describe(ctx), old_primary::retry_fence(ctx, local));
+    let reason = match reason {
+        Reason::Primary if degraded.is_some() => Reason::Degraded,
+        Reason::Primary if unfenced.is_some() => Reason::OldPrimaryUnfenced,
+        reason => reason,
     };
-    let text = settings::describe(ctx).map_or_else(|| text.clone(), |detail| join(&text, &detail));
-    let text = eviction::describe(ctx).map_or_else(|| text.clone(), |detail| join(&text, &detail));
     let events = "scheduled events are still disabled; hint: look for running DDL, and see the agent's log";
-    let text = if ctx.view.server.events_pending { join(&text, events) } else { text };
-    let unfenced = old_primary::retry_fence(ctx, local);
-    let (reason, text) = match &unfenced {
-        Some((old, _)) => (
-            if reason == Reason::Primary { Reason::OldPrimaryUnfenced } else { reason },
-            join(
-                &text,
-                &format!(
-                    "the old primary {old} may still be writable, retrying the fence every {} s; \
-                     hint: no action is needed if that host is powered off",
-                    RETRY_DELAY.as_secs()
-                ),
-            ),
-        ),
-        None => (reason, text),
-    };
+    let events = ctx.view.server.events_pending.then(|| events.to_owned());
+    let old_primary = unfenced.as_ref().map(|(old, _)| {
+        format!(
+            "the old primary {old} may still be writable, retrying the fence every {} s; \
+             hint: no action is needed if that host is powered off",
+            RETRY_DELAY.as_secs()
+        )
+    });
+    let details = [degraded, settings::describe(ctx), eviction::describe(ctx), events, old_primary];
+    let text = details.into_iter().flatten().fold(text, |text, detail| join(&text, &detail));
     let mut outcome = Outcome::wait(Role::Primary, reason, text);
     if let Some(since) = local.failsafe.entered_at.take_if(|_| ctx.leased()) {
         local.failsafe.resumed = Some(ctx.now);
-        outcome = outcome.write(Purpose::Incident, vec![failsafe_incident(ctx, since)]);
+        let length = ctx.now.since(since).as_secs_f64();
+        let detail = format!("ZooKeeper was unavailable; the failsafe kept the primary writable for {length:.1} s");
+        outcome = record_incident(ctx, outcome, Reason::Failsafe, detail);
     }
     if let Some(ops) = members {
         outcome = outcome.write(Purpose::Members, ops);
@@ -92,11 +84,7 @@ pub(super) fn maintain(
     } else {
         None
     };
-    let action = load.or(setup).or(unfenced.and_then(|(_, fence)| fence));
-    match action {
-        Some(action) => outcome.mysql(action),
-        None => outcome,
-    }
+    outcome.maybe_mysql(load.or(setup).or(unfenced.and_then(|(_, fence)| fence)))
 }
 
 /// Returns the next outstanding setup or cleanup action for a primary.
@@ -108,13 +96,6 @@ fn pending_setup(ctx: &Context<'_>, topology: &Versioned<Topology>, facts: &Serv
     } else {
         (ctx.writable() && has_leftover_channel(&topology.record, facts)).then_some(MysqlAction::RemoveSource)
     }
-}
-
-/// Returns an incident that records how long the failsafe kept the primary writable.
-fn failsafe_incident(ctx: &Context<'_>, since: Moment) -> Op {
-    let length = ctx.now.since(since).as_secs_f64();
-    let detail = format!("ZooKeeper was unavailable; the failsafe kept the primary writable for {length:.1} s");
-    incident(ctx, Reason::Failsafe, ctx.me(), detail)
 }
 
 /// Returns true if a stopped channel to another member can be removed. Any other channel belongs to the operator.

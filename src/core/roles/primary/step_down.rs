@@ -28,7 +28,7 @@ pub(super) fn step(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) ->
 }
 
 /// Gives up the role if mysqld is back without transactions that it had. It would assign their GTIDs again.
-fn lost_data(ctx: &Context<'_>, local: &LocalState, Term { topology, lease, .. }: Term<'_>) -> Option<Outcome> {
+fn lost_data(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
     let facts = ctx.facts().filter(|facts| facts.super_read_only && ctx.healthy())?;
     let missing = history::own_watermark(ctx)?.subtract(&facts.executed);
     // Only a reading of a new process is certain to be later than the watermark.
@@ -36,8 +36,23 @@ fn lost_data(ctx: &Context<'_>, local: &LocalState, Term { topology, lease, .. }
         return None;
     }
     let text = format!("mysqld has restarted without {}; releasing the lease", missing.first_intervals(3));
-    let ops = release_ops(ctx, topology, Reason::MysqlDown, ctx.stays_fenced(lease))?;
-    Some(Outcome::wait(Role::Replica, Reason::MysqlDown, text).write(Purpose::Release, ops).urgent())
+    release(ctx, term, Reason::MysqlDown, &text)
+}
+
+/// Gives up the role of a server that is read-only.
+pub(super) fn release(ctx: &Context<'_>, term: Term<'_>, reason: Reason, text: &str) -> Option<Outcome> {
+    let ops = release_ops(ctx, term.topology, reason, ctx.stays_fenced(term.lease))?;
+    Some(Outcome::wait(Role::Replica, reason, text).write(Purpose::Release, ops).urgent())
+}
+
+/// Fences the primary, which keeps its role for now.
+pub(super) fn fence(reason: Reason, text: &str) -> Outcome {
+    Outcome::wait(Role::Primary, reason, text).act(Action::Fence(reason)).urgent()
+}
+
+/// Returns whether a fence has completed. The variable already reads ON while the statement waits for commits.
+pub(super) fn is_fenced(ctx: &Context<'_>) -> bool {
+    ctx.view.server.fence.is_complete() && ctx.facts().is_some_and(|facts| facts.super_read_only)
 }
 
 /// Returns whether mysqld has exited and the failure detector has given up on it.
@@ -64,13 +79,9 @@ fn mysqld_exited(ctx: &Context<'_>, local: &mut LocalState, Term { topology, lea
 }
 
 /// Fences an unresponsive mysqld, with SIGKILL if necessary. Gives up the role once the fence is confirmed.
-fn mysqld_unresponsive(
-    ctx: &Context<'_>,
-    local: &LocalState,
-    Term { topology, lease, .. }: Term<'_>,
-) -> Option<Outcome> {
+fn mysqld_unresponsive(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
     let Health::Failed { since, why } = &ctx.view.server.health else { return None };
-    if let Some(outcome) = keeps_role(ctx, topology, why) {
+    if let Some(outcome) = keeps_role(ctx, term.topology, why) {
         return Some(outcome);
     }
     // The fence must have completed. The variable already reads ON while the statement waits for commits.
@@ -78,16 +89,13 @@ fn mysqld_unresponsive(
     let observed_since_failure = ctx.facts_at().max(server.fence.completed_at()).is_some_and(|at| at > *since);
     let read_only_since = server.fence.is_complete() && observed_since_failure && !ctx.writable();
     if read_only_since {
-        let text = format!("releasing the lease of the fenced primary: {why}");
-        let ops = release_ops(ctx, topology, Reason::MysqlSilent, ctx.stays_fenced(lease))?;
-        return Some(Outcome::wait(Role::Replica, Reason::MysqlSilent, text).write(Purpose::Release, ops).urgent());
+        return release(ctx, term, Reason::MysqlSilent, &format!("releasing the lease of the fenced primary: {why}"));
     }
     if let Some(reason) = reason_not_to_fence(ctx, local, *since) {
         let text = join(why, &format!("not fencing: {reason}"));
         return Some(Outcome::wait(Role::Primary, Reason::MysqlSilent, text));
     }
-    let text = format!("fencing the primary: {why}");
-    Some(Outcome::wait(Role::Primary, Reason::MysqlSilent, text).act(Action::Fence(Reason::MysqlSilent)).urgent())
+    Some(fence(Reason::MysqlSilent, &format!("fencing the primary: {why}")))
 }
 
 /// Returns why a primary that has been failing `since` is left running. A stall may end, while a fence may force crash
@@ -103,26 +111,15 @@ fn reason_not_to_fence(ctx: &Context<'_>, local: &LocalState, since: Moment) -> 
 }
 
 /// Releases the lease of a manually fenced primary once it is proven read-only.
-fn manually_fenced(
-    ctx: &Context<'_>,
-    local: &mut LocalState,
-    Term { topology, lease, .. }: Term<'_>,
-) -> Option<Outcome> {
+fn manually_fenced(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Option<Outcome> {
     if !ctx.view.server.manually_fenced {
         return None;
     }
-    // The fence must have completed. The variable already reads ON while the statement waits for commits.
-    let read_only = ctx.view.server.fence.is_complete() && ctx.facts().is_some_and(|facts| facts.super_read_only);
-    if !read_only {
-        let text = "manually fenced; disabling writes";
-        return Some(
-            Outcome::wait(Role::Primary, Reason::ManualFence, text).act(Action::Fence(Reason::ManualFence)).urgent(),
-        );
+    if !is_fenced(ctx) {
+        return Some(fence(Reason::ManualFence, "manually fenced; disabling writes"));
     }
     local.switchover.active = None;
-    let text = "manually fenced and read-only; releasing the lease";
-    let ops = release_ops(ctx, topology, Reason::ManualFence, ctx.stays_fenced(lease))?;
-    Some(Outcome::wait(Role::Replica, Reason::ManualFence, text).write(Purpose::Release, ops).urgent())
+    release(ctx, term, Reason::ManualFence, "manually fenced and read-only; releasing the lease")
 }
 
 /// The primary has failed but keeps its role. If mysqld has exited, `topology` stops naming it

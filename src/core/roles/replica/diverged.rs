@@ -8,10 +8,10 @@ use super::state::{Comparison, Replica};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::local_state::LocalState;
-use crate::core::message::{describe_errant, incident, join, with_hint};
+use crate::core::message::{describe_errant, join, with_hint};
 use crate::core::records::topology;
 use crate::core::recovery::{errant, preconditions};
-use crate::model::action::{MysqlAction, MysqlKind, Purpose};
+use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::rejoin::Policy;
@@ -30,7 +30,7 @@ pub(super) fn report(
     if errant.is_empty() {
         return None;
     }
-    let examined = ctx.view.server.examined.as_ref().filter(|examined| examined.extra == *errant);
+    let examined = errant::examined(ctx);
     let scan_result = examined.map(|examined| format!("; {}", examined.text())).unwrap_or_default();
     let summary = format!("{} not on {}{scan_result}", describe_errant(errant), upstream.primary.name);
     let blocker = preconditions::pending_clone(ctx)
@@ -45,16 +45,13 @@ pub(super) fn report(
         &format!("run 'mysql-ha-agent rejoin --clone' on {0}, which deletes all data on {0}", ctx.me()),
     );
     let manual = ctx.view.config.rejoin == Policy::Manual;
-    let due = !manual && source::last_attempt_age(ctx, replica, upstream).is_none_or(|age| age > COMPARE_INTERVAL);
+    let due = !manual && source::is_due(ctx, replica, upstream, COMPARE_INTERVAL);
     let outcome = if due {
         source::change(ctx, replica, upstream, Reason::Diverged, text)
     } else {
         Outcome::wait(Role::Replica, Reason::Diverged, text)
     };
-    Some(match errant::incident_is_due(ctx, &mut local.diverged, examined.is_some()) {
-        true => outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Diverged, ctx.me(), summary)]),
-        false => outcome,
-    })
+    Some(errant::report_once(ctx, &mut local.diverged, examined.is_some(), outcome, summary))
 }
 
 /// Checks a running replica for transactions that the primary has not published, such as a write between two probes or

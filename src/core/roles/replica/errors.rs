@@ -26,7 +26,7 @@ pub(super) fn report(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstre
             upstream.name
         );
     }
-    let retry_due = source::last_attempt_age(ctx, replica, upstream).is_none_or(|age| age > RETRY_DELAY);
+    let retry_due = source::is_due(ctx, replica, upstream, RETRY_DELAY);
     if channel.sql_running && (is_refused(channel) || channel.is_purged()) && retry_due {
         return Some(source::change(ctx, replica, upstream, Reason::ReplicationBroken, text));
     }

@@ -29,9 +29,9 @@ use std::time::Duration;
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::local_state::LocalState;
-use crate::core::message::{incident, plural};
+use crate::core::message::plural;
 use crate::core::recovery::errant;
-use crate::model::action::{MysqlAction, MysqlKind, Purpose};
+use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::reason::Reason;
 use crate::model::records::{Master, Role};
 
@@ -66,25 +66,16 @@ pub(super) fn copy_to_primary(ctx: &Context<'_>, local: &mut LocalState, primary
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text));
     }
     let text = format!("copying {subject} before rejoining");
-    let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text.clone()).mysql(action(primary, ctx)).urgent();
-    Some(match errant::incident_is_due(ctx, &mut local.diverged, true) {
-        true => outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Diverged, ctx.me(), text)]),
-        false => outcome,
-    })
-}
-
-fn action(primary: &Master, ctx: &Context<'_>) -> MysqlAction {
-    MysqlAction::ReconcileHeartbeats {
-        address: primary.address.clone(),
-        server_uuid: primary.server_uuid.clone(),
-        set: ctx.view.server.errant.clone(),
-    }
+    let (address, server_uuid) = (primary.address.clone(), primary.server_uuid.clone());
+    let copy = MysqlAction::ReconcileHeartbeats { address, server_uuid, set: errant.clone() };
+    let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text.clone()).mysql(copy).urgent();
+    Some(errant::report_once(ctx, &mut local.diverged, true, outcome, text))
 }
 
 /// Makes `rejoin` wait for the binlog scan, which may show that the errant transactions are only heartbeats.
 fn await_scan(ctx: &Context<'_>) -> Option<Outcome> {
     let server = &ctx.view.server;
-    if server.rejoin.is_none() || server.examined.as_ref().is_some_and(|examined| examined.extra == server.errant) {
+    if server.rejoin.is_none() || errant::examined(ctx).is_some() {
         return None;
     }
     let compared = server.actions.succeeded_at(MysqlKind::Replicate)?;

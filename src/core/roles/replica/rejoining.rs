@@ -67,11 +67,7 @@ fn cancel_if_stale(ctx: &Context<'_>, epoch: u64) -> Option<Outcome> {
         return None;
     }
     let detail = "rejoin cancelled because the primary changed; hint: check 'mysql-ha-agent status', then try again";
-    Some(Outcome::wait(Role::Replica, Reason::WaitingForRejoin, detail).act(clone::finish(
-        &request.operation,
-        false,
-        detail,
-    )))
+    Some(clone::finish(&request.operation, Reason::WaitingForRejoin, detail))
 }
 
 /// Handles a plain `rejoin`, and the last step of a clone: starts replication from the primary or reports why not.
@@ -92,12 +88,9 @@ pub(super) fn on_request(
     let asked = *replica.rejoining.get_or_insert(ctx.now);
     let errant = &ctx.view.server.errant;
     let channel = facts.channel.as_ref().filter(|channel| channel.source == upstream.address);
-    let end = |done: bool, detail: String| {
-        let reason = if done { Reason::Replicating } else { Reason::Diverged };
-        Some(Outcome::wait(Role::Replica, reason, detail.clone()).act(clone::finish(&request.operation, done, detail)))
-    };
+    let end = |reason: Reason, detail: &str| Some(clone::finish(&request.operation, reason, detail));
     if let Some(why) = channel.and_then(errors::describe_purged) {
-        return end(false, why);
+        return end(Reason::Diverged, &why);
     }
     // The next probe would flag the filters again, while the operator believed the server eligible.
     let filters =
@@ -107,34 +100,27 @@ pub(super) fn on_request(
         // An earlier reading may predate their removal.
         && ctx.facts_at() >= Some(asked)
     {
-        return end(
-            false,
-            format!(
-                "replication filters are still set ({filters}); \
-                 hint: remove the filters, then run 'mysql-ha-agent rejoin --data-complete'"
-            ),
-        );
+        let hint = "remove the filters, then run 'mysql-ha-agent rejoin --data-complete'";
+        return end(Reason::Diverged, &format!("replication filters are still set ({filters}); hint: {hint}"));
     }
     let result = ctx.actions().result_of(MysqlKind::Replicate, asked);
     if let Some(Ok(_)) = result {
         if !errant.is_empty() {
             let (errant, name) = (describe_errant(errant), &upstream.primary.name);
+            let hint = "run 'mysql-ha-agent rejoin --clone' to discard this server's data and rebuild it";
             return end(
-                false,
-                format!(
-                    "this server stays read-only: {errant} not on {name}; \
-                     hint: run 'mysql-ha-agent rejoin --clone' to discard this server's data and rebuild it"
-                ),
+                Reason::Diverged,
+                &format!("this server stays read-only: {errant} not on {name}; hint: {hint}"),
             );
         }
         if let Some(why) = local.eligibility.skipped_transactions() {
-            return end(false, why);
+            return end(Reason::Diverged, &why);
         }
         // Running threads do not show whether they skip transactions. A long download is not awaited.
         let is_proven =
             facts.received().contains(&ctx.topology()?.record.durability.floor) || ctx.now.since(asked) > PROOF_TIMEOUT;
         if is_proven && channel.is_some_and(|channel| channel.io == IoThread::Yes && channel.sql_running) {
-            return end(true, format!("replicating from {}", upstream.name));
+            return end(Reason::Replicating, &format!("replicating from {}", upstream.name));
         }
     }
     // Thread errors from before the change refer to the previous source.
@@ -146,12 +132,11 @@ pub(super) fn on_request(
     if result.is_some() && ctx.now.since(asked) > CONNECT_TIMEOUT {
         let why = error.unwrap_or_else(|| "replication is not running, and MySQL reports no error".to_owned());
         let detail = format!("not replicating from {} after {} s: {why}", upstream.name, CONNECT_TIMEOUT.as_secs());
-        let outcome = Outcome::wait(Role::Replica, Reason::ReplicationBroken, detail.clone());
-        return Some(outcome.act(clone::finish(&request.operation, false, detail)));
+        return end(Reason::ReplicationBroken, &detail);
     }
     let why = error.map(|why| format!(": {why}")).unwrap_or_default();
     let text = format!("changing the replication source to {}{why}", upstream.name);
-    let due = result.is_none() || source::retry_is_due(ctx, replica, upstream);
+    let due = result.is_none() || source::is_due(ctx, replica, upstream, source::RETRY_DELAY);
     Some(match due {
         true => source::change(ctx, replica, upstream, Reason::Repointing, text),
         false => Outcome::wait(Role::Replica, Reason::Repointing, text),

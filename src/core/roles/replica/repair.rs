@@ -27,8 +27,7 @@ use crate::core::decision::Outcome;
 use crate::core::durability::acks;
 use crate::core::eligibility::{non_sync, policy, problems, rehearsals};
 use crate::core::local_state::LocalState;
-use crate::core::message::incident;
-use crate::model::action::Purpose;
+use crate::core::message::record_incident;
 use crate::model::facts::{IoThread, has_data_conflict};
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, DurabilityMode, IneligibleKind, Role};
@@ -53,12 +52,8 @@ fn diagnose(
         return ran.then(|| (ReplicationFailure::Source, "replication was reset".to_owned()));
     };
     if channel.source != upstream.address {
-        return ran.then(|| {
-            (
-                ReplicationFailure::Source,
-                format!("the replication source is {} instead of {}", channel.source, upstream.address),
-            )
-        });
+        let text = format!("the replication source is {} instead of {}", channel.source, upstream.address);
+        return ran.then_some((ReplicationFailure::Source, text));
     }
     if has_data_conflict(channel) || channel.is_purged() {
         return None;
@@ -68,10 +63,8 @@ fn diagnose(
     let both_stopped_cleanly = stopped && channel.io_error.is_empty() && channel.sql_error.is_empty();
     // A mysqld restart also leaves both threads stopped. That is a fault only if they ran in this incarnation.
     if !channel.sql_running && (!stopped || !channel.sql_error.is_empty() || (both_stopped_cleanly && ran)) {
-        return Some((
-            ReplicationFailure::Applier,
-            format!("the applier stopped ({})", describe_error(&channel.sql_error)),
-        ));
+        let text = format!("the applier stopped ({})", describe_error(&channel.sql_error));
+        return Some((ReplicationFailure::Applier, text));
     }
     let stopped_by_agent =
         local.receiver.io_stop.since.as_ref().is_some_and(|(_, incarnation)| *incarnation == facts.incarnation);
@@ -183,10 +176,13 @@ pub(super) fn repair_replication(
         return wait(describe_wait(&description, repair, left));
     }
     let tries = repair.backoff.count(ctx.now, delay);
-    let (repairing, given_up) = (
-        format!("{description}; {}", describe_repair(kind, upstream)),
-        format!("{description}; {}", describe_failure(kind)),
-    );
+    let repairing = match kind {
+        ReplicationFailure::Receiver | ReplicationFailure::Applier => format!("{description}; restarting replication"),
+        ReplicationFailure::Source => {
+            format!("{description}; changing the source to {} ({})", upstream.name, upstream.address)
+        }
+    };
+    let given_up = describe_failure(&description, kind);
     let text = if tries > TRIES { given_up.clone() } else { repairing.clone() };
     let outcome = source::change(ctx, replica, upstream, Reason::ReplicationBroken, text);
     // Otherwise replication would look as if it had never run, and be restarted without backoff.
@@ -198,12 +194,12 @@ pub(super) fn repair_replication(
         _ if tries == TRIES + 1 => given_up,
         _ => return Some(outcome),
     };
-    Some(outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Repaired, ctx.me(), detail)]))
+    Some(record_incident(ctx, outcome, Reason::Repaired, detail))
 }
 
 fn describe_wait(description: &str, repair: &Repair, left: Duration) -> String {
     if repair.backoff.is_exhausted() {
-        return format!("{description}; {}", describe_failure(repair.kind));
+        return describe_failure(description, repair.kind);
     }
     let left = left.as_secs_f64().ceil();
     format!(
@@ -213,22 +209,10 @@ fn describe_wait(description: &str, repair: &Repair, left: Duration) -> String {
     )
 }
 
-fn describe_repair(kind: ReplicationFailure, upstream: &Upstream<'_>) -> String {
-    match kind {
-        ReplicationFailure::Receiver | ReplicationFailure::Applier => "restarting replication".to_owned(),
-        ReplicationFailure::Source => format!("changing the source to {} ({})", upstream.name, upstream.address),
-    }
-}
-
-fn describe_failure(kind: ReplicationFailure) -> &'static str {
-    match kind {
-        ReplicationFailure::Receiver | ReplicationFailure::Applier => {
-            "repeated repairs failed, retrying every 10 minutes; \
-             hint: fix the cause and run START REPLICA, or rebuild this server"
-        }
-        ReplicationFailure::Source => {
-            "repeated repairs failed, retrying every 10 minutes; \
-             hint: find out what runs CHANGE REPLICATION SOURCE on this server"
-        }
-    }
+fn describe_failure(description: &str, kind: ReplicationFailure) -> String {
+    let hint = match kind {
+        ReplicationFailure::Source => "find out what runs CHANGE REPLICATION SOURCE on this server",
+        _ => "fix the cause and run START REPLICA, or rebuild this server",
+    };
+    format!("{description}; repeated repairs failed, retrying every 10 minutes; hint: {hint}")
 }

@@ -17,7 +17,7 @@ use crate::model::reason::Reason;
 use crate::model::records::{Handover, MemberState, Role};
 
 /// Delay before a failed attempt is retried.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How long the old primary in a switchover waits for its record to be published before it connects without semi-sync.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -50,12 +50,8 @@ pub(super) fn change_if_needed(
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
     }
     let failed = ctx.actions().failure_of(MysqlKind::Replicate);
-    let text = match failed {
-        Some(failure) => {
-            format!("changing the replication source to {}; the last attempt failed: {}", upstream.name, failure.why)
-        }
-        None => format!("changing the replication source to {}", upstream.name),
-    };
+    let why = failed.map(|failure| format!("; the last attempt failed: {}", failure.why)).unwrap_or_default();
+    let text = format!("changing the replication source to {}{why}", upstream.name);
     if let Some(resubmit) = must_resubmit(ctx, replica, upstream.address, MysqlKind::Replicate) {
         let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
         return Some(if resubmit { outcome.mysql(change_action(ctx, upstream)) } else { outcome });
@@ -106,14 +102,10 @@ fn must_resubmit(ctx: &Context<'_>, replica: &Replica, source: &str, kind: Mysql
     (ctx.now.since(attempt.at) < RETRY_DELAY).then(|| !ctx.actions().returned_since(kind, attempt.at))
 }
 
-/// Returns true if the next attempt to start replication is due.
-pub(super) fn retry_is_due(ctx: &Context<'_>, replica: &Replica, upstream: &Upstream<'_>) -> bool {
-    last_attempt_age(ctx, replica, upstream).is_none_or(|age| age > RETRY_DELAY)
-}
-
-pub(super) fn last_attempt_age(ctx: &Context<'_>, replica: &Replica, upstream: &Upstream<'_>) -> Option<Duration> {
-    let attempt = replica.source_change.as_ref().filter(|attempt| attempt.source == upstream.address)?;
-    Some(ctx.now.since(attempt.at))
+/// Returns true unless starting replication from `upstream` was attempted within `delay`.
+pub(super) fn is_due(ctx: &Context<'_>, replica: &Replica, upstream: &Upstream<'_>, delay: Duration) -> bool {
+    let attempt = replica.source_change.as_ref().filter(|attempt| attempt.source == upstream.address);
+    attempt.is_none_or(|attempt| ctx.now.since(attempt.at) > delay)
 }
 
 /// Returns the handover to another member that delays the election, until its hold expires on our clock.
@@ -135,11 +127,8 @@ pub(crate) fn await_handover(
     handover: &Handover,
 ) -> Outcome {
     let text = format!("switchover: waiting for {} to take over", handover.to);
-    let outcome = Outcome::wait(Role::Replica, Reason::HeldBack, text).urgent();
-    match connect_to_target(ctx, replica, local, handover) {
-        Some(follow) => outcome.mysql(follow),
-        None => outcome,
-    }
+    let connect = connect_to_target(ctx, replica, local, handover);
+    Outcome::wait(Role::Replica, Reason::HeldBack, text).maybe_mysql(connect).urgent()
 }
 
 /// Returns the action that changes our source to a switchover target before its promotion, if appropriate. The target's

@@ -29,11 +29,8 @@ pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
     let version = ctx.topology()?.version;
     ctx.own_locks().find(|(_, lock)| lock.record.topology_version >= version)?;
     let ops = quorum::withdraw_ops(ctx)?;
-    Some(
-        Outcome::wait(Role::Replica, Reason::Repointing, "the election is over; withdrawing this server's vote")
-            .write(Purpose::Withdraw, ops)
-            .urgent(),
-    )
+    let text = "the election is over; withdrawing this server's vote";
+    Some(Outcome::wait(Role::Replica, Reason::Repointing, text).write(Purpose::Withdraw, ops).urgent())
 }
 
 /// Disconnects the old primary's clients after a switchover. Repeats until it runs, since a busy executor drops
@@ -80,19 +77,13 @@ pub(super) fn maintain(
         Some(Bypass::Refused(why) | Bypass::Fallback(why)) => format!("replicating from {}; {why}", upstream.name),
         None => format!("replicating from {}", upstream.name),
     };
-    let outcome = Outcome::wait(Role::Replica, Reason::Replicating, text);
-    // Load the plugins first, so that the persisted settings include theirs.
-    if let Some(load) = plugins::load(ctx, &mut local.loading, &local.eligibility.progress, true) {
-        return Some(outcome.mysql(load));
-    }
     let retry = ctx.actions().failed_at().is_none_or(|at| ctx.now.since(at) > COMPARE_INTERVAL);
-    if !facts.persisted_read_only && retry {
-        return Some(outcome.mysql(MysqlAction::PersistReadOnly));
-    }
-    if let Some(reconcile) = no_ops::reconcile(ctx, &mut replica.reconciled_at, upstream.primary) {
-        return Some(outcome.mysql(reconcile));
-    }
-    Some(if is_switchover_target(ctx) { outcome.mysql(MysqlAction::FlushBinaryLog) } else { outcome })
+    // Load the plugins first, so that the persisted settings include theirs.
+    let action = plugins::load(ctx, &mut local.loading, &local.eligibility.progress, true)
+        .or((!facts.persisted_read_only && retry).then_some(MysqlAction::PersistReadOnly))
+        .or_else(|| no_ops::reconcile(ctx, &mut replica.reconciled_at, upstream.primary))
+        .or(is_switchover_target(ctx).then_some(MysqlAction::FlushBinaryLog));
+    Some(Outcome::wait(Role::Replica, Reason::Replicating, text).maybe_mysql(action))
 }
 
 /// Switches the channel to the configured replication account, or to its rotated password. A sync set member
