@@ -19,8 +19,6 @@
 //! - While degraded, no quorum applies, so a lower count is recorded at once. A higher one waits, because it would
 //!   delay restoring semi-sync.
 
-use std::collections::BTreeMap;
-
 use super::ack_count;
 use super::counters::Counters;
 use super::members::{
@@ -87,15 +85,9 @@ pub(crate) fn change_mode(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &
             state.degrade = Counters::never_failed();
             state.setting = None;
             let members = &topology.record.members;
-            let mut next = Durability {
-                mode: DurabilityMode::Lossless,
-                degraded: true,
-                sync: members.keys().filter(|name| *name != ctx.me() && !members[*name].non_sync).cloned().collect(),
-                sync_replicas: ctx.view.config.sync_replicas,
-                retiring: Vec::new(),
-                incarnations: BTreeMap::new(),
-                ..durability.clone()
-            };
+            let sync = members.keys().filter(|name| *name != ctx.me() && !members[*name].non_sync).cloned().collect();
+            let accounts = durability.accounts.clone();
+            let mut next = Durability { degraded: true, sync, accounts, ..as_configured(ctx, durability) };
             topology::record_incarnations(&mut next, ctx);
             let text = "failover.durability is now lossless; automatic failover is off until semi-sync is working";
             Some(record_with_incident(ctx, topology, next, text.to_owned()))
@@ -121,29 +113,19 @@ fn leave_lossless(
     if let Some(outcome) = ack_count::confirm_degraded(state, topology) {
         return Some(outcome);
     }
-    let text = "failover.durability is async; disabling semi-sync";
-    match ack_count::enforced_since(ctx, state, unmanaged, 0) {
-        Err(action) => action.map(|action| Outcome::wait(Role::Primary, Reason::DurabilityChanged, text).mysql(action)),
-        Ok(_) => {
-            state.setting = None;
-            let next = Durability {
-                mode: DurabilityMode::Async,
-                degraded: false,
-                sync: Vec::new(),
-                sync_replicas: ctx.view.config.sync_replicas,
-                retiring: Vec::new(),
-                incarnations: BTreeMap::new(),
-                accounts: Default::default(),
-                ..durability.clone()
-            };
-            Some(record_durability(
-                topology,
-                next,
-                Vec::new(),
-                "semi-sync is disabled; recording async durability".to_owned(),
-            ))
-        }
+    if let Err(action) = ack_count::enforced_since(ctx, state, unmanaged, 0) {
+        let text = "failover.durability is async; disabling semi-sync";
+        return action.map(|action| Outcome::wait(Role::Primary, Reason::DurabilityChanged, text).mysql(action));
     }
+    state.setting = None;
+    let text = "semi-sync is disabled; recording async durability".to_owned();
+    Some(record_durability(topology, as_configured(ctx, durability), Vec::new(), text))
+}
+
+/// Returns a record with our configured settings and no sync set. The floor and the account locks outlast the change.
+fn as_configured(ctx: &Context<'_>, old: &Durability) -> Durability {
+    let empty = Durability::without_members(ctx.view.config.durability_settings());
+    Durability { evicted: old.evicted.clone(), floor: old.floor.clone(), ..empty }
 }
 
 pub(crate) fn change_ack_count(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {

@@ -78,12 +78,8 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
         let mut next = durability.clone();
         next.retiring.retain(|name| name != recovered);
         state.missed.remove(recovered);
-        return Some(record_durability(
-            topology,
-            next,
-            Vec::new(),
-            format!("{recovered} is replicating and stays in the sync set"),
-        ));
+        let text = format!("{recovered} is replicating and stays in the sync set");
+        return Some(record_durability(topology, next, Vec::new(), text));
     }
     if durability.degraded {
         return None;
