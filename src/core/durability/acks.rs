@@ -9,7 +9,7 @@ use crate::core::recovery::preconditions;
 use crate::model::action::MysqlAction;
 use crate::model::facts::IoThread;
 use crate::model::reason::Reason;
-use crate::model::records::{DurabilityMode, Role};
+use crate::model::records::{DurabilityMode, IneligibleKind, Role};
 
 /// Keeps replica-side semi-sync on exactly while this server is in the sync set. Publishes the intent before enabling.
 pub(crate) fn reconcile(ctx: &Context<'_>) -> Option<Outcome> {
@@ -47,7 +47,7 @@ fn required_change(ctx: &Context<'_>) -> Option<bool> {
     let lossless = topology.durability.mode == DurabilityMode::Lossless;
     let on = lossless && allowed(ctx);
     // Without the source plugin, semi-sync never activates and we would restart the IO thread endlessly.
-    if on && ctx.agent(&master.record.name).is_some_and(problems::lacks_semi_sync_source) {
+    if on && ctx.agent(&master.record.name).is_some_and(|agent| problems::has(agent, IneligibleKind::SemiSync)) {
         return None;
     }
     let is_correct = match on {

@@ -22,7 +22,7 @@ use super::{filters, non_sync, rehearsals};
 use crate::core::context::Context;
 use crate::core::flushing;
 use crate::core::message::plural;
-use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::facts::{Channel, IoThread, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::records::{AgentRecord, DurabilityMode, Ineligibility, IneligibleKind};
 use crate::model::server::DiskSpace;
@@ -119,10 +119,8 @@ impl ReplicationProgress {
         let since = |stalled: bool, before: Option<Moment>| if stalled { before.or(Some(*at)) } else { None };
         let channel = facts.channel.as_ref();
         let applies = channel.is_some_and(|channel| channel.sql_running && channel.delay.is_zero());
-        let primary_is_ahead = ctx
-            .lease_node()
-            .filter(|lease| lease.record.name != ctx.me() && !received.contains(&lease.record.watermark))
-            .is_some();
+        let others_lease = ctx.lease_node().filter(|lease| lease.record.name != ctx.me());
+        let primary_is_ahead = others_lease.is_some_and(|lease| !received.contains(&lease.record.watermark));
         let receives = channel.is_some_and(|channel| channel.io == IoThread::Yes) && primary_is_ahead;
         let (position, rows) = channel.map_or((0, 0), |channel| (channel.read_position, channel.row_operations));
         let applier_idle = current.1 == previous.1 && rows == self.row_operations;
@@ -174,38 +172,36 @@ pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Ineligib
 pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Ineligibility> {
     let Some(facts) = ctx.facts() else { return Vec::new() };
     let mut problems = settings(facts, ctx.view.config.durability);
-    problems.extend(missing_data(ctx, state, facts));
-    if let Some((problem, fix)) = &facts.heartbeat_not_logged {
-        problems.push(Ineligibility::new(IneligibleKind::BinaryLog, format!("{problem}; hint: {fix}")));
+    let mut add = |kind, why: Option<String>| problems.extend(why.map(|why| Ineligibility::new(kind, why)));
+    let (server, channel) = (&ctx.view.server, facts.channel.as_ref());
+    add(IneligibleKind::Filters, missing_data(ctx, state, facts));
+    add(IneligibleKind::BinaryLog, facts.heartbeat_not_logged.as_ref().map(|(why, fix)| format!("{why}; hint: {fix}")));
+    if let Some((kind, why)) = foreign_address(ctx, facts) {
+        add(kind, Some(why));
     }
-    problems.extend(foreign_address(ctx, facts));
-    if let Some(delay) = facts.channel.as_ref().map(|channel| channel.delay).filter(|delay| !delay.is_zero()) {
-        let why = format!(
-            "replication has a delay of {} s; \
-             hint: if the primary is up, run STOP REPLICA SQL_THREAD; CHANGE REPLICATION SOURCE TO \
-             SOURCE_DELAY=0; START REPLICA SQL_THREAD (without a primary this discards relay logs: see \
-             docs/recovery.md#promote-a-delayed-replica)",
-            delay.as_secs()
-        );
-        problems.push(Ineligibility::new(IneligibleKind::SourceDelay, why));
-    }
-    if facts.channel.as_ref().is_some_and(|channel| channel.until) {
-        problems.push(Ineligibility::new(IneligibleKind::ApplierUntil, APPLIER_UNTIL));
-    }
-    problems.extend(semi_sync_unavailable(ctx, facts));
-    problems.extend(write_enable_failed(ctx, state));
-    problems.extend(no_progress(ctx, state));
-    problems.extend(stopped_for_backup(ctx).map(|why| Ineligibility::new(IneligibleKind::NoProgress, why)));
-    problems.extend(ctx.view.server.disk_space.as_ref().and_then(nearly_full));
-    problems.extend(ctx.view.server.login_refused.as_ref().map(|why| {
-        let why = format!("MySQL refuses new connections from the agent: {why}");
-        Ineligibility::new(IneligibleKind::LoginRefused, why)
-    }));
+    add(IneligibleKind::SourceDelay, channel.and_then(source_delay));
+    add(IneligibleKind::ApplierUntil, channel.filter(|channel| channel.until).map(|_| APPLIER_UNTIL.to_owned()));
+    add(IneligibleKind::SemiSync, semi_sync_unavailable(ctx, facts));
+    add(IneligibleKind::CannotEnableWrites, write_enable_failed(ctx, state));
+    add(IneligibleKind::NoProgress, no_progress(ctx, &state.progress));
+    add(IneligibleKind::NoProgress, stopped_for_backup(ctx));
+    add(IneligibleKind::DiskNearlyFull, server.disk_space.as_ref().and_then(nearly_full));
+    let login = server.login_refused.as_ref().map(|why| format!("MySQL refuses new connections from the agent: {why}"));
+    add(IneligibleKind::LoginRefused, login);
     let is_candidate = ctx.last_writer() != Some(ctx.me()) && !non_sync::is_local(ctx);
     let refusal = rehearsals::obstacle(&ctx.view.snapshot, ctx.me()).filter(|found| found.refused && is_candidate);
-    problems.extend(refusal.map(|found| Ineligibility::new(IneligibleKind::LoginRefused, found.why)));
-    problems.extend(unobserved(ctx).map(|why| Ineligibility::new(IneligibleKind::Unobserved, why)));
+    add(IneligibleKind::LoginRefused, refusal.map(|found| found.why));
+    add(IneligibleKind::Unobserved, unobserved(ctx));
     problems
+}
+
+fn source_delay(channel: &Channel) -> Option<String> {
+    let seconds = Some(channel.delay).filter(|delay| !delay.is_zero())?.as_secs();
+    Some(format!(
+        "replication has a delay of {seconds} s; hint: if the primary is up, run STOP REPLICA SQL_THREAD; \
+         CHANGE REPLICATION SOURCE TO SOURCE_DELAY=0; START REPLICA SQL_THREAD (without a primary this discards \
+         relay logs: see docs/recovery.md#promote-a-delayed-replica)"
+    ))
 }
 
 /// Returns why the last reading of a running server is no evidence. A vote needs a new one.
@@ -220,8 +216,8 @@ fn unobserved(ctx: &Context<'_>) -> Option<String> {
 
 /// Reports that the server may lack acknowledged writes. All causes are published as one kind, on which older agents act
 /// too.
-fn missing_data(ctx: &Context<'_>, state: &Eligibility, facts: &ServerFacts) -> Option<Ineligibility> {
-    missing_rows(ctx, state).map(|why| Ineligibility::new(IneligibleKind::Filters, why)).or_else(|| filters(ctx, facts))
+fn missing_data(ctx: &Context<'_>, state: &Eligibility, facts: &ServerFacts) -> Option<String> {
+    missing_rows(ctx, state).or_else(|| filters(ctx, facts))
 }
 
 /// Returns why any table may lack rows, so that the server must not be read from either.
@@ -258,7 +254,7 @@ fn find_gap(ctx: &Context<'_>) -> Option<GtidSet> {
 
 /// Reports filters that may have dropped data, including past replication filters ([`crate::model::filtered`]). Binary
 /// log filters count only if members differ, because a write that all of them exclude never gets a GTID.
-fn filters(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibility> {
+fn filters(ctx: &Context<'_>, facts: &ServerFacts) -> Option<String> {
     let shared = filters::shared(ctx);
     let replication = facts.channel.as_ref().map(|channel| channel.filters.as_slice());
     let replication = replication.filter(|filters| *filters != shared).unwrap_or_default();
@@ -273,28 +269,26 @@ fn filters(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibility> {
     let log: &[String] = if ctx.others().any(differs) { &facts.log_filters } else { &[] };
     let active: BTreeSet<&str> = replication.iter().chain(log).map(String::as_str).collect();
     if let Some(recorded) = recorded.filter(|_| active.is_empty()) {
-        let why = format!(
+        return Some(format!(
             "data may be missing because of an earlier replication filter ({}); \
              hint: run 'rejoin --clone', or 'rejoin --data-complete' if the data is known to be complete",
             recorded.filters
-        );
-        return Some(Ineligibility::new(IneligibleKind::Filters, why));
+        ));
     }
     (!active.is_empty()).then(|| {
         let list = active.into_iter().collect::<Vec<_>>().join(", ");
-        let why = format!(
+        format!(
             "data may be missing because of replication or binlog filters ({list}); \
              hint: remove the filters (CHANGE REPLICATION FILTER and my.cnf), then run 'rejoin --clone', or \
              restore a backup and run 'rejoin --data-complete'"
-        );
-        Ineligibility::new(IneligibleKind::Filters, why)
+        )
     })
 }
 
 /// Detects a `mysql.advertise` that belongs to another server, as in a copied configuration. A promotion would send
 /// replicas and clients there. The address is certainly wrong if it is our source's. If two replicas share it, either
 /// may be right, so both remain a last resort.
-fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibility> {
+fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<(IneligibleKind, String)> {
     // Replicas have reached the last writer at this address, so the other configuration is the wrong one.
     if ctx.last_writer() == Some(ctx.me()) {
         return None;
@@ -309,7 +303,7 @@ fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibili
             "mysql.advertise {address} is the address of the server's replication source; \
              hint: set mysql.advertise to the server's own host:port and restart the agent"
         );
-        return Some(Ineligibility::new(IneligibleKind::Address, why));
+        return Some((IneligibleKind::Address, why));
     }
     let shares_address = |agent: &&AgentRecord| {
         agent.address == *address && agent.server.as_ref().is_some_and(|server| is_other_server(&server.server_uuid))
@@ -319,48 +313,36 @@ fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibili
         "{name} has the same mysql.advertise {address}; \
          hint: run 'mysql-ha-agent check' on both hosts, fix the wrong address and restart that agent"
     );
-    Some(Ineligibility::new(IneligibleKind::SharedAddress, why))
+    Some((IneligibleKind::SharedAddress, why))
 }
 
 /// In `lossless` mode, `MysqlAction::EnableWrites` fails without the semi-sync source plugin.
-fn semi_sync_unavailable(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibility> {
-    let durability = &ctx.topology()?.record.durability;
-    (durability.mode == DurabilityMode::Lossless && facts.semi_sync.source.is_none()).then(|| {
-        let why = "the semi-sync source plugin is not loaded, but failover.durability is lossless; \
-             hint: if the agent fails to load it (see its log), include packaging/mysql-ha.cnf in my.cnf and \
-             restart mysqld";
-        Ineligibility::new(IneligibleKind::SemiSync, why)
-    })
+fn semi_sync_unavailable(ctx: &Context<'_>, facts: &ServerFacts) -> Option<String> {
+    let why = "the semi-sync source plugin is not loaded, but failover.durability is lossless; \
+         hint: if the agent fails to load it (see its log), include packaging/mysql-ha.cnf in my.cnf and \
+         restart mysqld";
+    let lossless = ctx.topology()?.record.durability.mode == DurabilityMode::Lossless;
+    (lossless && facts.semi_sync.source.is_none()).then(|| why.to_owned())
 }
 
-pub(super) fn write_enable_failed(ctx: &Context<'_>, state: &Eligibility) -> Option<Ineligibility> {
+pub(super) fn write_enable_failed(ctx: &Context<'_>, state: &Eligibility) -> Option<String> {
     let (at, why) = state.write_enable_failure.as_ref().filter(|(at, _)| ctx.now < *at + WRITE_ENABLE_PENALTY)?;
     let ago = ctx.now.since(*at).as_secs();
-    Some(Ineligibility::new(
-        IneligibleKind::CannotEnableWrites,
-        format!("the server could not be made writable when promoted {ago} s ago: {why}"),
-    ))
+    Some(format!("the server could not be made writable when promoted {ago} s ago: {why}"))
 }
 
-fn no_progress(ctx: &Context<'_>, state: &Eligibility) -> Option<Ineligibility> {
+fn no_progress(ctx: &Context<'_>, progress: &ReplicationProgress) -> Option<String> {
     let stalled_seconds = |since: Option<Moment>| {
         let since = since?;
-        (state.progress.read? >= since + NO_PROGRESS).then(|| ctx.now.since(since).as_secs())
+        (progress.read? >= since + NO_PROGRESS).then(|| ctx.now.since(since).as_secs())
     };
-    let progress = &state.progress;
-    let why = match (stalled_seconds(progress.applier_stalled_since), stalled_seconds(progress.receiver_stalled_since))
-    {
-        (Some(seconds), _) => format!(
-            "the applier has made no progress for {seconds} s; \
-             hint: check SHOW PROCESSLIST and the error log for long-running DDL, a lock or a full disk"
-        ),
-        (_, Some(seconds)) => format!(
-            "the IO thread has received nothing for {seconds} s although the primary is ahead; \
-             hint: check the MySQL error log for a full disk"
-        ),
-        _ => return None,
-    };
-    Some(Ineligibility::new(IneligibleKind::NoProgress, why))
+    if let Some(seconds) = stalled_seconds(progress.applier_stalled_since) {
+        let hint = "check SHOW PROCESSLIST and the error log for long-running DDL, a lock or a full disk";
+        return Some(format!("the applier has made no progress for {seconds} s; hint: {hint}"));
+    }
+    let seconds = stalled_seconds(progress.receiver_stalled_since)?;
+    let hint = "check the MySQL error log for a full disk";
+    Some(format!("the IO thread has received nothing for {seconds} s although the primary is ahead; hint: {hint}"))
 }
 
 /// Describes the backup for which the applier is stopped.
@@ -370,16 +352,11 @@ pub(crate) fn stopped_for_backup(ctx: &Context<'_>) -> Option<String> {
 }
 
 /// Reports free space below both 5% and 2 GiB, or below 64 MiB.
-fn nearly_full(disk_space: &DiskSpace) -> Option<Ineligibility> {
-    let is_low = (disk_space.free < disk_space.total / 20 && disk_space.free < 2 << 30) || disk_space.free < 64 << 20;
+fn nearly_full(DiskSpace { path, free, total }: &DiskSpace) -> Option<String> {
+    let is_low = (*free < total / 20 && *free < 2 << 30) || *free < 64 << 20;
+    let (free, total) = (free >> 20, total >> 20);
     is_low.then(|| {
-        let why = format!(
-            "the disk for {} is nearly full ({} MiB of {} MiB free); hint: free up disk space",
-            disk_space.path,
-            disk_space.free >> 20,
-            disk_space.total >> 20
-        );
-        Ineligibility::new(IneligibleKind::DiskNearlyFull, why)
+        format!("the disk for {path} is nearly full ({free} MiB of {total} MiB free); hint: free up disk space")
     })
 }
 
@@ -389,17 +366,12 @@ pub(crate) fn cannot_vote(ctx: &Context<'_>, state: &Eligibility) -> Option<Stri
     if ctx.last_writer() == Some(ctx.me()) && !ctx.is_detached() {
         return None;
     }
-    missing_data(ctx, state, ctx.facts()?).map(|problem| problem.why)
+    missing_data(ctx, state, ctx.facts()?)
 }
 
 /// Returns whether an agent reports that its server may lack data that its GTID set includes.
 pub(crate) fn lacks_data(agent: &AgentRecord) -> bool {
     has(agent, IneligibleKind::Filters)
-}
-
-/// Returns whether an agent reports that the semi-sync source plugin is missing.
-pub(crate) fn lacks_semi_sync_source(agent: &AgentRecord) -> bool {
-    has(agent, IneligibleKind::SemiSync)
 }
 
 /// Returns whether `agent` has published a problem of this kind.
