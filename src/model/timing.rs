@@ -4,7 +4,6 @@
 //! the connection to the next member, and the call there. These, the fencing budget and clock drift must fit into T.
 //! Otherwise one dead ZooKeeper member costs a healthy primary its lease.
 
-use std::fmt;
 use std::time::Duration;
 
 use super::records::Lease;
@@ -140,7 +139,8 @@ impl Timing {
 }
 
 /// The timing settings do not fit into the lease TTL.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{}; hint: {}", self.what(), self.hint())]
 pub struct TimingError {
     /// The rejected settings.
     pub timing: Timing,
@@ -154,12 +154,12 @@ impl TimingError {
         format!(
             "renew_interval {} + {SLOW_CALLS} × op_timeout {} + fencing.budget {} + drift {} = {} > session_timeout \
              {}",
-            Seconds(t.renew_interval),
-            Seconds(t.op_timeout),
-            Seconds(t.fencing_budget),
-            Seconds(drift(t.session_timeout)),
-            Seconds(t.sum()),
-            Seconds(t.session_timeout),
+            seconds(t.renew_interval),
+            seconds(t.op_timeout),
+            seconds(t.fencing_budget),
+            seconds(drift(t.session_timeout)),
+            seconds(t.sum()),
+            seconds(t.session_timeout),
         )
     }
 
@@ -184,7 +184,7 @@ impl TimingError {
                 format!(
                     "{fix}; failover.failsafe is unavailable unless heartbeat.interval + 2 × heartbeat.timeout + \
                      fencing.budget (now {}) is also below 98% of the session timeout",
-                    Seconds(interval.saturating_add(timeout.saturating_mul(2)).saturating_add(fencing_budget))
+                    seconds(interval.saturating_add(timeout.saturating_mul(2)).saturating_add(fencing_budget))
                 )
             }
             _ => fix,
@@ -192,21 +192,9 @@ impl TimingError {
     }
 }
 
-impl fmt::Display for TimingError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; hint: {}", self.what(), self.hint())
-    }
-}
-
-impl std::error::Error for TimingError {}
-
 /// Formats a duration in seconds, so that all terms of a sum share a unit.
-struct Seconds(Duration);
-
-impl fmt::Display for Seconds {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}s", self.0.as_secs_f64())
-    }
+fn seconds(duration: Duration) -> String {
+    format!("{}s", duration.as_secs_f64())
 }
 
 #[cfg(test)]

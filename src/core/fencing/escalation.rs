@@ -57,25 +57,19 @@ pub struct ScheduledStep {
     pub ends: Duration,
 }
 
-/// Each step's deadline as a percentage of the budget.
-const DEADLINE_PERCENT: [(FenceStep, u32); 5] = [
-    (FenceStep::ReadOnly, 20),
-    (FenceStep::Offline, 45),
-    (FenceStep::KillSessions, 70),
-    (FenceStep::Command, 85),
-    (FenceStep::KillProcess, 100),
-];
-
 /// Returns the fencing steps for a budget. Includes SIGKILL if `process_known`, and `fencing.command` if `command`.
 pub fn escalation(budget: Duration, process_known: bool, command: bool) -> Vec<ScheduledStep> {
-    let is_available = |fence_step: FenceStep| match fence_step {
-        FenceStep::Command => command,
-        FenceStep::KillProcess => process_known,
-        FenceStep::ReadOnly | FenceStep::Offline | FenceStep::KillSessions => true,
-    };
-    let fence_steps = DEADLINE_PERCENT.iter().filter(|(fence_step, _)| is_available(*fence_step));
+    // Each step, its deadline as a percentage of the budget, and whether it is available.
+    let all = [
+        (FenceStep::ReadOnly, 20_u32, true),
+        (FenceStep::Offline, 45, true),
+        (FenceStep::KillSessions, 70, true),
+        (FenceStep::Command, 85, command),
+        (FenceStep::KillProcess, 100, process_known),
+    ];
+    let available = all.into_iter().filter(|(.., is_available)| *is_available);
     let mut steps: Vec<ScheduledStep> =
-        fence_steps.map(|&(fence_step, percent)| ScheduledStep { fence_step, ends: budget * percent / 100 }).collect();
+        available.map(|(fence_step, percent, _)| ScheduledStep { fence_step, ends: budget * percent / 100 }).collect();
     if let Some(last) = steps.last_mut() {
         last.ends = budget;
     }
@@ -92,11 +86,8 @@ const SHORTEST: Duration = Duration::from_millis(300);
 /// Returns the time allowed for a fence that starts `now`: the rest of the lease, capped at `budget`. After `until`,
 /// another server may already be writable, so a shorter cap applies.
 pub fn time_for(budget: Duration, until: Option<Moment>, now: Moment) -> Duration {
-    match until.map(|until| until.until(now)) {
-        None => budget.min(OVERDUE),
-        Some(left) if left.is_zero() => budget.min(OVERDUE),
-        Some(left) => left.max(SHORTEST).min(budget),
-    }
+    let left = until.map(|until| until.until(now)).filter(|left| !left.is_zero());
+    left.map_or(OVERDUE, |left| left.max(SHORTEST)).min(budget)
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::model::server::{Health, Process};
 use crate::model::time::Moment;
 
 /// The detector's part of `heartbeat.*`. The caller applies the probe timeouts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Config {
     /// `heartbeat.retries`: extra probes before the server counts as failed.
     pub retries: u32,
@@ -72,7 +72,7 @@ pub enum Next {
     Retry,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct FailureDetector {
     config: Config,
     health: Health,
@@ -89,15 +89,7 @@ pub struct FailureDetector {
 impl FailureDetector {
     /// Creates a detector in the state `Health::Unknown`.
     pub fn new(config: Config) -> Self {
-        Self {
-            config,
-            health: Health::Unknown,
-            process: Process::Unknown,
-            failures: 0,
-            failing_since: None,
-            stalled_since: None,
-            successes: 0,
-        }
+        Self { config, ..Self::default() }
     }
 
     /// Replaces the limits and keeps the counters.
