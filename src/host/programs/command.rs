@@ -3,7 +3,6 @@
 //! The command gets its own process group, which is killed as a whole. Otherwise a killed script's child could still
 //! carry out the abandoned action.
 
-use std::fmt;
 use std::io;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -16,31 +15,29 @@ use tokio::time::timeout;
 
 use crate::host::mysqld::process::watch;
 
-#[derive(Debug)]
-pub(crate) enum CommandResult {
-    /// It exited within the timeout.
-    Exit(ExitStatus),
-    /// It exceeded this timeout and was killed.
+/// Why a command did not succeed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CommandError {
+    /// It exited within the timeout, but not with status 0.
+    #[error("{0}")]
+    Failed(ExitStatus),
+    #[error("timed out after {} ms and was killed", .0.as_millis())]
     TimedOut(Duration),
-    /// It could not be started: no such program, not executable.
-    NotStarted(io::Error),
+    /// No such program, or it is not executable.
+    #[error("could not be started: {0}")]
+    NotStarted(#[from] io::Error),
 }
 
-impl CommandResult {
-    /// Whether it exited with status 0.
-    pub(crate) fn is_success(&self) -> bool {
-        matches!(self, CommandResult::Exit(status) if status.success())
-    }
+fn check_status(status: ExitStatus) -> Result<(), CommandError> {
+    if status.success() { Ok(()) } else { Err(CommandError::Failed(status)) }
 }
 
-impl fmt::Display for CommandResult {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CommandResult::Exit(status) => write!(f, "{status}"),
-            CommandResult::TimedOut(limit) => write!(f, "timed out after {} ms and was killed", limit.as_millis()),
-            CommandResult::NotStarted(error) => write!(f, "could not be started: {error}"),
-        }
-    }
+/// Prepares to run `argv`, a program and its arguments.
+pub(super) fn prepare(argv: &[String]) -> io::Result<Command> {
+    let (program, arguments) = argv.split_first().ok_or_else(|| io::Error::other("the command is empty"))?;
+    let mut command = Command::new(program);
+    command.args(arguments);
+    Ok(command)
 }
 
 /// How long to wait for a killed process to exit.
@@ -55,13 +52,12 @@ pub(super) struct Group(Child);
 impl Group {
     /// Spawning blocks until the kernel has loaded the program, from a disk that may hang. It runs on a background
     /// thread, so that a fence can go on to SIGKILL. A command that starts after the caller gave up is killed at once.
-    pub(super) async fn spawn_in_background(mut command: Command) -> Result<Self, CommandResult> {
-        let started = spawn_blocking(move || command.stdin(Stdio::null()).process_group(0).spawn().map(Group)).await;
-        started.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(CommandResult::NotStarted)
+    pub(super) async fn spawn_in_background(mut command: Command) -> io::Result<Self> {
+        spawn_blocking(move || command.stdin(Stdio::null()).process_group(0).spawn().map(Group)).await?
     }
 
     /// Waits up to `limit` for the leader, then kills the whole group.
-    pub(super) async fn wait_and_kill(mut self, limit: Duration) -> CommandResult {
+    pub(super) async fn wait_and_kill(mut self, limit: Duration) -> Result<(), CommandError> {
         let leader = self.leader();
         let exited = async {
             match leader.map(watch) {
@@ -74,9 +70,8 @@ impl Group {
         self.kill();
         // A process blocked on a disk dies only when the I/O completes.
         match timeout(EXIT_TIMEOUT, self.0.wait()).await {
-            Ok(Ok(status)) if in_time => CommandResult::Exit(status),
-            Ok(Err(error)) => CommandResult::NotStarted(error),
-            _ => CommandResult::TimedOut(limit),
+            Ok(status) if in_time => check_status(status?),
+            _ => Err(CommandError::TimedOut(limit)),
         }
     }
 
@@ -98,13 +93,6 @@ impl Group {
             let _ = kill_process_group(leader, Signal::KILL);
         }
     }
-
-    async fn wait(&mut self) -> CommandResult {
-        match self.0.wait().await {
-            Ok(status) => CommandResult::Exit(status),
-            Err(error) => CommandResult::NotStarted(error),
-        }
-    }
 }
 
 impl Drop for Group {
@@ -114,29 +102,29 @@ impl Drop for Group {
 }
 
 /// Runs `argv`, a program and its arguments, for at most `limit`, and discards its output. Cancellation kills it.
-pub(crate) async fn run(argv: &[String], limit: Duration) -> CommandResult {
-    let outcome = timeout(limit, async {
-        match spawn(argv, Stdio::null).await {
-            Ok(mut group) => group.wait().await,
-            Err(run) => run,
-        }
-    });
-    outcome.await.unwrap_or(CommandResult::TimedOut(limit))
+pub(crate) async fn run(argv: &[String], limit: Duration) -> Result<(), CommandError> {
+    run_with_output(argv, limit, Stdio::null).await.0
 }
 
-/// Like `run`, but also returns up to 16 KB each of stdout and stderr. The output is empty after a timeout.
-pub(crate) async fn run_with_output(argv: &[String], limit: Duration) -> (CommandResult, String) {
-    let output = timeout(limit, async {
-        let mut group = match spawn(argv, Stdio::piped).await {
-            Ok(group) => group,
-            Err(result) => return (result, String::new()),
-        };
+/// Like `run`. With [`Stdio::piped`], also returns up to 16 KB each of stdout and stderr, unless it times out.
+pub(crate) async fn run_with_output(
+    argv: &[String],
+    limit: Duration,
+    output: fn() -> Stdio,
+) -> (Result<(), CommandError>, String) {
+    let mut text = String::new();
+    let finished = timeout(limit, async {
+        let mut command = prepare(argv)?;
+        command.stdout(output()).stderr(output());
+        let mut group = Group::spawn_in_background(command).await?;
         let (out, err) = (group.0.stdout.take(), group.0.stderr.take());
         // Read concurrently, so that neither pipe fills up.
-        let (out, err, result) = tokio::join!(read_output(out), read_output(err), group.wait());
-        (result, out + &err)
+        let (out, err, status) = tokio::join!(read_output(out), read_output(err), group.0.wait());
+        text = out + &err;
+        check_status(status?)
     });
-    output.await.unwrap_or((CommandResult::TimedOut(limit), String::new()))
+    let result = finished.await.unwrap_or(Err(CommandError::TimedOut(limit)));
+    (result, text)
 }
 
 async fn read_output(pipe: Option<impl AsyncRead + Unpin>) -> String {
@@ -146,15 +134,6 @@ async fn read_output(pipe: Option<impl AsyncRead + Unpin>) -> String {
         let _ = pipe.take(MAX_OUTPUT_BYTES).read_to_end(&mut bytes).await;
     }
     String::from_utf8_lossy(&bytes).into_owned()
-}
-
-async fn spawn(argv: &[String], output: fn() -> Stdio) -> Result<Group, CommandResult> {
-    let Some((program, arguments)) = argv.split_first() else {
-        return Err(CommandResult::NotStarted(io::Error::new(io::ErrorKind::InvalidInput, "the command is empty")));
-    };
-    let mut command = Command::new(program);
-    command.args(arguments).stdout(output()).stderr(output());
-    Group::spawn_in_background(command).await
 }
 
 #[cfg(test)]
@@ -170,24 +149,26 @@ mod tests {
     #[tokio::test]
     async fn reports_the_exit_status() {
         let long = Duration::from_secs(60);
-        assert!(run(&argv(&["true"]), long).await.is_success());
-        assert_eq!(run(&argv(&["false"]), long).await.to_string(), "exit status: 1");
+        assert!(run(&argv(&["true"]), long).await.is_ok());
+        assert_eq!(run(&argv(&["false"]), long).await.unwrap_err().to_string(), "exit status: 1");
         let missing = run(&argv(&["/no/such/program"]), long).await;
-        assert!(matches!(missing, CommandResult::NotStarted(_)), "{missing}");
-        assert!(matches!(run(&[], long).await, CommandResult::NotStarted(_)));
+        assert!(matches!(missing, Err(CommandError::NotStarted(_))), "{missing:?}");
+        assert!(matches!(run(&[], long).await, Err(CommandError::NotStarted(_))));
     }
 
     #[tokio::test]
     async fn captures_output() {
         let long = Duration::from_secs(60);
-        let (result, text) = run_with_output(&argv(&["sh", "-c", "echo yes; echo but >&2; exit 3"]), long).await;
-        assert_eq!((result.to_string().as_str(), text.as_str()), ("exit status: 3", "yes\nbut\n"));
+        let (result, text) =
+            run_with_output(&argv(&["sh", "-c", "echo yes; echo but >&2; exit 3"]), long, Stdio::piped).await;
+        assert_eq!((result.unwrap_err().to_string().as_str(), text.as_str()), ("exit status: 3", "yes\nbut\n"));
         // The command ends even if its output exceeds the pipe buffer and the read limit.
-        let (_, text) = run_with_output(&argv(&["head", "-c", "1000000", "/dev/zero"]), long).await;
+        let (_, text) = run_with_output(&argv(&["head", "-c", "1000000", "/dev/zero"]), long, Stdio::piped).await;
         assert_eq!(text.len() as u64, MAX_OUTPUT_BYTES);
         // The timeout also covers an orphan that keeps the pipe open.
-        let (result, _) = run_with_output(&argv(&["sh", "-c", "sleep 1000 &"]), Duration::from_millis(50)).await;
-        assert!(matches!(result, CommandResult::TimedOut(_)), "{result}");
+        let (result, _) =
+            run_with_output(&argv(&["sh", "-c", "sleep 1000 &"]), Duration::from_millis(50), Stdio::piped).await;
+        assert!(matches!(result, Err(CommandError::TimedOut(_))), "{result:?}");
     }
 
     /// A file lease (fcntl(2)) blocks anyone who opens the file, which simulates a hung disk.
@@ -220,7 +201,7 @@ mod tests {
         // Closing its stdin would not work: the blocked child has inherited our descriptors.
         holder.kill().unwrap();
         holder.wait().unwrap();
-        assert!(matches!(result, CommandResult::TimedOut(_)), "{result}");
+        assert!(matches!(result, Err(CommandError::TimedOut(_))), "{result:?}");
     }
 
     /// The child of an abandoned script must not complete its action later.
@@ -233,7 +214,7 @@ mod tests {
         let mut running = std::pin::pin!(run(&script, Duration::from_secs(60)));
         let pid = loop {
             tokio::select! {
-                result = &mut running => panic!("{result}"),
+                result = &mut running => panic!("{result:?}"),
                 () = tokio::time::sleep(Duration::from_millis(5)) => {}
             }
             if let Ok(pid) = std::fs::read_to_string(&file) {
@@ -243,7 +224,7 @@ mod tests {
         let state = || std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap_or_default();
         assert!(state().contains("(sleep)"), "{}", state());
         let result = run(&script, Duration::from_millis(20)).await;
-        assert!(matches!(result, CommandResult::TimedOut(_)), "{result}");
+        assert!(matches!(result, Err(CommandError::TimedOut(_))), "{result:?}");
         // Cancel the command by dropping it.
         running.set(run(&[], Duration::ZERO));
         // Wait until it is gone or a zombie.

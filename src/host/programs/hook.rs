@@ -10,12 +10,11 @@ use std::time::Duration;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
-use tokio::process::Command;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::command::{CommandResult, Group};
+use super::command::{CommandError, Group, prepare};
 use crate::host::clock;
 
 /// How many bytes of a hook's output are logged.
@@ -49,45 +48,26 @@ impl Hook<'_> {
     pub(crate) async fn run(self) -> Result<(), String> {
         let Self { name, limit, .. } = self;
         info!(event = "hook", hook = name, "running hooks.{name}");
-        let result = self.execute().await;
-        if result.is_success() {
-            info!(event = "hook_done", hook = name, "hooks.{name} succeeded");
-            return Ok(());
+        if let Err(error) = self.execute().await {
+            warn!(event = "hook_failed", hook = name, limit_ms = limit.as_millis(), "hooks.{name}: {error}");
+            return Err(error.to_string());
         }
-        warn!(event = "hook_failed", hook = name, limit_ms = limit.as_millis(), "hooks.{name}: {result}");
-        Err(result.to_string())
+        info!(event = "hook_done", hook = name, "hooks.{name} succeeded");
+        Ok(())
     }
 
-    async fn execute(self) -> CommandResult {
-        let Some((program, arguments)) = self.argv.split_first() else {
-            return CommandResult::NotStarted(io::Error::new(io::ErrorKind::InvalidInput, "the command is empty"));
-        };
-        let Ok(run_id) = clock::new_instance() else {
-            return CommandResult::NotStarted(io::Error::other("cannot get a UUID from the kernel"));
-        };
-        let ready = io::pipe().and_then(|(reader, writer)| {
-            let mut command = Command::new(program);
-            for variable in self.secret_variables {
-                command.env_remove(variable);
-            }
-            command
-                .args(arguments)
-                .envs(self.environment)
-                .env(RUN_ID_VARIABLE, &run_id)
-                .stdout(writer.try_clone()?)
-                .stderr(writer);
-            Ok((Receiver::from_owned_fd(reader.into())?, command))
-        });
-        let (output, command) = match ready {
-            Ok(ready) => ready,
-            Err(error) => return CommandResult::NotStarted(error),
-        };
+    async fn execute(self) -> Result<(), CommandError> {
+        let mut command = prepare(self.argv)?;
+        for variable in self.secret_variables {
+            command.env_remove(variable);
+        }
+        let run_id = clock::new_instance()?;
+        let (reader, writer) = io::pipe()?;
+        command.envs(self.environment).env(RUN_ID_VARIABLE, &run_id).stdout(writer.try_clone()?).stderr(writer);
+        let output = Receiver::from_owned_fd(reader.into())?;
         // The guard has one thread, and the disk with the program on it may hang.
-        let group = match timeout(self.limit, Group::spawn_in_background(command)).await {
-            Ok(Ok(group)) => group,
-            Ok(Err(result)) => return result,
-            Err(_) => return CommandResult::TimedOut(self.limit),
-        };
+        let spawned = timeout(self.limit, Group::spawn_in_background(command)).await;
+        let group = spawned.map_err(|_| CommandError::TimedOut(self.limit))??;
         group.reset_oom_score();
         let mut logger = tokio::spawn(log_output(self.name, output));
         let result = group.wait_and_kill(self.limit).await;

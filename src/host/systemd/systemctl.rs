@@ -2,6 +2,7 @@
 //!
 //! A call that times out is killed. A job that it already submitted continues, and shows in later queries.
 
+use std::process::Stdio;
 use std::time::Duration;
 
 use crate::host::programs::command::run_with_output;
@@ -89,16 +90,11 @@ impl Systemctl {
     /// Runs `systemctl` and returns its output.
     async fn output(&self, arguments: &[&str], limit: Duration) -> Result<String, String> {
         let argv: Vec<String> = [self.0.as_str()].iter().chain(arguments).map(ToString::to_string).collect();
-        let (result, text) = run_with_output(&argv, limit).await;
-        if result.is_success() {
-            return Ok(text);
-        }
+        let (result, text) = run_with_output(&argv, limit, Stdio::piped).await;
+        let Err(error) = result else { return Ok(text) };
         let text = text.trim().replace('\n', " ");
-        Err(format!(
-            "{}: {result}{}{text}",
-            format_args!("systemctl {}", arguments[0]),
-            if text.is_empty() { "" } else { ": " }
-        ))
+        let separator = if text.is_empty() { "" } else { ": " };
+        Err(format!("systemctl {}: {error}{separator}{text}", arguments[0]))
     }
 }
 

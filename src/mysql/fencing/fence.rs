@@ -326,10 +326,10 @@ impl Fence {
         let Some(argv) = &self.command else { return false };
         report.fence_step = Some(FenceStep::Command);
         let result = command::run(argv, limit).await;
-        if !result.is_success() {
-            record_problem(report, format!("fencing.command ({}): {result}", argv.join(" ")));
+        if let Err(error) = &result {
+            record_problem(report, format!("fencing.command ({}): {error}", argv.join(" ")));
         }
-        result.is_success()
+        result.is_ok()
     }
 
     /// Cancels a pending read-only statement, which could otherwise take effect after writes were re-enabled.
