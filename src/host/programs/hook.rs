@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::net::unix::pipe::Receiver;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -18,9 +18,9 @@ use super::command::{CommandError, Group, prepare};
 use crate::host::clock;
 
 /// How many bytes of a hook's output are logged.
-const MAX_LOGGED_BYTES: usize = 16 * 1024;
+const MAX_LOGGED_BYTES: u64 = 16 * 1024;
 /// Lines longer than this many bytes are split.
-const MAX_LINE_BYTES: usize = 1024;
+const MAX_LINE_BYTES: u64 = 1024;
 /// How long to wait for the end of the output. A process that left the group may keep the pipe open.
 const OUTPUT_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -69,7 +69,8 @@ impl Hook<'_> {
         let spawned = timeout(self.limit, Group::spawn_in_background(command)).await;
         let group = spawned.map_err(|_| CommandError::TimedOut(self.limit))??;
         group.reset_oom_score();
-        let mut logger = tokio::spawn(log_output(self.name, output));
+        let hook = self.name;
+        let mut logger = tokio::spawn(read_lines(output, move |line| info!(event = "hook_output", hook, "{line}")));
         let result = group.wait_and_kill(self.limit).await;
         // Inspecting a stuck process can block, so limit the wait.
         let _ = timeout(OUTPUT_TIMEOUT, spawn_blocking(move || kill_orphans(&run_id))).await;
@@ -105,59 +106,21 @@ fn kill_orphans(run_id: &str) {
     }
 }
 
-async fn log_output(hook: &'static str, mut output: Receiver) {
-    let mut log = OutputLog::default();
-    let mut bytes = vec![0; 4096];
-    while let Ok(count @ 1..) = output.read(&mut bytes).await {
-        log.feed(&bytes[..count], |line| emit(hook, line));
-    }
-    log.finish(|line| emit(hook, line));
-}
-
-fn emit(hook: &'static str, line: &str) {
-    info!(event = "hook_output", hook, "{line}");
-}
-
-/// Splits output into lines and enforces the log limit.
-#[derive(Debug, Default)]
-struct OutputLog {
-    line: Vec<u8>,
-    logged_bytes: usize,
-    omitted_bytes: usize,
-}
-
-impl OutputLog {
-    fn feed(&mut self, bytes: &[u8], mut emit: impl FnMut(&str)) {
-        for byte in bytes {
-            if self.logged_bytes + self.line.len() >= MAX_LOGGED_BYTES {
-                self.omitted_bytes += 1;
-                continue;
-            }
-            match byte {
-                b'\n' => self.flush_line(&mut emit),
-                byte => self.line.push(*byte),
-            }
-            if self.line.len() == MAX_LINE_BYTES {
-                self.flush_line(&mut emit);
-            }
+/// Passes the lines to `emit`, up to the log limit, and discards the rest.
+async fn read_lines(output: impl AsyncRead + Unpin, mut emit: impl FnMut(&str)) -> io::Result<()> {
+    let mut logged = BufReader::new(output).take(MAX_LOGGED_BYTES);
+    let mut line = Vec::new();
+    while (&mut logged).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await? > 0 {
+        if line != b"\n" {
+            emit(String::from_utf8_lossy(&line).trim_end_matches('\n'));
         }
+        line.clear();
     }
-
-    fn flush_line(&mut self, emit: &mut impl FnMut(&str)) {
-        // Count the newline, so that empty lines use up the limit too.
-        self.logged_bytes += self.line.len() + 1;
-        if !self.line.is_empty() {
-            emit(&String::from_utf8_lossy(&self.line));
-            self.line.clear();
-        }
+    let omitted = tokio::io::copy(&mut logged.into_inner(), &mut tokio::io::sink()).await?;
+    if omitted > 0 {
+        emit(&format!("({omitted} more bytes omitted)"));
     }
-
-    fn finish(mut self, mut emit: impl FnMut(&str)) {
-        self.flush_line(&mut emit);
-        if self.omitted_bytes > 0 {
-            emit(&format!("({} more bytes omitted)", self.omitted_bytes));
-        }
-    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -190,16 +153,15 @@ mod tests {
         assert_eq!(run(&script("head -c 10000000 /dev/zero && exit 0"), LONG).await, Ok(()));
     }
 
-    #[test]
-    fn huge_output_is_truncated_in_the_log() {
+    #[tokio::test]
+    async fn huge_output_is_truncated_in_the_log() {
+        let (max_line, max_logged) = (MAX_LINE_BYTES as usize, MAX_LOGGED_BYTES as usize);
         let mut lines = Vec::new();
-        let mut log = OutputLog::default();
-        log.feed(b"one\n\ntwo", |line| lines.push(line.to_owned()));
-        log.feed(b" and a half\n", |line| lines.push(line.to_owned()));
-        log.feed(&[b'x'; 3 * MAX_LOGGED_BYTES], |line| lines.push(line.to_owned()));
-        log.finish(|line| lines.push(line.to_owned()));
-        assert_eq!(lines[..3], ["one".to_owned(), "two and a half".to_owned(), "x".repeat(MAX_LINE_BYTES)]);
-        assert!(lines.iter().map(String::len).sum::<usize>() < MAX_LOGGED_BYTES + 100, "too much output was logged");
+        let rest = format!(" and a half\n{}", "x".repeat(3 * max_logged));
+        let output = "one\n\ntwo".as_bytes().chain(rest.as_bytes());
+        read_lines(output, |line| lines.push(line.to_owned())).await.unwrap();
+        assert_eq!(lines[..3], ["one".to_owned(), "two and a half".to_owned(), "x".repeat(max_line)]);
+        assert!(lines.iter().map(String::len).sum::<usize>() < max_logged + 100, "too much output was logged");
         let rest = lines.last().unwrap();
         assert!(rest.ends_with("more bytes omitted)"), "{rest}");
     }
