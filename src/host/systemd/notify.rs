@@ -29,55 +29,39 @@ impl Notifier {
     pub(crate) fn cycle_completed(&mut self, now: Moment) {
         match self.pinged {
             Some(last) if now.since(last) < PING_INTERVAL => return,
-            Some(_) => enqueue(Notification::Watchdog),
-            None => enqueue(Notification::Ready),
+            Some(_) => enqueue(NotifyState::Watchdog),
+            None => enqueue(NotifyState::Ready),
         }
         self.pinged = Some(now);
     }
 
     /// Sets the text that `systemctl status` shows.
     pub(crate) fn status(&self, text: &str) {
-        enqueue(Notification::Status(text.to_owned()));
+        enqueue(NotifyState::Status(text));
     }
 }
 
 /// Tells systemd that the process is shutting down.
 pub(crate) fn stopping() {
-    enqueue(Notification::Stopping);
+    enqueue(NotifyState::Stopping);
     if let Some(systemd) = systemd() {
         systemd.settle(IO_TIMEOUT);
     }
 }
 
-enum Notification {
-    Ready,
-    Watchdog,
-    Status(String),
-    Stopping,
-}
-
 /// Returns the notification queue, or `None` without systemd. Sending directly could block if systemd stalls.
-fn systemd() -> Option<&'static Queue<Notification>> {
-    static SYSTEMD: OnceLock<Option<Queue<Notification>>> = OnceLock::new();
-    let start = || Queue::start("systemd", QUEUE_CAPACITY, || |notification, _| send(&notification));
+fn systemd() -> Option<&'static Queue<String>> {
+    static SYSTEMD: OnceLock<Option<Queue<String>>> = OnceLock::new();
+    // Errors are ignored, because only systemd can restore its socket.
+    let send = |state: String, _: u64| drop(sd_notify::notify(&[NotifyState::Custom(&state)]));
+    let start = || Queue::start("systemd", QUEUE_CAPACITY, move || send);
     SYSTEMD.get_or_init(|| std::env::var_os("NOTIFY_SOCKET").map(|_| start())).as_ref()
 }
 
-fn enqueue(notification: Notification) {
+fn enqueue(state: NotifyState<'_>) {
     if let Some(systemd) = systemd() {
-        systemd.put(notification);
+        systemd.put(state.to_string());
     }
-}
-
-/// Ignores errors, because only systemd can restore its socket.
-fn send(notification: &Notification) {
-    let state = match notification {
-        Notification::Ready => NotifyState::Ready,
-        Notification::Watchdog => NotifyState::Watchdog,
-        Notification::Status(text) => NotifyState::Status(text),
-        Notification::Stopping => NotifyState::Stopping,
-    };
-    let _ = sd_notify::notify(&[state]);
 }
 
 /// Waits for SIGTERM or SIGINT.
