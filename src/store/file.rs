@@ -11,6 +11,7 @@ use tracing::warn;
 
 use super::error::StoreError;
 use crate::config::Config;
+use crate::host::files::errors::if_exists;
 use crate::host::files::private;
 
 /// Whether a change must survive a power failure.
@@ -50,11 +51,7 @@ impl RawFile {
 
     /// Returns `None` if the file does not exist.
     pub(super) fn read(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        match fs::read(&self.path) {
-            Ok(content) => Ok(Some(content)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(self.error("read", error)),
-        }
+        if_exists(fs::read(&self.path)).map_err(|error| self.error("read", error))
     }
 
     pub(super) fn write(&self, content: &[u8]) -> Result<(), StoreError> {

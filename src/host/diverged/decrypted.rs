@@ -9,6 +9,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::{TOOL, create_private_dir};
+use crate::host::files::errors::if_exists;
 use crate::host::mysqld::datadir::copy_budget;
 
 /// The interval between checks of the tool's progress.
@@ -50,10 +51,7 @@ impl Drop for Decrypted<'_> {
 /// # Errors
 /// They cannot be deleted.
 pub fn clear(state_dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(download_dir(state_dir)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    if_exists(fs::remove_dir_all(download_dir(state_dir))).map(drop)
 }
 
 fn download_dir(state_dir: &Path) -> PathBuf {
@@ -99,11 +97,7 @@ impl<'a> Decrypted<'a> {
         }
         let path = self.dir.join(format!("{PREFIX}{}", name.display()));
         // A leftover file would be mistaken for the new output.
-        if let Err(error) = fs::remove_file(&path)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            return Err(format!("{}: {error}", path.display()));
-        }
+        if_exists(fs::remove_file(&path)).map_err(|error| format!("{}: {error}", path.display()))?;
         let output_prefix = self.dir.join(PREFIX);
         let mut command = Command::new(self.client.tool);
         command

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::files::errors::if_exists;
 use super::mysqld::datadir::{copy_budget, excerpt};
 use crate::model::gtid::GtidSet;
 
@@ -70,11 +71,7 @@ fn archive_dir(state_dir: &Path) -> PathBuf {
 
 /// Returns all copies, oldest first. Their names start with a timestamp.
 fn archives(state_dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = match fs::read_dir(archive_dir(state_dir)) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(error),
-    };
+    let Some(entries) = if_exists(fs::read_dir(archive_dir(state_dir)))? else { return Ok(Vec::new()) };
     let mut all: Vec<PathBuf> = entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
     all.sort();
     Ok(all)

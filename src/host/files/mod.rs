@@ -3,6 +3,7 @@
 pub(crate) mod background_io;
 mod checksum;
 pub(crate) mod directory;
+pub(crate) mod errors;
 pub mod lease_file;
 pub mod presence;
 pub(crate) mod private;

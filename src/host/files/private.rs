@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::OFlags;
 use rustix::process::{getegid, geteuid};
 
+use super::errors::if_exists;
+
 /// Not world-readable, because a user who can read a file can also lock it.
 const FILE_MODE: u32 = 0o640;
 const DIR_MODE: u32 = 0o750;
@@ -134,10 +136,7 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
 /// # Errors
 /// Any I/O error.
 pub(crate) fn create_new(path: &Path) -> io::Result<File> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    if_exists(fs::remove_file(path))?;
     OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(path)
 }
 

@@ -6,6 +6,8 @@
 use std::collections::HashSet;
 use std::{fs, io};
 
+use crate::host::files::errors::if_exists;
+
 /// How far a shutdown has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shutdown {
@@ -21,20 +23,14 @@ pub fn phase(pid: i32) -> Option<Shutdown> {
     let inodes = socket_inodes(pid).ok()?;
     let table =
         |name| fs::read(format!("/proc/{pid}/net/{name}")).map(|text| String::from_utf8_lossy(&text).into_owned());
-    let tcp6 = match table("tcp6") {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        other => other.ok()?,
-    };
+    let tcp6 = if_exists(table("tcp6")).ok()?.unwrap_or_default();
     classify(&inodes, &(table("tcp").ok()? + &tcp6), &table("unix").ok()?)
 }
 
 fn socket_inodes(pid: i32) -> io::Result<HashSet<String>> {
     let mut inodes = HashSet::new();
     for entry in fs::read_dir(format!("/proc/{pid}/fd"))? {
-        let target = match fs::read_link(entry?.path()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            other => other?,
-        };
+        let Some(target) = if_exists(fs::read_link(entry?.path()))? else { continue };
         let inode = target.to_str().and_then(|target| target.strip_prefix("socket:[")?.strip_suffix(']'));
         inodes.extend(inode.map(str::to_owned));
     }
