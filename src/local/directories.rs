@@ -14,7 +14,7 @@ pub(crate) fn trusted_directories(config: &Config) -> Result<(), ExitMessage> {
     if let Some(why) = cluster_mismatch(&config.state_dir, &config.cluster) {
         return Err((Exit::Refused, why));
     }
-    let refused = |error: private::UntrustedDirectory| (Exit::Refused, error.to_string());
+    let refused = |why: String| (Exit::Refused, why);
     private::check(&config.state_dir, "").map_err(refused)?;
     private::check(&config.run_dir, &format!("{}-{}.", config.cluster, config.name)).map_err(refused)
 }

@@ -28,7 +28,7 @@ impl TopologyCache {
     /// Locks `dir`. Returns `None` if it is unusable, and the router then runs without a cache.
     pub(super) fn open(dir: &Path) -> Option<Self> {
         // Check only our files. Other routers may have subdirectories here, owned by other users.
-        let checked = private::check(dir, "topology").map_err(|exposed| exposed.to_string());
+        let checked = private::check(dir, "topology");
         match checked.and_then(|()| StateDir::take(dir).map_err(|error| error.to_string())) {
             Ok(lock) => Some(Self { file: store::topology_cache(dir), contents: None, _lock: lock }),
             Err(why) => {

@@ -21,24 +21,15 @@ const WORLD_WRITE: u32 = 0o002;
 const GROUP_WRITE: u32 = 0o020;
 const STICKY: u32 = 0o1000;
 
-/// Why a directory cannot be trusted, with a hint.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{} {what}; hint: {hint}", path.display())]
-pub(crate) struct UntrustedDirectory {
-    path: PathBuf,
-    what: String,
-    hint: String,
-}
-
-fn untrusted<T>(path: &Path, what: impl Into<String>, hint: impl Into<String>) -> Result<T, UntrustedDirectory> {
-    Err(UntrustedDirectory { path: path.to_owned(), what: what.into(), hint: hint.into() })
+fn untrusted(path: &Path, what: &str, hint: &str) -> Result<(), String> {
+    Err(format!("{} {what}; hint: {hint}", path.display()))
 }
 
 /// Checks `dir`, its ancestors, and its entries that start with `prefix`. The directory need not exist.
 ///
 /// # Errors
-/// The first path that another user owns or could modify.
-pub(crate) fn check(dir: &Path, prefix: &str) -> Result<(), UntrustedDirectory> {
+/// A message with a hint, for the first path that another user owns or could modify.
+pub(crate) fn check(dir: &Path, prefix: &str) -> Result<(), String> {
     for ancestor in dir.ancestors().skip(1).filter(|ancestor| !ancestor.as_os_str().is_empty()) {
         check_ancestor(ancestor)?;
     }
@@ -48,13 +39,7 @@ pub(crate) fn check(dir: &Path, prefix: &str) -> Result<(), UntrustedDirectory> 
         return untrusted(dir, "is a dangling symbolic link", "remove the symbolic link");
     };
     check_owner(dir, &metadata)?;
-    if is_writable_by_others(&metadata) {
-        return untrusted(
-            dir,
-            "is writable by other users",
-            "run chmod go-w on the directory, or configure a dedicated one",
-        );
-    }
+    check_mode(dir, &metadata, "run chmod go-w on the directory, or configure a dedicated one")?;
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix)) {
         let path = entry.path();
@@ -63,9 +48,7 @@ pub(crate) fn check(dir: &Path, prefix: &str) -> Result<(), UntrustedDirectory> 
             return untrusted(&path, "is a symbolic link", "remove the link; the agent creates its own files");
         }
         check_owner(&path, &metadata)?;
-        if is_writable_by_others(&metadata) {
-            return untrusted(&path, "is writable by other users", "run chmod go-w on the file, or remove it");
-        }
+        check_mode(&path, &metadata, "run chmod go-w on the file, or remove it")?;
     }
     Ok(())
 }
@@ -80,37 +63,32 @@ pub(crate) fn foreign_parent(dir: &Path) -> Option<PathBuf> {
 }
 
 /// Checks an ancestor. A user who can rename a path component can substitute another directory.
-fn check_ancestor(path: &Path) -> Result<(), UntrustedDirectory> {
+fn check_ancestor(path: &Path) -> Result<(), String> {
     let Ok(link_metadata) = fs::symlink_metadata(path) else { return Ok(()) };
     if link_metadata.file_type().is_symlink() {
         check_owner(path, &link_metadata)?;
     }
-    match fs::metadata(path) {
-        Ok(metadata) if metadata.mode() & WORLD_WRITE != 0 && metadata.mode() & STICKY == 0 => untrusted(
-            path,
-            "is a world-writable parent directory",
-            "run chmod o-w on the directory, or configure another path",
-        ),
-        _ => Ok(()),
+    if fs::metadata(path).is_ok_and(|metadata| metadata.mode() & WORLD_WRITE != 0 && metadata.mode() & STICKY == 0) {
+        let hint = "run chmod o-w on the directory, or configure another path";
+        return untrusted(path, "is a world-writable parent directory", hint);
     }
+    Ok(())
 }
 
-fn check_owner(path: &Path, metadata: &Metadata) -> Result<(), UntrustedDirectory> {
+fn check_owner(path: &Path, metadata: &Metadata) -> Result<(), String> {
     let euid = geteuid().as_raw();
     if metadata.uid() == 0 || metadata.uid() == euid {
         return Ok(());
     }
-    untrusted(
-        path,
-        format!("is owned by uid {}, not by root or the current user (uid {euid})", metadata.uid()),
-        "chown the path, remove it if unused, or run the agent as its owner",
-    )
+    let what = format!("is owned by uid {}, not by root or the current user (uid {euid})", metadata.uid());
+    untrusted(path, &what, "chown the path, remove it if unused, or run the agent as its owner")
 }
 
-/// Returns whether other users may write. Root's group and this process's group are trusted.
-fn is_writable_by_others(metadata: &Metadata) -> bool {
+/// Fails if other users may write. Root's group and this process's group are trusted.
+fn check_mode(path: &Path, metadata: &Metadata, hint: &str) -> Result<(), String> {
     let foreign_group = metadata.gid() != 0 && metadata.gid() != getegid().as_raw();
-    metadata.mode() & WORLD_WRITE != 0 || (metadata.mode() & GROUP_WRITE != 0 && foreign_group)
+    let is_writable = metadata.mode() & WORLD_WRITE != 0 || (metadata.mode() & GROUP_WRITE != 0 && foreign_group);
+    if is_writable { untrusted(path, "is writable by other users", hint) } else { Ok(()) }
 }
 
 /// Creates a directory and its parents if they are missing.
@@ -159,11 +137,11 @@ mod tests {
         assert_eq!(fs::metadata(&state).unwrap().mode() & 0o007, 0);
         assert_eq!(check(&state, ""), Ok(()));
         mode(&state, 0o777);
-        let message = check(&state, "").unwrap_err().to_string();
+        let message = check(&state, "").unwrap_err();
         assert!(message.contains("state is writable by other users") && message.contains("chmod go-w"), "{message}");
         mode(&state, 0o750);
         mode(dir.path(), 0o777);
-        let message = check(&state, "").unwrap_err().to_string();
+        let message = check(&state, "").unwrap_err();
         assert!(message.contains("world-writable parent"), "{message}");
         // As in /tmp, the sticky bit prevents renaming other users' files.
         mode(dir.path(), 0o1777);
@@ -176,7 +154,7 @@ mod tests {
         let (victim, link) = (dir.path().join("victim"), dir.path().join("orders-db1.lease"));
         fs::write(&victim, "precious").unwrap();
         symlink(&victim, &link).unwrap();
-        let message = check(dir.path(), "orders-db1.").unwrap_err().to_string();
+        let message = check(dir.path(), "orders-db1.").unwrap_err();
         assert!(
             message.contains("orders-db1.lease is a symbolic link") && message.contains("remove the link"),
             "{message}"
@@ -198,11 +176,11 @@ mod tests {
         let file = state.join("member.json");
         fs::write(&file, "{}").unwrap();
         chown(&file, Some(12_345), None).unwrap();
-        let message = check(&state, "").unwrap_err().to_string();
+        let message = check(&state, "").unwrap_err();
         assert!(message.contains("member.json is owned by uid 12345") && message.contains("chown"), "{message}");
         chown(&file, Some(0), None).unwrap();
         chown(&state, Some(12_345), None).unwrap();
-        assert!(check(&state, "").unwrap_err().to_string().contains("state is owned by uid 12345"));
+        assert!(check(&state, "").unwrap_err().contains("state is owned by uid 12345"));
         assert_eq!(foreign_parent(&state.join("a/b")), Some(state.clone()));
         // Another user's link in a shared directory points to our directory.
         let shared = dir.path().join("shared");
@@ -213,7 +191,7 @@ mod tests {
         symlink(&state, &link).unwrap();
         assert_eq!(check(&link, ""), Ok(()), "a link owned by root is accepted");
         std::os::unix::fs::lchown(&link, Some(12_345), None).unwrap();
-        assert!(check(&link, "").unwrap_err().to_string().contains("is owned by uid 12345"));
-        assert!(check(&link.join("deeper"), "").unwrap_err().to_string().contains("is owned by uid 12345"));
+        assert!(check(&link, "").unwrap_err().contains("is owned by uid 12345"));
+        assert!(check(&link.join("deeper"), "").unwrap_err().contains("is owned by uid 12345"));
     }
 }
