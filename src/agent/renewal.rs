@@ -293,7 +293,7 @@ mod tests {
             leases.send_replace(lease.clone());
             forwarded.changed().await.unwrap();
             assert_eq!(*forwarded.borrow_and_update(), lease);
-            let state = lease_file::read(&path).unwrap().unwrap().unwrap();
+            let state = lease_file::read(&path).unwrap().unwrap();
             assert_eq!(state.until, expected, "{lease:?}");
         }
     }
@@ -308,7 +308,7 @@ mod tests {
         let (acknowledgements, acknowledged) = watch::channel(None);
         let (forward, mut forwarded) = watch::channel(None);
         tokio::spawn(mirror(receiver, acknowledged, Some(file), forward));
-        let file_deadline = || lease_file::read(&path).unwrap().unwrap().unwrap().until;
+        let file_deadline = || lease_file::read(&path).unwrap().unwrap().until;
         leases.send_replace(lease_until(5, true));
         forwarded.changed().await.unwrap();
         assert_eq!(file_deadline(), Some(Moment(5)));

@@ -383,18 +383,10 @@ async fn watch_unit(config: &Config, mysql: &MysqlExecutor, mysqld: MysqldWatch,
 
 /// Returns an unexpired lease left by the previous process in this boot. The server may stay writable under it.
 fn inherited_lease(path: &std::path::Path, boot_id: &str) -> Option<LocalLease> {
-    let state = match lease_file::read(path) {
-        Ok(Some(Ok(state))) => state,
-        Ok(None) => return None,
-        Ok(Some(Err(error))) => {
-            warn!(event = "lease_file", %error, path = %path.display(), "ignoring the invalid lease file");
-            return None;
-        }
-        Err(error) => {
-            warn!(event = "lease_file", %error, path = %path.display(), "ignoring the unreadable lease file");
-            return None;
-        }
-    };
+    let state = lease_file::read(path).unwrap_or_else(|error| {
+        warn!(event = "lease_file", %error, path = %path.display(), "ignoring the unreadable lease file");
+        None
+    })?;
     let until = state.until.filter(|until| state.boot_id == boot_id && *until > now())?;
     // The file has no epoch. The core compares epochs only once `topology` is known, and then uses `master`.
     Some(LocalLease { epoch: 0, until, writes_enabled: true, inherited: true, failsafe_window: Duration::ZERO })
@@ -409,7 +401,7 @@ async fn watch_socket(config: Config, fatal: mpsc::Sender<ExitMessage>) {
 /// Returns the instance that last held this agent's lease in this boot, if the unlocked lease file proves it dead. The
 /// `state_dir` lock is no proof, since the directory may have been reconfigured. Call before opening the file.
 fn predecessor(path: &std::path::Path, boot_id: &str) -> Option<String> {
-    let state = lease_file::read(path).ok()??.ok().filter(|state| state.boot_id == boot_id)?;
+    let state = lease_file::read(path).ok()?.filter(|state| state.boot_id == boot_id)?;
     // Take the lock instead of querying it: a file system without locks always looks unlocked.
     let file = std::fs::OpenOptions::new().read(true).write(true).open(path).ok()?;
     presence::lock(&file).unwrap_or(false).then_some(state.instance)

@@ -63,7 +63,7 @@ pub(super) fn unanswered(why: &str, hint: &str) -> (Exit, String) {
 /// Returns how much longer the local lease file allows writes, or `None` if it does not. Needs no ZooKeeper.
 pub(super) fn may_write_for(config: &Config) -> Option<Duration> {
     let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
-    let state = lease_file::read(&path).ok().flatten().and_then(Result::ok)?;
+    let state = lease_file::read(&path).ok()??;
     state.left(&clock::boot_id().ok()?, clock::now())
 }
 
@@ -92,10 +92,10 @@ pub(super) fn leases_here(run_dir: &Path) -> Vec<HostLease> {
 pub(super) fn describe_lease(config: &Config) -> String {
     let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
     match lease_file::read(&path) {
-        Ok(_) => describe(may_write_for(config)),
-        Err(error) => {
+        Err(error) if error.kind() != std::io::ErrorKind::InvalidData => {
             format!("cannot read the local lease file {}: {error}; hint: run this command as root", path.display())
         }
+        _ => describe(may_write_for(config)),
     }
 }
 

@@ -63,12 +63,11 @@ impl Files {
     /// Returns the lease from the file, or the last known lease if the file has none (case 9 in [`crate::guard`]).
     pub fn lease(&mut self) -> Option<Lease> {
         let problem = match self.reader.read(&self.lease_path) {
-            Ok(Some(Ok(state))) if state.boot_id == self.boot_id => {
+            Ok(Some(state)) if state.boot_id == self.boot_id => {
                 self.lease = Some(Lease { until: state.until, instance: state.instance });
                 None
             }
-            Ok(Some(Ok(_)) | None) => None,
-            Ok(Some(Err(invalid))) => Some(invalid.to_string()),
+            Ok(_) => None,
             Err(error) => Some(error.to_string()),
         };
         if let Some(why) = problem.as_ref().filter(|_| !self.warned_lease) {
@@ -107,7 +106,7 @@ impl Files {
 
     /// Whether the file shows a lease with more than `budget` left. Called during a fence.
     pub fn is_lease_renewed(&self, budget: Duration, now: Moment) -> bool {
-        let state = self.reader.clone().read(&self.lease_path).ok().flatten().and_then(Result::ok);
+        let state = self.reader.clone().read(&self.lease_path).ok().flatten();
         let until = state.filter(|state| state.boot_id == self.boot_id).and_then(|state| state.until);
         until.is_some_and(|until| now < until - budget)
     }
@@ -117,7 +116,7 @@ impl Files {
         let (mut reader, path, boot_id) = (self.reader.clone(), self.lease_path.clone(), self.boot_id.clone());
         async move {
             loop {
-                let state = reader.read(&path).ok().flatten().and_then(Result::ok);
+                let state = reader.read(&path).ok().flatten();
                 let remaining = match state.filter(|state| state.boot_id == boot_id) {
                     Some(state) => state.until.map_or(Duration::ZERO, |until| (until - budget).until(clock::now())),
                     None => POLL_INTERVAL,

@@ -230,5 +230,5 @@ async fn a_failed_write_of_a_released_lease_is_retried() {
     forwarded.changed().await.unwrap();
     fs::remove_dir(&path).unwrap();
     tokio::time::timeout(Duration::from_secs(10), forwarded.changed()).await.expect("a retry").unwrap();
-    assert_eq!(lease_file::read(&path).unwrap().unwrap().unwrap().until, None);
+    assert_eq!(lease_file::read(&path).unwrap().unwrap().until, None);
 }

@@ -48,10 +48,7 @@ pub(super) async fn sees_guard(cluster: &Cluster, host: &str, runs: bool) {
 pub(crate) fn lease_of(cluster: &Cluster, host: &Host) -> Moment {
     let path =
         host.log(Kind::Guard).with_file_name("run").join(format!("{}-{}.lease", cluster.options.name, host.name));
-    let state = lease_file::read(&path)
-        .expect("the lease file can be read")
-        .expect("the entry exists")
-        .expect("the content is complete");
+    let state = lease_file::read(&path).expect("the lease file is readable and valid").expect("the entry exists");
     state.until.expect("the primary holds a lease")
 }
 

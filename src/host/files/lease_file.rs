@@ -30,6 +30,7 @@ use std::time::Duration;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::checksum::checksum;
+use super::errors::if_exists;
 use super::{presence, private};
 use crate::model::time::Moment;
 
@@ -48,17 +49,6 @@ pub struct LeaseState {
     /// The boot that `until` refers to.
     pub boot_id: String,
     pub instance: String,
-}
-
-/// Why the file's content is not a valid lease.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Invalid {
-    /// Not a lease file, or another layout version.
-    #[error("unrecognised lease file format")]
-    Foreign,
-    /// A partial write or corruption. Read again.
-    #[error("checksum mismatch: partial write or corrupt file")]
-    Torn,
 }
 
 impl LeaseState {
@@ -84,19 +74,20 @@ impl LeaseState {
     /// Decodes and validates the file's content.
     ///
     /// # Errors
-    /// [`Invalid`] if the format or checksum is wrong.
-    pub fn decode(bytes: &[u8]) -> Result<Self, Invalid> {
+    /// [`io::ErrorKind::InvalidData`] if the format or checksum is wrong.
+    pub fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
         if bytes.len() != SIZE || &bytes[..8] != MAGIC {
-            return Err(Invalid::Foreign);
+            return Err(invalid("unrecognised lease file format"));
         }
         if number(&bytes[104..]) != checksum(&bytes[..104]) {
-            return Err(Invalid::Torn);
+            return Err(invalid("checksum mismatch: partial write or corrupt file"));
         }
         let until = number(&bytes[16..24]);
         Ok(Self {
             sequence: number(&bytes[8..16]),
             until: (until != 0).then_some(Moment(until)),
-            pid: u32::try_from(number(&bytes[24..28])).map_err(|_| Invalid::Foreign)?,
+            pid: number(&bytes[24..28]) as u32,
             boot_id: get_id(&bytes[32..32 + ID]),
             instance: get_id(&bytes[68..68 + ID]),
         })
@@ -121,7 +112,7 @@ pub fn valid_leases(run_dir: &Path, boot_id: &str, now: Moment) -> Vec<(PathBuf,
     let files = fs::read_dir(run_dir).into_iter().flatten().flatten().map(|file| file.path());
     let leases = files.filter(|path| path.extension().is_some_and(|extension| extension == "lease"));
     let valid_lease = |path: PathBuf| {
-        let state = read(&path).ok().flatten().and_then(Result::ok)?;
+        let state = read(&path).ok()??;
         state.left(boot_id, now).is_some().then_some((path, state))
     };
     leases.filter_map(valid_lease).collect()
@@ -149,14 +140,8 @@ impl LeaseFile {
     /// # Errors
     /// The file or directory cannot be created. The agent can run without it, but the guard then sees no lease.
     pub fn open(path: &Path, boot_id: &str, instance: &str) -> io::Result<Self> {
-        let with_path =
-            |error: io::Error| io::Error::new(error.kind(), format!("lease file {}: {error}", path.display()));
-        if let Some(dir) = path.parent() {
-            private::create_dir(dir).map_err(with_path)?;
-        }
-        let file = create(path).map_err(with_path)?;
-        let (sequence, stored) =
-            read_from(&file).ok().and_then(Result::ok).map_or((0, None), |old| (old.sequence, old.until));
+        let file = create(path).map_err(|error| with_path(path, &error))?;
+        let (sequence, stored) = read_from(&file).ok().flatten().map_or((0, None), |old| (old.sequence, old.until));
         let state = LeaseState {
             sequence,
             until: None,
@@ -182,7 +167,7 @@ impl LeaseFile {
             Err(_) if until < self.stored => fs::remove_file(&self.path).and_then(|()| self.recreate()),
             written => written,
         };
-        result.map_err(|error| io::Error::new(error.kind(), format!("lease file {}: {error}", self.path.display())))
+        result.map_err(|error| with_path(&self.path, &error))
     }
 
     /// Returns whether an operator or a `/run` cleaner removed or replaced the file.
@@ -193,9 +178,6 @@ impl LeaseFile {
 
     /// Switches to a new file, but only once it holds the lease.
     fn recreate(&mut self) -> io::Result<()> {
-        if let Some(dir) = self.path.parent() {
-            private::create_dir(dir)?;
-        }
         let file = create(&self.path)?;
         file.write_all_at(&self.state.encode(), 0)?;
         (self.file, self.stored) = (file, self.state.until);
@@ -203,9 +185,14 @@ impl LeaseFile {
     }
 }
 
+fn with_path(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("lease file {}: {error}", path.display()))
+}
+
 /// Opens or creates the file, preallocates it, and takes the presence lock. A failed lock only makes the guard log a
 /// warning. It means a file system without locks, or a second agent, which the `state_dir` lock rejects anyway.
 fn create(path: &Path) -> io::Result<File> {
+    path.parent().map_or(Ok(()), private::create_dir)?;
     let file = private::open(path)?;
     let _ = presence::lock(&file);
     // Reserve the block now, if supported, so that a disk that fills later cannot fail a renewal.
@@ -216,8 +203,8 @@ fn create(path: &Path) -> io::Result<File> {
 /// Reads the lease file, retrying a torn read a few times. Returns `None` if it is missing or blank.
 ///
 /// # Errors
-/// The outer error means that the file is unreadable. The inner error means that its content is invalid.
-pub fn read(path: &Path) -> io::Result<Option<Result<LeaseState, Invalid>>> {
+/// The file is unreadable, or [`io::ErrorKind::InvalidData`] if its content is invalid.
+pub fn read(path: &Path) -> io::Result<Option<LeaseState>> {
     LeaseReader::default().read(path)
 }
 
@@ -229,43 +216,42 @@ pub struct LeaseReader {
 
 impl LeaseReader {
     /// Like [`read`]. If `path` has no valid lease, reads the last valid file, which the agent may still be writing.
-    pub fn read(&mut self, path: &Path) -> io::Result<Option<Result<LeaseState, Invalid>>> {
-        let result = match File::open(path) {
-            // The agent created the file but never wrote to it.
-            Ok(file) if is_blank(&file).unwrap_or(false) => Ok(None),
-            Ok(file) => match read_from(&file) {
-                Ok(Ok(state)) => {
-                    self.last = Some(Arc::new(file));
-                    return Ok(Some(Ok(state)));
-                }
-                invalid => invalid.map(Some),
-            },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        };
-        let last = self.last.as_ref().and_then(|file| read_from(file).ok()?.ok());
-        last.map_or(result, |state| Ok(Some(Ok(state))))
+    pub fn read(&mut self, path: &Path) -> io::Result<Option<LeaseState>> {
+        let result = self.read_path(path);
+        if matches!(result, Ok(Some(_))) {
+            return result;
+        }
+        let last = self.last.as_ref().and_then(|file| read_from(file).ok()?);
+        last.map_or(result, |state| Ok(Some(state)))
+    }
+
+    fn read_path(&mut self, path: &Path) -> io::Result<Option<LeaseState>> {
+        let Some(file) = if_exists(File::open(path))? else { return Ok(None) };
+        let state = read_from(&file)?;
+        if state.is_some() {
+            self.last = Some(Arc::new(file));
+        }
+        Ok(state)
     }
 }
 
-fn is_blank(file: &File) -> io::Result<bool> {
-    let mut bytes = [0; SIZE];
-    let length = file.read_at(&mut bytes, 0)?;
-    Ok(bytes[..length].iter().all(|byte| *byte == 0))
-}
-
-fn read_from(file: &File) -> io::Result<Result<LeaseState, Invalid>> {
-    let mut state = Err(Invalid::Torn);
-    for _ in 0..16 {
-        let mut bytes = [0; SIZE];
+/// Returns `None` if the agent created the file but never wrote to it.
+fn read_from(file: &File) -> io::Result<Option<LeaseState>> {
+    let (mut bytes, mut tries) = ([0; SIZE], 0);
+    loop {
         let length = file.read_at(&mut bytes, 0)?;
-        state = LeaseState::decode(&bytes[..length]);
-        if state != Err(Invalid::Torn) {
-            break;
+        if bytes[..length].iter().all(|byte| *byte == 0) {
+            return Ok(None);
+        }
+        let state = LeaseState::decode(&bytes[..length]);
+        tries += 1;
+        // A read that overlapped a write fails only the checksum.
+        let may_be_torn = state.is_err() && length == SIZE && bytes.starts_with(MAGIC);
+        if !may_be_torn || tries == 16 {
+            return state.map(Some);
         }
         std::thread::yield_now();
     }
-    Ok(state)
 }
 
 #[cfg(test)]
@@ -291,9 +277,9 @@ mod tests {
             boot_id: BOOT.into(),
             instance: INSTANCE.into(),
         };
-        assert_eq!(read(&path).unwrap(), Some(Ok(expected.clone())));
+        assert_eq!(read(&path).unwrap(), Some(expected.clone()));
         file.write(None).unwrap();
-        assert_eq!(read(&path).unwrap(), Some(Ok(LeaseState { sequence: 3, until: None, ..expected })));
+        assert_eq!(read(&path).unwrap(), Some(LeaseState { sequence: 3, until: None, ..expected }));
     }
 
     #[test]
@@ -302,9 +288,9 @@ mod tests {
         let path = dir.path().join("lease");
         LeaseFile::open(&path, BOOT, INSTANCE).unwrap().write(Some(Moment(9))).unwrap();
         let mut next = LeaseFile::open(&path, BOOT, "other").unwrap();
-        assert_eq!(read(&path).unwrap().unwrap().unwrap().until, Some(Moment(9)));
+        assert_eq!(read(&path).unwrap().unwrap().until, Some(Moment(9)));
         next.write(None).unwrap();
-        assert_eq!(read(&path).unwrap().unwrap().unwrap().sequence, 2);
+        assert_eq!(read(&path).unwrap().unwrap().sequence, 2);
     }
 
     #[test]
@@ -315,11 +301,11 @@ mod tests {
         file.write(Some(Moment(7))).unwrap();
         fs::remove_dir_all(dir.path().join("run")).unwrap();
         file.write(Some(Moment(8))).unwrap();
-        assert_eq!(read(&path).unwrap().unwrap().unwrap().until, Some(Moment(8)));
+        assert_eq!(read(&path).unwrap().unwrap().until, Some(Moment(8)));
         fs::remove_file(&path).unwrap();
         fs::write(&path, "").unwrap();
         file.write(Some(Moment(9))).unwrap();
-        assert_eq!(read(&path).unwrap().unwrap().unwrap().until, Some(Moment(9)));
+        assert_eq!(read(&path).unwrap().unwrap().until, Some(Moment(9)));
     }
 
     #[test]
@@ -332,14 +318,15 @@ mod tests {
         file.file = File::open(&path).unwrap();
         for (until, expected) in [(8, 7), (5, 5)] {
             let _ = file.write(Some(Moment(until)));
-            assert_eq!(read(&path).unwrap().unwrap().unwrap().until, Some(Moment(expected)));
+            assert_eq!(read(&path).unwrap().unwrap().until, Some(Moment(expected)));
         }
     }
 
     #[test]
     fn foreign_files_are_rejected() {
-        assert_eq!(LeaseState::decode(b""), Err(Invalid::Foreign));
-        assert_eq!(LeaseState::decode(&[0; SIZE]), Err(Invalid::Foreign));
+        for bytes in [&[][..], &[0; SIZE][..]] {
+            assert_eq!(LeaseState::decode(bytes).unwrap_err().to_string(), "unrecognised lease file format");
+        }
     }
 
     proptest! {
