@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::{TOOL, create_private_dir};
+use super::{TOOL, create_private_dir, spawn_tool};
 use crate::host::files::errors::if_exists;
 use crate::host::mysqld::datadir::copy_budget;
 
@@ -98,19 +98,12 @@ impl<'a> Decrypted<'a> {
         let path = self.dir.join(format!("{PREFIX}{}", name.display()));
         // A leftover file would be mistaken for the new output.
         if_exists(fs::remove_file(&path)).map_err(|error| format!("{}: {error}", path.display()))?;
-        let output_prefix = self.dir.join(PREFIX);
         let mut command = Command::new(self.client.tool);
-        command
-            .args(["--defaults-file=/dev/stdin", "--read-from-remote-server", "--raw", "--result-file"])
-            .arg(output_prefix);
+        command.args(["--defaults-file=/dev/stdin", "--read-from-remote-server", "--raw", "--result-file"]);
+        command.arg(self.dir.join(PREFIX)).arg("--").arg(name);
         // The tool always reads ~/.mylogin.cnf, and reads it last. It could redirect us to another server.
         command.env("MYSQL_TEST_LOGIN_FILE", "/dev/null");
-        let spawned =
-            command.arg("--").arg(name).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
-        let mut child = spawned.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => format!("{TOOL} is not on the PATH"),
-            _ => error.to_string(),
-        })?;
+        let mut child = spawn_tool(command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()))?;
         let result = self.send_login(&mut child).and_then(|()| wait_for_download(&mut child, &path, is_enough));
         // `kill` does nothing if the tool has already exited.
         let _ = child.kill();

@@ -12,7 +12,7 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -83,14 +83,14 @@ fn about(archive: &Path) -> Option<About> {
 
 /// Finds an existing copy of exactly this GTID set from this server.
 pub(crate) fn existing(state_dir: &Path, server_uuid: &str, extra: &GtidSet) -> Option<(PathBuf, About)> {
-    let complete = archives(state_dir)
-        .ok()?
-        .into_iter()
-        .rev()
-        .filter(|path| path.extension().is_none_or(|extension| extension != "new"));
+    let complete = archives(state_dir).ok()?.into_iter().rev().filter(|path| !is_draft(path));
     complete
         .filter_map(|path| Some((path.clone(), about(&path)?)))
         .find(|(_, about)| about.server_uuid == server_uuid && about.extra == *extra)
+}
+
+fn is_draft(archive: &Path) -> bool {
+    archive.extension().is_some_and(|extension| extension == "new")
 }
 
 /// Saves and syncs a copy, and returns its path and metadata. The timestamp `at` becomes its name. `tool` decodes it,
@@ -109,8 +109,7 @@ pub(crate) fn save(
     create_private_dir(&parent)?;
     let (draft, path) = (parent.join(format!("{at}.new")), parent.join(at));
     // Remove drafts left by an earlier process.
-    for stale in archives(state_dir)?.iter().filter(|path| path.extension().is_some_and(|extension| extension == "new"))
-    {
+    for stale in archives(state_dir)?.iter().filter(|path| is_draft(path)) {
         fs::remove_dir_all(stale)?;
     }
     let written = write(&draft, &mut about, parts, tool).and_then(|()| fs::rename(&draft, &path));
@@ -162,65 +161,47 @@ fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
     command.args(["--no-defaults", "--verbose", "--base64-output=DECODE-ROWS"]);
     // The tool extracts the files of `LOAD DATA` statements, by default into /tmp.
     command.arg("--local-load").arg(raw.with_file_name("")).arg("--").arg(raw);
-    let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-    let mut child = match spawned {
+    let mut child = match spawn_tool(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null())) {
         Ok(child) => child,
-        Err(error) => {
-            let why = match error.kind() {
-                io::ErrorKind::NotFound => format!("{TOOL} is not on the PATH"),
-                _ => error.to_string(),
-            };
-            // Not an error: the raw copy is intact.
-            return Ok(Some(format!("the copy was not decoded ({why}); hint: run {TOOL} on the copy")));
-        }
+        // Not an error: the raw copy is intact.
+        Err(why) => return Ok(Some(format!("the copy was not decoded ({why}); hint: run {TOOL} on the copy"))),
     };
-    let mut file = create_private_file(text)?;
-    let result = match child.stdout.take() {
-        Some(mut out) => copy_output(&mut out, &mut file),
-        None => Ok(Some(format!("cannot open the output of {TOOL}"))),
-    };
+    let is_complete = save_output(&mut child, text);
     // After EOF the tool may still be exiting, and killing it would look like a failure.
-    if !matches!(result, Ok(None)) {
+    if !matches!(is_complete, Ok(true)) {
         let _ = child.kill();
     }
-    let status = child.wait();
-    let problem = result?;
-    file.sync_all()?;
-    Ok(problem.or_else(|| match status {
-        Ok(status) if status.success() => None,
-        Ok(status) => Some(format!("{TOOL} failed with {status}")),
-        Err(error) => Some(format!("{TOOL}: {error}")),
-    }))
+    let status = child.wait()?;
+    if !is_complete? {
+        return Ok(Some(format!("the decoded text is truncated after {MAX_DECODE_BYTES} bytes")));
+    }
+    Ok((!status.success()).then(|| format!("{TOOL} failed with {status}")))
 }
 
-/// Copies up to `MAX_DECODE_BYTES` of the tool's output. Returns the reason if it is incomplete.
-fn copy_output(from: &mut impl Read, to: &mut impl Write) -> io::Result<Option<String>> {
-    let (mut chunk, mut remaining) = (vec![0; 1 << 16], MAX_DECODE_BYTES);
-    loop {
-        let length = match from.read(&mut chunk) {
-            Ok(0) => return Ok(None),
-            Ok(length) => length,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Ok(Some(format!("cannot read the output of {TOOL}: {error}"))),
-        };
-        let length64 = length as u64;
-        if length64 > remaining {
-            return Ok(Some(format!("the decoded text is truncated after {} bytes", MAX_DECODE_BYTES - remaining)));
-        }
-        to.write_all(&chunk[..length])?;
-        remaining -= length64;
-    }
+fn spawn_tool(command: &mut Command) -> Result<Child, String> {
+    command.spawn().map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => format!("{TOOL} is not on the PATH"),
+        _ => error.to_string(),
+    })
+}
+
+/// Saves up to [`MAX_DECODE_BYTES`] of the tool's output. Returns whether that was all of it.
+fn save_output(child: &mut Child, path: &Path) -> io::Result<bool> {
+    let mut output = child.stdout.take().ok_or_else(|| io::Error::other("the tool's output is not piped"))?;
+    let mut file = create_private_file(path)?;
+    io::copy(&mut (&mut output).take(MAX_DECODE_BYTES), &mut file)?;
+    file.sync_all()?;
+    Ok(output.read(&mut [0])? == 0)
 }
 
 /// Removes the oldest copies beyond the count and size limits, but never `newest`.
 fn remove_oldest(state_dir: &Path, newest: &Path) -> io::Result<()> {
     let all = archives(state_dir)?;
-    let (mut count, mut bytes) = (0, 0);
+    let mut bytes = 0;
     let limit = copy_budget(state_dir).max(MAX_TOTAL_BYTES);
-    for path in all.iter().rev() {
-        count += 1;
+    for (newer, path) in all.iter().rev().enumerate() {
         bytes += size(path)?;
-        if path != newest && (count > MAX_ARCHIVES || bytes > limit) {
+        if path != newest && (newer >= MAX_ARCHIVES || bytes > limit) {
             fs::remove_dir_all(path)?;
         }
     }
