@@ -2,15 +2,16 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::MetadataExt;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use rustix::fs::{AtFlags, CWD, FlockOperation, OFlags, fcntl_lock, unlinkat};
+use rustix::fs::{AtFlags, CWD, OFlags, unlinkat};
 
 use super::untrusted::{self, RegularFile};
 use crate::core::rewind::FileId;
+use crate::host::files::presence;
 use crate::model::facts::ServerFiles;
 use crate::model::server::DiskSpace;
 
@@ -60,13 +61,10 @@ pub fn stopped(files: &ServerFiles) -> Result<Stopped, DatadirError> {
     // InnoDB accepts a symbolic link here. The file is only locked, so the owner check is enough.
     let open = || owned_by_mysqld(files, RegularFile::find(CWD, &system.canonicalize()?)?)?.open(OFlags::RDWR);
     let file = open().map_err(io_error(system))?;
-    match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(Stopped { _lock: file }),
-        Err(rustix::io::Errno::AGAIN | rustix::io::Errno::ACCESS) => {
-            Err(DatadirError::InUse { path: system.to_owned() })
-        }
-        Err(error) => Err(io_error(system)(error.into())),
+    if !presence::lock(&file).map_err(io_error(system))? {
+        return Err(DatadirError::InUse { path: system.to_owned() });
     }
+    Ok(Stopped { _lock: file })
 }
 
 /// Fails unless `file` belongs to mysqld's user. If that is unknown or root, the data directory's owner counts too.
@@ -240,25 +238,26 @@ pub(crate) fn excerpt(
     to: File,
     cancelled: &dyn Fn() -> bool,
 ) -> io::Result<()> {
-    let mut from = BufReader::with_capacity(CHUNK, file);
-    from.rewind()?;
     let mut to = BufWriter::new(to);
-    let mut header = Vec::new();
-    copy(&mut from, &mut header, head, cancelled)?;
+    let mut header = vec![0; usize::try_from(head).map_err(io::Error::other)?];
+    file.read_exact_at(&mut header, 0)?;
     // Clear the in-use flag. The checksum is computed without it.
     let flags = header.get_mut(FLAGS).ok_or_else(|| io::Error::other("the format description event is missing"))?;
     *flags &= !1;
     to.write_all(&header)?;
-    let mut unsynced = 0;
-    for &(mut at, end) in ranges {
-        from.seek(SeekFrom::Start(at))?;
-        while at < end {
-            let length = (end - at).min(SYNC_INTERVAL - unsynced);
-            copy(&mut from, &mut to, length, cancelled)?;
-            at += length;
-            unsynced = (unsynced + length) % SYNC_INTERVAL;
-            if unsynced == 0 {
+    let (mut buffer, mut unsynced) = (vec![0; CHUNK], 0);
+    for &(start, end) in ranges {
+        for at in (start..end).step_by(CHUNK) {
+            if cancelled() {
+                return Err(io::Error::new(io::ErrorKind::TimedOut, "copying timed out"));
+            }
+            let chunk = &mut buffer[..(end - at).min(CHUNK as u64) as usize];
+            file.read_exact_at(chunk, at)?;
+            to.write_all(chunk)?;
+            unsynced += chunk.len();
+            if unsynced >= SYNC_INTERVAL {
                 to.get_ref().sync_data()?;
+                unsynced = 0;
             }
         }
     }
@@ -266,25 +265,10 @@ pub(crate) fn excerpt(
 }
 
 /// A copy is synced after this many bytes. A single sync of a gigabyte would look like a stalled disk.
-const SYNC_INTERVAL: u64 = 8 << 20;
+const SYNC_INTERVAL: usize = 8 << 20;
 
 /// The read buffer size in bytes.
 const CHUNK: usize = 1 << 16;
-
-/// Copies `remaining` bytes. Fails once `cancelled` returns true.
-fn copy(from: &mut impl Read, to: &mut impl Write, mut remaining: u64, cancelled: &dyn Fn() -> bool) -> io::Result<()> {
-    let mut chunk = vec![0; CHUNK];
-    while remaining > 0 {
-        if cancelled() {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "copying timed out"));
-        }
-        let part = usize::try_from(remaining).unwrap_or(chunk.len()).min(chunk.len());
-        from.read_exact(&mut chunk[..part])?;
-        to.write_all(&chunk[..part])?;
-        remaining -= part as u64;
-    }
-    Ok(())
-}
 
 #[cfg(test)]
 mod tests {
