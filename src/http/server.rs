@@ -121,47 +121,41 @@ type Streaming = Arc<OnceLock<()>>;
 pub async fn serve(mut listen: watch::Receiver<Option<Endpoint>>, name: String, limits: Limits, handler: Handler) {
     let name = HeaderValue::try_from(name).expect("invariant: configured names have no control characters");
     let service = Arc::new(Service { handler, name, limits, streams: Arc::new(Semaphore::new(limits.streams)) });
-    let mut warned = None;
     loop {
         let endpoint = listen.borrow_and_update().clone();
-        let Some(Endpoint { address, mut hosts }) = endpoint else {
-            if listen.changed().await.is_err() {
-                return;
-            }
-            continue;
-        };
-        hosts.push(address.clone());
-        match TcpListener::bind(&address).await {
-            Ok(listener) => {
-                warned = None;
-                info!(event = "http", address, "listening for HTTP");
-                tokio::select! {
-                    // The listener is dropped before the next bind, which may use the same port.
-                    () = accept(listener, &service, hosts.into()) => {}
-                    changed = listen.changed() => if changed.is_err() { return },
-                }
-            }
-            Err(error) => {
-                // Retries are unlimited, so warn only once per address.
-                if warned.as_ref() != Some(&address) {
-                    warn!(
-                        event = "http_failed", address, %error,
-                        "cannot listen for HTTP, retrying every {} s; health checks and metrics are unavailable; \
-                         hint: free the port, or change http.listen and reload (router: change route.http and \
-                         restart)", BIND_RETRY_INTERVAL.as_secs()
-                    );
-                    warned = Some(address);
-                }
-                tokio::select! {
-                    () = sleep(BIND_RETRY_INTERVAL) => {}
-                    changed = listen.changed() => if changed.is_err() { return },
-                }
-            }
+        // The listener is dropped before the next bind, which may use the same port.
+        tokio::select! {
+            () = accept(endpoint, &service) => {}
+            changed = listen.changed() => if changed.is_err() { return },
         }
     }
 }
 
-async fn accept(listener: TcpListener, service: &Arc<Service>, hosts: Arc<[String]>) {
+/// Retries without limit, and therefore warns only once.
+async fn bind(address: &str) -> TcpListener {
+    let mut warned = false;
+    loop {
+        match TcpListener::bind(address).await {
+            Ok(listener) => return listener,
+            Err(_) if warned => {}
+            Err(error) => warn!(
+                event = "http_failed", address, %error,
+                "cannot listen for HTTP, retrying every {} s; health checks and metrics are unavailable; \
+                 hint: free the port, or change http.listen and reload (router: change route.http and restart)",
+                BIND_RETRY_INTERVAL.as_secs()
+            ),
+        }
+        warned = true;
+        sleep(BIND_RETRY_INTERVAL).await;
+    }
+}
+
+/// Never returns.
+async fn accept(endpoint: Option<Endpoint>, service: &Arc<Service>) {
+    let Some(Endpoint { address, hosts }) = endpoint else { return std::future::pending().await };
+    let listener = bind(&address).await;
+    info!(event = "http", address, "listening for HTTP");
+    let hosts: Arc<[String]> = hosts.into_iter().chain([address]).collect();
     // Oldest first.
     let mut open: VecDeque<(JoinHandle<()>, Streaming)> = VecDeque::new();
     loop {
