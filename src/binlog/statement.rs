@@ -23,51 +23,20 @@ pub(super) struct Query<'a> {
 ///
 /// `DROP DATABASE` irreversibly drops tables of other engines. Before MySQL 9.1, `CREATE DATABASE` leaves its directory
 /// behind and then cannot be repeated.
-const ATOMIC_DDL: &[(&str, &[&str])] = &[
-    (
-        "CREATE",
-        &[
-            "TABLE",
-            "INDEX",
-            "UNIQUE",
-            "FULLTEXT",
-            "SPATIAL",
-            "USER",
-            "ROLE",
-            "VIEW",
-            "OR",
-            "ALGORITHM",
-            "DEFINER",
-            "SQL",
-            "PROCEDURE",
-            "FUNCTION",
-            "TRIGGER",
-            "EVENT",
-        ],
-    ),
-    (
-        "ALTER",
-        &[
-            "TABLE",
-            "USER",
-            "VIEW",
-            "ALGORITHM",
-            "DEFINER",
-            "SQL",
-            "PROCEDURE",
-            "FUNCTION",
-            "EVENT",
-            "DATABASE",
-            "SCHEMA",
-        ],
-    ),
-    ("DROP", &["TABLE", "INDEX", "USER", "ROLE", "VIEW", "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT"]),
-    ("RENAME", &["TABLE", "USER"]),
-    ("TRUNCATE", &["TABLE"]),
-    ("GRANT", &[]),
-    ("REVOKE", &[]),
-    ("SET", &["PASSWORD", "DEFAULT"]),
-];
+fn is_atomic_ddl(first: &str, second: &str) -> bool {
+    matches!(
+        (first, second),
+        ("CREATE" | "ALTER" | "DROP", "TABLE" | "USER" | "VIEW" | "PROCEDURE" | "FUNCTION" | "EVENT")
+            | ("CREATE" | "DROP", "INDEX" | "ROLE" | "TRIGGER")
+            | ("CREATE" | "ALTER", "ALGORITHM" | "DEFINER" | "SQL")
+            | ("CREATE", "UNIQUE" | "FULLTEXT" | "SPATIAL" | "OR")
+            | ("ALTER", "DATABASE" | "SCHEMA")
+            | ("RENAME", "TABLE" | "USER")
+            | ("TRUNCATE", "TABLE")
+            | ("GRANT" | "REVOKE", _)
+            | ("SET", "PASSWORD" | "DEFAULT")
+    )
+}
 
 impl<'a> Query<'a> {
     /// Parses the body, or returns `None` if it is not recognized.
@@ -115,10 +84,8 @@ impl<'a> Query<'a> {
         if !self.has_xid {
             return Some(format!("a non-atomic statement ('{name} …')"));
         }
-        let known = ATOMIC_DDL.iter().any(|(first, seconds)| {
-            keywords.first().is_some_and(|word| word == first)
-                && (seconds.is_empty() || keywords.get(1).is_some_and(|word| seconds.contains(&word.as_str())))
-        });
+        let (first, second) = name.split_once(' ').unwrap_or((name.as_str(), ""));
+        let known = is_atomic_ddl(first, second);
         // These add or remove files non-transactionally. A false match only causes a refusal.
         let touches_files = ["TABLESPACE", "MYISAM"].into_iter().any(|word| contains(self.text, word));
         (!known || touches_files).then(|| format!("a statement that may have non-transactional effects ('{name} …')"))
