@@ -102,6 +102,10 @@ impl Event {
     pub fn end(&self) -> u64 {
         self.at + self.length
     }
+
+    pub(super) fn malformed(&self, why: &'static str) -> BinlogError {
+        BinlogError::Malformed { at: self.at, why }
+    }
 }
 
 /// Consumes `length` bytes. Returns the first `limit` of them, and whether there were more.

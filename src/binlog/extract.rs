@@ -7,7 +7,7 @@ use std::io::Read;
 
 use super::event::{BinlogError, kind};
 use super::heartbeat::Changes;
-use super::reader::{Events, Next};
+use super::reader::Events;
 use super::{head, origin};
 use crate::model::gtid::GtidSet;
 
@@ -56,15 +56,8 @@ pub fn read_preamble(file: impl Read, length: u64) -> Result<Preamble, BinlogErr
 
 fn parse_preamble(events: &mut Events<impl Read>) -> Result<Preamble, BinlogError> {
     let head = head::read_any(events)?;
-    match events.read_next()? {
-        Next::Event(event) if event.kind == kind::PREVIOUS_GTIDS && !event.truncated => {
-            let why = "cannot parse the Previous_gtids event";
-            let previous =
-                origin::parse_previous_gtids(&event.body).ok_or(BinlogError::Malformed { at: event.at, why })?;
-            Ok(Preamble { at_start: head.at_start, previous, head: event.end() })
-        }
-        _ => Err(BinlogError::Malformed { at: head.end, why: "the Previous_gtids event is missing" }),
-    }
+    let (event, previous) = head::read_previous_gtids(events, &head)?;
+    Ok(Preamble { at_start: head.at_start, previous, head: event.end() })
 }
 
 /// Finds up to `max_count` of the `wanted` transactions. `schema` is the heartbeat schema.
@@ -83,21 +76,17 @@ pub fn read(
     parse_preamble(&mut events)?;
     let mut result = ScanResult { wanted: Vec::new(), suffix: GtidSet::new(), closed: false, truncated: false };
     let (mut current, mut changes): (Option<Extent>, _) = (None, Changes::Nothing);
-    while let Next::Event(event) = events.read_next()? {
+    while let Some(event) = events.read_next()? {
         if cancelled() {
             return Err(BinlogError::Cancelled);
         }
-        match event.kind {
-            kind::GTID | kind::GTID_TAGGED | kind::ANONYMOUS_GTID | kind::STOP | kind::ROTATE => {
-                result.push(current.take(), max_count);
-            }
-            _ => {}
-        }
         result.closed = matches!(event.kind, kind::STOP | kind::ROTATE);
+        if result.closed || matches!(event.kind, kind::GTID | kind::GTID_TAGGED | kind::ANONYMOUS_GTID) {
+            result.push(current.take(), max_count);
+        }
         match event.kind {
             kind::GTID | kind::GTID_TAGGED => {
-                let why = "invalid GTID";
-                let gtid = origin::parse_gtid(&event).ok_or(BinlogError::Malformed { at: event.at, why })?;
+                let gtid = origin::parse_gtid(&event).ok_or(event.malformed("invalid GTID"))?;
                 let wanted = wanted.contains(&gtid);
                 changes = Changes::Nothing.and(&event, schema);
                 current = Some(Extent { at: event.at, end: event.end(), gtid, wanted, heartbeat: false });

@@ -1,9 +1,11 @@
-//! A file's first event, the format description.
+//! A file's first two events: the format description and the previous GTIDs.
 
 use std::io::Read;
 
 use super::event::{BinlogError, Event, HEADER, kind};
-use super::reader::{Events, Next};
+use super::origin;
+use super::reader::Events;
+use crate::model::gtid::GtidSet;
 
 /// `LOG_EVENT_BINLOG_IN_USE_F`: set while the file is open, cleared on close or by crash recovery.
 pub const IN_USE: u16 = 1;
@@ -45,43 +47,47 @@ pub(super) fn read_checksummed(events: &mut Events<impl Read>) -> Result<Head, B
 
 /// Like `read_checksummed`, but accepts a file without checksums. For callers that only copy and never truncate.
 pub(super) fn read_any(events: &mut Events<impl Read>) -> Result<Head, BinlogError> {
-    match events.read_next() {
-        Ok(Next::Event(event)) if event.kind == kind::FORMAT_DESCRIPTION => {
-            let head = parse(&event)?;
-            if !head.checksums {
-                events.disable_checksums();
-            }
-            Ok(head)
-        }
-        // This event has a checksum even with `binlog_checksum=NONE`.
-        Err(BinlogError::Checksum { .. }) => {
-            Err(BinlogError::Malformed { at: 4, why: "the format description event is corrupt" })
-        }
-        Err(error) => Err(error),
-        Ok(_) => Err(BinlogError::Malformed { at: 4, why: "the format description event is missing" }),
+    // This event has a checksum even with `binlog_checksum=NONE`.
+    let event = events.read_next()?.filter(|event| event.kind == kind::FORMAT_DESCRIPTION);
+    let head = parse(&event.ok_or(BinlogError::Malformed { at: 4, why: "the format description event is missing" })?)?;
+    if !head.checksums {
+        events.disable_checksums();
     }
+    Ok(head)
+}
+
+/// Reads the event after `head`. Returns it with the GTIDs in earlier files.
+pub(super) fn read_previous_gtids(
+    events: &mut Events<impl Read>,
+    head: &Head,
+) -> Result<(Event, GtidSet), BinlogError> {
+    let event = events.read_next()?.filter(|event| event.kind == kind::PREVIOUS_GTIDS && !event.truncated);
+    let event = event.ok_or(BinlogError::Malformed { at: head.end, why: "the Previous_gtids event is missing" })?;
+    let gtids =
+        origin::parse_previous_gtids(&event.body).ok_or(event.malformed("cannot parse the Previous_gtids event"))?;
+    Ok((event, gtids))
 }
 
 fn parse(event: &Event) -> Result<Head, BinlogError> {
-    let malformed = |why| BinlogError::Malformed { at: event.at, why };
     let body = &event.body;
     if body.len() <= FIXED || body[..2] != [4, 0] || usize::from(body[FIXED - 1]) != HEADER {
-        return Err(malformed("the binlog format is not version 4"));
+        return Err(event.malformed("the binlog format is not version 4"));
     }
     let text = String::from_utf8_lossy(&body[2..52]);
     let text = text.trim_end_matches('\0');
     if text.to_ascii_lowercase().contains("mariadb") {
-        return Err(malformed("the binlog was written by MariaDB"));
+        return Err(event.malformed("the binlog was written by MariaDB"));
     }
     let mut numbers = text.split(|c: char| !c.is_ascii_digit()).map(str::parse);
     let mut next = || numbers.next().and_then(Result::ok);
-    let version = (next(), next(), next());
-    let (Some(major), Some(minor), Some(patch)) = version else { return Err(malformed("invalid server version")) };
+    let (Some(major), Some(minor), Some(patch)) = (next(), next(), next()) else {
+        return Err(event.malformed("invalid server version"));
+    };
     // The last byte is the checksum algorithm of the following events.
     let checksums = match body.last() {
         Some(&CRC32) => true,
         Some(&NONE) => false,
-        _ => return Err(malformed("unknown checksum algorithm")),
+        _ => return Err(event.malformed("unknown checksum algorithm")),
     };
     Ok(Head {
         version: (major, minor, patch),

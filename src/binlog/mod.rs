@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | [`event`] | event types and errors |
 //! | [`reader`] | reads events and verifies their checksums |
-//! | [`head`] | the format description: server version, checksums, in-use flag |
+//! | [`head`] | the first two events: server version, checksums, in-use flag, previous GTIDs |
 //! | [`tail`] | the transactions from the first one that another server lacks |
 //! | [`extract`] | locates transactions, and reports how a file began and ended |
 //! | `heartbeat` | recognizes agent heartbeats |

@@ -13,14 +13,6 @@ const ENCRYPTED: [u8; 4] = [0xfd, b'b', b'i', b'n'];
 /// Size limit of a previous-GTIDs event, which is only useful in full. One million intervals fit. Unit: bytes.
 const MAX_PREVIOUS_GTIDS: usize = 16 << 20;
 
-#[derive(Debug)]
-pub(super) enum Next {
-    Event(Event),
-    /// An event truncated by the end of the file.
-    Torn,
-    End,
-}
-
 /// Reads the events in the first `length` bytes of a file.
 pub(super) struct Events<R> {
     file: R,
@@ -53,23 +45,20 @@ impl<R: Read> Events<R> {
         self.checksums = false;
     }
 
-    /// Reads the next event. One that extends past the end of the file is [`Next::Torn`].
+    /// Reads the next event. Returns `None` at the end of the file, and for a torn event that extends past it.
     ///
     /// # Errors
     /// An I/O error, an invalid header or a checksum mismatch.
-    pub(super) fn read_next(&mut self) -> Result<Next, BinlogError> {
+    pub(super) fn read_next(&mut self) -> Result<Option<Event>, BinlogError> {
         self.read_unpacking(None)
     }
 
     /// Like [`Self::read_next`], but passes the contents of a compressed transaction to `visit` instead of keeping
     /// the body. The checksum is verified last, so what `visit` saw is valid only if this returns `Ok`.
-    pub(super) fn read_unpacking(&mut self, visit: Option<Visitor<'_>>) -> Result<Next, BinlogError> {
+    pub(super) fn read_unpacking(&mut self, visit: Option<Visitor<'_>>) -> Result<Option<Event>, BinlogError> {
         let (at, remaining) = (self.at, self.length - self.at);
-        if remaining == 0 {
-            return Ok(Next::End);
-        }
         if remaining < HEADER as u64 {
-            return Ok(Next::Torn);
+            return Ok(None);
         }
         let malformed = |why| BinlogError::Malformed { at, why };
         let mut header = [0; HEADER];
@@ -84,7 +73,7 @@ impl<R: Read> Events<R> {
             return Err(malformed("end_log_pos does not match the event's position"));
         }
         if length > remaining {
-            return Ok(Next::Torn);
+            return Ok(None);
         }
         let (kind, flags) = (header[4], u16::from_le_bytes([header[17], header[18]]));
         let mut hasher = Hasher::new();
@@ -114,7 +103,7 @@ impl<R: Read> Events<R> {
             }
         }
         self.at += length;
-        Ok(Next::Event(Event { at, kind, length, flags, body, truncated }))
+        Ok(Some(Event { at, kind, length, flags, body, truncated }))
     }
 }
 

@@ -5,8 +5,8 @@ use std::io::Read;
 
 use super::event::{BinlogError, Event, kind};
 use super::head;
-use super::origin::{self, array, format_uuid};
-use super::reader::{Events, Next};
+use super::origin::{array, format_uuid};
+use super::reader::Events;
 use super::statement::Query;
 use crate::core::rewind::{Ending, Tail, Transaction};
 use crate::model::gtid::GtidSet;
@@ -26,45 +26,38 @@ pub fn read(
 ) -> Result<Tail, BinlogError> {
     let mut events = Events::open(file, length)?;
     let head = head::read_checksummed(&mut events)?;
-    let mut reader = TailReader {
-        executed,
-        origin: None,
-        previous: None,
-        open: None,
-        transactions: Vec::new(),
-        head: head.end,
-        complete_end: head.end,
-    };
+    let (header, previous) = head::read_previous_gtids(&mut events, &head)?;
+    // This byte marks the tagged format.
+    if header.body.get(7) != Some(&0) {
+        return Err(header.malformed("tagged GTIDs in the Previous_gtids event are not supported"));
+    }
+    let head = header.end();
+    let mut reader = TailReader { executed, origin: None, open: None, transactions: Vec::new(), complete_end: head };
     loop {
         // Only a transaction that may be cut needs to be decompressed.
         let unpack = reader.open.as_ref().is_some_and(|open| open.missing && !open.in_body);
         let mut visit =
             |event: &Event| if cancelled() { Err(BinlogError::Cancelled) } else { reader.feed_compressed(event) };
-        let Next::Event(event) = events.read_unpacking(if unpack { Some(&mut visit) } else { None })? else { break };
+        let Some(event) = events.read_unpacking(if unpack { Some(&mut visit) } else { None })? else { break };
         if !unpack || event.kind != kind::TRANSACTION_PAYLOAD {
             reader.feed(&event)?;
         } else if reader.open.is_some() {
-            return Err(BinlogError::Malformed { at: event.at, why: "the compressed transaction is incomplete" });
+            return Err(event.malformed("the compressed transaction is incomplete"));
         }
         if cancelled() {
             return Err(BinlogError::Cancelled);
         }
     }
-    let no_previous_gtids = BinlogError::Malformed { at: head.end, why: "the Previous_gtids event is missing" };
-    let previous = reader.previous.ok_or(no_previous_gtids)?;
-    Ok(Tail { previous, head: reader.head, transactions: reader.transactions, whole: reader.complete_end, length })
+    Ok(Tail { previous, head, transactions: reader.transactions, whole: reader.complete_end, length })
 }
 
 struct TailReader<'a> {
     executed: &'a GtidSet,
     /// Caches the last transaction's UUID as bytes and text, since it rarely changes.
     origin: Option<([u8; 16], String)>,
-    previous: Option<GtidSet>,
     /// The transaction being read.
     open: Option<OpenTransaction>,
     transactions: Vec<Transaction>,
-    /// The offset at which transactions start.
-    head: u64,
     /// The end offset of the last complete transaction.
     complete_end: u64,
 }
@@ -80,27 +73,16 @@ struct OpenTransaction {
 
 impl TailReader<'_> {
     fn feed(&mut self, event: &Event) -> Result<(), BinlogError> {
-        let malformed = |why| BinlogError::Malformed { at: event.at, why };
         match event.kind {
-            kind::PREVIOUS_GTIDS if self.previous.is_none() => {
-                // Rewinding does not support tagged GTIDs.
-                let untagged = !event.truncated && event.body.get(7) == Some(&0);
-                let set = untagged.then(|| origin::parse_previous_gtids(&event.body)).flatten();
-                self.previous = Some(set.ok_or(malformed("cannot parse the Previous_gtids event"))?);
-                self.head = event.end();
-                self.complete_end = self.head;
-                Ok(())
-            }
-            _ if self.previous.is_none() => Err(malformed("expected a Previous_gtids event first")),
             // A closed file cannot hold in-flight transactions. They would be in a newer one.
-            kind::ROTATE | kind::STOP => Err(malformed("the binlog was closed")),
+            kind::ROTATE | kind::STOP => Err(event.malformed("the binlog was closed")),
             kind::GTID if self.open.is_none() => self.begin(event),
-            kind::GTID | kind::PREVIOUS_GTIDS => Err(malformed("the previous transaction is incomplete")),
-            kind::GTID_TAGGED => Err(malformed("tagged GTIDs are not supported")),
-            kind::ANONYMOUS_GTID => Err(malformed("the transaction has no GTID")),
+            kind::GTID | kind::PREVIOUS_GTIDS => Err(event.malformed("the previous transaction is incomplete")),
+            kind::GTID_TAGGED => Err(event.malformed("tagged GTIDs are not supported")),
+            kind::ANONYMOUS_GTID => Err(event.malformed("the transaction has no GTID")),
             kind::QUERY | kind::XID | kind::XA_PREPARE | kind::TRANSACTION_PAYLOAD => self.statement(event),
             within if kind::WITHIN.contains(&within) => {
-                self.open.as_ref().map(|_| ()).ok_or(malformed("the event is outside a transaction"))
+                self.open.as_ref().map(|_| ()).ok_or(event.malformed("the event is outside a transaction"))
             }
             kind => Err(BinlogError::Unknown { at: event.at, kind }),
         }
@@ -109,13 +91,13 @@ impl TailReader<'_> {
     /// Handles an event inside a compressed transaction. The same rules apply as without compression.
     fn feed_compressed(&mut self, event: &Event) -> Result<(), BinlogError> {
         if self.open.is_none() || event.kind == kind::TRANSACTION_PAYLOAD {
-            return Err(BinlogError::Malformed { at: event.at, why: "the payload holds more than one transaction" });
+            return Err(event.malformed("the payload holds more than one transaction"));
         }
         self.feed(event)
     }
 
     fn begin(&mut self, event: &Event) -> Result<(), BinlogError> {
-        let malformed = BinlogError::Malformed { at: event.at, why: "invalid GTID" };
+        let malformed = event.malformed("invalid GTID");
         let body = &event.body;
         // Flags, UUID, number.
         let (Some(uuid), Some(number)) = (array::<16>(body, 1), array::<8>(body, 17).map(u64::from_le_bytes)) else {
@@ -137,21 +119,20 @@ impl TailReader<'_> {
     }
 
     fn statement(&mut self, event: &Event) -> Result<(), BinlogError> {
-        let malformed = |why| BinlogError::Malformed { at: event.at, why };
-        let open = self.open.as_mut().ok_or(malformed("the event is outside a transaction"))?;
+        let open = self.open.as_mut().ok_or(event.malformed("the event is outside a transaction"))?;
         let ending = match event.kind {
             kind::XID | kind::XA_PREPARE if !open.in_body => {
-                return Err(malformed("XID or XA PREPARE without an open transaction"));
+                return Err(event.malformed("XID or XA PREPARE without an open transaction"));
             }
             kind::XID => Ending::Xid,
             kind::XA_PREPARE => Ending::XaPrepare,
-            kind::TRANSACTION_PAYLOAD if open.in_body => return Err(malformed("nested transaction payload")),
+            kind::TRANSACTION_PAYLOAD if open.in_body => return Err(event.malformed("nested transaction payload")),
             // The other server has this transaction, so it is never cut.
             kind::TRANSACTION_PAYLOAD => {
                 Ending::Other("a compressed transaction (binlog_transaction_compression)".into())
             }
             _ => {
-                let query = Query::read(&event.body).ok_or(malformed("cannot parse the Query event"))?;
+                let query = Query::read(&event.body).ok_or(event.malformed("cannot parse the Query event"))?;
                 if !open.in_body && query.starts_transaction() {
                     open.in_body = true;
                     return Ok(());
