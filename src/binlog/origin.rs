@@ -30,9 +30,8 @@ pub(super) fn parse_previous_gtids(body: &[u8]) -> Option<GtidSet> {
     // Parsed in one pass, because a union per interval takes quadratic time.
     let mut entries = Vec::new();
     for _ in 0..count {
-        let uuid = format_uuid(&reader.bytes::<16>()?);
-        let tag = if with_tags { reader.string()? } else { String::new() };
-        let origin = if tag.is_empty() { uuid } else { format!("{uuid}:{tag}") };
+        let uuid = reader.bytes::<16>()?;
+        let origin = if with_tags { reader.origin(&uuid)? } else { format_uuid(&uuid) };
         for _ in 0..u64::from_le_bytes(reader.bytes()?) {
             let (from, end) = (u64::from_le_bytes(reader.bytes()?), u64::from_le_bytes(reader.bytes()?));
             entries.push(format!("{origin}:{from}-{}", end.checked_sub(1)?));
@@ -47,31 +46,15 @@ fn parse_tagged(body: &[u8]) -> Option<GtidSet> {
     for _ in 0..3 {
         reader.number()?;
     }
-    let (mut uuid, mut number) = ([0; 16], 0);
-    for field_id in 0..4 {
-        if reader.number()? != field_id {
-            return None;
-        }
-        match field_id {
-            0 => drop(reader.number()?),
-            1 => {
-                for byte in &mut uuid {
-                    *byte = u8::try_from(reader.number()?).ok()?;
-                }
-            }
-            // Signed: the lowest bit is the sign.
-            2 => number = Some(reader.number()?).filter(|number| number & 1 == 0)? >> 1,
-            _ => return interval(&format_uuid(&uuid), &reader.string()?, number, number),
-        }
+    let _flags = reader.field(0)?.number()?;
+    reader.field(1)?;
+    let mut uuid = [0; 16];
+    for byte in &mut uuid {
+        *byte = u8::try_from(reader.number()?).ok()?;
     }
-    None
-}
-
-fn interval(uuid: &str, tag: &str, from: u64, to: u64) -> Option<GtidSet> {
-    if tag.is_empty() {
-        return GtidSet::of_intervals([(uuid.to_owned(), from, to)]);
-    }
-    format!("{uuid}:{tag}:{from}-{to}").parse().ok()
+    // Signed: the lowest bit is the sign.
+    let number = reader.field(2)?.number().filter(|number| number & 1 == 0)? >> 1;
+    format!("{}:{number}", reader.field(3)?.origin(&uuid)?).parse().ok()
 }
 
 struct Reader<'a> {
@@ -97,11 +80,17 @@ impl Reader<'_> {
         u64::try_from(u128::from_le_bytes(bytes) >> (extra_bytes + 1).min(8)).ok()
     }
 
-    fn string(&mut self) -> Option<String> {
+    /// Reads a field's id, which must be `id`.
+    fn field(&mut self, id: u64) -> Option<&mut Self> {
+        (self.number()? == id).then_some(self)
+    }
+
+    /// Reads a tag. Returns `uuid:tag`, or only the UUID if the tag is empty.
+    fn origin(&mut self, uuid: &[u8; 16]) -> Option<String> {
         let length = usize::try_from(self.number()?).ok().filter(|length| *length <= MAX_TAG)?;
-        let bytes = self.body.get(self.at..self.at.checked_add(length)?)?;
+        let tag = std::str::from_utf8(self.body.get(self.at..self.at.checked_add(length)?)?).ok()?;
         self.at += length;
-        String::from_utf8(bytes.to_vec()).ok()
+        Some(if tag.is_empty() { format_uuid(uuid) } else { format!("{}:{tag}", format_uuid(uuid)) })
     }
 }
 
