@@ -49,17 +49,7 @@ pub fn agent_record(
         never_degrades: config.degrade.times.is_none(),
         rejoin: rejoin_record(server, outcome),
         server: server.facts.as_ref().map(|(facts, at)| {
-            let may_acknowledge = decision.is_some_and(|decision| decision.may_acknowledge);
-            ServerRecord {
-                ineligible: decision.map(|decision| decision.ineligible.clone()).unwrap_or_default(),
-                unmanaged_semi_sync: decision.and_then(|decision| decision.unmanaged.clone()),
-                lacks_rows: decision.is_some_and(|decision| decision.lacks_rows),
-                receives_nothing: decision.is_some_and(|decision| decision.receives_nothing),
-                // The observation may be newer than the decision, but never older.
-                last_seen_epoch: decision.and_then(|decision| decision.last_seen_epoch),
-                last_primary_epoch: decision.and_then(|decision| decision.last_primary_epoch),
-                ..server_record(server, facts, facts.lag(now.since(*at), config.heartbeat_interval), may_acknowledge)
-            }
+            server_record(server, facts, facts.lag(now.since(*at), config.heartbeat_interval), decision)
         }),
         rotation: server.rotation.clone(),
     }
@@ -99,14 +89,19 @@ fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRec
     Some(record(&result.operation, progress, &result.detail))
 }
 
-fn server_record(server: &Server, facts: &ServerFacts, lag: Option<Duration>, may_acknowledge: bool) -> ServerRecord {
+fn server_record(
+    server: &Server,
+    facts: &ServerFacts,
+    lag: Option<Duration>,
+    decision: Option<&Decision>,
+) -> ServerRecord {
+    let may_acknowledge = decision.is_some_and(|decision| decision.may_acknowledge);
     let exited = matches!(server.process, Process::Exited { .. });
-    let healthy = server.health.is_up();
     ServerRecord {
         server_uuid: facts.server_uuid.clone(),
         server_id: facts.server_id,
         version: facts.version.clone(),
-        healthy,
+        healthy: server.health.is_up(),
         // Keep reporting writable (and acknowledging) until proven otherwise, even just after a restart. During a clone
         // only administrators can write, and their writes are dropped too.
         writable: facts.writable() && !exited && !(server.clone_record.is_some() && facts.read_only),
@@ -129,7 +124,7 @@ fn server_record(server: &Server, facts: &ServerFacts, lag: Option<Duration>, ma
                 && (may_acknowledge || server.actions.enabling != Enabling::No || facts.semi_sync.may_acknowledge()),
         ),
         acknowledging: !exited && facts.semi_sync.replica.is_some_and(|replica| replica.active),
-        unmanaged_semi_sync: None,
+        unmanaged_semi_sync: decision.and_then(|decision| decision.unmanaged.clone()),
         errant: server.errant.clone(),
         given: match examined(server) {
             Some(examined) if examined.heartbeats => server.given.union(&examined.extra),
@@ -139,13 +134,14 @@ fn server_record(server: &Server, facts: &ServerFacts, lag: Option<Duration>, ma
         filters: facts.replication_filters().to_vec(),
         log_filters: facts.log_filters.clone(),
         filtered: server.filtered.as_ref().map(|filtered| filtered.filters.clone()),
-        lacks_rows: false,
-        receives_nothing: false,
-        ineligible: Vec::new(),
+        lacks_rows: decision.is_some_and(|decision| decision.lacks_rows),
+        receives_nothing: decision.is_some_and(|decision| decision.receives_nothing),
+        ineligible: decision.map(|decision| decision.ineligible.clone()).unwrap_or_default(),
         divergence: examined(server).map(Examined::record),
         incarnation: Some(facts.data_incarnation()),
-        last_seen_epoch: None,
-        last_primary_epoch: None,
+        // The observation may be newer than the decision, but never older.
+        last_seen_epoch: decision.and_then(|decision| decision.last_seen_epoch),
+        last_primary_epoch: decision.and_then(|decision| decision.last_primary_epoch),
         rehearsals: server.rehearsals.clone(),
     }
 }
