@@ -100,19 +100,7 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
     names.extend(snapshot.agents.keys().chain(snapshot.unreadable_agents.keys()));
     names.sort_unstable();
     names.dedup();
-    let mut members: Vec<MemberStatus> = names.into_iter().map(|name| member(name, snapshot)).collect();
-    for member in &mut members {
-        let age = member.agent.as_ref().and_then(|agent| (ages.between)(&agent.at, &ages.now));
-        let in_ms = |age: Duration| u64::try_from(age.as_millis()).ok();
-        member.age_ms = age.and_then(in_ms);
-        member.stale_ms = age.filter(|age| *age > ages.fresh_within).and_then(in_ms);
-        if let Some(server) = member.agent.as_mut().and_then(|agent| agent.server.as_mut())
-            && server.lag_ms == Some(0)
-            && age > Some(ServerRecord::ZERO_LAG_LIFETIME)
-        {
-            server.lag_ms = member.age_ms;
-        }
-    }
+    let members: Vec<MemberStatus> = names.into_iter().map(|name| member(name, snapshot, ages)).collect();
     let switched = topology.is_some_and(|topology| {
         let planned = matches!(topology.reason, Reason::Switchover | Reason::SwitchoverUndone);
         planned && (ages.between)(&topology.since, &ages.now).is_some_and(|age| age < REJOIN_GRACE)
@@ -130,7 +118,7 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
             Some(format!("{}: {}", member.name, maintenance::describe(&member.name, member.maintenance.as_ref()?)))
         }))
         .chain(rejoining)
-        .chain(warnings(&in_service))
+        .chain(in_service.iter().copied().filter_map(missing_guard))
         .chain(partial_fast_takeover(&members))
         .chain(members.iter().filter_map(|member| unapplied_replica_keys(snapshot, member)))
         .chain(unmanaged_replicas(snapshot).into_iter().map(|line| format!("{line}; hint: {}", HINT)))
@@ -158,9 +146,18 @@ pub(crate) fn is_silenced(snapshot: &ClusterSnapshot, name: &str) -> bool {
     snapshot.planned_maintenance(name).is_some() && snapshot.last_writer() != Some(name)
 }
 
-fn member(name: &str, snapshot: &ClusterSnapshot) -> MemberStatus {
-    let recorded = snapshot.topology.record().and_then(|topology| topology.members.get(name));
-    let agent = snapshot.agents.get(name).map(|node| node.record.clone());
+fn member(name: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> MemberStatus {
+    let topology = snapshot.topology.record();
+    let recorded = topology.and_then(|topology| topology.members.get(name));
+    let mut agent = snapshot.agents.get(name).map(|node| node.record.clone());
+    let age = agent.as_ref().and_then(|agent| (ages.between)(&agent.at, &ages.now));
+    let age_ms = age.and_then(|age| u64::try_from(age.as_millis()).ok());
+    if let Some(server) = agent.as_mut().and_then(|agent| agent.server.as_mut())
+        && server.lag_ms == Some(0)
+        && age > Some(ServerRecord::ZERO_LAG_LIFETIME)
+    {
+        server.lag_ms = age_ms;
+    }
     let server = agent.as_ref().and_then(|agent| agent.server.as_ref());
     MemberStatus {
         name: name.to_owned(),
@@ -169,18 +166,15 @@ fn member(name: &str, snapshot: &ClusterSnapshot) -> MemberStatus {
             .or_else(|| agent.as_ref().map(|agent| agent.address.clone()))
             .unwrap_or_default(),
         state: recorded.map(|member| member.state),
-        wanted: snapshot.topology.record().and_then(|topology| wanted(name, topology, snapshot)),
-        in_sync_set: snapshot
-            .topology
-            .record()
-            .is_some_and(|topology| topology.durability.sync.iter().any(|member| member == name)),
+        wanted: topology.and_then(|topology| wanted(name, topology, snapshot)),
+        in_sync_set: topology.is_some_and(|topology| topology.durability.sync.iter().any(|member| member == name)),
         non_sync: non_sync::is_configured(snapshot, name),
         maintenance: snapshot.maintenance_of(name).cloned(),
         source: server.and_then(|server| source_name(snapshot, server)),
         unapplied: server.map(|server| server.retrieved.subtract(&server.executed).count()),
         agent,
-        age_ms: None,
-        stale_ms: None,
+        age_ms,
+        stale_ms: age_ms.filter(|_| age > Some(ages.fresh_within)),
     }
 }
 
@@ -279,57 +273,46 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
     let evictions = snapshot.topology.record().map(|topology| eviction::describe_members(topology, &snapshot.agents));
     let evictions = evictions.unwrap_or_default();
     for member in members {
-        match (&member.agent, member.state) {
-            (None, _) if no_agents && !evictions.contains_key(&member.name) => {}
-            (None, _) => {
-                let eviction = evictions.get(&member.name).map(|text| format!("; {text}")).unwrap_or_default();
-                let name = &member.name;
-                problems.push(match snapshot.unreadable_agents.get(name) {
-                    Some(why) => with_hint(
-                        &format!("{name}: cannot read the agent's record: {why}{eviction}"),
-                        &format!("check the agent's version on {name}, and what else writes the znode agents/{name}"),
-                    ),
-                    None => with_hint(
-                        &format!("{name}: the agent is not running{eviction}"),
-                        &format!("run 'systemctl start mysql-ha-agent' on {name}"),
-                    ),
-                });
+        let eviction = evictions.get(&member.name);
+        problems.extend(match &member.agent {
+            Some(agent) => {
+                agent_problem(member, agent, leaderless).map(|problem| format!("{}: {problem}", member.name))
             }
-            (Some(agent), _)
-                if matches!(
-                    agent.reason,
-                    Reason::OldPrimaryUnfenced
-                        | Reason::NotAutomatic
-                        | Reason::ManualFence
-                        | Reason::Blocked
-                        | Reason::ReplicationBroken
-                ) || agent.detail.contains(eviction::FAILED) =>
-            {
-                problems.push(format!("{}: {}", member.name, member.message()));
-            }
-            (Some(agent), _) if agent.manually_fenced => {
-                problems.push(format!(
-                    "{}: manually fenced, not eligible until 'mysql-ha-agent unfence'; {}",
-                    member.name,
-                    member.message()
-                ));
-            }
-            (Some(_), Some(MemberState::Na) | None) => problems.push(format!("{}: {}", member.name, member.message())),
-            (Some(agent), Some(_))
-                if agent.server.as_ref().is_none_or(|server| !server.healthy || !server.errant.is_empty()) =>
-            {
-                problems.push(format!("{}: {}", member.name, member.message()));
-            }
-            // Show in full what each member is waiting for, since the table is too narrow.
-            (Some(_), Some(_)) if leaderless => problems.push(format!("{}: {}", member.name, member.message())),
-            (Some(agent), Some(MemberState::Read)) => {
-                let why = io_thread_problem(agent);
-                problems.extend(why.map(|why| format!("{}: {why}; {}", member.name, member.message())));
-            }
-            _ => {}
-        }
+            None if no_agents && eviction.is_none() => None,
+            None => Some(missing_agent(snapshot, &member.name, eviction)),
+        });
     }
     problems
+}
+
+fn missing_agent(snapshot: &ClusterSnapshot, name: &str, eviction: Option<&String>) -> String {
+    let eviction = eviction.map(|text| format!("; {text}")).unwrap_or_default();
+    let Some(why) = snapshot.unreadable_agents.get(name) else {
+        let hint = format!("run 'systemctl start mysql-ha-agent' on {name}");
+        return with_hint(&format!("{name}: the agent is not running{eviction}"), &hint);
+    };
+    let hint = format!("check the agent's version on {name}, and what else writes the znode agents/{name}");
+    with_hint(&format!("{name}: cannot read the agent's record: {why}{eviction}"), &hint)
+}
+
+/// Reasons that are a problem even if the server is available.
+const NEEDS_OPERATOR: [Reason; 5] =
+    [Reason::OldPrimaryUnfenced, Reason::NotAutomatic, Reason::ManualFence, Reason::Blocked, Reason::ReplicationBroken];
+
+fn agent_problem(member: &MemberStatus, agent: &AgentRecord, leaderless: bool) -> Option<String> {
+    let message = member.message();
+    let is_unwell = agent.server.as_ref().is_none_or(|server| !server.healthy || !server.errant.is_empty());
+    match member.state {
+        _ if NEEDS_OPERATOR.contains(&agent.reason) || agent.detail.contains(eviction::FAILED) => Some(message),
+        _ if agent.manually_fenced => {
+            Some(format!("manually fenced, not eligible until 'mysql-ha-agent unfence'; {message}"))
+        }
+        Some(MemberState::Na) | None => Some(message),
+        // Without a primary, show in full what each member is waiting for, since the table is too narrow.
+        _ if is_unwell || leaderless => Some(message),
+        Some(MemberState::Read) => io_thread_problem(agent).map(|why| format!("{why}; {message}")),
+        _ => None,
+    }
 }
 
 /// Lag, in milliseconds, above which a stopped IO thread is a problem.
@@ -369,19 +352,15 @@ fn overdue_renewal(snapshot: &ClusterSnapshot, members: &[MemberStatus]) -> Opti
     ))
 }
 
-/// Warns about missing guards. The cluster works without one, and a guard restart must not page anyone.
-fn warnings(members: &[&MemberStatus]) -> Vec<String> {
-    let unguarded =
-        members.iter().filter(|member| member.agent.as_ref().is_some_and(|agent| agent.guard == Some(false)));
-    unguarded
-        .map(|member| {
-            format!(
-                "{0}: the guard is not running, so the server would not be fenced if its agent failed; hint: \
-                 run 'systemctl start mysql-ha-guard.service' on {0}",
-                member.name
-            )
-        })
-        .collect()
+/// Only a warning: the cluster works without a guard, and its restart must not page anyone.
+fn missing_guard(member: &MemberStatus) -> Option<String> {
+    (member.agent.as_ref()?.guard == Some(false)).then(|| {
+        format!(
+            "{0}: the guard is not running, so the server would not be fenced if its agent failed; hint: \
+             run 'systemctl start mysql-ha-guard.service' on {0}",
+            member.name
+        )
+    })
 }
 
 fn invalid_source(snapshot: &ClusterSnapshot, member: &MemberStatus) -> Option<String> {
