@@ -96,15 +96,9 @@ pub fn find(state_dir: &Path) -> Result<StoppedBinlog, NoRewind> {
             ));
         }
     };
-    let refused = |error: DatadirError| {
-        NoRewind::refused(
-            if matches!(error, DatadirError::InUse { .. }) {
-                RewindRule::StillRunning
-            } else {
-                RewindRule::UnreadableDatadir
-            },
-            error.to_string(),
-        )
+    let refused = |error: DatadirError| match error {
+        DatadirError::InUse { .. } => NoRewind::refused(RewindRule::StillRunning, error.to_string()),
+        _ => NoRewind::refused(RewindRule::UnreadableDatadir, error.to_string()),
     };
     let stopped = stopped(&seen.files).map_err(refused)?;
     let file =

@@ -11,7 +11,7 @@ use crate::core::quorum;
 use crate::core::readiness::Forecast;
 use crate::model::records::{Master, MemberState, ServerRecord, SourceRecord, Topology};
 use crate::model::rule::RewindRule;
-use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
+use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::model::time::Moment;
 
 /// How far the failover from this server has progressed.
@@ -152,21 +152,14 @@ pub fn takeover_progress(
     may_move: MayMove,
 ) -> TakeoverProgress {
     let DownServer { name: me, seen: last_seen, wrote, .. } = down_server;
-    let topology = match &snapshot.topology {
-        Node::Present(topology) => topology,
-        _ => {
-            return TakeoverProgress::Never(NoRewind::refused(
-                RewindRule::NotInTopology,
-                "the topology znode is missing or unreadable",
-            ));
-        }
+    let never = |rule, why: &str| TakeoverProgress::Never(NoRewind::refused(rule, why));
+    let Some(topology) = snapshot.topology.present() else {
+        return never(RewindRule::NotInTopology, "the topology znode is missing or unreadable");
     };
     let record = &topology.record;
     if record.members.get(me).is_none_or(|member| member.server_uuid != last_seen.server_uuid) {
-        return TakeoverProgress::Never(NoRewind::refused(
-            RewindRule::NotInTopology,
-            format!("the topology has no member {me} with server_uuid {}", last_seen.server_uuid),
-        ));
+        let text = format!("the topology has no member {me} with server_uuid {}", last_seen.server_uuid);
+        return never(RewindRule::NotInTopology, &text);
     }
     let other = record.primary.as_deref().filter(|primary| *primary != me);
     if record.epoch <= wrote.epoch {
@@ -191,22 +184,19 @@ pub fn takeover_progress(
              commits",
             wrote.epoch
         );
-        return TakeoverProgress::Never(NoRewind::refused(RewindRule::LossyPromotion, text));
+        return never(RewindRule::LossyPromotion, &text);
     }
     let not_yet = |why: String| {
         // An attempt that ends between a claim and the first write must not let mysqld start. This was seen with a
         // repeatedly killed primary.
         let promoting = taking_over(snapshot, topology, me);
-        let writer = snapshot.last_writer().filter(|writer| *writer != me && has_other_candidate(snapshot, me));
-        let successor_lost = writer.map(|writer| {
-            NoRewind::refused(
-                RewindRule::SuccessorLost,
-                format!("{writer} was promoted after this server but is not writable now"),
-            )
-        });
-        TakeoverProgress::Unsettled(
-            promoting.or(successor_lost).unwrap_or_else(|| NoRewind::refused(RewindRule::NoWritableSuccessor, why)),
-        )
+        let (rule, why) = match snapshot.last_writer() {
+            Some(writer) if writer != me && has_other_candidate(snapshot, me) => {
+                (RewindRule::SuccessorLost, format!("{writer} was promoted after this server but is not writable now"))
+            }
+            _ => (RewindRule::NoWritableSuccessor, why),
+        };
+        TakeoverProgress::Unsettled(promoting.unwrap_or_else(|| NoRewind::refused(rule, why)))
     };
     let Some((name, member)) = other.and_then(|other| record.members.get_key_value(other)) else {
         return not_yet("no server is writable yet".to_owned());
