@@ -268,7 +268,7 @@ impl BinlogFindings {
             };
             let log = &mut logs[index];
             let (mut file, length) = buffered(&log.path, opened)?;
-            let read = extract::read(&mut file, length, extra, schema, MAX_TRANSACTIONS, || false);
+            let read = extract::read(&mut file, length, extra, schema, MAX_TRANSACTIONS);
             log.source = Some(Arc::new(file.into_inner()));
             log.found = Some(read.map_err(|error| parse_error(&log.path, &error))?);
         }

@@ -63,23 +63,19 @@ fn parse_preamble(events: &mut Events<impl Read>) -> Result<Preamble, BinlogErro
 /// Finds up to `max_count` of the `wanted` transactions. `schema` is the heartbeat schema.
 ///
 /// # Errors
-/// The file cannot be read or parsed, or `cancelled` returned true.
+/// The file cannot be read or parsed.
 pub fn read(
     file: impl Read,
     length: u64,
     wanted: &GtidSet,
     schema: &str,
     max_count: usize,
-    mut cancelled: impl FnMut() -> bool,
 ) -> Result<ScanResult, BinlogError> {
     let mut events = Events::open(file, length)?;
     parse_preamble(&mut events)?;
     let mut result = ScanResult { wanted: Vec::new(), suffix: GtidSet::new(), closed: false, truncated: false };
     let (mut current, mut changes): (Option<Extent>, _) = (None, Changes::Nothing);
     while let Some(event) = events.read_next()? {
-        if cancelled() {
-            return Err(BinlogError::Cancelled);
-        }
         result.closed = matches!(event.kind, kind::STOP | kind::ROTATE);
         if result.closed || matches!(event.kind, kind::GTID | kind::GTID_TAGGED | kind::ANONYMOUS_GTID) {
             result.push(current.take(), max_count);

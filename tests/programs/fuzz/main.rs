@@ -44,7 +44,7 @@ fn binlog_file(data: &[u8]) {
     for file in [data, &with_checksums(data)] {
         let _ = binlog::head::read(Cursor::new(file), length);
         let _ = binlog::extract::read_preamble(Cursor::new(file), length);
-        let _ = binlog::extract::read(Cursor::new(file), length, &set, "mysql_ha", 100, || false);
+        let _ = binlog::extract::read(Cursor::new(file), length, &set, "mysql_ha", 100);
         if let Ok(tail) = binlog::tail::read(Cursor::new(file), length, &set, || false) {
             assert!(tail.whole <= length);
         }
