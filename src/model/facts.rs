@@ -18,7 +18,7 @@ pub struct ServerFacts {
     pub version: String,
     /// `@@read_only`.
     pub read_only: bool,
-    /// `@@super_read_only` is in effect. A `SET` that is still blocked does not count (`mysql/actions/close.rs`).
+    /// `@@super_read_only` is in effect. A blocked `SET` does not count (`mysql/actions/disable_writes.rs`).
     pub super_read_only: bool,
     /// `@@offline_mode`.
     pub offline_mode: bool,

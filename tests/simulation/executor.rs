@@ -323,7 +323,7 @@ impl World {
         }
     }
 
-    /// Returns the server's errant GTIDs relative to `primary`, as `mysql::actions::follow` does.
+    /// Returns the server's errant GTIDs relative to `primary`, as `mysql::actions::replicate` does.
     fn errant_gtids(&self, i: usize, primary: usize, server_uuid: &str, final_set: &GtidSet) -> GtidSet {
         let mut own = self.servers[i].received().subtract(final_set);
         if self.servers[i].channel.as_ref().is_some_and(|channel| channel.source == primary) {
@@ -366,7 +366,7 @@ impl World {
         if !self.reaches(i, primary) || !self.servers[primary].answers() {
             return Done::Failed("cannot connect".into());
         }
-        // Like `mysql::actions::follow`, set read-only first. A waiting commit blocks that.
+        // Like `mysql::actions::replicate`, set read-only first. A waiting commit blocks that.
         if !self.servers[i].super_read_only && !self.servers[i].waiting.is_empty() {
             return Done::Failed("commits wait".into());
         }

@@ -8,7 +8,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use super::control::Control;
-use super::{follow, peer};
+use super::{peer, replicate};
 use crate::model::rejoin::{CloneState, CloneStatus};
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
@@ -146,7 +146,7 @@ async fn lift_and_start(control: &mut Control, address: &str) -> Result<bool, Co
     await_data_drop(control, before, result_receiver).await
 }
 
-/// Configures TLS for CLONE with mysqld's own files ([`follow::ca_file`]) and returns the `REQUIRE SSL` clause, if
+/// Configures TLS for CLONE with mysqld's own files ([`replicate::ca_file`]) and returns the `REQUIRE SSL` clause, if
 /// any. CLONE transfers all data, including accounts. By default it allows plaintext and verifies no certificate.
 async fn require_tls(control: &mut Control) -> Result<&'static str, ControlError> {
     let has_identity = control.conn.target().tls().as_ref().map(Files::has_identity);
@@ -154,7 +154,7 @@ async fn require_tls(control: &mut Control) -> Result<&'static str, ControlError
     if has_identity.is_none() && !control.settings.replication_tls.unwrap_or(channel_tls) {
         return Ok("");
     }
-    if let Some(ca) = follow::ca_file(control).await? {
+    if let Some(ca) = replicate::ca_file(control).await? {
         let sql = format!("SET GLOBAL clone_ssl_ca={}", literal(&ca));
         control.run(&sql, "setting clone_ssl_ca").await?;
     }

@@ -3,7 +3,7 @@
 //! Changing the delay requires a stopped applier. The IO thread must stay stopped too, or it could acknowledge
 //! (`docs/hazards.md#4-ack-after-vote`). With both stopped, `CHANGE REPLICATION SOURCE` purges the relay logs,
 //! including unapplied transactions (documented by MySQL, and seen on 9.7). It keeps them if given a relay log
-//! position, which requires auto-positioning to be off. [`super::follow`] enables that again for the next primary.
+//! position, which requires auto-positioning to be off. [`super::replicate`] enables that again for the next primary.
 
 use super::control::Control;
 use crate::mysql::connection::literal;

@@ -6,19 +6,19 @@
 pub(crate) mod accounts;
 mod binlog;
 pub mod clone;
-mod close;
 pub mod control;
 mod delay;
+mod disable_writes;
+pub mod enable_writes;
 pub mod events;
 pub(crate) mod flushing;
-mod follow;
 pub(super) mod heartbeats;
 pub(crate) mod no_ops;
-pub mod open;
 mod partial_transaction;
 mod peer;
 mod plugins;
 mod relay_log;
+mod replicate;
 
 use std::time::Duration;
 
@@ -86,16 +86,16 @@ impl Control {
             MysqlAction::RelaxFlushing { .. } => flushing::relax(&mut self.conn).await,
             MysqlAction::RestoreFlushing => flushing::restore(&mut self.conn).await,
             MysqlAction::LiftDelay => delay::lift(self).await,
-            MysqlAction::Fetch { from, set, limit } => follow::fetch(self, from, set, *limit).await,
+            MysqlAction::Fetch { from, set, limit } => replicate::fetch(self, from, set, *limit).await,
             MysqlAction::Replicate { address, server_uuid, acknowledge } => {
-                follow::replicate(self, address, server_uuid, address, &GtidSet::new(), *acknowledge).await
+                replicate::replicate(self, address, server_uuid, address, &GtidSet::new(), *acknowledge).await
             }
             MysqlAction::ReplicateVia { address, server_uuid, via } => {
-                follow::replicate(self, address, server_uuid, via, &GtidSet::new(), false).await
+                replicate::replicate(self, address, server_uuid, via, &GtidSet::new(), false).await
             }
-            MysqlAction::Compare { address, server_uuid } => follow::compare(self, address, server_uuid).await,
+            MysqlAction::Compare { address, server_uuid } => replicate::compare(self, address, server_uuid).await,
             MysqlAction::ReplicateFromTarget { address, server_uuid, final_set, acknowledge } => {
-                follow::replicate(self, address, server_uuid, address, final_set, *acknowledge).await
+                replicate::replicate(self, address, server_uuid, address, final_set, *acknowledge).await
             }
             MysqlAction::ReconcileHeartbeats { address, server_uuid, set } => {
                 heartbeats::commit_on_primary(self, address, server_uuid, set).await
@@ -103,7 +103,7 @@ impl Control {
             MysqlAction::ReconcileNoOps { address, server_uuid, set } => {
                 no_ops::reconcile(self, address, server_uuid, set).await
             }
-            MysqlAction::Acknowledge { on } => follow::acknowledge(self, *on).await,
+            MysqlAction::Acknowledge { on } => replicate::acknowledge(self, *on).await,
             MysqlAction::AwaitAcknowledgements { count } => {
                 super::replication::semisync::await_acknowledgements(&mut self.conn, *count).await
             }
@@ -112,17 +112,17 @@ impl Control {
                 plugins::load(self, *lift).await
             }
             MysqlAction::CommitMarker => self.commit_marker().await,
-            MysqlAction::RemoveSource => open::forget_source(self).await,
+            MysqlAction::RemoveSource => enable_writes::forget_source(self).await,
             MysqlAction::EnableWrites { not_after, acknowledgements } => {
-                open::enable_writes(self, *not_after, *acknowledgements).await
+                enable_writes::enable_writes(self, *not_after, *acknowledgements).await
             }
-            MysqlAction::CheckBlockers => close::precheck_switchover(self).await,
+            MysqlAction::CheckBlockers => disable_writes::precheck_switchover(self).await,
             MysqlAction::Drain { announced, limit } => {
                 Ok(drain::wait(&mut self.conn, &mut self.killer, &mut self.draining, *announced, *limit).await)
             }
-            MysqlAction::DisableWrites { limit } => close::disable_writes_for_switchover(self, *limit).await,
+            MysqlAction::DisableWrites { limit } => disable_writes::disable_writes_for_switchover(self, *limit).await,
             MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
-                close::fence_remote(self, address, server_uuid, *limit, *acknowledged).await
+                disable_writes::fence_remote(self, address, server_uuid, *limit, *acknowledged).await
             }
             MysqlAction::Reach { address, limit, greeting } => self.check_reachable(address, *limit, *greeting).await,
             MysqlAction::FlushBinaryLog => {

@@ -1,7 +1,7 @@
 //! Loads the semi-sync plugins into a running server.
 
-use super::close;
 use super::control::Control;
+use super::disable_writes;
 use crate::mysql::admin::grants;
 use crate::mysql::connection::dialect::SemiSync;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
@@ -67,7 +67,7 @@ async fn install(conn: &mut LazyConnection, missing: &[Missing]) -> Result<(), C
 /// Installs the plugins with `super_read_only` off and `read_only` on. Pauses the applier, whose transactions could
 /// block restoring `super_read_only`.
 async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
-    close::check_blockers(control).await?;
+    disable_writes::check_blockers(control).await?;
     let applier_running = control.channel().await?.is_some_and(|channel| channel.sql_running);
     let stopped = match applier_running {
         true => control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await,

@@ -11,7 +11,7 @@ use crate::mysql::connection::{Connection, Target, within};
 pub(crate) struct Executed {
     /// `@@server_uuid`.
     pub server_uuid: String,
-    /// Whether `super_read_only` is in effect (see `actions::close`).
+    /// Whether `super_read_only` is in effect (see `actions::disable_writes`).
     pub read_only: bool,
     /// `@@gtid_executed`.
     pub executed: GtidSet,

@@ -7,8 +7,8 @@ use mysql_ha_agent::model::action::{ActionError, MysqlAction};
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::mysql::actions::control::{ActionResult, Control, ControlError, Settings};
+use mysql_ha_agent::mysql::actions::enable_writes;
 use mysql_ha_agent::mysql::actions::events::record_disabled;
-use mysql_ha_agent::mysql::actions::open;
 use mysql_ha_agent::mysql::admin::grants;
 use mysql_ha_agent::mysql::connection::{Connection, LazyConnection, Target};
 use support::mysqld::{LONG, Server, until};
@@ -316,9 +316,9 @@ async fn a_statement_that_arrives_late_leaves_the_server_read_only() {
     let mut agent = hold(&server.agent(), &[]).await;
     let composed = agent.row("SELECT UTC_TIMESTAMP(6) AS now", LONG).await.unwrap().text_or_empty("now");
     let both = "CONCAT(@@global.read_only, @@global.super_read_only)";
-    agent.run(&open::statement(&composed, Duration::ZERO), LONG).await.unwrap();
+    agent.run(&enable_writes::statement(&composed, Duration::ZERO), LONG).await.unwrap();
     assert_eq!(server.value(both).await, "11");
-    agent.run(&open::statement(&composed, LONG * 20), LONG).await.unwrap();
+    agent.run(&enable_writes::statement(&composed, LONG * 20), LONG).await.unwrap();
     assert_eq!(server.value(both).await, "00");
 }
 

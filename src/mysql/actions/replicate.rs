@@ -177,7 +177,7 @@ async fn prepare_replica(control: &mut Control) -> Result<(), ControlError> {
     let sql = "SELECT @@global.super_read_only AND @@global.read_only AS closed, @@global.offline_mode AS offline";
     let row = control.row(sql, "reading super_read_only").await?;
     if !row.is_on("closed") {
-        super::close::disable_writes(control, STATEMENT_TIMEOUT).await?;
+        super::disable_writes::disable_writes(control, STATEMENT_TIMEOUT).await?;
     }
     if row.is_on("offline") {
         control.run("SET GLOBAL offline_mode=OFF", "disabling offline_mode").await?;
