@@ -125,14 +125,6 @@ impl Control {
         self.copied.subscribe()
     }
 
-    /// Applies reloaded settings.
-    pub fn configure(&mut self, target: Target, settings: Settings) {
-        self.conn.retarget(target.clone());
-        self.killer.retarget(target);
-        self.reader = facts::Reader::new(&settings.schema);
-        self.settings = settings;
-    }
-
     /// Connects in advance of the first action. Returns whether both connections work.
     pub async fn warm(&mut self, limit: Duration) -> bool {
         self.conn.rows("SELECT 1", limit).await.is_ok() && self.killer.rows("SELECT 1", limit).await.is_ok()

@@ -78,20 +78,12 @@ pub struct Target {
     secrets: Arc<RwLock<Secrets>>,
 }
 
-#[derive(Clone, PartialEq)]
+#[derive(Clone)]
 struct Secrets {
     password: String,
     /// `None` disables TLS. Ignored for unix sockets.
     tls: Option<Files>,
 }
-
-impl PartialEq for Target {
-    fn eq(&self, other: &Self) -> bool {
-        self.location == other.location && self.user == other.user && self.secrets() == other.secrets()
-    }
-}
-
-impl Eq for Target {}
 
 impl Target {
     /// Creates a target without TLS.
@@ -511,15 +503,8 @@ impl LazyConnection {
         &self.target
     }
 
-    /// Changes the target after a reload, closing the connection if it differs.
-    pub fn retarget(&mut self, target: Target) {
-        if self.target != target {
-            *self = Self { target, lock_wait: self.lock_wait, connection: None };
-        }
-    }
-
     /// Changes the target for future connections. An open connection stays in use.
-    pub fn retarget_next(&mut self, target: Target) {
+    pub fn retarget(&mut self, target: Target) {
         self.target = target;
     }
 

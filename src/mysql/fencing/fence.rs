@@ -184,8 +184,8 @@ impl Fence {
     pub fn retarget(&mut self, target: &Target) {
         let local = target.at_location(self.control_conn.target().location().clone());
         local.user().clone_into(&mut self.user);
-        self.read_only_conn.retarget_next(local.clone());
-        self.control_conn.retarget_next(local);
+        self.read_only_conn.retarget(local.clone());
+        self.control_conn.retarget(local);
     }
 
     /// Reads the server's state within `limit`.
