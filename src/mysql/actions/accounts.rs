@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::control::Control;
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
-use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal, within};
+use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
 use crate::mysql::sessions::lock_waits::{BACKUP_LOCKS, holder};
 
 /// Lists the sessions of our account that change accounts. They announce that in a user variable. A named lock would be
@@ -194,21 +194,17 @@ pub(crate) async fn remaining_access(
          (SELECT COUNT(*) FROM performance_schema.processlist WHERE USER IN ({0})) AS connections",
         sql_list(users)
     );
-    let at = target.location().to_string();
-    let query = async {
-        // Accounts are read before connections, to catch a login that raced with DROP USER.
-        let row = Connection::open(target, limit).await?.row(&sql, limit).await?;
-        if !row.text_or_empty("uuid").eq_ignore_ascii_case(server_uuid) {
-            return Err(MysqlError::Lost { at: at.clone(), why: "unexpected server_uuid".into() });
-        }
-        let connections = row.number("connections").unwrap_or(0);
-        Ok(match row.text("accounts") {
-            Some(accounts) => Some(format!("the account {accounts}")),
-            None if connections > 0 => Some(format!("{connections} open connection(s) from the replication account")),
-            None => None,
-        })
-    };
-    within(limit, &at, query).await
+    // Accounts are read before connections, to catch a login that raced with DROP USER.
+    let row = target.query_once(&sql, limit).await?;
+    if !row.text_or_empty("uuid").eq_ignore_ascii_case(server_uuid) {
+        return Err(MysqlError::Lost { at: target.location().to_string(), why: "unexpected server_uuid".into() });
+    }
+    let connections = row.number("connections").unwrap_or(0);
+    Ok(match row.text("accounts") {
+        Some(accounts) => Some(format!("the account {accounts}")),
+        None if connections > 0 => Some(format!("{connections} open connection(s) from the replication account")),
+        None => None,
+    })
 }
 
 async fn verify_locked(session: &mut Connection, users: &BTreeSet<String>) -> Result<(), ControlError> {

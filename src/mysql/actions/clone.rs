@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use mysql_ha_topology::tls::files::Files;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
@@ -12,7 +13,7 @@ use super::{peer, replicate};
 use crate::model::rejoin::{CloneState, CloneStatus};
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
-use crate::mysql::connection::{Connection, LazyConnection, Location, STATEMENT_TIMEOUT, Target, literal};
+use crate::mysql::connection::{Connection, LazyConnection, Location, MAX_LOCK_WAIT, STATEMENT_TIMEOUT, literal};
 use crate::mysql::replication::semisync;
 
 /// Timeout for CLONE to report its start. It first connects to the donor and validates it.
@@ -141,8 +142,17 @@ async fn lift_and_start(control: &mut Control, address: &str) -> Result<bool, Co
     let donors = format!("SET GLOBAL clone_valid_donor_list={}", literal(&format!("{host}:{port}")));
     control.run(&donors, "setting clone_valid_donor_list").await?;
     let tls_clause = require_tls(control).await?;
-    let result_receiver =
-        spawn_clone(control.conn.target().clone(), &host, port, tls_clause, control.copied.clone()).await?;
+    let target = control.conn.target();
+    let sql = format!(
+        "CLONE INSTANCE FROM {}@{}:{port} IDENTIFIED BY {}{tls_clause}",
+        literal(target.user()),
+        literal(&host),
+        literal(&target.password())
+    );
+    let conn =
+        Connection::open_waiting(target, STATEMENT_TIMEOUT, MAX_LOCK_WAIT).await.doing("connecting for CLONE")?;
+    let (sender, result_receiver) = oneshot::channel();
+    tokio::spawn(run_clone(conn, sql, control.copied.clone()).map(|result| sender.send(result)));
     await_data_drop(control, before, result_receiver).await
 }
 
@@ -165,45 +175,22 @@ async fn require_tls(control: &mut Control) -> Result<&'static str, ControlError
     Ok(" REQUIRE SSL")
 }
 
-/// Runs CLONE in the background. It continues even if the agent exits, so its progress is read from the server.
-async fn spawn_clone(
-    target: Target,
-    host: &str,
-    port: u16,
-    tls_clause: &str,
-    copied: watch::Sender<u32>,
-) -> Result<oneshot::Receiver<Result<(), MysqlError>>, ControlError> {
-    let sql = format!(
-        "CLONE INSTANCE FROM {}@{}:{port} IDENTIFIED BY {}{tls_clause}",
-        literal(target.user()),
-        literal(host),
-        literal(&target.password())
-    );
-    let mut conn = LazyConnection::without_lock_timeout(target);
-    conn.open(STATEMENT_TIMEOUT).await.doing("connecting for CLONE")?;
-    let (sender, result_receiver) = oneshot::channel();
-    tokio::spawn(async move {
-        let result = match conn.open(STATEMENT_TIMEOUT).await {
-            Ok(connection) => connection.run(&sql, CLONE_TIMEOUT).await,
-            Err(error) => Err(error),
-        };
-        match &result {
-            Err(error) if error.code() == Some(RESTART_FAILED) => {
-                tracing::warn!(
-                    event = "copied",
-                    "clone complete, but mysqld cannot restart itself; hint: start mysqld if it stays down"
-                );
-                copied.send_modify(|count| *count += 1);
-            }
-            // mysqld restarts itself at the end.
-            Ok(()) | Err(MysqlError::Lost { .. }) => {
-                tracing::info!(event = "copied", "clone ended; mysqld is restarting")
-            }
-            Err(error) => tracing::warn!(event = "copy_failed", %error, "clone failed"),
+/// Runs CLONE and logs its end. It continues even if the agent exits, so its progress is read from the server.
+async fn run_clone(mut conn: Connection, sql: String, copied: watch::Sender<u32>) -> Result<(), MysqlError> {
+    let result = conn.run(&sql, CLONE_TIMEOUT).await;
+    match &result {
+        Err(error) if error.code() == Some(RESTART_FAILED) => {
+            tracing::warn!(
+                event = "copied",
+                "clone complete, but mysqld cannot restart itself; hint: start mysqld if it stays down"
+            );
+            copied.send_modify(|count| *count += 1);
         }
-        let _ = sender.send(result);
-    });
-    Ok(result_receiver)
+        // mysqld restarts itself at the end.
+        Ok(()) | Err(MysqlError::Lost { .. }) => tracing::info!(event = "copied", "clone ended; mysqld is restarting"),
+        Err(error) => tracing::warn!(event = "copy_failed", %error, "clone failed"),
+    }
+    result
 }
 
 /// Waits until a clone newer than `before` has dropped the local data or ended. Returns whether data was dropped, which

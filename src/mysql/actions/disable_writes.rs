@@ -88,15 +88,8 @@ async fn set_read_only(control: &mut Control, limit: Duration, is_checked: bool)
     if !is_checked {
         check_blockers(control).await?;
     }
-    let mut connection = match control.conn.take() {
-        Some(connection) => connection,
-        None => crate::mysql::connection::Connection::open(control.conn.target(), STATEMENT_TIMEOUT)
-            .await
-            .doing("connecting")?,
-    };
-    let outcome = connection.run_or_kill(READ_ONLY, limit, &mut control.killer).await;
-    control.conn.put(connection);
-    match outcome {
+    let connection = control.conn.open(STATEMENT_TIMEOUT).await.doing("connecting")?;
+    match connection.run_or_kill(READ_ONLY, limit, &mut control.killer).await {
         Err(MysqlError::Timeout { .. } | MysqlError::Lost { .. }) => {
             resolve_timeout(control, limit, before.is_on("read_only")).await
         }

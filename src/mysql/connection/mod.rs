@@ -17,7 +17,7 @@ use futures_util::FutureExt;
 use mysql_async::prelude::{FromValue, Queryable};
 use mysql_async::{ClientIdentity, Conn, Opts, OptsBuilder, SslOpts};
 use mysql_ha_client::driver;
-use mysql_ha_topology::tls::files::{Files, Material};
+use mysql_ha_topology::tls::files::{BadFile, Files, Material};
 use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -28,6 +28,9 @@ use error::{MysqlError, code};
 /// Default statement timeout. The slowest statements, which start and stop replication, take about 10 ms on an idle
 /// server.
 pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// MySQL's maximum `lock_wait_timeout`: one year, in seconds.
+pub(super) const MAX_LOCK_WAIT: u64 = 31_536_000;
 
 /// How long to wait for a killed statement to return.
 const KILL_GRACE: Duration = Duration::from_millis(200);
@@ -159,6 +162,12 @@ impl Target {
         driver::connect(target.opts().await?).await.map_err(|error| self.classify(error))
     }
 
+    /// Connects and returns the first row of a query, all within `limit`.
+    pub(super) async fn query_once(&self, sql: &str, limit: Duration) -> Result<Row, MysqlError> {
+        let query = async { Connection::open(self, limit).await?.row(sql, limit).await };
+        within(limit, &self.location.to_string(), query).await
+    }
+
     /// Returns an option file (`--defaults-file`) for MySQL's client tools. It contains the password.
     pub fn option_file(&self) -> String {
         // Quoting follows "Using Option Files" in the MySQL manual.
@@ -222,10 +231,7 @@ impl Target {
         };
         let opts = opts.ip_or_hostname(host.clone()).tcp_port(*port).tcp_nodelay(true);
         let Some(files) = &tls else { return Ok(opts.into()) };
-        let bad = |bad: mysql_ha_topology::tls::files::BadFile| MysqlError::Tls {
-            at: self.location.to_string(),
-            why: bad.to_string(),
-        };
+        let bad = |bad: BadFile| MysqlError::Tls { at: self.location.to_string(), why: bad.to_string() };
         Ok(opts.ssl_opts(ssl_options(&*files.current().await.map_err(bad)?)).into())
     }
 
@@ -371,11 +377,8 @@ impl Connection {
             conn.query(session(lock_wait).as_bytes(), drop).await.map_err(|error| target.classify(error))?;
             Ok(conn.finish())
         };
-        match timeout(limit, opening).await {
-            Ok(Ok(conn)) => Ok(Self { id: conn.id(), conn: Some(conn), at }),
-            Ok(Err(error)) => Err(error),
-            Err(_) => Err(MysqlError::Timeout { at, after: limit }),
-        }
+        let conn = within(limit, &at, opening).await?;
+        Ok(Self { id: conn.id(), conn: Some(conn), at })
     }
 
     /// Returns the connection id, for `KILL`.
@@ -421,20 +424,12 @@ impl Connection {
         // Put the connection back only after a response. Cancelling this future then closes it instead of leaving a
         // response pending.
         let mut conn = InFlight(Some(conn));
-        match timeout(limit, conn.query(sql, map)).await {
-            Ok(Ok(rows)) => {
-                self.conn = Some(conn.finish());
-                Ok(rows)
-            }
-            Ok(Err(error)) => {
-                let error = MysqlError::of(error, &self.at, false);
-                if !error.is_connection_broken() {
-                    self.conn = Some(conn.finish());
-                }
-                Err(error)
-            }
-            Err(_) => Err(MysqlError::Timeout { at: self.at.clone(), after: limit }),
+        let query = async { conn.query(sql, map).await.map_err(|error| MysqlError::of(error, &self.at, false)) };
+        let result = within(limit, &self.at, query).await;
+        if !result.as_ref().is_err_and(MysqlError::is_connection_broken) {
+            self.conn = Some(conn.finish());
         }
+        result
     }
 
     /// Executes a query and returns its first row.
@@ -495,8 +490,7 @@ impl LazyConnection {
     /// Like `new`, but statements wait indefinitely for metadata locks. The process list then shows what they wait for,
     /// which a timeout error would not.
     pub fn without_lock_timeout(target: Target) -> Self {
-        // MySQL's maximum: one year.
-        Self { target, lock_wait: 31_536_000, connection: None }
+        Self { target, lock_wait: MAX_LOCK_WAIT, connection: None }
     }
 
     pub fn target(&self) -> &Target {
@@ -510,27 +504,16 @@ impl LazyConnection {
 
     /// Returns the connection, opening it within `limit` if necessary.
     pub async fn open(&mut self, limit: Duration) -> Result<&mut Connection, MysqlError> {
-        match self.connection.take().filter(Connection::usable) {
-            Some(connection) => Ok(self.connection.insert(connection)),
-            None => {
-                let opened = Connection::open_waiting(&self.target, limit, self.lock_wait).await?;
-                Ok(self.connection.insert(opened))
-            }
-        }
+        let connection = match self.connection.take().filter(Connection::usable) {
+            Some(connection) => connection,
+            None => Connection::open_waiting(&self.target, limit, self.lock_wait).await?,
+        };
+        Ok(self.connection.insert(connection))
     }
 
     /// Returns the connection id, if connected.
     pub fn id(&self) -> Option<u32> {
         self.connection.as_ref().filter(|connection| connection.usable()).map(Connection::id)
-    }
-
-    /// Takes the connection out, to be used elsewhere. The next use opens another one.
-    pub fn take(&mut self) -> Option<Connection> {
-        self.connection.take().filter(Connection::usable)
-    }
-
-    pub fn put(&mut self, connection: Connection) {
-        self.connection = Some(connection).filter(Connection::usable);
     }
 
     /// Executes an idempotent statement. Retries once if an existing connection was lost, because it may just have been
@@ -573,17 +556,7 @@ pub(crate) async fn within<T>(
 /// Quotes an SQL string literal. Backslash escapes apply, because our sessions have an empty `sql_mode`. Quotes are
 /// doubled, so the text cannot end the literal under `NO_BACKSLASH_ESCAPES` either.
 pub(crate) fn literal(text: &str) -> String {
-    let mut quoted = String::with_capacity(text.len() + 2);
-    quoted.push('\'');
-    for character in text.chars() {
-        match character {
-            '\'' | '\\' => quoted.extend([character, character]),
-            '\0' => quoted.push_str("\\0"),
-            _ => quoted.push(character),
-        }
-    }
-    quoted.push('\'');
-    quoted
+    format!("'{}'", text.replace('\\', r"\\").replace('\'', "''").replace('\0', r"\0"))
 }
 
 pub(crate) fn identifier(name: &str) -> String {
@@ -628,6 +601,7 @@ mod tests {
     #[test]
     fn quoting_cannot_be_escaped() {
         assert_eq!(literal(r"a'b\"), r"'a''b\\'");
+        assert_eq!(literal("\\\0"), r"'\\\0'");
         assert_eq!(identifier("a`b"), "`a``b`");
     }
 }

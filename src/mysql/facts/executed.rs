@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::set;
 use crate::model::gtid::GtidSet;
+use crate::mysql::connection::Target;
 use crate::mysql::connection::error::MysqlError;
-use crate::mysql::connection::{Connection, Target, within};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Executed {
@@ -19,16 +19,9 @@ pub(crate) struct Executed {
 
 /// Connects and runs the query, all within `limit`.
 pub(crate) async fn read(target: &Target, limit: Duration) -> Result<Executed, MysqlError> {
-    let at = target.location().to_string();
-    let query = async {
-        let mut connection = Connection::open(target, limit).await?;
-        let sql = "SELECT @@server_uuid AS server_uuid, @@global.super_read_only AND @@global.read_only AS read_only, @@global.gtid_executed AS executed";
-        let row = connection.row(sql, limit).await?;
-        Ok(Executed {
-            server_uuid: row.text_or_empty("server_uuid"),
-            read_only: row.is_on("read_only"),
-            executed: set(&row.text_or_empty("executed"), &at)?,
-        })
-    };
-    within(limit, &at, query).await
+    let sql = "SELECT @@server_uuid AS server_uuid, @@global.super_read_only AND @@global.read_only AS read_only, \
+         @@global.gtid_executed AS executed";
+    let row = target.query_once(sql, limit).await?;
+    let executed = set(&row.text_or_empty("executed"), &target.location().to_string())?;
+    Ok(Executed { server_uuid: row.text_or_empty("server_uuid"), read_only: row.is_on("read_only"), executed })
 }
