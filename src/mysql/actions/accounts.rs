@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::control::Control;
-use crate::mysql::connection::error::{MysqlError, code};
+use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
 use crate::mysql::sessions::lock_waits::{BACKUP_LOCKS, holder};
@@ -248,10 +248,8 @@ async fn kill_connections(session: &mut Connection, users: &BTreeSet<String>) ->
             return Err(ControlError::NotInForce(format!("{} connection(s) still open after KILL", to_kill.len())));
         }
         for id in to_kill {
-            match session.run(&format!("KILL {id}"), STATEMENT_TIMEOUT).await {
-                Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
-                other => other.doing(DOING)?,
-            }
+            let killed = session.run(&format!("KILL {id}"), STATEMENT_TIMEOUT).await;
+            killed.or_empty_if(MysqlError::is_missing_session).doing(DOING)?;
         }
         sleep(POLL).await;
     }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::control::Control;
 use super::{peer, replicate};
 use crate::model::rejoin::{CloneState, CloneStatus};
-use crate::mysql::connection::error::{MysqlError, code};
+use crate::mysql::connection::error::{MysqlError, OrEmpty, code};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::{Connection, LazyConnection, Location, MAX_LOCK_WAIT, STATEMENT_TIMEOUT, literal};
 use crate::mysql::replication::semisync;
@@ -234,10 +234,8 @@ pub(crate) async fn cancel(control: &mut Control) -> Result<ActionResult, Contro
     let sql = "SELECT PID AS id FROM performance_schema.clone_status WHERE STATE = 'In Progress'";
     let rows = control.conn.rows(sql, STATEMENT_TIMEOUT).await.doing("checking for a running clone")?;
     if let Some(id) = rows.first().and_then(|row| row.number("id")) {
-        match control.conn.run(&format!("KILL QUERY {id}"), STATEMENT_TIMEOUT).await {
-            Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
-            other => other.doing("cancelling the running clone")?,
-        }
+        let killed = control.conn.run(&format!("KILL QUERY {id}"), STATEMENT_TIMEOUT).await;
+        killed.or_empty_if(MysqlError::is_missing_session).doing("cancelling the running clone")?;
     }
     Ok(ActionResult::Done)
 }

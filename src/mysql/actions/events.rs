@@ -20,7 +20,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::mysql::connection::error::{MysqlError, code};
+use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, UTF8, identifier, literal};
 
 /// The backup lock is released after this time, so that many events delay neither DDL nor an eviction for long.
@@ -62,17 +62,11 @@ async fn event_records(
         identifier(schema)
     );
     let record = |row: &Row| {
-        Some(EventRecord {
-            number: row.number("number")?,
-            event: row.text_or_empty("name"),
-            is_disabled: row.is_on("off"),
-        })
+        let number = row.number("number")?;
+        Some(EventRecord { number, event: row.text_or_empty("name"), is_disabled: row.is_on("off") })
     };
-    match connection.rows(&sql, limit).await {
-        Ok(rows) => Ok(rows.iter().filter_map(record).collect()),
-        Err(MysqlError::Server { code: code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. }) => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
+    let rows = connection.rows(&sql, limit).await.or_empty_if(MysqlError::is_missing_table)?;
+    Ok(rows.iter().filter_map(record).collect())
 }
 
 fn qualified_name(row: &Row) -> String {
@@ -95,13 +89,8 @@ pub async fn record_disabled(conn: &mut LazyConnection, schema: &str, limit: Dur
     if changed.is_empty() {
         return Ok(!replica_disabled.is_empty());
     }
-    let row = |record: &EventRecord| {
-        format!(
-            "('event-{}', {}, {}, 0, UTC_TIMESTAMP(6))",
-            record.number,
-            literal(&record.event),
-            u8::from(record.is_disabled)
-        )
+    let row = |EventRecord { number, event, is_disabled }: &EventRecord| {
+        format!("('event-{number}', {}, {}, 0, UTC_TIMESTAMP(6))", literal(event), u8::from(*is_disabled))
     };
     // Omit INTO, because probes identify the heartbeat by `REPLACE INTO`.
     let sql = format!(
@@ -173,10 +162,7 @@ pub async fn enable(target: Target, schema: String) -> bool {
 /// replica that it waits for.
 async fn await_acknowledgement(connection: &mut Connection, schema: &str) -> Result<(), MysqlError> {
     let marker = super::heartbeats::marker(schema, "events", 0);
-    match connection.run(&marker, STATEMENT_TIMEOUT).await {
-        Err(MysqlError::Server { code: code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. }) => Ok(()),
-        result => result,
-    }
+    connection.run(&marker, STATEMENT_TIMEOUT).await.or_empty_if(MysqlError::is_missing_table)
 }
 
 async fn untried(connection: &mut Connection, tried: &BTreeSet<String>) -> Result<Vec<Row>, MysqlError> {

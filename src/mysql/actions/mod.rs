@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use crate::model::action::MysqlAction;
 use crate::model::gtid::GtidSet;
 
-use super::connection::error::{MysqlError, code};
+use super::connection::error::MysqlError;
 use super::connection::outcome::{ActionResult, ControlError, WithOperation};
 use super::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, identifier};
 use super::replication::semisync::restarts_read_only;
@@ -220,12 +220,11 @@ impl Control {
     async fn create_heartbeat_table(&mut self) -> Result<ActionResult, ControlError> {
         let schema = identifier(&self.settings.schema);
         // Check first. `IF NOT EXISTS` is logged even if it creates nothing, which would add GTIDs on every restart.
-        let missing = |error: &MysqlError| matches!(error.code(), Some(code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE));
         let check = format!("SELECT 1 FROM {schema}.heartbeat, {schema}.local LIMIT 0");
         match self.conn.rows(&check, STATEMENT_TIMEOUT).await {
             Ok(_) => return Ok(ActionResult::Done),
-            Err(error) if missing(&error) => {}
-            other => drop(other.doing("checking for the heartbeat table")?),
+            Err(error) if error.is_missing_table() => {}
+            Err(error) => return Err(error).doing("checking for the heartbeat table"),
         }
         for sql in [
             format!("CREATE DATABASE IF NOT EXISTS {schema}"),

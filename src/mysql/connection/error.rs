@@ -1,6 +1,6 @@
 //! MySQL errors, classified by what they imply about the server.
 
-use std::io;
+use std::io::ErrorKind::{ConnectionRefused, NotFound};
 use std::time::Duration;
 
 use mysql_async::{DriverError, Error, IoError};
@@ -106,7 +106,10 @@ impl MysqlError {
             Error::Server(error) => {
                 Self::of_server(at, error.code, format!("{:.512}", error.message).replace(char::is_control, " "))
             }
-            Error::Io(IoError::Io(error)) => Self::of_io(at, &error, connecting),
+            Error::Io(IoError::Io(error)) if connecting && matches!(error.kind(), ConnectionRefused | NotFound) => {
+                Self::Refused { at, why: error.to_string() }
+            }
+            Error::Io(IoError::Io(error)) => Self::Lost { at, why: error.to_string() },
             Error::Driver(DriverError::ConnectionClosed) => Self::Lost { at, why: "closed by the server".into() },
             // MySQL hides missing accounts by requesting an auth plugin chosen from the user name, sometimes
             // `sha256_password` (observed on 9.7).
@@ -138,14 +141,6 @@ impl MysqlError {
         }
     }
 
-    fn of_io(at: String, error: &io::Error, connecting: bool) -> Self {
-        let no_listener = matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound);
-        match connecting && no_listener {
-            true => Self::Refused { at, why: error.to_string() },
-            false => Self::Lost { at, why: error.to_string() },
-        }
-    }
-
     /// Returns the error number of an otherwise unclassified server error.
     pub fn code(&self) -> Option<u16> {
         match self {
@@ -164,14 +159,42 @@ impl MysqlError {
         matches!(self.code(), Some(code::LOCK_WAIT_TIMEOUT | code::DEADLOCK))
     }
 
+    /// Whether a table or its schema does not exist.
+    pub(crate) fn is_missing_table(&self) -> bool {
+        matches!(self.code(), Some(code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE))
+    }
+
+    /// Whether `KILL` found that the session had ended already.
+    pub(crate) fn is_missing_session(&self) -> bool {
+        self.code() == Some(code::NO_SUCH_THREAD)
+    }
+
+    /// Whether the server did not answer. An error message is an answer too.
+    pub(crate) fn is_unanswered(&self) -> bool {
+        matches!(self, Self::Lost { .. } | Self::Timeout { .. } | Self::Refused { .. })
+    }
+
     /// Whether the connection cannot be used any more.
     pub fn is_connection_broken(&self) -> bool {
-        matches!(self, Self::Lost { .. } | Self::Timeout { .. } | Self::Refused { .. } | Self::Tls { .. })
+        self.is_unanswered() || matches!(self, Self::Tls { .. })
+    }
+}
+
+/// Turns an expected error into an empty result.
+pub(crate) trait OrEmpty {
+    fn or_empty_if(self, is_expected: fn(&MysqlError) -> bool) -> Self;
+}
+
+impl<T: Default> OrEmpty for Result<T, MysqlError> {
+    fn or_empty_if(self, is_expected: fn(&MysqlError) -> bool) -> Self {
+        self.or_else(|error| if is_expected(&error) { Ok(T::default()) } else { Err(error) })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io;
+
     use super::*;
 
     fn server(code: u16, message: &str) -> MysqlError {

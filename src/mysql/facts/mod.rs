@@ -16,7 +16,7 @@ use crate::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSync
 use crate::model::gtid::GtidSet;
 
 use super::connection::dialect::{Flavor, SemiSync as Generation, Version};
-use super::connection::error::{MysqlError, code};
+use super::connection::error::{MysqlError, OrEmpty, code};
 use super::connection::{Connection, LazyConnection, Location, Row, identifier, literal};
 use super::replication::channel::{self, Channels};
 use super::replication::semisync::restarts_read_only;
@@ -424,18 +424,12 @@ async fn worker_error(
          AND LAST_ERROR_NUMBER NOT IN (0, {STOPPED_AFTER_ANOTHER}) ORDER BY LAST_ERROR_TIMESTAMP DESC LIMIT 1",
         literal(name)
     );
-    match connection.rows(&sql, limit).await {
-        Ok(rows) => {
-            if let Some(row) = rows.first() {
-                channel.sql_errno = row.number("code").and_then(|code| code.try_into().ok()).unwrap_or(0);
-                channel.sql_error = applier_error(channel.sql_errno, &row.lossy_text("message"));
-            }
-            Ok(())
-        }
-        // Without the privilege, keep the coordinator's error.
-        Err(MysqlError::Server { .. }) => Ok(()),
-        Err(error) => Err(error),
+    // Without the privilege, keep the coordinator's error.
+    if let Some(row) = connection.rows(&sql, limit).await.or_empty_if(|error| error.code().is_some())?.first() {
+        channel.sql_errno = row.number("code").and_then(|code| code.try_into().ok()).unwrap_or(0);
+        channel.sql_error = applier_error(channel.sql_errno, &row.lossy_text("message"));
     }
+    Ok(())
 }
 
 /// Returns [`Channel::sql_error`]. MySQL's message starts with the transaction and the table, and goes on to quote rows
@@ -490,11 +484,8 @@ async fn applier_row_operations(connection: &mut Connection, limit: Duration) ->
          FROM performance_schema.replication_applier_status_by_worker \
          JOIN performance_schema.events_waits_summary_by_thread_by_event_name USING (THREAD_ID) \
          WHERE EVENT_NAME = 'wait/io/table/sql/handler'";
-    match connection.row(SQL, limit).await {
-        Ok(row) => Ok(row.number("operations").unwrap_or(0)),
-        Err(MysqlError::Server { .. }) => Ok(0),
-        Err(error) => Err(error),
-    }
+    let operations = connection.row(SQL, limit).await.map(|row| row.number("operations").unwrap_or(0));
+    operations.or_empty_if(|error| error.code().is_some())
 }
 
 /// Parses a GTID set from the server.
@@ -565,7 +556,7 @@ async fn heartbeat(
         Ok(rows) => {
             Ok(Some(HeartbeatTable { age: rows.first().and_then(|row| row.number("age")).map(Duration::from_micros) }))
         }
-        Err(MysqlError::Server { code: code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. }) => Ok(None),
+        Err(error) if error.is_missing_table() => Ok(None),
         Err(MysqlError::Server { code: code::QUERY_TIMEOUT | code::LOCK_WAIT_TIMEOUT, .. }) => {
             Ok(Some(HeartbeatTable { age: None }))
         }

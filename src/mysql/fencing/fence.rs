@@ -20,7 +20,7 @@ use crate::host::mysqld::process::{Mysqld, ProcessId};
 use crate::host::mysqld::shutdown::{self, Shutdown};
 use crate::host::programs::command;
 
-use crate::mysql::connection::error::{MysqlError, code};
+use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::{LazyConnection, Location, Target, literal};
 use crate::mysql::sessions::blockers::{self, Session};
 use crate::mysql::sessions::spared::{DisconnectPolicy, is_exempt};
@@ -168,10 +168,7 @@ impl Fence {
         self.read_only_conn.run("DO 0", limit).await?;
         let sessions = blockers::sessions(&mut self.control_conn, limit).await?;
         let _ = blockers::describe(&sessions);
-        match self.control_conn.run("KILL 0", limit).await {
-            Ok(()) | Err(MysqlError::Server { .. }) => {}
-            Err(error) => return Err(error),
-        }
+        self.control_conn.run("KILL 0", limit).await.or_empty_if(|error| error.code().is_some())?;
         if self.disconnect_policy != DisconnectPolicy::All {
             let _ = timeout(limit, xa::is_used(&mut self.control_conn)).await;
         }
@@ -469,8 +466,10 @@ async fn kill_blockers(
     sessions.sort_by_key(|session| !session.holds_lock);
     for session in sessions.iter().filter(|session| should_kill(session, user, spare_users)) {
         match control_conn.run(&format!("KILL {}", session.id), remaining).await {
-            Ok(()) | Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
-            Err(error) => record_problem(report, format!("KILL {}: {error}", session.id)),
+            Err(error) if !error.is_missing_session() => {
+                record_problem(report, format!("KILL {}: {error}", session.id))
+            }
+            _ => {}
         }
     }
 }

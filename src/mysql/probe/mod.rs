@@ -487,10 +487,7 @@ fn is_storage_error(error: &MysqlError) -> bool {
 
 /// Whether the server has answered. An error message is an answer too.
 fn is_answer<T>(result: Option<&Result<T, MysqlError>>) -> bool {
-    !matches!(
-        result,
-        None | Some(Err(MysqlError::Lost { .. } | MysqlError::Timeout { .. } | MysqlError::Refused { .. }))
-    )
+    result.is_some_and(|result| !result.as_ref().is_err_and(MysqlError::is_unanswered))
 }
 
 /// Returns the outcome for a server that denies the agent access. That never causes a failover.
@@ -514,9 +511,7 @@ fn write_error_outcome(error: &MysqlError) -> Outcome {
         // The connection was killed, but the server responds. The next probe reconnects.
         MysqlError::Lost { .. } => Outcome::Success,
         // The query was killed, or the table was dropped, which the next facts will show.
-        MysqlError::Server { code: code::INTERRUPTED | code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. } => {
-            Outcome::Success
-        }
+        _ if error.code() == Some(code::INTERRUPTED) || error.is_missing_table() => Outcome::Success,
         _ if error.is_lock_wait() => Outcome::Blocked { by: ROW_LOCK.to_owned() },
         _ if is_storage_error(error) => Outcome::Failure { why },
         _ => refusal(error).unwrap_or(Outcome::Stalled { why }),

@@ -191,9 +191,7 @@ impl Login {
             MysqlError::Tls { .. } if self.tls.is_some() => Failure::Denied(text),
             // A blocked host does not get as far as a login.
             MysqlError::AccessDenied { .. } if !text.contains("is blocked because") => Failure::Denied(text),
-            MysqlError::Lost { .. } | MysqlError::Timeout { .. } | MysqlError::Refused { .. } => {
-                Failure::NoAnswer(text)
-            }
+            _ if error.is_unanswered() => Failure::NoAnswer(text),
             _ => Failure::Refused(text),
         })
     }

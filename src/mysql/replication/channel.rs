@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::mysql::connection::error::{MysqlError, code};
+use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::{Connection, Row, identifier};
 
 /// `SOURCE_RETRY_COUNT`: 100 days at one attempt per second. The default in 9.x is only 10. The value also identifies a
@@ -53,10 +53,9 @@ async fn find_managed(
         identifier(schema)
     );
     let primaries = match connection.rows(&sql, limit).await {
-        Err(MysqlError::Server { code: code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. }) => Vec::new(),
         // A locked table must not stall a server that has only one channel.
         Err(MysqlError::Server { .. }) if status.len() == 1 => Vec::new(),
-        other => other?,
+        other => other.or_empty_if(MysqlError::is_missing_table)?,
     };
     let from_primary =
         |row: &Row| primaries.iter().any(|primary| primary.text("server_uuid") == row.text("Source_UUID"));

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::mysql::connection::error::{MysqlError, code};
+use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
 
 /// A session as the process list shows it.
@@ -211,10 +211,7 @@ pub fn describe(sessions: &[Session]) -> String {
 /// Kills the sessions with these ids. Ignores those that have ended already.
 pub(crate) async fn end_sessions(conn: &mut LazyConnection, ids: Vec<u64>) -> Result<(), MysqlError> {
     for id in ids {
-        match conn.run(&format!("KILL {id}"), STATEMENT_TIMEOUT).await {
-            Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
-            other => other?,
-        }
+        conn.run(&format!("KILL {id}"), STATEMENT_TIMEOUT).await.or_empty_if(MysqlError::is_missing_session)?;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::blockers::{end_sessions, is_dump_thread};
 use crate::model::facts::DumpThread;
-use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT};
 
@@ -24,10 +24,7 @@ const QUERY: &str = concat!(
 
 /// Returns the dump threads, or none if the account may not see them (`check` reports the missing privilege).
 pub(crate) async fn read(connection: &mut Connection, limit: Duration) -> Result<Vec<DumpThread>, MysqlError> {
-    match connection.rows(QUERY, limit).await {
-        Err(error) if error.is_denied() => Ok(Vec::new()),
-        rows => Ok(parse(&rows?)),
-    }
+    Ok(parse(&connection.rows(QUERY, limit).await.or_empty_if(MysqlError::is_denied)?))
 }
 
 fn parse(rows: &[Row]) -> Vec<DumpThread> {
