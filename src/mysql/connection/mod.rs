@@ -277,7 +277,7 @@ impl fmt::Debug for Target {
 }
 
 /// A text protocol row, accessed by column name.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Row(mysql_async::Row);
 
 impl Row {

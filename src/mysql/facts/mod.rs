@@ -17,9 +17,9 @@ use crate::model::gtid::GtidSet;
 
 use super::connection::dialect::{Flavor, SemiSync as Generation, Version};
 use super::connection::error::{MysqlError, OrEmpty, code};
-use super::connection::{Connection, LazyConnection, Location, Row, identifier, literal};
+use super::connection::{Connection, LazyConnection, Location, Row, identifier, literal, within};
 use super::replication::channel::{self, Channels};
-use super::replication::semisync::restarts_read_only;
+use super::replication::semisync::{INFINITE_TIMEOUT, restarts_read_only};
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reading {
@@ -81,12 +81,8 @@ struct Settings {
     incarnation: String,
     connection: u32,
     read_at: Instant,
-    persisted_read_only: bool,
-    group_member: bool,
-    relay_log_recovery: bool,
-    /// InnoDB has no redo log, or does not sync its files.
-    unsafe_innodb: bool,
-    files: Option<ServerFiles>,
+    /// The result of [`SETTINGS`].
+    row: Row,
     log_filters: Vec<String>,
     global_filters: Vec<String>,
     source_side: Option<Generation>,
@@ -121,22 +117,13 @@ impl Reader {
         incarnation: &str,
         limit: Duration,
     ) -> Result<Reading, MysqlError> {
-        self.read_with_lock_wait(connection, incarnation, limit, limit / 4).await
-    }
-
-    /// Like [`Reader::read`]. The lag is reported as unknown if the heartbeat table cannot be read within `lock_wait`.
-    pub(super) async fn read_with_lock_wait(
-        &mut self,
-        connection: &mut Connection,
-        incarnation: &str,
-        limit: Duration,
-        lock_wait: Duration,
-    ) -> Result<Reading, MysqlError> {
         let at = connection.at().to_owned();
-        super::connection::within(limit, &at, self.read_all(connection, incarnation, limit, lock_wait)).await
+        within(limit, &at, self.query(connection, incarnation, limit, limit / 4)).await
     }
 
-    async fn read_all(
+    /// Like [`Reader::read`], but `limit` applies to each statement. The lag is reported as unknown if the heartbeat
+    /// table cannot be read within `lock_wait`.
+    pub(super) async fn query(
         &mut self,
         connection: &mut Connection,
         incarnation: &str,
@@ -172,7 +159,8 @@ impl Reader {
                 channel.backup = super::sessions::lock_waits::backup(connection, limit).await?;
             }
         }
-        if let Some(why) = flavor(&globals, settings.group_member).unsupported() {
+        let group_member = settings.row.number("group_members") > Some(0);
+        if let Some(why) = flavor(&globals, group_member).unsupported() {
             return Ok(Reading::Unsupported(why));
         }
         let replicas = connection.rows("SHOW REPLICAS", limit).await?;
@@ -204,7 +192,7 @@ impl Reader {
             super_read_only: globals.is_on("super_read_only"),
             offline_mode: globals.is_on("offline_mode"),
             uptime,
-            persisted_read_only: settings.persisted_read_only,
+            persisted_read_only: settings.row.is_on("restarts_closed"),
             executed,
             committing: owned(&globals.text_or_empty("owned"), connection.at())?,
             channel,
@@ -222,10 +210,10 @@ impl Reader {
                 .collect(),
             dump_threads: super::sessions::dump_threads::read(connection, limit).await?,
             incarnation: incarnation.to_owned(),
-            relay_log_recovery: settings.relay_log_recovery,
-            synced_commits: globals.is_on("synced") && !settings.unsafe_innodb,
+            relay_log_recovery: settings.row.is_on("relay_log_recovery"),
+            synced_commits: globals.is_on("synced") && !settings.row.is_on("unsafe_innodb"),
             commits_in_order: globals.is_on("in_order"),
-            files: settings.files.clone(),
+            files: files(&settings.row),
             heartbeat_age: table.and_then(|table| table.age),
             heartbeat_table: table.is_some(),
             semi_sync,
@@ -238,7 +226,7 @@ impl Reader {
 impl Settings {
     fn is_valid_for(&self, incarnation: &str) -> bool {
         // Do not cache an incomplete setup. Another connection may be about to fix it.
-        let complete = self.persisted_read_only && self.source_side.is_some() && self.replica_side.is_some();
+        let complete = self.row.is_on("restarts_closed") && self.source_side.is_some() && self.replica_side.is_some();
         complete && self.incarnation == incarnation && self.read_at.elapsed() < SETTINGS_AGE
     }
 }
@@ -268,9 +256,7 @@ async fn semi_sync(connection: &mut Connection, settings: &Settings, limit: Dura
         source: source.map(|_| SemiSyncSource {
             on: row.is_on("source_enabled") && row.is_on("source_status"),
             count: row.number("count").and_then(|count| u32::try_from(count).ok()).unwrap_or(u32::MAX),
-            strict: row
-                .number("timeout")
-                .is_some_and(|timeout| timeout >= u64::from(super::replication::semisync::INFINITE_TIMEOUT))
+            strict: row.number("timeout") >= Some(INFINITE_TIMEOUT.into())
                 && row.is_on("wait_no_replica")
                 && row.text_or_empty("wait_point") == "AFTER_SYNC"
                 && row.text_or_empty("error_action") == "ABORT_SERVER",
@@ -300,14 +286,13 @@ async fn read_settings(
     limit: Duration,
 ) -> Result<Settings, MysqlError> {
     // Binlog filters change only with a restart. Reading them takes the binary log's lock, which a large commit holds.
-    let log_filters = match previous
-        .filter(|previous| previous.incarnation == incarnation && previous.connection == connection.id())
-    {
+    let is_current =
+        |previous: &&Settings| previous.incarnation == incarnation && previous.connection == connection.id();
+    let log_filters = match previous.filter(is_current) {
         Some(previous) => previous.log_filters.clone(),
         None => log_filters(connection, limit).await?,
     };
     let row = connection.row(SETTINGS, limit).await?;
-    let number = |column| row.number(column).unwrap_or(0);
     let plugins = row.text_or_empty("semi_sync");
     let loaded = |name: fn(Generation) -> &'static str| {
         let is_loaded = |generation: &Generation| plugins.split(',').any(|plugin| plugin == name(*generation));
@@ -317,15 +302,11 @@ async fn read_settings(
         incarnation: incarnation.to_owned(),
         connection: connection.id(),
         read_at: Instant::now(),
-        persisted_read_only: row.is_on("restarts_closed"),
-        group_member: number("group_members") > 0,
-        relay_log_recovery: row.is_on("relay_log_recovery"),
-        unsafe_innodb: row.is_on("unsafe_innodb"),
-        files: files(&row),
         log_filters,
         global_filters: global_filters(connection, limit).await?,
         source_side: loaded(Generation::source),
         replica_side: loaded(Generation::replica),
+        row,
     })
 }
 
@@ -345,12 +326,7 @@ async fn diagnose_unsupported(
 ) -> Result<Reading, MysqlError> {
     let row = connection.row("SELECT @@version AS version, @@version_comment AS comment", limit).await?;
     // Assume valid settings, so that only the version and vendor are checked.
-    let flavor = Flavor {
-        version: row.text_or_empty("version"),
-        comment: row.text_or_empty("comment"),
-        gtid_mode: "ON".into(),
-        ..Flavor::default()
-    };
+    let flavor = Flavor { gtid_mode: "ON".into(), ..flavor(&row, false) };
     flavor.unsupported().map(Reading::Unsupported).ok_or(error)
 }
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use super::actions::heartbeats;
 use super::connection::error::{MysqlError, code};
-use super::connection::{LazyConnection, Target, identifier, literal};
+use super::connection::{LazyConnection, Target, identifier, literal, within};
 use super::facts::{self, Reading};
 use super::sessions::blockers::{self, Session, benign_explanation};
 use crate::core::health::detector::Outcome;
@@ -129,7 +129,8 @@ impl FactReader {
 
     async fn read_once(&mut self, incarnation: &str, limit: Duration) -> Result<Reading, MysqlError> {
         let connection = self.conn.open(limit * LOGIN_PROBES).await?;
-        self.facts.read_with_lock_wait(connection, incarnation, READ_LIMIT.max(limit), limit / 4).await
+        let (at, total) = (connection.at().to_owned(), READ_LIMIT.max(limit));
+        within(total, &at, self.facts.query(connection, incarnation, total, limit / 4)).await
     }
 
     /// Returns the executed GTIDs that have the server's own UUID. The whole set can be large.
