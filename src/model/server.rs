@@ -184,7 +184,7 @@ pub enum Process {
 }
 
 /// A heartbeat whose commit has returned.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Heartbeat {
     /// The time just before the commit was sent. The acknowledgement is evidence about this moment.
     pub sent: Moment,

@@ -171,14 +171,11 @@ impl Prober {
     /// Creates a prober without connecting. `admin` is the `admin_address`, used when connections are exhausted.
     pub fn new(target: Target, admin: Option<Target>, schema: String) -> Self {
         let connection = || LazyConnection::new(target.clone());
+        let reader = FactReader { conn: connection(), admin: admin.clone(), facts: facts::Reader::new(&schema) };
         Self {
             incarnation: String::new(),
             liveness: Job::new(connection()),
-            reader: Job::new(FactReader {
-                conn: connection(),
-                admin: admin.clone(),
-                facts: facts::Reader::new(&schema),
-            }),
+            reader: Job::new(reader),
             monitor: Job::new(connection()),
             heartbeat: Job::new(LazyConnection::without_lock_timeout(target.clone())),
             local: Job::new(LazyConnection::without_lock_timeout(target.clone())),
@@ -186,13 +183,7 @@ impl Prober {
             diagnosis: None,
             monitor_is_locked: false,
             progress: WriteProgress::default(),
-            in_flight: Heartbeat {
-                sent: Moment(0),
-                executed: GtidSet::new(),
-                epoch: 0,
-                acknowledged_by: None,
-                ack_senders: Default::default(),
-            },
+            in_flight: Heartbeat::default(),
             sequence: 0,
             unlogged: false,
             target,
@@ -458,16 +449,12 @@ enum Cause {
 }
 
 fn cause(sessions: &[Session], prefix: &str) -> Cause {
-    let waits = sessions.iter().any(Session::waits_for_ack);
     let own_session = sessions.iter().find(|session| session.agent_statement.starts_with(prefix));
-    let own_lock_wait =
-        own_session.filter(|session| !session.waits_for_ack()).and_then(|session| benign_explanation(&session.state));
-    match (own_lock_wait, waits) {
-        (Some(lock), _) => Cause::Lock(lock),
-        (None, true) => Cause::Acknowledgement,
-        (None, false) => Cause::Server(
-            own_session.map_or_else(|| "not in the process list".into(), |own_session| own_session.state.clone()),
-        ),
+    let own_state = own_session.map_or("not in the process list", |session| session.state.as_str());
+    match benign_explanation(own_state) {
+        Some(lock) if lock != blockers::NO_ACKNOWLEDGEMENT => Cause::Lock(lock),
+        _ if sessions.iter().any(Session::waits_for_ack) => Cause::Acknowledgement,
+        _ => Cause::Server(own_state.to_owned()),
     }
 }
 
