@@ -16,9 +16,10 @@ use super::control::{Control, MAX_INTERVALS_IN_SQL, applier_error};
 use super::peer::{connect_as, connect_to, remote_gtids};
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
-use crate::mysql::connection::{Connection, Location, Row, STATEMENT_TIMEOUT, literal};
-use crate::mysql::replication::channel::RETRY_COUNT;
+use crate::mysql::connection::{Connection, Location, Row, STATEMENT_TIMEOUT, Target, literal};
+use crate::mysql::replication::channel::{self, RETRY_COUNT};
 use crate::mysql::replication::channel_options::{self, ChannelOptions};
+use crate::mysql::replication::semisync;
 
 /// Poll interval. MySQL offers no way to wait for the IO thread's progress.
 const POLL: Duration = Duration::from_millis(5);
@@ -86,9 +87,9 @@ pub(crate) async fn replicate(
     if source != address && control.channel().await?.is_none_or(|channel| channel.source != source) {
         control.check_reachable(source, REACH_TIMEOUT, false).await?;
     }
-    let was_source = crate::mysql::replication::semisync::check_no_waiting_commits(&mut control.conn).await?;
-    ensure_source(control, source, &replication_account(control)).await?;
-    crate::mysql::replication::semisync::set_replica(&mut control.conn, acknowledge).await?;
+    let was_source = semisync::check_no_waiting_commits(&mut control.conn).await?;
+    ensure_source(control, source, replication_account(control)).await?;
+    semisync::set_replica(&mut control.conn, acknowledge).await?;
     if was_source {
         // The applier is still running if the role moves back within a second. It would block on semi-sync.
         // Under a backup lock, the statement fails even if there is nothing to stop.
@@ -98,7 +99,7 @@ pub(crate) async fn replicate(
         // Disabling source-side semi-sync can take a second, the ack receiver's poll interval (observed on 9.7). Start
         // the IO thread first, because with two members the new primary's commits wait for this server.
         control.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread").await?;
-        crate::mysql::replication::semisync::disable_source(&mut control.conn).await?;
+        semisync::disable_source(&mut control.conn).await?;
     }
     control.run_on_channel("START REPLICA", "starting replication").await?;
     match control.channel().await? {
@@ -160,16 +161,13 @@ async fn errant_gtids(mut primary: Connection, address: &str, local: &GtidSet) -
 /// Falls back to the replication account if the agent's is refused (expired, locked or changed). Otherwise no replica
 /// would attach to a new primary, and its commits would block until it degrades.
 async fn connect_to_compare(control: &Control, address: &str, server_uuid: &str) -> Result<Connection, ControlError> {
-    match connect_to(control, address, server_uuid, STATEMENT_TIMEOUT).await {
-        Err(refused @ ControlError::Mysql { error: MysqlError::AccessDenied { .. }, .. })
-            if can_use_replication_account(control) =>
-        {
-            let account = replication_account(control);
-            let target = control.conn.target().account_at(address, &account.user, &account.password)?;
-            connect_as(&target, address, server_uuid, STATEMENT_TIMEOUT).await.or(Err(refused))
-        }
-        result => result,
+    let result = connect_to(control, address, server_uuid, STATEMENT_TIMEOUT).await;
+    if matches!(result, Err(ControlError::Mysql { error: MysqlError::AccessDenied { .. }, .. }))
+        && let Some(login) = replication_login(control, address)?
+    {
+        return connect_as(&login, address, server_uuid, STATEMENT_TIMEOUT).await.or(result);
     }
+    result
 }
 
 /// Makes a rejoining server read-only, then clears `offline_mode`.
@@ -204,10 +202,10 @@ async fn account_for_fetching(control: &Control, from: &str, limit: Duration) ->
     let account = replication_account(control);
     let agent = control.conn.target();
     // MySQL limits replication passwords to 32 characters.
-    if !can_use_replication_account(control) || agent.password().len() > 32 {
+    let Some(login) = replication_login(control, from)?.filter(|_| agent.password().len() <= 32) else {
         return Ok(account);
-    }
-    match Connection::open(&agent.account_at(from, &account.user, &account.password)?, limit).await {
+    };
+    match Connection::open(&login, limit).await {
         Err(MysqlError::AccessDenied { .. } | MysqlError::Server { code: code::OFFLINE_MODE, .. }) => {
             Ok(Account { user: agent.user().to_owned(), password: agent.password() })
         }
@@ -216,29 +214,67 @@ async fn account_for_fetching(control: &Control, from: &str, limit: Duration) ->
     }
 }
 
-/// Returns whether the agent can log in with the replication account. If that requires TLS, it needs `mysql.tls`.
-fn can_use_replication_account(control: &Control) -> bool {
-    control.settings.replication_tls != Some(true) || control.conn.target().tls().is_some()
+/// Returns the replication account at `address`. `None` if that requires TLS, for which the agent needs `mysql.tls`.
+fn replication_login(control: &Control, address: &str) -> Result<Option<Target>, ControlError> {
+    let (agent, settings) = (control.conn.target(), &control.settings);
+    if settings.replication_tls == Some(true) && agent.tls().is_none() {
+        return Ok(None);
+    }
+    Ok(Some(agent.account_at(address, &settings.replication_user, &settings.replication_password)?))
 }
 
-/// How the IO thread reaches its source.
-enum Transport {
-    /// As the operator set the channel up.
-    Unchanged,
-    /// With the source's public key (caching_sha2_password).
-    Plain,
-    /// With TLS, keeping the channel's certificate verification settings.
-    Tls,
-    /// With TLS, verifying the source's host name and its certificate against this CA file.
-    Verified(String),
+/// Where and how the IO thread should connect.
+struct Source {
+    host: String,
+    port: u16,
+    account: Account,
+    /// `None` keeps the channel's setting. Without TLS, it logs in with the source's public key.
+    tls: Option<bool>,
+    /// The CA file against which to verify the source's certificate and host name. `None` keeps the channel's settings.
+    ca: Option<String>,
 }
 
-async fn transport(control: &mut Control) -> Result<Transport, ControlError> {
-    Ok(match control.settings.replication_tls {
-        None => Transport::Unchanged,
-        Some(false) => Transport::Plain,
-        Some(true) => ca_file(control).await?.map_or(Transport::Tls, Transport::Verified),
-    })
+impl Source {
+    fn has_address_of(&self, status: &Row) -> bool {
+        status.text_or_empty("Source_Host") == self.host && status.number("Source_Port") == Some(self.port.into())
+    }
+
+    /// Returns whether the channel already has these settings. A rejected password counts as a mismatch, because the
+    /// configured one may be new and MySQL does not show the stored one.
+    fn matches(&self, status: &Row) -> bool {
+        let transport = if self.tls == Some(true) { "Source_SSL_Allowed" } else { "Get_Source_public_key" };
+        let verifies_with = |ca: &str| {
+            status.is_on("Source_SSL_Verify_Server_Cert") && status.text_or_empty("Source_SSL_CA_File") == ca
+        };
+        self.has_address_of(status)
+            && status.text_or_empty("Source_User") == self.account.user
+            && status.is_on("Auto_Position")
+            && status.number("Connect_Retry") == Some(1)
+            && status.number("Source_Retry_Count") == Some(RETRY_COUNT.into())
+            && status.is_on(transport)
+            && self.ca.as_deref().is_none_or(verifies_with)
+            && status.number("Last_IO_Errno") != Some(1045)
+    }
+
+    fn change_statement(&self, mut options: ChannelOptions, auto_position: bool) -> String {
+        // SOURCE_AUTO_POSITION is rejected while the applier runs, even if the value is unchanged.
+        let auto_position = if auto_position { ", SOURCE_AUTO_POSITION=1" } else { "" };
+        if let Some(tls) = self.tls {
+            options.set("SOURCE_SSL", if tls { "YES" } else { "NO" });
+        }
+        if let Some(ca) = &self.ca {
+            options.set("SOURCE_SSL_CA", ca);
+            options.set("SOURCE_SSL_VERIFY_SERVER_CERT", "YES");
+        }
+        let (port, clauses) = (self.port, options.clauses());
+        let [host, user, password, name] =
+            [&self.host, &self.account.user, &self.account.password, &options.name].map(|text| literal(text));
+        format!(
+            "CHANGE REPLICATION SOURCE TO SOURCE_HOST={host}, SOURCE_PORT={port}, SOURCE_USER={user}, \
+             SOURCE_PASSWORD={password}, GET_SOURCE_PUBLIC_KEY=1, SOURCE_CONNECT_RETRY=1, \
+             SOURCE_RETRY_COUNT={RETRY_COUNT}, SOURCE_HEARTBEAT_PERIOD=1{auto_position}{clauses} FOR CHANNEL {name}"
+        )
+    }
 }
 
 /// Returns the CA file with which mysqld should verify other servers. `None` without `mysql.tls` or `ssl_ca`.
@@ -261,23 +297,31 @@ pub(crate) async fn ca_file(control: &mut Control) -> Result<Option<String>, Con
 }
 
 /// Stops the IO thread and changes the source to `address`. Does nothing if the channel already matches.
-async fn ensure_source(control: &mut Control, address: &str, account: &Account) -> Result<(), ControlError> {
+async fn ensure_source(control: &mut Control, address: &str, account: Account) -> Result<(), ControlError> {
     let Location::Tcp { host, port } = Location::tcp(address)? else { return Ok(()) };
-    let transport = transport(control).await?;
+    let tls = control.settings.replication_tls;
+    let ca = if tls == Some(true) { ca_file(control).await? } else { None };
+    let source = Source { host, port, account, tls, ca };
     let row = control.replica_status().await?;
     let existing = row.as_ref();
-    if !control.has_old_password && existing.is_some_and(|row| channel_matches(row, &host, port, &transport, account)) {
+    if !control.has_old_password && existing.is_some_and(|row| source.matches(row)) {
         return Ok(());
     }
-    if existing.is_some_and(|row| uses_other_account(row, &host, port, control)) {
-        try_account(control, address).await?;
+    // Test a new account first, so that a bad one does not break working replication.
+    if let Some(row) = existing.filter(|row| source.has_address_of(row))
+        && row.text_or_empty("Replica_IO_Running") == "Yes"
+        && row.text_or_empty("Source_User") != control.settings.replication_user
+        && let Some(login) = replication_login(control, address)?
+    {
+        let tested = Connection::open(&login, STATEMENT_TIMEOUT).await;
+        tested.doing("testing the new mysql.replication account (the current account stays in use)")?;
     }
     let by_position = existing.is_some_and(|row| !row.is_on("Auto_Position"));
     if existing.is_some() {
         let missing = control.stop_receiving().await?.unapplied();
         keep_relay_logs(control, by_position, missing).await?;
     }
-    if matches!(transport, Transport::Plain) && existing.is_some_and(|row| row.is_on("Source_SSL_Allowed")) {
+    if tls == Some(false) && existing.is_some_and(|row| row.is_on("Source_SSL_Allowed")) {
         // MySQL does not show whether TLS was set explicitly or is the 9.x default.
         tracing::info!(
             event = "replication_tls",
@@ -285,48 +329,24 @@ async fn ensure_source(control: &mut Control, address: &str, account: &Account) 
             "disabling TLS for replication because mysql.replication.tls is false"
         );
     }
-    let (name, options) = match existing {
-        Some(row) => (crate::mysql::replication::channel::name(row), ChannelOptions::default()),
-        None => {
-            let Control { option_store, conn, settings, .. } = control;
-            let mut options = channel_options::for_new_channel(option_store, conn, &settings.schema, address).await?;
-            // Never overwrite one of the operator's other channels.
-            if control.channels().await?.extra.iter().any(|name| name.eq_ignore_ascii_case(&options.name)) {
-                options.name.clear();
-            }
-            (options.name.clone(), options)
+    let mut options = ChannelOptions::default();
+    if let Some(row) = existing {
+        options.name = channel::name(row);
+    } else {
+        let Control { option_store, conn, settings, .. } = control;
+        options = channel_options::for_new_channel(option_store, conn, &settings.schema, address).await?;
+        // Never overwrite one of the operator's other channels.
+        if control.channels().await?.extra.iter().any(|name| name.eq_ignore_ascii_case(&options.name)) {
+            options.name.clear();
         }
-    };
-    let change = change_source(&transport, options, account, &host, port, existing.is_none() || by_position);
-    let sql = format!("{change} FOR CHANNEL {}", literal(&name));
+    }
+    let sql = source.change_statement(options, existing.is_none() || by_position);
     control.run(&sql, "changing the replication source").await?;
     control.has_old_password = false;
     if existing.is_none() {
         control.option_store.clear().await;
     }
     Ok(())
-}
-
-/// Returns whether the channel already has these settings. A rejected password counts as a mismatch, because the
-/// configured one may be new and MySQL does not show the stored one.
-fn channel_matches(row: &Row, host: &str, port: u16, transport: &Transport, account: &Account) -> bool {
-    let transport_matches = match transport {
-        Transport::Unchanged | Transport::Plain => row.is_on("Get_Source_public_key"),
-        Transport::Tls => row.is_on("Source_SSL_Allowed"),
-        Transport::Verified(ca) => {
-            row.is_on("Source_SSL_Allowed")
-                && row.is_on("Source_SSL_Verify_Server_Cert")
-                && row.text_or_empty("Source_SSL_CA_File") == *ca
-        }
-    };
-    row.text_or_empty("Source_Host") == host
-        && row.number("Source_Port") == Some(port.into())
-        && row.text_or_empty("Source_User") == account.user
-        && row.is_on("Auto_Position")
-        && row.number("Connect_Retry") == Some(1)
-        && row.number("Source_Retry_Count") == Some(RETRY_COUNT.into())
-        && transport_matches
-        && row.number("Last_IO_Errno") != Some(1045)
 }
 
 /// Ensures that `CHANGE REPLICATION SOURCE` does not purge the unapplied transactions in `missing`. The IO thread must
@@ -376,56 +396,6 @@ async fn applier_progresses(control: &mut Control, missing: &GtidSet) -> Result<
     Ok(false)
 }
 
-/// Returns whether the channel is connected to this source with an account other than the configured one.
-fn uses_other_account(row: &Row, host: &str, port: u16, control: &Control) -> bool {
-    row.text_or_empty("Source_Host") == host
-        && row.number("Source_Port") == Some(port.into())
-        && row.text_or_empty("Replica_IO_Running") == "Yes"
-        && row.text_or_empty("Source_User") != control.settings.replication_user
-}
-
-/// Tests the new account, so that a bad one does not break working replication.
-async fn try_account(control: &Control, address: &str) -> Result<(), ControlError> {
-    if !can_use_replication_account(control) {
-        return Ok(());
-    }
-    let account = replication_account(control);
-    let target = control.conn.target().account_at(address, &account.user, &account.password)?;
-    let login = Connection::open(&target, STATEMENT_TIMEOUT).await;
-    login.map(drop).doing("testing the new mysql.replication account (the current account stays in use)")
-}
-
-fn change_source(
-    transport: &Transport,
-    mut options: ChannelOptions,
-    account: &Account,
-    host: &str,
-    port: u16,
-    auto_position: bool,
-) -> String {
-    // SOURCE_AUTO_POSITION is rejected while the applier runs, even if the value is unchanged.
-    let auto_position = if auto_position { ", SOURCE_AUTO_POSITION=1" } else { "" };
-    match transport {
-        Transport::Unchanged => {}
-        Transport::Plain => options.set("SOURCE_SSL", "NO"),
-        Transport::Tls => options.set("SOURCE_SSL", "YES"),
-        Transport::Verified(ca) => {
-            options.set("SOURCE_SSL", "YES");
-            options.set("SOURCE_SSL_CA", ca);
-            options.set("SOURCE_SSL_VERIFY_SERVER_CERT", "YES");
-        }
-    }
-    let options = options.clauses();
-    format!(
-        "CHANGE REPLICATION SOURCE TO SOURCE_HOST={}, SOURCE_PORT={port}, SOURCE_USER={}, SOURCE_PASSWORD={}, \
-         GET_SOURCE_PUBLIC_KEY=1, SOURCE_CONNECT_RETRY=1, SOURCE_RETRY_COUNT={RETRY_COUNT}, \
-         SOURCE_HEARTBEAT_PERIOD=1{auto_position}{options}",
-        literal(host),
-        literal(&account.user),
-        literal(&account.password),
-    )
-}
-
 /// See `MysqlAction::Fetch`.
 pub(crate) async fn fetch(
     control: &mut Control,
@@ -437,30 +407,16 @@ pub(crate) async fn fetch(
     let position = control.position().await?;
     let connected = |channel: &Channel| channel.source == from && channel.io == IoThread::Yes;
     if !position.received().contains(set) && !position.channel.as_ref().is_some_and(connected) {
-        start_fetch(control, from, limit).await?;
+        semisync::set_replica(&mut control.conn, false).await?;
+        // Use at most half of the timeout. A late fetch could start after this server's claim (rule `Claim`).
+        let account = account_for_fetching(control, from, limit / 2).await?;
+        // A former primary's applier would otherwise wait forever for semi-sync acknowledgements.
+        semisync::disable_source(&mut control.conn).await?;
+        ensure_source(control, from, account).await?;
+        control.run_on_channel("START REPLICA", "starting replication").await?;
         deadline = deadline.max(Instant::now() + MIN_CONNECT_TIME);
     }
-    finish_fetch(control, from, set, deadline).await
-}
-
-async fn start_fetch(control: &mut Control, from: &str, limit: Duration) -> Result<(), ControlError> {
-    crate::mysql::replication::semisync::set_replica(&mut control.conn, false).await?;
-    // Use at most half of the timeout. A late fetch could start after this server's claim (rule `Claim`).
-    let account = account_for_fetching(control, from, limit / 2).await?;
-    // A former primary's applier would otherwise wait forever for semi-sync acknowledgements.
-    crate::mysql::replication::semisync::disable_source(&mut control.conn).await?;
-    ensure_source(control, from, &account).await?;
-    control.run_on_channel("START REPLICA", "starting replication").await?;
-    Ok(())
-}
-
-/// Waits for `set` to arrive. MySQL detects a stalled transfer itself, and reconnects after `replica_net_timeout`.
-async fn finish_fetch(
-    control: &mut Control,
-    from: &str,
-    set: &GtidSet,
-    deadline: Instant,
-) -> Result<ActionResult, ControlError> {
+    // MySQL detects a stalled transfer itself, and reconnects after `replica_net_timeout`.
     loop {
         let position = control.position().await?;
         let missing = set.subtract(&position.received());
@@ -485,7 +441,7 @@ async fn finish_fetch(
 
 /// See `MysqlAction::Acknowledge`.
 pub(crate) async fn acknowledge(control: &mut Control, on: bool) -> Result<ActionResult, ControlError> {
-    crate::mysql::replication::semisync::set_replica(&mut control.conn, on).await?;
+    semisync::set_replica(&mut control.conn, on).await?;
     if control.channel().await?.is_some_and(|channel| channel.io != IoThread::No) {
         control.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
         control.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread").await?;
