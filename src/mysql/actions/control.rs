@@ -17,7 +17,7 @@ pub use crate::mysql::connection::outcome::{ActionResult, ControlError};
 use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
 use crate::mysql::facts;
 use crate::mysql::replication::channel::{self, Channels};
-use crate::mysql::replication::channel_options::{self, OptionStore};
+use crate::mysql::replication::channel_options::{ChannelOptions, OptionStore};
 use crate::mysql::sessions::drain::Draining;
 
 /// Interval between checks that the applier is still running.
@@ -165,8 +165,13 @@ impl Control {
 
     /// Saves the managed channel's options before a promotion or a clone deletes the channel.
     pub(super) async fn save_channel_options(&mut self) -> Result<(), ControlError> {
-        let Some(status) = self.replica_status().await? else { return Ok(()) };
-        channel_options::save(&mut self.option_store, &mut self.conn, &status).await
+        const DOING: &str = "reading the channel options";
+        let status = self.replica_status().await?;
+        let connection = self.conn.open(STATEMENT_TIMEOUT).await.doing(DOING)?;
+        if let Some(options) = ChannelOptions::read(connection, status.as_ref()).await.doing(DOING)? {
+            self.option_store.save(options).await;
+        }
+        Ok(())
     }
 
     /// Runs a replication statement on the managed channel only. Does nothing if there is none.

@@ -65,13 +65,9 @@ pub async fn read(target: &Target, schema: &str, limit: Duration) -> Result<Setu
 }
 
 async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result<Setup, MysqlError> {
-    let status = server.rows("SHOW REPLICA STATUS", limit).await?;
-    let channels = channel::classify(server, status, schema, limit).await?;
+    let channels = channel::read(server, schema, limit).await?;
     let name = channels.managed.as_ref().map(channel::name);
-    let options = match name.clone() {
-        Some(name) => ChannelOptions::read(server, name).await?.unwrap_or_default(),
-        None => ChannelOptions::default(),
-    };
+    let options = ChannelOptions::read(server, channels.managed.as_ref()).await?.unwrap_or_default();
     let summary = server.row(SUMMARY, limit).await?;
     let mut filters = server.rows(FILTERS, limit).await?;
     filters.retain(|row| row.text("channel") == name);

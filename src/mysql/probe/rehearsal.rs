@@ -60,12 +60,8 @@ impl LocalServer {
         let changes: u64 = counters.iter().filter_map(|row| row.number("Value")).sum();
         let connection = conn.open(limit).await?;
         let row = connection.row(SQL, limit).await?;
-        let status = connection.rows("SHOW REPLICA STATUS", limit).await?;
-        let status = channel::classify(connection, status, schema, limit).await?.managed;
-        let options = match &status {
-            Some(status) => ChannelOptions::read(connection, channel::name(status)).await?,
-            None => None,
-        };
+        let status = channel::read(connection, schema, limit).await?.managed;
+        let options = ChannelOptions::read(connection, status.as_ref()).await?;
         // Such a channel can change its source only with an empty relay log.
         let must_drain = status.is_some_and(|row| !row.is_on("Auto_Position") && row.number("SQL_Delay") > Some(0));
         // The statement waits for large commits, so it runs only where the log can have stopped.
@@ -127,17 +123,12 @@ impl LocalServer {
             (None, None) if self.option("SOURCE_SSL_CAPATH").is_some() => return None,
             (None, None) => None,
         };
-        let options = ssl_options(&Material { ca: ca.clone().unwrap_or_default(), identity });
-        let unverified = |options: SslOpts| {
-            options
-                .with_root_certs(Vec::new())
-                .with_disable_built_in_roots(false)
-                .with_danger_accept_invalid_certs(true)
-        };
-        Some(Login {
-            tls: Some(if ca.is_some() { options } else { unverified(options) }),
-            checks_name: self.option("SOURCE_SSL_VERIFY_SERVER_CERT") == Some("YES"),
-        })
+        let mut options = ssl_options(&Material { ca: ca.clone().unwrap_or_default(), identity });
+        if ca.is_none() {
+            options = options.with_root_certs(Vec::new()).with_disable_built_in_roots(false);
+            options = options.with_danger_accept_invalid_certs(true);
+        }
+        Some(Login { tls: Some(options), checks_name: self.option("SOURCE_SSL_VERIFY_SERVER_CERT") == Some("YES") })
     }
 
     /// Reads a file that the channel names. It may be a FIFO or a device.

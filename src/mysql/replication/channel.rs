@@ -21,6 +21,12 @@ pub(crate) fn name(status: &Row) -> String {
     status.text_or_empty("Channel_Name")
 }
 
+/// Reads and classifies the server's channels. `limit` applies to each statement.
+pub(crate) async fn read(connection: &mut Connection, schema: &str, limit: Duration) -> Result<Channels, MysqlError> {
+    let status = connection.rows("SHOW REPLICA STATUS", limit).await?;
+    classify(connection, status, schema, limit).await
+}
+
 /// Classifies the rows of `SHOW REPLICA STATUS`. `schema` is `heartbeat.schema`.
 pub(crate) async fn classify(
     connection: &mut Connection,

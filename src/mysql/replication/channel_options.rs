@@ -73,7 +73,9 @@ pub(crate) struct ChannelOptions {
 }
 
 impl ChannelOptions {
-    pub(crate) async fn read(connection: &mut Connection, name: String) -> Result<Option<Self>, MysqlError> {
+    /// Reads the options of the channel whose `SHOW REPLICA STATUS` row is `status`. `None` without a channel.
+    pub(crate) async fn read(connection: &mut Connection, status: Option<&Row>) -> Result<Option<Self>, MysqlError> {
+        let Some(name) = status.map(channel::name) else { return Ok(None) };
         // All columns, because they differ between versions.
         let sql = format!(
             "SELECT * FROM performance_schema.replication_connection_configuration \
@@ -163,6 +165,11 @@ impl OptionStore {
         }
     }
 
+    pub(crate) async fn save(&mut self, options: ChannelOptions) {
+        self.saved = Some(options.clone());
+        self.access_file(move |file| file.write(&options)).await;
+    }
+
     /// Drops the saved options once the server has a channel again. They would become stale.
     pub(crate) async fn clear(&mut self) {
         self.saved = None;
@@ -187,17 +194,6 @@ impl OptionStore {
         let members = cluster.topology.record().into_iter().flat_map(|topology| topology.members.values());
         members.map(|member| member.address.clone()).collect()
     }
-}
-
-/// Saves the options of the channel whose `SHOW REPLICA STATUS` row is `status`.
-pub(crate) async fn save(store: &mut OptionStore, conn: &mut LazyConnection, status: &Row) -> Result<(), ControlError> {
-    const DOING: &str = "reading the channel options";
-    let connection = conn.open(STATEMENT_TIMEOUT).await.doing(DOING)?;
-    if let Some(options) = ChannelOptions::read(connection, channel::name(status)).await.doing(DOING)? {
-        store.saved = Some(options.clone());
-        store.access_file(move |file| file.write(&options)).await;
-    }
-    Ok(())
 }
 
 /// Returns the options for a new channel to `source`: this server's saved options, or else another member's.
@@ -256,11 +252,8 @@ async fn inherit(
     schema: &str,
     local_files: &Row,
 ) -> Result<Option<ChannelOptions>, MysqlError> {
-    let status = member.rows("SHOW REPLICA STATUS", STATEMENT_TIMEOUT).await?;
-    let Some(status) = channel::classify(member, status, schema, STATEMENT_TIMEOUT).await?.managed else {
-        return Ok(None);
-    };
-    let Some(mut options) = ChannelOptions::read(member, channel::name(&status)).await? else { return Ok(None) };
+    let status = channel::read(member, schema, STATEMENT_TIMEOUT).await?.managed;
+    let Some(mut options) = ChannelOptions::read(member, status.as_ref()).await? else { return Ok(None) };
     options.values.retain(|option, _| !HOST_SPECIFIC.contains(&option.as_str()));
     let member_files = member.row(TLS_FILES, STATEMENT_TIMEOUT).await?;
     for (option, value) in &mut options.values {
