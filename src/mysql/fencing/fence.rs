@@ -103,7 +103,6 @@ pub fn keepalive_timeout(remaining: Duration, uses: u32) -> Option<Duration> {
 /// Executes the fencing escalation on dedicated connections.
 #[derive(Debug)]
 pub struct Fence {
-    user: String,
     spare_users: Vec<String>,
     disconnect_policy: DisconnectPolicy,
     /// `fencing.command`.
@@ -121,9 +120,7 @@ impl Fence {
     /// `mysqld` is the process to kill as a last resort.
     pub fn new(target: &Target, spare_users: Vec<String>, mysqld: watch::Receiver<Option<Arc<Mysqld>>>) -> Self {
         let connection = || LazyConnection::new(target.clone());
-        let user = target.user().to_owned();
         Self {
-            user,
             spare_users,
             disconnect_policy: DisconnectPolicy::All,
             command: None,
@@ -180,7 +177,6 @@ impl Fence {
     /// does not change: the process watcher still uses the old one, and would consider a moved server dead.
     pub fn retarget(&mut self, target: &Target) {
         let local = target.at_location(self.control_conn.target().location().clone());
-        local.user().clone_into(&mut self.user);
         self.read_only_conn.retarget(local.clone());
         self.control_conn.retarget(local);
     }
@@ -334,7 +330,7 @@ impl Fence {
         report.fenced = Fenced::Withdrawn;
         let sql = format!(
             "SELECT ID AS id FROM performance_schema.processlist WHERE USER = {} AND INFO = {}",
-            literal(&self.user),
+            literal(self.control_conn.target().user()),
             literal(READ_ONLY)
         );
         let waiting = match self.control_conn.rows(&sql, CLEANUP_TIMEOUT).await {
@@ -359,12 +355,12 @@ impl Fence {
     ) -> bool {
         let [read_only_deadline, offline_deadline, end] = deadlines;
         report.fence_step = Some(FenceStep::ReadOnly);
-        let Self { user, spare_users, disconnect_policy, read_only_conn, control_conn, .. } = self;
+        let Self { spare_users, disconnect_policy, read_only_conn, control_conn, .. } = self;
         let mut statement = std::pin::pin!(retry_until(read_only_conn, READ_ONLY, end));
         let read_only = wait(&mut statement, read_only_deadline, mysqld).await;
         let (now, limit) = (Instant::now(), offline_deadline - read_only_deadline);
         report.unmarked = read_only == Some(true)
-            && disconnect_policy.without_offline(control_conn, user, spare_users, now + limit / 2).await;
+            && disconnect_policy.without_offline(control_conn, spare_users, now + limit / 2).await;
         // Normally also after read-only succeeded, so that clients reconnect to the new primary.
         if read_only != Some(false) && !report.unmarked {
             set_offline_mode(control_conn, now + limit, report).await;
@@ -381,7 +377,7 @@ impl Fence {
             if !needed() {
                 return false;
             }
-            let round = timeout_at(end, kill_blockers(control_conn, user, spare_users, end, report)).await;
+            let round = timeout_at(end, kill_blockers(control_conn, spare_users, end, report)).await;
             let until = (Instant::now() + KILL_INTERVAL).min(end);
             if let Some(read_only) = wait(&mut statement, until, mysqld).await {
                 return read_only;
@@ -446,25 +442,17 @@ async fn retry_until(conn: &mut LazyConnection, sql: &str, end: Instant) -> bool
 }
 
 /// Runs one round of the KILL step.
-async fn kill_blockers(
-    control_conn: &mut LazyConnection,
-    user: &str,
-    spare_users: &[String],
-    end: Instant,
-    report: &mut Report,
-) {
+async fn kill_blockers(control_conn: &mut LazyConnection, spare_users: &[String], end: Instant, report: &mut Report) {
     let remaining = end.saturating_duration_since(Instant::now());
     let mut sessions = match blockers::sessions(control_conn, remaining).await {
         Ok(sessions) => sessions,
-        Err(error) => {
-            record_problem(report, format!("listing sessions: {error}"));
-            return;
-        }
+        Err(error) => return record_problem(report, format!("listing sessions: {error}")),
     };
     record_problem(report, blockers::describe(&sessions));
     // Lock holders first: killing thousands of idle sessions can take longer than the fencing budget.
     sessions.sort_by_key(|session| !session.holds_lock);
-    for session in sessions.iter().filter(|session| should_kill(session, user, spare_users)) {
+    sessions.retain(|session| should_kill(session, control_conn.target().user(), spare_users));
+    for session in sessions {
         match control_conn.run(&format!("KILL {}", session.id), remaining).await {
             Err(error) if !error.is_missing_session() => {
                 record_problem(report, format!("KILL {}: {error}", session.id))

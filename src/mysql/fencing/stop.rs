@@ -56,7 +56,6 @@ impl Fence {
                 [deadline(FenceStep::ReadOnly), deadline(FenceStep::Offline), deadline(FenceStep::KillSessions)];
             self.disable_writes(deadlines, mysqld, &|| true, &mut report).await;
         }
-        let process = || mysqld.ok_or("the pid of mysqld is unknown; hint: check mysql.socket");
         let exited = || mysqld.is_some_and(|mysqld| mysqld.has_exited());
         if exited() {
             return (Stop::Gone, report);
@@ -71,15 +70,13 @@ impl Fence {
             }
             Err(error) => return (Stop::NotSafe(format!("cannot check for waiting commits: {error}")), report),
         };
-        match process() {
-            Ok(mysqld) => {
-                report.fenced = self.kill_process(mysqld, start, &steps, &mut report).await;
-                match &report.fenced {
-                    Fenced::Failed(failed) => (Stop::NotSafe(format!("{why}; {failed}")), report),
-                    _ => (Stop::Killed(why), report),
-                }
-            }
-            Err(unknown) => (Stop::NotSafe(format!("{why}; {unknown}")), report),
+        let Some(mysqld) = mysqld else {
+            return (Stop::NotSafe(format!("{why}; the pid of mysqld is unknown; hint: check mysql.socket")), report);
+        };
+        report.fenced = self.kill_process(mysqld, start, &steps, &mut report).await;
+        match &report.fenced {
+            Fenced::Failed(failed) => (Stop::NotSafe(format!("{why}; {failed}")), report),
+            _ => (Stop::Killed(why), report),
         }
     }
 

@@ -36,23 +36,15 @@ impl DisconnectPolicy {
     }
 
     /// Kills the selected clients of a read-only server by `end`. Returns whether `offline_mode` can be skipped.
-    pub(crate) async fn without_offline(
-        self,
-        conn: &mut LazyConnection,
-        user: &str,
-        spare_users: &[String],
-        end: Instant,
-    ) -> bool {
+    pub(crate) async fn without_offline(self, conn: &mut LazyConnection, spare_users: &[String], end: Instant) -> bool {
         let work = async {
             if self == Self::All || xa::is_used(conn).await? {
                 return Ok(false);
             }
             if self == Self::ExceptSpareUsers {
-                let sessions = blockers::sessions(conn, end.saturating_duration_since(Instant::now())).await?;
-                let clients =
-                    sessions.iter().filter(|session| !session.is_system && !is_exempt(session, user, spare_users));
-                let ids: Vec<u64> = clients.map(|session| session.id).collect();
-                end_sessions(conn, ids).await?;
+                let mut clients = blockers::sessions(conn, end.saturating_duration_since(Instant::now())).await?;
+                clients.retain(|session| !session.is_system && !is_exempt(session, conn.target().user(), spare_users));
+                end_sessions(conn, clients.iter().map(|session| session.id).collect()).await?;
             }
             Ok::<bool, MysqlError>(true)
         };
