@@ -68,11 +68,11 @@ pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneS
     })
 }
 
-/// Returns the start time of the last clone. [`status`] reports a different time once a new clone starts.
-pub(crate) async fn last_start_time(control: &mut Control) -> Result<Option<String>, ControlError> {
-    let progress =
-        status(&mut control.conn, STATEMENT_TIMEOUT).await.doing("reading performance_schema.clone_status")?;
-    Ok(progress.began)
+impl Control {
+    /// Returns the `BEGIN_TIME` of the last clone, if any. [`status`] reports a different one once a new clone starts.
+    pub async fn last_clone(&mut self) -> Result<Option<String>, ControlError> {
+        Ok(status(&mut self.conn, STATEMENT_TIMEOUT).await.doing("reading performance_schema.clone_status")?.began)
+    }
 }
 
 /// See `MysqlAction::Clone`.
@@ -127,7 +127,7 @@ async fn load_plugin_on_donor(donor: &mut Connection) -> Result<(), ControlError
 /// Disables `super_read_only`, but not `read_only`, and starts the clone. Returns whether local data was dropped.
 async fn lift_and_start(control: &mut Control, address: &str) -> Result<bool, ControlError> {
     let Location::Tcp { host, port } = Location::tcp(address)? else { return Ok(false) };
-    let before = last_start_time(control).await?;
+    let before = control.last_clone().await?;
     let row = control.row(LOADED, "checking for the clone plugin").await?;
     // INSTALL PLUGIN would not survive the clone's restart. Without the plugin's status table the outcome would be
     // unknown, and the next attempt would destroy the cloned data.

@@ -211,15 +211,12 @@ impl Control {
     }
 
     pub(crate) async fn start_applier(&mut self) -> Result<ActionResult, ControlError> {
-        match self.channel().await? {
-            None => return Ok(ActionResult::Done),
-            Some(channel) if channel.sql_running => return Ok(ActionResult::Done),
-            Some(_) => {
-                // A former primary's applier would otherwise wait forever for semi-sync acknowledgements.
-                crate::mysql::replication::semisync::disable_source(&mut self.conn).await?;
-                self.run_on_channel("START REPLICA SQL_THREAD", "starting the applier").await?;
-            }
+        if self.channel().await?.is_none_or(|channel| channel.sql_running) {
+            return Ok(ActionResult::Done);
         }
+        // A former primary's applier would otherwise wait forever for semi-sync acknowledgements.
+        crate::mysql::replication::semisync::disable_source(&mut self.conn).await?;
+        self.run_on_channel("START REPLICA SQL_THREAD", "starting the applier").await?;
         match self.channel().await? {
             Some(channel) if !channel.sql_running => Err(ControlError::Replication(applier_error(&channel))),
             _ => Ok(ActionResult::Done),

@@ -18,10 +18,10 @@ use tokio::time::Instant;
 
 use super::control::Control;
 use super::events;
-use super::peer::{connect_to, killer_for};
+use super::peer::connect_as;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
-use crate::mysql::connection::{Row, STATEMENT_TIMEOUT};
+use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
 use crate::mysql::facts;
 use crate::mysql::sessions::{blockers, xa};
 
@@ -172,12 +172,13 @@ pub(crate) async fn fence_remote(
 ) -> Result<ActionResult, ControlError> {
     const OFFLINE: &str = "SET GLOBAL offline_mode=ON";
     const DISCONNECTING: &str = "disconnecting the old primary's clients";
+    let target = control.conn.target().at(address)?;
     let work = async {
-        let mut connection = connect_to(control, address, server_uuid, limit).await?;
+        let mut connection = connect_as(&target, address, server_uuid, limit).await?;
         if acknowledged {
             // Try read-only first, while replicas still acknowledge. `offline_mode` disconnects them, so a live agent's
             // heartbeat would hang and block read-only.
-            let mut killer = killer_for(control, address)?;
+            let mut killer = LazyConnection::new(target.clone());
             if let Err(error) = connection.run_or_kill(READ_ONLY, limit / 2, &mut killer).await {
                 tracing::debug!(%error, "cannot make the old primary read-only; enabling offline_mode");
             }
@@ -185,19 +186,15 @@ pub(crate) async fn fence_remote(
         // Disconnect clients that wait for an acknowledgement, without an OK. They would block read-only forever. Do
         // this first, because a second login may hang behind blocked commits (`docs/hazards.md#16-stuck-commits`).
         connection.run(OFFLINE, limit).await.doing(DISCONNECTING)?;
-        let mut killer = killer_for(control, address)?;
+        let mut killer = LazyConnection::new(target.clone());
         killer.open(limit).await.doing("connecting to the old primary")?;
         connection.run_or_kill(READ_ONLY, limit, &mut killer).await.doing("making the old primary read-only")?;
         // The old primary's agent may have resumed its lease and cleared `offline_mode` in between. Read-only alone
         // would look like an operator's setting and never be undone (seen in a five-host chaos test). Repeat the SET
         // only if necessary. mysqld closes an interrupted login's socket while its thread still writes, so the next
         // login on that descriptor gets the wrong greeting and hangs (strace, 9.7).
-        if !connection
-            .row("SELECT @@global.offline_mode AS offline", limit)
-            .await
-            .doing(DISCONNECTING)?
-            .is_on("offline")
-        {
+        let row = connection.row("SELECT @@global.offline_mode AS offline", limit).await.doing(DISCONNECTING)?;
+        if !row.is_on("offline") {
             connection.run(OFFLINE, limit).await.doing(DISCONNECTING)?;
         }
         Ok(())

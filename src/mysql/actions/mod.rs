@@ -31,9 +31,10 @@ use crate::model::gtid::GtidSet;
 use super::connection::error::MysqlError;
 use super::connection::outcome::{ActionResult, ControlError, WithOperation};
 use super::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, identifier};
-use super::replication::semisync::restarts_read_only;
+use super::replication::semisync::{self, restarts_read_only};
 use super::sessions::blockers::{Session, end_sessions};
-use super::sessions::{blockers, drain, lock_waits};
+use super::sessions::spared::is_exempt;
+use super::sessions::{blockers, drain, dump_threads, lock_waits};
 use control::Control;
 
 /// Further sessions are killed in the background. Thousands take seconds, and the new primary's commits may be waiting
@@ -66,7 +67,7 @@ impl Control {
             MysqlAction::StopIo => {
                 // In this order, so that a restarted IO thread acknowledges nothing
                 // (`docs/hazards.md#4-ack-after-vote`).
-                super::replication::semisync::set_replica(&mut self.conn, false).await?;
+                semisync::set_replica(&mut self.conn, false).await?;
                 self.stop_io().await
             }
             MysqlAction::StartApplier => {
@@ -105,7 +106,7 @@ impl Control {
             }
             MysqlAction::Acknowledge { on } => replicate::acknowledge(self, *on).await,
             MysqlAction::AwaitAcknowledgements { count } => {
-                super::replication::semisync::await_acknowledgements(&mut self.conn, *count).await
+                semisync::await_acknowledgements(&mut self.conn, *count).await
             }
             MysqlAction::LoadSemiSync { lift } => {
                 self.reader.forget();
@@ -133,19 +134,12 @@ impl Control {
             MysqlAction::DisconnectClients => self.end_client_connections().await,
             MysqlAction::Evict { member, users } => accounts::evict(self, member, users).await,
             MysqlAction::Readmit { member } => accounts::readmit(self, member).await,
-            MysqlAction::DisconnectReplicas { replicas } => {
-                super::sessions::dump_threads::disconnect(&mut self.conn, replicas).await
-            }
+            MysqlAction::DisconnectReplicas { replicas } => dump_threads::disconnect(&mut self.conn, replicas).await,
             MysqlAction::FindLocked => accounts::find_locked(&mut self.conn).await,
             MysqlAction::Clone(order) => clone::start(self, &order.address, &order.server_uuid).await,
             MysqlAction::CancelClone => clone::cancel(self).await,
             MysqlAction::FinishClone { .. } => clone::forget_channels(self).await,
         }
-    }
-
-    /// Returns the `BEGIN_TIME` of the last clone, if any.
-    pub async fn last_clone(&mut self) -> Result<Option<String>, ControlError> {
-        clone::last_start_time(self).await
     }
 
     /// See `MysqlAction::Reach`. Does not wait for a login, because a hung login would be inconclusive.
@@ -199,7 +193,7 @@ impl Control {
         let sql = "SET PERSIST_ONLY super_read_only=ON, PERSIST_ONLY read_only=ON, PERSIST_ONLY skip_replica_start=ON";
         self.reader.forget();
         self.run(sql, "persisting super_read_only and skip_replica_start").await?;
-        super::replication::semisync::persist_replica_off(&mut self.conn).await?;
+        semisync::persist_replica_off(&mut self.conn).await?;
         if self.is_persisted().await? {
             return Ok(ActionResult::Done);
         }
@@ -260,15 +254,13 @@ impl Control {
     /// Kills client sessions so that applications reconnect to the new primary. Busy sessions get a grace period, which
     /// runs in the background so that it does not block the executor.
     async fn end_client_connections(&mut self) -> Result<ActionResult, ControlError> {
-        let agent_user = self.conn.target().user().to_owned();
         let mut sessions =
             blockers::sessions(&mut self.conn, STATEMENT_TIMEOUT).await.doing("reading the process list")?;
-        let is_exempt =
-            |session: &Session| session.user == agent_user || self.settings.spare_users.contains(&session.user);
+        sessions.retain(|session| !is_exempt(session, self.conn.target().user(), &self.settings.spare_users));
         // The server counts as a replica as soon as it is read-only, so newer sessions are readers and may stay. After
         // an agent restart the cutoff is unknown, and they are killed too.
         let is_newer = |session: &Session| self.newest_at_close.is_some_and(|newest| session.id > newest);
-        sessions.retain(|session| !is_exempt(session) && !is_newer(session) && !session.is_system);
+        sessions.retain(|session| !is_newer(session) && !session.is_system);
         let (idle, busy): (Vec<Session>, Vec<Session>) = sessions.into_iter().partition(Session::is_idle);
         let [mut idle, busy] =
             [idle, busy].map(|sessions| sessions.iter().map(|session| session.id).collect::<Vec<_>>());

@@ -6,7 +6,7 @@ use crate::model::gtid::GtidSet;
 
 use super::control::Control;
 use crate::mysql::connection::outcome::{ControlError, WithOperation};
-use crate::mysql::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target};
+use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target};
 use crate::mysql::facts;
 
 /// Connects to another member and verifies its `server_uuid`.
@@ -32,11 +32,6 @@ pub(super) async fn connect_as(
         return Ok(connection);
     }
     Err(ControlError::WrongServer { address: address.to_owned(), expected: server_uuid.to_owned(), found })
-}
-
-/// Returns a connection for killing statements on another server.
-pub(crate) fn killer_for(control: &Control, address: &str) -> Result<LazyConnection, ControlError> {
-    Ok(LazyConnection::new(control.conn.target().at(address)?))
 }
 
 /// Returns another server's `gtid_executed` and `gtid_owned`.

@@ -69,14 +69,7 @@ async fn install(conn: &mut LazyConnection, missing: &[Missing]) -> Result<(), C
 async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
     disable_writes::check_blockers(control).await?;
     let applier_running = control.channel().await?.is_some_and(|channel| channel.sql_running);
-    let stopped = match applier_running {
-        true => control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await,
-        false => Ok(()),
-    };
-    let installed = match stopped {
-        Ok(()) => lift_and_install(control, missing).await,
-        failed => failed,
-    };
+    let installed = lift_and_install(control, missing, applier_running).await;
     // Restore it even after a failure.
     let restored = control.run("SET GLOBAL super_read_only=ON", "making the server read-only again").await;
     // If STOP timed out, the applier stops later and rule `RepairReplication` restarts it.
@@ -84,12 +77,14 @@ async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Resul
     installed.and(restored).and(started)
 }
 
-async fn lift_and_install(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
+async fn lift_and_install(control: &mut Control, missing: &[Missing], stop_applier: bool) -> Result<(), ControlError> {
+    if stop_applier {
+        control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await?;
+    }
     tracing::info!(
         event = "super_read_only_lifted",
         "briefly disabling super_read_only to load the semi-sync plugins; read_only stays ON"
     );
-    let result = control.conn.run("SET GLOBAL super_read_only=OFF", STATEMENT_TIMEOUT).await;
-    result.doing("disabling super_read_only for INSTALL PLUGIN")?;
+    control.run("SET GLOBAL super_read_only=OFF", "disabling super_read_only for INSTALL PLUGIN").await?;
     install(&mut control.conn, missing).await
 }

@@ -54,7 +54,10 @@ pub(crate) async fn wait(
     draining.take_if(|draining| draining.announced != announced);
     let Draining { started, drain, .. } =
         draining.get_or_insert_with(|| Draining { announced, started: entered, drain: Drain::default() });
-    let (mut asked, mut sample) = (entered, checked_sample(conn, other, STATEMENT_TIMEOUT).await);
+    // Use both connections at once, because clients are already holding their work.
+    let (rows, tracked) =
+        tokio::join!(latest_transactions(conn, STATEMENT_TIMEOUT), require_tracking(other, STATEMENT_TIMEOUT));
+    let (mut asked, mut sample) = (entered, tracked.and(rows.map_err(ListError::from)));
     loop {
         match sample {
             Ok(rows) if drain.observe(asked - *started, &transactions(&rows)) => return ActionResult::Done,
@@ -76,17 +79,6 @@ pub(crate) async fn wait(
 pub(crate) async fn count_open(conn: &mut LazyConnection, limit: Duration) -> Result<usize, ListError> {
     require_tracking(conn, limit).await?;
     Ok(transactions(&latest_transactions(conn, limit).await?).iter().filter(|transaction| transaction.open).count())
-}
-
-/// Uses both connections at once, because clients are already holding their work.
-async fn checked_sample(
-    conn: &mut LazyConnection,
-    other: &mut LazyConnection,
-    limit: Duration,
-) -> Result<Vec<Row>, ListError> {
-    let (rows, tracked) = tokio::join!(latest_transactions(conn, limit), require_tracking(other, limit));
-    tracked?;
-    Ok(rows?)
 }
 
 async fn require_tracking(conn: &mut LazyConnection, limit: Duration) -> Result<(), ListError> {
