@@ -28,9 +28,7 @@ pub(super) async fn watch_disk_space(server: ServerCell) {
             Some((files, uuid)) => spawn_blocking(move || fullest_disk(&files, &uuid)).await.ok().flatten(),
             None => None,
         };
-        if server.inspect(|server| server.disk_space != disk_space) {
-            server.update(|server| server.disk_space = disk_space);
-        }
+        server.update(|server| server.disk_space = disk_space);
         sleep(SLOW_POLL_INTERVAL).await;
         let mut changes = server.changes();
         let _ = timeout(POLL_INTERVAL, changes.wait_for(|server| matches!(server.health, Health::Slow { .. }))).await;

@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-use super::shared::{ServerCell, Shared};
+use super::context::TaskContext;
+use super::shared::ServerCell;
 use crate::binlog::event::BinlogError;
 use crate::binlog::extract::{self, Preamble, ScanResult};
 use crate::core::recovery::divergence::{Trace, classify};
@@ -27,8 +27,6 @@ use crate::model::facts::ServerFiles;
 use crate::model::gtid::GtidSet;
 use crate::model::records::Topology;
 use crate::model::server::{Examined, Server, Verdict};
-use crate::model::snapshot::ClusterSnapshot;
-use crate::mysql::connection::Target;
 use crate::store;
 
 /// Maximum number of transactions in one copy.
@@ -38,69 +36,51 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Read buffer size in bytes.
 const BUFFER_BYTES: usize = 1 << 18;
 
-/// The task that examines and saves errant transactions.
-pub struct ErrantExaminer {
-    pub state_dir: PathBuf,
-    pub shared: Shared,
-    pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
-    /// `heartbeat.schema`.
-    pub schema: String,
-    /// The local server, for `mysqlbinlog`.
-    pub target: Target,
+/// Examines and saves errant transactions until the program ends.
+pub(super) async fn watch_errant(ctx: TaskContext) {
+    let mut changes = ctx.shared.server.changes();
+    // A killed process may have left decrypted binlogs, and there may be no later examination to remove them.
+    let state_dir = ctx.config.state_dir.clone();
+    if let Ok(Err(error)) = spawn_blocking(move || decrypted::clear(&state_dir)).await {
+        warn!(event = "diverged", %error, "cannot remove leftover decrypted binlogs from state_dir");
+    }
+    let mut last_attempt: Option<Instant> = None;
+    while changes.changed().await.is_ok() {
+        // Borrow the state: cloning it on every change is too costly for an idle agent.
+        let (request, stale) = {
+            let server = changes.borrow_and_update();
+            let known = server.examined.as_ref().filter(|examined| examined.extra == server.errant);
+            // Retry a failure: the disk may have space now, or the binlog may be readable.
+            let retry = known.is_some_and(|known| known.copy.is_none() && !known.heartbeats)
+                && last_attempt.is_none_or(|last_attempt| last_attempt.elapsed() >= RETRY_INTERVAL);
+            let request = examine_request(&server, &ctx.config.heartbeat.schema);
+            let stale = request.is_none() && server.examined.is_some();
+            (request.filter(|_| known.is_none() || retry), stale)
+        };
+        if stale {
+            ctx.shared.server.update(|server| server.examined = None);
+        }
+        if let Some(request) = request {
+            examine_in_background(&ctx, request).await;
+            // Count from the end. Otherwise a slow attempt would be retried immediately.
+            last_attempt = Some(Instant::now());
+        }
+    }
 }
 
-impl ErrantExaminer {
-    /// Runs until the program ends.
-    pub async fn run(self) {
-        let mut changes = self.shared.server.changes();
-        self.clear().await;
-        let mut last_attempt: Option<Instant> = None;
-        while changes.changed().await.is_ok() {
-            // Borrow the state: cloning it on every change is too costly for an idle agent.
-            let (request, stale) = {
-                let server = changes.borrow_and_update();
-                let known = server.examined.as_ref().filter(|examined| examined.extra == server.errant);
-                // Retry a failure: the disk may have space now, or the binlog may be readable.
-                let retry = known.is_some_and(|known| known.copy.is_none() && !known.heartbeats)
-                    && last_attempt.is_none_or(|last_attempt| last_attempt.elapsed() >= RETRY_INTERVAL);
-                let request = examine_request(&server, &self.schema);
-                let stale = request.is_none() && server.examined.is_some();
-                (request.filter(|_| known.is_none() || retry), stale)
-            };
-            if stale {
-                self.shared.server.update(|server| server.examined = None);
-            }
-            if let Some(request) = request {
-                self.examine(request).await;
-                // Count from the end. Otherwise a slow attempt would be retried immediately.
-                last_attempt = Some(Instant::now());
-            }
-        }
-    }
-
-    /// Removes decrypted binlogs left by a killed process. There may be no later examination to remove them.
-    async fn clear(&self) {
-        let state_dir = self.state_dir.clone();
-        if let Ok(Err(error)) = spawn_blocking(move || decrypted::clear(&state_dir)).await {
-            warn!(event = "diverged", %error, "cannot remove leftover decrypted binlogs from state_dir");
-        }
-    }
-
-    async fn examine(&self, request: ExamineRequest) {
-        let topology = self.snapshot.borrow().topology.record().cloned();
-        let (state_dir, extra, target) = (self.state_dir.clone(), request.extra.clone(), self.target.clone());
-        let examined = spawn_blocking(move || {
-            // Only encrypted logs need the login. Without it, the tool fails and its error is reported.
-            let verified = target.verified();
-            let login = verified.as_ref().map(|(target, _socket)| target.option_file()).unwrap_or_default();
-            let client = Client { tool: TOOL.as_ref(), login: &login };
-            examine(&state_dir, &request, topology.as_ref(), client)
-        });
-        let Ok(examined) = examined.await else { return };
-        if !store_result(&self.shared.server, &examined) {
-            return;
-        }
-        let text = examined.text();
+async fn examine_in_background(ctx: &TaskContext, request: ExamineRequest) {
+    let topology = ctx.snapshot.borrow().topology.record().cloned();
+    let (state_dir, target) = (ctx.config.state_dir.clone(), ctx.target.clone());
+    let examined = spawn_blocking(move || {
+        // Only encrypted logs need the login. Without it, the tool fails and its error is reported.
+        let verified = target.verified();
+        let login = verified.as_ref().map(|(target, _socket)| target.option_file()).unwrap_or_default();
+        let client = Client { tool: TOOL.as_ref(), login: &login };
+        examine(&state_dir, &request, topology.as_ref(), client)
+    });
+    let Ok(examined) = examined.await else { return };
+    if store_result(&ctx.shared.server, &examined) {
+        let (extra, text) = (&examined.extra, examined.text());
         match &examined.error {
             None => info!(event = "diverged", %extra, "found errant transactions: {text}"),
             Some(_) => warn!(event = "diverged", %extra, "found errant transactions: {text}"),
@@ -110,11 +90,7 @@ impl ErrantExaminer {
 
 /// Stores the result and returns whether it changed, so that repeated failures are logged once.
 fn store_result(server: &ServerCell, examined: &Examined) -> bool {
-    let changed = server.inspect(|server| server.examined.as_ref() != Some(examined));
-    if changed {
-        server.update(|server| server.examined = Some(examined.clone()));
-    }
-    changed
+    server.update(|server| server.examined.replace(examined.clone())).as_ref() != Some(examined)
 }
 
 #[derive(Debug, Clone)]
@@ -406,7 +382,6 @@ mod tests {
 
     use super::*;
     use crate::agent::run;
-    use crate::agent::shared::GuardFile;
     use crate::model::high_water_mark::HighWaterMark;
 
     /// Covers a host without `mysqlbinlog`.
@@ -443,19 +418,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let leftover = dir.path().join("decrypted");
         fs::create_dir(&leftover).unwrap();
-        let config = crate::config::tests::config_with("");
-        let shared = Shared {
-            config: watch::channel(Arc::new(run::node_config(&config, "instance", true).unwrap())).1,
-            server: ServerCell::new(None, HighWaterMark::default(), None),
-            decision: watch::channel(None).1,
-            watermark: watch::channel(GtidSet::new()).1,
-            guard: GuardFile::new("/nowhere".into(), "boot"),
-            metrics: Arc::default(),
-            classify: tokio::sync::mpsc::channel(1).0,
-        };
-        let (state_dir, snapshot) = (dir.path().to_owned(), watch::channel(Arc::new(ClusterSnapshot::default())).1);
-        let (schema, target) = (String::new(), crate::local::target::own_target(&config));
-        tokio::spawn(ErrantExaminer { state_dir, shared, snapshot, schema, target }.run());
+        let mut config = crate::config::tests::config_with("");
+        config.state_dir = dir.path().to_owned();
+        let node = run::node_config(&config, "instance", true).unwrap();
+        tokio::spawn(watch_errant(TaskContext::idle(config, node)));
         let gone = async {
             while leftover.exists() {
                 sleep(Duration::from_millis(1)).await;

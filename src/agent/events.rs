@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::debug;
 
-use super::shared::Shared;
+use super::context::TaskContext;
 use crate::mysql::actions::events::{enable, record_disabled};
-use crate::mysql::connection::{LazyConnection, Target};
+use crate::mysql::connection::LazyConnection;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -16,26 +16,19 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Runs until the program ends. This is a separate task because its writes can block like any commit.
-pub(crate) async fn record_disabled_events(shared: Shared, target: Target, schema: String) {
+pub(super) async fn record_disabled_events(TaskContext { config, shared, target, .. }: TaskContext) {
+    let schema = &config.heartbeat.schema;
     let mut conn = LazyConnection::new(target.clone());
     let (mut already_waited, mut refused) = (false, false);
     loop {
         sleep(POLL_INTERVAL).await;
-        let writable_epoch = shared
-            .decision
-            .borrow()
-            .as_ref()
-            .filter(|decision| decision.heartbeat_write)
-            .map(|decision| decision.epoch);
-        let Some(epoch) = writable_epoch else {
+        let Some(epoch) = shared.heartbeat_epoch() else {
             (already_waited, refused) = (false, false);
             continue;
         };
-        let remaining = record_disabled(&mut conn, &schema, POLL_TIMEOUT).await;
+        let remaining = record_disabled(&mut conn, schema, POLL_TIMEOUT).await;
         let is_pending = remaining == Ok(true) && already_waited && epoch > 1;
-        if shared.server.inspect(|server| server.events_pending != is_pending) {
-            shared.server.update(|server| server.events_pending = is_pending);
-        }
+        shared.server.update(|server| server.events_pending = is_pending);
         match remaining {
             // The promotion may still be enabling them.
             Ok(true) if !already_waited => {

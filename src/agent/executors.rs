@@ -1,26 +1,27 @@
 //! Executors for ZooKeeper and MySQL. Each runs one action at a time and reads the result back before the next.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tracing::{debug, info, warn};
 
+use super::context::TaskContext;
 use super::rejoin::{persist_clone_done, persist_clone_start};
-use super::shared::{BusyFlag, BusyGuard, Shared, now};
-use super::watcher::ServerHandle;
+use super::shared::{BusyFlag, BusyGuard, now};
 use crate::core::controller::dispatcher::Prerequisite;
 use crate::core::controller::execution::{Execution, ReadBack};
 use crate::core::eligibility::no_ops;
-use crate::host::files::presence::StopFile;
+use crate::host::files::presence::{self, StopFile};
 use crate::host::mysqld::datadir;
 use crate::model::action::{ActionId, MysqlAction, MysqlKind, Write};
-use crate::model::rejoin::CloneRecord;
+use crate::model::facts::ServerFacts;
 use crate::model::server::Server;
 use crate::model::time::in_ms;
-use crate::mysql::actions::control::{ActionResult, ControlError};
+use crate::mysql::actions::control::{ActionResult, Control, ControlError, Settings};
+use crate::mysql::facts::Reading;
 use crate::store::Persisted;
 use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::viewer::Viewer;
@@ -155,6 +156,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Keepalive timeout per connection.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(300);
 
+/// Timeout for reading the server's state after an action.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for disk I/O.
 const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -169,12 +172,9 @@ const PERSIST_RELAXED: Duration = Duration::from_secs(1);
 pub(super) struct MysqlExecutor {
     /// Allows one action at a time.
     pub busy: BusyFlag,
-    /// The executor and its connections.
-    pub handle: Arc<tokio::sync::Mutex<ServerHandle>>,
-    /// Receives the results.
-    pub shared: Shared,
-    /// Holds the state file of a clone in progress.
-    pub state_dir: Arc<PathBuf>,
+    /// The connections on which actions run.
+    pub control: Arc<Mutex<Control>>,
+    pub ctx: TaskContext,
     /// The file in which `prestop` records the incarnation that is being stopped.
     pub stop_file: Arc<StopFile>,
     /// The mysqld incarnation on which writes were enabled. Must be persisted before they are.
@@ -182,12 +182,27 @@ pub(super) struct MysqlExecutor {
 }
 
 impl MysqlExecutor {
+    pub(super) fn new(ctx: TaskContext, incarnation_file: Persisted<String>) -> Self {
+        let (config, replication) = (&ctx.config, &ctx.config.mysql.replication);
+        let settings = Settings {
+            schema: config.heartbeat.schema.clone(),
+            replication_user: replication.user.clone(),
+            replication_password: replication.password.reveal().to_owned(),
+            replication_tls: replication.tls,
+            spare_users: config.fencing.spare_users.clone(),
+        };
+        let mut control = Control::new(ctx.target.clone(), settings);
+        control.preserve_channel_options(&config.state_dir, ctx.snapshot.clone());
+        let stop_file = Arc::new(StopFile::at(presence::stop_path(&config.run_dir, &config.cluster, &config.name)));
+        Self { busy: BusyFlag::default(), control: Arc::new(Mutex::new(control)), ctx, stop_file, incarnation_file }
+    }
+
     /// Keeps the connections open, because connecting takes longer than most actions. The executor is not marked busy,
     /// so a concurrent action waits briefly instead of being dropped.
     pub(super) async fn keep_open(self) {
         loop {
             // The probes report an unresponsive server.
-            let _ = self.handle.lock().await.control().warm(KEEPALIVE_TIMEOUT).await;
+            let _ = self.control.lock().await.warm(KEEPALIVE_TIMEOUT).await;
             tokio::time::sleep(KEEPALIVE_INTERVAL).await;
         }
     }
@@ -195,16 +210,16 @@ impl MysqlExecutor {
     /// Starts an action, which runs once `after` is durable. The executor must be idle.
     pub(super) fn start(&self, id: ActionId, action: MysqlAction, after: Option<Prerequisite>) {
         let taken = self.busy.take();
-        let execution = self.shared.server.update(|server| Execution::start(server, id, action, now()));
+        let execution = self.ctx.shared.server.update(|server| Execution::start(server, id, action, now()));
         tokio::spawn(self.clone().run(execution, after, taken));
     }
 
     async fn run(self, execution: Execution, after: Option<Prerequisite>, taken: BusyGuard) {
         let (action, started) = (execution.action(), now());
-        let mut handle = self.handle.lock().await;
-        handle.control().no_ops = self.shared.server.inspect(no_ops::not_compared);
-        let result = match self.prepare(&mut handle, action, after).await {
-            Ok(true) => handle.control().execute(action).await,
+        let mut control = self.control.lock().await;
+        control.no_ops = self.ctx.shared.server.inspect(no_ops::not_compared);
+        let result = match self.prepare(&mut control, action, after).await {
+            Ok(true) => control.execute(action).await,
             // The clone has already started. Its result is polled from the server.
             Ok(false) => return drop(taken),
             Err(error) => Err(error),
@@ -213,32 +228,35 @@ impl MysqlExecutor {
             self.log_result(action, now().since(started), &result);
         }
         if let Ok(result) = &result {
-            self.shared.server.update(|server| execution.confirm(server, result, now()));
+            self.ctx.shared.server.update(|server| execution.confirm(server, result, now()));
         }
         let result = match (action, result) {
             (MysqlAction::FinishClone { operation }, Ok(done)) => {
-                let persisted = persist_clone_done(&self.state_dir, &self.shared.server, operation).await;
-                persisted.map(|()| done).map_err(ControlError::NotInForce)
+                let persisted = persist_clone_done(&self.ctx, operation).await;
+                persisted.map(|()| done).map_err(|error| ControlError::NotInForce(error.to_string()))
             }
             (_, result) => result,
         };
-        // Only for the incarnation that dropped the data. A restarted mysqld has already read its UUID, which would
-        // then change at some later restart.
-        let same = |clone: &CloneRecord| handle.is_alive() && clone.incarnation == handle.incarnation();
-        if matches!(result, Ok(ActionResult::Cloning { dropped: true }))
-            && self.shared.server.inspect(|server| server.clone_record.as_ref().is_some_and(same))
-        {
+        if matches!(result, Ok(ActionResult::Cloning { dropped: true })) {
             self.forget_uuid().await;
         }
         let sent = now();
         // A drain changes nothing, and clients are waiting for the action that follows it.
-        let facts = if action.kind() == MysqlKind::Drain { None } else { handle.facts().await };
-        drop(handle);
-        let read = ReadBack { sent, fence_report: self.shared.prepare_reading(facts.as_ref()).await, facts };
-        self.shared
-            .server
-            .update(|server| execution.finish(server, result.map_err(|error| (&error).into()), read, now()));
+        let facts = if action.kind() == MysqlKind::Drain { None } else { self.read_facts(&mut control).await };
+        drop(control);
+        let read = ReadBack { sent, fence_report: self.ctx.shared.prepare_reading(facts.as_ref()).await, facts };
+        let result = result.map_err(|error| (&error).into());
+        self.ctx.shared.server.update(|server| execution.finish(server, result, read, now()));
         drop(taken);
+    }
+
+    /// Returns `None` if the server is unresponsive or unsupported, which the probes report.
+    async fn read_facts(&self, control: &mut Control) -> Option<ServerFacts> {
+        let reading = control.read(&self.ctx.incarnation(), READ_TIMEOUT).await;
+        match reading.inspect_err(|error| debug!(%error, "cannot read the server's state after an action")).ok()? {
+            Reading::Facts(facts) => Some(*facts),
+            Reading::Unsupported(_) => None,
+        }
     }
 
     /// Logs an action's result. The decision's log line already gave the reason.
@@ -254,7 +272,7 @@ impl MysqlExecutor {
                 info!(event = "done", action = kind.name(), peer, ms, "MySQL action completed")
             }
             Ok(_) => debug!(event = "done", action = kind.name(), peer, ms, "MySQL action completed"),
-            Err(error) if self.shared.server.inspect(|server| fails_again(server, kind)) => {
+            Err(error) if self.ctx.shared.server.inspect(|server| fails_again(server, kind)) => {
                 debug!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed again")
             }
             Err(error) => warn!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed"),
@@ -266,7 +284,12 @@ impl MysqlExecutor {
     /// An offline member may still have one of the dropped transactions. If its GTID were reused, that member would
     /// skip the new transaction and differ permanently.
     async fn forget_uuid(&self) {
-        let known = self.shared.server.inspect(|server| {
+        let is_alive = self.ctx.mysqld.borrow().as_ref().is_some_and(|mysqld| !mysqld.has_exited());
+        let incarnation = self.ctx.incarnation();
+        let known = self.ctx.shared.server.inspect(|server| {
+            // Only for the incarnation that dropped the data. A restarted mysqld has already read its UUID, which
+            // would then change at some later restart.
+            server.clone_record.as_ref().filter(|clone| is_alive && clone.incarnation == incarnation)?;
             let (facts, _) = server.facts.as_ref()?;
             Some((facts.files.clone()?, facts.server_uuid.clone()))
         });
@@ -291,7 +314,7 @@ impl MysqlExecutor {
     /// Makes `after` durable. Returns whether to execute the action.
     async fn prepare(
         &self,
-        handle: &mut ServerHandle,
+        control: &mut Control,
         action: &MysqlAction,
         after: Option<Prerequisite>,
     ) -> Result<bool, ControlError> {
@@ -302,17 +325,16 @@ impl MysqlExecutor {
                 let why = "cannot persist the `opened` state in state_dir or run_dir; hint: make state_dir writable";
                 Err(ControlError::NotInForce(why.to_owned()))
             }
-            Some(Prerequisite::RelaxedIn) if !self.shared.server.relaxed_is_persisted(PERSIST_RELAXED).await => {
+            Some(Prerequisite::RelaxedIn) if !self.ctx.shared.server.relaxed_is_persisted(PERSIST_RELAXED).await => {
                 let why = "cannot persist the `relaxed` state in state_dir; hint: make state_dir writable";
                 Err(ControlError::NotInForce(why.to_owned()))
             }
             Some(Prerequisite::CloneRecord) => {
-                let previous = handle.control().last_clone().await?;
-                persist_clone_start(&self.state_dir, &self.shared.server, action, handle.incarnation(), previous)
-                    .await
-                    .map_err(ControlError::NotInForce)
+                let previous = control.last_clone().await?;
+                let persisted = persist_clone_start(&self.ctx, action, previous).await;
+                persisted.map_err(|error| ControlError::NotInForce(error.to_string()))
             }
-            _ if action.kind() == MysqlKind::EnableWrites && self.is_being_stopped(&handle.incarnation()).await => {
+            _ if action.kind() == MysqlKind::EnableWrites && self.is_being_stopped(&self.ctx.incarnation()).await => {
                 Err(ControlError::BeingStopped)
             }
             _ => Ok(true),

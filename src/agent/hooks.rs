@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
+use super::context::TaskContext;
 use super::shared::{ServerCell, Shared, now};
 use crate::config::Config;
 use crate::config::sections::{CommandLine, Hooks};
@@ -54,10 +55,9 @@ pub fn command(hooks: &Hooks, event: Event) -> Option<&CommandLine> {
 }
 
 /// Starts both tasks, except in `observe` mode, and returns the request channel. A reload can change `hooks`.
-pub fn start(
-    config: &Config,
+pub(super) fn start(
+    TaskContext { config, shared, .. }: &TaskContext,
     hooks: watch::Receiver<Hooks>,
-    shared: &Shared,
     snapshots: watch::Receiver<Option<Arc<LoopSnapshot>>>,
     incidents: mpsc::Sender<Write>,
     demotion: Persisted<Demotion>,
@@ -67,20 +67,12 @@ pub fn start(
         return requests;
     }
     let (jobs, queue) = mpsc::channel(QUEUE_CAPACITY);
-    let boot_id = shared.config.borrow().boot_id.clone();
     let file = store::term(config);
-    let term = file.read().filter(|term| term.boot_id == boot_id).map(|term| term.value);
+    let term = file.read().filter(|term| term.boot_id == shared.boot_id()).map(|term| term.value);
     let scheduler =
         HookScheduler { tracker: HookTracker::new(term), snapshots, requests: receiver, jobs, shared: shared.clone() };
-    let runner = Runner {
-        config: config.clone(),
-        hooks,
-        shared: shared.clone(),
-        incidents,
-        term: Persisted::start(file),
-        demotion,
-        boot_id,
-    };
+    let term = Persisted::start(file);
+    let runner = Runner { config: config.clone(), hooks, shared: shared.clone(), incidents, term, demotion };
     tokio::spawn(scheduler.run());
     tokio::spawn(runner.run(queue));
     requests
@@ -171,13 +163,12 @@ fn record_result(shared: &Shared, hook_run: Option<(AwaitedHook, HookRun)>, resu
 }
 
 struct Runner {
-    config: Config,
+    config: Arc<Config>,
     hooks: watch::Receiver<Hooks>,
     shared: Shared,
     incidents: mpsc::Sender<Write>,
     term: Persisted<InBoot<u64>>,
     demotion: Persisted<Demotion>,
-    boot_id: String,
 }
 
 impl Runner {
@@ -191,7 +182,7 @@ impl Runner {
             record_result(&self.shared, hook_run, result);
             // Record after completion, so that a restarted agent reruns an interrupted hook.
             match call.event {
-                Event::PostPromote => self.term.set(Some(InBoot { boot_id: self.boot_id.clone(), value: call.epoch })),
+                Event::PostPromote => self.term.set(Some(InBoot { boot_id: self.shared.boot_id(), value: call.epoch })),
                 Event::PostDemote => self.term.set(None::<InBoot<u64>>),
                 _ => {}
             }

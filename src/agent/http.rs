@@ -6,8 +6,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tracing::error;
 
+use super::context::TaskContext;
 use super::coordination::History;
-use super::shared::{Shared, now};
+use super::shared::now;
 use crate::config::Config;
 use crate::core::report::health_checks::LoopSnapshot;
 use crate::host::clock;
@@ -23,14 +24,33 @@ const CONNECTIONS: u64 = 1100;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts the HTTP server. Returns the channel through which a reload changes the endpoint.
-pub(crate) fn start(
-    config: &Config,
-    shared: &Shared,
+pub(super) fn start(
+    ctx: &TaskContext,
     last_cycle: watch::Receiver<Option<Arc<LoopSnapshot>>>,
     guard: watch::Receiver<Option<bool>>,
     history: History,
 ) -> watch::Sender<Option<Endpoint>> {
-    let handler = handler(shared.clone(), last_cycle, guard, history);
+    let (config, shared) = (&ctx.config, ctx.shared.clone());
+    // Clone the state, so that building a response never blocks a writer.
+    let handler: Handler = Arc::new(move |method, uri| {
+        let last_cycle = last_cycle.borrow().clone();
+        let history = history.borrow().clone();
+        let guard = *guard.borrow();
+        let server = shared.server.get();
+        let node = shared.config.borrow().clone();
+        let ages = clock::ages(node.renew_interval, node.op_timeout);
+        let state = AgentState {
+            last_cycle: last_cycle.as_deref(),
+            server: &server,
+            history: history.as_ref().map(|records| records.as_slice()),
+            guard,
+            metrics: &shared.metrics,
+            ages: &ages,
+            // Read the clock last, so that no cloned timestamp is in the future.
+            now: now(),
+        };
+        route(method, uri, &state).into()
+    });
     let (listen, address) = watch::channel(None);
     listen_at(&listen, config);
     // Reserve half of the file descriptors for the rest of the agent.
@@ -61,34 +81,4 @@ pub(crate) fn listen_at(listen: &watch::Sender<Option<Endpoint>>, config: &Confi
     let hosts = [&config.http.allowed_hosts[..], &[config.name.clone(), config.mysql.advertise.host.clone()]].concat();
     let endpoint = config.http.listen.as_ref().map(|address| Endpoint { address: address.to_string(), hosts });
     listen.send_if_modified(|before| std::mem::replace(before, endpoint.clone()) != endpoint);
-}
-
-/// The handler clones the state, so that building a response never blocks a writer.
-fn handler(
-    shared: Shared,
-    last_cycle: watch::Receiver<Option<Arc<LoopSnapshot>>>,
-    guard: watch::Receiver<Option<bool>>,
-    history: History,
-) -> Handler {
-    Arc::new(move |method, uri| {
-        let last_cycle = last_cycle.borrow().clone();
-        let history = history.borrow().clone();
-        let guard = *guard.borrow();
-        let server = shared.server.get();
-        let ages = {
-            let node = shared.config.borrow();
-            clock::ages(node.renew_interval, node.op_timeout)
-        };
-        let state = AgentState {
-            last_cycle: last_cycle.as_deref(),
-            server: &server,
-            history: history.as_ref().map(|records| records.as_slice()),
-            guard,
-            metrics: &shared.metrics,
-            ages: &ages,
-            // Read the clock last, so that no cloned timestamp is in the future.
-            now: now(),
-        };
-        route(method, uri, &state).into()
-    })
 }

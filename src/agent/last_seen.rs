@@ -4,89 +4,71 @@
 //! permits a rewind alone: `topology` must confirm that the epoch was neither degraded nor forced.
 
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
-use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use super::shared::Shared;
+use super::context::TaskContext;
 use crate::config::HostPort;
 use crate::config::sections::Endpoint;
 use crate::core::rewind::{FileId, LastSeen, WriteConditions};
 use crate::host::mysqld::datadir::{self, DatadirError};
 use crate::host::mysqld::process::{FindError, Mysqld};
-use crate::local::mysqld::MysqldWatch;
 use crate::model::facts::{ServerFacts, ServerFiles};
 use crate::model::records::{DurabilityMode, Role, Topology};
 use crate::model::server::Server;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::store::{self, Persisted};
 
-/// The task that maintains the state file.
-pub(super) struct LastSeenRecorder {
-    pub state_dir: PathBuf,
-    pub shared: Shared,
-    /// The mysqld process that the file describes.
-    pub mysqld: MysqldWatch,
-    /// Where the server listens.
-    pub endpoint: Endpoint,
-    pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
-}
-
-impl LastSeenRecorder {
-    /// Runs until the program ends.
-    pub(super) async fn run(self) {
-        let file = store::last_seen(&self.state_dir);
-        let start = move || (file.read(), Persisted::start_with_warning(file, |error| warn_not_recorded(error)));
-        let Ok((mut stored, writer)) = spawn_blocking(start).await else { return };
-        let mut changes = self.shared.server.changes();
-        // Cached: disk access on every reading would cost a tenth of an idle agent's work.
-        let mut known: Option<(String, IncarnationInfo)> = None;
-        let mut warned = false;
-        while changes.changed().await.is_ok() {
-            let (answers, facts) = {
-                let server = changes.borrow_and_update();
-                (is_responsive(&server), server.facts.as_ref().map(|(facts, _)| facts.clone()))
-            };
-            let Some(mysqld) = self.mysqld.borrow().clone() else { continue };
-            if !answers {
-                // A killed process closes its connections shortly before its exit is visible.
-                sleep(EXIT_GRACE).await;
-            }
-            // Failures after the exit do not show how mysqld ended.
-            if mysqld.has_exited() || (!answers && mysqld.is_terminated().await) {
-                continue;
-            }
-            let node = self.shared.config.borrow().clone();
-            let Some(facts) = facts.filter(|facts| facts.incarnation == mysqld.incarnation(&node.boot_id)) else {
-                continue;
-            };
-            if known.as_ref().is_none_or(|(incarnation, _)| *incarnation != facts.incarnation) {
-                let new_info = read_info(&facts, mysqld.clone()).await.unwrap_or_else(|error| {
-                    if !std::mem::replace(&mut warned, true) {
-                        warn_not_recorded(&error);
-                    }
-                    None
-                });
-                known = new_info.map(|info| (facts.incarnation.clone(), info));
-            }
-            let Some((_, info)) = &known else { continue };
-            let ending = !answers && listener_closed(&self.endpoint).await && !mysqld.has_exited();
-            let info = IncarnationInfo { answers, ending, ..info.clone() };
-            let topology = self.snapshot.borrow().topology.record().cloned();
-            let primary =
-                self.shared.decision.borrow().as_ref().is_some_and(|decision| decision.outcome.role == Role::Primary);
-            let record =
-                last_seen(&node.name, &node.cluster, &facts, info, topology.as_ref(), primary, stored.as_ref());
-            let Some(record) = record.filter(|record| stored.as_ref() != Some(record)) else { continue };
-            writer.set(Some(record.clone()));
-            stored = Some(record);
+/// Maintains the state file until the program ends.
+pub(super) async fn record_last_seen(ctx: TaskContext) {
+    let file = store::last_seen(&ctx.config.state_dir);
+    let start = move || (file.read(), Persisted::start_with_warning(file, |error| warn_not_recorded(error)));
+    let Ok((mut stored, writer)) = spawn_blocking(start).await else { return };
+    let mut changes = ctx.shared.server.changes();
+    // Cached: disk access on every reading would cost a tenth of an idle agent's work.
+    let mut known: Option<(String, IncarnationInfo)> = None;
+    let mut warned = false;
+    while changes.changed().await.is_ok() {
+        let (answers, facts) = {
+            let server = changes.borrow_and_update();
+            (is_responsive(&server), server.facts.as_ref().map(|(facts, _)| facts.clone()))
+        };
+        let Some(mysqld) = ctx.mysqld.borrow().clone() else { continue };
+        if !answers {
+            // A killed process closes its connections shortly before its exit is visible.
+            sleep(EXIT_GRACE).await;
         }
+        // Failures after the exit do not show how mysqld ended.
+        if mysqld.has_exited() || (!answers && mysqld.is_terminated().await) {
+            continue;
+        }
+        let node = ctx.shared.config.borrow().clone();
+        let Some(facts) = facts.filter(|facts| facts.incarnation == mysqld.incarnation(&node.boot_id)) else {
+            continue;
+        };
+        if known.as_ref().is_none_or(|(incarnation, _)| *incarnation != facts.incarnation) {
+            let new_info = read_info(&facts, mysqld.clone()).await.unwrap_or_else(|error| {
+                if !std::mem::replace(&mut warned, true) {
+                    warn_not_recorded(&error);
+                }
+                None
+            });
+            known = new_info.map(|info| (facts.incarnation.clone(), info));
+        }
+        let Some((_, info)) = &known else { continue };
+        let ending = !answers && listener_closed(&ctx.config.mysql.endpoint).await && !mysqld.has_exited();
+        let info = IncarnationInfo { answers, ending, ..info.clone() };
+        let topology = ctx.snapshot.borrow().topology.record().cloned();
+        let primary = ctx.shared.role() == Role::Primary;
+        let record = last_seen(&node.name, &node.cluster, &facts, info, topology.as_ref(), primary, stored.as_ref());
+        let Some(record) = record.filter(|record| stored.as_ref() != Some(record)) else { continue };
+        writer.set(Some(record.clone()));
+        stored = Some(record);
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | [`run`] | startup, task setup and shutdown |
+//! | [`run`] | startup, task setup, reloads and shutdown |
+//! | [`context`] | what the tasks start with |
 //! | [`control_loop`] | the control loop: builds a view, steps the core, dispatches actions |
 //! | [`coordination`] | starts the ZooKeeper session and its tasks |
 //! | [`executors`] | executors for MySQL, ZooKeeper and background records |
@@ -10,7 +11,6 @@
 //! | [`watcher`] | probes the local server |
 //! | [`fencer`] | fences the server, with dedicated connections and its own deadline |
 //! | [`rehearsal`] | tests the logins that a failover needs |
-//! | [`rotation`] | applies rotated secrets without a restart |
 //! | [`events`] | records disabled scheduled events for the next primary |
 //! | [`persistence`] | restores and persists state across restarts |
 //! | [`role_changes`] | role change metrics |
@@ -29,6 +29,7 @@
 //! hung ZooKeeper cannot block fencing. Decisions belong in [`crate::core`].
 
 mod acl;
+mod context;
 mod control_loop;
 pub mod coordination;
 mod decision_log;
@@ -47,7 +48,6 @@ mod rehearsal;
 pub(crate) mod rejoin;
 pub mod renewal;
 pub mod role_changes;
-mod rotation;
 pub mod run;
 pub mod shared;
 pub(crate) mod unit;

@@ -1,13 +1,13 @@
 //! Background task that finds errant transactions without data changes and maintains `Server::no_ops`.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
+use super::context::TaskContext;
 use super::shared::{ServerCell, Unclassified};
 use crate::binlog::statement::text_at;
 use crate::core::eligibility::no_ops::{candidates, proofs_survive, proven_by_peers};
@@ -17,22 +17,16 @@ use crate::model::gtid::GtidSet;
 use crate::model::server::Server;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::actions::no_ops::{Scanner, Truncated, is_maintenance};
-use crate::mysql::connection::Target;
 
 /// Pause after a failed scan.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Classifies errant transactions after each reading of the server, and those in `requests` before. Runs until the
 /// program ends.
-pub(super) async fn watch_no_ops(
-    server: ServerCell,
-    snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
-    target: Target,
-    mut requests: mpsc::Receiver<Unclassified>,
-) {
-    let mut changes = server.changes();
+pub(super) async fn watch_no_ops(ctx: TaskContext, mut requests: mpsc::Receiver<Unclassified>) {
+    let mut changes = ctx.shared.server.changes();
     let mut classifier = Classifier {
-        scanner: Scanner::new(target),
+        scanner: Scanner::new(ctx.target.clone()),
         facts: ServerFacts::default(),
         scanned: GtidSet::new(),
         failed_at: None,
@@ -45,9 +39,9 @@ pub(super) async fn watch_no_ops(
             Ok(()) = changes.changed() => None,
             else => return,
         };
-        let snapshot = snapshot.borrow().clone();
+        let snapshot = ctx.snapshot.borrow().clone();
         let upcoming = request.as_ref().map(|request| request.gtids.clone()).unwrap_or_default();
-        classifier.update(&server, &snapshot, &upcoming).await;
+        classifier.update(&ctx.shared.server, &snapshot, &upcoming).await;
     }
 }
 

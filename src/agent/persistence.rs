@@ -76,7 +76,7 @@ pub(super) async fn watch_fence_marker(state_dir: PathBuf, mut changes: watch::R
             Ok(exists) => {
                 warned = false;
                 // Compare with the view, so that each check corrects a wrong value.
-                if server.is_manually_fenced() != exists {
+                if server.inspect(|server| server.manually_fenced) != exists {
                     info!(event = "fence_marker", fenced = exists, "the manual fence was set or cleared");
                     server.update(|server| server.manually_fenced = exists);
                 }

@@ -4,7 +4,6 @@
 //! The logins also fill the `caching_sha2_password` cache, which saves a new primary's first write 60 to 180 ms.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -12,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+use super::context::TaskContext;
 use super::shared::{ServerCell, now};
 use crate::config::Config;
 use crate::model::facts::{IoThread, ServerFacts};
@@ -32,12 +32,8 @@ const RETRY_HINT: &str = "correct mysql.replication in agent.yaml and restart th
      is tried again after an account statement or FLUSH LOCAL PRIVILEGES on that server";
 
 /// Runs until the program ends. `configs` changes with each rotation of secrets.
-pub(super) async fn rehearse(
-    configs: watch::Receiver<Config>,
-    own: Target,
-    server: ServerCell,
-    mut snapshots: watch::Receiver<Arc<ClusterSnapshot>>,
-) {
+pub(super) async fn rehearse(ctx: TaskContext, configs: watch::Receiver<Config>) {
+    let (own, server, mut snapshots) = (ctx.target, ctx.shared.server, ctx.snapshot);
     let (mut conn, mut peers, mut denied_at) = (LazyConnection::new(own.clone()), BTreeMap::new(), None);
     let (rehearses, mut failed) = (configs.borrow().failover.mode != Mode::Observe, false);
     server.update(|server| server.rehearsals = rehearses.then(Rehearsals::default));

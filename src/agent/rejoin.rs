@@ -4,22 +4,21 @@
 //! clone itself, the agent could fence the server, change its source or vote for it midway. The agent publishes
 //! progress and the result in `agents/<name>`.
 
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::shared::{ServerCell, Shared, now};
-use crate::local::mysqld::{MysqldWatch, current_incarnation};
+use super::context::TaskContext;
+use super::shared::now;
 use crate::model::action::MysqlAction;
 use crate::model::filtered::FilteredData;
 use crate::model::rejoin::{CloneParams, CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
 use crate::model::server::Server;
 use crate::mysql::actions::clone;
-use crate::mysql::connection::{LazyConnection, Target};
-use crate::store::{self, with_timeout};
+use crate::mysql::connection::LazyConnection;
+use crate::store::{self, StoreError, with_timeout};
 
 /// Polling interval for the clone's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -28,130 +27,118 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for disk I/O. A clone does not start after a timeout.
 const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The task that tracks the rejoin request and the clone.
-pub(crate) struct RejoinWatcher {
-    pub state_dir: PathBuf,
-    /// Signals changes in `state_dir`.
-    pub state_changes: watch::Receiver<()>,
-    /// Receives the results.
-    pub shared: Shared,
-    pub target: Target,
-    pub mysqld: MysqldWatch,
-    /// Finished rejoin requests.
-    pub results: mpsc::Receiver<RejoinResult>,
+/// Runs until the program ends. `state_changes` signals changes in `state_dir`, and `results` has finished requests.
+pub(super) async fn watch_rejoins(
+    ctx: TaskContext,
+    mut state_changes: watch::Receiver<()>,
+    mut results: mpsc::Receiver<RejoinResult>,
+) {
+    let mut conn = LazyConnection::new(ctx.target.clone());
+    let mut server = ctx.shared.server.changes();
+    loop {
+        let clone_poll_due = async {
+            let _ = server.wait_for(|server| server.clone_record.is_some()).await.map(drop);
+            sleep(POLL_INTERVAL).await;
+        };
+        tokio::select! {
+            Ok(()) = state_changes.changed() => {}
+            () = clone_poll_due => {}
+            Some(result) = results.recv() => end(&ctx, result).await,
+        }
+        poll_request(&ctx).await;
+        if ctx.shared.server.inspect(|server| server.clone_record.is_some()) {
+            poll_clone(&ctx, &mut conn).await;
+        }
+    }
 }
 
-impl RejoinWatcher {
-    /// Runs until the program ends.
-    pub(crate) async fn run(mut self) {
-        let mut conn = LazyConnection::new(self.target.clone());
-        let mut server = self.shared.server.changes();
-        loop {
-            let clone_poll_due = async {
-                let _ = server.wait_for(|server| server.clone_record.is_some()).await.map(drop);
-                sleep(POLL_INTERVAL).await;
-            };
-            tokio::select! {
-                Ok(()) = self.state_changes.changed() => {}
-                () = clone_poll_due => {}
-                Some(result) = self.results.recv() => self.end(result).await,
-            }
-            self.poll_request().await;
-            if self.shared.server.inspect(|server| server.clone_record.is_some()) {
-                self.poll_clone(&mut conn).await;
-            }
+async fn poll_request(ctx: &TaskContext) {
+    let request = store::rejoin_request(&ctx.config.state_dir);
+    let pending = match with_timeout(DISK_TIMEOUT, move || request.try_read()).await {
+        Ok(pending) => pending,
+        // Keep the last known value.
+        Err(why) => return tracing::debug!(%why, "cannot read the rejoin request"),
+    };
+    // `data_complete` needs a reading of the server. Without one, a later check picks the request up.
+    let needs_facts = pending.as_ref().is_some_and(|pending| pending.data_complete);
+    if ctx.shared.server.inspect(|server| server.rejoin != pending && (server.facts.is_some() || !needs_facts)) {
+        match &pending {
+            Some(pending) => info!(
+                event = "rejoin",
+                operation = pending.operation.as_str(),
+                clone = pending.clone,
+                data_complete = pending.data_complete,
+                from = pending.from.as_deref(),
+                "a rejoin request is pending"
+            ),
+            None => info!(event = "rejoin", "the rejoin request has ended"),
         }
-    }
-
-    async fn poll_request(&self) {
-        let request = store::rejoin_request(&self.state_dir);
-        let pending = match with_timeout(DISK_TIMEOUT, move || request.try_read()).await {
-            Ok(pending) => pending,
-            // Keep the last known value.
-            Err(why) => return tracing::debug!(%why, "cannot read the rejoin request"),
-        };
-        // `data_complete` needs a reading of the server. Without one, a later check picks the request up.
-        let needs_facts = pending.as_ref().is_some_and(|pending| pending.data_complete);
-        if self.shared.server.inspect(|server| server.rejoin != pending && (server.facts.is_some() || !needs_facts)) {
-            match &pending {
-                Some(pending) => info!(
-                    event = "rejoin",
-                    operation = pending.operation.as_str(),
-                    clone = pending.clone,
-                    data_complete = pending.data_complete,
-                    from = pending.from.as_deref(),
-                    "a rejoin request is pending"
-                ),
-                None => info!(event = "rejoin", "the rejoin request has ended"),
+        let boot_id = ctx.shared.boot_id();
+        ctx.shared.server.update(|server| {
+            // Do not wait for the request to end. That needs a primary, whose election may need this vote.
+            if pending.as_ref().is_some_and(|pending| pending.data_complete)
+                && let Some((facts, _)) = &server.facts
+            {
+                server.filtered = FilteredData::after_data_complete(facts);
+                // Only restoring the settings clears it.
+                server.relaxed_in = server.relaxed_in.take().and(Some(boot_id));
             }
-            let boot_id = self.shared.config.borrow().boot_id.clone();
-            self.shared.server.update(|server| {
-                // Do not wait for the request to end. That needs a primary, whose election may need this vote.
-                if pending.as_ref().is_some_and(|pending| pending.data_complete)
-                    && let Some((facts, _)) = &server.facts
-                {
-                    server.filtered = FilteredData::after_data_complete(facts);
-                    // Only restoring the settings clears it.
-                    server.relaxed_in = server.relaxed_in.take().and(Some(boot_id));
-                }
-                server.rejoin = pending;
-            });
-        }
-    }
-
-    async fn poll_clone(&self, conn: &mut LazyConnection) {
-        let incarnation = current_incarnation(&self.mysqld, &self.shared.config.borrow().boot_id);
-        let Ok(status) = clone::status(conn, QUERY_TIMEOUT).await else { return };
-        self.shared.server.update(|server| {
-            let before = server
-                .cloning
-                .as_ref()
-                .filter(|before| before.status.bytes == status.bytes && before.status.stage == status.stage);
-            let grew = before.map_or_else(now, |before| before.grew);
-            server.cloning = Some(CloneProgress { incarnation, status, grew });
+            server.rejoin = pending;
         });
     }
+}
 
-    /// Removes a finished rejoin from disk and memory. A newer request is kept.
-    async fn end(&self, result: RejoinResult) {
-        let (state_dir, operation) = (self.state_dir.clone(), result.operation.clone());
-        let cleared = with_timeout(DISK_TIMEOUT, move || {
-            if store::rejoin_request(&state_dir).try_read()?.is_some_and(|request| request.operation == operation) {
-                store::rejoin_request(&state_dir).remove()?;
-            }
-            store::clone_state(&state_dir).remove()
-        });
-        if let Err(why) = cleared.await {
-            return warn!(event = "note_kept", %why, "cannot remove the state files of a finished rejoin, retrying");
+async fn poll_clone(ctx: &TaskContext, conn: &mut LazyConnection) {
+    let incarnation = ctx.incarnation();
+    let Ok(status) = clone::status(conn, QUERY_TIMEOUT).await else { return };
+    ctx.shared.server.update(|server| {
+        let before = server
+            .cloning
+            .as_ref()
+            .filter(|before| before.status.bytes == status.bytes && before.status.stage == status.stage);
+        let grew = before.map_or_else(now, |before| before.grew);
+        server.cloning = Some(CloneProgress { incarnation, status, grew });
+    });
+}
+
+/// Removes a finished rejoin from disk and memory. A newer request is kept.
+async fn end(ctx: &TaskContext, result: RejoinResult) {
+    let (state_dir, operation) = (ctx.config.state_dir.clone(), result.operation.clone());
+    let cleared = with_timeout(DISK_TIMEOUT, move || {
+        if store::rejoin_request(&state_dir).try_read()?.is_some_and(|request| request.operation == operation) {
+            store::rejoin_request(&state_dir).remove()?;
         }
-        info!(event = "rejoined", done = result.done, operation = result.operation, "{}", result.detail);
-        self.shared.server.update(|server| {
-            let request = server.rejoin.take_if(|request| request.operation == result.operation);
-            // The filter may still have been set when the request arrived.
-            if result.done && request.is_some_and(|request| request.data_complete) {
-                server.filtered = None;
-            }
-            // A restored backup has replaced the data that was compared.
-            if server.clone_record.is_some() && server.rejoin.as_ref().is_some_and(|request| request.data_complete) {
-                server.errant = Default::default();
-            }
-            (server.clone_record, server.cloning) = (None, None);
-            server.rejoined = Some(result);
-        });
+        store::clone_state(&state_dir).remove()
+    });
+    if let Err(why) = cleared.await {
+        return warn!(event = "note_kept", %why, "cannot remove the state files of a finished rejoin, retrying");
     }
+    info!(event = "rejoined", done = result.done, operation = result.operation, "{}", result.detail);
+    ctx.shared.server.update(|server| {
+        let request = server.rejoin.take_if(|request| request.operation == result.operation);
+        // The filter may still have been set when the request arrived.
+        if result.done && request.is_some_and(|request| request.data_complete) {
+            server.filtered = None;
+        }
+        // A restored backup has replaced the data that was compared.
+        if server.clone_record.is_some() && server.rejoin.as_ref().is_some_and(|request| request.data_complete) {
+            server.errant = Default::default();
+        }
+        (server.clone_record, server.cloning) = (None, None);
+        server.rejoined = Some(result);
+    });
 }
 
 /// Persists that a clone is about to start. Returns whether to start it, which is false for a duplicate request.
 ///
 /// # Errors
 /// The state file cannot be written. The clone must not start then.
-pub(crate) async fn persist_clone_start(
-    state_dir: &Path,
-    server: &ServerCell,
+pub(super) async fn persist_clone_start(
+    ctx: &TaskContext,
     action: &MysqlAction,
-    incarnation: String,
     before: Option<String>,
-) -> Result<bool, String> {
+) -> Result<bool, StoreError> {
+    let server = &ctx.shared.server;
     let MysqlAction::Clone(params) = action else { return Ok(false) };
     let CloneParams { donor, operation, from, attempt, dropped, .. } = params.as_ref();
     let same_attempt = |record: &CloneRecord| record.operation == *operation && record.attempt >= *attempt;
@@ -169,15 +156,13 @@ pub(crate) async fn persist_clone_start(
         donor: donor.clone(),
         from: from.clone(),
         attempt: *attempt,
-        incarnation,
+        incarnation: ctx.incarnation(),
         before,
         dropped: *dropped,
         server_uuid,
     };
-    let (state_dir, to_write) = (state_dir.to_owned(), record.clone());
-    with_timeout(DISK_TIMEOUT, move || store::clone_state(&state_dir).write(&to_write))
-        .await
-        .map_err(|error| error.to_string())?;
+    let (file, to_write) = (store::clone_state(&ctx.config.state_dir), record.clone());
+    with_timeout(DISK_TIMEOUT, move || file.write(&to_write)).await?;
     server.update(|server| (server.clone_record, server.cloning) = (Some(record), None));
     Ok(true)
 }
@@ -186,24 +171,23 @@ pub(crate) async fn persist_clone_start(
 ///
 /// # Errors
 /// The state files cannot be written.
-pub(crate) async fn persist_clone_done(state_dir: &Path, server: &ServerCell, operation: &str) -> Result<(), String> {
+pub(super) async fn persist_clone_done(ctx: &TaskContext, operation: &str) -> Result<(), StoreError> {
     let request =
         RejoinRequest { operation: operation.to_owned(), clone: false, data_complete: false, from: None, epoch: None };
-    let (state_dir, to_write) = (state_dir.to_owned(), request.clone());
+    let (state_dir, to_write) = (ctx.config.state_dir.clone(), request.clone());
     with_timeout(DISK_TIMEOUT, move || {
         store::rejoin_request(&state_dir).write(&to_write)?;
         store::clone_state(&state_dir).remove()
     })
-    .await
-    .map_err(|error| error.to_string())?;
-    if server.inspect(keeps_uuid) {
+    .await?;
+    if ctx.shared.server.inspect(keeps_uuid) {
         warn!(
             event = "uuid_kept",
             "the server kept its server_uuid after the clone and may reuse discarded GTIDs; \
              hint: rebuild any member that is offline now, as it may still have those transactions"
         );
     }
-    server.update(|server| {
+    ctx.shared.server.update(|server| {
         server.rejoin = Some(request);
         (server.clone_record, server.cloning) = (None, None);
         // The clone has replaced the data that was compared.

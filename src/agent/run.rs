@@ -1,4 +1,4 @@
-//! Startup, task setup and shutdown.
+//! Startup, task setup, reloads and shutdown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,23 +7,23 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinError;
 use tracing::{info, warn};
 
+use super::context::TaskContext;
 use super::control_loop::ControlLoop;
-use super::coordination::Coordination;
+use super::coordination::{Coordination, logins};
 use super::disk_space::watch_disk_space;
-use super::diverged::ErrantExaminer;
+use super::diverged::watch_errant;
 use super::events::record_disabled_events;
 use super::executors::MysqlExecutor;
 use super::fencer::{Fencer, on_panic};
-use super::last_seen::LastSeenRecorder;
+use super::last_seen::record_last_seen;
 use super::no_ops::watch_no_ops;
 use super::persistence::{ControllerFiles, persist_high_water_mark, restore_server, watch_fence_marker};
 use super::rehearsal::rehearse;
-use super::rejoin::RejoinWatcher;
+use super::rejoin::watch_rejoins;
 use super::renewal::{mirror, watch_guard};
-use super::rotation::SecretHolders;
-use super::shared::{BusyFlag, Deadline, GuardFile, Shared, now};
-use super::unit::UnitWatcher;
-use super::watcher::{ServerHandle, Watcher};
+use super::shared::{Deadline, GuardFile, Shared, now};
+use super::unit::watch_unit;
+use super::watcher::Watcher;
 use super::{hooks, http};
 use crate::config::Config;
 use crate::config::sections::Hooks;
@@ -31,21 +31,21 @@ use crate::core::controller::dispatcher::Dispatcher;
 use crate::host::clock;
 use crate::host::files::directory;
 use crate::host::files::lease_file::{self, LeaseFile};
-use crate::host::files::presence::{self, StopFile};
+use crate::host::files::presence;
 use crate::host::mysqld::process::is_dying;
 use crate::host::runtime::exit::{Exit, ExitMessage};
 use crate::host::systemd::notify;
-use crate::host::systemd::systemctl::Systemctl;
 use crate::http::server::Endpoint;
 use crate::local::directories::trusted_directories;
-use crate::local::mysqld::{self, MysqldWatch};
+use crate::local::mysqld;
 use crate::local::reload::reloads;
 use crate::local::target::own_target;
 use crate::model::gtid::GtidSet;
 use crate::model::node_config::{NodeConfig, Policy};
-use crate::model::records::{Mode, Role};
+use crate::model::records::{Mode, Role, Stage};
 use crate::model::view::LocalLease;
 use crate::store::{self, ExitRecord, StateDir, StoreError};
+use crate::zookeeper::writer::Writer;
 
 /// How long a stop waits for ZooKeeper.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -55,34 +55,21 @@ const UNREGISTER_TIMEOUT: Duration = Duration::from_millis(500);
 /// # Errors
 /// The host's boot id cannot be read.
 pub fn node_config(config: &Config, instance: &str, managed: bool) -> std::io::Result<NodeConfig> {
-    let incarnation = ProcessIdentity {
-        boot_id: clock::boot_id()?,
-        home: home(&config.state_dir),
-        instance: instance.to_owned(),
-        managed,
-    };
-    Ok(configured(config, incarnation))
+    Ok(configured(config, &clock::boot_id()?, home(&config.state_dir), instance, managed))
 }
 
-/// The parts of [`NodeConfig`] that are not configured and are fixed for the process lifetime.
-struct ProcessIdentity {
-    boot_id: String,
-    home: Option<String>,
-    instance: String,
-    managed: bool,
-}
-
-/// Builds [`NodeConfig`] from the configuration. Startup and reload both use this, so a reload cannot miss a key.
-fn configured(config: &Config, incarnation: ProcessIdentity) -> NodeConfig {
+/// Builds [`NodeConfig`] from the configuration. Startup and reload both use this, so a reload cannot miss a key. The
+/// other arguments are fixed for the process lifetime.
+fn configured(config: &Config, boot_id: &str, home: Option<String>, instance: &str, managed: bool) -> NodeConfig {
     NodeConfig {
         cluster: config.cluster.clone(),
         name: config.name.clone(),
         address: config.mysql.advertise.to_string(),
         zone: config.zone.clone(),
         tags: config.tags.clone(),
-        boot_id: incarnation.boot_id,
-        home: incarnation.home,
-        instance: incarnation.instance,
+        boot_id: boot_id.to_owned(),
+        home,
+        instance: instance.to_owned(),
         agent_version: env!("CARGO_PKG_VERSION").to_owned(),
         mode: config.failover.mode,
         cooldown: config.failover.cooldown,
@@ -116,14 +103,13 @@ fn configured(config: &Config, incarnation: ProcessIdentity) -> NodeConfig {
         pre_promote: config.hooks.pre_promote.is_some(),
         demotion_hooks: config.hooks.pre_demote.is_some() || config.hooks.switchover_aborted.is_some(),
         drain_timeout: config.switchover.drain_timeout,
-        managed: incarnation.managed,
+        managed,
     }
 }
 
 /// Rebuilds `node` from the configuration in effect after a reload ([`Config::reloaded`]).
 fn reconfigured(node: &NodeConfig, config: &Config) -> NodeConfig {
-    let NodeConfig { boot_id, home, instance, managed, .. } = node.clone();
-    configured(config, ProcessIdentity { boot_id, home, instance, managed })
+    configured(config, &node.boot_id, node.home.clone(), &node.instance, node.managed)
 }
 
 /// Identifies the directory by device and inode, because two agents may spell its path differently.
@@ -136,11 +122,10 @@ fn home(state_dir: &std::path::Path) -> Option<String> {
 /// Runs the agent until it is stopped, refuses to continue, or a task fails.
 pub async fn run(config: Config, path: &std::path::Path) -> ExitMessage {
     let panic = on_panic();
-    let start = match Startup::new(config) {
-        Ok(start) => start,
-        Err(end) => return end,
-    };
-    start.run(panic, path).await
+    match Startup::new(config) {
+        Ok(start) => start.run(panic, path).await,
+        Err(end) => end,
+    }
 }
 
 /// The error for `observe` mode on the primary, where the agent would let the lease expire without fencing.
@@ -188,27 +173,22 @@ impl Startup {
         if node.mode == Mode::Observe && inherited.is_some() {
             return Err((Exit::Refused, OBSERVED_PRIMARY.to_owned()));
         }
-        let lease_file =
-            (node.mode != Mode::Observe).then(|| LeaseFile::open(&path, &node.boot_id, &instance)).and_then(|file| {
-                file.inspect_err(|error| {
-                    warn!(
-                        event = "lease_file", %error,
-                        "cannot open the lease file; restarting this agent will fence the server"
-                    )
-                })
-                .ok()
-            });
+        let opened = (node.mode != Mode::Observe).then(|| LeaseFile::open(&path, &node.boot_id, &instance));
+        let lease_file = opened.transpose().unwrap_or_else(|error| {
+            warn!(event = "lease_file", %error, "cannot open the lease file; an agent restart will fence the server");
+            None
+        });
         Ok(Self { config, node, lease_file, inherited, predecessor })
     }
 
     async fn run(self, panic: super::fencer::PanicFlag, path: &std::path::Path) -> ExitMessage {
         let Startup { config, node, lease_file, inherited, predecessor } = self;
-        let (own_sender, own_receiver) = watch::channel(Arc::new(node));
+        // `observe` mode must persist nothing that a later run in another mode would rely on.
+        let observes = node.mode == Mode::Observe;
+        let boot_id = node.boot_id.clone();
+        let (node, node_receiver) = watch::channel(Arc::new(node));
         let (decisions, decision) = watch::channel(None);
         let (watermarks, watermark) = watch::channel(GtidSet::new());
-        // `observe` mode must persist nothing that a later run in another mode would rely on.
-        let persists_state = own_receiver.borrow().mode != Mode::Observe;
-        let boot_id = own_receiver.borrow().boot_id.clone();
         let server = restore_server(&config, &boot_id);
         tokio::spawn(persist_high_water_mark(server.clone()));
         let state_changes = directory::changes(config.state_dir.clone());
@@ -217,28 +197,30 @@ impl Startup {
         let guard = GuardFile::new(guard_path.clone(), &boot_id);
         let metrics = Arc::default();
         let (classify, unclassified) = mpsc::channel(4);
-        let unclassified = persists_state.then_some(unclassified);
-        let shared = Shared { config: own_receiver, server, decision, watermark, guard, metrics, classify };
+        let unclassified = (!observes).then_some(unclassified);
+        let shared = Shared { config: node_receiver, server, decision, watermark, guard, metrics, classify };
         let (fatal, mut ended) = mpsc::channel::<ExitMessage>(4);
         let (guards, guard) = watch::channel(None);
         tokio::spawn(watch_guard(guard_path, guards));
         let Coordination { executor: zookeeper, archive, renew, history, name } =
             Coordination::start(&config, &shared, predecessor, guard.clone(), fatal.clone());
-        let (keeper, viewer) = (&zookeeper.keeper, &zookeeper.viewer);
+        let ctx = TaskContext {
+            config: Arc::new(config.clone()),
+            shared: shared.clone(),
+            target: own_target(&config),
+            mysqld: mysqld::watch_process(&config),
+            snapshot: zookeeper.viewer.view(),
+        };
 
         let (orders, ordered) = mpsc::channel(4);
         let (snapshots, last_cycle) = watch::channel(None);
-        let (in_force, hooks_in_force) = watch::channel(config.hooks.clone());
+        let (commands, current_commands) = watch::channel(config.hooks.clone());
         let (files, persisted) = ControllerFiles::open(&config, &boot_id);
-        let hooks =
-            hooks::start(&config, hooks_in_force, &shared, last_cycle.clone(), archive.clone(), files.demotion.clone());
-        let deadline = Deadline::new(keeper.until());
+        let hooks = hooks::start(&ctx, current_commands, last_cycle.clone(), archive.clone(), files.demotion.clone());
+        let deadline = Deadline::new(zookeeper.keeper.until());
         let holds_lease = deadline.clone();
-        let mysqld = mysqld::watch_process(&config);
-        // Every connection uses a clone of this target, so that a rotation reaches it.
-        let own = own_target(&config);
-        let mut fence = mysqld::fence(&config, mysqld.clone());
-        fence.retarget(&own);
+        let mut fence = mysqld::fence(&config, ctx.mysqld.clone());
+        fence.retarget(&ctx.target);
         let fencer = Fencer {
             shared: shared.clone(),
             fence,
@@ -252,9 +234,8 @@ impl Startup {
         let fenced = tokio::spawn(fencer.run());
         let (mirrored, lease) = watch::channel(None);
         let (acknowledged, acknowledgements) = watch::channel(None);
-        tokio::spawn(mirror(keeper.lease(), acknowledgements, lease_file, mirrored));
-        tokio::spawn(watch_socket(config.clone(), fatal.clone()));
-        let listen = http::start(&config, &shared, last_cycle, guard, history);
+        tokio::spawn(mirror(zookeeper.keeper.lease(), acknowledgements, lease_file, mirrored));
+        let listen = http::start(&ctx, last_cycle, guard, history);
         if let Err(error) = crate::host::runtime::memory::lock() {
             warn!(
                 event = "memory", %error,
@@ -262,59 +243,30 @@ impl Startup {
                  hint: set LimitMEMLOCK=infinity; in a container, also raise its memlock limit"
             );
         }
-        if config.failover.mode != Mode::Observe {
-            tokio::spawn(record_disabled_events(shared.clone(), own.clone(), config.heartbeat.schema.clone()));
-        }
-        tokio::spawn(watch_disk_space(shared.server.clone()));
+
         let (rehearsed, configs) = watch::channel(config.clone());
-        tokio::spawn(rehearse(configs, own.clone(), shared.server.clone(), viewer.view()));
-        if persists_state {
-            let (state_dir, mysqld) = (config.state_dir.clone(), mysqld.clone());
-            let endpoint = config.mysql.endpoint.clone();
-            tokio::spawn(
-                LastSeenRecorder { state_dir, shared: shared.clone(), mysqld, endpoint, snapshot: viewer.view() }.run(),
-            );
-            let (state_dir, schema) = (config.state_dir.clone(), config.heartbeat.schema.clone());
-            let target = own.clone();
-            tokio::spawn(
-                ErrantExaminer { state_dir, shared: shared.clone(), snapshot: viewer.view(), schema, target }.run(),
-            );
+        let (rejoined, rejoin_results) = mpsc::channel(1);
+        let (starts, start_requests) = mpsc::channel(1);
+        let mysql = MysqlExecutor::new(ctx.clone(), files.writable_incarnation.clone());
+        if !observes {
+            tokio::spawn(record_disabled_events(ctx.clone()));
+            tokio::spawn(record_last_seen(ctx.clone()));
+            tokio::spawn(watch_errant(ctx.clone()));
+            tokio::spawn(watch_rejoins(ctx.clone(), state_changes, rejoin_results));
+            tokio::spawn(watch_unit(mysql.clone(), start_requests));
         }
         if let Some(requests) = unclassified {
-            tokio::spawn(watch_no_ops(shared.server.clone(), viewer.view(), own.clone(), requests));
+            tokio::spawn(watch_no_ops(ctx.clone(), requests));
         }
-        let handle = ServerHandle::new(&config, own.clone(), &boot_id, mysqld.clone(), viewer.view());
-        tokio::spawn(Watcher::new(&config, own.clone(), &shared, mysqld.clone(), watermarks).run());
-        let mysql = MysqlExecutor {
-            incarnation_file: files.writable_incarnation.clone(),
-            busy: BusyFlag::default(),
-            handle,
-            shared: shared.clone(),
-            state_dir: Arc::new(config.state_dir.clone()),
-            stop_file: Arc::new(StopFile::at(presence::stop_path(&config.run_dir, &config.cluster, &config.name))),
-        };
-        let (rejoined, rejoin_results) = mpsc::channel(1);
-        if persists_state {
-            let rejoins = RejoinWatcher {
-                state_dir: config.state_dir.clone(),
-                state_changes,
-                shared: shared.clone(),
-                target: own.clone(),
-                mysqld: mysqld.clone(),
-                results: rejoin_results,
-            };
-            tokio::spawn(rejoins.run());
-        }
-        let (starts, started) = mpsc::channel(1);
-        if persists_state {
-            watch_unit(&config, &mysql, mysqld, started).await;
-        }
+        tokio::spawn(watch_disk_space(shared.server.clone()));
+        tokio::spawn(rehearse(ctx.clone(), configs));
+        tokio::spawn(Watcher::new(ctx.clone(), watermarks).run());
         tokio::spawn(mysql.clone().keep_open());
-        let (writer, handle) = (zookeeper.writer.clone(), mysql.handle.clone());
-        let secrets = SecretHolders { own, writer, handle, rehearsed, server: shared.server.clone() };
+        let writer = zookeeper.writer.clone();
+        let reloader = Reloader { node, hooks: commands, listen, rehearsed, writer, mysql: mysql.clone() };
         let control_loop = ControlLoop {
             shared: shared.clone(),
-            snapshot: viewer.view(),
+            snapshot: zookeeper.viewer.view(),
             dispatcher: Dispatcher::restore(persisted, inherited),
             files,
             lease,
@@ -335,14 +287,11 @@ impl Startup {
             let refusal = control_loop.run().await;
             let _ = fatal.send((Exit::Refused, refusal)).await;
         });
-        let reload = reload_on_hangup(
-            config,
-            path.to_owned(),
-            ReloadChannels { node: own_sender, hooks: in_force, listen, secrets },
-        );
         tokio::select! {
             Some(end) = ended.recv() => end,
             outcome = fenced => failed(outcome),
+            // systemd starts a new process, which takes over.
+            why = mysqld::await_moved_socket(&ctx.config) => (Exit::No, why),
             // Leave the lease in place for the next process.
             () = notify::stop_signal() => {
                 shared.server.settle().await;
@@ -353,8 +302,7 @@ impl Startup {
                 }
                 stopped(&shared)
             }
-            // Never completes.
-            () = reload => (Exit::No, "internal error: the reload task ended".to_owned()),
+            end = reloader.run(config, path.to_owned()) => end,
         }
     }
 }
@@ -369,18 +317,6 @@ fn failed(fencing: Result<(), JoinError>) -> ExitMessage {
     (Exit::No, text.to_owned())
 }
 
-/// Watches mysqld's unit, if one is configured.
-async fn watch_unit(config: &Config, mysql: &MysqlExecutor, mysqld: MysqldWatch, orders: mpsc::Receiver<()>) {
-    let Some(name) = config.mysql.service_unit.clone() else { return };
-    let stop_file = Arc::clone(&mysql.stop_file);
-    let copied = mysql.handle.lock().await.control().copied();
-    let shared = mysql.shared.clone();
-    let systemctl = Systemctl::default();
-    tokio::spawn(
-        UnitWatcher { name, systemctl, shared, start_requests: orders, mysqld, clone_done: copied, stop_file }.run(),
-    );
-}
-
 /// Returns an unexpired lease left by the previous process in this boot. The server may stay writable under it.
 fn inherited_lease(path: &std::path::Path, boot_id: &str) -> Option<LocalLease> {
     let state = lease_file::read(path).unwrap_or_else(|error| {
@@ -390,12 +326,6 @@ fn inherited_lease(path: &std::path::Path, boot_id: &str) -> Option<LocalLease> 
     let until = state.until.filter(|until| state.boot_id == boot_id && *until > now())?;
     // The file has no epoch. The core compares epochs only once `topology` is known, and then uses `master`.
     Some(LocalLease { epoch: 0, until, writes_enabled: true, inherited: true, failsafe_window: Duration::ZERO })
-}
-
-/// Exits if mysqld appears at a different socket. systemd starts a new process, which takes over.
-async fn watch_socket(config: Config, fatal: mpsc::Sender<ExitMessage>) {
-    let why = mysqld::await_moved_socket(&config).await;
-    let _ = fatal.send((Exit::No, why)).await;
 }
 
 /// Returns the instance that last held this agent's lease in this boot, if the unlocked lease file proves it dead. The
@@ -409,8 +339,7 @@ fn predecessor(path: &std::path::Path, boot_id: &str) -> Option<String> {
 
 fn stopped(shared: &Shared) -> ExitMessage {
     notify::stopping();
-    let role = shared.decision.borrow().as_ref().map_or(Role::Unknown, |decision| decision.outcome.role);
-    if role == Role::Primary {
+    if shared.role() == Role::Primary {
         warn!(
             event = "stopped",
             "stopping the primary's agent; the cluster fails over if the lease expires; \
@@ -422,41 +351,56 @@ fn stopped(shared: &Shared) -> ExitMessage {
     (Exit::Done, String::new())
 }
 
-/// Channels that distribute reloadable settings.
-struct ReloadChannels {
+/// Distributes reloadable settings and rotated secrets to the running tasks.
+struct Reloader {
     node: watch::Sender<Arc<NodeConfig>>,
     hooks: watch::Sender<Hooks>,
     listen: watch::Sender<Option<Endpoint>>,
-    secrets: SecretHolders,
+    rehearsed: watch::Sender<Config>,
+    writer: Writer,
+    mysql: MysqlExecutor,
 }
 
-/// Applies each configuration reloaded on SIGHUP.
-async fn reload_on_hangup(mut config: Config, path: std::path::PathBuf, in_force: ReloadChannels) {
-    let mut reloads = reloads(path);
-    if config.rotation.is_some() {
-        in_force.secrets.update(&config).await;
-    }
-    while let Some(next) = reloads.recv().await {
-        let changes = config.reload_differences(&next);
-        info!(event = "reloaded", applied = changes.applied.join(","), "configuration reloaded");
-        if !changes.needs_restart.is_empty() {
-            warn!(
-                event = "needs_restart",
-                keys = changes.needs_restart.join(","),
-                "some changed keys require a restart"
-            );
+impl Reloader {
+    /// Applies each configuration reloaded on SIGHUP. Never completes.
+    async fn run(self, mut config: Config, path: std::path::PathBuf) -> ExitMessage {
+        let mut reloads = reloads(path);
+        if config.rotation.is_some() {
+            self.rotate(&config).await;
         }
-        let rotation = config.rotation.clone();
-        config = config.reloaded(&next);
-        // Hooks first: a promotion that requests `pre_promote` must find its command.
-        in_force.hooks.send_replace(config.hooks.clone());
-        in_force.node.send_modify(|node| *node = Arc::new(reconfigured(node, &config)));
-        http::listen_at(&in_force.listen, &config);
-        if config.rotation != rotation {
-            in_force.secrets.update(&config).await;
+        while let Some(next) = reloads.recv().await {
+            let changes = config.reload_differences(&next);
+            info!(event = "reloaded", applied = changes.applied.join(","), "configuration reloaded");
+            if !changes.needs_restart.is_empty() {
+                let keys = changes.needs_restart.join(",");
+                warn!(event = "needs_restart", keys, "some changed keys require a restart");
+            }
+            let rotation = config.rotation.clone();
+            config = config.reloaded(&next);
+            // Hooks first: a promotion that requests `pre_promote` must find its command.
+            self.hooks.send_replace(config.hooks.clone());
+            self.node.send_modify(|node| *node = Arc::new(reconfigured(node, &config)));
+            http::listen_at(&self.listen, &config);
+            if config.rotation != rotation {
+                self.rotate(&config).await;
+            }
         }
+        std::future::pending().await
     }
-    std::future::pending().await
+
+    /// Applies the secrets of `config`, and then publishes its `rotation`. Other hosts rely on that order. A restart
+    /// would interrupt the health checks and failover readiness.
+    async fn rotate(&self, config: &Config) {
+        let MysqlExecutor { ctx, control, .. } = &self.mysql;
+        let mut control = control.lock().await;
+        control.settings.replication_password = config.mysql.replication.password.reveal().to_owned();
+        control.settings.replication_tls = config.mysql.replication.tls;
+        control.has_old_password |= config.rotation.as_ref().is_some_and(|it| it.stage == Stage::Switching);
+        ctx.target.rotate(&own_target(config));
+        self.writer.set_logins(logins(config));
+        self.rehearsed.send_replace(config.clone());
+        ctx.shared.server.update(|server| server.rotation.clone_from(&config.rotation));
+    }
 }
 
 /// A moment long past, for tests of the inherited lease.

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use crate::config::Config;
 use crate::core::decision::Decision;
 use crate::core::eligibility::no_ops;
-use crate::core::fencing::tracking::{FenceReport, GuardReport, Killed};
+use crate::core::fencing::tracking::{FenceReport, GuardReport};
 use crate::host::clock;
 use crate::host::files::background_io::BackgroundIo;
 use crate::host::files::presence;
@@ -22,6 +22,7 @@ use crate::model::filtered::FilteredData;
 use crate::model::gtid::GtidSet;
 use crate::model::high_water_mark::HighWaterMark;
 use crate::model::node_config::NodeConfig;
+use crate::model::records::Role;
 use crate::model::server::Server;
 use crate::model::time::Moment;
 use crate::model::unit::Termination;
@@ -108,11 +109,6 @@ impl ServerCell {
             Some(writers) => writers.relaxed.recoverable_within(limit).await,
             None => false,
         }
-    }
-
-    /// Returns whether the manual fence marker existed at the last check.
-    pub fn is_manually_fenced(&self) -> bool {
-        self.sender.borrow().manually_fenced
     }
 
     /// Reads part of the state without cloning it.
@@ -273,17 +269,8 @@ impl GuardFile {
         Self { path, boot_id: boot_id.to_owned(), reading: Arc::default() }
     }
 
-    /// Returns the guard's last fence report.
-    async fn fence_report(&self) -> Option<FenceReport> {
-        self.report().await?.fence_report
-    }
-
-    /// Returns the mysqld that the guard killed, if any.
-    pub async fn killed(&self) -> Option<Killed> {
-        self.report().await?.killed
-    }
-
-    async fn report(&self) -> Option<GuardReport> {
+    /// Returns the guard's last report.
+    pub(super) async fn report(&self) -> Option<GuardReport> {
         let path = self.path.clone();
         let line = self.reading.lock().await.run(move || presence::line(&path)).await.flatten()?;
         Some(GuardReport::parse(&line, &self.boot_id))
@@ -291,6 +278,20 @@ impl GuardFile {
 }
 
 impl Shared {
+    pub(super) fn boot_id(&self) -> String {
+        self.config.borrow().boot_id.clone()
+    }
+
+    /// Returns the role of the current decision.
+    pub(super) fn role(&self) -> Role {
+        self.decision.borrow().as_ref().map_or(Role::Unknown, |decision| decision.outcome.role)
+    }
+
+    /// Returns the epoch for which heartbeats are written, if this is a writable primary.
+    pub(super) fn heartbeat_epoch(&self) -> Option<u64> {
+        self.decision.borrow().as_ref().filter(|decision| decision.heartbeat_write).map(|decision| decision.epoch)
+    }
+
     /// Does the I/O that must precede `Server::take_reading`. Classifies what a read-only server has logged, and returns
     /// the guard's fence report if the agent did not fence it.
     pub async fn prepare_reading(&self, facts: Option<&ServerFacts>) -> Option<FenceReport> {
@@ -301,7 +302,7 @@ impl Shared {
             let _ = tokio::time::timeout(CLASSIFY_TIMEOUT, classified).await;
         }
         let matters = facts.super_read_only && !self.server.is_fenced();
-        if matters { self.guard.fence_report().await } else { None }
+        if matters { self.guard.report().await?.fence_report } else { None }
     }
 }
 

@@ -6,10 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use super::context::TaskContext;
+use super::executors::MysqlExecutor;
 use super::shared::{Shared, now};
 use crate::host::files::presence::StopFile;
 use crate::host::systemd::systemctl::Systemctl;
@@ -19,36 +21,33 @@ use crate::model::unit::{Start, Termination, Terminator, UnitObservation};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The task that watches and starts mysqld's unit.
-#[derive(Debug)]
-pub(crate) struct UnitWatcher {
-    pub name: String,
-    pub systemctl: Systemctl,
-    /// Receives the results.
-    pub shared: Shared,
-    /// Requests to start the unit.
-    pub start_requests: mpsc::Receiver<()>,
-    pub mysqld: MysqldWatch,
-    /// Changes when a clone completes and mysqld shuts itself down.
-    pub clone_done: watch::Receiver<u32>,
+/// Runs until the program ends, if a unit is configured.
+pub(super) async fn watch_unit(mysql: MysqlExecutor, mut start_requests: mpsc::Receiver<()>) {
+    let MysqlExecutor { ctx: TaskContext { config, shared, mysqld, .. }, control, stop_file, .. } = mysql;
+    let Some(name) = config.mysql.service_unit.clone() else { return };
+    let mut clone_done = control.lock().await.copied();
+    let unit = UnitWatcher { name, systemctl: Systemctl::default(), shared, mysqld, stop_file };
+    loop {
+        tokio::select! {
+            Some(()) = start_requests.recv() => unit.start().await,
+            // CLONE reported that no supervisor will restart mysqld.
+            Ok(()) = clone_done.changed() => unit.on_clone_done(),
+            // The unit, the guard's report and the `prestop` file send no notifications.
+            () = sleep(POLL_INTERVAL) => unit.poll().await,
+        }
+    }
+}
+
+struct UnitWatcher {
+    name: String,
+    systemctl: Systemctl,
+    shared: Shared,
+    mysqld: MysqldWatch,
     /// The file in which `prestop` records the incarnation that is being stopped.
-    pub stop_file: Arc<StopFile>,
+    stop_file: Arc<StopFile>,
 }
 
 impl UnitWatcher {
-    /// Runs until the program ends.
-    pub(crate) async fn run(mut self) {
-        loop {
-            tokio::select! {
-                Some(()) = self.start_requests.recv() => self.start().await,
-                // CLONE reported that no supervisor will restart mysqld.
-                Ok(()) = self.clone_done.changed() => self.on_clone_done(),
-                // The unit, the guard's report and the `prestop` file send no notifications.
-                () = sleep(POLL_INTERVAL) => self.poll().await,
-            }
-        }
-    }
-
     fn on_clone_done(&self) {
         self.shared.server.update(|server| {
             let incarnation = server.clone_record.as_ref().map(|copy| copy.incarnation.clone());
@@ -58,7 +57,7 @@ impl UnitWatcher {
         });
     }
 
-    async fn poll(&mut self) {
+    async fn poll(&self) {
         if !self.shared.server.inspect(Server::is_down) {
             return;
         }
@@ -74,18 +73,13 @@ impl UnitWatcher {
 
     /// Returns the mysqld incarnation that we terminated, according to our fences, the guard's report and the `prestop`
     /// state file (cases 2 and 4 in [`crate::core::recovery::restart`]).
-    async fn termination(&mut self) -> Option<Termination> {
+    async fn termination(&self) -> Option<Termination> {
         let known = self.shared.server.inspect(|server| server.termination.clone());
-        let by_guard = match known {
-            Some(_) => None,
-            None => self
-                .shared
-                .guard
-                .killed()
-                .await
-                .map(|killed| Termination { terminator: Terminator::Fence, incarnation: killed.incarnation }),
-        };
-        let boot_id = self.shared.config.borrow().boot_id.clone();
+        let report = if known.is_none() { self.shared.guard.report().await } else { None };
+        let killed = report.and_then(|report| report.killed);
+        let by_guard =
+            killed.map(|killed| Termination { terminator: Terminator::Fence, incarnation: killed.incarnation });
+        let boot_id = self.shared.boot_id();
         let stopped = self.stop_file.read().await.map(|stopped| stopped.incarnation);
         let last = self.mysqld.borrow().as_ref().map(|mysqld| mysqld.incarnation(&boot_id));
         let applies = |termination: &Termination| {
@@ -93,22 +87,15 @@ impl UnitWatcher {
                 && stopped.as_ref() != Some(&termination.incarnation)
         };
         let termination = known.clone().or(by_guard).filter(applies);
-        if termination != known {
-            tracing::debug!(
-                event = "own_end",
-                process = termination.as_ref().map(|termination| termination.incarnation.as_str()),
-                "updated the record of which mysqld process a fence or clone stopped"
-            );
-            self.shared.server.update(|server| {
-                if server.termination == known {
-                    server.termination.clone_from(&termination);
-                }
-            });
-        }
+        self.shared.server.update(|server| {
+            if server.termination == known {
+                server.termination.clone_from(&termination);
+            }
+        });
         termination
     }
 
-    async fn start(&mut self) {
+    async fn start(&self) {
         // Check again: mysqld may have started, or `prestop` may have run, since the request.
         let Some(termination) = self.termination().await.filter(|_| self.shared.server.inspect(Server::is_down)) else {
             return;

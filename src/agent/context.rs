@@ -1,0 +1,54 @@
+//! What a task that works on the local server starts with.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::shared::Shared;
+use crate::config::Config;
+use crate::local::mysqld::{MysqldWatch, current_incarnation};
+use crate::model::snapshot::ClusterSnapshot;
+use crate::mysql::connection::Target;
+
+#[derive(Debug, Clone)]
+pub(super) struct TaskContext {
+    /// The configuration at startup. [`Shared::config`] has the keys that a reload changes.
+    pub config: Arc<Config>,
+    pub shared: Shared,
+    /// The local server. Every connection uses a clone of this target, so that a rotation reaches it.
+    pub target: Target,
+    pub mysqld: MysqldWatch,
+    /// The latest ZooKeeper snapshot.
+    pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
+}
+
+impl TaskContext {
+    /// Identifies mysqld's current process lifetime.
+    pub(super) fn incarnation(&self) -> String {
+        current_incarnation(&self.mysqld, &self.shared.boot_id())
+    }
+}
+
+#[cfg(test)]
+impl TaskContext {
+    /// Returns a context that no other task updates.
+    pub(super) fn idle(config: Config, node: crate::model::node_config::NodeConfig) -> Self {
+        use super::shared::{GuardFile, ServerCell};
+        let shared = Shared {
+            config: watch::channel(Arc::new(node)).1,
+            server: ServerCell::new(None, Default::default(), None),
+            decision: watch::channel(None).1,
+            watermark: watch::channel(crate::model::gtid::GtidSet::new()).1,
+            guard: GuardFile::new("/nowhere".into(), "boot"),
+            metrics: Arc::default(),
+            classify: tokio::sync::mpsc::channel(1).0,
+        };
+        Self {
+            target: crate::local::target::own_target(&config),
+            config: Arc::new(config),
+            shared,
+            mysqld: watch::channel(None).1,
+            snapshot: watch::channel(Arc::new(ClusterSnapshot::default())).1,
+        }
+    }
+}
