@@ -1,7 +1,7 @@
 //! Logs to the journal under systemd, and to stderr otherwise.
 //!
-//! The journal logger uses the `log` crate. Flattening `tracing` events would lose their fields, so a custom layer
-//! passes them as key-value pairs.
+//! One `tracing` layer queues each event with its fields. The log thread writes it as a journal record, whose
+//! key-value pairs become journal fields, or as a line.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -13,9 +13,7 @@ use systemd_journal_logger::{JournalLog, connected_to_journal};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
-use tracing_subscriber::field::{RecordFields, VisitOutput};
 use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::fmt::format::{DefaultVisitor, FormatFields, Writer};
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -32,19 +30,22 @@ static EPOCH: AtomicU64 = AtomicU64::new(0);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The process's log. Logging never blocks on the reader ([`queue`](crate::host::runtime::queue)).
-#[derive(Debug)]
-pub(crate) enum Log {
-    Journal(Queue<Entry>),
-    Stderr(Queue<Vec<u8>>),
-}
+#[derive(Debug, Clone)]
+pub(crate) struct Log(Queue<Entry>);
 
 impl Log {
     /// Waits briefly for queued lines to be written. Call before exiting.
     pub(crate) fn settle(&self) {
-        match self {
-            Self::Journal(entries) => entries.settle(FLUSH_TIMEOUT),
-            Self::Stderr(lines) => lines.settle(FLUSH_TIMEOUT),
-        }
+        self.0.settle(FLUSH_TIMEOUT);
+    }
+}
+
+impl<S: Subscriber> Layer<S> for Log {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let mut fields = Fields { epoch: EPOCH.load(Ordering::Relaxed), ..Fields::default() };
+        event.record(&mut fields);
+        let metadata = event.metadata();
+        self.0.put(Entry { at: jiff::Timestamp::now(), level: *metadata.level(), target: metadata.target(), fields });
     }
 }
 
@@ -66,30 +67,26 @@ fn level_filter(level: LevelFilter) -> Targets {
 
 /// Starts logging at this level. Called once.
 pub(crate) fn start(level: LevelFilter, cluster: &str, name: &str) -> Log {
-    if connected_to_journal() {
+    let log = Log(if connected_to_journal() {
         let fields = [("CLUSTER", cluster.to_owned()), ("NAME", name.to_owned())];
-        let entries = Queue::start("log", QUEUE_CAPACITY, move || to_journal(fields));
-        tracing_subscriber::registry().with(Journal(entries.clone()).with_filter(level_filter(level))).init();
-        return Log::Journal(entries);
-    }
-    let lines = Queue::start("log", QUEUE_CAPACITY, || to_stderr);
-    let ansi = std::io::IsTerminal::is_terminal(&std::io::stderr());
-    let writer = Lines(lines.clone());
-    let layer = tracing_subscriber::fmt::layer().with_writer(move || writer.clone()).with_ansi(ansi).with_target(false);
-    tracing_subscriber::registry().with(layer.fmt_fields(HintsLast).with_filter(level_filter(level))).init();
-    Log::Stderr(lines)
+        Queue::start("log", QUEUE_CAPACITY, move || to_journal(fields))
+    } else {
+        Queue::start("log", QUEUE_CAPACITY, || to_stderr)
+    });
+    tracing_subscriber::registry().with(log.clone().with_filter(level_filter(level))).init();
+    log
 }
 
 fn dropped_message(count: u64) -> String {
     format!("{count} log lines were dropped: the log destination was slow or unavailable")
 }
 
-fn to_stderr(line: Vec<u8>, dropped: u64) {
+fn to_stderr(entry: Entry, dropped: u64) {
     let mut stderr = std::io::stderr().lock();
     if dropped > 0 {
         let _ = writeln!(stderr, "{}", dropped_message(dropped));
     }
-    let _ = stderr.write_all(&line);
+    let _ = stderr.write_all(entry.line().as_bytes());
 }
 
 /// Runs on the log thread, because connecting to the journal can block too. An unavailable journal must not stop the
@@ -104,12 +101,12 @@ fn to_journal(fields: [(&'static str, String); 2]) -> impl FnMut(Entry, u64) {
         }
         let Some(journal) = &journal else {
             // A container may provide stderr but not the journal socket.
-            return to_stderr(format!("{}\n", entry.fields.text()).into_bytes(), std::mem::take(&mut lost));
+            return to_stderr(entry, std::mem::take(&mut lost));
         };
         if lost > 0 {
-            let fields =
-                Fields { message: dropped_message(lost), pairs: vec![("event", "log_dropped".to_owned())], epoch: 0 };
-            if send(journal, &Entry { level: log::Level::Warn, target: entry.target, fields }).is_ok() {
+            let pairs = vec![Pair { name: "event", value: "log_dropped".to_owned(), is_string: true }];
+            let fields = Fields { message: dropped_message(lost), pairs, epoch: 0 };
+            if send(journal, &Entry { at: entry.at, level: Level::WARN, target: entry.target, fields }).is_ok() {
                 lost = 0;
             }
         }
@@ -118,130 +115,93 @@ fn to_journal(fields: [(&'static str, String); 2]) -> impl FnMut(Entry, u64) {
 }
 
 fn send(journal: &JournalLog, entry: &Entry) -> std::io::Result<()> {
-    let text = entry.fields.text();
+    let level = match entry.level {
+        Level::ERROR => log::Level::Error,
+        Level::WARN => log::Level::Warn,
+        Level::INFO => log::Level::Info,
+        Level::DEBUG => log::Level::Debug,
+        Level::TRACE => log::Level::Trace,
+    };
+    let text = entry.fields.text(false);
     let mut builder = log::Record::builder();
-    builder.level(entry.level).target(entry.target).key_values(&entry.fields);
+    builder.level(level).target(entry.target).key_values(&entry.fields);
     journal.journal_send(&builder.args(format_args!("{text}")).build())
 }
 
-/// Formats an event for stderr: the message and all fields on the first line, then one line per hint.
-struct HintsLast;
-
-impl<'w> FormatFields<'w> for HintsLast {
-    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> std::fmt::Result {
-        let mut hints = String::new();
-        let mut visitor = HintCollector { line: DefaultVisitor::new(writer.by_ref(), true), hints: &mut hints };
-        fields.record(&mut visitor);
-        visitor.line.finish()?;
-        // Hints bypass the default visitor, which escapes terminal control sequences.
-        writer.write_str(&hint::on_own_line(&hints.replace(char::is_control, " ")))
-    }
-}
-
-/// Writes values without their hints, and collects the hints.
-struct HintCollector<'w, 'h> {
-    line: DefaultVisitor<'w>,
-    hints: &'h mut String,
-}
-
-impl Visit for HintCollector<'_, '_> {
-    fn record_str(&mut self, field: &Field, value: &str) {
-        let (problem, hints) = hint::split(value);
-        self.line.record_str(field, problem);
-        self.hints.push_str(hints);
-    }
-
-    fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
-        let value = format!("{value:?}");
-        let (problem, hints) = hint::split(&value);
-        self.line.record_debug(field, &format_args!("{problem}"));
-        self.hints.push_str(hints);
-    }
-}
-
-/// Takes whole lines, as `tracing_subscriber` writes them.
-#[derive(Clone)]
-struct Lines(Queue<Vec<u8>>);
-
-impl std::io::Write for Lines {
-    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
-        self.0.put(line.to_vec());
-        Ok(line.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
-/// A queued journal record.
+/// A queued event.
 #[derive(Debug)]
-pub(crate) struct Entry {
-    level: log::Level,
+struct Entry {
+    at: jiff::Timestamp,
+    level: Level,
     target: &'static str,
     fields: Fields,
 }
 
-struct Journal(Queue<Entry>);
-
-impl<S: Subscriber> Layer<S> for Journal {
-    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let mut fields = Fields { epoch: EPOCH.load(Ordering::Relaxed), ..Fields::default() };
-        event.record(&mut fields);
-        let level = match *event.metadata().level() {
-            Level::ERROR => log::Level::Error,
-            Level::WARN => log::Level::Warn,
-            Level::INFO => log::Level::Info,
-            Level::DEBUG => log::Level::Debug,
-            Level::TRACE => log::Level::Trace,
-        };
-        self.0.put(Entry { level, target: event.metadata().target(), fields });
+impl Entry {
+    /// Formats the event for stderr. Text from a server must not send control sequences to a terminal.
+    fn line(&self) -> String {
+        let text = self.fields.text(true).replace(|c: char| c.is_control() && c != '\n', " ");
+        format!("{:.6} {:>5} {text}\n", self.at, self.level)
     }
 }
 
 #[derive(Debug, Default)]
 struct Fields {
     message: String,
-    pairs: Vec<(&'static str, String)>,
+    pairs: Vec<Pair>,
     /// 0: not known.
     epoch: u64,
 }
 
+#[derive(Debug)]
+struct Pair {
+    name: &'static str,
+    value: String,
+    is_string: bool,
+}
+
 impl Fields {
-    /// Returns the message, its fields and then any hints. By default `journalctl` shows no separate fields.
-    fn text(&self) -> String {
+    /// Returns the message, its fields and then one line per hint. By default `journalctl` shows no separate fields.
+    fn text(&self, quote_strings: bool) -> String {
         let (problem, hints) = hint::split(&self.message);
         let (mut text, mut hints) = (problem.to_owned(), hints.to_owned());
-        for (name, value) in &self.pairs {
+        for Pair { name, value, is_string } in &self.pairs {
             let (value, more) = hint::split(value);
-            let _ = write!(text, " {name}={value}");
-            hints.push_str(more);
+            let _ = match quote_strings && *is_string {
+                true => write!(text, " {name}={value:?}"),
+                false => write!(text, " {name}={value}"),
+            };
+            // A value may come from a server, and must not begin a line of its own.
+            hints.push_str(&more.replace(char::is_control, " "));
         }
         text.push_str(&hint::on_own_line(&hints));
         text
+    }
+
+    fn add(&mut self, field: &Field, value: String, is_string: bool) {
+        match field.name() {
+            "message" => self.message = value,
+            name => self.pairs.push(Pair { name, value, is_string }),
+        }
     }
 }
 
 impl Visit for Fields {
     fn record_str(&mut self, field: &Field, value: &str) {
-        if field.name() == "message" {
-            self.message = value.to_owned();
-        } else {
-            self.pairs.push((field.name(), value.to_owned()));
-        }
+        self.add(field, value.to_owned(), true);
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
-        self.record_str(field, &format!("{value:?}"));
+        self.add(field, format!("{value:?}"), false);
     }
 }
 
 impl log::kv::Source for Fields {
     fn visit<'kvs>(&'kvs self, visitor: &mut dyn VisitSource<'kvs>) -> Result<(), log::kv::Error> {
-        self.pairs
-            .iter()
-            .try_for_each(|(name, value)| visitor.visit_pair(Key::from_str(name), Value::from(value.as_str())))?;
-        let has_epoch = self.epoch == 0 || self.pairs.iter().any(|(name, _)| *name == "epoch");
+        for pair in &self.pairs {
+            visitor.visit_pair(Key::from_str(pair.name), Value::from(pair.value.as_str()))?;
+        }
+        let has_epoch = self.epoch == 0 || self.pairs.iter().any(|pair| pair.name == "epoch");
         if has_epoch { Ok(()) } else { visitor.visit_pair(Key::from_str("epoch"), Value::from(self.epoch)) }
     }
 }
@@ -252,20 +212,23 @@ mod tests {
 
     #[test]
     fn hints_follow_the_fields_on_stderr() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let layer = tracing_subscriber::fmt::layer().with_writer(file.reopen().unwrap()).with_ansi(false);
-        tracing::subscriber::with_default(tracing_subscriber::registry().with(layer.fmt_fields(HintsLast)), || {
+        let (lines, written) = std::sync::mpsc::channel();
+        let write = move |entry: Entry, _: u64| lines.send(entry.line()).unwrap();
+        let layer = Log(Queue::start("log", 1, move || write));
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
             tracing::warn!(event = "failed", error = %"full; hint: b", epoch = 2, "cannot write; hint: a");
         });
-        let log = std::fs::read_to_string(file.path()).unwrap();
+        let log = written.recv().unwrap();
+        assert_eq!(log.find("Z  WARN cannot"), Some("2026-11-30T10:00:00.123456".len()), "{log}");
         assert!(log.ends_with("cannot write event=\"failed\" error=full epoch=2\nhint: a\nhint: b\n"), "{log}");
     }
 
     #[test]
     fn hints_follow_the_fields_in_the_journal() {
-        let pairs = vec![("error", "full; hint: b".to_owned()), ("epoch", "2".to_owned())];
+        let pair = |name, value: &str| Pair { name, value: value.to_owned(), is_string: true };
+        let pairs = vec![pair("error", "full; hint: b"), pair("epoch", "2")];
         let fields = Fields { message: "cannot write; hint: a".into(), pairs, epoch: 0 };
-        assert_eq!(fields.text(), "cannot write error=full epoch=2\nhint: a\nhint: b");
+        assert_eq!(fields.text(false), "cannot write error=full epoch=2\nhint: a\nhint: b");
     }
 
     #[test]
