@@ -3,9 +3,8 @@
 //! | Module | Content |
 //! | --- | --- |
 //! | [`crate::core::fencing::guard`] | the pure decisions, one for each `GuardRule` |
-//! | [`run`] | the control loop, signals and logging |
+//! | [`run`] | the control loop, signals, logging and `hooks.fenced` |
 //! | [`files`] | reading the lease file and the membership marker |
-//! | [`hook`] | `hooks.fenced` |
 //!
 //! The guard reads the deadline from the agent's lease file ([`crate::host::files::lease_file`]). It keeps its own two
 //! fencing connections open and escalates like the agent ([`crate::mysql::fencing::fence`]). It has no ZooKeeper
@@ -81,5 +80,4 @@
 //!     and would never connect. When the other socket appears, it exits and systemd restarts it. So does the agent.
 
 pub mod files;
-mod hook;
 pub(crate) mod run;

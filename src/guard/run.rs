@@ -7,13 +7,15 @@ use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use super::files::{Files, POLL_INTERVAL};
-use super::hook::FencedHook;
-use crate::config::{Config, sections::Mode};
+use crate::config::Config;
+use crate::config::sections::{CommandLine, Mode};
 use crate::core::fencing::guard::{Action, Answer, FenceResult, GuardInputs, GuardState, Marker, Verdict, step};
 use crate::core::fencing::tracking::{GuardReport, LeaseId};
+use crate::core::hooks::events::{Call, Event};
 use crate::host::clock;
 use crate::host::files::presence::{self, Presence};
 use crate::host::mysqld::process::is_dying;
+use crate::host::programs::hook::Hook;
 use crate::host::runtime::exit::{Exit, ExitMessage};
 use crate::host::runtime::memory;
 use crate::host::systemd::notify::{self, Notifier};
@@ -106,6 +108,8 @@ enum Footprint {
 
 /// The guard's state between cycles.
 struct Guard {
+    /// The configuration at startup, with the current `hooks`.
+    config: Config,
     files: Files,
     fence: Fence,
     /// Records that a fence killed mysqld.
@@ -129,7 +133,8 @@ struct Guard {
     agent_checked: Moment,
     /// Until this time, a missing agent is presumed to be starting.
     agent_due: Moment,
-    hook: FencedHook,
+    /// The last run of `hooks.fenced`.
+    hook: Option<tokio::task::JoinHandle<()>>,
 }
 
 impl Guard {
@@ -139,6 +144,7 @@ impl Guard {
         let mut fence = mysqld::fence(config, mysqld::watch_process(config));
         fence.set_kill_connections(config.fencing.kill_connections);
         Self {
+            config: config.clone(),
             files: Files::new(config, &boot_id),
             fence,
             killed: ExitRecord::new(config),
@@ -155,7 +161,7 @@ impl Guard {
             agent: None,
             agent_checked: Moment(0),
             agent_due: clock::now() + AGENT_START,
-            hook: FencedHook::new(config),
+            hook: None,
         }
     }
 
@@ -309,9 +315,25 @@ impl Guard {
         }
         // At lease expiry, run the hook even if a remote fence came first. The local agent is usually down.
         if result == FenceResult::Fenced || (result == FenceResult::NothingToDo && reason == Reason::LeaseLost) {
-            self.hook.start(reason);
+            self.start_hook(reason);
         }
         self.log_fence(verdict, reason, &report, clock::now().since(started), answer);
+    }
+
+    /// Starts `hooks.fenced` in the background unless it is running. A fence may repeat many times per second. If the
+    /// agent is up, both run the hook.
+    fn start_hook(&mut self, reason: Reason) {
+        let config = &self.config;
+        let is_idle = self.hook.as_ref().is_none_or(|running| running.is_finished());
+        let Some(CommandLine(argv)) = config.hooks.fenced.clone().filter(|_| is_idle) else { return };
+        let call = Call::without_topology(Event::Fenced, reason);
+        let environment = call.environment(&config.cluster, &config.name).to_vec();
+        let (hidden, limit) = (config.secret_variables(), config.hooks.timeout);
+        self.hook = Some(tokio::spawn(async move {
+            let hook = Hook { name: Event::Fenced.name(), argv: &argv, environment, secret_variables: &hidden, limit };
+            // `run` logs the result.
+            let _ = hook.run().await;
+        }));
     }
 
     fn log_fence(
@@ -426,7 +448,7 @@ impl Guard {
     fn reload(&mut self, next: &Config) {
         self.fence.retarget(&own_target(next));
         self.fence.set_kill_connections(next.fencing.kill_connections);
-        self.hook.configure(&next.hooks);
+        self.config.hooks.clone_from(&next.hooks);
         self.footprint = Footprint::Start;
         info!(
             event = "reloaded",
