@@ -508,7 +508,8 @@ impl Op {
 }
 
 /// The content of a znode.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[serde(untagged)]
 pub enum Record {
     /// `topology`
     Topology(Box<Topology>),

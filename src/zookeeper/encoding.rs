@@ -1,6 +1,5 @@
 //! The JSON encoding of records.
 
-use serde::Serialize;
 use serde_json::Value;
 
 use crate::model::action::Record;
@@ -14,22 +13,10 @@ const LONG_STRING: usize = 4096;
 
 /// Serializes `record`. The field order is fixed, so equal records give equal bytes.
 pub(super) fn encode(record: &Record) -> Vec<u8> {
-    match record {
-        Record::Topology(record) => to_json(record),
-        Record::Master(record) => to_json(record),
-        Record::Lease(record) => to_json(record),
-        Record::Agent(record) => to_json(record),
-        Record::Vote(record) => to_json(record),
-        Record::Incident(record) => to_json(record),
-        Record::History(record) => to_json(record),
-        Record::Switchover(record) => to_json(record),
-        Record::Pause(record) => to_json(record),
-        Record::Maintenance(record) => to_json(record),
-    }
-    .expect("records always serialize to JSON")
+    to_json(record).expect("records always serialize to JSON")
 }
 
-fn to_json(record: &impl Serialize) -> serde_json::Result<Vec<u8>> {
+fn to_json(record: &Record) -> serde_json::Result<Vec<u8>> {
     let bytes = serde_json::to_vec(record)?;
     if bytes.len() <= LARGE_RECORD {
         return Ok(bytes);
