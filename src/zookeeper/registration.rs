@@ -52,15 +52,6 @@ pub struct Registration {
     session: AtomicI64,
 }
 
-/// The owner of an existing node.
-enum Owner {
-    /// The current session.
-    Ours,
-    /// An earlier session of this process, or our dead predecessor.
-    Former,
-    Other(String),
-}
-
 impl Registration {
     /// Creates the handle for the agent `name`. Writes nothing.
     pub fn new(writer: Writer, name: String, clock: Clock) -> Self {
@@ -103,12 +94,12 @@ impl Registration {
             let node_record = || Record::Agent(Box::new(record.clone()));
             let ops = match &found {
                 None => vec![Op::Create(path.clone(), node_record())],
-                Some((bytes, stat)) => match self.owner(record, predecessor_is_dead, bytes, stat, &live) {
-                    Owner::Ours => vec![Op::Set(path.clone(), node_record(), stat.version)],
-                    Owner::Former => {
-                        vec![Op::Delete(path.clone(), stat.version), Op::Create(path.clone(), node_record())]
-                    }
-                    Owner::Other(other) => {
+                Some((_, stat)) if stat.ephemeral_owner == live.id => {
+                    vec![Op::Set(path.clone(), node_record(), stat.version)]
+                }
+                Some((bytes, stat)) => match self.other_agent(record, predecessor_is_dead, bytes) {
+                    None => vec![Op::Delete(path.clone(), stat.version), Op::Create(path.clone(), node_record())],
+                    Some(other) => {
                         let known = other_owner.is_some();
                         let (first, since) = other_owner.get_or_insert((*stat, (self.clock)()));
                         let left = (*since + session_expiry_wait(&live)).until((self.clock)());
@@ -153,28 +144,15 @@ impl Registration {
         }
     }
 
-    fn owner(
-        &self,
-        record: &AgentRecord,
-        predecessor_is_dead: bool,
-        bytes: &[u8],
-        stat: &Stat,
-        live: &LiveSession,
-    ) -> Owner {
-        if stat.ephemeral_owner == live.id {
-            return Owner::Ours;
-        }
-        match decode::<AgentRecord>(bytes) {
-            Ok(other) => {
-                let known = other.instance == record.instance || self.predecessor.as_ref() == Some(&other.instance);
-                if known || (predecessor_is_dead && same_state_dir(record, &other)) {
-                    Owner::Former
-                } else {
-                    Owner::Other(format!("{}, instance {}", other.address, other.instance))
-                }
-            }
-            Err(why) => Owner::Other(format!("unreadable agent record: {why}")),
-        }
+    /// Describes the agent that wrote `bytes`. Returns `None` for this process or its dead predecessor.
+    fn other_agent(&self, record: &AgentRecord, predecessor_is_dead: bool, bytes: &[u8]) -> Option<String> {
+        let other = match decode::<AgentRecord>(bytes) {
+            Ok(other) => other,
+            Err(why) => return Some(format!("unreadable agent record: {why}")),
+        };
+        let known = other.instance == record.instance || self.predecessor.as_ref() == Some(&other.instance);
+        let is_former = known || (predecessor_is_dead && same_state_dir(record, &other));
+        (!is_former).then(|| format!("{}, instance {}", other.address, other.instance))
     }
 
     /// Publishes an observation. A lease holder publishes as part of its renewal instead.
