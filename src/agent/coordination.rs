@@ -154,19 +154,10 @@ async fn watch_timing(session_handle: SessionHandle, config: Config, fatal: mpsc
     let mut changes = session_handle.changes();
     let mut first = true;
     loop {
-        let live = session_handle.live();
-        if let Ok(live) = live {
-            let granted = live.granted;
+        if let Ok(granted) = session_handle.live().map(|live| live.granted) {
             let timing = config.timing(granted);
             match timing.check() {
-                // The connection's log line already showed the timeout.
-                Ok(()) => {
-                    debug!(
-                        event = "timing",
-                        granted_ms = granted.as_millis(),
-                        "the granted session timeout is sufficient"
-                    )
-                }
+                Ok(()) => {}
                 Err(error) if first => {
                     let text =
                         format!("ZooKeeper granted a session timeout of {:.1} s: {error}", granted.as_secs_f64());
@@ -210,14 +201,7 @@ async fn cache_history(
         retry_delay = if stale { retry_delay * 2 + Duration::from_secs(1) } else { Duration::ZERO };
         retry_delay = retry_delay.min(HISTORY_REFRESH_INTERVAL);
         let delay = if stale { retry_delay } else { HISTORY_REFRESH_INTERVAL };
-        let changes = async {
-            while primary_epoch(&snapshot.borrow_and_update()) == epoch {
-                if snapshot.changed().await.is_err() {
-                    return std::future::pending().await;
-                }
-            }
-        };
-        if timeout(delay, changes).await.is_ok() {
+        if timeout(delay, snapshot.wait_for(|snapshot| primary_epoch(snapshot) != epoch)).await.is_ok() {
             retry_delay = Duration::ZERO;
         }
     }
