@@ -3,26 +3,16 @@
 //! `information_schema.USER_PRIVILEGES` omits privileges from roles (observed on 9.7), so this parses `SHOW GRANTS …
 //! USING`. Its format, one privilege list and level per row, is unchanged since 8.0.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::mysql::connection::error::MysqlError;
-use crate::mysql::connection::{LazyConnection, Row};
+use crate::mysql::connection::{LazyConnection, Row, identifier};
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Level {
-    /// `*.*`.
-    Global,
-    /// A schema, as a `LIKE` pattern.
-    Schema(String),
-    /// A table (or a routine) of a schema.
-    Table(String, String),
-}
-
+/// The two parts of `GRANT privileges ON level`, as the server quotes them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Grant {
-    privileges: BTreeSet<String>,
-    level: Level,
+    privileges: String,
+    level: String,
 }
 
 /// A session's effective privileges.
@@ -46,104 +36,57 @@ pub async fn active_roles(conn: &mut LazyConnection, limit: Duration) -> Result<
 }
 
 impl Grants {
-    /// Parses the output of `SHOW GRANTS`. Ignores role grants, `PROXY` and partial revokes.
+    /// Parses the output of `SHOW GRANTS`. Ignores role grants and partial revokes.
     pub fn of(statements: impl IntoIterator<Item = String>) -> Self {
-        Self(statements.into_iter().filter_map(|statement| grant(&statement)).collect())
+        Self(statements.into_iter().filter_map(|statement| Grant::parse(&statement)).collect())
     }
 
     /// Whether `privilege` is granted on `*.*`.
     pub fn has(&self, privilege: &str) -> bool {
-        self.0.iter().any(|grant| grant.level == Level::Global && grant.includes(privilege))
+        self.0.iter().any(|grant| grant.level == "*.*" && grant.includes(privilege))
     }
 
     /// Whether `privilege` is granted on the schema or on `*.*`.
     pub fn has_on(&self, schema: &str, privilege: &str) -> bool {
-        let covers = |level: &Level| matches!(level, Level::Schema(pattern) if is_like(pattern, schema));
+        let covers = |level: &str| level.strip_suffix(".*").is_some_and(|it| is_like(it, &identifier(schema)));
         self.has(privilege) || self.0.iter().any(|grant| covers(&grant.level) && grant.includes(privilege))
     }
 
     /// Whether any grant allows INSERT on the table.
     pub fn can_insert(&self, schema: &str, table: &str) -> bool {
-        let is_table = |level: &Level| matches!(level, Level::Table(s, t) if s == schema && t == table);
-        self.has_on(schema, "INSERT") || self.0.iter().any(|grant| is_table(&grant.level) && grant.includes("INSERT"))
+        self.has_on(schema, "INSERT") || self.on_table(schema, table).any(|grant| grant.includes("INSERT"))
     }
 
     /// Whether the grants allow SELECT on all these columns.
     pub fn reads(&self, schema: &str, table: &str, columns: &[&str]) -> bool {
-        let is_table = |level: &Level| matches!(level, Level::Table(s, t) if s == schema && t == table);
-        let by_column = |column: &&str| {
-            let column_privilege = format!("SELECT ({column})");
-            self.0
-                .iter()
-                .any(|grant| is_table(&grant.level) && (grant.includes("SELECT") || grant.includes(&column_privilege)))
-        };
-        self.has_on(schema, "SELECT") || columns.iter().all(by_column)
+        let is_readable = |column: &&str| self.on_table(schema, table).any(|grant| grant.selects(column));
+        self.has_on(schema, "SELECT") || columns.iter().all(is_readable)
+    }
+
+    fn on_table(&self, schema: &str, table: &str) -> impl Iterator<Item = &Grant> {
+        let level = format!("{}.{}", identifier(schema), identifier(table));
+        self.0.iter().filter(move |grant| grant.level == level)
     }
 }
 
 impl Grant {
+    fn parse(statement: &str) -> Option<Self> {
+        // A role grant starts with the quoted name, which may contain ` ON `.
+        let grant = statement.strip_prefix("GRANT ").filter(|grant| !grant.starts_with('`'))?;
+        let (privileges, rest) = grant.split_once(" ON ")?;
+        Some(Self { privileges: privileges.to_owned(), level: rest.split_once(" TO ")?.0.to_owned() })
+    }
+
+    /// Whether `privilege` is granted for the whole level, and not only for some columns.
     fn includes(&self, privilege: &str) -> bool {
-        self.privileges.contains(privilege) || self.privileges.contains("ALL PRIVILEGES")
+        self.privileges.split(',').map(str::trim).any(|name| name == privilege || name == "ALL PRIVILEGES")
     }
-}
 
-/// Parses a privilege grant. Returns `None` for any other statement.
-fn grant(statement: &str) -> Option<Grant> {
-    let rest = statement.strip_prefix("GRANT ")?;
-    // Skip role grants first, because a quoted role name may contain ` ON `.
-    if rest.starts_with('`') || rest.starts_with("PROXY ") {
-        return None;
+    fn selects(&self, column: &str) -> bool {
+        let list = self.privileges.split_once("SELECT (").and_then(|(_, rest)| rest.split_once(')'));
+        let mut columns = list.unwrap_or_default().0.split(',');
+        self.includes("SELECT") || columns.any(|name| name.trim().trim_matches('`') == column)
     }
-    let (list, rest) = rest.split_once(" ON ")?;
-    let rest = ["TABLE ", "PROCEDURE ", "FUNCTION "].iter().find_map(|kind| rest.strip_prefix(kind)).unwrap_or(rest);
-    Some(Grant { privileges: privileges(list), level: level(rest)? })
-}
-
-/// Splits a privilege list. Column privileges become one entry per column, such as `SELECT (x)`.
-fn privileges(list: &str) -> BTreeSet<String> {
-    let mut all = BTreeSet::new();
-    let mut rest = list;
-    while !rest.is_empty() {
-        let end = rest.find([',', '(']).unwrap_or(rest.len());
-        let name = rest[..end].trim();
-        rest = &rest[end..];
-        if let Some(columns) = rest.strip_prefix('(') {
-            let (inside, after) = columns.split_once(')').unwrap_or((columns, ""));
-            all.extend(inside.split(',').map(|column| format!("{name} ({})", column.trim().trim_matches('`'))));
-            rest = after;
-        } else if !name.is_empty() {
-            all.insert(name.to_owned());
-        }
-        rest = rest.strip_prefix(',').unwrap_or(rest).trim_start();
-    }
-    all
-}
-
-fn level(text: &str) -> Option<Level> {
-    if text.starts_with("*.*") {
-        return Some(Level::Global);
-    }
-    let (schema, rest) = identifier(text)?;
-    match rest.strip_prefix('.')? {
-        all if all.starts_with('*') => Some(Level::Schema(schema)),
-        table => Some(Level::Table(schema, identifier(table)?.0)),
-    }
-}
-
-/// Parses a backtick-quoted identifier and returns it with the remaining text.
-fn identifier(text: &str) -> Option<(String, &str)> {
-    let inside = text.strip_prefix('`')?;
-    let mut name = String::new();
-    let mut chars = inside.char_indices();
-    while let Some((at, char)) = chars.next() {
-        match char {
-            '`' if inside[at + 1..].starts_with('`') => drop(chars.next()),
-            '`' => return Some((name, &inside[at + 1..])),
-            _ => {}
-        }
-        name.push(char);
-    }
-    None
 }
 
 /// Matches a schema name against a `LIKE` pattern with `_`, `%` and backslash escapes.
@@ -231,7 +174,7 @@ mod tests {
 
     #[test]
     fn quoted_names_and_patterns_match_like_mysql() {
-        assert_eq!(identifier("`a``b`.*"), Some(("a`b".to_owned(), ".*")));
+        assert!(Grants::of(["GRANT SELECT ON `a``b`.* TO `a`@`%`".to_owned()]).has_on("a`b", "SELECT"));
         for (pattern, name, expected) in [
             ("my%", "mysql_ha", true),
             ("%ha", "mysql_ha", true),
