@@ -1,5 +1,5 @@
-//! Changes passwords and certificates on a running server, for `rotate`. Account statements are logged, so they belong
-//! on the primary.
+//! Changes passwords and certificates on a running server, for `rotate` and `init`. Account statements are logged, so
+//! they belong on the primary.
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,15 +26,19 @@ pub(crate) async fn certificate_expiry(conn: &mut LazyConnection, limit: Duratio
 
 /// Loads a rotation's certificate for new connections, and persists it. Returns the data directory.
 pub(crate) async fn use_certificate(server: &Target, rotation: &str) -> Result<String, MysqlError> {
+    let mut conn = Connection::open(server, STATEMENT_TIMEOUT).await?;
+    use_files(&mut conn, &file_name(rotation, "cert"), &file_name(rotation, "key")).await
+}
+
+/// Like [`use_certificate`], for the files `cert` and `key` in the data directory.
+pub(crate) async fn use_files(conn: &mut Connection, cert: &str, key: &str) -> Result<String, MysqlError> {
     const SQL: &str = "SELECT @@datadir AS datadir, CONCAT('ssl_ca=', QUOTE(@@ssl_ca), \
          ', ssl_cert=', QUOTE(@@ssl_cert), ', ssl_key=', QUOTE(@@ssl_key)) AS settings";
-    let mut conn = Connection::open(server, STATEMENT_TIMEOUT).await?;
     conn.run("SET SESSION sql_log_bin=0", STATEMENT_TIMEOUT).await?;
     let before = conn.row(SQL, STATEMENT_TIMEOUT).await?;
     let datadir = before.text_or_empty("datadir");
     let path = |name: &str| literal(&Path::new(&datadir).join(name).to_string_lossy());
-    let (ca, cert, key) = (path(CA_FILE), path(&file_name(rotation, "cert")), path(&file_name(rotation, "key")));
-    let settings = format!("ssl_ca={ca}, ssl_cert={cert}, ssl_key={key}");
+    let settings = format!("ssl_ca={}, ssl_cert={}, ssl_key={}", path(CA_FILE), path(cert), path(key));
     conn.run(&format!("SET GLOBAL {settings}"), STATEMENT_TIMEOUT).await?;
     if let Err(error) = conn.run("ALTER INSTANCE RELOAD TLS", STATEMENT_TIMEOUT).await {
         // If this fails too, the next restart restores them.

@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 use std::time::Duration;
 
-use super::plan::Action;
+use super::plan::{Action, CERT_FILE, KEY_FILE};
 use crate::cli::args::RejoinArgs;
 use crate::cli::commands::{bootstrap, rejoin};
 use crate::cli::session::{self, Tree};
@@ -15,6 +15,7 @@ use crate::host::runtime::exit::{Exit, ExitMessage};
 use crate::host::systemd::systemctl::Systemctl;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::unit::Terminator;
+use crate::mysql::admin::rotation;
 use crate::mysql::connection::Connection;
 use crate::mysql::connection::error::MysqlError;
 use crate::store;
@@ -42,16 +43,9 @@ impl Executor<'_> {
         match action {
             Action::Write { path, text, mode } => write(path, text, *mode).map_err(|error| error.to_string()),
             Action::Sql { statements, logged } => self.sql(statements, *logged).await,
-            Action::UseCertificate { new, old } => {
-                // Persist last, so that mysqld never starts with files that it cannot load.
-                let statements =
-                    [format!("SET GLOBAL {new}"), "ALTER INSTANCE RELOAD TLS".to_owned(), format!("SET PERSIST {new}")];
-                let result = self.sql(&statements, false).await;
-                if result.is_err() {
-                    // If this fails too, the next restart restores them.
-                    let _ = self.sql(&[format!("SET GLOBAL {old}")], false).await;
-                }
-                result
+            Action::UseCertificate => {
+                let result = rotation::use_files(&mut self.admin, CERT_FILE, KEY_FILE).await;
+                result.map(drop).map_err(|error| self.describe(&error))
             }
             Action::ReloadSystemd => systemctl.run(&["daemon-reload"]).await,
             Action::Stop([guard, agent, _]) => systemctl.run(&["stop", agent, guard]).await,

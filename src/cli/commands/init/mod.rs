@@ -18,6 +18,7 @@ use std::path::Path;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
+use self::observe::unreachable;
 use self::plan::{Account, Input, Plan, Role, Tls};
 use self::settings::Draft;
 use self::verdict::{POLL, SETTLE_TIMEOUT};
@@ -29,11 +30,10 @@ use crate::config::{self, Config, HostPort};
 use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::local::directories::trusted_directories;
 use crate::local::mysqld;
-use crate::local::target::own_target;
 use crate::model::snapshot::Session;
-use crate::mysql::admin::provision::{self, Server};
+use crate::mysql::admin::provision::Server;
 use crate::mysql::connection::error::MysqlError;
-use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target};
+use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT};
 
 /// `lock_wait_timeout` in seconds. `super_read_only` waits for the applier's transactions.
 const LOCK_WAIT: u64 = 10;
@@ -98,10 +98,7 @@ pub(crate) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
         apply::await_rejoin(&previous).await;
     }
     let Local { config, mut admin, mut server, pid, unit } = inspect(args, path, &mut draft).await?;
-    if !draft.exists {
-        observe::resolve_zookeeper(&config).await.map_err(usage)?;
-    }
-    observe::resolve_members(replicas, &config, &server, !draft.exists).await.map_err(usage)?;
+    observe::resolve(replicas, &config, &server, !draft.exists).await.map_err(usage)?;
     trusted_directories(&config).map_err(|(_, why)| refused(why))?;
     let mut tree = session::open(&config).await?;
     let cluster = tree.now();
@@ -129,15 +126,9 @@ pub(crate) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
 
     let primary = plan::primary(&cluster, &config.name);
     let ca = draft.authority.as_ref().map(|ca| ca.certificate.as_str());
+    let donor = args.from.as_ref().and_then(|from| cluster.agents.get(from)).map(|node| &node.record);
     let login_error = match primary.filter(|_| draft.secrets.is_none()) {
-        Some(primary) => {
-            let donor = args.from.as_ref().and_then(|from| cluster.agents.get(from)).map(|node| &node.record);
-            let peers: Vec<_> = std::iter::once(primary).chain(donor).collect();
-            match observe::agent_login(&config, &peers, ca).await {
-                Ok(()) => observe::replication_login(&config, primary, ca).await.err(),
-                Err(why) => Some(why),
-            }
-        }
+        Some(primary) => observe::logins(&config, primary, donor, ca).await.err(),
         None => None,
     };
     // A replica may not have applied the accounts yet.
@@ -152,7 +143,7 @@ pub(crate) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
             break accounts;
         }
         sleep(POLL).await;
-        server = read_server(&mut admin).await?;
+        server = observe::server(&mut admin).await?;
     };
     let systemd = match unit.clone() {
         Some(unit) => Some(observe::systemd(unit, path).await),
@@ -205,10 +196,6 @@ fn usage(why: String) -> ExitMessage {
     (Exit::Usage, why)
 }
 
-fn unreachable(error: MysqlError) -> ExitMessage {
-    (Exit::MysqlUnreachable, error.to_string())
-}
-
 /// A file that cannot be read counts as empty, so that it is never replaced. So does a FIFO, a device or a huge file,
 /// which the mysql user may have put in the data directory.
 fn read_file(path: &Path) -> Option<String> {
@@ -243,21 +230,15 @@ async fn inspect(args: &InitArgs, path: &Path, draft: &mut Draft) -> Result<Loca
         incomplete.fill("mysql.replication.user", "repl");
         incomplete.config().map_err(usage)?
     };
-    let (user, password) = (login.get("user").map_or("root", String::as_str), login.get("password"));
-    let target = Target::new(own_target(&config).location().clone(), user, password.map_or("", String::as_str));
+    let target = observe::administrator(&config, &login);
     let mut admin =
         Connection::open_waiting(&target, STATEMENT_TIMEOUT, LOCK_WAIT).await.map_err(|error| match error {
-            MysqlError::AccessDenied { at, message } => {
-                let hint =
-                    "put an administrator's user and password under [client] in ~/.my.cnf, or use --defaults-file";
-                (Exit::MysqlUnreachable, format!("{at}: {message}; hint: {hint}"))
-            }
             MysqlError::Refused { .. } if !draft.exists => {
                 (Exit::MysqlUnreachable, format!("{error}; hint: for another socket, add --set mysql.socket=PATH"))
             }
             error => unreachable(error),
         })?;
-    let server = read_server(&mut admin).await?;
+    let server = observe::server(&mut admin).await?;
     observe::filters(&config, target).await.map_err(refused)?;
     let pid = mysqld::find_process(&config).and_then(Result::ok).map(|mysqld| mysqld.pid());
     let unit = match (config.mysql.service_unit.clone(), pid) {
@@ -280,10 +261,6 @@ async fn inspect(args: &InitArgs, path: &Path, draft: &mut Draft) -> Result<Loca
         config = settings.config().map_err(usage)?;
     }
     Ok(Local { config, admin, server, pid, unit })
-}
-
-async fn read_server(admin: &mut Connection) -> Result<Server, ExitMessage> {
-    provision::read(admin).await.map_err(unreachable)?.map_err(refused)
 }
 
 /// Returns the address at which the other hosts most likely reach the server.

@@ -15,13 +15,14 @@ use super::plan::{Account, Systemd, is_same_host};
 use super::settings::{SIGNATURE, Settings, replication_user};
 use crate::config::{Config, Secret};
 use crate::core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::host::systemd::systemctl::Systemctl;
 use crate::local::target::{account, own_target};
 use crate::model::records::AgentRecord;
 use crate::mysql::admin::grants;
 use crate::mysql::admin::provision::{self, Server};
 use crate::mysql::connection::error::MysqlError;
-use crate::mysql::connection::{LazyConnection, Location, STATEMENT_TIMEOUT, Target};
+use crate::mysql::connection::{Connection, LazyConnection, Location, STATEMENT_TIMEOUT, Target};
 use crate::mysql::facts::{self, Reading};
 use crate::store;
 
@@ -33,8 +34,8 @@ fn read_optional(path: &Path) -> Result<Option<String>, String> {
     }
 }
 
-fn not_found(path: &Path) -> String {
-    format!("{} does not exist; hint: check the path", path.display())
+fn read_required(path: &Path) -> Result<String, String> {
+    read_optional(path)?.ok_or_else(|| format!("{} does not exist; hint: check the path", path.display()))
 }
 
 /// Reads a configuration or secrets file, if it exists.
@@ -58,10 +59,7 @@ pub(super) fn secrets(path: &Path) -> Result<Settings, String> {
         return Err(format!("{0} is readable by all users; hint: chmod 600 {0}", path.display()));
     }
     // /dev/stdin cannot be opened if it is a socket, or another user's pipe.
-    let text = match path == Path::new("/dev/stdin") {
-        true => read_stdin()?,
-        false => read_optional(path)?.ok_or_else(|| not_found(path))?,
-    };
+    let text = if path == Path::new("/dev/stdin") { read_stdin()? } else { read_required(path)? };
     let secrets = parse(path, &text)?;
     if secrets.text("cluster").is_none() {
         return Err(format!(
@@ -83,20 +81,29 @@ fn read_stdin() -> Result<String, String> {
 /// Returns the administrator's client options, from `defaults_file` or `~/.my.cnf`.
 pub(super) fn login(defaults_file: Option<&Path>) -> Result<BTreeMap<String, String>, String> {
     let text = match defaults_file {
-        Some(path) => read_optional(path)?.ok_or_else(|| not_found(path))?,
+        Some(path) => read_required(path)?,
         None => read_optional(&std::env::home_dir().unwrap_or_default().join(".my.cnf"))?.unwrap_or_default(),
     };
     Ok(provision::client_options(&text))
 }
 
-/// Fails if a name in `zookeeper.hosts` does not resolve. The other servers would hide the typo until one of them fails.
-pub(super) async fn resolve_zookeeper(config: &Config) -> Result<(), String> {
-    for host in config.zookeeper.hosts.iter().map(ToString::to_string) {
-        if let Err(error) = tokio::net::lookup_host(&host).await {
-            return Err(format!("cannot resolve the ZooKeeper server {host}: {error}; hint: check the name and DNS"));
-        }
+/// Returns the administrator's account on the local server. `login` is the result of [`login`].
+pub(super) fn administrator(config: &Config, login: &BTreeMap<String, String>) -> Target {
+    let (user, password) = (login.get("user").map_or("root", String::as_str), login.get("password"));
+    Target::new(own_target(config).location().clone(), user, password.map_or("", String::as_str))
+}
+
+pub(super) fn unreachable(error: MysqlError) -> ExitMessage {
+    let hint = "put an administrator's user and password under [client] in ~/.my.cnf, or use --defaults-file";
+    match error {
+        MysqlError::AccessDenied { at, message } => (Exit::MysqlUnreachable, format!("{at}: {message}; hint: {hint}")),
+        error => (Exit::MysqlUnreachable, error.to_string()),
     }
-    Ok(())
+}
+
+/// Reads the local server. Refuses one that is not supported.
+pub(super) async fn server(admin: &mut Connection) -> Result<Server, ExitMessage> {
+    provision::read(admin).await.map_err(unreachable)?.map_err(refused)
 }
 
 /// Splits an entry of `--replicas` into the member's name and its host.
@@ -104,13 +111,14 @@ pub(super) fn name_and_host(entry: &str) -> (&str, &str) {
     entry.split_once('=').unwrap_or((entry, entry))
 }
 
-/// Fails unless the `replicas` that would get an account resolve, and a new configuration's `mysql.advertise`.
-pub(super) async fn resolve_members(
-    replicas: &[String],
-    config: &Config,
-    server: &Server,
-    is_new: bool,
-) -> Result<(), String> {
+/// Fails unless the `replicas` that would get an account resolve, and the addresses in a new configuration.
+pub(super) async fn resolve(replicas: &[String], config: &Config, server: &Server, is_new: bool) -> Result<(), String> {
+    // The other ZooKeeper servers would hide a typo until one of them fails.
+    for host in config.zookeeper.hosts.iter().filter(|_| is_new).map(ToString::to_string) {
+        if let Err(error) = tokio::net::lookup_host(&host).await {
+            return Err(format!("cannot resolve the ZooKeeper server {host}: {error}; hint: check the name and DNS"));
+        }
+    }
     let resolves = async |host: &str| tokio::net::lookup_host((host, 0)).await.is_ok();
     let own = &config.mysql.advertise.host;
     if is_new && !resolves(own).await {
@@ -179,46 +187,39 @@ pub(super) async fn accounts(
     Ok(accounts)
 }
 
-/// Tests the agent's account on the primary and on the clone's donor. `ca` is the cluster's CA, which may not be on
-/// disk yet.
-pub(super) async fn agent_login(config: &Config, peers: &[&AgentRecord], ca: Option<&str>) -> Result<(), String> {
-    for peer in peers {
+/// Tests the agent's account on the primary and on the clone's donor, and this host's replication account on the
+/// primary. `ca` is the cluster's CA, which may not be on disk yet.
+pub(super) async fn logins(
+    config: &Config,
+    primary: &AgentRecord,
+    donor: Option<&AgentRecord>,
+    ca: Option<&str>,
+) -> Result<(), String> {
+    let ca = ca.map(in_memory).transpose().map_err(|error| format!("cannot load the CA: {error}"))?;
+    let try_login = async |peer: &AgentRecord, user: &str, password: &Secret, hint: String| {
+        let (name, location) = (&peer.name, Location::tcp(&peer.address).map_err(|error| error.to_string())?);
+        let mut target = account(config, location, user, password);
+        if let Some(file) = &ca {
+            target =
+                target.with_tls(Files::new("mysql.tls", format!("/proc/self/fd/{}", file.as_raw_fd()).into(), None));
+        }
+        target.try_replica_login(None, STATEMENT_TIMEOUT).await.map_err(|error| match error {
+            MysqlError::AccessDenied { .. } => format!("{name} denies access to the account {user}; hint: {hint}"),
+            error => format!("cannot reach {name} at {error}; hint: check the firewall, and mysql.advertise on {name}"),
+        })
+    };
+    for peer in std::iter::once(primary).chain(donor) {
         let hint =
             format!("use the current secrets file; its mysql.password must be that in {}'s agent.yaml", peer.name);
-        try_login(config, peer, (config.mysql.user.as_str(), &config.mysql.password), ca, &hint).await?;
+        try_login(peer, config.mysql.user.as_str(), &config.mysql.password, hint).await?;
     }
-    Ok(())
-}
-
-/// Tests this host's replication account on the primary.
-pub(super) async fn replication_login(config: &Config, primary: &AgentRecord, ca: Option<&str>) -> Result<(), String> {
     let (name, replication) = (&primary.name, &config.mysql.replication);
     let hint = format!(
         "run 'mysql-ha-agent init --replicas {}' on {name}; hint: if you have, copy mysql.replication.password from \
          {name}'s agent.yaml into the secrets file",
         config.name
     );
-    try_login(config, primary, (replication.user.as_str(), &replication.password), ca, &hint).await
-}
-
-/// `hint` is for a login that is denied.
-async fn try_login(
-    config: &Config,
-    peer: &AgentRecord,
-    (user, password): (&str, &Secret),
-    ca: Option<&str>,
-    hint: &str,
-) -> Result<(), String> {
-    let (name, location) = (&peer.name, Location::tcp(&peer.address).map_err(|error| error.to_string())?);
-    let mut target = account(config, location, user, password);
-    let ca = ca.map(in_memory).transpose().map_err(|error| format!("cannot load the CA: {error}"))?;
-    if let Some(file) = &ca {
-        target = target.with_tls(Files::new("mysql.tls", format!("/proc/self/fd/{}", file.as_raw_fd()).into(), None));
-    }
-    target.try_replica_login(None, STATEMENT_TIMEOUT).await.map_err(|error| match error {
-        MysqlError::AccessDenied { .. } => format!("{name} denies access to the account {user}; hint: {hint}"),
-        error => format!("cannot reach {name} at {error}; hint: check the firewall, and mysql.advertise on {name}"),
-    })
+    try_login(primary, replication.user.as_str(), &replication.password, hint).await
 }
 
 pub(super) fn in_memory(text: &str) -> std::io::Result<std::fs::File> {

@@ -18,6 +18,7 @@ use crate::core::eligibility::requirements::{self, Init};
 use crate::model::records::{AgentRecord, DurabilityMode, Mode, Stage};
 use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::mysql::admin::provision::{self, Server};
+use crate::mysql::admin::rotation::CA_FILE;
 use crate::mysql::connection::literal;
 
 /// The name and library of each plugin that the agent needs.
@@ -26,6 +27,10 @@ const PLUGINS: [(&str, &str); 3] = [
     ("rpl_semi_sync_replica", "semisync_replica.so"),
     ("clone", "mysql_clone.so"),
 ];
+
+/// The names of mysqld's first certificate and key, in the data directory.
+pub(super) const CERT_FILE: &str = "mysql-ha-cert.pem";
+pub(super) const KEY_FILE: &str = "mysql-ha-key.pem";
 
 /// Everything that the plan depends on.
 pub(super) struct Input<'a> {
@@ -109,11 +114,8 @@ pub(super) enum Action {
         statements: Vec<String>,
         logged: bool,
     },
-    /// Loads the TLS files of the variable assignments `new` and persists them, or restores `old`.
-    UseCertificate {
-        new: String,
-        old: String,
-    },
+    /// Loads and persists [`CERT_FILE`] and [`KEY_FILE`].
+    UseCertificate,
     ReloadSystemd,
     /// Stops the first two of the guard, agent and handover units.
     Stop([String; 3]),
@@ -490,7 +492,7 @@ impl Plan {
     /// The files go next to those that mysqld generates, where AppArmor and SELinux let it read them.
     fn certificate(&mut self, input: &Input<'_>) -> Result<(), String> {
         let (Some(tls), server) = (&input.tls, input.server) else { return Ok(()) };
-        let path = |name: &str| Path::new(server.variable("datadir")).join(format!("mysql-ha-{name}.pem"));
+        let path = |name: &str| Path::new(server.variable("datadir")).join(name);
         let is_ours = authority::is_issued(&server.certificate);
         // The files have several CAs during a rotation.
         let has_ca = |text: String| text.contains(tls.ca.trim());
@@ -507,10 +509,10 @@ impl Plan {
         }
         // On a new host, the files came with a copy of another member's data directory.
         let is_issued = is_ours && input.agent_yaml.is_none() && (input.read)(Path::new(&server.certificate)).is_some();
-        let persisted = (input.read)(&Path::new(server.variable("datadir")).join("mysqld-auto.cnf"));
+        let persisted = (input.read)(&path("mysqld-auto.cnf"));
         let is_persisted =
             persisted.is_some_and(|text| text.contains(server.certificate.rsplit('/').next().unwrap_or_default()));
-        if is_issued && is_persisted && (input.read)(&path("ca")).is_some_and(has_ca) {
+        if is_issued && is_persisted && (input.read)(&path(CA_FILE)).is_some_and(has_ca) {
             return Ok(());
         }
         if !is_ours && (tls.has_certificate || server.verifies_clients) {
@@ -525,17 +527,10 @@ impl Plan {
             ));
         }
         let (host, Identity { certificate, key }) = (&input.config.mysql.advertise.host, tls.identity.clone());
-        self.write("mysqld's private key", path("key"), key, 0o600);
-        self.write(&format!("a certificate for {host}"), path("cert"), certificate, 0o644);
-        self.write("the cluster's CA", path("ca"), tls.ca.clone(), 0o644);
-        let assign = |name: &str, value: &str| match value {
-            "" => format!("ssl_{name}=NULL"),
-            value => format!("ssl_{name}={}", literal(value)),
-        };
-        let names = ["ca", "cert", "key"];
-        let new = names.map(|name| assign(name, &path(name).to_string_lossy())).join(", ");
-        let old = names.map(|name| assign(name, server.variable(&format!("ssl_{name}")))).join(", ");
-        self.add("use that certificate for new TLS connections", Action::UseCertificate { new, old });
+        self.write("mysqld's private key", path(KEY_FILE), key, 0o600);
+        self.write(&format!("a certificate for {host}"), path(CERT_FILE), certificate, 0o644);
+        self.write("the cluster's CA", path(CA_FILE), tls.ca.clone(), 0o644);
+        self.add("use that certificate for new TLS connections", Action::UseCertificate);
         Ok(())
     }
 

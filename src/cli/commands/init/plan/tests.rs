@@ -174,7 +174,7 @@ impl Host {
         match action {
             Action::Write { path, text, .. } => drop(self.files.insert(path.clone(), text.clone())),
             Action::Sql { statements, .. } => statements.iter().for_each(|sql| self.execute(sql)),
-            Action::UseCertificate { .. } => self.server.certificate = "/var/lib/mysql/mysql-ha-cert.pem".to_owned(),
+            Action::UseCertificate => self.server.certificate = "/var/lib/mysql/mysql-ha-cert.pem".to_owned(),
             Action::Start(_) => self.is_done = true,
             Action::Bootstrap | Action::Rejoin { .. } => *self = self.clone().with_topology(&["db1", self.name]),
             Action::Stop(_) | Action::ReloadSystemd => {}

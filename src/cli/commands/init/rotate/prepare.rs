@@ -11,8 +11,7 @@ use crate::local::target::own_target;
 use crate::model::records::Stage;
 use crate::mysql::admin::provision::{self, Server};
 use crate::mysql::admin::rotation::{self, Accounts};
-use crate::mysql::connection::error::MysqlError;
-use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, Target, literal};
+use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal};
 
 const HEADER: &str = "# Written by `mysql-ha-agent rotate`. Protect it like MySQL's root password.\n";
 
@@ -25,7 +24,9 @@ pub(super) async fn prepare(host: &mut Host<'_>, args: &RotateArgs) -> Result<St
     };
     let given = given.map_err(usage)?;
     let progress = host.progress().await.map_err(refused)?;
-    let (mut admin, server) = inspect(host, args).await?;
+    let login = observe::login(args.defaults_file.as_deref()).map_err(usage)?;
+    let mut admin = LazyConnection::new(observe::administrator(&host.config, &login));
+    let server = observe::server(admin.open(STATEMENT_TIMEOUT).await.map_err(observe::unreachable)?).await?;
     let pending = match given {
         Some(pending) if args.join.is_some() => progress.may_join(&pending.id).map(|()| pending),
         Some(pending) if args.tls && pending.authority().is_none() => {
@@ -64,24 +65,6 @@ pub(super) async fn prepare(host: &mut Host<'_>, args: &RotateArgs) -> Result<St
             format!("{next}Copy {} to {hosts}, and run there:\n  {join}\nThen {finish}", file.display())
         }
     })
-}
-
-/// Logs in as the administrator, and reads the local server.
-async fn inspect(host: &Host<'_>, args: &RotateArgs) -> Result<(LazyConnection, Server), ExitMessage> {
-    let login = observe::login(args.defaults_file.as_deref()).map_err(|why| (Exit::Usage, why))?;
-    let (user, password) = (login.get("user").map_or("root", String::as_str), login.get("password"));
-    let location = own_target(&host.config).location().clone();
-    let mut admin = LazyConnection::new(Target::new(location, user, password.map_or("", String::as_str)));
-    let unreachable = |error: MysqlError| match error {
-        MysqlError::AccessDenied { at, message } => {
-            let hint = "put an administrator's user and password under [client] in ~/.my.cnf, or use --defaults-file";
-            (Exit::MysqlUnreachable, format!("{at}: {message}; hint: {hint}"))
-        }
-        error => (Exit::MysqlUnreachable, error.to_string()),
-    };
-    let connection = admin.open(STATEMENT_TIMEOUT).await.map_err(unreachable)?;
-    let server = provision::read(connection).await.map_err(unreachable)?.map_err(refused)?;
-    Ok((admin, server))
 }
 
 /// Refuses a rotation that would lock out this host or a client.
