@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::task::JoinSet;
+use futures_util::future::join_all;
 
 use super::report::{QUERY_TIMEOUT, Report};
 use crate::config::Config;
@@ -10,33 +10,26 @@ use crate::local::target::own_target;
 use crate::model::facts::ServerFacts;
 use crate::model::records::ServerRecord;
 use crate::model::snapshot::ClusterSnapshot;
-use crate::mysql::connection::{Connection, Target};
+use crate::mysql::connection::Connection;
 
 /// Warning threshold. Synchronized hosts differ by a few milliseconds.
 const MAX_SKEW: Duration = Duration::from_secs(1);
 
 /// Compares clocks with each healthy server. `status` reports the unhealthy ones.
 pub(super) async fn clock(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
-    let local = own_target(config);
     let is_peer = |server: &ServerRecord| server.healthy && server.server_uuid != facts.server_uuid;
-    let mut tasks = JoinSet::new();
-    for agent in snapshot.agents.values().map(|node| &node.record) {
-        let Ok(other) = local.at(&agent.address) else { continue };
-        if agent.server.as_ref().is_some_and(is_peer) {
-            let (local, name) = (local.clone(), agent.name.clone());
-            tasks.spawn(async move { Some((name, compare(&local, &other).await?)) });
-        }
-    }
-    let mut offsets: Vec<(String, i64)> = tasks.join_all().await.into_iter().flatten().collect();
-    offsets.sort();
+    let agents = snapshot.agents.values().map(|node| &node.record);
+    let peers = agents.filter(|agent| agent.server.as_ref().is_some_and(is_peer));
+    let requests = peers.map(|peer| async move { Some((peer.name.clone(), compare(config, &peer.address).await?)) });
+    let offsets: Vec<(String, i64)> = join_all(requests).await.into_iter().flatten().collect();
     report_skew(report, &offsets);
 }
 
-/// Returns how many microseconds `other` is ahead of `local` (negative if behind), or `None` if a query fails.
-async fn compare(local: &Target, other: &Target) -> Option<i64> {
+/// Returns how many microseconds the server at `address` is ahead (negative if behind), or `None` if a query fails.
+async fn compare(config: &Config, address: &str) -> Option<i64> {
     // Connect first. A slow login between the readings would hide the skew.
-    let mut local = Connection::open(local, QUERY_TIMEOUT).await.ok()?;
-    let mut other = Connection::open(other, QUERY_TIMEOUT).await.ok()?;
+    let mut local = Connection::open(&own_target(config), QUERY_TIMEOUT).await.ok()?;
+    let mut other = Connection::open(&own_target(config).at(address).ok()?, QUERY_TIMEOUT).await.ok()?;
     let (before, remote, after) =
         (read_clock(&mut local).await?, read_clock(&mut other).await?, read_clock(&mut local).await?);
     Some(offset(before, remote, after))
@@ -59,19 +52,22 @@ fn report_skew(report: &mut Report, offsets: &[(String, i64)]) {
     if offsets.is_empty() {
         return;
     }
-    let skewed = offsets.iter().map(|(name, ahead)| (name, Duration::from_micros(ahead.unsigned_abs()), *ahead < 0));
-    let skewed: Vec<String> = skewed
-        .filter(|(_, skew, _)| *skew >= MAX_SKEW)
-        .map(|(name, skew, behind)| {
-            format!("{name} is {:.1} s {}", skew.as_secs_f64(), if behind { "behind" } else { "ahead" })
-        })
-        .collect();
-    let message = match skewed.is_empty() {
-        true => format!("the clocks of {} servers agree", offsets.len() + 1),
-        false => format!("clock skew makes replication lag inaccurate: {}", skewed.join(", ")),
-    };
+    let mut skewed = Vec::new();
+    for (name, ahead) in offsets {
+        let skew = Duration::from_micros(ahead.unsigned_abs());
+        if skew >= MAX_SKEW {
+            skewed.push(format!(
+                "{name} is {:.1} s {}",
+                skew.as_secs_f64(),
+                if *ahead < 0 { "behind" } else { "ahead" }
+            ));
+        }
+    }
     let hint = "run chrony or systemd-timesyncd on all hosts, and verify with 'timedatectl'";
-    report.should("clock", skewed.is_empty(), message, hint);
+    match skewed.join(", ").as_str() {
+        "" => report.pass("clock", format!("the clocks of {} servers agree", offsets.len() + 1)),
+        skewed => report.warn("clock", format!("clock skew makes replication lag inaccurate: {skewed}"), hint),
+    }
 }
 
 #[cfg(test)]

@@ -1,10 +1,8 @@
 //! Checks write access to ZooKeeper, and that its members are reachable and consistent.
 
-use std::collections::BTreeSet;
-use std::fmt;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
+use futures_util::future::join_all;
 
 use super::report::Report;
 use crate::cli::session;
@@ -18,55 +16,32 @@ const MAX_COMPARISONS: u32 = 3;
 const INCONSISTENT_HINT: &str = "stop only the inconsistent member, move version-2 out of its dataDir and \
                                  dataLogDir, and start it; upgrade to ZooKeeper 3.9.3 (ZOOKEEPER-4712, ZOOKEEPER-4785)";
 
-/// The cluster's ephemeral nodes on one member. These are the nodes that have been seen to diverge.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct EphemeralNodes {
-    master: Option<String>,
-    agents: BTreeSet<String>,
-    locks: BTreeSet<i64>,
+/// Describes the cluster's ephemeral nodes on one member. These are the nodes that have been seen to diverge.
+fn ephemeral_nodes(snapshot: &ClusterSnapshot) -> String {
+    let master = snapshot.master.present().map_or("none", |master| master.record.name.as_str());
+    let agents: Vec<&str> = snapshot.agents.keys().map(String::as_str).collect();
+    let locks: String = snapshot.locks.keys().map(|number| format!(", election lock {number}")).collect();
+    format!("primary {master}, agents {}{locks}", agents.join(" "))
 }
 
-impl EphemeralNodes {
-    fn of(snapshot: &ClusterSnapshot) -> Self {
-        Self {
-            master: snapshot.master.present().map(|master| master.record.name.clone()),
-            agents: snapshot.agents.keys().cloned().collect(),
-            locks: snapshot.locks.keys().copied().collect(),
-        }
-    }
-}
-
-impl fmt::Display for EphemeralNodes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let agents: Vec<&str> = self.agents.iter().map(String::as_str).collect();
-        write!(f, "primary {}, agents {}", self.master.as_deref().unwrap_or("none"), agents.join(" "))?;
-        if self.locks.is_empty() { Ok(()) } else { write!(f, ", election locks: {}", self.locks.len()) }
-    }
-}
-
-async fn write_access(tree: &session::Tree, report: &mut Report) {
+pub(super) async fn write_access(tree: &session::Tree, report: &mut Report) {
+    const RULE: &str = "zookeeper-rights";
+    const HINT: &str = "use the same zookeeper.auth.user and password as the other agents";
     // Without nodes there are no ACLs to test.
     if matches!(tree.now().topology, Node::Absent) {
         return;
     }
-    let Some(denied) = tree.denies_writes().await else { return };
-    let message =
-        if denied { "the agent cannot write the cluster's znodes" } else { "the agent can write the cluster's znodes" };
-    report.must(
-        "zookeeper-rights",
-        !denied,
-        message,
-        "use the same zookeeper.auth.user and password as the other agents",
-    );
+    match tree.denies_writes().await {
+        Some(false) => report.pass(RULE, "the agent can write the cluster's znodes"),
+        Some(true) => report.fail(RULE, "the agent cannot write the cluster's znodes", HINT),
+        None => {}
+    }
 }
 
 /// Queries each ZooKeeper member separately. A lone member is skipped, since it was already reached.
 pub(super) async fn members(config: &Config, report: &mut Report) {
-    if let Ok(tree) = session::open(config).await {
-        write_access(&tree, report).await;
-        super::security::acls(config, &tree, report).await;
-    }
-    if config.zookeeper.hosts.len() < 2 {
+    let count = config.zookeeper.hosts.len();
+    if count < 2 {
         return;
     }
     let mut results = read_members(config).await;
@@ -79,51 +54,40 @@ pub(super) async fn members(config: &Config, report: &mut Report) {
     }
     let unreachable: Vec<&str> =
         results.iter().filter(|(_, nodes)| nodes.is_none()).map(|(member, _)| member.as_str()).collect();
-    let message = match unreachable.as_slice() {
-        [] => format!("all {} ZooKeeper members are reachable", results.len()),
-        unreachable => format!(
-            "{} of {} ZooKeeper members unreachable: {}",
-            unreachable.len(),
-            results.len(),
-            unreachable.join(", ")
-        ),
-    };
-    report.should(
-        "zookeeper-members",
-        unreachable.is_empty(),
-        message,
-        "restore these members before ZooKeeper loses its quorum",
-    );
-    let mismatch = disagreements(&results);
-    let message = mismatch.clone().unwrap_or_else(|| "all reachable ZooKeeper members are consistent".to_owned());
-    report.must("zookeeper-agrees", mismatch.is_none(), message, INCONSISTENT_HINT);
+    if unreachable.is_empty() {
+        report.pass("zookeeper-members", format!("all {count} ZooKeeper members are reachable"));
+    } else {
+        let message =
+            format!("{} of {count} ZooKeeper members unreachable: {}", unreachable.len(), unreachable.join(", "));
+        report.warn("zookeeper-members", message, "restore these members before ZooKeeper loses its quorum");
+    }
+    match disagreements(&results) {
+        None => report.pass("zookeeper-agrees", "all reachable ZooKeeper members are consistent"),
+        Some(message) => report.fail("zookeeper-agrees", message, INCONSISTENT_HINT),
+    }
 }
 
-async fn read_members(config: &Config) -> Vec<(String, Option<EphemeralNodes>)> {
-    let mut tasks = JoinSet::new();
-    for member in config.zookeeper.hosts.clone() {
+/// Returns each member's address, and its [`ephemeral_nodes`] if it is reachable.
+async fn read_members(config: &Config) -> Vec<(String, Option<String>)> {
+    let requests = config.zookeeper.hosts.iter().map(|member| async move {
         let mut single = config.clone();
         single.zookeeper.hosts = vec![member.clone()];
-        tasks.spawn(async move {
-            let nodes = session::open(&single).await.ok().map(|tree| EphemeralNodes::of(&tree.now()));
-            (member.to_string(), nodes)
-        });
-    }
-    let mut results = tasks.join_all().await;
-    results.sort();
-    results
+        let nodes = session::open(&single).await.ok().map(|tree| ephemeral_nodes(&tree.now()));
+        (member.to_string(), nodes)
+    });
+    join_all(requests).await
 }
 
 /// Describes the members that disagree with the majority, or all members if there is no majority.
-fn disagreements(results: &[(String, Option<EphemeralNodes>)]) -> Option<String> {
-    let reachable: Vec<(&str, &EphemeralNodes)> =
+fn disagreements(results: &[(String, Option<String>)]) -> Option<String> {
+    let reachable: Vec<(&str, &String)> =
         results.iter().filter_map(|(member, nodes)| Some((member.as_str(), nodes.as_ref()?))).collect();
-    let count_equal = |nodes: &EphemeralNodes| reachable.iter().filter(|(_, other)| *other == nodes).count();
+    let count_equal = |nodes: &String| reachable.iter().filter(|(_, other)| *other == nodes).count();
     let (_, majority) = reachable.iter().max_by_key(|(_, nodes)| count_equal(nodes))?;
     if count_equal(majority) == reachable.len() {
         return None;
     }
-    let describe = |(member, nodes): &(&str, &EphemeralNodes)| format!("{member} reports {nodes}");
+    let describe = |(member, nodes): &(&str, &String)| format!("{member} reports {nodes}");
     if count_equal(majority) * 2 <= reachable.len() {
         return Some(reachable.iter().map(describe).collect::<Vec<_>>().join("; "));
     }
@@ -135,9 +99,8 @@ fn disagreements(results: &[(String, Option<EphemeralNodes>)]) -> Option<String>
 mod tests {
     use super::*;
 
-    fn member_with(member: &str, agents: &[&str]) -> (String, Option<EphemeralNodes>) {
-        let agents = agents.iter().map(|&name| name.to_owned()).collect();
-        (member.to_owned(), Some(EphemeralNodes { master: Some("db1".to_owned()), agents, locks: BTreeSet::new() }))
+    fn member_with(member: &str, agents: &[&str]) -> (String, Option<String>) {
+        (member.to_owned(), Some(format!("primary db1, agents {}", agents.join(" "))))
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! `check`: verifies that the agent serves, or could serve, `http.listen`.
 
-use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -8,6 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
+use super::report::Report;
 use crate::agent::http::server_header;
 use crate::config::{Config, HostPort};
 
@@ -16,30 +16,27 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of response bytes read.
 const MAX_RESPONSE_BYTES: u64 = 2048;
 
-/// Whether the rule passed, the finding, and the hint.
-pub(super) type CheckResult = (bool, String, &'static str);
-
-const PORT_IN_USE_HINT: &str = "stop the other program, or change the port in http.listen and reload the agent";
-
 /// Identifies the listener at `http.listen`. If there is none, tests that the address can be bound.
-pub(super) async fn http(config: &Config) -> CheckResult {
+pub(super) async fn http(config: &Config, report: &mut Report) {
+    const RULE: &str = "http";
+    const IN_USE_HINT: &str = "stop the other program, or change the port in http.listen and reload the agent";
+    const BIND_HINT: &str = "set http.listen to a local address and a free port of 1024 or higher";
     let Some(address) = &config.http.listen else {
-        return (true, "http.listen is off: health checks and metrics are disabled".to_owned(), "");
+        return report.pass(RULE, "http.listen is off: health checks and metrics are disabled");
     };
-    let suffix = match is_loopback(address) {
-        true => " (loopback only: remote load balancers cannot connect)",
-        false => "",
-    };
-    match timeout(RESPONSE_TIMEOUT, fetch_server_header(&probe_address(address))).await {
-        Ok(Ok(server))
-            if server.as_deref().and_then(agent_identity)
-                == agent_identity(&server_header(&config.cluster, &config.name)) =>
-        {
-            (true, format!("the agent is listening on {address}{suffix}"), "")
+    let suffix = if is_loopback(address) { " (loopback only: remote load balancers cannot connect)" } else { "" };
+    let own = server_header(&config.cluster, &config.name);
+    // Linux connects a wildcard address to loopback.
+    match timeout(RESPONSE_TIMEOUT, fetch_server_header(&address.to_string())).await {
+        Ok(Ok(Some(server))) if agent_identity(&server) == agent_identity(&own) => {
+            report.pass(RULE, format!("the agent is listening on {address}{suffix}"));
         }
-        Ok(Ok(Some(other))) => (false, format!("{address} is in use by `{other}`"), PORT_IN_USE_HINT),
-        Ok(Ok(None)) | Err(_) => (false, format!("{address} is in use by another program"), PORT_IN_USE_HINT),
-        Ok(Err(_)) => try_bind(address, suffix).await,
+        Ok(Ok(Some(other))) => report.warn(RULE, format!("{address} is in use by `{other}`"), IN_USE_HINT),
+        Ok(Ok(None)) | Err(_) => report.warn(RULE, format!("{address} is in use by another program"), IN_USE_HINT),
+        Ok(Err(_)) => match TcpListener::bind(address.to_string()).await {
+            Ok(_) => report.pass(RULE, format!("{address} is available for the agent{suffix}")),
+            Err(error) => report.warn(RULE, format!("cannot listen on {address}: {error}"), BIND_HINT),
+        },
     }
 }
 
@@ -49,32 +46,8 @@ fn agent_identity(server: &str) -> Option<&str> {
     Some(server.strip_prefix("mysql-ha-agent/")?.split_once(' ')?.1)
 }
 
-async fn try_bind(address: &HostPort, suffix: &str) -> CheckResult {
-    match TcpListener::bind(address.to_string()).await {
-        Ok(_) => (true, format!("{address} is available for the agent{suffix}"), ""),
-        Err(error) if error.kind() == ErrorKind::AddrInUse => {
-            (false, format!("{address} is already in use"), PORT_IN_USE_HINT)
-        }
-        Err(error) => (
-            false,
-            format!("cannot listen on {address}: {error}"),
-            "set http.listen to a local address and a port of 1024 or higher",
-        ),
-    }
-}
-
 fn is_loopback(address: &HostPort) -> bool {
     address.host == "localhost" || address.host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
-}
-
-/// Maps a wildcard address to loopback.
-fn probe_address(address: &HostPort) -> String {
-    let host = match address.host.parse() {
-        Ok(IpAddr::V4(ip)) if ip.is_unspecified() => "127.0.0.1".to_owned(),
-        Ok(IpAddr::V6(ip)) if ip.is_unspecified() => "::1".to_owned(),
-        _ => address.host.clone(),
-    };
-    HostPort { host, port: address.port }.to_string()
 }
 
 /// Returns the listener's HTTP `Server` header, if it sends one.
@@ -93,10 +66,15 @@ async fn fetch_server_header(address: &str) -> std::io::Result<Option<String>> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::report::Verdict;
     use super::*;
 
-    fn listening_at(address: &str) -> Config {
-        crate::config::tests::config_with(&format!("http: {{listen: '{address}'}}"))
+    /// Returns whether the rule passes, its message and its hint.
+    async fn check_at(address: &str) -> (bool, String, String) {
+        let mut report = Report::default();
+        http(&crate::config::tests::config_with(&format!("http: {{listen: '{address}'}}")), &mut report).await;
+        let finding = report.findings.remove(0);
+        (finding.verdict == Verdict::Pass, finding.message, finding.hint)
     }
 
     /// Starts a server that replies with `response` and disconnects. Returns its address.
@@ -123,21 +101,28 @@ mod tests {
             ("HTTP/1.1 200 OK\r\n\r\n", false, "another program"),
             ("SSH-2.0-OpenSSH\r\n", false, "another program"),
         ] {
-            let result = http(&listening_at(&fake_server(response).await)).await;
+            let result = check_at(&fake_server(response).await).await;
             assert!(result.0 == passed && result.1.contains(expected), "{response}: {result:?}");
             assert_eq!(result.2.is_empty(), passed, "{result:?}");
         }
     }
 
     #[tokio::test]
+    async fn a_wildcard_address_reaches_the_local_listener() {
+        let address = fake_server("HTTP/1.1 200 OK\r\nServer: nginx\r\n\r\n").await;
+        let result = check_at(&address.replace("127.0.0.1", "0.0.0.0")).await;
+        assert!(result.1.contains("`nginx`"), "{result:?}");
+    }
+
+    #[tokio::test]
     async fn reports_a_missing_listener() {
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-        let result = http(&listening_at(&free)).await;
+        let result = check_at(&free).await;
         assert!(result.0 && result.1.contains("loopback only"), "{result:?}");
         // 192.0.2.0/24 is reserved for documentation.
-        let result = http(&listening_at("192.0.2.1:8008")).await;
+        let result = check_at("192.0.2.1:8008").await;
         assert!(!result.0, "{result:?}");
-        assert!(http(&listening_at("off")).await.0);
+        assert!(check_at("off").await.0);
     }
 
     #[test]
@@ -153,7 +138,5 @@ mod tests {
         ] {
             assert_eq!(is_loopback(&address.parse().unwrap()), expected, "{address}");
         }
-        assert_eq!(probe_address(&"0.0.0.0:8008".parse().unwrap()), "127.0.0.1:8008");
-        assert_eq!(probe_address(&"[::]:8008".parse().unwrap()), "[::1]:8008");
     }
 }

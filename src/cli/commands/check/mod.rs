@@ -19,11 +19,10 @@ mod settings;
 mod unit;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use self::report::{QUERY_TIMEOUT, Report};
-use crate::cli::session;
+use crate::cli::session::{self, Tree};
 use crate::config::Config;
 use crate::core::eligibility::requirements::SERVER_RULE;
 use crate::core::report::status::{UNREADABLE_TOPOLOGY, damaged_records, is_silenced};
@@ -57,18 +56,20 @@ async fn run_rules(config: &Config, path: &Path, report: &mut Report) {
         mysqld_process(config, report);
         unit::birth_times(config, facts, report);
     }
-    let snapshot = zookeeper(config, report, facts.as_ref()).await;
+    let tree = zookeeper(config, report, facts.as_ref()).await;
+    let snapshot = tree.as_ref().map(Tree::now);
     agent::agent(config, report, snapshot.as_deref());
     unit::unit(config, path, report).await;
-    let (passed, message, hint) = listener::http(config).await;
-    report.should("http", passed, message, hint);
+    listener::http(config, report).await;
     if let Some(facts) = &facts {
         rewind::rewind(config, report, snapshot.as_deref(), facts).await;
         replication_account(config, report, facts).await;
         members::advertise(config, report, snapshot.as_deref(), facts).await;
         members::errant_transactions(config, report, snapshot.as_deref(), facts).await;
     }
-    if snapshot.is_some() {
+    if let Some(tree) = &tree {
+        ensemble::write_access(tree, report).await;
+        security::acls(config, tree, report).await;
         ensemble::members(config, report).await;
     }
     if let (Some(snapshot), Some(facts)) = (&snapshot, &facts) {
@@ -183,8 +184,8 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
     }
 }
 
-/// Runs the ZooKeeper rules. Returns the snapshot for later rules, if ZooKeeper is reachable.
-async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFacts>) -> Option<Arc<ClusterSnapshot>> {
+/// Runs the ZooKeeper rules. Returns the session for later rules, if ZooKeeper is reachable.
+async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFacts>) -> Option<Tree> {
     let mut tree = match session::open(config).await {
         Ok(tree) => tree,
         Err((exit, text)) => {
@@ -253,7 +254,7 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
         let expected = config.failover.mode == Mode::Observe;
         report.should("topology", expected, "the replica set has not been adopted yet", "start the agent on each host");
     }
-    Some(snapshot)
+    Some(tree)
 }
 
 /// Checks that this configuration lets a primary stay writable during a ZooKeeper outage.
