@@ -10,10 +10,7 @@ use crate::store;
 
 pub(super) fn agent(config: &Config, report: &mut Report, snapshot: Option<&ClusterSnapshot>) {
     match problem(config, snapshot) {
-        Some(problem) => {
-            let (message, hint) = problem.split_once("; hint: ").unwrap_or((problem.as_str(), ""));
-            report.fail("agent", message, hint);
-        }
+        Some(problem) => report.fail_with_hint("agent", &problem),
         None if snapshot.is_some() => report.pass("agent", "the agent is running"),
         None => {}
     }

@@ -16,18 +16,12 @@ pub(super) fn hooks(config: &Config, report: &mut Report) {
     let list = |hooks: &[(&str, &CommandLine)]| {
         hooks.iter().map(|(name, CommandLine(argv))| format!("{name} ({})", argv[0])).collect::<Vec<_>>().join(", ")
     };
-    if executable.is_empty() && missing.is_empty() {
-        return;
+    if !missing.is_empty() {
+        let hint = "correct the path in hooks.*, or chmod +x the file";
+        report.fail("hooks", format!("missing or not executable: {}", list(&missing)), hint);
+    } else if !executable.is_empty() {
+        report.pass("hooks", format!("all hooks are executable: {}", list(&executable)));
     }
-    report.must(
-        "hooks",
-        missing.is_empty(),
-        match missing.is_empty() {
-            true => format!("all hooks are executable: {}", list(&executable)),
-            false => format!("missing or not executable: {}", list(&missing)),
-        },
-        "correct the path in hooks.*, or chmod +x the file",
-    );
 }
 
 fn is_program(name: &str) -> bool {

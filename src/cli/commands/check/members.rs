@@ -27,18 +27,11 @@ fn is_local_agent(node: &NodeConfig, agent: &AgentRecord) -> bool {
 /// Checks that `name` belongs to this server. This catches a configuration copied from another host.
 pub(super) fn name(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
     let Ok(node) = session::node_config(config, "check") else { return };
-    match name_conflict(&node, snapshot, &facts.server_uuid) {
-        None => report.pass("name", format!("the name {} is unique", node.name)),
-        Some((verdict, message, hint)) => report.add("name", verdict, message, &hint),
-    }
+    name_conflict(&node, report, snapshot, &facts.server_uuid);
 }
 
-/// Returns the verdict, problem and hint for a name conflict, if any.
-fn name_conflict(
-    node: &NodeConfig,
-    snapshot: &ClusterSnapshot,
-    server_uuid: &str,
-) -> Option<(Verdict, String, String)> {
+fn name_conflict(node: &NodeConfig, report: &mut Report, snapshot: &ClusterSnapshot, server_uuid: &str) {
+    const RULE: &str = "name";
     let name = &node.name;
     let agents = || snapshot.agents.values().map(|node| &node.record);
     let uuid = |agent: &AgentRecord| agent.server.as_ref().map(|server| server.server_uuid.clone());
@@ -48,39 +41,36 @@ fn name_conflict(
     if let Some(agent) = agents().find(is_renamed) {
         let message = format!("this host's agent is running as {}, but the configured name is {name}", agent.name);
         let hint = format!("set name: {} again, or restart the agent to apply the new name", agent.name);
-        return Some((Verdict::Fail, message, hint));
+        return report.fail(RULE, message, &hint);
     }
-    if let Some(agent) = agents().find(|agent| agent.name == *name) {
+    let agent = agents().find(|agent| agent.name == *name);
+    let member = snapshot.topology.record().and_then(|topology| topology.members.get(name));
+    if let Some(agent) = agent.filter(|agent| !is_local_agent(node, agent) || agent.address != node.address) {
         let address = &agent.address;
-        return match uuid(agent) {
-            _ if is_local_agent(node, agent) && *address == node.address => None,
-            // Older agents do not publish their `state_dir`, so such a record may be another agent on this host.
-            _ if is_local_agent(node, agent) && agent.home.is_some() => {
-                let message =
-                    format!("the running agent has mysql.advertise {address}, but {} is configured", node.address);
-                Some((Verdict::Warn, message, "restart the agent to apply the new address".to_owned()))
-            }
-            Some(other) if other != server_uuid => {
-                let message = format!("the name {name} is in use by another server ({address}, server_uuid {other})");
-                Some((Verdict::Fail, message, UNIQUE_NAME.to_owned()))
-            }
-            _ => {
-                let message = format!(
-                    "an agent named {name} ({address}) is registered from another host, another state_dir or a \
-                     previous boot"
-                );
-                Some((Verdict::Warn, message, format!("if this outlasts the session timeout, {UNIQUE_NAME}")))
-            }
-        };
+        // Without its `state_dir`, a record may be that of another agent on this host.
+        if is_local_agent(node, agent) && agent.home.is_some() {
+            let message =
+                format!("the running agent has mysql.advertise {address}, but {} is configured", node.address);
+            report.warn(RULE, message, "restart the agent to apply the new address");
+        } else if let Some(other) = uuid(agent).filter(|other| other != server_uuid) {
+            let message = format!("the name {name} is in use by another server ({address}, server_uuid {other})");
+            report.fail(RULE, message, UNIQUE_NAME);
+        } else {
+            let message = format!(
+                "an agent named {name} ({address}) is registered from another host, another state_dir or a \
+                 previous boot"
+            );
+            report.warn(RULE, message, &format!("if this outlasts the session timeout, {UNIQUE_NAME}"));
+        }
+    } else if let Some(member) =
+        member.filter(|member| agent.is_none() && member.server_uuid != server_uuid && member.address != node.address)
+    {
+        let owner = format!("{}, server_uuid {}", member.address, member.server_uuid);
+        let message = format!("the name {name} belongs to another server ({owner}) whose agent is down");
+        report.warn(RULE, message, &format!("unless this host replaces that server, {UNIQUE_NAME}"));
+    } else {
+        report.pass(RULE, format!("the name {name} is unique"));
     }
-    let member = snapshot.topology.record()?.members.get(name)?;
-    (member.server_uuid != server_uuid && member.address != node.address).then(|| {
-        let message = format!(
-            "the name {name} belongs to another server ({}, server_uuid {}) whose agent is down",
-            member.address, member.server_uuid
-        );
-        (Verdict::Warn, message, format!("unless this host replaces that server, {UNIQUE_NAME}"))
-    })
 }
 
 /// Checks that `mysql.advertise` reaches this server. A mistake would otherwise go unnoticed until others use it.
@@ -125,13 +115,12 @@ fn advertise_verdict(
 
 /// Checks that the primary's heartbeat commits. If it blocks, so do client writes.
 pub(super) fn writes_finish(report: &mut Report, snapshot: &ClusterSnapshot, server_uuid: &str) {
-    let Some(blocked) = blocked(snapshot, server_uuid) else { return };
-    let message = match &blocked {
-        None => "heartbeat writes on the primary succeed".to_owned(),
-        Some(by) => format!("writes on the primary are blocked: {by}"),
-    };
     let hint = "restore a semi-sync replica (see degrade.*), or kill the session that holds the lock";
-    report.must("writes-finish", blocked.is_none(), message, hint);
+    match blocked(snapshot, server_uuid) {
+        Some(None) => report.pass("writes-finish", "heartbeat writes on the primary succeed"),
+        Some(Some(by)) => report.fail("writes-finish", format!("writes on the primary are blocked: {by}"), hint),
+        None => {}
+    }
 }
 
 /// Returns the primary's `blocked` field, or `None` unless this server is reported as the healthy primary.
@@ -258,16 +247,15 @@ pub(super) async fn errant_transactions(
 /// Checks that `replica.source` names a member and closes no cycle.
 pub(super) fn replica_source(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
     let Some(source) = &config.replica.source else { return };
-    let problem = non_sync::invalid_source(snapshot, &config.name, source);
-    let (message, hint) = match &problem {
-        Some(problem) => problem.split_once("; hint: ").unwrap_or((problem, "")),
-        None => ("replica.source is valid", ""),
-    };
-    report.must("replica-source", problem.is_none(), message, hint);
+    match non_sync::invalid_source(snapshot, &config.name, source) {
+        Some(problem) => report.fail_with_hint("replica-source", &problem),
+        None => report.pass("replica-source", "replica.source is valid"),
+    }
 }
 
 /// In `lossless` mode, eviction needs a separate replication account for each host.
 pub(super) fn replication_accounts(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
+    const RULE: &str = "own-replication-account";
     if config.failover.durability != DurabilityMode::Lossless {
         return;
     }
@@ -275,19 +263,15 @@ pub(super) fn replication_accounts(config: &Config, report: &mut Report, snapsho
     let others = snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.name != config.name);
     let sharing: Vec<&str> =
         others.filter(|agent| agent.replication_user.as_ref() == Some(user)).map(|agent| agent.name.as_str()).collect();
-    let message = match sharing.is_empty() {
-        true => format!("no other host uses the replication account '{user}'"),
-        false => format!(
-            "replication account '{user}' is shared with {}: a failed host cannot be evicted and may block failover",
-            sharing.join(", ")
-        ),
-    };
-    report.should(
-        "own-replication-account",
-        sharing.is_empty(),
-        message,
-        "create one account per host (packaging/grants.sql), set mysql.replication, restart the agents",
+    if sharing.is_empty() {
+        return report.pass(RULE, format!("no other host uses the replication account '{user}'"));
+    }
+    let message = format!(
+        "replication account '{user}' is shared with {}: a failed host cannot be evicted and may block failover",
+        sharing.join(", ")
     );
+    let hint = "create one account per host (packaging/grants.sql), set mysql.replication, restart the agents";
+    report.warn(RULE, message, hint);
 }
 
 /// Warns about eviction locks that `topology` does not record, as after a restored backup or a deleted `topology`. On
@@ -302,17 +286,13 @@ pub(super) async fn locked_accounts(config: &Config, report: &mut Report, snapsh
     };
     let orphaned: Vec<String> =
         locked.into_iter().filter(|(_, member)| !recorded(member)).map(|(account, _)| account).collect();
-    let message = match orphaned.is_empty() {
-        true => "no replication account is left locked on this server".to_owned(),
-        false => format!("accounts locked by an eviction that the topology does not record: {}", orphaned.join(", ")),
-    };
-    report.should(
-        "locked-accounts",
-        orphaned.is_empty(),
-        message,
-        "start the evicted member's agent; if the account then stays locked, run here while this server is the \
-         primary: SET SESSION sql_log_bin=0; ALTER USER … ACCOUNT UNLOCK",
-    );
+    if orphaned.is_empty() {
+        return report.pass("locked-accounts", "no replication account is left locked on this server");
+    }
+    let message = format!("accounts locked by an eviction that the topology does not record: {}", orphaned.join(", "));
+    let hint = "start the evicted member's agent; if the account then stays locked, run here while this server is the \
+        primary: SET SESSION sql_log_bin=0; ALTER USER … ACCOUNT UNLOCK";
+    report.warn("locked-accounts", message, hint);
 }
 
 /// Checks that `server_uuid` and `server_id` are unique in the cluster.
@@ -324,25 +304,20 @@ pub(super) fn unique(config: &Config, report: &mut Report, snapshot: &ClusterSna
         let remote_agents = agents.filter(|agent| !node.as_ref().is_ok_and(|node| is_local_agent(node, agent)));
         remote_agents.filter_map(|agent| Some((agent.name.as_str(), agent.server.as_ref()?)))
     };
-    let uuid = others().find(|(_, server)| server.server_uuid == facts.server_uuid).map(|(name, _)| name);
-    report.must(
-        "unique-server-uuid",
-        uuid.is_none(),
-        format!("{}{}", facts.server_uuid, uuid.map(|name| format!(" is also used by {name}")).unwrap_or_default()),
+    let (uuid, id) = (&facts.server_uuid, facts.server_id);
+    if let Some((name, _)) = others().find(|(_, server)| server.server_uuid == *uuid) {
         // The other server may be fine, and this configuration may be a copy that points at it.
-        &format!(
-            "if {} runs on this host, correct mysql.socket; otherwise stop the copied server, delete its auto.cnf \
-             and start it",
-            uuid.unwrap_or("the other server")
-        ),
-    );
-    let id = others().find(|(_, server)| server.server_id == facts.server_id).map(|(name, _)| name);
-    report.must(
-        "unique-server-id",
-        id.is_none(),
-        format!("{}{}", facts.server_id, id.map(|name| format!(" is also used by {name}")).unwrap_or_default()),
-        "give each server its own server_id in my.cnf",
-    );
+        let hint = format!(
+            "if {name} runs on this host, correct mysql.socket; otherwise stop the copied server, delete its auto.cnf \
+             and start it"
+        );
+        report.fail("unique-server-uuid", format!("{uuid} is also used by {name}"), &hint);
+    } else {
+        report.pass("unique-server-uuid", uuid);
+    }
+    let same_id = others().find(|(_, server)| server.server_id == id);
+    let message = same_id.map_or_else(|| id.to_string(), |(name, _)| format!("{id} is also used by {name}"));
+    report.must("unique-server-id", same_id.is_none(), message, "give each server its own server_id in my.cnf");
 }
 
 #[cfg(test)]
@@ -385,8 +360,10 @@ mod tests {
     }
 
     fn verdict(agents: Vec<AgentRecord>) -> Option<(Verdict, String)> {
-        name_conflict(&host_identity(), &snapshot(agents), LOCAL_UUID)
-            .map(|(verdict, message, hint)| (verdict, format!("{message}; {hint}")))
+        let mut report = Report::default();
+        name_conflict(&host_identity(), &mut report, &snapshot(agents), LOCAL_UUID);
+        let finding = report.findings.remove(0);
+        (finding.verdict != Verdict::Pass).then(|| (finding.verdict, format!("{}; {}", finding.message, finding.hint)))
     }
 
     #[test]

@@ -93,29 +93,24 @@ async fn promotion(config: &Config, report: &mut Report, snapshot: &ClusterSnaps
 
 fn guard(config: &Config, report: &mut Report) {
     let path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
-    let pid = presence::holder(&path);
-    let message = match pid {
-        Some(pid) => format!("the guard is running (pid {pid})"),
-        None => "the guard is not running: if the agent fails, MySQL can stay writable without a lease".to_owned(),
-    };
-    report.should("guard", pid.is_some(), message, "systemctl enable --now mysql-ha-guard");
+    let problem = "the guard is not running: if the agent fails, MySQL can stay writable without a lease";
+    match presence::holder(&path) {
+        Some(pid) => report.pass("guard", format!("the guard is running (pid {pid})")),
+        None => report.warn("guard", problem, "systemctl enable --now mysql-ha-guard"),
+    }
 }
 
 /// Checks that fencing can find the mysqld process, to kill it as a last resort.
 fn mysqld_process(config: &Config, report: &mut Report) {
-    let (passed, message) = match mysqld::find_process(config) {
-        Some(Ok(mysqld)) => (true, format!("fencing can kill mysqld (pid {})", mysqld.pid())),
+    const RULE: &str = "mysqld-process";
+    const HINT: &str = "set fencing.mysqld_pid_file to mysqld's pid_file, then restart the agent and the guard";
+    match mysqld::find_process(config) {
+        Some(Ok(mysqld)) => report.pass(RULE, format!("fencing can kill mysqld (pid {})", mysqld.pid())),
         // mysqld has just exited or is busy, so the result is inconclusive.
-        Some(Err(FindError::NoListener { .. } | FindError::Transient { .. })) => return,
-        Some(Err(error)) => (false, error.to_string()),
-        None => (false, "fencing cannot kill mysqld: a TCP connection does not identify the process".to_owned()),
-    };
-    report.must(
-        "mysqld-process",
-        passed,
-        message,
-        "set fencing.mysqld_pid_file to mysqld's pid_file, then restart the agent and the guard",
-    );
+        Some(Err(FindError::NoListener { .. } | FindError::Transient { .. })) => {}
+        Some(Err(error)) => report.fail(RULE, error, HINT),
+        None => report.fail(RULE, "fencing cannot kill mysqld: a TCP connection does not identify the process", HINT),
+    }
 }
 
 async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
@@ -223,19 +218,12 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
     members::replication_accounts(config, report, &snapshot);
     members::replica_source(config, report, &snapshot);
     if let Some(topology) = snapshot.topology.record() {
-        let durability_settings =
-            DurabilitySettings { durability: config.failover.durability, sync_replicas: config.failover.sync_replicas };
-        let DurabilitySettings { durability, sync_replicas } = durability_settings;
-        report.should(
-            "durability-in-force",
-            topology.durability.matches(&durability_settings),
-            format!(
-                "configured: {durability} (sync_replicas {sync_replicas}), in effect: {} (sync_replicas {})",
-                topology.durability.mode,
-                topology.durability.ack_count()
-            ),
-            "use the primary's failover.durability and failover.sync_replicas on all hosts, then reload",
-        );
+        let (durability, sync_replicas) = (config.failover.durability, config.failover.sync_replicas);
+        let is_in_effect = topology.durability.matches(&DurabilitySettings { durability, sync_replicas });
+        let in_effect = format!("{} (sync_replicas {})", topology.durability.mode, topology.durability.ack_count());
+        let message = format!("configured: {durability} (sync_replicas {sync_replicas}), in effect: {in_effect}");
+        let hint = "use the primary's failover.durability and failover.sync_replicas on all hosts, then reload";
+        report.should("durability-in-force", is_in_effect, message, hint);
     }
     for (problem, hint) in damaged_records(&snapshot) {
         report.fail("zookeeper-records", problem, hint);
@@ -262,22 +250,18 @@ fn failsafe(config: &Config, report: &mut Report, granted: Duration) {
     if !config.failover.failsafe || config.failover.durability != DurabilityMode::Lossless {
         return;
     }
-    let message = match config.failsafe_window(granted) {
-        Some(window) => format!(
-            "during a ZooKeeper outage, each acknowledged heartbeat allows writes for {:.2} s",
-            window.as_secs_f64()
-        ),
-        None => format!(
-            "failsafe is unavailable: heartbeat.interval + 2 × heartbeat.timeout + fencing.budget is {:.2} s, \
-             but must be below {:.2} s (98 % of the session timeout)",
-            config.heartbeat.interval.as_secs_f64()
-                + 2.0 * config.heartbeat.timeout.as_secs_f64()
-                + config.fencing.budget.as_secs_f64(),
-            granted.as_secs_f64() * 0.98
-        ),
-    };
+    if let Some(window) = config.failsafe_window(granted).map(|window| window.as_secs_f64()) {
+        let message = format!("during a ZooKeeper outage, each acknowledged heartbeat allows writes for {window:.2} s");
+        return report.pass("failsafe", message);
+    }
+    let needed = (config.heartbeat.interval + config.heartbeat.timeout * 2 + config.fencing.budget).as_secs_f64();
+    let message = format!(
+        "failsafe is unavailable: heartbeat.interval + 2 × heartbeat.timeout + fencing.budget is {needed:.2} s, \
+         but must be below {:.2} s (98 % of the session timeout)",
+        granted.as_secs_f64() * 0.98
+    );
     let hint = "lower heartbeat.interval or heartbeat.timeout to stay writable in a ZooKeeper outage";
-    report.should("failsafe", config.failsafe_window(granted).is_some(), message, hint);
+    report.warn("failsafe", message, hint);
 }
 
 #[cfg(test)]

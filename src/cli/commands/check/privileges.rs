@@ -1,71 +1,56 @@
 //! Checks the privileges of the agent's account.
 
+use super::report::Verdict::{Fail, Warn};
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use crate::config::Config;
 use crate::mysql::admin::grants::{self, Grants};
 use crate::mysql::connection::LazyConnection;
 
-/// A privilege on `*.*`, and what it is needed for.
-struct Privilege {
-    /// Any of these is enough: the name has changed, or another one covers it.
-    one_of: &'static [&'static str],
-    /// [`Verdict::Fail`] if a guarantee depends on the privilege.
-    severity: Verdict,
-    purpose: &'static str,
-}
-
-const fn must(one_of: &'static [&'static str], purpose: &'static str) -> Privilege {
-    Privilege { one_of, severity: Verdict::Fail, purpose }
-}
-
-const fn should(one_of: &'static [&'static str], purpose: &'static str) -> Privilege {
-    Privilege { one_of, severity: Verdict::Warn, purpose }
-}
+/// The privilege's name, [`Fail`] if a guarantee depends on it, and what it is needed for. Of several names one is
+/// enough: the name has changed, or another privilege covers it.
+type Privilege = (&'static str, Verdict, &'static str);
 
 /// The global privileges in `packaging/grants.sql`, except those for eviction ([`eviction_privileges`]).
 const GLOBAL: &[Privilege] = &[
-    must(&["RELOAD"], "reset replication during a promotion"),
-    must(&["PROCESS"], "distinguish a semi-sync wait from a hung server"),
-    must(&["REPLICATION CLIENT"], "read the replication status"),
-    must(&["REPLICATION SLAVE"], "list connected replicas"),
-    must(&["REPLICATION_SLAVE_ADMIN"], "start, stop and configure replication"),
-    must(&["SYSTEM_VARIABLES_ADMIN"], "enable and disable writes"),
-    must(&["PERSIST_RO_VARIABLES_ADMIN"], "persist skip_replica_start"),
-    must(&["CONNECTION_ADMIN"], "kill sessions that block fencing and stay connected in offline_mode"),
-    must(&["SESSION_VARIABLES_ADMIN", "SYSTEM_VARIABLES_ADMIN"], "distinguish a full disk from a semi-sync wait"),
-    should(&["SYSTEM_USER"], "kill privileged sessions instead of mysqld when fencing"),
-    should(&["EVENT"], "enable replicated events on a new primary"),
+    ("RELOAD", Fail, "reset replication during a promotion"),
+    ("PROCESS", Fail, "distinguish a semi-sync wait from a hung server"),
+    ("REPLICATION CLIENT", Fail, "read the replication status"),
+    ("REPLICATION SLAVE", Fail, "list connected replicas"),
+    ("REPLICATION_SLAVE_ADMIN", Fail, "start, stop and configure replication"),
+    ("SYSTEM_VARIABLES_ADMIN", Fail, "enable and disable writes"),
+    ("PERSIST_RO_VARIABLES_ADMIN", Fail, "persist skip_replica_start"),
+    ("CONNECTION_ADMIN", Fail, "kill sessions that block fencing and stay connected in offline_mode"),
+    ("SESSION_VARIABLES_ADMIN or SYSTEM_VARIABLES_ADMIN", Fail, "distinguish a full disk from a semi-sync wait"),
+    ("SYSTEM_USER", Warn, "kill privileged sessions instead of mysqld when fencing"),
+    ("EVENT", Warn, "enable replicated events on a new primary"),
     // Before 8.2, `grants.sql` gives SUPER. Its earlier versions gave SET_USER_ID.
-    should(&["SET_ANY_DEFINER", "SET_USER_ID", "SUPER"], "enable events of other definers on a new primary"),
-    should(&["SHUTDOWN"], "restart mysqld after a clone"),
-    should(&["BACKUP_ADMIN"], "enable events on a new primary, and use this server as a clone donor"),
-    should(&["CLONE_ADMIN"], "rebuild this server with a clone"),
+    ("SET_ANY_DEFINER or SET_USER_ID or SUPER", Warn, "enable events of other definers on a new primary"),
+    ("SHUTDOWN", Warn, "restart mysqld after a clone"),
+    ("BACKUP_ADMIN", Warn, "enable events on a new primary, and use this server as a clone donor"),
+    ("CLONE_ADMIN", Warn, "rebuild this server with a clone"),
 ];
 
 /// The privileges needed on `heartbeat.schema`.
-const ON_HEARTBEAT: &[(&str, Verdict, &str)] = &[
-    ("SELECT", Verdict::Fail, "read the heartbeat to measure lag"),
-    ("INSERT", Verdict::Fail, "write the heartbeat"),
-    ("UPDATE", Verdict::Warn, "write the heartbeat in future versions"),
-    ("DELETE", Verdict::Fail, "write the heartbeat"),
-    ("CREATE", Verdict::Fail, "create the heartbeat table"),
-    ("ALTER", Verdict::Warn, "upgrade the heartbeat table"),
-    ("DROP", Verdict::Warn, "drop the heartbeat schema in 'leave'"),
+const ON_HEARTBEAT: &[Privilege] = &[
+    ("SELECT", Fail, "read the heartbeat to measure lag"),
+    ("INSERT", Fail, "write the heartbeat"),
+    ("UPDATE", Warn, "write the heartbeat in future versions"),
+    ("DELETE", Fail, "write the heartbeat"),
+    ("CREATE", Fail, "create the heartbeat table"),
+    ("ALTER", Warn, "upgrade the heartbeat table"),
+    ("DROP", Warn, "drop the heartbeat schema in 'leave'"),
 ];
 
 /// Returns the worst verdict and a description of each missing privilege.
 fn missing(grants: &Grants, schema: &str) -> (Verdict, Vec<String>) {
-    let performance_schema = ("SELECT", Verdict::Fail, "find sessions that block fencing");
-    let global = GLOBAL
-        .iter()
-        .filter(|privilege| !privilege.one_of.iter().any(|name| grants.has(name)))
-        .map(|privilege| (privilege.severity, format!("{} (to {})", privilege.one_of.join(" or "), privilege.purpose)));
-    let on = |schema: &str, (name, verdict, purpose): (&str, Verdict, &str)| {
+    let global = GLOBAL.iter().filter(|(names, ..)| !names.split(" or ").any(|name| grants.has(name)));
+    let global = global.map(|(names, verdict, purpose)| (*verdict, format!("{names} (to {purpose})")));
+    let on = |schema: &str, (name, verdict, purpose): Privilege| {
         (!grants.has_on(schema, name)).then(|| (verdict, format!("{name} ON {schema}.* (to {purpose})")))
     };
-    let local = ON_HEARTBEAT.iter().filter_map(|privilege| on(schema, *privilege));
-    let mut all: Vec<(Verdict, String)> =
-        global.chain(local).chain(on("performance_schema", performance_schema)).collect();
+    let heartbeat = ON_HEARTBEAT.iter().filter_map(|privilege| on(schema, *privilege));
+    let sessions = on("performance_schema", ("SELECT", Fail, "find sessions that block fencing"));
+    let mut all: Vec<(Verdict, String)> = global.chain(heartbeat).chain(sessions).collect();
     all.sort_by_key(|(verdict, _)| std::cmp::Reverse(*verdict));
     let worst = all.first().map_or(Verdict::Pass, |(verdict, _)| *verdict);
     (worst, all.into_iter().map(|(_, descriptions)| descriptions).collect())

@@ -71,6 +71,12 @@ impl Report {
         self.add(rule, Verdict::Fail, text, hint);
     }
 
+    /// Fails with a `problem` that ends in its hint.
+    pub(super) fn fail_with_hint(&mut self, rule: &'static str, problem: &str) {
+        let (text, hint) = problem.split_once("; hint: ").unwrap_or((problem, ""));
+        self.fail(rule, text, hint);
+    }
+
     /// Fails unless `passed`.
     pub(super) fn must(&mut self, rule: &'static str, passed: bool, text: impl ToString, hint: &str) {
         self.add(rule, if passed { Verdict::Pass } else { Verdict::Fail }, text, hint);
@@ -81,17 +87,10 @@ impl Report {
         self.add(rule, if passed { Verdict::Pass } else { Verdict::Warn }, text, hint);
     }
 
-    pub(super) fn worst(&self) -> Verdict {
-        self.findings.iter().map(|finding| finding.verdict).max().unwrap_or(Verdict::Pass)
-    }
-
     /// 0 when nothing failed, 1 when something did, 3 or 4 when ZooKeeper or MySQL could not be reached.
     pub(crate) fn exit(&self) -> Exit {
-        match (self.unreachable, self.worst()) {
-            (Some(exit), _) => exit,
-            (None, Verdict::Fail) => Exit::No,
-            (None, _) => Exit::Done,
-        }
+        let has_failed = self.findings.iter().any(|finding| finding.verdict == Verdict::Fail);
+        self.unreachable.unwrap_or(if has_failed { Exit::No } else { Exit::Done })
     }
 
     /// Renders failures, then warnings, then a count. `verbose` also lists the rules that passed.
@@ -122,19 +121,16 @@ impl Report {
         if let Some(finding) = self.findings.iter().find(|finding| finding.rule == "maintenance") {
             return (0, format!("OK: {}\n", finding.message));
         }
-        let worst = self.worst();
-        let (code, status) = match worst {
-            Verdict::Fail => (2, "CRITICAL"),
-            Verdict::Warn => (1, "WARNING"),
-            Verdict::Pass => return (0, format!("OK: {} rules\n", self.findings.len())),
-        };
         let mut problems = self.findings.iter().filter(|finding| finding.verdict != Verdict::Pass).collect::<Vec<_>>();
         // The sort is stable, so ties keep their order.
         problems.sort_by_key(|finding| (std::cmp::Reverse(finding.verdict), nagios_rank(finding)));
-        let headline = problems.first().map_or_else(String::new, |first| format!("{}: {}", first.rule, first.message));
-        let others: Vec<&str> = problems.iter().skip(1).map(|finding| finding.rule).collect();
+        let Some((worst, others)) = problems.split_first() else {
+            return (0, format!("OK: {} rules\n", self.findings.len()));
+        };
+        let (code, status) = if worst.verdict == Verdict::Fail { (2, "CRITICAL") } else { (1, "WARNING") };
+        let others: Vec<&str> = others.iter().map(|finding| finding.rule).collect();
         let others = if others.is_empty() { String::new() } else { format!("; also: {}", others.join(", ")) };
-        (code, format!("{}\n", single_line(&format!("{status}: {headline}{others}"))))
+        (code, format!("{}\n", single_line(&format!("{status}: {}: {}{others}", worst.rule, worst.message))))
     }
 }
 

@@ -64,25 +64,21 @@ fn secrets(config: &Config, path: &Path, report: &mut Report) {
         .filter(|file| std::fs::metadata(file).is_ok_and(|metadata| metadata.mode() & WORLD_READABLE != 0))
         .map(|file| file.display().to_string())
         .collect();
-    let message = match readable.is_empty() {
-        true => "no password or key file is world-readable".to_owned(),
-        false => format!("world-readable password or key files: {}", readable.join(", ")),
-    };
-    report.should("secrets", readable.is_empty(), message, "chmod 0640 each file and chown it to the agent's user");
+    let hint = "chmod 0640 each file and chown it to the agent's user";
+    match readable.join(", ").as_str() {
+        "" => report.pass("secrets", "no password or key file is world-readable"),
+        files => report.warn("secrets", format!("world-readable password or key files: {files}"), hint),
+    }
 }
 
 fn directories(config: &Config, report: &mut Report) {
-    let result = trusted_directories(config);
-    let message = match &result {
-        Ok(()) => "state_dir and run_dir belong to this cluster and only the agent can write to them".to_owned(),
-        Err((_, exposed)) => exposed.clone(),
-    };
-    report.must(
-        "directories",
-        result.is_ok(),
-        message,
-        "fix state_dir or run_dir before starting the agent and the guard",
-    );
+    const RULE: &str = "directories";
+    match trusted_directories(config) {
+        Ok(()) => {
+            report.pass(RULE, "state_dir and run_dir belong to this cluster and only the agent can write to them")
+        }
+        Err((_, why)) => report.fail(RULE, why, "fix state_dir or run_dir before starting the agent and the guard"),
+    }
     if let Some(parent) = [&config.state_dir, &config.run_dir].into_iter().find_map(|path| foreign_parent(path)) {
         let message = format!("{} belongs to another user, who can replace state_dir or run_dir", parent.display());
         report.warn("directory-parents", message, "move state_dir and run_dir below directories that root owns");
@@ -110,70 +106,53 @@ pub(super) async fn replication(config: &Config, conn: &mut LazyConnection, repo
         Ok(row) => row,
         Err(error) => return report.fail(RULE, error, RUN_GRANTS),
     };
-    let Some(tls) = config.mysql.replication.tls else {
-        let refused = row.is_on("required") && (row.is_on("plain") || config.mysql.tls.is_none());
-        let message = match refused {
-            true => "require_secure_transport=ON, but replication or the agents connect without TLS",
-            false => "each channel keeps its TLS options (mysql.replication.tls is not set)",
-        };
-        return report.must(
+    let (required, verifies) = (row.is_on("required"), config.mysql.tls.is_some());
+    match config.mysql.replication.tls {
+        None if required && (row.is_on("plain") || !verifies) => report.fail(
             RULE,
-            !refused,
-            message,
+            "require_secure_transport=ON, but replication or the agents connect without TLS",
             "set mysql.tls.ca_file and mysql.replication.tls: true on all hosts",
-        );
-    };
-    if !tls {
-        let refused = row.is_on("required");
-        let message = match refused {
-            true => "replicas cannot connect: require_secure_transport=ON, but mysql.replication.tls is false",
-            false => "replication does not use TLS (mysql.replication.tls is false)",
-        };
-        return report.must(
-            RULE,
-            !refused,
-            message,
-            "set mysql.replication.tls: true on all hosts and restart the agents",
-        );
-    }
-    let has_ca = !row.text_or_empty("ca").is_empty();
-    let (passed, message, hint) = match (config.mysql.tls.is_some(), has_ca) {
-        (true, true) => (true, "replication uses TLS and verifies the source's certificate against ssl_ca", ""),
-        (true, false) => (
-            false,
-            "replication does not verify the source's TLS certificate: ssl_ca is not set",
-            "set ssl_ca to the cluster's CA certificate, then run ALTER INSTANCE RELOAD TLS",
         ),
-        (false, _) => (
-            false,
+        None => report.pass(RULE, "each channel keeps its TLS options (mysql.replication.tls is not set)"),
+        Some(false) if required => report.fail(
+            RULE,
+            "replicas cannot connect: require_secure_transport=ON, but mysql.replication.tls is false",
+            "set mysql.replication.tls: true on all hosts and restart the agents",
+        ),
+        Some(false) => report.pass(RULE, "replication does not use TLS (mysql.replication.tls is false)"),
+        Some(true) if !verifies => report.warn(
+            RULE,
             "replication does not verify the source's TLS certificate: mysql.tls is not set",
             "set mysql.tls.ca_file and each server's ssl_ca to the cluster's CA certificate",
         ),
-    };
-    report.should(RULE, passed, message, hint);
+        Some(true) if row.text_or_empty("ca").is_empty() => report.warn(
+            RULE,
+            "replication does not verify the source's TLS certificate: ssl_ca is not set",
+            "set ssl_ca to the cluster's CA certificate, then run ALTER INSTANCE RELOAD TLS",
+        ),
+        Some(true) => report.pass(RULE, "replication uses TLS and verifies the source's certificate against ssl_ca"),
+    }
 }
 
 /// Warns if anyone can change the member list, or pose as a member.
 pub(super) fn peers(config: &Config, report: &mut Report) {
-    let authenticated = config.zookeeper.auth.is_some();
-    let message = match authenticated {
-        true => "ZooKeeper authentication is configured",
-        false => "no ZooKeeper authentication: any ZooKeeper client can change the topology",
-    };
-    let hint = "set zookeeper.auth.user and its password on all hosts, and restart the agents one at a time";
-    report.should("zookeeper-auth", authenticated, message, hint);
-
-    let verified = config.mysql.tls.is_some();
-    let message = match verified {
-        true => "MySQL peers are verified by their TLS certificates",
-        false => "MySQL peers are not verified: a host that poses as a member can obtain the MySQL passwords",
-    };
-    report.should(
-        "mysql-peers",
-        verified,
-        message,
-        "run 'mysql-ha-agent rotate --tls', or set mysql.tls.ca_file for your own certificates",
-    );
+    if config.zookeeper.auth.is_some() {
+        report.pass("zookeeper-auth", "ZooKeeper authentication is configured");
+    } else {
+        let hint = "set zookeeper.auth.user and its password on all hosts, and restart the agents one at a time";
+        report.warn(
+            "zookeeper-auth",
+            "no ZooKeeper authentication: any ZooKeeper client can change the topology",
+            hint,
+        );
+    }
+    if config.mysql.tls.is_some() {
+        report.pass("mysql-peers", "MySQL peers are verified by their TLS certificates");
+    } else {
+        let problem = "MySQL peers are not verified: a host that poses as a member can obtain the MySQL passwords";
+        let hint = "run 'mysql-ha-agent rotate --tls', or set mysql.tls.ca_file for your own certificates";
+        report.warn("mysql-peers", problem, hint);
+    }
 }
 
 /// Compares the ACLs in ZooKeeper with `zookeeper.auth`.

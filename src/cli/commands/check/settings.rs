@@ -113,17 +113,14 @@ fn acknowledgements(report: &mut Report, variables: &Variables, command_line: &[
             "connect enough replicas for the agent to enable semi-sync; until then writes can be lost",
         );
     }
+    const RULE: &str = "acknowledges-by-itself";
     let names = ["rpl_semi_sync_replica_enabled", "rpl_semi_sync_slave_enabled"];
-    let on_command_line = command_line.iter().any(|name| names.contains(&name.as_str()));
-    report.must(
-        "acknowledges-by-itself",
-        !on_command_line,
-        match on_command_line {
-            true => "rpl_semi_sync_replica_enabled is on mysqld's command line",
-            false => "mysqld's command line does not override rpl_semi_sync_replica_enabled",
-        },
-        "remove the option so that the agent controls semi-sync after a restart",
-    );
+    if command_line.iter().any(|name| names.contains(&name.as_str())) {
+        let hint = "remove the option so that the agent controls semi-sync after a restart";
+        report.fail(RULE, "rpl_semi_sync_replica_enabled is on mysqld's command line", hint);
+    } else {
+        report.pass(RULE, "mysqld's command line does not override rpl_semi_sync_replica_enabled");
+    }
 }
 
 /// While an account statement waits for its acknowledgement, only sessions with an active role can query or change the

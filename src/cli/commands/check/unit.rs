@@ -43,7 +43,8 @@ fn drop_ins(config: &Config, path: &Path, unit: &str, settings: &Settings, repor
     if config.failover.durability != DurabilityMode::Lossless {
         return;
     }
-    let install = |drop_in: &str| {
+    let install = |event: &str| {
+        let drop_in = format!("mysql-ha-{event}.conf");
         let unit = unit.strip_suffix(".service").unwrap_or(unit);
         // Without `--config`, the subcommand would act on the server in the default configuration.
         let config_hint = match path == Path::new(DEFAULT_PATH) {
@@ -55,25 +56,13 @@ fn drop_ins(config: &Config, path: &Path, unit: &str, settings: &Settings, repor
              systemctl daemon-reload{config_hint}"
         )
     };
-    report.should(
-        "prestop",
-        settings.prestop,
-        match settings.prestop {
-            true => "prestop runs before mysqld stops",
-            false => "prestop is not installed: a mysqld shutdown may confirm commits that no replica has",
-        },
-        &install("mysql-ha-stop.conf"),
-    );
+    let mut check = |name: &'static str, event: &str, is_installed: bool, risk: &str| match is_installed {
+        true => report.pass(name, format!("{name} runs before mysqld {event}s")),
+        false => report.warn(name, format!("{name} is not installed: {risk}"), &install(event)),
+    };
+    check("prestop", "stop", settings.prestop, "a mysqld shutdown may confirm commits that no replica has");
     if config.rejoin.rewind {
-        report.should(
-            "prestart",
-            settings.prestart,
-            match settings.prestart {
-                true => "prestart runs before mysqld starts",
-                false => "prestart is not installed: a crashed primary may need a clone",
-            },
-            &install("mysql-ha-start.conf"),
-        );
+        check("prestart", "start", settings.prestart, "a crashed primary may need a clone");
     }
 }
 
