@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use crate::model::gtid::GtidSet;
 use crate::mysql::connection::dialect::SemiSync;
 use crate::mysql::connection::outcome::{ControlError, WithOperation};
-use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, identifier};
+use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, identifier, literal};
 use crate::mysql::facts;
 use crate::mysql::replication::semisync;
 
@@ -35,14 +35,12 @@ pub(crate) async fn server_uuid(conn: &mut LazyConnection) -> Result<String, Con
 /// See [`ControlError`]. It is safe to retry.
 pub(crate) async fn stop_acknowledging(conn: &mut LazyConnection) -> Result<Before, ControlError> {
     let generation = semisync::replica_side(conn).await?;
-    let acknowledging = match generation {
-        Some(generation) if is_on(conn, &format!("{}_enabled", generation.replica())).await? => Some(generation),
-        _ => None,
-    };
+    let mut acknowledging = None;
     // An interrupted `leave` leaves only the applier running. Count that as replicating, so the IO thread is restarted.
     let receiving = threads(conn).await?.is_some_and(|[io, sql]| io != "No" || sql == "Yes");
     if let Some(generation) = generation {
         let variable = format!("{}_enabled", generation.replica());
+        acknowledging = is_on(conn, &variable).await?.then_some(generation);
         conn.run(&format!("SET GLOBAL {variable}=OFF"), STATEMENT_TIMEOUT)
             .await
             .doing("disabling semi-sync acknowledgements")?;
@@ -139,14 +137,10 @@ pub(crate) async fn clean_up_primary(conn: &mut LazyConnection, schema: &str) ->
         let sql = format!("DROP TABLE IF EXISTS {name}.{table}");
         conn.run(&sql, STATEMENT_TIMEOUT).await.doing("dropping the heartbeat tables")?;
     }
-    let literal = crate::mysql::connection::literal(schema);
-    let sql = format!("SELECT COUNT(*) AS others FROM information_schema.TABLES WHERE TABLE_SCHEMA = {literal}");
-    if conn.row(&sql, STATEMENT_TIMEOUT).await.doing("listing the tables in the heartbeat schema")?.number("others")
-        == Some(0)
-    {
-        conn.run(&format!("DROP DATABASE IF EXISTS {name}"), STATEMENT_TIMEOUT)
-            .await
-            .doing("dropping the heartbeat schema")?;
+    let sql = format!("SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = {}", literal(schema));
+    if conn.rows(&sql, STATEMENT_TIMEOUT).await.doing("listing the tables in the heartbeat schema")?.is_empty() {
+        let sql = format!("DROP DATABASE IF EXISTS {name}");
+        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("dropping the heartbeat schema")?;
     }
     Ok(())
 }
@@ -158,11 +152,8 @@ async fn reset_persisted(conn: &mut LazyConnection, variable: &str) -> Result<()
 }
 
 async fn is_on(conn: &mut LazyConnection, variable: &str) -> Result<bool, ControlError> {
-    let row = conn
-        .row(&format!("SELECT @@global.{variable} AS value"), STATEMENT_TIMEOUT)
-        .await
-        .doing("reading a variable")?;
-    Ok(row.is_on("value"))
+    let sql = format!("SELECT @@global.{variable} AS value");
+    Ok(conn.row(&sql, STATEMENT_TIMEOUT).await.doing("reading a variable")?.is_on("value"))
 }
 
 /// Returns `Replica_IO_Running` and `Replica_SQL_Running`, or `None` without a channel.
