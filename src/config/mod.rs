@@ -35,7 +35,7 @@ pub use sections::{Config, Router};
 
 use crate::model::records::DurabilityMode;
 use crate::model::timing::{self, Timing};
-use document::{Document, Node};
+use document::Node;
 use reader::Reader;
 use secret::Environment;
 use sections::Endpoint;
@@ -101,19 +101,19 @@ pub fn parse(text: &str, file_name: &str, env: &dyn Fn(&str) -> Option<String>) 
 }
 
 fn read(text: &str, file_name: &str, env: Environment<'_>, program: Program) -> Result<Config, ConfigErrors> {
-    let document = Document::parse(text).map_err(|(line, what)| {
+    let root: Node<'_> = serde_yaml::from_str(text).map_err(|error| {
         let hint = "check this line and the previous one for tabs or a missing colon or quote";
-        ConfigErrors::of_file(file_name, line, format!("invalid YAML: {what}"), hint)
+        ConfigErrors::of_file(file_name, error.location().map(|at| at.line()), format!("invalid YAML: {error}"), hint)
     })?;
-    if matches!(document.root, Node::Null) {
-        let hint = "copy agent.yaml.example and edit it";
+    let hint = "copy agent.yaml.example and edit it";
+    if root.value.is_null() {
         return Err(ConfigErrors::of_file(file_name, None, "is empty: no key is set".into(), hint));
     }
-    if !matches!(document.root, Node::Map(_)) {
-        let what = format!("expected a mapping, found {}", document.root.kind());
-        return Err(ConfigErrors::of_file(file_name, Some(1), what, "write keys and values as in agent.yaml.example"));
+    if !root.value.is_mapping() {
+        let what = format!("expected a mapping, found {}", value::kind(&root.value));
+        return Err(ConfigErrors::of_file(file_name, Some(1), what, hint));
     }
-    let (mut reader, mut config) = Reader::read(&document, env);
+    let (mut reader, mut config) = Reader::read(text, &root, env);
     validate::validate(&mut config, &mut reader, program);
     if reader.errors.is_empty() { Ok(config) } else { Err(ConfigErrors::new(file_name, reader.errors)) }
 }

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
+use serde_yaml::Value;
 
 use super::address::host_name;
-use super::document::Node;
 use super::value::{checked, choice, ensure, text};
 
 const NAME_HINT: &str = "use 1 to 64 letters, digits, `.`, `_` or `-`";
@@ -19,7 +19,7 @@ fn string<'de, D: Deserializer<'de>, T: DeserializeOwned>(
     why: &str,
     hint: &str,
 ) -> Result<T, D::Error> {
-    checked(input, |node| text(node).and_then(|text| ensure(is_valid(text), format!("`{text}` {why}"), hint)))
+    checked(input, |value| text(value).and_then(|text| ensure(is_valid(text), format!("`{text}` {why}"), hint)))
 }
 
 /// Accepts 1 to 64 letters, digits and `others`.
@@ -33,7 +33,7 @@ pub(super) fn is_name(text: &str) -> bool {
 }
 
 pub(super) fn any<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> Result<T, D::Error> {
-    checked(input, |node| text(node).map(|_| ()))
+    checked(input, |value| text(value).map(|_| ()))
 }
 
 pub(super) fn cluster<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
@@ -46,17 +46,17 @@ pub(super) fn name<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> 
 }
 
 pub(super) fn tags<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<String, String>, D::Error> {
-    let tag = |(name, node): (String, Node)| -> Result<(String, String), String> {
+    let tag = |(name, value): (String, Value)| -> Result<(String, String), String> {
         ensure(is_name(&name), format!("`{name}` is not a valid tag name"), NAME_HINT)?;
-        Ok((name, text(&node)?.to_owned()))
+        Ok((name, text(&value)?.to_owned()))
     };
-    let tags = BTreeMap::<String, Node>::deserialize(input)?;
+    let tags = BTreeMap::<String, Value>::deserialize(input)?;
     tags.into_iter().map(|entry| tag(entry).map_err(D::Error::custom)).collect()
 }
 
 pub(super) fn root<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
-    checked(input, |node| {
-        let path = text(node)?;
+    checked(input, |value| {
+        let path = text(value)?;
         let is_node = |name: &str| !["", ".", ".."].contains(&name) && !name.contains(char::is_control);
         let valid = path == "/" || path.strip_prefix('/').is_some_and(|nodes| nodes.split('/').all(is_node));
         let hint = "use an absolute path without a trailing slash, such as /mysql-ha";

@@ -3,9 +3,9 @@
 use std::fmt;
 
 use serde::{Serialize, Serializer};
+use serde_yaml::Value;
 
-use super::document::Node;
-use super::value::{ensure, invalid, text};
+use super::value::{ensure, invalid, kind, text};
 
 /// Key suffixes for the three forms of a secret.
 pub(super) const FORMS: [&str; 3] = ["", "_file", "_env"];
@@ -60,10 +60,10 @@ pub(super) fn form_of(key: &str) -> Option<&'static str> {
 }
 
 /// Reads a secret in one of the [`FORMS`]. The error never contains it.
-pub(super) fn read(form: &str, node: &Node, env: Environment<'_>) -> Result<Secret, String> {
-    match (form, node) {
+pub(super) fn read(form: &str, value: &Value, env: Environment<'_>) -> Result<Secret, String> {
+    match (form, value) {
         ("_file", _) => {
-            let path = text(node)?;
+            let path = text(value)?;
             let hint = "create the file, readable only by the agent's user";
             let content =
                 std::fs::read_to_string(path).or_else(|e| invalid(format!("`{path}` cannot be read: {e}"), hint))?;
@@ -73,17 +73,17 @@ pub(super) fn read(form: &str, node: &Node, env: Environment<'_>) -> Result<Secr
             Ok(Secret::new(secret.to_owned(), SecretOrigin::File(path.to_owned())))
         }
         ("_env", _) => {
-            let name = text(node)?;
+            let name = text(value)?;
             let secret = env(name).unwrap_or_default();
             let hint = "set it for the service (systemd: EnvironmentFile=), or use the _file form";
             ensure(!secret.is_empty(), format!("the environment variable `{name}` is not set or empty"), hint)?;
             Ok(Secret::new(secret, SecretOrigin::Environment(name.to_owned())))
         }
-        (_, Node::Text(secret)) => {
+        (_, Value::String(secret)) => {
             ensure(!secret.is_empty(), "is empty", "set the password, or use the _file or _env form")?;
             Ok(Secret::new(secret.clone(), SecretOrigin::Inline))
         }
-        _ => invalid(format!("expected a string, found {}", node.kind()), "put the value in quotes"),
+        _ => invalid(format!("expected a string, found {}", kind(value)), "put the value in quotes"),
     }
 }
 

@@ -1,6 +1,6 @@
 //! How values other than names and paths (`rule`) are written in the file.
 //!
-//! Everything is read as a [`Node`] first, because serde's own errors have no hint. An error's text is
+//! Everything is read as a [`Value`] first, because serde's own errors have no hint. An error's text is
 //! `<problem>; hint: <fix>`.
 
 use std::fmt;
@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_yaml::Value;
 
 use super::address::{AddressError, HostPort};
-use super::document::Node;
 use crate::model::duration;
 
 pub(super) fn invalid<T>(what: impl fmt::Display, hint: &str) -> Result<T, String> {
@@ -22,31 +22,59 @@ pub(super) fn ensure(valid: bool, what: impl fmt::Display, hint: &str) -> Result
     if valid { Ok(()) } else { invalid(what, hint) }
 }
 
-fn parsed<'de, D: Deserializer<'de>, T>(input: D, parse: impl Fn(&Node) -> Result<T, String>) -> Result<T, D::Error> {
-    parse(&Node::deserialize(input)?).map_err(D::Error::custom)
+/// Returns the type name for error messages. Never reveals the value.
+pub(super) fn kind(value: &Value) -> &'static str {
+    match value {
+        Value::Null => "nothing",
+        Value::Bool(_) => "a boolean",
+        Value::Number(_) => "a number",
+        Value::String(_) => "a string",
+        Value::Sequence(_) => "a list",
+        Value::Mapping(_) | Value::Tagged(_) => "a mapping",
+    }
+}
+
+/// Describes the value for an error message. Includes the content of scalars, so never call it on a secret.
+fn describe(value: &Value) -> String {
+    match value {
+        Value::String(text) => format!("`{text}`"),
+        Value::Number(number) => format!("the number {number}"),
+        Value::Bool(flag) => flag.to_string(),
+        other => kind(other).to_owned(),
+    }
+}
+
+/// Says that the value is not of the `expected` type. Never call it on a secret.
+fn unexpected(value: &Value, expected: &str) -> String {
+    format!("expected {expected}, found {}", describe(value))
+}
+
+fn parsed<'de, D: Deserializer<'de>, T>(input: D, parse: impl Fn(&Value) -> Result<T, String>) -> Result<T, D::Error> {
+    parse(&Value::deserialize(input)?).map_err(D::Error::custom)
 }
 
 /// Deserializes a value that passes `check`. The field can be of any type that fits, including an `Option`.
 pub(super) fn checked<'de, D: Deserializer<'de>, T: DeserializeOwned>(
     input: D,
-    check: impl Fn(&Node) -> Result<(), String>,
+    check: impl Fn(&Value) -> Result<(), String>,
 ) -> Result<T, D::Error> {
-    let value = parsed(input, |node| check(node).map(|()| node.to_value()))?;
+    let value = Value::deserialize(input)?;
+    check(&value).map_err(D::Error::custom)?;
     serde_yaml::from_value(value).map_err(D::Error::custom)
 }
 
 /// Returns a string that is not empty.
-pub(super) fn text(node: &Node) -> Result<&str, String> {
-    match node {
-        Node::Text(text) if text.is_empty() => invalid("is empty", "set a value, or remove the line"),
-        Node::Text(text) => Ok(text),
-        Node::List(_) | Node::Map(_) => invalid(node.unexpected("a string"), "use a single string"),
-        _ => invalid(node.unexpected("a string"), "put the value in quotes"),
+pub(super) fn text(value: &Value) -> Result<&str, String> {
+    match value {
+        Value::String(text) if text.is_empty() => invalid("is empty", "set a value, or remove the line"),
+        Value::String(text) => Ok(text),
+        Value::Sequence(_) | Value::Mapping(_) => invalid(unexpected(value, "a string"), "use a single string"),
+        _ => invalid(unexpected(value, "a string"), "put the value in quotes"),
     }
 }
 
-fn list(node: &Node) -> Result<Vec<String>, String> {
-    let Node::List(items) = node else { return invalid(node.unexpected("a list"), "use a list: [one, two]") };
+fn list(value: &Value) -> Result<Vec<String>, String> {
+    let Value::Sequence(items) = value else { return invalid(unexpected(value, "a list"), "use a list: [one, two]") };
     items.iter().map(|item| text(item).map(str::to_owned)).collect()
 }
 
@@ -55,26 +83,26 @@ pub(super) fn texts<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, 
 }
 
 pub(super) fn flag<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> Result<T, D::Error> {
-    checked(input, |node| ensure(matches!(node, Node::Flag(_)), node.unexpected("a boolean"), "use true or false"))
+    checked(input, |value| ensure(value.is_bool(), unexpected(value, "a boolean"), "use true or false"))
 }
 
 /// Deserializes one of `words`.
 pub(super) fn choice<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D, words: &[&str]) -> Result<T, D::Error> {
-    checked(input, |node| {
-        let valid = matches!(node, Node::Text(word) if words.contains(&word.as_str()));
-        ensure(valid, format!("invalid value: {}", node.describe()), &format!("use one of {}", words.join(", ")))
+    checked(input, |value| {
+        let valid = value.as_str().is_some_and(|word| words.contains(&word));
+        ensure(valid, format!("invalid value: {}", describe(value)), &format!("use one of {}", words.join(", ")))
     })
 }
 
 /// For `#[serde(with)]`: an integer in this inclusive range.
-pub(super) struct Integer<const MIN: i128, const MAX: i128>;
+pub(super) struct Integer<const MIN: i64, const MAX: i64>;
 
-impl<const MIN: i128, const MAX: i128> Integer<MIN, MAX> {
+impl<const MIN: i64, const MAX: i64> Integer<MIN, MAX> {
     pub(super) fn deserialize<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> Result<T, D::Error> {
-        checked(input, |node| {
-            let valid = matches!(node, Node::Integer(number) if (MIN..=MAX).contains(number));
+        checked(input, |value| {
+            let valid = value.as_i64().is_some_and(|number| (MIN..=MAX).contains(&number));
             let hint = format!("use an integer from {MIN} to {MAX}, without quotes");
-            ensure(valid, format!("invalid value: {}", node.describe()), &hint)
+            ensure(valid, format!("invalid value: {}", describe(value)), &hint)
         })
     }
 
@@ -88,12 +116,11 @@ pub(super) struct Millis<const MIN: u64, const MAX: u64>;
 
 impl<const MIN: u64, const MAX: u64> Millis<MIN, MAX> {
     pub(super) fn deserialize<'de, D: Deserializer<'de>, T: From<Duration>>(input: D) -> Result<T, D::Error> {
-        parsed(input, |node| {
-            let written = match node {
-                Node::Text(text) => text.clone(),
-                Node::Integer(number) => number.to_string(),
-                Node::Float(number) => number.to_string(),
-                _ => return invalid(node.unexpected("a duration"), "use a value such as 500ms, 3s, 2m or 1h"),
+        parsed(input, |value| {
+            let written = match value {
+                Value::String(text) => text.clone(),
+                Value::Number(number) => number.as_f64().unwrap_or_default().to_string(),
+                _ => return invalid(unexpected(value, "a duration"), "use a value such as 500ms, 3s, 2m or 1h"),
             };
             let length = duration::parse(&written).map_err(|error| error.to_string())?;
             let (min, max) = (Duration::from_millis(MIN), Duration::from_millis(MAX));
@@ -117,10 +144,10 @@ pub(super) struct OrOff;
 
 impl OrOff {
     pub(super) fn deserialize<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> Result<Option<T>, D::Error> {
-        parsed(input, |node| match node {
-            Node::Text(off) if off == "off" => Ok(None),
-            Node::Flag(false) => invalid(node.unexpected("an address"), "use `off` to disable the listener"),
-            _ => serde_yaml::from_value(node.to_value()).map(Some).map_err(|error| error.to_string()),
+        parsed(input, |value| match value {
+            Value::String(off) if off == "off" => Ok(None),
+            Value::Bool(false) => invalid(unexpected(value, "an address"), "use `off` to disable the listener"),
+            _ => serde_yaml::from_value(value.clone()).map(Some).map_err(|error| error.to_string()),
         })
     }
 
@@ -143,9 +170,9 @@ impl LogLevel {
     }
 }
 
-fn address(node: &Node) -> Result<HostPort, String> {
+fn address(value: &Value) -> Result<HostPort, String> {
     const HINT: &str = "use host:port, for example db1.example.org:3306 or [::1]:3306";
-    let Node::Text(text) = node else { return invalid(node.unexpected("an address"), HINT) };
+    let Value::String(text) = value else { return invalid(unexpected(value, "an address"), HINT) };
     text.parse().or_else(|error: AddressError| invalid(error, HINT))
 }
 
@@ -163,9 +190,9 @@ impl Serialize for HostPort {
 
 /// Deserializes `zookeeper.hosts`.
 pub(super) fn hosts<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<HostPort>, D::Error> {
-    parsed(input, |node| {
-        let Node::List(items) = node else {
-            return invalid(node.unexpected("a list"), "use a list: [zk1:2181, zk2:2181, zk3:2181]");
+    parsed(input, |value| {
+        let Value::Sequence(items) = value else {
+            return invalid(unexpected(value, "a list"), "use a list: [zk1:2181, zk2:2181, zk3:2181]");
         };
         ensure(!items.is_empty(), "is an empty list", "add at least one host:port")?;
         let mut hosts: Vec<HostPort> = Vec::new();
@@ -188,9 +215,9 @@ pub enum Listen {
 
 impl<'de> Deserialize<'de> for Listen {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        parsed(input, |node| match node {
-            Node::Text(path) if path.starts_with('/') => Ok(Self::Socket(path.into())),
-            _ => address(node).map(Self::Tcp),
+        parsed(input, |value| match value {
+            Value::String(path) if path.starts_with('/') => Ok(Self::Socket(path.into())),
+            _ => address(value).map(Self::Tcp),
         })
     }
 }
@@ -219,17 +246,17 @@ pub enum Readers {
 impl<'de> Deserialize<'de> for Readers {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         const HINT: &str = "use world, or a list of ZooKeeper digest identities: [\"user:base64\"]";
-        parsed(input, |node| match node {
-            Node::Text(world) if world == "world" => Ok(Self::World),
-            Node::List(items) if !items.is_empty() => {
-                let identities = list(node)?;
+        parsed(input, |value| match value {
+            Value::String(world) if world == "world" => Ok(Self::World),
+            Value::Sequence(items) if !items.is_empty() => {
+                let identities = list(value)?;
                 for identity in &identities {
                     let valid = identity.split_once(':').is_some_and(|(id, hash)| !id.is_empty() && !hash.is_empty());
                     ensure(valid, format!("`{identity}` is not a digest identity"), HINT)?;
                 }
                 Ok(Self::Digests(identities))
             }
-            _ => invalid(format!("invalid value: {}", node.describe()), HINT),
+            _ => invalid(format!("invalid value: {}", describe(value)), HINT),
         })
     }
 }
@@ -241,14 +268,14 @@ pub struct CommandLine(pub Vec<String>);
 /// Accepts a list, or a string to split at whitespace.
 impl<'de> Deserialize<'de> for CommandLine {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        parsed(input, |node| {
-            let argv: Vec<String> = match node {
-                Node::List(_) => list(node)?,
-                Node::Text(line) if line.contains(['\'', '"', '`', '$', '|', '&', ';', '<', '>', '\\', '*']) => {
+        parsed(input, |value| {
+            let argv: Vec<String> = match value {
+                Value::Sequence(_) => list(value)?,
+                Value::String(line) if line.contains(['\'', '"', '`', '$', '|', '&', ';', '<', '>', '\\', '*']) => {
                     let hint = "use an argument list: [program, \"an argument\"], or [sh, -c, \"…\"]";
                     return invalid("contains shell syntax, but commands run without a shell", hint);
                 }
-                _ => text(node)?.split_whitespace().map(str::to_owned).collect(),
+                _ => text(value)?.split_whitespace().map(str::to_owned).collect(),
             };
             ensure(!argv.is_empty(), "the command is empty", "set a command, or remove the line")?;
             Ok(Self(argv))

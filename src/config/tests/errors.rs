@@ -104,7 +104,7 @@ fn invalid_values() {
         replaced(
             " [zk1:2181, zk2:2181]",
             "\n    - a:1\n    # c\n    - b\n",
-            (7, "zookeeper.hosts", "`b` has no port", "host:port"),
+            (4, "zookeeper.hosts", "`b` has no port", "host:port"),
         ),
         appended("heartbeat:\n  interval: 0s\n", &[(15, "heartbeat.interval", "0s", "from 50ms to 5m")]),
         appended("heartbeat:\n  retries: -1\n", &[(15, "heartbeat.retries", "-1", "from 0 to 100")]),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_yaml::{Mapping, Value};
 
 use super::super::Config;
-use super::super::document::{Document, Node};
+use super::super::document::Node;
 use super::super::keys;
 use super::super::reader::Reader;
 use super::super::validate::{Program, REQUIRED, validate};
@@ -34,9 +34,9 @@ fn config_setting(key: &str, value: &str) -> Config {
     keys::insert(&mut tree, "rotation.id", "first".into());
     keys::insert(&mut tree, key, serde_yaml::from_str(value).expect(value));
     let text = serde_yaml::to_string(&tree).expect(key);
-    let document = Document::parse(&text).expect(&text);
+    let root: Node<'_> = serde_yaml::from_str(&text).expect(&text);
     let env = |_: &str| Some("secret".to_owned());
-    let (mut reader, mut config) = Reader::read(&document, &env);
+    let (mut reader, mut config) = Reader::read(&text, &root, &env);
     validate(&mut config, &mut reader, Program::Router);
     config
 }
@@ -55,25 +55,19 @@ fn is_reloadable(key: &str) -> bool {
 }
 
 /// Returns every list and scalar by its dotted path.
-fn leaves(text: &str) -> BTreeMap<String, Node> {
-    fn walk(prefix: &str, node: &Node, into: &mut BTreeMap<String, Node>) {
-        match node {
-            Node::Map(entries) => {
-                for (key, value) in entries {
-                    let path = if prefix.is_empty() { key.clone() } else { format!("{prefix}.{key}") };
-                    walk(&path, value, into);
-                }
-            }
-            // A group whose keys are all commented out.
-            Node::Null => {}
-            leaf => {
-                let duplicate = into.insert(prefix.to_owned(), leaf.clone());
-                assert!(duplicate.is_none(), "{prefix} is listed twice");
-            }
+fn leaves(text: &str) -> BTreeMap<String, Value> {
+    fn walk(prefix: &str, node: &Node<'_>, into: &mut BTreeMap<String, Value>) {
+        for (key, child) in &node.entries {
+            walk(format!("{prefix}.{key}").trim_start_matches('.'), child, into);
+        }
+        // A group is null if its keys are all commented out.
+        if !node.value.is_mapping() && !node.value.is_null() {
+            let duplicate = into.insert(prefix.to_owned(), node.value.clone());
+            assert!(duplicate.is_none(), "{prefix} is listed twice");
         }
     }
     let mut into = BTreeMap::new();
-    walk("", &Document::parse(text).unwrap().root, &mut into);
+    walk("", &serde_yaml::from_str(text).unwrap(), &mut into);
     into
 }
 
@@ -122,7 +116,7 @@ fn example_shows_the_defaults() {
     let (shown, defaults) = (leaves(EXAMPLE), defaults());
     for key in keys::all() {
         if let Some(default) = defaults.get(&key) {
-            assert_eq!(shown.get(&key).map(Node::to_value).as_ref(), Some(default), "{key}");
+            assert_eq!(shown.get(&key), Some(default), "{key}");
         } else {
             let sample_of_a_required_secret = key.starts_with("mysql.") && key.ends_with(".password");
             assert_eq!(shown.contains_key(&key), is_required(&key) || sample_of_a_required_secret, "{key}");
