@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::{Args, Command, Parser, Subcommand, ValueEnum};
 
-use crate::config;
+use crate::config::{self, Program};
 use crate::model::duration;
 
 /// Automatic failover for MySQL GTID replication.
@@ -104,7 +104,7 @@ fn help_template() -> String {
     format!("{template}\n{header}Options:{header:#}\n{{options}}{{after-help}}")
 }
 
-/// The subcommands. Most act on the local host; see [`CliCommand::needs_only_zookeeper`].
+/// The subcommands. Most act on the local host; see [`CliCommand::program`].
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
 pub enum CliCommand {
     /// Run the agent
@@ -125,7 +125,18 @@ pub enum CliCommand {
     /// Check this host's configuration, MySQL, replication and ZooKeeper access
     ///
     /// Changes nothing. Exits with a non-zero code if a check fails.
-    Check(CheckArgs),
+    Check {
+        /// Print one line, as a Nagios plugin (alias: --brief)
+        ///
+        /// Exit codes: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.
+        // Not a visible alias: the man page would omit it, and `--help` would show it twice.
+        #[arg(long, alias = "brief", conflicts_with = "json")]
+        nagios: bool,
+
+        /// Also list the rules that passed
+        #[arg(short, long, conflicts_with = "nagios")]
+        verbose: bool,
+    },
 
     /// Switch over to a replica, or promote one if there is no primary
     ///
@@ -135,10 +146,24 @@ pub enum CliCommand {
     /// Show roles, problems and failover readiness
     ///
     /// Problems are marked with ! and give exit code 1. Warnings are marked with ~.
-    Status(StatusArgs),
+    Status {
+        /// Refresh until Ctrl-C
+        #[arg(long)]
+        watch: bool,
+
+        /// List every cluster under zookeeper.root, worst first
+        ///
+        /// Exits with code 1 if any cluster has a problem, or else with 6 if any could not be read in full.
+        #[arg(long, conflicts_with = "watch")]
+        all: bool,
+    },
 
     /// Show past role changes with their causes and durations
-    History(HistoryArgs),
+    History {
+        /// Number of role changes to show, newest last
+        #[arg(long, value_name = "COUNT", default_value = "20")]
+        last: NonZeroUsize,
+    },
 
     /// Take one member out of service, or bring it back
     #[command(subcommand)]
@@ -147,7 +172,15 @@ pub enum CliCommand {
     /// Suspend automatic failover
     ///
     /// During a pause, the primary stays writable even if it loses contact with ZooKeeper.
-    Pause(PauseArgs),
+    Pause {
+        /// Resume automatically after this time, such as 1h [default: never]
+        #[arg(long = "for", value_name = "DURATION", value_parser = nonzero_duration)]
+        length: Option<Duration>,
+
+        /// Reason for the pause, shown by 'status'
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    },
 
     /// Resume automatic failover after a pause
     Resume,
@@ -170,7 +203,11 @@ pub enum CliCommand {
     Unfence,
 
     /// Before mysqld starts: rewind the unacknowledged commits of a crashed primary
-    Prestart(PrestartArgs),
+    Prestart {
+        /// Show what would be rewound; change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
 
     /// Before mysqld stops: switch over or disconnect clients
     ///
@@ -181,7 +218,11 @@ pub enum CliCommand {
     Preremove,
 
     /// Remove dead hosts from the cluster
-    Remove(RemoveArgs),
+    Remove {
+        /// Names of the dead members; list all of them in one command
+        #[arg(value_name = "NAME", required = true)]
+        names: Vec<String>,
+    },
 
     /// Remove this host from the cluster and clean up its MySQL and ZooKeeper state
     Leave,
@@ -201,7 +242,11 @@ pub enum CliCommand {
 
     /// Generate man pages and shell completions for packaging
     #[command(hide = true)]
-    Documents(DocumentsArgs),
+    Documents {
+        /// Output directory, created if missing
+        #[arg(value_name = "DIRECTORY")]
+        folder: PathBuf,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
@@ -256,20 +301,6 @@ pub struct InitArgs {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
-pub struct CheckArgs {
-    /// Print one line, as a Nagios plugin (alias: --brief)
-    ///
-    /// Exit codes: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.
-    // Not a visible alias: the man page would omit it, and `--help` would show it twice.
-    #[arg(long, alias = "brief", conflicts_with = "json")]
-    pub nagios: bool,
-
-    /// Also list the rules that passed
-    #[arg(short, long, conflicts_with = "nagios")]
-    pub verbose: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct PromoteArgs {
     /// Name of the member to promote [default: the best candidate]
     #[arg(value_name = "NAME")]
@@ -306,37 +337,6 @@ impl PromoteArgs {
         let timeout = Duration::from_secs(30);
         Self { name: None, dry_run: false, allow_data_loss: false, allow_newer: false, timeout }
     }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Args)]
-pub struct StatusArgs {
-    /// Refresh until Ctrl-C
-    #[arg(long)]
-    pub watch: bool,
-
-    /// List every cluster under zookeeper.root, worst first
-    ///
-    /// Exits with code 1 if any cluster has a problem, or else with 6 if any could not be read in full.
-    #[arg(long, conflicts_with = "watch")]
-    pub all: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Args)]
-pub struct HistoryArgs {
-    /// Number of role changes to show, newest last
-    #[arg(long, value_name = "COUNT", default_value = "20")]
-    pub last: NonZeroUsize,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Args)]
-pub struct PauseArgs {
-    /// Resume automatically after this time, such as 1h [default: never]
-    #[arg(long = "for", value_name = "DURATION", value_parser = nonzero_duration)]
-    pub length: Option<Duration>,
-
-    /// Reason for the pause, shown by 'status'
-    #[arg(long, value_name = "TEXT")]
-    pub reason: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
@@ -404,20 +404,6 @@ pub struct RejoinArgs {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
-pub struct PrestartArgs {
-    /// Show what would be rewound; change nothing
-    #[arg(long)]
-    pub dry_run: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Args)]
-pub struct RemoveArgs {
-    /// Names of the dead members; list all of them in one command
-    #[arg(value_name = "NAME", required = true)]
-    pub names: Vec<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct RotateArgs {
     /// Secrets to replace, separated by commas [default: all]
     #[arg(long, value_name = "SECRETS", value_delimiter = ',', conflicts_with_all = ["join", "finish"])]
@@ -454,13 +440,6 @@ pub enum Rotated {
     Certificates,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Args)]
-pub struct DocumentsArgs {
-    /// Output directory, created if missing
-    #[arg(value_name = "DIRECTORY")]
-    pub folder: PathBuf,
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Subcommand)]
 pub enum ConfigCommand {
     /// Print the configuration, including defaults, with secrets masked
@@ -471,17 +450,17 @@ pub enum ConfigCommand {
 }
 
 impl CliCommand {
-    /// Returns whether the subcommand needs only ZooKeeper, and so works on hosts without MySQL settings.
-    pub fn needs_only_zookeeper(&self) -> bool {
-        matches!(
-            self,
-            CliCommand::Promote(_)
-                | CliCommand::Status(_)
-                | CliCommand::History(_)
-                | CliCommand::Pause(_)
-                | CliCommand::Resume
-                | CliCommand::Maintenance(MaintenanceCommand::On(_) | MaintenanceCommand::Off(_))
-        )
+    /// Returns which keys the subcommand requires. A client works on hosts without MySQL settings.
+    pub fn program(&self) -> Program {
+        match self {
+            Self::Route => Program::Router,
+            Self::Status { all: true, .. } => Program::Fleet,
+            Self::Promote(_) | Self::Status { .. } | Self::History { .. } | Self::Pause { .. } | Self::Resume => {
+                Program::Client
+            }
+            Self::Maintenance(MaintenanceCommand::On(_) | MaintenanceCommand::Off(_)) => Program::Client,
+            _ => Program::Agent,
+        }
     }
 }
 
@@ -655,8 +634,10 @@ mod tests {
         assert!(!promote.dry_run && !promote.allow_data_loss && !promote.allow_newer);
         let CliCommand::Promote(promote) = parse("promote").unwrap().subcommand else { panic!() };
         assert_eq!((promote.name, promote.timeout), (None, Duration::from_secs(30)));
-        let CliCommand::Pause(pause) = parse("pause --for 1h --reason disk").unwrap().subcommand else { panic!() };
-        assert_eq!((pause.length, pause.reason.as_deref()), (Some(Duration::from_secs(3600)), Some("disk")));
+        let CliCommand::Pause { length, reason } = parse("pause --for 1h --reason disk").unwrap().subcommand else {
+            panic!()
+        };
+        assert_eq!((length, reason.as_deref()), (Some(Duration::from_secs(3600)), Some("disk")));
     }
 
     #[test]

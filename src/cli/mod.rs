@@ -23,7 +23,6 @@ use serde::Serialize;
 use tokio::runtime::Builder;
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::config::sections::Log;
 use crate::config::{self, Config};
 use crate::core::admin::promote::Options;
 use crate::host::runtime::exit::{Exit, ExitMessage};
@@ -31,192 +30,112 @@ use crate::host::runtime::hint;
 
 /// Parses the command line, runs the subcommand and returns its exit code. `--version` prints `version`.
 pub fn main(version: &'static str) -> ExitCode {
-    let matches = Cli::command().version(version).try_get_matches();
-    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
-        Ok(cli) => cli,
-        // clap reports `--help` and `--version` as errors too.
-        Err(error) => {
-            let _ = error.print();
-            return if error.use_stderr() { Exit::Usage.into() } else { Exit::Done.into() };
+    // clap exits with code 2 after a usage error, and with 0 after `--help` and `--version`.
+    let matches = Cli::command().version(version).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    start(&cli).unwrap_or_else(|why| {
+        print_stderr(&why);
+        if !matches!(cli.subcommand, CliCommand::Check { nagios: true, .. }) {
+            return Exit::Usage.into();
         }
-    };
-    if let CliCommand::Documents(args) = &cli.subcommand {
-        return print_result(cli.json, documents::documents(&args.folder));
-    }
-    if let CliCommand::Init(args) = &cli.subcommand {
-        return block_on(&cli, Builder::new_multi_thread(), async {
-            init_command(&cli, args).await.unwrap_or_else(fail)
-        });
-    }
-    // The package's scripts and mysqld's unit also run on a host that is not set up.
-    let needs_setup = !matches!(
-        cli.subcommand,
-        CliCommand::Config(_) | CliCommand::Prestart(_) | CliCommand::Prestop | CliCommand::Preremove
-    );
-    if needs_setup && init::is_pending(&cli.config) {
-        let text = format!(
-            "this host is not set up yet: {} is the unedited example; hint: run 'mysql-ha-agent init' on a database \
-             host (see 'init --help'), or edit the file",
-            cli.config.display()
-        );
-        print_stderr(&text);
-        return startup_failure(&cli, &text);
-    }
-    if cli.subcommand == CliCommand::Route {
-        return match config::load_router(&cli.config) {
-            // The router only forwards data, so it uses one thread per CPU.
-            Ok(config) => block_on(&cli, Builder::new_multi_thread(), route(config)),
-            Err(errors) => {
-                print_stderr(&errors.to_string());
-                Exit::Usage.into()
-            }
-        };
-    }
-    let loaded = match &cli.subcommand {
-        CliCommand::Status(args) if args.all => config::load_fleet(&cli.config),
-        subcommand if subcommand.needs_only_zookeeper() => config::load_client(&cli.config),
-        _ => config::load(&cli.config),
-    };
-    let config = match loaded {
-        Ok(config) => config,
-        Err(errors) => {
-            print_stderr(&errors.to_string());
-            return startup_failure(&cli, &errors.first());
-        }
-    };
-    let mut builder = match cli.subcommand {
-        // One thread keeps the guard small, and it makes no blocking calls.
-        CliCommand::Guard => Builder::new_current_thread(),
-        _ => Builder::new_multi_thread(),
-    };
-    builder.worker_threads(2);
-    block_on(&cli, builder, async { run_subcommand(cli.clone(), config).await.unwrap_or_else(fail) })
+        print_nagios(check::report::unknown(why.lines().next().unwrap_or_default()))
+    })
 }
 
-fn block_on(cli: &Cli, mut builder: Builder, command: impl Future<Output = ExitCode>) -> ExitCode {
-    let runtime = match builder.enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            let text = format!("cannot start the async runtime: {error}");
-            print_stderr(&text);
-            return startup_failure(cli, &text);
+/// Loads the configuration and runs the subcommand. An error means that it could not start.
+fn start(cli: &Cli) -> Result<ExitCode, String> {
+    match &cli.subcommand {
+        CliCommand::Documents { folder } => return Ok(print_result(cli.json, documents::documents(folder))),
+        CliCommand::Init(args) => return block_on(cli, init_command(cli, args)),
+        // The package's scripts and mysqld's unit also run on a host that is not set up.
+        CliCommand::Config(_) | CliCommand::Prestart { .. } | CliCommand::Prestop | CliCommand::Preremove => {}
+        _ if init::is_pending(&cli.config) => {
+            return Err(format!(
+                "this host is not set up yet: {} is the unedited example; hint: run 'mysql-ha-agent init' on a \
+                 database host (see 'init --help'), or edit the file",
+                cli.config.display()
+            ));
         }
+        _ => {}
+    }
+    let config = config::load_as(&cli.config, cli.subcommand.program()).map_err(|errors| errors.to_string())?;
+    block_on(cli, run_subcommand(cli, &config))
+}
+
+fn block_on(cli: &Cli, command: impl Future<Output = Result<ExitCode, ExitMessage>>) -> Result<ExitCode, String> {
+    let runtime = match cli.subcommand {
+        // One thread keeps the guard small, and it makes no blocking calls.
+        CliCommand::Guard => Builder::new_current_thread().enable_all().build(),
+        // The router only forwards data, so it uses one thread per CPU.
+        CliCommand::Route => Builder::new_multi_thread().enable_all().build(),
+        _ => Builder::new_multi_thread().worker_threads(2).enable_all().build(),
     };
-    let code = runtime.block_on(command);
+    let runtime = runtime.map_err(|error| format!("cannot start the async runtime: {error}"))?;
+    let code = runtime.block_on(command).unwrap_or_else(fail);
     // A hung task, for example on a paused mysqld, must not block the exit.
     runtime.shutdown_background();
-    code
+    Ok(code)
 }
 
-/// Returns the exit code for a startup error. `check --nagios` prints UNKNOWN to stdout instead.
-fn startup_failure(cli: &Cli, why: &str) -> ExitCode {
-    if !matches!(&cli.subcommand, CliCommand::Check(args) if args.nagios) {
-        return Exit::Usage.into();
-    }
-    let (code, line) = check::report::unknown(why);
-    print!("{line}");
-    ExitCode::from(code)
-}
-
-async fn run_subcommand(cli: Cli, config: Config) -> Result<ExitCode, ExitMessage> {
-    let json = cli.json;
-    Ok(match cli.subcommand {
-        CliCommand::Run => {
-            serve(&config.log, names(&config), crate::agent::run::run(config.clone(), &cli.config)).await
+async fn run_subcommand(cli: &Cli, config: &Config) -> Result<ExitCode, ExitMessage> {
+    let (json, path) = (cli.json, &cli.config);
+    let done = |text: String| print_result(json, (Exit::Done, text));
+    Ok(match &cli.subcommand {
+        CliCommand::Run => serve(config, crate::agent::run::run(config.clone(), path)).await,
+        CliCommand::Guard => serve(config, crate::guard::run::run(config.clone(), path)).await,
+        CliCommand::Route => serve(config, crate::route::run(config.clone())).await,
+        CliCommand::Check { nagios: true, .. } => {
+            print_nagios(monitor::check_within(monitor::TIME_LIMIT, config, path).await.nagios())
         }
-        CliCommand::Guard => {
-            serve(&config.log, names(&config), crate::guard::run::run(config.clone(), &cli.config)).await
+        CliCommand::Check { verbose, .. } => {
+            let report = check::check(config, path).await;
+            show(json, &report, &report.text(*verbose), report.exit())
         }
-        CliCommand::Check(args) if args.nagios => {
-            let (code, line) = monitor::check_within(monitor::TIME_LIMIT, &config, &cli.config).await.nagios();
-            print!("{line}");
-            ExitCode::from(code)
+        CliCommand::Status { all: true, .. } => {
+            let clusters = fleet::summaries(config).await?;
+            show(json, &clusters, &fleet::text(&clusters, Screen::of_stdout(false).colours), fleet::exit(&clusters))
         }
-        CliCommand::Check(args) => {
-            let report = check::check(&config, &cli.config).await;
-            show(json, &report, || report.text(args.verbose));
-            report.exit().into()
-        }
-        CliCommand::Status(args) if args.all => {
-            let clusters = fleet::summaries(&config).await?;
-            show(json, &clusters, || fleet::text(&clusters, Screen::of_stdout(false).colours));
-            fleet::exit(&clusters).into()
-        }
-        CliCommand::Status(args) => status_command(&config, json, args.watch).await?,
-        CliCommand::History(args) => history_command(&config, json, args.last.get()).await?,
-        CliCommand::Promote(args) => promote_command(&config, json, &args, false).await?,
+        CliCommand::Status { watch, .. } => status_command(config, json, *watch).await?,
+        CliCommand::History { last } => history_command(config, json, last.get()).await?,
+        CliCommand::Promote(args) => promote_command(config, json, args, false).await?,
+        CliCommand::Handover => promote_command(config, json, &PromoteArgs::for_best_candidate(), true).await?,
         CliCommand::Config(ConfigCommand::Show) => {
             // YAML is data, so its values must not be split into hints.
             let _ = Screen::default().show(&if json { to_json(&config.masked()) } else { config.masked_yaml() });
             Exit::Done.into()
         }
-        CliCommand::Config(ConfigCommand::Test) => print_result(json, config_test::would_start(&config)),
-        CliCommand::Maintenance(MaintenanceCommand::On(args)) => {
-            print_done(json, &maintenance::on(&config, &args).await?)
-        }
-        CliCommand::Maintenance(MaintenanceCommand::Off(args)) => {
-            print_done(json, &maintenance::off(&config, &args).await?)
-        }
-        CliCommand::Maintenance(MaintenanceCommand::Shutdown) => {
-            print_done(json, &maintenance::before_shutdown(&config).await)
-        }
-        CliCommand::Pause(args) => {
-            let mut tree = session::open(&config).await?;
-            let reason = args.reason.as_deref().unwrap_or_default();
-            print_result(json, pause::pause(&config, &mut tree, args.length, reason).await)
-        }
-        CliCommand::Resume => print_result(json, pause::resume(&config, &mut session::open(&config).await?).await),
+        CliCommand::Config(ConfigCommand::Test) => print_result(json, config_test::would_start(config)),
+        CliCommand::Maintenance(MaintenanceCommand::On(args)) => done(maintenance::on(config, args).await?),
+        CliCommand::Maintenance(MaintenanceCommand::Off(args)) => done(maintenance::off(config, args).await?),
+        CliCommand::Maintenance(MaintenanceCommand::Shutdown) => done(maintenance::before_shutdown(config).await),
+        CliCommand::Pause { length, reason } => done(pause::pause(config, *length, reason.as_deref()).await?),
+        CliCommand::Resume => done(pause::resume(config).await?),
         CliCommand::Fence => {
-            let output = fence::fence(&config).await;
-            match output.exit() {
-                Exit::Done => show(json, &output, || output.text.clone()),
-                exit => return Err((exit, output.text)),
+            let output = fence::fence(config).await?;
+            show(json, &output, &output.text, Exit::Done)
+        }
+        CliCommand::Unfence => print_result(json, fence::unfence(config)),
+        CliCommand::Prestart { dry_run } => {
+            let report = prestart::prestart(config, *dry_run).await;
+            if !json && report.exit() != Exit::Done {
+                return Err((report.exit(), report.text()));
             }
-            Exit::Done.into()
+            show(json, &report, &report.text(), report.exit())
         }
-        CliCommand::Prestart(args) => {
-            let report = prestart::prestart(&config, args.dry_run).await;
-            if json || report.exit() == Exit::Done {
-                show(json, &report, || report.text());
-            } else {
-                print_stderr(&report.text());
-            }
-            report.exit().into()
-        }
-        CliCommand::Prestop => print_result(json, prestop::prestop(&config).await),
-        CliCommand::Preremove => print_result(json, preremove::preremove(&config)),
-        CliCommand::Leave => print_done(json, &leave::leave(&config).await?),
-        CliCommand::Rotate(args) => {
-            let say = |text: &str| {
-                if !json {
-                    let _ = Screen::default().show(text);
-                }
-            };
-            print_done(json, &init::rotate::rotate(&args, config, &cli.config, &say).await?)
-        }
-        CliCommand::Unfence => print_result(json, fence::unfence(&config)),
-        CliCommand::Bootstrap => print_done(json, &bootstrap::bootstrap(&config).await?),
-        CliCommand::Remove(args) => print_done(json, &remove::remove(&config, &args.names).await?),
-        CliCommand::Handover => promote_command(&config, json, &PromoteArgs::for_best_candidate(), true).await?,
-        CliCommand::Rejoin(args) => print_result(json, rejoin::rejoin(&config, &args).await),
-        CliCommand::Init(_) | CliCommand::Route | CliCommand::Documents(_) => {
-            unreachable!("handled before the full configuration is loaded")
-        }
+        CliCommand::Prestop => print_result(json, prestop::prestop(config).await),
+        CliCommand::Preremove => print_result(json, preremove::preremove(config)),
+        CliCommand::Leave => done(leave::leave(config).await?),
+        CliCommand::Rotate(args) => done(init::rotate::rotate(args, config.clone(), path, &progress(json)).await?),
+        CliCommand::Bootstrap => done(bootstrap::bootstrap(config).await?),
+        CliCommand::Remove { names } => done(remove::remove(config, names).await?),
+        CliCommand::Rejoin(args) => print_result(json, rejoin::rejoin(config, args).await),
+        CliCommand::Init(_) | CliCommand::Documents { .. } => unreachable!("these need no configuration"),
     })
 }
 
-async fn route(config: config::Router) -> ExitCode {
-    serve(&config.log, [&config.cluster, &config.name], crate::route::run(config.clone())).await
-}
-
-/// Returns the cluster and host names for the log.
-fn names(config: &Config) -> [&str; 2] {
-    [&config.cluster, &config.name]
-}
-
 /// Starts logging, then runs `service` to completion. Futures are lazy, so it cannot log too early.
-async fn serve(log: &Log, [cluster, name]: [&str; 2], service: impl Future<Output = ExitMessage>) -> ExitCode {
-    let log = crate::agent::log::start(LevelFilter::from_level(log.level), cluster, name);
+async fn serve(config: &Config, service: impl Future<Output = ExitMessage>) -> ExitCode {
+    let log = crate::agent::log::start(LevelFilter::from_level(config.log.level), &config.cluster, &config.name);
     let (exit, text) = service.await;
     if !text.is_empty() {
         tracing::error!(event = "ended", code = exit.code(), "{text}");
@@ -225,29 +144,39 @@ async fn serve(log: &Log, [cluster, name]: [&str; 2], service: impl Future<Outpu
     exit.into()
 }
 
-fn show(json: bool, value: &impl Serialize, text: impl FnOnce() -> String) {
+/// Prints `value` or `text` to stdout, and returns `exit`.
+fn show(json: bool, value: &impl Serialize, text: &str, exit: Exit) -> ExitCode {
     // Ignore a closed pipe (`| head`).
-    let _ = Screen::default().show(&if json { to_json(value) } else { hint::on_own_line(&text()) });
+    let _ = Screen::default().show(&if json { to_json(value) } else { hint::on_own_line(text) });
+    exit.into()
 }
 
 fn to_json(value: &impl Serialize) -> String {
-    serde_json::to_string_pretty(value).map_or_else(
-        |error| {
-            print_stderr(&format!("cannot serialize the result as JSON: {error}"));
-            String::new()
-        },
-        |json| json + "\n",
-    )
+    let json = serde_json::to_string_pretty(value);
+    let json = json.inspect_err(|error| print_stderr(&format!("cannot serialize the result as JSON: {error}")));
+    json.map(|json| json + "\n").unwrap_or_default()
 }
 
 /// Prints a text result: to stdout on success, otherwise to stderr.
 fn print_result(json: bool, (exit, text): ExitMessage) -> ExitCode {
-    if exit == Exit::Done { print_done(json, &text) } else { fail((exit, text)) }
+    match exit {
+        Exit::Done => show(json, &serde_json::json!({ "done": text.trim_end() }), &text, exit),
+        _ => fail((exit, text)),
+    }
 }
 
-fn print_done(json: bool, text: &str) -> ExitCode {
-    show(json, &serde_json::json!({ "done": text.trim_end() }), || text.to_owned());
-    Exit::Done.into()
+fn print_nagios((code, line): (u8, String)) -> ExitCode {
+    print!("{line}");
+    ExitCode::from(code)
+}
+
+/// Returns a printer for the steps of `init` and `rotate`, which `--json` omits.
+fn progress(json: bool) -> impl Fn(&str) {
+    move |text: &str| {
+        if !json {
+            let _ = Screen::default().show(text);
+        }
+    }
 }
 
 fn fail((exit, text): ExitMessage) -> ExitCode {
@@ -256,25 +185,16 @@ fn fail((exit, text): ExitMessage) -> ExitCode {
 }
 
 async fn init_command(cli: &Cli, args: &InitArgs) -> Result<ExitCode, ExitMessage> {
-    let progress = |text: &str| {
-        if !cli.json {
-            let _ = Screen::default().show(text);
-        }
-    };
-    let outcome = init::init(args, &cli.config, &progress).await?;
-    show(cli.json, &outcome, || outcome.text());
-    Ok(outcome.exit().into())
+    let outcome = init::init(args, &cli.config, &progress(cli.json)).await?;
+    Ok(show(cli.json, &outcome, &outcome.text(), outcome.exit()))
 }
 
 async fn status_command(config: &Config, json: bool, watch: bool) -> Result<ExitCode, ExitMessage> {
     let mut tree = loop {
         let (exit, text) = match session::open(config).await {
             Ok(tree) => break tree,
+            Err((exit, why)) if config.names_server() => (exit, format!("{why}\n{}", session::describe_lease(config))),
             Err(failure) => failure,
-        };
-        let text = match config.names_server() {
-            true => format!("{text}\n{}", session::describe_lease(config)),
-            false => text,
         };
         if !watch {
             return Err((exit, text));
@@ -306,8 +226,7 @@ async fn history_command(config: &Config, json: bool, last: usize) -> Result<Exi
     }
     let records = history
         .map_err(|why| (Exit::ZooKeeperUnreachable, format!("cannot read the history from ZooKeeper: {why}")))?;
-    show(json, &records, || status::history_text(&records));
-    Ok(Exit::Done.into())
+    Ok(show(json, &records, &status::history_text(&records), Exit::Done))
 }
 
 /// Runs `promote`, or `handover` unless [`commands::promote::handover::reason_to_stay`] prevents it.
@@ -335,8 +254,7 @@ async fn promote_command(
     }
     if args.dry_run {
         plan.dry_run_report = Some(promote::dry_run_report(config, &node, &tree, &plan).await);
-        show(json, &plan, || plan.text());
-        return Ok(if plan.refused.is_some() { Exit::Refused } else { Exit::Done }.into());
+        return Ok(show(json, &plan, &plan.text(), if plan.refused.is_some() { Exit::Refused } else { Exit::Done }));
     }
     if plan.refused.is_some() {
         return Err((Exit::Refused, plan.text()));
@@ -345,12 +263,8 @@ async fn promote_command(
         // Show the operator the risks before acting.
         print_stderr(&plan.text());
     }
-    let (exit, mut text) =
-        promote::promote(&mut tree, &plan, args.timeout, promote::asked_by(config, handover.then_some("handover")))
-            .await;
-    if exit != Exit::Done {
-        return Err((exit, text));
-    }
+    let by = promote::asked_by(config, handover.then_some("handover"));
+    let text = promote::promote(&mut tree, &plan, args.timeout, by).await?;
     #[derive(Serialize)]
     struct SwitchoverResult<'a> {
         from: &'a Option<String>,
@@ -358,9 +272,7 @@ async fn promote_command(
         #[serde(skip_serializing_if = "Vec::is_empty")]
         warnings: Vec<side_effects::Warning>,
     }
-    text.extend(plan.warnings.iter().map(ToString::to_string));
-    show(json, &SwitchoverResult { from: &plan.from, to: &plan.to, warnings: plan.warnings }, || text);
-    Ok(exit.into())
+    Ok(show(json, &SwitchoverResult { from: &plan.from, to: &plan.to, warnings: plan.warnings }, &text, Exit::Done))
 }
 
 /// ZooKeeper fixtures for the subcommands' tests.

@@ -14,7 +14,7 @@ use crate::core::readiness::{self, Ages};
 use crate::core::report::status::Status;
 use crate::host::clock;
 use crate::host::files::lease_file::{self, LeaseFile, LeaseState};
-use crate::host::runtime::exit::Exit;
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::model::action::{Op, Path as Znode, Purpose, Write};
 use crate::model::node_config::NodeConfig;
 use crate::model::records::HistoryRecord;
@@ -40,7 +40,7 @@ pub(crate) struct Tree {
 ///
 /// # Errors
 /// Exit code 3 and a message, if ZooKeeper is unreachable.
-pub(super) async fn open(config: &Config) -> Result<Tree, (Exit, String)> {
+pub(super) async fn open(config: &Config) -> Result<Tree, ExitMessage> {
     let (viewer, writer) = coordination::open_tree(config, &coordination::connect(config, false));
     let mut view = viewer.view();
     let limit = connect_timeout(config);
@@ -56,8 +56,21 @@ pub(super) async fn open(config: &Config) -> Result<Tree, (Exit, String)> {
 }
 
 /// Returns the result of a subcommand whose write may or may not have been applied.
-pub(super) fn unanswered(why: &str, hint: &str) -> (Exit, String) {
+pub(super) fn unanswered(why: &str, hint: &str) -> ExitMessage {
     (Exit::Unknown, format!("outcome unknown: no response from ZooKeeper ({why}); hint: {hint}"))
+}
+
+/// Converts the outcome of an operator's request. With [`Exit::Unknown`], it may still have been stored.
+pub(super) fn stored(outcome: Outcome) -> Result<(), ExitMessage> {
+    const HINT: &str = "check 'mysql-ha-agent status' and try again";
+    match outcome {
+        Outcome::Done { .. } => Ok(()),
+        Outcome::Rejected { why, .. } => {
+            Err(refused(format!("conflict with a concurrent request ({why}); hint: {HINT}")))
+        }
+        Outcome::NotDone { why } => Err((Exit::ZooKeeperUnreachable, format!("cannot send the request: {why}"))),
+        Outcome::Unknown { why } => Err(unanswered(&why, HINT)),
+    }
 }
 
 /// Returns how much longer the local lease file allows writes, or `None` if it does not. Needs no ZooKeeper.
@@ -128,19 +141,18 @@ impl Tree {
         limit: Duration,
         mut predicate: impl FnMut(&ClusterSnapshot) -> Option<T>,
     ) -> Option<T> {
-        timeout(limit, async {
-            loop {
-                if let Some(result) = predicate(&self.view.borrow_and_update()) {
-                    return Some(result);
-                }
-                if self.view.changed().await.is_err() {
-                    return None;
-                }
-            }
-        })
-        .await
-        .ok()
-        .flatten()
+        let mut found = None;
+        let search = self.view.wait_for(|snapshot| {
+            found = predicate(snapshot);
+            found.is_some()
+        });
+        let _ = timeout(limit, search).await;
+        found
+    }
+
+    /// Waits up to `limit` for `condition`, and returns whether it holds.
+    pub(super) async fn until(&mut self, limit: Duration, condition: impl Fn(&ClusterSnapshot) -> bool) -> bool {
+        self.wait(limit, |snapshot| condition(snapshot).then_some(())).await.is_some()
     }
 
     /// Tests write access by deleting a lock that cannot exist. ZooKeeper checks the ACL first. Returns `None` if it
@@ -160,7 +172,7 @@ impl Tree {
 }
 
 /// Returns this host's settings as the core sees them. `subcommand` stands in for the agent's instance id.
-pub(super) fn node_config(config: &Config, subcommand: &str) -> Result<NodeConfig, (Exit, String)> {
+pub(super) fn node_config(config: &Config, subcommand: &str) -> Result<NodeConfig, ExitMessage> {
     crate::agent::run::node_config(config, subcommand, false)
         .map_err(|error| (Exit::Usage, format!("cannot inspect this host: {error}")))
 }

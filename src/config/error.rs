@@ -34,24 +34,17 @@ impl ConfigErrors {
     pub(super) fn of_file(file: &str, line: Option<usize>, what: String, hint: &str) -> Self {
         Self::new(file, vec![ConfigError { line, key: String::new(), what, hint: hint.to_owned() }])
     }
-
-    pub fn first(&self) -> String {
-        self.errors.first().map(|error| self.format_error(error)).unwrap_or_default()
-    }
-
-    /// Formats an error as `agent.yaml:12: failover.durability: <problem>; hint: <fix>`.
-    fn format_error(&self, error: &ConfigError) -> String {
-        let line = error.line.map(|line| format!(":{line}")).unwrap_or_default();
-        let key = if error.key.is_empty() { String::new() } else { format!(": {}", error.key) };
-        format!("{}{line}{key}: {}; hint: {}", self.file, error.what, error.hint)
-    }
 }
 
 impl fmt::Display for ConfigErrors {
-    /// Writes one line per error.
+    /// Writes one line per error: `agent.yaml:12: failover.durability: <problem>; hint: <fix>`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines: Vec<String> = self.errors.iter().map(|error| self.format_error(error)).collect();
-        f.write_str(&lines.join("\n"))
+        let describe = |error: &ConfigError| {
+            let line = error.line.map(|line| format!(":{line}")).unwrap_or_default();
+            let key = if error.key.is_empty() { String::new() } else { format!(": {}", error.key) };
+            format!("{}{line}{key}: {}; hint: {}", self.file, error.what, error.hint)
+        };
+        f.write_str(&self.errors.iter().map(describe).collect::<Vec<_>>().join("\n"))
     }
 }
 

@@ -31,7 +31,8 @@ pub use address::{AddressError, HostPort};
 pub use error::{ConfigError, ConfigErrors};
 pub use reload::Differences;
 pub use secret::{Secret, SecretOrigin};
-pub use sections::{Config, Router};
+pub use sections::Config;
+pub use validate::Program;
 
 use crate::model::records::DurabilityMode;
 use crate::model::timing::{self, Timing};
@@ -39,7 +40,6 @@ use document::Node;
 use reader::Reader;
 use secret::Environment;
 use sections::Endpoint;
-use validate::Program;
 
 /// The default for `--config`.
 pub const DEFAULT_PATH: &str = "/etc/mysql-ha-agent/agent.yaml";
@@ -49,36 +49,14 @@ pub const DEFAULT_PATH: &str = "/etc/mysql-ha-agent/agent.yaml";
 /// # Errors
 /// All [`ConfigErrors`] of an invalid or unreadable file. Callers exit with code 2, or keep the old values on a reload.
 pub fn load(path: &Path) -> Result<Config, ConfigErrors> {
-    open(path, Program::Agent)
+    load_as(path, Program::Agent)
 }
 
-/// Reads the file at `path` for a subcommand that only needs ZooKeeper. Without a `mysql` section, only `cluster` and
-/// `zookeeper.hosts` are required ([`Config::names_server`]).
+/// Reads the file at `path`, and requires only the keys that `program` needs.
 ///
 /// # Errors
 /// See [`load`].
-pub fn load_client(path: &Path) -> Result<Config, ConfigErrors> {
-    open(path, Program::Client)
-}
-
-/// Like [`load_client`] for `status --all`, which does not need `cluster`.
-///
-/// # Errors
-/// See [`load`].
-pub fn load_fleet(path: &Path) -> Result<Config, ConfigErrors> {
-    open(path, Program::Fleet)
-}
-
-/// Reads the file at `path` for the router.
-///
-/// # Errors
-/// As [`load`].
-pub fn load_router(path: &Path) -> Result<Router, ConfigErrors> {
-    let Config { cluster, name, zookeeper, route, http, log, .. } = open(path, Program::Router)?;
-    Ok(Router { cluster, name, zookeeper, route, allowed_hosts: http.allowed_hosts, log })
-}
-
-fn open(path: &Path, program: Program) -> Result<Config, ConfigErrors> {
+pub fn load_as(path: &Path, program: Program) -> Result<Config, ConfigErrors> {
     let file = path.display().to_string();
     match std::fs::read_to_string(path) {
         Ok(text) => read(&text, &file, &|name| std::env::var(name).ok(), program),
@@ -120,7 +98,7 @@ fn read(text: &str, file_name: &str, env: Environment<'_>, program: Program) -> 
 
 impl Config {
     /// Returns whether the file configures a local server. If not, `mysql` and `failover.durability` are meaningless.
-    /// Only [`load_client`] accepts such a file.
+    /// [`load`] rejects such a file.
     pub fn names_server(&self) -> bool {
         // Validation rejects an empty user, so only the placeholder is empty.
         !self.mysql.user.is_empty()

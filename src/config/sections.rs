@@ -121,20 +121,6 @@ pub(super) struct RotationKeys {
     stage: Option<Stage>,
 }
 
-/// The router's configuration. The router can run on hosts without MySQL, so the agent's keys are optional.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Router {
-    /// The replica set's name.
-    pub cluster: String,
-    /// The host's name, for the log.
-    pub name: String,
-    pub zookeeper: ZooKeeper,
-    pub route: Route,
-    /// `http.allowed_hosts`.
-    pub allowed_hosts: Vec<String>,
-    pub log: Log,
-}
-
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ZooKeeper {
     /// The ZooKeeper servers. Not empty, and without duplicates.

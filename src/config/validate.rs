@@ -26,14 +26,14 @@ const MAX_REPLICATION_PASSWORD_CHARS: usize = 32;
 
 /// The program that reads the file, which determines the required keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Program {
+pub enum Program {
     /// The agent, or a subcommand that uses the local server.
     Agent,
     /// A subcommand that only needs ZooKeeper. A file with a `mysql` section is still validated as an agent's.
     Client,
     /// `status --all`: a client that needs no `cluster`.
     Fleet,
-    /// The router.
+    /// The router, which can run on hosts without MySQL.
     Router,
 }
 

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
 use tracing::error;
 
 use crate::config::{self, Config};
@@ -18,15 +19,10 @@ pub(crate) fn reloads(path: PathBuf) -> mpsc::Receiver<Config> {
         let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
         while hangup.recv().await.is_some() {
             let path = path.clone();
-            match tokio::task::spawn_blocking(move || config::load(&path)).await {
-                Ok(Ok(next)) => drop(sender.send(next).await),
-                Ok(Err(errors)) => {
-                    error!(event = "reload_failed", "reload failed, keeping the current configuration: {errors}")
-                }
-                Err(error) => error!(
-                    event = "reload_failed", %error,
-                    "reload failed, keeping the current configuration"
-                ),
+            let load = move || config::load(&path).map_err(|errors| errors.to_string());
+            match spawn_blocking(load).await.unwrap_or_else(|error| Err(error.to_string())) {
+                Ok(next) => drop(sender.send(next).await),
+                Err(why) => error!(event = "reload_failed", "reload failed, keeping the current configuration: {why}"),
             }
         }
     });

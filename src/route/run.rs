@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::pages::{self, LIMITS};
 use super::topology_cache::TopologyCache;
-use crate::config;
+use crate::config::Config;
 use crate::config::sections::{Listen, Route};
 use crate::host::clock;
 use crate::host::runtime::exit::Exit;
@@ -22,7 +22,7 @@ use crate::http::server::Endpoint;
 const OTHER_FILES: usize = 100;
 
 /// Runs the router until it is told to stop. Returns the exit code and a message for stderr.
-pub(crate) async fn run(config: config::Router) -> (Exit, String) {
+pub(crate) async fn run(config: Config) -> (Exit, String) {
     let route = &config.route;
     raise_file_limit(route.max_connections);
     let mut cache = TopologyCache::open(&route.state_dir);
@@ -47,7 +47,7 @@ pub(crate) async fn run(config: config::Router) -> (Exit, String) {
         tasks.spawn(cache.keep_updated(watcher, group));
     }
     if let Some(address) = &route.http {
-        let hosts = [&config.allowed_hosts[..], std::slice::from_ref(&config.name)].concat();
+        let hosts = [&config.http.allowed_hosts[..], std::slice::from_ref(&config.name)].concat();
         tasks.spawn(pages::serve(router, Endpoint { address: address.to_string(), hosts }));
     }
     Notifier::default().cycle_completed(clock::now());
@@ -102,7 +102,7 @@ fn router_options(route: &Route) -> Options {
     }
 }
 
-fn watch_options(config: &config::Router) -> WatchOptions {
+fn watch_options(config: &Config) -> WatchOptions {
     let zookeeper = &config.zookeeper;
     let hosts: Vec<String> = zookeeper.hosts.iter().map(ToString::to_string).collect();
     let options = WatchOptions::new(&config.cluster, &hosts.join(",")).root(&zookeeper.root);
@@ -121,14 +121,14 @@ fn watch_options(config: &config::Router) -> WatchOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::load_router;
+    use crate::config::{Program, load_as};
 
     #[test]
     fn watch_options_match_the_configuration() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = "cluster: orders\nzookeeper: {hosts: [zk1:2181], root: /other, op_timeout: 700ms}\n";
         std::fs::write(file.path(), text).unwrap();
-        let options = format!("{:?}", watch_options(&load_router(file.path()).unwrap()));
+        let options = format!("{:?}", watch_options(&load_as(file.path(), Program::Router).unwrap()));
         assert!(options.contains("/other/orders") && options.contains("op_timeout: 700ms"), "{options}");
     }
 }

@@ -1,6 +1,6 @@
 //! Checks the documented settings. The router's loader is used because it knows all keys but requires only two.
 
-use mysql_ha_agent::config::load_router;
+use mysql_ha_agent::config::{Program, load_as};
 use support::doc_blocks::{block_in, blocks};
 
 /// Applications pass `mysql_async` types to the library, so the versions must match.
@@ -40,6 +40,6 @@ fn documented_settings_are_valid() {
         let cluster = if block.starts_with("cluster:") { "" } else { "cluster: orders\n" };
         let block = block.replace("/etc/mysql-ha-agent/zookeeper.password", &password.display().to_string());
         std::fs::write(&file, format!("{cluster}{block}")).expect("the file is writable");
-        load_router(&file).unwrap_or_else(|faults| panic!("{faults}\n{block}"));
+        load_as(&file, Program::Router).unwrap_or_else(|faults| panic!("{faults}\n{block}"));
     }
 }

@@ -12,7 +12,7 @@ use crate::config::Config;
 use crate::core::admin::bootstrap::first;
 use crate::core::eligibility::problems;
 use crate::host::clock;
-use crate::host::runtime::exit::{Exit, refused};
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::local::directories::trusted_directories;
 use crate::local::target::own_target;
 use crate::model::action::{Op, Path, Purpose, Record, Write};
@@ -28,25 +28,18 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Makes the local server the first primary.
-pub(crate) async fn bootstrap(config: &Config) -> Result<String, (Exit, String)> {
+pub(crate) async fn bootstrap(config: &Config) -> Result<String, ExitMessage> {
     trusted_directories(config).map_err(|(_, why)| refused(why))?;
     let mut tree = session::open(config).await?;
     let facts = read_facts(config).await?;
     let candidate = session::node_config(config, "bootstrap")?;
     let topology = first(&candidate, &tree.now(), &facts, clock::wall()).map_err(refused)?;
     let ops = vec![Op::Create(Path::Topology, Record::Topology(Box::new(topology)))];
-    match tree.writer.commit(&Write { purpose: Purpose::Adopt, ops }).await {
-        Outcome::Done { .. } => {}
-        Outcome::Rejected { why, .. } => {
-            return Err(refused(format!("the topology was created concurrently ({why}); hint: mysql-ha-agent status")));
-        }
-        Outcome::NotDone { why } => return Err((Exit::ZooKeeperUnreachable, format!("nothing was changed: {why}\n"))),
-        Outcome::Unknown { why } => return Err(session::unanswered(&why, "mysql-ha-agent status")),
-    }
+    session::stored(tree.writer.commit(&Write { purpose: Purpose::Adopt, ops }).await)?;
     wait_for_promotion(config, &mut tree).await
 }
 
-async fn read_facts(config: &Config) -> Result<ServerFacts, (Exit, String)> {
+async fn read_facts(config: &Config) -> Result<ServerFacts, ExitMessage> {
     let mut conn = LazyConnection::new(own_target(config));
     match facts::once(&mut conn, &config.heartbeat.schema, QUERY_TIMEOUT).await {
         Ok(Reading::Facts(facts)) => match problems::settings(&facts, config.failover.durability).into_iter().next() {
@@ -59,7 +52,7 @@ async fn read_facts(config: &Config) -> Result<ServerFacts, (Exit, String)> {
 }
 
 /// Waits for the agent to promote the server.
-async fn wait_for_promotion(config: &Config, tree: &mut Tree) -> Result<String, (Exit, String)> {
+async fn wait_for_promotion(config: &Config, tree: &mut Tree) -> Result<String, ExitMessage> {
     let primary = |snapshot: &ClusterSnapshot| {
         let topology = snapshot.topology.record()?;
         (topology.primary.as_deref() == Some(config.name.as_str())).then_some(topology.epoch)
@@ -74,24 +67,15 @@ async fn wait_for_promotion(config: &Config, tree: &mut Tree) -> Result<String, 
 }
 
 /// Deletes the new `topology` after a timeout, unless an agent has changed it.
-async fn roll_back(config: &Config, tree: &Tree) -> (Exit, String) {
+async fn roll_back(config: &Config, tree: &Tree) -> ExitMessage {
     let (name, seconds) = (&config.name, PROMOTION_TIMEOUT.as_secs());
     // Version 0 is ours. A claim would have incremented it.
     let write = Write { purpose: Purpose::Adopt, ops: vec![Op::Delete(Path::Topology, 0)] };
+    let why = format!("{name} did not become the primary within {seconds} s");
     match tree.writer.commit(&write).await {
-        Outcome::Done { .. } => (
-            Exit::No,
-            format!(
-                "bootstrap rolled back: {name} did not become the primary within {seconds} s; \
-                 hint: journalctl -u mysql-ha-agent\n"
-            ),
-        ),
-        _ => (
-            Exit::Unknown,
-            format!(
-                "the topology was created, but {name} did not become the primary within {seconds} s; \
-                 hint: mysql-ha-agent status\n"
-            ),
-        ),
+        Outcome::Done { .. } => {
+            (Exit::No, format!("bootstrap rolled back: {why}; hint: journalctl -u mysql-ha-agent\n"))
+        }
+        _ => (Exit::Unknown, format!("the topology was created, but {why}; hint: mysql-ha-agent status\n")),
     }
 }

@@ -13,8 +13,8 @@ use crate::cli::session::{self, may_write_for};
 use crate::config::Config;
 use crate::core::eligibility::candidates;
 use crate::core::fencing::escalation::FenceStep;
-use crate::host::runtime::exit::Exit;
-use crate::local::mysqld::{self, MysqldWatch};
+use crate::host::runtime::exit::{Exit, ExitMessage};
+use crate::local::mysqld;
 use crate::model::records::Mode;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::fencing::fence::Fenced;
@@ -25,10 +25,10 @@ const FIND_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long to wait for the agent to release the lease.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The result of `fence`, as printed by `--json`.
+/// The result of a successful `fence`, as printed by `--json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct FenceOutput {
-    /// `read_only`, `dead`, `unreachable` or `failed`.
+    /// `read_only` or `dead`.
     pub server: &'static str,
     /// The last fencing step that was needed.
     #[serde(rename = "rung")]
@@ -39,75 +39,51 @@ pub(crate) struct FenceOutput {
     pub lease: &'static str,
     /// The human-readable result.
     pub text: String,
-    #[serde(skip)]
-    exit: Option<Exit>,
-}
-
-impl FenceOutput {
-    pub(crate) fn exit(&self) -> Exit {
-        self.exit.unwrap_or(Exit::Done)
-    }
 }
 
 /// Fences the local server, escalating as far as necessary.
-pub(crate) async fn fence(config: &Config) -> FenceOutput {
+pub(crate) async fn fence(config: &Config) -> Result<FenceOutput, ExitMessage> {
     // Check first: the marker makes the agent release the lease, after which we could not tell that it held one.
     let held_lease = may_write_for(config).is_some();
     let marked = store::manual_fence(&config.state_dir).write(&());
-    let mut mysqld = mysqld::watch_process(config);
-    let process_found =
-        timeout(FIND_TIMEOUT, mysqld.wait_for(Option::is_some)).await.is_ok_and(|result| result.is_ok());
-    let (server, fence_step, text, exit) = escalate(config, mysqld, process_found).await;
-    let mut output =
-        FenceOutput { server, fence_step, marked: marked.is_ok(), lease: "unknown", text: format!("{text}\n"), exit };
-    if let Err(error) = marked {
-        output.text.push_str(&format!(
+    let fenced = escalate(config).await;
+    let (lease, mut rest) = wait_for_release(config, held_lease).await;
+    if let Err(error) = &marked {
+        rest = format!(
             "FENCE MARKER NOT WRITTEN: {error}\n\
-                 a running agent may make the server writable again; \
-                 hint: systemctl stop mysql-ha-agent\n"
-        ));
-        output.exit.get_or_insert(Exit::No);
+             a running agent may make the server writable again; hint: systemctl stop mysql-ha-agent\n{rest}"
+        );
     }
-    let (lease, text) = wait_for_release(config, held_lease).await;
-    output.lease = lease;
-    output.text.push_str(&text);
-    output
+    let (server, fence_step, text) = fenced.map_err(|(exit, why)| (exit, format!("{why}\n{rest}")))?;
+    let output = FenceOutput { server, fence_step, marked: marked.is_ok(), lease, text: format!("{text}\n{rest}") };
+    if output.marked { Ok(output) } else { Err((Exit::No, output.text)) }
 }
 
-async fn escalate(
-    config: &Config,
-    mysqld: MysqldWatch,
-    process_found: bool,
-) -> (&'static str, Option<&'static str>, String, Option<Exit>) {
-    let mut fence = mysqld::fence(config, mysqld);
+/// Returns the server's state, the last step that was needed, and a description.
+async fn escalate(config: &Config) -> Result<(&'static str, Option<&'static str>, String), ExitMessage> {
+    let mut process = mysqld::watch_process(config);
+    let is_found = timeout(FIND_TIMEOUT, process.wait_for(Option::is_some)).await.is_ok_and(|result| result.is_ok());
+    let mut fence = mysqld::fence(config, process);
     let open = fence.keep_open(config.fencing.budget.max(Duration::from_secs(1))).await;
-    if let (Err(error), false) = (&open, process_found) {
+    if let (Err(error), false) = (&open, is_found) {
         let text = format!(
             "cannot connect to mysqld or find its process: {error}\n\
              the fence marker tells a running agent to make the server read-only as soon as it can"
         );
-        return ("unreachable", None, text, Some(Exit::MysqlUnreachable));
+        return Err((Exit::MysqlUnreachable, text));
     }
     let report = fence.escalate(config.fencing.budget, || true).await;
-    let fence_step = report.fence_step.map(FenceStep::code);
     let why = if report.problems.is_empty() { String::new() } else { format!(" ({})", report.problems.join("; ")) };
-    match report.fenced {
-        Fenced::ReadOnly => ("read_only", fence_step, format!("the server is read-only{why}"), None),
-        Fenced::Dead => (
-            "dead",
-            fence_step,
-            format!("mysqld was killed or had already exited; it will restart read-only{why}"),
-            None,
-        ),
+    let (server, text) = match report.fenced {
+        Fenced::ReadOnly => ("read_only", "the server is read-only"),
+        Fenced::Dead => ("dead", "mysqld was killed or had already exited; it will restart read-only"),
         // Not expected: a manual fence is never cancelled.
-        Fenced::Withdrawn => {
-            ("failed", fence_step, "fencing was cancelled before it completed\n".to_owned(), Some(Exit::Unknown))
+        Fenced::Withdrawn => return Err((Exit::Unknown, "fencing was cancelled before it completed".to_owned())),
+        Fenced::Failed(error) => {
+            return Err((Exit::Unknown, format!("THE SERVER MAY STILL BE WRITABLE: {error}{why}")));
         }
-        Fenced::Failed(failed) => {
-            let text = format!("THE SERVER MAY STILL BE WRITABLE: {failed}{why}");
-            ("failed", fence_step, text, Some(Exit::Unknown))
-        }
-    }
+    };
+    Ok((server, report.fence_step.map(FenceStep::code), format!("{text}{why}")))
 }
 
 /// Waits for the agent to release the lease. `held_lease` is whether it held it before the fence.
@@ -117,11 +93,9 @@ async fn wait_for_release(config: &Config, held_lease: bool) -> (&'static str, S
              released or expires\n";
         return ("unknown", text.to_owned());
     };
-    let name = config.name.clone();
-    let holds_lease =
-        move |snapshot: &ClusterSnapshot| snapshot.master.record().is_some_and(|master| master.name == name);
+    let holds_lease = |snapshot: &ClusterSnapshot| snapshot.master.record().is_some_and(|it| it.name == config.name);
     let held_lease = held_lease || holds_lease(&tree.now());
-    tree.wait(RELEASE_TIMEOUT, |snapshot| (!holds_lease(snapshot)).then_some(())).await;
+    tree.until(RELEASE_TIMEOUT, |snapshot| !holds_lease(snapshot)).await;
     let snapshot = tree.now();
     let lease = match (held_lease, holds_lease(&snapshot)) {
         (_, true) => "held",
@@ -160,7 +134,7 @@ fn role_consequence(name: &str, lease: &str, snapshot: &ClusterSnapshot) -> Stri
 }
 
 /// Clears the manual fence.
-pub(crate) fn unfence(config: &Config) -> (Exit, String) {
+pub(crate) fn unfence(config: &Config) -> ExitMessage {
     match store::manual_fence(&config.state_dir).remove() {
         Ok(true) => {
             let text = "unfenced: the agent decides whether the server becomes writable\n\

@@ -112,16 +112,13 @@ async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnecti
     let Some(topology) = snapshot.topology.present() else { return Err(refused("cannot read the topology")) };
     if topology.record.members.len() == 1 {
         leave::clean_up_primary(conn, &config.heartbeat.schema).await.map_err(mysql_error)?;
-        tree.writer.remove_tree().await.map_err(|why| {
-            (
-                Exit::No,
-                format!("cannot delete all of the cluster's znodes: {why}; hint: run 'mysql-ha-agent leave' again\n"),
-            )
-        })?;
+        let hint = "run 'mysql-ha-agent leave' again";
+        let failed = |why| (Exit::No, format!("cannot delete all of the cluster's znodes: {why}; hint: {hint}"));
+        tree.writer.remove_tree().await.map_err(failed)?;
         return Ok("the last member has left; the cluster was deleted from ZooKeeper".to_owned());
     }
     // Give a replica that has just returned time to report that it acknowledges.
-    tree.wait(QUERY_TIMEOUT, |snapshot| commits_would_block(&config.name, snapshot).is_none().then_some(())).await;
+    tree.until(QUERY_TIMEOUT, |snapshot| commits_would_block(&config.name, snapshot).is_none()).await;
     let snapshot = tree.now();
     let primary = membership::may_leave(&config.name, &snapshot).map_err(refused)?;
     let before = leave::stop_acknowledging(conn).await.map_err(mysql_error)?;
@@ -143,29 +140,24 @@ async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnecti
 
 /// Waits until others have everything that only this server acknowledged, then removes it from `topology`.
 async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<(), ExitMessage> {
+    let rolled_back = |why: &str| (Exit::No, format!("leave rolled back: {why}"));
     let target = own_target(config).at(&primary.address).map_err(mysql_error)?;
     let mut primary_conn = LazyConnection::new(target);
     if leave::server_uuid(&mut primary_conn).await.map_err(mysql_error)? != primary.server_uuid {
-        return Err((
-            Exit::No,
-            format!("leave rolled back: the server at {} does not have the primary's server_uuid\n", primary.address),
-        ));
+        return Err(rolled_back(&format!("the server at {} does not have the primary's server_uuid", primary.address)));
     }
     let limit = config.heartbeat.interval * 4 + Duration::from_secs(10);
-    let settled = leave::await_acknowledged_gtids(&mut primary_conn, &config.heartbeat.schema, limit)
-        .await
-        .map_err(mysql_error)?;
-    let Some(floor) = settled else {
-        let text = "leave rolled back: the remaining replicas did not acknowledge commits in time; \
-             hint: run 'mysql-ha-agent check' on the other replicas\n";
-        return Err((Exit::No, text.to_owned()));
+    let settled = leave::await_acknowledged_gtids(&mut primary_conn, &config.heartbeat.schema, limit).await;
+    let Some(floor) = settled.map_err(mysql_error)? else {
+        let hint = "run 'mysql-ha-agent check' on the other replicas";
+        return Err(rolled_back(&format!("the remaining replicas did not acknowledge commits in time; hint: {hint}")));
     };
     for _ in 0..5 {
         let snapshot = tree.now();
         let Some(topology) = snapshot.topology.present() else { break };
         let same_primary = snapshot.master.record().is_some_and(|master| master.server_uuid == primary.server_uuid);
         if !same_primary || topology.record.primary.is_none() {
-            return Err((Exit::No, "leave rolled back: the primary changed; hint: try again\n".to_owned()));
+            return Err(rolled_back("the primary changed; hint: try again"));
         }
         let write = membership::leave(topology, &snapshot, &config.name, &floor);
         // Judge by reading back: the reply can be lost, or another write can intervene. A late record from the stopped
@@ -180,7 +172,7 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
             return Ok(());
         }
     }
-    Err((Exit::No, "leave rolled back: the topology kept changing; hint: try again\n".to_owned()))
+    Err(rolled_back("the topology kept changing; hint: try again"))
 }
 
 /// Rereads the tree in sync with the ZooKeeper leader, retrying across reconnects. Returns false on timeout.

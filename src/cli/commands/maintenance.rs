@@ -177,7 +177,7 @@ async fn leave_sync_set(config: &Config) -> Result<(), String> {
         settle(&mut tree, check).await;
     }
     store(&tree, name, Some(&entry), check).await.map_err(|(_, why)| why)?;
-    tree.wait(SHUTDOWN_TIMEOUT, |snapshot| maintenance::why_not_out(snapshot, name).is_none().then_some(())).await;
+    tree.until(SHUTDOWN_TIMEOUT, |snapshot| maintenance::why_not_out(snapshot, name).is_none()).await;
     let Some(why) = maintenance::why_not_out(&tree.now(), name) else { return Ok(()) };
     // An older agent would never remove the entry.
     withdraw(&tree, name, &entry, None).await;
@@ -206,18 +206,13 @@ async fn switch_over(
     args: &MaintenanceArgs,
 ) -> Result<String, ExitMessage> {
     let snapshot = tree.now();
-    let plan = promote::plan(node, &snapshot, Options { allow_newer: args.allow_newer, ..Options::default() });
+    let mut plan = promote::plan(node, &snapshot, Options { allow_newer: args.allow_newer, ..Options::default() });
     if plan.after_loss {
         return Err(refused("the primary cannot hand over: it is not responding; hint: mysql-ha-agent status"));
     }
-    let warnings = side_effects::inspect(config, &snapshot, plan.to.as_deref()).await;
-    let (limit, by) = (args.member.timeout.min(SWITCHOVER_TIMEOUT), promote::asked_by(config, Some("maintenance")));
-    let (exit, mut text) = promote::promote(tree, &plan, limit, by).await;
-    if exit != Exit::Done {
-        return Err((exit, text));
-    }
-    text.extend(warnings.iter().map(ToString::to_string));
-    Ok(text)
+    plan.warnings = side_effects::inspect(config, &snapshot, plan.to.as_deref()).await;
+    let by = promote::asked_by(config, Some("maintenance"));
+    promote::promote(tree, &plan, args.member.timeout.min(SWITCHOVER_TIMEOUT), by).await
 }
 
 /// Sets or removes a member's entry if `check` passes. Of two concurrent requests, one sees the other's entry.

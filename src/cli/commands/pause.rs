@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::cli::session::{Tree, unanswered};
+use crate::cli::session::{self, Tree};
 use crate::config::Config;
 use crate::host::clock;
-use crate::host::runtime::exit::Exit;
+use crate::host::runtime::exit::{Exit, ExitMessage};
 use crate::model::action::{Op, Path, Record};
 use crate::model::records::{Mode, Pause};
 use crate::model::snapshot::ClusterSnapshot;
@@ -16,36 +16,32 @@ fn ack_timeout(config: &Config) -> Duration {
     config.zookeeper.renew_interval * 2 + config.zookeeper.op_timeout * 3 + Duration::from_secs(2)
 }
 
+fn is_paused(snapshot: &ClusterSnapshot) -> bool {
+    snapshot.lease.record().is_some_and(|lease| lease.paused.is_some() && !lease.released)
+}
+
 fn is_confirmed(snapshot: &ClusterSnapshot, operation: &str) -> bool {
     snapshot.lease.record().is_some_and(|lease| lease.paused.as_deref() == Some(operation) && !lease.released)
 }
 
 /// Requests a pause and waits until it takes effect. An unconfirmed request is rolled back to the previous state.
-/// Returns the exit code and a message.
 pub(crate) async fn pause(
     config: &Config,
-    tree: &mut Tree,
-    duration: Option<Duration>,
-    reason: &str,
-) -> (Exit, String) {
+    length: Option<Duration>,
+    reason: Option<&str>,
+) -> Result<String, ExitMessage> {
+    let mut tree = session::open(config).await?;
     let snapshot = tree.now();
-    let Some(topology) = snapshot.topology.record() else {
-        return (
-            Exit::Refused,
-            "cannot pause: the topology is missing or unreadable; hint: mysql-ha-agent status\n".to_owned(),
-        );
-    };
-    let paused_already = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some() && !lease.released);
-    if topology.primary.is_none() && !paused_already {
-        let text = "cannot pause: the cluster has no primary, and a failover may be in progress; \
-             hint: mysql-ha-agent status\n";
-        return (Exit::Refused, text.to_owned());
+    let cannot_pause = |why: &str| (Exit::Refused, format!("cannot pause: {why}; hint: mysql-ha-agent status"));
+    let topology = snapshot.topology.record().ok_or_else(|| cannot_pause("the topology is missing or unreadable"))?;
+    if topology.primary.is_none() && !is_paused(&snapshot) {
+        return Err(cannot_pause("the cluster has no primary, and a failover may be in progress"));
     }
     let pause = Pause {
         operation: clock::new_instance().unwrap_or_else(|_| clock::wall().0),
         at: clock::wall(),
-        for_ms: duration.map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
-        reason: reason.to_owned(),
+        for_ms: length.map(|length| u64::try_from(length.as_millis()).unwrap_or(u64::MAX)),
+        reason: reason.unwrap_or_default().to_owned(),
     };
     // Remember an active pause, to restore it if ours is not confirmed.
     let previous = snapshot.pause.record().filter(|previous| is_confirmed(&snapshot, &previous.operation)).cloned();
@@ -54,28 +50,19 @@ pub(crate) async fn pause(
         Some(version) => Op::Set(Path::Pause, record, version),
         None => Op::Create(Path::Pause, record),
     };
-    match tree.write(op).await {
+    match session::stored(tree.write(op).await) {
         // An unanswered write may still have succeeded. The lease will show it.
-        Outcome::Done { .. } | Outcome::Unknown { .. } => {}
-        Outcome::Rejected { why, .. } => {
-            return (Exit::Refused, format!("conflict with a concurrent pause or resume ({why}); hint: try again\n"));
-        }
-        Outcome::NotDone { why } => {
-            return (Exit::ZooKeeperUnreachable, format!("cannot send the pause request: {why}\n"));
-        }
+        Ok(()) | Err((Exit::Unknown, _)) => {}
+        Err(failure) => return Err(failure),
     }
-    if tree.wait(ack_timeout(config), |snapshot| is_confirmed(snapshot, &pause.operation).then_some(())).await.is_some()
-    {
-        let until = duration.map_or("until 'resume'".to_owned(), |duration| format!("for {} s", duration.as_secs()));
-        return (
-            Exit::Done,
-            format!("paused {until}: no automatic role changes, and no fencing if ZooKeeper is unreachable\n"),
-        );
+    if !tree.until(ack_timeout(config), |snapshot| is_confirmed(snapshot, &pause.operation)).await {
+        return Err(withdraw_pause(&tree, &pause.operation, previous).await);
     }
-    withdraw_pause(tree, &pause.operation, previous).await
+    let until = length.map_or("until 'resume'".to_owned(), |length| format!("for {} s", length.as_secs()));
+    Ok(format!("paused {until}: no automatic role changes, and no fencing if ZooKeeper is unreachable\n"))
 }
 
-async fn withdraw_pause(tree: &Tree, operation: &str, previous: Option<Pause>) -> (Exit, String) {
+async fn withdraw_pause(tree: &Tree, operation: &str, previous: Option<Pause>) -> ExitMessage {
     let _ = tree.viewer.refresh_all().await;
     let snapshot = tree.now();
     let earlier = if previous.is_some() { "; the earlier pause stays in effect" } else { "" };
@@ -91,72 +78,38 @@ async fn withdraw_pause(tree: &Tree, operation: &str, previous: Option<Pause>) -
         None => false,
     };
     let why = "the primary's agent did not confirm the pause";
-    match withdrawn {
-        true => (
-            Exit::No,
-            format!(
-                "NOT paused: {why}; request withdrawn{earlier}; \
-             hint: check that the primary's agent is running and connected: mysql-ha-agent status\n"
-            ),
-        ),
-        false => {
-            let text = format!(
-                "outcome unknown: {why}; \
-                     hint: check 'mysql-ha-agent status'; 'mysql-ha-agent resume' ends any pause\n"
-            );
-            (Exit::Unknown, text)
-        }
+    if withdrawn {
+        let hint = "check that the primary's agent is running and connected: mysql-ha-agent status";
+        (Exit::No, format!("NOT paused: {why}; request withdrawn{earlier}; hint: {hint}"))
+    } else {
+        let hint = "check 'mysql-ha-agent status'; 'mysql-ha-agent resume' ends any pause";
+        (Exit::Unknown, format!("outcome unknown: {why}; hint: {hint}"))
     }
 }
 
 /// Ends a pause and waits until the lease is no longer paused.
-pub(crate) async fn resume(config: &Config, tree: &mut Tree) -> (Exit, String) {
+pub(crate) async fn resume(config: &Config) -> Result<String, ExitMessage> {
+    let mut tree = session::open(config).await?;
     let snapshot = tree.now();
-    let unpaused = |snapshot: &ClusterSnapshot| {
-        snapshot.lease.record().is_none_or(|lease| lease.paused.is_none() || lease.released).then_some(())
-    };
-    let Some(version) = snapshot.pause.version() else {
-        return match unpaused(&snapshot) {
-            Some(()) => (Exit::Done, "the cluster is not paused\n".to_owned()),
-            None => wait_until_resumed(config, tree, unpaused).await,
-        };
-    };
-    match tree.write(Op::Delete(Path::Pause, version)).await {
-        Outcome::Done { .. } => wait_until_resumed(config, tree, unpaused).await,
-        Outcome::Unknown { why } => {
-            let gone =
-                |snapshot: &ClusterSnapshot| (snapshot.is_usable() && snapshot.pause.version().is_none()).then_some(());
-            match tree.wait(ack_timeout(config), gone).await {
-                Some(()) => wait_until_resumed(config, tree, unpaused).await,
-                None => unanswered(&why, "run 'mysql-ha-agent resume' again"),
-            }
+    if let Some(version) = snapshot.pause.version() {
+        let is_gone = |snapshot: &ClusterSnapshot| snapshot.is_usable() && snapshot.pause.version().is_none();
+        // An unanswered write may still have succeeded.
+        if let Err((exit, why)) = session::stored(tree.write(Op::Delete(Path::Pause, version)).await)
+            && (exit != Exit::Unknown || !tree.until(ack_timeout(config), is_gone).await)
+        {
+            return Err((exit, why));
         }
-        Outcome::Rejected { why, .. } => (
-            Exit::Refused,
-            format!("conflict with a concurrent pause or resume ({why}); hint: mysql-ha-agent status\n"),
-        ),
-        Outcome::NotDone { why } => (Exit::ZooKeeperUnreachable, format!("cannot send the resume request: {why}\n")),
+    } else if !is_paused(&snapshot) {
+        return Ok("the cluster is not paused\n".to_owned());
     }
-}
-
-async fn wait_until_resumed(
-    config: &Config,
-    tree: &mut Tree,
-    unpaused: impl Fn(&ClusterSnapshot) -> Option<()>,
-) -> (Exit, String) {
-    match tree.wait(ack_timeout(config), unpaused).await {
-        Some(()) => {
-            let automatic = config.failover.mode == Mode::Automatic;
-            let warning = failover_warning(&tree.now()).filter(|_| automatic).unwrap_or_default();
-            (Exit::Done, format!("resumed: failover.mode applies again\n{warning}"))
-        }
-        None => {
-            let text = "pause ended, but failover is blocked until the primary renews its lease: it may still be \
-                 writable; \
-                 hint: if its host is definitely down, run 'mysql-ha-agent promote NAME --allow-data-loss'\n";
-            (Exit::No, text.to_owned())
-        }
+    if !tree.until(ack_timeout(config), |snapshot| !is_paused(snapshot)).await {
+        let text = "pause ended, but failover is blocked until the primary renews its lease: it may still be writable; \
+             hint: if its host is definitely down, run 'mysql-ha-agent promote NAME --allow-data-loss'";
+        return Err((Exit::No, text.to_owned()));
     }
+    let automatic = config.failover.mode == Mode::Automatic;
+    let warning = failover_warning(&tree.now()).filter(|_| automatic).unwrap_or_default();
+    Ok(format!("resumed: failover.mode applies again\n{warning}"))
 }
 
 /// Returns a warning if the primary is not writable, since only the pause was preventing a failover.

@@ -1,8 +1,6 @@
 //! `preremove`: runs before package removal (`packaging/scripts/prerm`). It reads only local files, so it never waits
 //! for ZooKeeper or MySQL. The lease file shows whether the server may be writable.
 
-use std::time::Duration;
-
 use crate::cli::session;
 use crate::config::Config;
 use crate::host::runtime::exit::{Exit, refused};
@@ -11,27 +9,21 @@ use crate::store;
 /// Refuses if the local server is the primary. Otherwise describes what the removal leaves behind.
 pub(crate) fn preremove(config: &Config) -> (Exit, String) {
     if let Some(lease) = session::leases_here(&config.run_dir).first() {
-        return refused(primary_refusal(&lease.of, lease.left));
+        return refused(format!(
+            "{} is the primary (lease expires in {:.1} s) and cannot be fenced without the agent and guard; \
+             hint: run 'mysql-ha-agent promote' first, or stop both services and wait for the lease to expire",
+            lease.of,
+            lease.left.as_secs_f64()
+        ));
     }
-    match store::member(&config.state_dir).try_read() {
-        Ok(None) => (Exit::Done, String::new()),
-        // An unreadable marker still counts.
-        Ok(Some(_)) | Err(_) => {
-            let text = format!(
-                "{} is still a cluster member, and mysqld will keep starting read-only; \
-                 hint: before removing the package, run 'systemctl disable --now mysql-ha-agent mysql-ha-guard' \
-                 and 'mysql-ha-agent leave'\n",
-                config.name
-            );
-            (Exit::Done, text)
-        }
+    // An unreadable marker still counts.
+    if matches!(store::member(&config.state_dir).try_read(), Ok(None)) {
+        return (Exit::Done, String::new());
     }
-}
-
-fn primary_refusal(name: &str, remaining: Duration) -> String {
-    format!(
-        "{name} is the primary (lease expires in {:.1} s) and cannot be fenced without the agent and guard; \
-         hint: run 'mysql-ha-agent promote' first, or stop both services and wait for the lease to expire",
-        remaining.as_secs_f64()
-    )
+    let name = &config.name;
+    let text = format!(
+        "{name} is still a cluster member, and mysqld will keep starting read-only; hint: before removing the package, \
+         run 'systemctl disable --now mysql-ha-agent mysql-ha-guard' and 'mysql-ha-agent leave'\n"
+    );
+    (Exit::Done, text)
 }

@@ -53,7 +53,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const INCIDENT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The result of `prestart`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
     /// Whether the binlog was truncated or, with `--dry-run`, would be.
     cut: bool,
@@ -79,14 +79,15 @@ pub(crate) struct Report {
     /// What else the operator should know.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
+    /// The exit code, unless the binlog was rewound.
     #[serde(skip)]
-    exit: Exit,
+    exit: Option<Exit>,
 }
 
 impl Report {
     /// The exit code.
     pub(crate) fn exit(&self) -> Exit {
-        self.exit
+        self.exit.unwrap_or(Exit::Done)
     }
 
     /// Renders the result and any warnings.
@@ -107,19 +108,7 @@ impl Report {
             NoRewindKind::Unknown => no_rewind.why,
             _ => format!("nothing was changed: {}", no_rewind.why),
         };
-        let (rule, warnings) = (Some(no_rewind.rule.name()), Vec::new());
-        Self {
-            cut: false,
-            dry_run,
-            rule,
-            text,
-            file: None,
-            at: None,
-            gtids: GtidSet::new(),
-            copy: None,
-            warnings,
-            exit,
-        }
+        Self { dry_run, rule: Some(no_rewind.rule.name()), text, exit: Some(exit), ..Self::default() }
     }
 
     /// Reports that mysqld must wait for at most `left`.
@@ -131,7 +120,7 @@ impl Report {
              hint: try again, or set rejoin.rewind: false to start immediately",
             no_rewind.why
         );
-        Self { text, exit: Exit::NotYet, ..Self::not_rewound(no_rewind, false) }
+        Self { text, exit: Some(Exit::NotYet), ..Self::not_rewound(no_rewind, false) }
     }
 
     fn done(done: Done, file: &Path, primary: &str, dry_run: bool) -> Self {
@@ -148,7 +137,7 @@ impl Report {
             cut.at
         );
         let (at, gtids, file) = (Some(cut.at), cut.gtids, Some(file.to_owned()));
-        Self { cut: true, dry_run, rule: None, text, file, at, gtids, copy, warnings: Vec::new(), exit: Exit::Done }
+        Self { cut: true, dry_run, text, file, at, gtids, copy, ..Self::default() }
     }
 }
 
@@ -161,16 +150,6 @@ pub(crate) async fn prestart(config: &Config, dry_run: bool) -> Report {
     if !config.rejoin.rewind {
         return Report::not_rewound(NoRewind::nothing(RewindRule::Disabled, "rejoin.rewind is false"), dry_run);
     }
-    work(config, dry_run, start).await
-}
-
-/// A timeout cannot interrupt disk I/O. The worker keeps the lock until this process exits.
-fn timed_out() -> NoRewind {
-    let why = "disk I/O timed out: the binlog may or may not have been truncated".to_owned();
-    NoRewind { rule: RewindRule::TimedOut, kind: NoRewindKind::Unknown, why }
-}
-
-async fn work(config: &Config, dry_run: bool, start: Instant) -> Report {
     let state_dir = config.state_dir.clone();
     let found = match on_blocking_thread(move || find(&state_dir)).await {
         Ok(binlog) => Arc::new(binlog),
@@ -267,20 +246,14 @@ async fn await_successor(
     end: Instant,
 ) -> Result<(Tree, Successor), NoRewind> {
     let unreachable = |why: String| NoRewind { rule: RewindRule::NoZookeeper, kind: NoRewindKind::ZooKeeper, why };
-    let mut tree = match timeout_at(end, session::open(config)).await {
-        Ok(Ok(tree)) => tree,
-        Ok(Err((_, why))) => return Err(unreachable(why)),
-        Err(_) => {
-            return Err(unreachable("cannot determine the primary: ZooKeeper is not responding".into()));
-        }
-    };
+    let opened = timeout_at(end, session::open(config)).await;
+    let opened = opened.map_err(|_| unreachable("cannot determine the primary: ZooKeeper is not responding".into()))?;
+    let mut tree = opened.map_err(|(_, why)| unreachable(why))?;
     // A published observation can be one renewal interval plus one heartbeat interval old.
     let max_age = config.zookeeper.renew_interval + config.heartbeat.interval;
     let now = clock::now();
-    let published_after = now
-        + max_age.saturating_sub(
-            ExitRecord::new(config).down(seen.incarnation, now).map_or(Duration::ZERO, |down| down.ago),
-        );
+    let down_for = ExitRecord::new(config).down(seen.incarnation, now).map_or(Duration::ZERO, |down| down.ago);
+    let published_after = now + max_age.saturating_sub(down_for);
     let ours = DownServer { name: &config.name, seen, wrote, published_after };
     let may_move = MayMove(config.failover.mode == Mode::Automatic && config.heartbeat.exit_grace.is_zero());
     loop {
@@ -317,9 +290,7 @@ async fn await_successor(
 
 /// If there is no new primary yet, decides whether to wait for an imminent one (`successor::expect_failover`).
 async fn check_expected_failover(config: &Config, tree: &Tree, no_rewind: NoRewind) -> NoRewind {
-    let node = crate::agent::run::node_config(config, "prestart", false)
-        .ok()
-        .filter(|_| no_rewind.rule == RewindRule::NoSuccessor);
+    let node = session::node_config(config, "prestart").ok().filter(|_| no_rewind.rule == RewindRule::NoSuccessor);
     let Some(node) = node else { return no_rewind };
     let view = session::view(&node, &tree.now());
     let ctx = Context { view: &view, now: clock::now() };
@@ -361,6 +332,12 @@ async fn record_incident(config: &Config, tree: &Tree, report: &Report) -> Resul
     Err(format!("cannot record the rewind incident in ZooKeeper: {why}"))
 }
 
+/// A timeout cannot interrupt disk I/O. The worker keeps the lock until this process exits.
+fn timed_out() -> NoRewind {
+    let why = "disk I/O timed out: the binlog may or may not have been truncated".to_owned();
+    NoRewind { rule: RewindRule::TimedOut, kind: NoRewindKind::Unknown, why }
+}
+
 /// Runs a short step on the disk, for at most [`DISK_TIMEOUT`].
 async fn on_blocking_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, NoRewind> + Send + 'static,
@@ -395,11 +372,8 @@ async fn while_progressing<T: Send + 'static>(
             return Err(timed_out());
         }
     };
-    match finished {
-        Ok(done) => done,
-        // The worker panicked on a broken invariant, before the truncation.
-        Err(error) => Err(NoRewind::refused(RewindRule::InternalError, format!("internal error: {error}"))),
-    }
+    // The worker panics only on a broken invariant, before the truncation.
+    finished.map_err(|error| NoRewind::refused(RewindRule::InternalError, format!("internal error: {error}")))?
 }
 
 #[cfg(test)]

@@ -108,32 +108,19 @@ async fn prepare_stop(config: &Config) -> (Exit, String) {
     let (_sender, process) = watch::channel(mysqld);
     let may_wait = config.failover.durability == DurabilityMode::Lossless;
     let (stop, report) = mysqld::fence(config, process).before_stop(BUDGET, may_wait).await;
-    let delays = if report.problems.is_empty() {
-        String::new()
-    } else {
-        format!(" (delayed by: {})", report.problems.join("; "))
+    let hazard = "a clean shutdown may report unacknowledged commits as successful";
+    let (exit, mut text) = match stop {
+        Stop::Gone => return (Exit::Done, "mysqld is no longer running\n".to_owned()),
+        Stop::Ready => {
+            (Exit::Done, "mysqld can be stopped: no commits are waiting for a semi-sync acknowledgement".to_owned())
+        }
+        Stop::Killed(why) => (Exit::Done, format!("mysqld was killed because {hazard}: {why}")),
+        Stop::NotSafe(why) => (Exit::MysqlUnreachable, format!("mysqld was left running; {hazard}: {why}")),
     };
-    match stop {
-        Stop::Ready => (
-            Exit::Done,
-            format!("mysqld can be stopped: no commits are waiting for a semi-sync acknowledgement{delays}\n"),
-        ),
-        Stop::Gone => (Exit::Done, "mysqld is no longer running\n".to_owned()),
-        Stop::Killed(why) => {
-            let text = format!(
-                "mysqld was killed because a clean shutdown would report unacknowledged commits as successful: \
-                 {why}{delays}\n"
-            );
-            (Exit::Done, text)
-        }
-        Stop::NotSafe(why) => {
-            let text = format!(
-                "mysqld was left running; a clean shutdown may report unacknowledged commits as successful: \
-                 {why}{delays}\n"
-            );
-            (Exit::MysqlUnreachable, text)
-        }
+    if !report.problems.is_empty() {
+        text.push_str(&format!(" (delayed by: {})", report.problems.join("; ")));
     }
+    (exit, text + "\n")
 }
 
 /// Records that this incarnation is being stopped. A failure does not block the stop. If `run_dir` is missing, no agent

@@ -77,26 +77,19 @@ async fn check_locked_everywhere(
     let local = own_target(config);
     let user_list = users.iter().map(|user| format!("'{user}'")).collect::<Vec<_>>().join(", ");
     for (other, member) in topology.record.members.iter().filter(|(other, _)| !removed.contains(*other)) {
+        let unverified = format!("cannot verify that {other} rejects connections from {name}");
         if !snapshot.agents.contains_key(other) {
-            return Err(format!(
-                "cannot verify that {other} rejects connections from {name}: the agent on {other} is not \
-                 running; \
-                 hint: bring {other} back, or remove both in one command if it is also permanently down"
-            ));
+            let hint = format!("bring {other} back, or remove both in one command if it is also permanently down");
+            return Err(format!("{unverified}: the agent on {other} is not running; hint: {hint}"));
         }
         let target = local.at(&member.address).map_err(|error| error.to_string())?;
-        match accounts::remaining_access(&target, &member.server_uuid, users, QUERY_TIMEOUT).await {
-            Ok(None) => {}
-            Ok(Some(access)) => {
-                return Err(format!(
-                    "{name} is evicted, but could replicate from a future primary: {other} still has {access}; \
-                     hint: if {name} is permanently down, run DROP USER on the primary for all accounts of \
-                     {user_list} and try again"
-                ));
-            }
-            Err(error) => {
-                return Err(format!("cannot verify that {other} rejects connections from {name}: {error}"));
-            }
+        let access = accounts::remaining_access(&target, &member.server_uuid, users, QUERY_TIMEOUT).await;
+        if let Some(access) = access.map_err(|error| format!("{unverified}: {error}"))? {
+            return Err(format!(
+                "{name} is evicted, but could replicate from a future primary: {other} still has {access}; \
+                 hint: if {name} is permanently down, run DROP USER on the primary for all accounts of {user_list} \
+                 and try again"
+            ));
         }
     }
     Ok(())

@@ -255,7 +255,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("agent.yaml");
         std::fs::write(&file, "cluster: orders\nzookeeper: {hosts: ['zk1:2181']}\n").unwrap();
-        let config = crate::config::load_client(&file).unwrap();
+        let config = crate::config::load_as(&file, crate::config::Program::Client).unwrap();
         let result = blocking_sessions(&config, "127.0.0.1:1").await;
         assert_eq!(result, Err("mysql.user is not configured on this host".to_owned()));
     }

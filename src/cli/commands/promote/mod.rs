@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::signal::ctrl_c;
 
+use crate::cli::output::screen::print_stderr;
 use crate::cli::session::{self, Tree};
 use crate::config::Config;
 use crate::core::admin::promote::{Options, can_switch_over, failover_target, switchover_target};
@@ -19,14 +20,13 @@ use crate::core::readiness;
 use crate::core::records::topology;
 use crate::core::switchover::{Obstacle, obstacle};
 use crate::host::clock;
-use crate::host::runtime::exit::Exit;
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::model::action::{Op, Path, Record};
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{Progress, SwitchoverRequest};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
-use crate::zookeeper::writer::Outcome;
 use dry_run::{Downtime, DryRunReport};
 use plan::{Candidate, Plan};
 
@@ -117,17 +117,16 @@ pub(crate) fn asked_by(config: &Config, subcommand: Option<&str>) -> String {
     format!("{subcommand}{account} on {}", config.name)
 }
 
-/// Executes the plan on behalf of `by`. Returns the exit code and a message.
-pub(crate) async fn promote(tree: &mut Tree, plan: &Plan, timeout: Duration, by: String) -> (Exit, String) {
-    let (Some(from), Some(to)) = (&plan.from, &plan.to) else {
-        return (Exit::Refused, plan.text());
-    };
-    let Some(request) = request(tree, plan, timeout, by) else { return (Exit::Refused, plan.text()) };
-    let started = clock::now();
-    if let Err(result) = submit(tree, &request).await {
-        return result;
-    }
-    let operation = request.operation.clone();
+/// Executes the plan on behalf of `by`. Describes the result, with the plan's warnings.
+pub(crate) async fn promote(
+    tree: &mut Tree,
+    plan: &Plan,
+    timeout: Duration,
+    by: String,
+) -> Result<String, ExitMessage> {
+    let request = request(tree, plan, timeout, by).ok_or_else(|| (Exit::Refused, plan.text()))?;
+    let (from, to, started) = (&request.from, &request.to, clock::now());
+    submit(tree, &request).await?;
     let result = await_result(tree, &request, timeout).await;
     let voided = |current: &SwitchoverRequest| {
         let epoch = tree.now().topology.record().map(|topology| topology.epoch);
@@ -138,45 +137,37 @@ pub(crate) async fn promote(tree: &mut Tree, plan: &Plan, timeout: Duration, by:
         tree.wait(GRACE, |snapshot| snapshot.topology.record()?.primary.clone()).await;
     }
     let ms = clock::now().since(started).as_secs_f64() * 1000.0;
-    match result {
-        Some(current) if current.operation != operation => (
-            Exit::Unknown,
-            format!(
-                "this request was superseded by another ({} to {}); hint: mysql-ha-agent status\n",
-                current.from, current.to
-            ),
-        ),
-        Some(current) => match current.progress {
-            Progress::Done if plan.after_loss => (Exit::Done, format!("{to} is the primary ({ms:.0} ms)\n")),
-            Progress::Done => {
-                let old_primary = describe_old_primary(tree, from, to).await;
-                let timed_out = current.drain.filter(|drain| drain.timed_out && drain.ms > 0).map(|drain| {
-                    format!(
-                        "warning: the drain timed out after {} ms, so open transactions may have failed; \
-                         hint: end forgotten transactions first (see 'promote --dry-run'), or raise \
-                         switchover.drain_timeout\n",
-                        drain.ms
-                    )
-                });
-                let warning = timed_out.unwrap_or_default();
-                (Exit::Done, format!("{to} is the primary ({ms:.0} ms); {old_primary}\n{warning}"))
-            }
-            Progress::Requested | Progress::Refused if is_primary(tree, to) => {
-                (Exit::Done, format!("{to} is the primary: a failover from {from} completed first ({ms:.0} ms)\n"))
-            }
-            Progress::Requested => {
-                (Exit::No, "another server was promoted first; hint: mysql-ha-agent status\n".to_owned())
-            }
-            Progress::Refused if current.detail == CANCELLED => (Exit::No, format!("{CANCELLED}\n")),
-            Progress::Refused if plan.after_loss => (Exit::No, format!("not promoted: {}\n", current.detail)),
-            Progress::Refused => (Exit::Refused, format!("refused, nothing was changed: {}\n", current.detail)),
-            _ => (Exit::No, format!("switchover rolled back: {}\n", current.detail)),
-        },
-        None => (
-            Exit::Unknown,
-            "outcome unknown: the request timed out or was interrupted; hint: mysql-ha-agent status\n".to_owned(),
-        ),
+    let see_status = |exit: Exit, why: &str| (exit, format!("{why}; hint: mysql-ha-agent status"));
+    let current =
+        result.ok_or_else(|| see_status(Exit::Unknown, "outcome unknown: the request timed out or was interrupted"))?;
+    if current.operation != request.operation {
+        let why = format!("this request was superseded by another ({} to {})", current.from, current.to);
+        return Err(see_status(Exit::Unknown, &why));
     }
+    let detail = current.detail;
+    let mut text = match current.progress {
+        Progress::Done if plan.after_loss => Ok(format!("{to} is the primary ({ms:.0} ms)\n")),
+        Progress::Done => {
+            Ok(format!("{to} is the primary ({ms:.0} ms); {}\n", describe_old_primary(tree, from, to).await))
+        }
+        Progress::Requested | Progress::Refused if is_primary(tree, to) => {
+            Ok(format!("{to} is the primary: a failover from {from} completed first ({ms:.0} ms)\n"))
+        }
+        Progress::Requested => Err(see_status(Exit::No, "another server was promoted first")),
+        Progress::Refused if detail == CANCELLED => Err((Exit::No, detail)),
+        Progress::Refused if plan.after_loss => Err((Exit::No, format!("not promoted: {detail}"))),
+        Progress::Refused => Err(refused(detail)),
+        _ => Err((Exit::No, format!("switchover rolled back: {detail}"))),
+    }?;
+    if let Some(drain) = current.drain.filter(|drain| drain.timed_out && drain.ms > 0) {
+        text.push_str(&format!(
+            "warning: the drain timed out after {} ms, so open transactions may have failed; \
+             hint: end forgotten transactions first (see 'promote --dry-run'), or raise switchover.drain_timeout\n",
+            drain.ms
+        ));
+    }
+    text.extend(plan.warnings.iter().map(ToString::to_string));
+    Ok(text)
 }
 
 /// Converts the plan to a request, or returns `None` if there is nothing to execute.
@@ -223,21 +214,16 @@ pub(super) async fn hand_over(config: &Config, tree: &mut Tree, limit: Duration,
             _ => Some(Err(current.detail.clone())),
         }
     });
-    match result.await {
-        Some(result) => result,
-        None => {
-            withdraw(tree, &request, describe_timeout(tree, &request)).await;
-            Err(format!("{} was not promoted within {limit:?}", request.to))
-        }
+    if let Some(result) = result.await {
+        return result;
     }
+    withdraw(tree, &request, describe_timeout(tree, &request)).await;
+    Err(format!("{} was not promoted within {limit:?}", request.to))
 }
 
 /// Waits for a concurrent switchover to end. Refusing instead would let the host shut down in the middle of it.
 pub(crate) async fn wait_for_running_switchover(tree: &mut Tree, limit: Duration) {
-    let finished = |snapshot: &ClusterSnapshot| {
-        snapshot.switchover.record().is_none_or(|request| !in_progress(request, snapshot)).then_some(())
-    };
-    tree.wait(limit, finished).await;
+    tree.until(limit, |snapshot| snapshot.switchover.record().is_none_or(|it| !in_progress(it, snapshot))).await;
 }
 
 fn is_primary(tree: &Tree, name: &str) -> bool {
@@ -319,7 +305,7 @@ async fn await_result(tree: &mut Tree, request: &SwitchoverRequest, limit: Durat
         if let Some(result) = tree.wait(PROGRESS_DELAY.min(first_wait), finished).await {
             return Some(result);
         }
-        crate::cli::output::screen::print_stderr(&describe_wait(&tree.now(), request));
+        print_stderr(&describe_wait(&tree.now(), request));
         tree.wait(first_wait.saturating_sub(PROGRESS_DELAY), finished).await
     };
     let why = tokio::select! {
@@ -328,7 +314,7 @@ async fn await_result(tree: &mut Tree, request: &SwitchoverRequest, limit: Durat
             None => describe_timeout(tree, request),
         },
         Ok(()) = ctrl_c() => {
-            crate::cli::output::screen::print_stderr("cancelling, unless the role has already been released ...");
+            print_stderr("cancelling, unless the role has already been released ...");
             CANCELLED.to_owned()
         }
     };
@@ -360,63 +346,43 @@ async fn withdraw(tree: &Tree, request: &SwitchoverRequest, detail: String) {
 }
 
 /// Writes the request to ZooKeeper, unless a switchover is in progress.
-async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), (Exit, String)> {
+async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), ExitMessage> {
     if request.after_loss {
         await_released_switchover(tree).await?;
     }
     let snapshot = tree.now();
     let record = Record::Switchover(request.clone());
-    let op = match snapshot.switchover.present() {
-        // After the primary is lost, nobody will answer the old request, so replace it. If one of its two servers still
-        // claims the role, the epoch changes and voids ours.
-        Some(current) if !request.after_loss && in_progress(&current.record, &snapshot) => {
-            let text = format!(
-                "a switchover from {} to {} is already in progress; hint: mysql-ha-agent status --watch\n",
-                current.record.from, current.record.to
-            );
-            return Err((Exit::Refused, text));
-        }
-        _ => match snapshot.switchover.version() {
-            Some(version) => Op::Set(Path::Switchover, record, version),
-            None => Op::Create(Path::Switchover, record),
-        },
-    };
-    match tree.write(op).await {
-        Outcome::Done { .. } => {
-            // In a stale snapshot, an earlier request would seem to have superseded ours.
-            let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
-            Ok(())
-        }
-        Outcome::Rejected { why, .. } => Err((
-            Exit::Refused,
-            format!(
-                "conflict with a concurrent request ({why}); \
-                 hint: check 'mysql-ha-agent status' and try again\n"
-            ),
-        )),
-        Outcome::Unknown { why } => {
-            // If the request was stored, it will be executed whether or not we wait.
-            let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
-            let stored = tree.now().switchover.record().is_some_and(|current| current.operation == request.operation);
-            stored.then_some(()).ok_or_else(|| session::unanswered(&why, "mysql-ha-agent status"))
-        }
-        Outcome::NotDone { why } => Err((Exit::ZooKeeperUnreachable, format!("cannot send the request: {why}\n"))),
+    // After the primary is lost, nobody will answer the old request, so replace it. If one of its two servers still
+    // claims the role, the epoch changes and voids ours.
+    if let Some(current) = snapshot.switchover.record().filter(|it| !request.after_loss && in_progress(it, &snapshot)) {
+        let why = format!("a switchover from {} to {} is already in progress", current.from, current.to);
+        return Err((Exit::Refused, format!("{why}; hint: mysql-ha-agent status --watch")));
     }
+    let op = match snapshot.switchover.version() {
+        Some(version) => Op::Set(Path::Switchover, record, version),
+        None => Op::Create(Path::Switchover, record),
+    };
+    let result = session::stored(tree.write(op).await);
+    if matches!(result, Ok(()) | Err((Exit::Unknown, _))) {
+        // In a stale snapshot, an earlier request would seem to have superseded ours.
+        let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
+    }
+    // If an unanswered request was stored, it will be executed whether or not we wait.
+    let is_stored = tree.now().switchover.record().is_some_and(|current| current.operation == request.operation);
+    if is_stored { Ok(()) } else { result }
 }
 
 /// Waits for a switchover that has released the lease, so as not to disturb it. The wait ends with its hold time: if
 /// both servers failed, the request stays `released` until an election succeeds, perhaps forever.
-async fn await_released_switchover(tree: &mut Tree) -> Result<(), (Exit, String)> {
+async fn await_released_switchover(tree: &mut Tree) -> Result<(), ExitMessage> {
     let Some(left) = hold_left(&tree.now(), clock::now()) else { return Ok(()) };
     let seconds = left.as_secs_f64().ceil();
     eprintln!("waiting up to {seconds} s for a switchover to complete or roll back ...");
-    match tree.wait(left, |snapshot| hold_left(snapshot, clock::now()).is_none().then_some(())).await {
-        Some(()) => {
-            let text = "promotion not attempted: a concurrent switchover has just ended; hint: mysql-ha-agent status\n";
-            Err((Exit::Refused, text.to_owned()))
-        }
-        None => Ok(()),
+    if tree.until(left, |snapshot| hold_left(snapshot, clock::now()).is_none()).await {
+        let text = "promotion not attempted: a concurrent switchover has just ended; hint: mysql-ha-agent status";
+        return Err((Exit::Refused, text.to_owned()));
     }
+    Ok(())
 }
 
 /// Returns the remaining hold time of a released switchover, counted from when we first saw it.
