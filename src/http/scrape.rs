@@ -4,7 +4,7 @@
 
 use hyper::StatusCode;
 use prometheus::core::Collector;
-use prometheus::{GaugeVec, IntCounterVec, Opts, Registry, TextEncoder};
+use prometheus::{GaugeVec, Opts, Registry, TextEncoder};
 
 use super::response::{Response, text, with_content_type};
 
@@ -23,6 +23,10 @@ impl Scrape {
         scrape
     }
 
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.0
+    }
+
     /// Adds a gauge without labels, unless `value` is `None`.
     pub(crate) fn gauge(&self, name: &str, help: &str, value: Option<impl Into<f64>>) {
         if let Some(value) = value {
@@ -32,10 +36,6 @@ impl Scrape {
 
     pub(crate) fn gauge_vec(&self, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
         self.register(&GaugeVec::new(Opts::new(name, help), labels).expect(VALID))
-    }
-
-    pub(crate) fn counter_vec(&self, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
-        self.register(&IntCounterVec::new(Opts::new(name, help), labels).expect(VALID))
     }
 
     /// Adds a metric and returns a handle to it.

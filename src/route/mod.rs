@@ -5,6 +5,5 @@
 
 mod pages;
 mod run;
-mod topology_cache;
 
 pub(crate) use run::run;

@@ -1,22 +1,24 @@
 //! The router process.
 
-use std::io::ErrorKind;
+use std::io;
+use std::path::Path;
 
-use mysql_ha_client::{ActiveDsSelector, GroupDataSource, WatchOptions, ZkWatcher};
-use mysql_ha_router::{BindError, Options, Router};
+use mysql_ha_client::{LastTopology, WatchOptions};
+use mysql_ha_router::{Options, Router, TopologyCache};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::pages::{self, LIMITS};
-use super::topology_cache::TopologyCache;
 use crate::config::Config;
 use crate::config::sections::{Listen, Route};
 use crate::host::clock;
+use crate::host::files::private;
 use crate::host::runtime::exit::Exit;
 use crate::host::runtime::limits::raise_open_files;
 use crate::host::systemd::notify::{self, Notifier};
 use crate::http::server::Endpoint;
+use crate::store::{self, StateDir};
 
 /// File descriptors reserved for ZooKeeper, logging and the runtime.
 const OTHER_FILES: usize = 100;
@@ -25,27 +27,21 @@ const OTHER_FILES: usize = 100;
 pub(crate) async fn run(config: Config) -> (Exit, String) {
     let route = &config.route;
     raise_file_limit(route.max_connections);
-    let mut cache = TopologyCache::open(&route.state_dir);
-    let last = cache.as_mut().and_then(TopologyCache::read);
-    let watcher = ZkWatcher::start(match last {
-        Some((last, age)) => watch_options(&config).beginning_with(last, age),
-        None => watch_options(&config),
-    });
+    let unusable = |why: &String| {
+        warn!(
+            event = "not_kept",
+            "the topology is not cached, so a restarted router must wait for ZooKeeper: \
+             route.state_dir is unusable: {why}"
+        );
+    };
+    let (_lock, cache) = open_cache(&route.state_dir).inspect_err(unusable).ok().unzip();
     let mut tasks = JoinSet::new();
     tasks.spawn(ignore_hangups());
-    let router = match Router::start(&watcher, &router_options(route), &mut tasks).await {
+    let router = match Router::start(watch_options(&config), cache, &router_options(route), &mut tasks).await {
         Ok(router) => router,
-        Err(BindError { port, listen, error }) => {
-            // The address may become available soon, so use an exit code that restarts the service.
-            let hint =
-                if error.kind() == ErrorKind::NotFound { "create the socket's directory" } else { "free the address" };
-            return (Exit::No, format!("cannot listen on {listen}: {error}; hint: {hint}, or change route.{port}"));
-        }
+        // The address may become available soon, so use an exit code that restarts the service.
+        Err(error) => return (Exit::No, error.to_string()),
     };
-    if let Some(cache) = cache {
-        let group = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector);
-        tasks.spawn(cache.keep_updated(watcher, group));
-    }
     if let Some(address) = &route.http {
         let hosts = [&config.http.allowed_hosts[..], std::slice::from_ref(&config.name)].concat();
         tasks.spawn(pages::serve(router, Endpoint { address: address.to_string(), hosts }));
@@ -55,6 +51,17 @@ pub(crate) async fn run(config: Config) -> (Exit, String) {
     notify::stopping();
     info!(event = "stopped", "stopping the router and closing its connections");
     (Exit::Done, String::new())
+}
+
+/// Locks `dir`, and reads the topology cache in it.
+fn open_cache(dir: &Path) -> Result<(StateDir, TopologyCache), String> {
+    // Check only our files. Other routers may have subdirectories here, owned by other users.
+    private::check(dir, "topology")?;
+    let lock = StateDir::take(dir).map_err(|error| error.to_string())?;
+    let file = store::topology_cache::<LastTopology>(dir);
+    let (path, read) = (file.path().to_owned(), file.try_read().map_err(io::Error::other));
+    let write = move |last: &LastTopology| file.write(last).map_err(io::Error::other);
+    Ok((lock, TopologyCache::new(path, read, Box::new(write))))
 }
 
 /// Ignores SIGHUP. Otherwise `pkill -HUP mysql-ha-agent`, meant for the agent, would close all client connections. The
@@ -115,7 +122,7 @@ fn watch_options(config: &Config) -> WatchOptions {
     if let Some(tls) = &zookeeper.tls {
         options = options.tls(tls.ca_file.clone(), tls.identity.clone());
     }
-    if config.route.max_lag.is_some() { options.with_lag() } else { options }
+    options
 }
 
 #[cfg(test)]

@@ -99,7 +99,7 @@ const CRATES: &[(&str, &[&str])] = &[
         &["rustls", "serde", "serde_json", "thiserror", "tokio", "tokio-rustls", "tracing", "zookeeper-client"],
     ),
     ("client", &["deadpool", "mysql-ha-topology", "mysql_async", "serde", "thiserror", "tokio", "tracing"]),
-    ("router", &["mysql-ha-client", "rustix", "serde", "serde_json", "tokio", "tracing"]),
+    ("router", &["mysql-ha-client", "prometheus", "rustix", "serde", "serde_json", "tokio", "tracing"]),
 ];
 
 /// The source trees whose directories are layers.

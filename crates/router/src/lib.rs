@@ -2,7 +2,7 @@
 //!
 //! It forwards authentication, TLS and SQL unchanged, and chooses a server once per connection. Topology tracking and
 //! server selection belong in [`mysql_ha_client`]. `mysql-ha-agent route` runs a [`Router`], and adds the configuration
-//! file, the HTTP endpoints and a cache of `topology`. The Rust API may change in any release.
+//! file, signals and the HTTP server. The Rust API may change in any release.
 //!
 //! - Without a primary, new write connections wait until one is published.
 //! - A connection is established only once the server sends its greeting, so a frozen server can be skipped.
@@ -14,7 +14,7 @@
 //! - A demoted primary gets no new statements. Pending responses are delivered within `route.drain`.
 //! - Read connections to the primary end in the same way, `route.drain` after a replica becomes available.
 //! - A single active connection busy-polls for fast responses (`busy_poll`).
-//! - Without ZooKeeper, the last `topology` stays in use.
+//! - Without ZooKeeper, the last `topology` stays in use. With a [`TopologyCache`], it also survives a restart.
 
 mod balance;
 mod busy_poll;
@@ -25,9 +25,12 @@ mod proxied;
 mod refusal;
 mod relay;
 mod router;
+mod scrape;
 mod socket;
 mod status;
+mod topology_cache;
 
 pub use port::Listen;
 pub use router::{BindError, Options, Router};
 pub use status::{PortStatus, Status};
+pub use topology_cache::{TopologyCache, WriteTopology};

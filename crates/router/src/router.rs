@@ -1,10 +1,11 @@
 //! Opens the ports.
 
+use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mysql_ha_client::{ActiveDsSelector, GroupDataSource, ReadingDsSelector, ZkWatcher};
+use mysql_ha_client::{ActiveDsSelector, GroupDataSource, ReadingDsSelector, WatchOptions, ZkWatcher};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tracing::info;
@@ -14,6 +15,7 @@ use super::events;
 use super::metrics::PortMetrics;
 use super::port::{Listen, Listener, Port, READS};
 use super::status::Status;
+use super::topology_cache::TopologyCache;
 
 /// The settings of a [`Router`]. They have the names of the `route` keys.
 #[derive(Debug, Clone)]
@@ -24,7 +26,7 @@ pub struct Options {
     pub reads: Option<Listen>,
     /// How long a new connection is held while there is no server for it.
     pub wait: Duration,
-    /// The lag above which a replica gets no new connections. The watcher must track lag.
+    /// The lag above which a replica gets no new connections.
     pub max_lag: Option<Duration>,
     /// How long statements may keep running after a server becomes read-only.
     pub drain: Duration,
@@ -45,6 +47,15 @@ pub struct BindError {
     pub error: io::Error,
 }
 
+impl fmt::Display for BindError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { port, listen, error } = self;
+        let hint =
+            if error.kind() == io::ErrorKind::NotFound { "create the socket's directory" } else { "free the address" };
+        write!(f, "cannot listen on {listen}: {error}; hint: {hint}, or change route.{port}")
+    }
+}
+
 /// A handle to the running ports. Cheap to clone.
 #[derive(Clone)]
 pub struct Router {
@@ -53,8 +64,20 @@ pub struct Router {
 }
 
 impl Router {
-    /// Opens the ports. They accept connections until `tasks` is dropped.
-    pub async fn start(watcher: &ZkWatcher, options: &Options, tasks: &mut JoinSet<()>) -> Result<Self, BindError> {
+    /// Watches `topology` and opens the ports. They accept connections until `tasks` is dropped.
+    pub async fn start(
+        mut watching: WatchOptions,
+        cache: Option<TopologyCache>,
+        options: &Options,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<Self, BindError> {
+        if options.max_lag.is_some() {
+            watching = watching.with_lag();
+        }
+        if let Some(cache) = &cache {
+            watching = cache.seed(watching);
+        }
+        let watcher = &ZkWatcher::start(watching);
         let slots = Arc::new(Semaphore::new(options.max_connections));
         let mut ports = Vec::new();
         let open = OpenConnections::default();
@@ -78,6 +101,9 @@ impl Router {
             tasks.spawn(Arc::clone(&port).serve(listener));
             ports.push(port);
             info!(event = "listening", cluster = watcher.cluster(), "listening for {name} on {listen}");
+        }
+        if let Some(cache) = cache {
+            tasks.spawn(cache.keep_updated(watcher.clone(), primary(watcher)));
         }
         Ok(Self { watcher: watcher.clone(), ports })
     }

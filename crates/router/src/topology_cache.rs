@@ -2,50 +2,44 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use mysql_ha_client::{DataSource, DsChangeEvent, GroupDataSource, LastTopology, ZkWatcher};
+use mysql_ha_client::{DataSource, DsChangeEvent, GroupDataSource, LastTopology, WatchOptions, ZkWatcher};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::host::files::private;
-use crate::store::{self, StateDir, StateFile};
-
 /// How often an unchanged cache's modification time is refreshed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Replaces the cache file atomically.
+pub type WriteTopology = Box<dyn Fn(&LastTopology) -> io::Result<()> + Send>;
+
 /// The cache file. Its modification time is when it was last known to be current.
-pub(super) struct TopologyCache {
-    file: StateFile<LastTopology>,
+pub struct TopologyCache {
+    path: PathBuf,
     contents: Option<LastTopology>,
-    _lock: StateDir,
+    write: WriteTopology,
 }
 
 impl TopologyCache {
-    /// Locks `dir`. Returns `None` if it is unusable, and the router then runs without a cache.
-    pub(super) fn open(dir: &Path) -> Option<Self> {
-        // Check only our files. Other routers may have subdirectories here, owned by other users.
-        let checked = private::check(dir, "topology");
-        match checked.and_then(|()| StateDir::take(dir).map_err(|error| error.to_string())) {
-            Ok(lock) => Some(Self { file: store::topology_cache(dir), contents: None, _lock: lock }),
-            Err(why) => {
-                warn!(event = "not_kept", "{NOT_CACHED}: route.state_dir is unusable: {why}");
-                None
-            }
-        }
+    /// Takes the result of reading the file at `path`. The caller must keep other processes away from it.
+    pub fn new(path: PathBuf, read: io::Result<Option<LastTopology>>, write: WriteTopology) -> Self {
+        let read =
+            read.inspect_err(|error| warn!(event = "not_kept", %error, "ignoring the unreadable topology cache"));
+        Self { path, contents: read.ok().flatten(), write }
     }
 
-    /// Returns the cached topology and the time since it was last confirmed.
-    pub(super) fn read(&mut self) -> Option<(LastTopology, Duration)> {
-        let unreadable =
-            |error: &store::StoreError| warn!(event = "not_kept", %error, "ignoring the unreadable topology cache");
-        let last = self.file.try_read().inspect_err(unreadable).ok()??;
-        let age = fs::metadata(self.file.path()).ok()?.modified().ok()?.elapsed().unwrap_or_default();
-        self.contents = Some(last.clone());
-        Some((last, age))
+    /// Makes a watcher begin with the cached topology, if there is one.
+    pub(super) fn seed(&self, options: WatchOptions) -> WatchOptions {
+        match (&self.contents, fs::metadata(&self.path).and_then(|file| file.modified())) {
+            (Some(last), Ok(confirmed)) => {
+                options.beginning_with(last.clone(), confirmed.elapsed().unwrap_or_default())
+            }
+            _ => options,
+        }
     }
 
     /// Saves the topology from `watcher` whenever `group` reports a change. Never returns.
@@ -59,7 +53,7 @@ impl TopologyCache {
             if let Some(last) = watcher.last_topology().filter(|_| watcher.age().is_zero()) {
                 let written = tokio::task::block_in_place(|| self.confirm(last));
                 if let (Err(error), false) = (&written, warned) {
-                    warn!(event = "not_kept", %error, "{NOT_CACHED}: cannot write {}", self.file.path().display());
+                    warn!(event = "not_kept", %error, "{NOT_CACHED}: cannot write {}", self.path.display());
                 }
                 warned = written.is_err();
             }
@@ -69,13 +63,13 @@ impl TopologyCache {
 
     fn confirm(&mut self, last: LastTopology) -> io::Result<()> {
         if self.contents.as_ref() == Some(&last) {
-            match File::options().write(true).open(self.file.path()) {
+            match File::options().write(true).open(&self.path) {
                 // Recreate a deleted file.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 file => return file?.set_modified(SystemTime::now()),
             }
         }
-        self.file.write(&last).map_err(io::Error::other)?;
+        (self.write)(&last)?;
         self.contents = Some(last);
         Ok(())
     }
@@ -91,8 +85,10 @@ mod tests {
 
     #[test]
     fn deleted_cache_is_rewritten() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut cache = TopologyCache::open(dir.path()).unwrap();
+        let path = std::env::temp_dir().join(format!("mysql-ha-topology-{}.json", std::process::id()));
+        let target = path.clone();
+        let write = move |_: &LastTopology| fs::write(&target, "{}");
+        let mut cache = TopologyCache::new(path, Ok(None), Box::new(write));
         let topology = json!({
             "format": 1, "cluster": "orders", "epoch": 1, "primary": null, "since": "", "reason": "adopted",
             "members": {}, "last_writer": null, "durability": {"mode": "async", "sync_replicas": 1},
@@ -101,7 +97,7 @@ mod tests {
         let last: LastTopology = serde_json::from_value(last).unwrap();
         for _ in 0..2 {
             cache.confirm(last.clone()).unwrap();
-            fs::remove_file(cache.file.path()).expect("the cache was written");
+            fs::remove_file(&cache.path).expect("the cache was written");
         }
     }
 }
