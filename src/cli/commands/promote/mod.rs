@@ -198,7 +198,7 @@ pub(super) async fn hand_over(config: &Config, tree: &mut Tree, limit: Duration,
     let started = clock::now();
     wait_for_running_switchover(tree, limit).await;
     let limit = limit.saturating_sub(clock::now().since(started));
-    let node = crate::agent::run::node_config(config, "promote", false).map_err(|error| error.to_string())?;
+    let node = session::node_config(config, "promote").map_err(|(_, why)| why)?;
     let snapshot = tree.now();
     let plan = plan(&node, &snapshot, Options::default());
     if let Some((_, why)) = handover::reason_to_stay(config, &snapshot, &plan) {
@@ -269,20 +269,7 @@ fn describe_wait(snapshot: &ClusterSnapshot, request: &SwitchoverRequest) -> Str
     if let Some(agent) = agent.filter(|agent| agent.reason == Reason::Switchover) {
         return format!("{}: {} ...", request.from, agent.detail);
     }
-    let lease = snapshot.lease.present().filter(|lease| lease.record.name == request.from && !lease.record.released);
-    let renewed = lease.map_or_else(
-        || "lease no longer held".to_owned(),
-        |lease| {
-            let (ago, ttl) = (clock::now().since(lease.first_seen), Duration::from_millis(lease.record.ttl_ms));
-            let next_step = match lease.record.paused {
-                // No failover starts while the primary may rely on a pause.
-                Some(_) => "run 'promote' again after its ZooKeeper session expires".to_owned(),
-                None => format!("failover starts {:.0} s after that renewal", ttl.as_secs_f64()),
-            };
-            format!("last lease renewal seen {:.1} s ago; if the agent is down, {next_step}", ago.as_secs_f64())
-        },
-    );
-    format!("waiting for the agent on {} to start the switchover ({renewed}) ...", request.from)
+    format!("waiting for the agent on {} to start the switchover; hint: mysql-ha-agent status", request.from)
 }
 
 /// The answer to a request that was withdrawn with Ctrl-C.
