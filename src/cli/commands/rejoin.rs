@@ -14,9 +14,9 @@ use crate::config::Config;
 use crate::core::context::Context;
 use crate::core::recovery::preconditions::{PendingClone, clone_blocker, donor, rejoin_blocker};
 use crate::host::clock;
-use crate::host::runtime::exit::{Exit, refused};
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::model::node_config::NodeConfig;
-use crate::model::records::{AgentRecord, Mode, RejoinProgress, RejoinRecord};
+use crate::model::records::{Mode, RejoinProgress, RejoinRecord};
 use crate::model::rejoin::RejoinRequest;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::store::{self, StoreError};
@@ -37,13 +37,11 @@ const INCOMPLETE_AFTER_CLONE: &str = "this server's data may be incomplete after
      restored a full backup";
 
 /// Requests a rejoin and waits for it. Returns the exit code and a message.
-pub(crate) async fn rejoin(config: &Config, args: &RejoinArgs) -> (Exit, String) {
-    match try_rejoin(config, args).await {
-        Ok(result) | Err(result) => result,
-    }
+pub(crate) async fn rejoin(config: &Config, args: &RejoinArgs) -> ExitMessage {
+    try_rejoin(config, args).await.unwrap_or_else(|failure| failure)
 }
 
-async fn try_rejoin(config: &Config, args: &RejoinArgs) -> Result<(Exit, String), (Exit, String)> {
+async fn try_rejoin(config: &Config, args: &RejoinArgs) -> Result<ExitMessage, ExitMessage> {
     let mut tree = session::open(config).await?;
     let host_error = |error: std::io::Error| (Exit::Usage, format!("cannot inspect this host: {error}\n"));
     let node = session::node_config(config, "rejoin")?;
@@ -121,48 +119,37 @@ fn check_allowed(
 }
 
 /// Shows progress until the rejoin ends.
-pub(super) async fn wait_for_rejoin(config: &Config, tree: &mut Tree, request: &RejoinRequest) -> (Exit, String) {
+pub(super) async fn wait_for_rejoin(config: &Config, tree: &mut Tree, request: &RejoinRequest) -> ExitMessage {
     let mut display = ProgressDisplay::default();
-    let started = Instant::now();
-    let mut last_report = Instant::now();
-    loop {
+    let (started, mut deadline) = (Instant::now(), Instant::now() + ACK_TIMEOUT);
+    let result = loop {
         let snapshot = tree.now();
-        let agent = snapshot.agents.get(&config.name).map(|node| &node.record).filter(|_| snapshot.complete);
-        match agent.and_then(|agent| rejoin_record(agent, &request.operation)) {
-            Some(RejoinRecord {
-                progress: progress @ (RejoinProgress::Done | RejoinProgress::Failed), detail, ..
-            }) => {
-                display.end();
-                let exit = if *progress == RejoinProgress::Done { Exit::Done } else { Exit::No };
-                return (exit, format!("{}: {detail}\n", config.name));
+        let agent = snapshot.agents.get(&config.name).filter(|_| snapshot.complete);
+        let record = agent.and_then(|agent| agent.record.rejoin.as_ref());
+        if let Some(record) = record.filter(|record| record.operation == request.operation) {
+            match record.progress {
+                RejoinProgress::Done => break (Exit::Done, format!("{}: {}\n", config.name, record.detail)),
+                RejoinProgress::Failed => break (Exit::No, format!("{}: {}\n", config.name, record.detail)),
+                _ => display.show(record),
             }
-            Some(record) => {
-                last_report = Instant::now();
-                display.show(record);
-                if display.start_timed_out(record.progress, started.elapsed()) {
-                    display.end();
-                    return withdraw(config, request, &record.detail);
-                }
+            if display.start_timed_out(record.progress, started.elapsed()) {
+                break withdraw(config, request, &record.detail);
             }
-            None if last_report.elapsed() > if display.has_report { SILENCE_TIMEOUT } else { ACK_TIMEOUT } => {
-                display.end();
-                let text = "outcome unknown: the agent is not reporting progress\n\
-                     the request is saved in state_dir (rejoin.json) and resumes when the agent is back; \
-                     hint: check 'mysql-ha-agent status' and 'journalctl -u mysql-ha-agent'\n";
-                return (Exit::Unknown, text.to_owned());
-            }
-            None => {}
+            deadline = Instant::now() + SILENCE_TIMEOUT;
+        } else if Instant::now() > deadline {
+            let text = "outcome unknown: the agent is not reporting progress\n\
+                 the request is saved in state_dir (rejoin.json) and resumes when the agent is back; \
+                 hint: check 'mysql-ha-agent status' and 'journalctl -u mysql-ha-agent'\n";
+            break (Exit::Unknown, text.to_owned());
         }
         tree.changed().await;
-    }
-}
-
-fn rejoin_record<'a>(agent: &'a AgentRecord, operation: &str) -> Option<&'a RejoinRecord> {
-    agent.rejoin.as_ref().filter(|rejoin| rejoin.operation == operation)
+    };
+    display.end();
+    result
 }
 
 /// Withdraws a request that has not started, so that it cannot drop data later.
-fn withdraw(config: &Config, request: &RejoinRequest, detail: &str) -> (Exit, String) {
+fn withdraw(config: &Config, request: &RejoinRequest, detail: &str) -> ExitMessage {
     let outcome = match store::rejoin_request(&config.state_dir).remove() {
         Ok(_) => "was withdrawn".to_owned(),
         Err(error) => format!("cannot be withdrawn ({error})"),
@@ -173,7 +160,6 @@ fn withdraw(config: &Config, request: &RejoinRequest, detail: &str) -> (Exit, St
 
 #[derive(Default)]
 struct ProgressDisplay {
-    has_report: bool,
     bar: bool,
     clone_started: bool,
     last_text: String,
@@ -189,11 +175,9 @@ impl ProgressDisplay {
 
     /// Shows a progress bar on a terminal. Otherwise prints a line when more than the numbers change.
     fn show(&mut self, record: &RejoinRecord) {
-        self.has_report = true;
         let mut stderr = std::io::stderr();
         if let (true, Some(bytes), Some(total @ 1..)) = (stderr.is_terminal(), record.bytes, record.of) {
             let _ = write!(stderr, "\r\x1b[K{}", bar(bytes, total));
-            let _ = stderr.flush();
             self.bar = true;
             return;
         }
