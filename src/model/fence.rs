@@ -58,11 +58,6 @@ impl FenceStatus {
         (self.begun_at, self.begun_for) = (Some(now), reason.or(self.begun_for()));
     }
 
-    /// Records that the guard's fence is in progress (case 9).
-    pub(crate) fn observe_guard(&mut self, now: Moment) {
-        self.begun_at = Some(now);
-    }
-
     /// Records that a fence completed at `at`, leaving the server read-only or dead.
     pub(crate) fn complete(&mut self, reason: Reason, at: Moment) {
         (self.completed, self.completed_at) = (Some(reason), self.completed_at.max(Some(at)));

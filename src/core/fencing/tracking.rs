@@ -88,7 +88,7 @@ impl Server {
                     self.fence_returned(reason, at);
                 }
                 Some((_, FenceProgress::UnderWay(until))) if now < until => {
-                    self.fence.observe_guard(now);
+                    self.fence.begin(None, now); // case 9
                     return; // case 4
                 }
                 _ => {}
@@ -214,6 +214,16 @@ mod tests {
     fn guard_fence_counts_as_our_fence() {
         assert_eq!(fenced_after(server(false, 5), 10, FenceProgress::Returned(Moment(9))), Some(Reason::LeaseLost));
         assert_eq!(fenced_after(Server::default(), 10, FenceProgress::Returned(Moment(9))), Some(Reason::LeaseLost));
+    }
+
+    #[test]
+    fn guard_fence_does_not_inherit_the_reason_of_a_lifted_fence() {
+        let mut server = server(false, 5);
+        server.fence.begin(Some(Reason::ManualFence), Moment(6));
+        server.fence.lift(Moment(7));
+        server.take_reading(facts(true), Moment(8), Some(&report(FenceProgress::UnderWay(Moment(20)))), Moment(9));
+        assert!(server.fence.is_active());
+        assert_eq!(server.fence.begun_for(), None);
     }
 
     #[test]
