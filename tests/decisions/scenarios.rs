@@ -12,7 +12,7 @@ use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::model::view::LocalLease;
 use support::world::{
-    NOW, T, VERSION, World, asked, disabling_writes, gtids, handed_over, led_away, master, old_primary_unfenced,
+    NOW, T, VERSION, World, asked, disabling_writes, gtids, handed_over, led_away, master, names, old_primary_unfenced,
     primary, primary_since, promoted, promoted_over_lease, replica, request, seen, switching, switching_until,
     unadopted, uuid, vacant, voted,
 };
@@ -1538,6 +1538,15 @@ fn replicas(case: Add<'_>) {
             w.now = Moment(NOW.0 + 1);
         }),
     );
+}
+
+#[test]
+fn deleted_lease_starts_no_election_while_master_exists() {
+    let mut world = replica().with(|w| w.view.snapshot.lease = Node::Absent);
+    let decision = world.step();
+    assert_eq!((decision.rule, names(&decision)), (Rule::SteadyReplica, vec![]));
+    world.view.snapshot.master = Node::Absent;
+    assert_eq!(world.step().rule, Rule::ClearPrimary);
 }
 
 #[test]
