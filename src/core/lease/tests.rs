@@ -114,6 +114,35 @@ fn unanswered_renewal_is_resolved_by_reading_the_node() {
 }
 
 #[test]
+fn unanswered_claim_is_resolved_only_by_a_conclusive_read() {
+    let resolve = |read: ReadResult| {
+        let mut keeper = new_keeper();
+        let (claim, _) = expect_write(commit(&mut keeper, lease(), at(0)));
+        let claim = expect_read(claim.on_write(&mut keeper, unanswered(), at(300)));
+        (expect_done(claim.on_read(&mut keeper, read, at(400))), until(&keeper), keeper.may_hold())
+    };
+    let other_node = |version| Ok(Some(LeaseNode { record: Ok(Lease { name: "db2".into(), ..lease() }), version }));
+    let done = Outcome::Done { created: Vec::new(), versions: vec![(Path::Lease, 1)] };
+    assert_eq!(resolve(Ok(Some(holder().1))), (done, Some(at(9_800)), true));
+    assert!(matches!(resolve(other_node(0)), (Outcome::NotDone { .. }, None, false)));
+    for read in [other_node(1), other_node(2), Ok(None), Err("timeout".to_owned())] {
+        assert_eq!(resolve(read), (unanswered(), None, true));
+    }
+}
+
+#[test]
+fn failsafe_window_shrinks_only_after_writes_are_enabled() {
+    for (writes_enabled, expected_ms) in [(false, 4_000), (true, 1_000)] {
+        let mut keeper = new_keeper();
+        let (claim, _) = expect_write(commit(&mut keeper, Lease { writes_enabled, ..lease() }, at(0)));
+        expect_done(claim.on_write(&mut keeper, applied(), at(10)));
+        let wanted = Wanted { failsafe_window: Some(Duration::from_secs(1)), ..Wanted::default() };
+        let (_, node) = expect_write(Renew::start(&mut keeper, CONNECTION, wanted, GtidSet::new(), None, at(1_000)));
+        assert_eq!(node.record.unwrap().failsafe_window_ms, expected_ms);
+    }
+}
+
+#[test]
 fn unreadable_lease_is_replaced_only_in_the_same_epoch() {
     let garbage = LeaseNode { record: Err("not JSON".into()), version: 5 };
     let conflict = |keeper: &mut Keeper, epoch, node: &LeaseNode| {
@@ -129,6 +158,10 @@ fn unreadable_lease_is_replaced_only_in_the_same_epoch() {
     let rejected = Outcome::Rejected { op: 2, path: Path::Topology, why: Refusal::BadVersion };
     expect_done(renewal.on_write(&mut keeper, rejected, at(1_100)));
     assert_eq!(until(&keeper), Some(at(9_800)), "neither renewed nor lost");
+    let (renewal, _) = expect_write(conflict(&mut keeper, 1, &garbage));
+    let renewal = expect_read(renewal.on_write(&mut keeper, unanswered(), at(1_100)));
+    expect_done(renewal.on_read(&mut keeper, Ok(Some(garbage.clone())), at(1_100)));
+    assert_eq!(until(&keeper), Some(at(9_800)), "an unchanged node shows that the replacement was not applied");
     expect_done(expect_write(conflict(&mut keeper, 1, &garbage)).0.on_write(&mut keeper, applied(), at(1_100)));
     assert_eq!(until(&keeper), Some(at(10_800)));
 
