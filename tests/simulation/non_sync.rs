@@ -84,7 +84,12 @@ impl World {
     pub(crate) fn expected_source(&self, i: usize, primary: usize) -> usize {
         let source_of = |host: &usize| self.plan.keys(*host).source();
         let in_cycle = std::iter::successors(source_of(&i), source_of).take(self.plan.hosts).any(|host| host == i);
-        let is_usable = |source: &usize| !in_cycle && !self.in_sync_set(i) && !self.is_diverged(*source);
+        // A former primary unlocks an evicted account only when it is the primary again (`docs/non-sync-replicas.md`).
+        let name = |host: usize| format!("db{}", host + 1);
+        let is_locked =
+            |source| self.topology().is_some_and(|topology| topology.durability.is_locked_at(&name(i), &name(source)));
+        let is_usable =
+            |source: &usize| !in_cycle && !self.in_sync_set(i) && !self.is_diverged(*source) && !is_locked(*source);
         source_of(&i).filter(is_usable).unwrap_or(primary)
     }
 
