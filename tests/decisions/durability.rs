@@ -833,6 +833,26 @@ fn adoption_and_promotion_need_no_prior_successes() {
     }
 }
 
+/// A probe can show the server writable before the action returns, so the last result may be an earlier term's.
+#[test]
+fn replicas_get_time_to_attach_to_a_reelected_primary() {
+    let mut world = promoted().with(|w| {
+        w.local_lease().writes_enabled = true;
+        w.facts().super_read_only = false;
+        w.step();
+    });
+    world.view = primary().view;
+    world.view.server.heartbeat = None;
+    world.view.server.actions.writes_enabled_at = Some(NOW - T * 10);
+    for name in ["db2", "db3"] {
+        let source = world.agent(name).source.as_mut().unwrap();
+        (source.io_running, source.error) = (false, Some("the server is in offline mode".into()));
+    }
+    world.step();
+    assert_ne!(world.step().rule, Rule::Degrade);
+    assert_eq!(world.step_at(NOW + Duration::from_secs(2), |_| {}).rule, Rule::Degrade);
+}
+
 #[test]
 fn zone_change_asks_before_removing_and_records_before_adding() {
     let mut leaves = in_zones(primary()).with(|w| drop(w.step_at(NOW - T * 2, |_| {})));

@@ -382,6 +382,28 @@ fn manual_fence_causes_a_failover() {
     });
 }
 
+/// The fence disconnects the replicas, which still report that error when the primary is promoted again.
+#[test]
+#[ignore = "needs servers"]
+fn a_reelected_primary_does_not_degrade() {
+    run("reelected", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
+        cluster.start_agents();
+        at_rest(&cluster, "db1").await;
+        for round in 1..=4 {
+            let steps: [(&[&str], u64); 5] =
+                [(&["pause"], 0), (&["fence"], 2), (&["unfence"], 1), (&["promote", "db1"], 0), (&["resume"], 0)];
+            for (command, seconds) in steps {
+                cluster.subcommand("db1", command).await.expect_code(0);
+                tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
+            }
+            at_rest(&cluster, "db1").await;
+            let incidents = cluster.tree.children("incidents").await.expect("ZooKeeper answers");
+            assert!(incidents.values().all(|incident| incident["kind"] != "degraded"), "round {round}: {incidents:?}");
+        }
+    });
+}
+
 /// `fence` needs neither an agent nor ZooKeeper. It disconnects clients even if nothing blocks read-only.
 #[test]
 #[ignore = "needs servers"]

@@ -89,10 +89,14 @@ impl State {
         enter!(self, Promoting, Promotion::new(ctx, term, self.candidate()))
     }
 
-    fn become_primary(&mut self) -> &mut Primary {
+    fn become_primary(&mut self, ctx: &Context<'_>) -> &mut Primary {
         let adopted = matches!(self, Self::Unadopted(unadopted) if unadopted.adopting.is_some());
         let promoted = matches!(self, Self::Promoting(promotion) if promotion.enabled_writes());
-        enter!(self, Primary, if adopted || promoted { Primary::new_term(promoted) } else { Primary::default() })
+        enter!(
+            self,
+            Primary,
+            if adopted || promoted { Primary::new_term(promoted.then_some(ctx.now)) } else { Primary::default() }
+        )
     }
 
     fn become_rebuilding(&mut self) -> &mut Rebuilding {
@@ -263,7 +267,7 @@ fn step_with_lease(ctx: &Context<'_>, state: &mut State, local: &mut LocalState,
         State::Promoting(promotion) => promotion::record_history(ctx, promotion, term.topology),
         _ => None,
     };
-    let primary = state.become_primary();
+    let primary = state.become_primary(ctx);
     try_rule!(Rule::RecordHistory, history);
     primary.step(ctx, local, term)
 }

@@ -18,6 +18,7 @@ use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, Role, ServerRecord, Topology};
+use crate::model::time::Moment;
 
 /// Initial delay before an unacknowledged marker is repeated. It doubles each time.
 const MARKER_DELAY: Duration = Duration::from_secs(3);
@@ -33,7 +34,9 @@ pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState) {
     let durability = &topology.record.durability;
     let server = &ctx.view.server;
     let executed = &facts.executed;
-    state.just_promoted &= server.heartbeat.as_ref().is_none_or(|heartbeat| heartbeat.epoch != topology.record.epoch);
+    if server.heartbeat.as_ref().is_some_and(|heartbeat| heartbeat.epoch == topology.record.epoch) {
+        state.promoted_at = None;
+    }
     let acknowledged = server.heartbeat.as_ref().map(|heartbeat| heartbeat.sent);
     let acks = AckState { acknowledged, missing: server.unacknowledged, executed };
     let received = |set: &GtidSet| {
@@ -65,8 +68,8 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
         return Some(Outcome::wait(Role::Primary, Reason::Degraded, text).mysql(action));
     }
     let times = policy.times.filter(|_| on)?;
-    let running = running_replicas(ctx, &topology.record);
-    let cause = if state.just_promoted && !durability.is_enough(running) {
+    let running = state.promoted_at.map(|at| running_replicas(ctx, &topology.record, at));
+    let cause = if let Some(running) = running.filter(|running| !durability.is_enough(*running)) {
         // Semi-sync returns only after the usual number of successes.
         state.degrade = Counters::default();
         format!("{running} of {} required replicas can attach", durability.ack_count())
@@ -88,9 +91,9 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
 
 /// Counts the other members that may still attach and acknowledge. A member without an agent cannot, because nothing
 /// would change its source to this server. Neither can a deposed primary, whose last record outlasts it.
-fn running_replicas(ctx: &Context<'_>, topology: &Topology) -> usize {
+fn running_replicas(ctx: &Context<'_>, topology: &Topology, promoted_at: Moment) -> usize {
     let is_deposed = |server: &ServerRecord| topology.reason == Reason::FastTakeover && server.writable;
-    let is_late = ctx.actions().writes_enabled_at.is_some_and(|at| ctx.now.since(at) > ATTACH_TIMEOUT);
+    let is_late = ctx.now.since(promoted_at) > ATTACH_TIMEOUT;
     let is_refused = |agent: &AgentRecord, server: &ServerRecord| {
         let source = server.source.as_ref().filter(|source| source.address == ctx.view.config.address);
         source.is_none_or(|source| !source.io_running)

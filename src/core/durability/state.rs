@@ -11,8 +11,8 @@ use crate::model::time::Moment;
 pub struct SyncState {
     /// Counts of successful and missing acknowledgements.
     pub degrade: Counters,
-    /// This server was promoted, and no heartbeat has returned since.
-    pub(super) just_promoted: bool,
+    /// When this server's promotion was published. Cleared once a heartbeat has returned.
+    pub(super) promoted_at: Option<Moment>,
     /// The state of the marker commit for each acknowledging sync set member.
     pub(super) marked: BTreeMap<String, Marker>,
     /// When each unreliable sync set member was first seen as such.
@@ -33,8 +33,8 @@ pub struct SyncState {
 }
 
 impl SyncState {
-    pub(crate) fn new_term(just_promoted: bool) -> Self {
-        Self { degrade: Counters::never_failed(), just_promoted, ..Self::default() }
+    pub(crate) fn new_term(promoted_at: Option<Moment>) -> Self {
+        Self { degrade: Counters::never_failed(), promoted_at, ..Self::default() }
     }
 }
 
