@@ -260,14 +260,22 @@ impl<'a> Context<'a> {
     }
 
     /// Returns when the lease in ZooKeeper is certainly over: one TTL after we first saw this version, or immediately
-    /// if it was released. An unknown lease never is.
+    /// if it was released. An unreadable lease never is. A deleted one may have been renewed just now
+    /// (`docs/hazards.md#30-deleted-lease`).
     pub fn lease_over_at(&self) -> Moment {
+        let forever = Duration::from_millis(Lease::FOREVER_MS);
         match self.lease_node() {
             Some(lease) if lease.record.released => lease.first_seen,
             Some(lease) => lease.first_seen + Duration::from_millis(lease.record.ttl_ms),
-            None if self.view.snapshot.lease.is_unreadable() => self.now + Duration::from_millis(Lease::FOREVER_MS),
+            None if self.view.snapshot.lease.is_unreadable() => self.now + forever,
+            None if self.lease_was_deleted() => self.now + self.connected().map_or(forever, |(_, ttl)| ttl),
             None => Moment(0),
         }
+    }
+
+    /// Returns whether `lease` is missing although an epoch has begun. Agents never delete it.
+    pub fn lease_was_deleted(&self) -> bool {
+        self.view.snapshot.lease.version().is_none() && self.topology().is_some_and(|node| node.record.epoch > 0)
     }
 
     /// Returns the records of the other registered agents.

@@ -96,7 +96,7 @@ fn local_conditions_rule_out_a_rewind() {
         (
             RewindRule::UnmanagedReplicas,
             NoRewindKind::Refused,
-            |last_seen| last_seen.unmanaged_replicas = vec!["stranger".into()],
+            |last_seen| last_seen.unmanaged_replicas = vec!["unmanaged".into()],
             same,
         ),
         // The first rule that refuses is reported.

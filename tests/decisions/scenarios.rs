@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::model::action::MysqlKind;
+use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{MemberState, Progress};
@@ -13,8 +13,8 @@ use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::model::view::LocalLease;
 use support::world::{
     NOW, T, VERSION, World, asked, disabling_writes, gtids, handed_over, led_away, master, names, old_primary_unfenced,
-    primary, primary_since, promoted, promoted_over_lease, replica, request, seen, switching, switching_until,
-    unadopted, uuid, vacant, voted,
+    primary, primary_since, promoted, promoted_after, promoted_over_lease, replica, request, seen, switching,
+    switching_until, unadopted, uuid, vacant, voted, write,
 };
 
 /// A state and its expected decision.
@@ -1547,6 +1547,19 @@ fn deleted_lease_starts_no_election_while_master_exists() {
     assert_eq!((decision.rule, names(&decision)), (Rule::SteadyReplica, vec![]));
     world.view.snapshot.master = Node::Absent;
     assert_eq!(world.step().rule, Rule::ClearPrimary);
+}
+
+/// See `docs/hazards.md#30-deleted-lease`.
+#[test]
+fn claim_over_a_deleted_lease_waits_a_full_ttl() {
+    let mut world = promoted_after(|w| w.view.snapshot.lease = Node::Absent);
+    assert_eq!(world.step_at(NOW + T - Duration::from_millis(1), |_| {}).rule, Rule::AwaitOldLease);
+    let decision = voted().with(|w| w.view.snapshot.lease = Node::Absent).step();
+    let enables_writes = write(&decision).ops.iter().find_map(|op| match op {
+        Op::Create(Path::Lease, Record::Lease(lease)) => Some(lease.writes_enabled),
+        _ => None,
+    });
+    assert_eq!(enables_writes, Some(false));
 }
 
 #[test]

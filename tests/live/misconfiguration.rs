@@ -161,6 +161,19 @@ fn unreadable_records_are_repaired_or_named() {
     });
 }
 
+/// The documented repair of an unreadable `lease` ends in a failover. See `docs/hazards.md#30-deleted-lease`.
+#[test]
+#[ignore = "needs servers"]
+fn failover_follows_a_deleted_lease() {
+    run("deleted_lease", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        bed.cluster.kill_host("db1");
+        bed.cluster.tree.delete("lease").await;
+        bed.failed_over_from("db1").await;
+        bed.end().await;
+    });
+}
+
 /// `check` exits with code 4 for a wrong password or a stopped server. No role changes.
 #[test]
 #[ignore = "needs servers"]

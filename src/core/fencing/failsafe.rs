@@ -162,15 +162,18 @@ pub(crate) fn window_for_claim(ctx: &Context<'_>) -> u64 {
 /// Returns when the lease holder's failsafe window ends, according to the votes. The caller must also wait for the
 /// lease to expire.
 pub(crate) fn window_end(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Moment {
-    let Some(lease) = ctx.lease_node().filter(|lease| !lease.record.released && lease.record.failsafe_window_ms > 0)
-    else {
-        return Moment(0);
+    let window = match ctx.lease_node() {
+        Some(lease) if !lease.record.released => Duration::from_millis(lease.record.failsafe_window_ms),
+        None if ctx.lease_was_deleted() => window(ctx),
+        _ => Duration::ZERO,
     };
+    if window.is_zero() {
+        return Moment(0);
+    }
     // The last writer's vote proves that it is read-only, and no other server can be using the failsafe.
     if ctx.last_writer().is_some_and(|last| counted.iter().any(|(_, lock)| lock.record.name == last)) {
         return Moment(0);
     }
-    let window = Duration::from_millis(lease.record.failsafe_window_ms);
     let Some(durability) = &ctx.counted_by() else { return ctx.now + window };
     // In a forced promotion, members that did not vote keep acknowledging until they see the claim and change their
     // source (found by simulation).

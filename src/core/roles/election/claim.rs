@@ -98,7 +98,7 @@ fn claim(
         false => (ctx.lease_over_at(), ctx.lease_over_at().max(failsafe::window_end(ctx, counted))),
     };
     let expected = topology::expected(&topology.record, ctx);
-    let released = ctx.lease_node().is_none_or(|lease| lease.record.released);
+    let released = ctx.lease_node().map_or(!ctx.lease_was_deleted(), |lease| lease.record.released);
     let wait_until = election.record_claim(Claim { at: ctx.now, wait_until, lease_over, released, received, expected });
     let mut ops: Vec<Op> =
         counted.iter().map(|(sequence, lock)| Op::Check(Path::Lock(*sequence), lock.version)).collect();

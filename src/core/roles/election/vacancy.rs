@@ -35,8 +35,6 @@ pub(crate) fn cause(ctx: &Context<'_>, growth: &Growth) -> Option<Reason> {
     if ctx.view.snapshot.master.present().is_none() {
         return Some(cause);
     }
-    // A deleted lease has not expired. The owner of `master` recreates it, unless `topology` keeps changing.
-    ctx.lease_node()?;
     // A ZooKeeper election resets session timeouts, so `master` can outlive the lease. The claim checks the lease
     // version, so a late renewal makes it fail.
     let settled = ctx.now >= since + grace_period(ctx, growth, 2) || fell_silent_early(ctx, growth);
