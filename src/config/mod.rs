@@ -79,9 +79,13 @@ pub fn parse(text: &str, file_name: &str, env: &dyn Fn(&str) -> Option<String>) 
 }
 
 fn read(text: &str, file_name: &str, env: Environment<'_>, program: Program) -> Result<Config, ConfigErrors> {
+    let text = text.trim_start_matches('\u{feff}');
     let root: Node<'_> = serde_yaml::from_str(text).map_err(|error| {
+        // Serde quotes a value that does not fit its tag. That may be a password.
+        let message = error.to_string();
+        let what = if message.contains("string \"") { "a value does not match its `!!` tag" } else { &message };
         let hint = "check this line and the previous one for tabs or a missing colon or quote";
-        ConfigErrors::of_file(file_name, error.location().map(|at| at.line()), format!("invalid YAML: {error}"), hint)
+        ConfigErrors::of_file(file_name, error.location().map(|at| at.line()), format!("invalid YAML: {what}"), hint)
     })?;
     let hint = "copy agent.yaml.example and edit it";
     if root.value.is_null() {

@@ -58,8 +58,12 @@ impl<'t> Reader<'t> {
     /// Reads one level: `prefix` is empty or ends with a dot.
     fn section(&mut self, prefix: &str, section: &Node<'_>) {
         for (name, node) in &section.entries {
-            let (path, line) = (format!("{prefix}{name}"), line_of(self.text, name));
+            let (mut path, line) = (format!("{prefix}{name}"), line_of(self.text, name));
             let result = if prefix != "tags." && !self.names_below(prefix).contains(name) {
+                // In `{password: a,b}` and `{password:a}`, part of the password is a key without a value.
+                if node.value.is_null() && self.names_below(prefix).contains(&"password") {
+                    path = format!("{prefix}***");
+                }
                 invalid("unknown key", &self.did_you_mean(prefix, name))
             } else if let Some(first) = self.lines.insert(path.clone(), line) {
                 // YAML parsers disagree on which duplicate wins.

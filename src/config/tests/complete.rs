@@ -93,6 +93,11 @@ fn reload_applies_only_reloadable_keys() {
 }
 
 #[test]
+fn byte_order_mark_is_ignored() {
+    read(&format!("\u{feff}{}", super::MINIMAL)).unwrap();
+}
+
+#[test]
 fn reload_applies_passwords_only_with_a_rotation() {
     let (old, changed) = (config_with(""), minimal_with("hunter2", "new"));
     let password = |text: &str| old.reloaded(&read(text).unwrap()).mysql.password.reveal().to_owned();

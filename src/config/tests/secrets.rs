@@ -56,6 +56,16 @@ fn overlong_replication_password_is_an_error() {
 }
 
 #[test]
+fn mistyped_password_is_not_quoted() {
+    for form in ["{user: r, password: a,hunter4}", "{user: r, password:hunter4}", "{user: r, password: !!int hunter4}"]
+    {
+        let errors = read(&minimal_with("\n    user: repl\n    password: hunter3", &format!(" {form}"))).unwrap_err();
+        assert!(errors.errors.iter().all(|error| error.line == Some(9)), "{errors}");
+        assert!(!errors.to_string().contains("hunter4"), "{errors}");
+    }
+}
+
+#[test]
 fn no_output_shows_a_secret() {
     let config = read(&minimal_with("password: hunter3", "password_env: SET")).unwrap();
     for text in [format!("{config:?}"), config.masked_yaml()] {
