@@ -178,7 +178,7 @@ pub enum CliCommand {
         length: Option<Duration>,
 
         /// Reason for the pause, shown by 'status'
-        #[arg(long, value_name = "TEXT")]
+        #[arg(long, value_name = "TEXT", value_parser = one_line)]
         reason: Option<String>,
     },
 
@@ -374,7 +374,7 @@ pub struct MaintenanceArgs {
     pub length: Option<Duration>,
 
     /// Reason for the maintenance, shown by 'status'
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, value_name = "TEXT", value_parser = one_line)]
     pub reason: Option<String>,
 
     /// Allow a switchover to a newer MySQL series
@@ -470,6 +470,10 @@ fn nonzero_duration(text: &str) -> Result<Duration, String> {
         Ok(value) => Ok(value),
         Err(error) => Err(error.to_string()),
     }
+}
+
+fn one_line(text: &str) -> Result<String, &'static str> {
+    if text.contains(char::is_control) { Err("expected one line of printable text") } else { Ok(text.to_owned()) }
 }
 
 fn assignment(text: &str) -> Result<(String, String), &'static str> {
@@ -638,6 +642,7 @@ mod tests {
             panic!()
         };
         assert_eq!((length, reason.as_deref()), (Some(Duration::from_secs(3600)), Some("disk")));
+        assert!(parse("pause --reason \x1b[2J").is_err());
     }
 
     #[test]
