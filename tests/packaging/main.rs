@@ -66,8 +66,9 @@ const UNITS: [&str; 8] = [
 ];
 
 /// Files that the package provides for other programs, relative to `/usr/share`.
-const FOR_OTHERS: [&str; 14] = [
+const FOR_OTHERS: [&str; 15] = [
     "mysql-ha-agent/haproxy.cfg",
+    "mysql-ha-agent/zoo.cfg",
     "mysql-ha-agent/prometheus-rules.yml",
     "mysql-ha-agent/prometheus-rules.test.yml",
     "mysql-ha-agent/grafana-dashboard.json",

@@ -29,8 +29,8 @@ pub struct ClusterOptions {
     pub environment: Vec<(String, String)>,
     /// Whether ZooKeeper runs on one dedicated host instead of on every host ([`ClusterOptions::standalone`]).
     pub standalone: bool,
-    /// ZooKeeper's `tickTime`, the granularity of session expiry.
-    pub tick_ms: u32,
+    /// Extra lines for `zoo.cfg`. They override the timing, which is that of `packaging/zoo.cfg`.
+    pub zookeeper: Vec<String>,
     /// Puts each data directory on a separate disk of this size in MB. Needs namespaces.
     pub small_disks: Option<u32>,
     /// Whether those disks are ext4 images in the test's directory instead of a tmpfs.
@@ -65,7 +65,7 @@ impl Default for ClusterOptions {
             secure: false,
             environment: Vec::new(),
             standalone: false,
-            tick_ms: 200,
+            zookeeper: Vec::new(),
             small_disks: None,
             ext4: false,
             mysqld: Vec::new(),
@@ -154,14 +154,17 @@ impl ClusterOptions {
     pub(super) fn zoo_cfg(&self, ensemble: &[Ipv4Addr], address: Ipv4Addr, folder: &Path) -> String {
         let servers: String =
             (1..).zip(ensemble).map(|(id, member)| format!("server.{id}={member}:12888:13888\n")).collect();
-        // Short timeouts keep a dead member from prolonging ZooKeeper's leader election.
+        let is_timing = |line: &&str| {
+            line.split_once('=')
+                .is_some_and(|(key, _)| ["Time", "Limit", "Timeout"].iter().any(|end| key.ends_with(end)))
+        };
+        let timing = include_str!("../../packaging/zoo.cfg").lines().filter(is_timing);
+        let settings: Vec<&str> = timing.chain(self.zookeeper.iter().map(String::as_str)).collect();
         format!(
-            "dataDir={}\ntickTime={}\ninitLimit=50\nsyncLimit=10\ncnxTimeout=500\n\
-             minSessionTimeout={}\nmaxSessionTimeout=60000\nclientPort={ZOOKEEPER_PORT}\nclientPortAddress={address}\n\
+            "dataDir={}\n{}\nclientPort={ZOOKEEPER_PORT}\nclientPortAddress={address}\n\
              maxClientCnxns=0\nadmin.enableServer=false\n4lw.commands.whitelist=srvr,stat,mntr,ruok,cons,dump\n{servers}",
             folder.join("zookeeper").display(),
-            self.tick_ms,
-            2 * self.tick_ms,
+            settings.join("\n"),
         ) + &self.secure_port(address, folder)
     }
 

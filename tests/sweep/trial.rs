@@ -76,7 +76,8 @@ impl<'a> Bench<'a> {
         let options = lossless().standalone().default_timing();
         // A fixed winner makes the cases on one replica repeatable.
         let options = options.set("db2", "failover.priority", 200);
-        let options = ClusterOptions { own_accounts: true, tick_ms: 2000, mysqld: light_mysqld(), ..options };
+        let zookeeper = vec!["tickTime=2000".into()];
+        let options = ClusterOptions { own_accounts: true, zookeeper, mysqld: light_mysqld(), ..options };
         let cluster = Cluster::start(sandbox, options).await;
         let mut bench = Self { cluster, fixture, admins: BTreeMap::new(), history: None };
         bench.adopt().await;
