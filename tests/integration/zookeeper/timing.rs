@@ -3,18 +3,32 @@
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use support::zookeeper::{PATIENCE, Server};
+use serde_json::Value;
+use support::zookeeper::{Agent, PATIENCE, Server};
 use tokio::time::{sleep, timeout};
 
-/// Starts an agent without a mysqld that requests the default 10 s session. It logs to `log` in `folder`.
-fn agent(folder: &Path, port: u16) -> Child {
+/// Configures an agent without a mysqld that requests the default 10 s session.
+fn configure(folder: &Path, hosts: &[String]) {
     let path = folder.display();
     let text = format!(
-        "cluster: c\nname: db1\nzookeeper: {{hosts: ['127.0.0.1:{port}'], session_timeout: 10s}}\nstate_dir: {path}/state\n\
+        "cluster: c\nname: db1\nzookeeper: {{hosts: {hosts:?}, session_timeout: 10s}}\nstate_dir: {path}/state\n\
          run_dir: {path}/run\nfailover: {{durability: async}}\nhttp: {{listen: 'off'}}\nmysql: {{socket: {path}/none.sock, user: agent, \
          password: x, advertise: '127.0.0.1:3306', replication: {{user: repl, password: x}}}}\n"
     );
     std::fs::write(folder.join("agent.yaml"), text).unwrap();
+}
+
+/// Runs `check`, and returns its finding for `rule`, or null.
+fn finding(folder: &Path, rule: &str) -> Value {
+    let mut check = Command::new(env!("CARGO_BIN_EXE_mysql-ha-agent"));
+    check.args(["check", "--json", "--config"]).arg(folder.join("agent.yaml"));
+    let report: Value = serde_json::from_slice(&check.output().unwrap().stdout).unwrap();
+    report["findings"].as_array().unwrap().iter().find(|finding| finding["rule"] == rule).cloned().unwrap_or_default()
+}
+
+/// Starts an agent that logs to `log` in `folder`.
+fn agent(folder: &Path, port: u16) -> Child {
+    configure(folder, &[format!("127.0.0.1:{port}")]);
     let log = std::fs::File::create(folder.join("log")).unwrap();
     // The agent must exit even if the test is killed.
     Command::new("setpriv")
@@ -57,11 +71,7 @@ async fn short_session_timeout_stops_startup_and_is_logged_after_a_reconnect() {
     let mut first = agent(folder.path(), server.port);
     wait_for_log(folder.path(), &SUM).await;
     assert_eq!(first.wait().unwrap().code(), Some(2));
-    let mut check = Command::new(env!("CARGO_BIN_EXE_mysql-ha-agent"));
-    check.args(["check", "--json", "--config"]).arg(folder.path().join("agent.yaml"));
-    let report: serde_json::Value = serde_json::from_slice(&check.output().unwrap().stdout).unwrap();
-    let findings = report["findings"].as_array().unwrap();
-    assert!(findings.iter().any(|finding| finding["rule"] == "timing" && finding["verdict"] == "fail"), "{report}");
+    assert_eq!(finding(folder.path(), "timing")["verdict"], "fail");
 
     grants(&mut server, 60_000);
     let mut second = agent(folder.path(), server.port);
@@ -71,4 +81,23 @@ async fn short_session_timeout_stops_startup_and_is_logged_after_a_reconnect() {
     assert_eq!(second.try_wait().unwrap(), None, "a running agent must keep running");
     second.kill().unwrap();
     second.wait().unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn check_warns_about_a_long_tick() {
+    let packaged = include_str!("../../../packaging/zoo.cfg").lines().find(|line| line.starts_with("tickTime="));
+    let folder = tempfile::tempdir().unwrap();
+    for (tick, verdict, text) in [(packaged.unwrap(), "pass", "short"), ("tickTime=2000", "warn", "tickTime=2000:")] {
+        // -1 restores the default of two ticks.
+        let server = Server::start_with(|_| format!("{tick}\nminSessionTimeout=-1\n")).await;
+        Agent::new(server.options(), "db1").await;
+        let hosts = ["127.0.0.1", "localhost"].map(|host| format!("{host}:{}", server.port));
+        configure(folder.path(), &hosts);
+        let found = finding(folder.path(), "zookeeper-tick");
+        assert!(found["verdict"] == verdict && found["found"].as_str().unwrap().contains(text), "{found}");
+
+        configure(folder.path(), &hosts[..1]);
+        assert_eq!(finding(folder.path(), "zookeeper-tick"), Value::Null, "a single server has no leader to replace");
+    }
 }

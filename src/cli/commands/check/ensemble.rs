@@ -1,10 +1,11 @@
-//! Checks write access to ZooKeeper, and that its members are reachable and consistent.
+//! Checks write access to ZooKeeper, and that its members are reachable, consistent and quick to replace a leader.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
 
 use super::report::Report;
+use crate::agent::coordination;
 use crate::cli::session;
 use crate::config::Config;
 use crate::model::snapshot::{ClusterSnapshot, Node};
@@ -12,6 +13,8 @@ use crate::model::snapshot::{ClusterSnapshot, Node};
 /// Delay between comparisons. Members do not all see a role change or an agent restart at the same time.
 const RECHECK_DELAY: Duration = Duration::from_millis(700);
 const MAX_COMPARISONS: u32 = 3;
+/// Two ticks of 500 ms. With the usual `syncLimit` of 5 to 10, longer ticks hide a dead leader for several seconds.
+const SHORT_SESSION: Duration = Duration::from_secs(1);
 
 const INCONSISTENT_HINT: &str = "stop only the inconsistent member, move version-2 out of its dataDir and \
                                  dataLogDir, and start it; upgrade to ZooKeeper 3.9.3 (ZOOKEEPER-4712, ZOOKEEPER-4785)";
@@ -65,6 +68,27 @@ pub(super) async fn members(config: &Config, report: &mut Report) {
         None => report.pass("zookeeper-agrees", "all reachable ZooKeeper members are consistent"),
         Some(message) => report.fail("zookeeper-agrees", message, INCONSISTENT_HINT),
     }
+    tick_time(config, report).await;
+}
+
+/// Estimates `tickTime` from the shortest session that ZooKeeper grants, which is two ticks by default. Clients cannot
+/// read `tickTime` or `syncLimit` unless the `conf` command is enabled.
+async fn tick_time(config: &Config, report: &mut Report) {
+    const RULE: &str = "zookeeper-tick";
+    const HINT: &str = "use the timing of packaging/zoo.cfg on all ZooKeeper servers, without minSessionTimeout";
+    let mut short = config.clone();
+    short.zookeeper.session_timeout = SHORT_SESSION;
+    let handle = coordination::connect(&short, false);
+    let Ok(live) = handle.connected(session::connect_timeout(config)).await else { return };
+    if live.granted <= SHORT_SESSION {
+        return report.pass(RULE, "ZooKeeper grants a session of 1 s, which suggests a short tickTime");
+    }
+    let message = format!(
+        "ZooKeeper's shortest session suggests tickTime={}: if its leader's host dies, lease renewals and failovers \
+         wait for syncLimit such ticks",
+        live.granted.as_millis() / 2
+    );
+    report.warn(RULE, message, HINT);
 }
 
 /// Returns each member's address, and its [`ephemeral_nodes`] if it is reachable.
