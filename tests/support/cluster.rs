@@ -18,7 +18,6 @@ use super::network::{MYSQL_PORT, ZOOKEEPER_PORT};
 use super::options::ClusterOptions;
 use super::process::OrphanPolicy;
 use super::sandbox::{LEFT_RUNNING, Sandbox};
-use super::subcommands::binary;
 use super::tree::Tree;
 
 /// The timeout for a server to start or a replica to connect on a busy machine.
@@ -436,7 +435,8 @@ fn make_host(
     write("zookeeper/myid", number.to_string());
     let zoo_cfg = write("zoo.cfg", options.zoo_cfg(ensemble, address, &folder));
     let agent_yaml = write("agent.yaml", options.agent_yaml(&name, ensemble, address, &folder, &socket));
-    let subcommand = |subcommand: &str| (binary(), vec![subcommand.into(), "--config".into(), agent_yaml.clone()]);
+    let subcommand =
+        |subcommand: &str| (options.binary.clone(), vec![subcommand.into(), "--config".into(), agent_yaml.clone()]);
     Host {
         launches: [
             (sandbox.servers("bin/zookeeper"), vec![zoo_cfg]),

@@ -21,6 +21,7 @@ mod faults;
 mod host;
 mod http;
 pub mod interrupt;
+mod latency;
 pub mod manual_topology;
 pub mod mysqld;
 mod mysqld_options;

@@ -240,7 +240,7 @@ impl Drop for Namespace {
 }
 
 /// Runs a command inside the namespaces of a process.
-fn within(pid: u32, args: &[&str]) -> String {
+pub(super) fn within(pid: u32, args: &[&str]) -> String {
     let entry = enter(pid);
     command(&[&["nsenter", &entry[0], &entry[1]], args].concat())
 }

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 
@@ -14,6 +14,8 @@ use super::network::{MYSQL_PORT, ZOOKEEPER_PORT, ZOOKEEPER_SECURE_PORT};
 pub struct ClusterOptions {
     /// The cluster's name: its folder, and its node in ZooKeeper.
     pub name: String,
+    /// The binary of the agents, guards and [subcommands](super::Cluster::subcommand).
+    pub binary: PathBuf,
     /// How many hosts, named db1, db2, …; db1 starts as the primary.
     pub hosts: u8,
     /// Whether the other hosts initially replicate from db1. If false, every server is writable.
@@ -58,6 +60,7 @@ impl Default for ClusterOptions {
         ];
         Self {
             name: "live".into(),
+            binary: super::binary(),
             hosts: 3,
             replicate: true,
             semi_sync: true,

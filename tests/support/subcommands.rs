@@ -65,7 +65,7 @@ impl Cluster {
             line.push("nsenter".into());
             line.extend(super::network::enter(pid));
         }
-        line.push(binary().display().to_string());
+        line.push(self.options.binary.display().to_string());
         line.extend(args.iter().map(ToString::to_string));
         line.extend([String::from("--config"), host.config().display().to_string()]);
         line

@@ -23,6 +23,8 @@ pub enum Follow {
     Topology,
     /// Always this host: for a cluster without agents.
     Fixed(String),
+    /// Nowhere: each host gets its own workers and the whole rate, and read-only servers refuse the writes.
+    All,
 }
 
 /// Options for a writer.
@@ -95,16 +97,19 @@ impl Writer {
         let log = Log::default();
         let gate = Arc::new(RwLock::new(()));
         let (stop, stopped) = watch::channel(false);
-        let topology = match &options.follow {
-            Follow::Topology => cluster.tree.follow_topology(),
-            // The sender is dropped, so the primary never changes.
-            Follow::Fixed(host) => watch::channel(Some(serde_json::json!({ "primary": host }))).1,
+        // The sender is dropped, so the primary never changes.
+        let fixed = |host: &str| watch::channel(Some(serde_json::json!({ "primary": host }))).1;
+        let topologies = match &options.follow {
+            Follow::Topology => vec![cluster.tree.follow_topology()],
+            Follow::Fixed(host) => vec![fixed(host)],
+            Follow::All => cluster.hosts.iter().map(|host| fixed(&host.name)).collect(),
         };
         let mut workers = JoinSet::new();
-        for _ in 0..options.workers {
+        for topology in topologies.iter().flat_map(|topology| (0..options.workers).map(move |_| topology)) {
             let lines = cluster
                 .hosts
                 .iter()
+                .filter(|host| !matches!(options.follow, Follow::All) || is_primary(topology, &host.name))
                 .map(|host| (host.name.clone(), WriterConnection::open(host, &log, options.timeout)));
             let worker = Worker {
                 lines: lines.collect(),
@@ -154,6 +159,10 @@ impl Writer {
         }
         Written { ended, ..self.so_far() }
     }
+}
+
+fn is_primary(topology: &watch::Receiver<Option<Value>>, host: &str) -> bool {
+    topology.borrow().as_ref().is_some_and(|topology| topology["primary"] == host)
 }
 
 struct Worker {

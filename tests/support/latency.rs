@@ -1,0 +1,46 @@
+//! Latency between the hosts of a cluster.
+//!
+//! The hosts route their packets for each other through the hub, which passes them through `delay.py`. The test's own
+//! clients are in the hub, and reach every host without delay.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::checks::wait_for;
+use super::cluster::Cluster;
+use super::network::within;
+use super::program::Program;
+use super::sandbox::repository;
+
+impl Cluster {
+    /// Adds `round_trip` between every two hosts. They cannot reach each other once the returned relay is dropped.
+    /// Needs namespaces and `/dev/net/tun`.
+    pub async fn add_latency(&self, round_trip: Duration) -> Program {
+        let network = self.sandbox.network();
+        let hub = network.hub().expect("latency needs namespaces: run as root");
+        let [_, _, number, _] = self.hosts[0].address.octets();
+        let (device, table) = (format!("delay{number}"), 100 + u32::from(number));
+        let script = repository().join("tests/support/delay.py").display().to_string();
+        let one_way = (round_trip / 2).as_secs_f64().to_string();
+        let relay = self.start_program(&device, Path::new("python3"), &[&script, &device, &one_way]);
+        wait_for("the relay has created its device", Duration::from_secs(30), async || {
+            let links = within(hub, &["ip", "-brief", "link"]);
+            if links.contains(&device) { Ok(()) } else { Err(relay.log()) }
+        })
+        .await;
+        // Packets return from the relay with a source address that belongs to the bridge, which `rp_filter` rejects.
+        let forward = format!(
+            "cd /proc/sys/net/ipv4 && echo 1 > ip_forward && echo 0 | tee conf/*/rp_filter && \
+             ip link set {device} txqueuelen 10000 up && ip route add default dev {device} table {table} && \
+             ip rule add iif br{number} table {table}"
+        );
+        within(hub, &["sh", "-c", &forward]);
+        let gateway = network.own_address(number).to_string();
+        for host in &self.hosts {
+            for peer in self.hosts.iter().filter(|peer| peer.name != host.name) {
+                host.run(&["ip", "route", "add", &peer.address.to_string(), "via", &gateway]);
+            }
+        }
+        relay
+    }
+}
