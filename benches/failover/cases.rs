@@ -12,10 +12,12 @@ use support::{
     sysbench, wait_for,
 };
 
+use crate::timeline::{self, ms, ms_between};
+
 /// The cluster and its load.
 #[derive(Args)]
 pub(crate) struct Setup {
-    /// Number of hosts. Fewer than three use one ZooKeeper server and support only `mysqld` and `switch`.
+    /// Number of hosts. Fewer than three use one ZooKeeper server and support only `mysqld` and `switchover`.
     #[arg(long, default_value_t = 3)]
     hosts: u8,
     /// Use the agent's default timeouts.
@@ -27,12 +29,25 @@ pub(crate) struct Setup {
     /// Pass an option to mysqld. Can be repeated.
     #[arg(long, value_name = "OPTION", allow_hyphen_values = true)]
     mysqld: Vec<String>,
+    /// Add a line to zoo.cfg. Can be repeated.
+    #[arg(long, value_name = "KEY=VALUE")]
+    zookeeper: Vec<String>,
     /// Also run sysbench's oltp_read_write at full speed, from 3 s before each fault.
     #[arg(long, value_name = "THREADS")]
     sysbench: Option<u32>,
-    /// Print what the agents logged during each gap, on stderr.
+    /// Print what the agents and servers logged during each gap, on stderr.
     #[arg(long)]
-    timeline: bool,
+    pub(crate) timeline: bool,
+}
+
+impl Setup {
+    /// Applies `--set`, `--mysqld`, `--zookeeper` and `--timeline`.
+    pub(crate) fn apply(&self, mut options: ClusterOptions) -> ClusterOptions {
+        options.mysqld.extend_from_slice(&self.mysqld);
+        options.zookeeper.extend_from_slice(&self.zookeeper);
+        let options = self.set.iter().fold(options, |options, (key, value)| options.set("*", key, value.clone()));
+        if self.timeline { timeline::verbose(options) } else { options }
+    }
 }
 
 fn setting(text: &str) -> Result<(String, Value), &'static str> {
@@ -137,17 +152,14 @@ pub(crate) struct Bench {
 impl Bench {
     /// Starts the cluster and waits until it is stable.
     pub(crate) async fn start(sandbox: &Sandbox, setup: Setup) -> Self {
-        let Setup { hosts, timeline, .. } = setup;
+        let hosts = setup.hosts;
         // The applications retry an insert whose outcome is unknown. The crashed primary may have that row too, and
         // `heal` keeps its errant transactions.
-        let mysqld = [&["--replica-exec-mode=IDEMPOTENT".into()], &setup.mysqld[..]].concat();
+        let mysqld = vec!["--replica-exec-mode=IDEMPOTENT".into()];
         let options = ClusterOptions { name: "bench".into(), hosts, mysqld, ..lossless().for_older_builds() };
         let options = if hosts < 3 { options.standalone() } else { options };
         let options = if setup.default_timing { options.default_timing() } else { options };
-        let options = setup.set.iter().fold(options, |options, (key, value)| options.set("*", key, value.clone()));
-        // Step durations are logged at `debug`.
-        let options = if timeline { options.set("*", "log.level", "debug") } else { options };
-        let cluster = Cluster::start(sandbox, options).await;
+        let cluster = Cluster::start(sandbox, setup.apply(options)).await;
         if setup.sysbench.is_some() {
             sysbench::prepare(cluster.host("db1"));
         }
@@ -197,8 +209,7 @@ impl Bench {
         let phases = phases(gap, clocks, &history);
         let run = Run { gap: ms(longest.length()), applications, refused, phases, lost, overlap };
         if self.setup.timeline {
-            self.print_timeline(gap, clocks);
-            print_writes(&written, gap, clocks);
+            timeline::print(&self.cluster, &written, gap);
         }
         let old = std::mem::replace(&mut self.primary, next);
         self.heal(case, &old).await;
@@ -292,35 +303,6 @@ impl Bench {
         }
         at_rest(&self.cluster, &self.primary).await;
     }
-
-    /// Prints the agents' logs around the gap.
-    fn print_timeline(&self, gap: Gap, clocks: (Instant, SystemTime)) {
-        let margin = Duration::from_millis(20);
-        let (from, to) = (rfc3339(wall(gap.from, clocks) - margin), rfc3339(wall(gap.to, clocks) + margin));
-        eprintln!("---- gap from {} to {}", rfc3339(wall(gap.from, clocks)), rfc3339(wall(gap.to, clocks)));
-        let mut lines: Vec<String> = Vec::new();
-        for host in &self.cluster.hosts {
-            let text = std::fs::read_to_string(host.log(Kind::Agent)).unwrap_or_default();
-            let within = text.lines().filter(|line| line.get(..27).is_some_and(|at| *at >= *from && *at <= *to));
-            lines.extend(
-                within.filter_map(|line| Some(format!("{} {} {}", line.get(..27)?, host.name, line.get(27..)?))),
-            );
-        }
-        lines.sort();
-        lines.iter().for_each(|line| eprintln!("{line}"));
-    }
-}
-
-/// Prints the send time and outcome of each write during the gap.
-fn print_writes(written: &Written, gap: Gap, clocks: (Instant, SystemTime)) {
-    for (id, write) in written.writes.iter().filter(|(_, write)| write.sent >= gap.from && write.sent <= gap.to) {
-        let sent = rfc3339(wall(write.sent, clocks));
-        let outcome = match write.outcome {
-            Outcome::Acknowledged(at) => format!("acknowledged after {:.1} ms", ms(at - write.sent)),
-            other => format!("{other:?}"),
-        };
-        eprintln!("{sent} write {id} to {}: {outcome}", write.host);
-    }
 }
 
 /// Returns the gap between the old primary's last acknowledgement and the new one's first. It is usually the longest.
@@ -335,7 +317,7 @@ fn handover_gap(written: &Written, old: &str, new: &str) -> Option<Gap> {
 }
 
 /// Sleeps for a random time, so that faults do not align with heartbeats or renewals.
-async fn random_phase() {
+pub(crate) async fn random_phase() {
     let nanos = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().subsec_nanos();
     tokio::time::sleep(Duration::from_micros(u64::from(nanos) % 1_000_000)).await;
 }
@@ -346,20 +328,12 @@ fn longest_pause(answers: &[Instant], since: Instant) -> Duration {
     pauses.max().unwrap_or_default()
 }
 
-fn ms(length: Duration) -> f64 {
-    length.as_secs_f64() * 1000.0
-}
-
 /// Converts `instant` to wall time. `clocks` is a simultaneous reading of both clocks.
 fn wall(instant: Instant, clocks: (Instant, SystemTime)) -> SystemTime {
     match instant.checked_duration_since(clocks.0) {
         Some(later) => clocks.1 + later,
         None => clocks.1 - clocks.0.duration_since(instant),
     }
-}
-
-fn rfc3339(at: SystemTime) -> String {
-    format!("{:.6}", jiff::Timestamp::try_from(at).expect("the current time is representable"))
 }
 
 /// Splits the gap into the phases described in [`crate`].
@@ -370,11 +344,7 @@ fn phases(gap: Gap, clocks: (Instant, SystemTime), history: &Value) -> Vec<(&'st
     let published: jiff::Timestamp =
         history["at"].as_str().unwrap_or_default().parse().expect("the history record has a timestamp");
     let published = SystemTime::from(published);
-    let since = |later: SystemTime, earlier: SystemTime| match later.duration_since(earlier) {
-        Ok(length) => ms(length),
-        Err(error) => -ms(error.duration()),
-    };
-    let noticed = since(published, wall(gap.from, clocks)) - total;
-    let writing = since(wall(gap.to, clocks), published);
+    let noticed = ms_between(wall(gap.from, clocks), published) - total;
+    let writing = ms_between(published, wall(gap.to, clocks));
     [("noticed", noticed)].into_iter().chain(recorded).chain([("writing again", writing)]).collect()
 }

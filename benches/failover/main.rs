@@ -14,21 +14,28 @@
 //! Two more clients use the library and the router. Their gaps should differ by only a few milliseconds.
 //!
 //! Timings are not asserted. Each run reports lost acknowledged writes and overlapping writers. Both must be 0.
+//!
+//! [`compare`] has its own cases and client.
 
 mod backlog;
 mod cases;
+mod compare;
 mod rest;
 mod table;
+mod timeline;
+
+use std::process::ExitCode;
 
 use clap::Parser;
 
 use cases::{Bench, Case, Setup};
+use compare::{Comparison, Plan};
 
 /// Measures failover time on real servers.
 #[derive(Parser)]
 struct Options {
     /// Runs of each case.
-    #[arg(long, default_value_t = 20)]
+    #[arg(long, default_value_t = 10)]
     runs: u32,
     /// Run only this case.
     #[arg(long, value_enum)]
@@ -41,12 +48,21 @@ struct Options {
     /// Given by cargo.
     #[arg(long, hide = true)]
     bench: bool,
+    /// Compare the agent with Group Replication, with default timing. Needs root.
+    #[arg(long, conflicts_with_all = ["only", "backlog", "hosts", "default_timing", "sysbench"])]
+    compare: bool,
+    #[command(flatten)]
+    comparison: Comparison,
 }
 
-fn main() {
+fn main() -> ExitCode {
     let options = Options::parse();
+    if options.compare {
+        return Plan { comparison: options.comparison, setup: options.setup, runs: options.runs }.measure();
+    }
     if options.backlog {
-        return backlog::measure(options.runs);
+        backlog::measure(options.runs);
+        return ExitCode::SUCCESS;
     }
     support::run("bench", async |sandbox| {
         let mut bench = Bench::start(&sandbox, options.setup).await;
@@ -65,4 +81,5 @@ fn main() {
             table::print_case(case, &runs);
         }
     });
+    ExitCode::SUCCESS
 }
