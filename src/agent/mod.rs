@@ -10,6 +10,7 @@
 //! | [`renewal`] | renews the lease and publishes the observation |
 //! | [`watcher`] | probes the local server |
 //! | [`fencer`] | fences the server, with dedicated connections and its own deadline |
+//! | [`flow_control`] | applies the commit delay |
 //! | [`rehearsal`] | tests the logins that a failover needs |
 //! | [`events`] | records disabled scheduled events for the next primary |
 //! | [`persistence`] | restores and persists state across restarts |
@@ -38,6 +39,7 @@ pub mod diverged;
 pub(crate) mod events;
 mod executors;
 pub mod fencer;
+mod flow_control;
 pub mod hooks;
 pub(crate) mod http;
 mod last_seen;

@@ -15,6 +15,7 @@ use super::diverged::watch_errant;
 use super::events::record_disabled_events;
 use super::executors::MysqlExecutor;
 use super::fencer::{Fencer, on_panic};
+use super::flow_control::{apply_delay, remove_delay};
 use super::last_seen::record_last_seen;
 use super::no_ops::watch_no_ops;
 use super::persistence::{ControllerFiles, persist_high_water_mark, restore_server, watch_fence_marker};
@@ -78,6 +79,7 @@ fn configured(config: &Config, boot_id: &str, home: Option<String>, instance: &s
         sync_replicas: config.failover.sync_replicas,
         max_lag: config.failover.max_lag,
         catch_up_timeout: config.failover.catch_up_timeout,
+        max_catch_up: config.flow_control.max_catch_up,
         renew_interval: config.zookeeper.renew_interval,
         op_timeout: config.zookeeper.op_timeout,
         fencing_budget: config.fencing.budget,
@@ -258,6 +260,7 @@ impl Startup {
         if let Some(requests) = unclassified {
             tokio::spawn(watch_no_ops(ctx.clone(), requests));
         }
+        let flow_control = (!observes).then(|| tokio::spawn(apply_delay(ctx.clone())));
         tokio::spawn(watch_disk_space(shared.server.clone()));
         tokio::spawn(rehearse(ctx.clone(), configs));
         tokio::spawn(Watcher::new(ctx.clone(), watermarks).run());
@@ -294,6 +297,10 @@ impl Startup {
             why = mysqld::await_moved_socket(&ctx.config) => (Exit::No, why),
             // Leave the lease in place for the next process.
             () = notify::stop_signal() => {
+                if let Some(task) = flow_control {
+                    task.abort();
+                    remove_delay(&ctx).await;
+                }
                 shared.server.settle().await;
                 // The next process may have to learn from the record that data is missing (`filters::inherited`).
                 let is_marked = shared.server.inspect(|server| server.filtered.is_some());
@@ -436,6 +443,7 @@ mod tests {
             "hooks: {pre_promote: /bin/true}",
             "hooks: {pre_demote: /bin/true}",
             "switchover: {drain_timeout: 7s}",
+            "flow_control: {max_catch_up: 7s}",
             "replica: {sync: false}",
             "replica: {sync: false, source: db2}",
         ] {

@@ -241,6 +241,7 @@ mod tests {
             outcome: decision::Outcome::wait(Role::Primary, Reason::Primary, ""),
             epoch: 1,
             heartbeat_write: true,
+            commit_delay: Duration::ZERO,
             want_writes_enabled: true,
             may_acknowledge: false,
             non_sync: false,

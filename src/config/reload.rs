@@ -30,6 +30,7 @@ impl Config {
         next.failover.accepted_differences = new.failover.accepted_differences;
         next.replica = new.replica;
         next.switchover = new.switchover;
+        next.flow_control = new.flow_control;
         next.degrade = new.degrade;
         next.fencing.kill_connections = new.fencing.kill_connections;
         next.hooks = new.hooks;

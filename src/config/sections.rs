@@ -52,6 +52,8 @@ pub struct Config {
     #[serde(default = "defaults::section")]
     pub switchover: Switchover,
     #[serde(default = "defaults::section")]
+    pub flow_control: FlowControl,
+    #[serde(default = "defaults::section")]
     pub degrade: Degrade,
     #[serde(default = "defaults::section")]
     pub fencing: Fencing,
@@ -348,6 +350,13 @@ pub struct Switchover {
     /// How long to wait for open transactions before writes are disabled.
     #[serde(default = "defaults::secs::<1>", with = "Millis::<0, FIVE_MINUTES>")]
     pub drain_timeout: Duration,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FlowControl {
+    /// The primary slows its commits to keep the best candidate's catch-up within this time. `None` turns that off.
+    #[serde(default, with = "Millis::<1000, HOUR>")]
+    pub max_catch_up: Option<Duration>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -139,6 +139,8 @@ pub struct Decision {
     pub epoch: u64,
     /// Whether probes write the heartbeat, as on a writable primary, or only read it.
     pub heartbeat_write: bool,
+    /// How long commits should wait ([`crate::core::flow_control`]).
+    pub commit_delay: Duration,
     /// Whether to record `writes_enabled` in the lease.
     pub want_writes_enabled: bool,
     /// Our server may acknowledge, or is about to. The agent publishes this and reads `topology` again before it

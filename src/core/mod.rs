@@ -11,6 +11,7 @@ pub mod decision;
 pub mod durability;
 pub mod eligibility;
 pub mod fencing;
+pub mod flow_control;
 pub(crate) mod flushing;
 pub mod health;
 pub mod hooks;

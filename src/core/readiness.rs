@@ -298,14 +298,19 @@ fn limits(ctx: &Context<'_>, agent: &AgentRecord) -> Limits {
 pub fn failover_time(ctx: &Context<'_>) -> Option<Duration> {
     let topology = &ctx.topology()?.record;
     let primary = topology.primary.as_deref()?;
+    backlogs(ctx, primary, automatic_candidates(ctx, topology, primary)).into_iter().filter_map(Backlog::duration).min()
+}
+
+/// Returns what each of `candidates` would have to apply if `primary` failed now.
+pub(super) fn backlogs(ctx: &Context<'_>, primary: &str, candidates: Vec<&AgentRecord>) -> Vec<Backlog> {
     let all = quorum::received(&ExpectedVotes::without(ctx, Some(primary)).locks());
-    let time = |agent: &AgentRecord| {
+    let backlog = |agent: &AgentRecord| {
         let server = agent.server.as_ref()?;
         // Records are published at different times, so even a replica that keeps up seems to lack what others have.
         let keeps_up = server.lag_ms.is_some_and(|lag| lag < SMALL_LAG_MS);
-        Backlog::of(server, if keeps_up { &server.retrieved } else { &all }).duration()
+        Some(Backlog::of(server, if keeps_up { &server.retrieved } else { &all }))
     };
-    automatic_candidates(ctx, topology, primary).into_iter().filter_map(time).min()
+    candidates.into_iter().filter_map(backlog).collect()
 }
 
 /// Returns the result of [`failover`] with an explanation, and the estimated time and loss.
@@ -399,7 +404,7 @@ fn has_filters(ctx: &Context<'_>) -> bool {
 }
 
 /// Returns the eligible replicas, including those in manual mode.
-fn candidates<'a>(ctx: &Context<'a>, topology: &'a Topology, primary: &str) -> Vec<&'a AgentRecord> {
+pub(super) fn candidates<'a>(ctx: &Context<'a>, topology: &'a Topology, primary: &str) -> Vec<&'a AgentRecord> {
     // An election judges them without a primary, so the old primary's MySQL version does not count.
     let vacant = Topology { primary: None, ..topology.clone() };
     let eligible = |name: &&String| {

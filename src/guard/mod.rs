@@ -78,6 +78,8 @@
 //!     lease, the guard looks for one held by the process that has the same `state_dir`.
 //! 22. **mysqld was down at startup, and no socket is configured.** The guard may have picked the wrong default path
 //!     and would never connect. When the other socket appears, it exits and systemd restarts it. So does the agent.
+//! 23. **The agent dies while flow control delays commits.** During a pause the server stays writable, and nothing else
+//!     would remove the delay. The guard does, every second until an agent runs.
 
 pub mod files;
 pub(crate) mod run;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use tracing::{error, info, warn};
+use tracing::{debug, error, info, warn};
 
 use super::files::{Files, POLL_INTERVAL};
 use crate::config::Config;
@@ -25,9 +25,11 @@ use crate::local::reload::reloads;
 use crate::local::target::own_target;
 use crate::model::reason::Reason;
 use crate::model::time::{Moment, in_ms};
+use crate::mysql::actions::commit_delay;
 use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::{LazyConnection, Target};
 use crate::mysql::fencing::fence::{Fence, Fenced, KEEPALIVE, Report, State, keepalive_timeout};
-use crate::store::ExitRecord;
+use crate::store::{self, ExitRecord};
 
 /// The probe timeout, including any login.
 const PROBE_TIMEOUT: Duration = KEEPALIVE;
@@ -135,6 +137,10 @@ struct Guard {
     agent_due: Moment,
     /// The last run of `hooks.fenced`.
     hook: Option<tokio::task::JoinHandle<()>>,
+    /// The local server, with the current password.
+    target: Target,
+    /// The last attempt to remove a commit delay.
+    delay_removal: Option<tokio::task::JoinHandle<()>>,
 }
 
 impl Guard {
@@ -162,6 +168,8 @@ impl Guard {
             agent_checked: Moment(0),
             agent_due: clock::now() + AGENT_START,
             hook: None,
+            target: own_target(config),
+            delay_removal: None,
         }
     }
 
@@ -419,7 +427,7 @@ impl Guard {
         }
     }
 
-    /// Logs when the agent starts or stops. Decisions depend only on the lease.
+    /// Logs when the agent starts or stops, and cleans up after it. Fencing depends only on the lease.
     fn check_agent(&mut self) {
         let now = clock::now();
         if now.since(self.agent_checked) < AGENT_CHECK_INTERVAL {
@@ -429,8 +437,11 @@ impl Guard {
         let holder = presence::holder(&self.files.lease_path);
         if holder.is_some() {
             self.agent_due = now + AGENT_RESTART;
-        } else if now < self.agent_due {
-            return;
+        } else {
+            self.remove_commit_delay();
+            if now < self.agent_due {
+                return;
+            }
         }
         if self.agent.replace(holder) == Some(holder) {
             return;
@@ -445,8 +456,22 @@ impl Guard {
         }
     }
 
+    /// Removes a delay that flow control has left. Uses its own task and connection, so that no fence waits for it.
+    fn remove_commit_delay(&mut self) {
+        if self.observe || self.delay_removal.as_ref().is_some_and(|running| !running.is_finished()) {
+            return;
+        }
+        let (mut conn, file) = (LazyConnection::new(self.target.clone()), store::commit_delay_floor(&self.config));
+        self.delay_removal = Some(tokio::spawn(async move {
+            if let Err(error) = commit_delay::set(&mut conn, &file, Duration::ZERO).await {
+                debug!(event = "flow_control_failed", %error, "cannot remove the commit delay; retrying");
+            }
+        }));
+    }
+
     fn reload(&mut self, next: &Config) {
-        self.fence.retarget(&own_target(next));
+        self.target = own_target(next);
+        self.fence.retarget(&self.target);
         self.fence.set_kill_connections(next.fencing.kill_connections);
         self.config.hooks.clone_from(&next.hooks);
         self.footprint = Footprint::Start;

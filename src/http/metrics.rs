@@ -131,6 +131,8 @@ fn server_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
     scrape.gauge("probe_age_seconds", "Age of the last complete probe of MySQL.", age);
     let help = "0 if the replica is up to date, else the age of its newest heartbeat; absent when unknown.";
     scrape.gauge("replication_lag_seconds", help, check.lag().map(|lag| lag.as_secs_f64()));
+    let help = "The delay that flow control imposes on this server's commits.";
+    scrape.gauge("flow_control_delay_seconds", help, Some(server.commit_delay.as_secs_f64()));
     let errant = server.facts.as_ref().map(|_| server.errant.count() as f64);
     scrape.gauge("errant_transactions", "Transactions on this server that the primary lacks.", errant);
     let (help, expiry) = ("Unix time at which mysqld's TLS certificate expires.", server.certificate_expiry);

@@ -7,6 +7,7 @@ use super::metrics::Metrics;
 use super::query::replica_filter;
 use super::response::{Response, json, read_only, text};
 use super::ui;
+use crate::core::flow_control;
 use crate::core::readiness::Ages;
 use crate::core::report::dashboard::Dashboard;
 use crate::core::report::health_checks::{HealthCheck, LoopSnapshot, ReplicaFilter, Verdict};
@@ -17,7 +18,7 @@ use crate::model::time::Moment;
 
 const STARTING: &str = "the agent is starting";
 const NOT_FOUND: &str = "no such path; valid paths: / /primary /read-write /replica /read-only /health /liveness \
-                         /readiness /status /topology /history /metrics /ui";
+                         /readiness /throttle /status /topology /history /metrics /ui";
 
 /// The state that responses are computed from.
 #[derive(Debug, Clone, Copy)]
@@ -52,6 +53,7 @@ pub fn route(method: &Method, uri: &Uri, state: &AgentState<'_>) -> Response {
         "/health" => health_check(state, |health| health.responds()),
         "/liveness" => health_check(state, |health| health.loop_is_running()),
         "/readiness" => health_check(state, |health| health.has_role()),
+        "/throttle" => throttle(state),
         "/status" => cluster_status(state),
         "/topology" => topology(state),
         "/history" => match state.history {
@@ -71,6 +73,18 @@ fn health_check(state: &AgentState<'_>, check: impl Fn(&HealthCheck<'_>) -> Verd
         Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
     };
     response.extensions_mut().insert(PublicStatus);
+    response
+}
+
+/// Returns 429 while flow control delays the primary's commits, and until the agent has started. Otherwise returns 200.
+fn throttle(state: &AgentState<'_>) -> Response {
+    let mut response = health_check(state, |health| {
+        let delay = flow_control::describe(&health.last_cycle.view.snapshot);
+        delay.map_or_else(|| Ok("flow control is not delaying commits".to_owned()), Err)
+    });
+    if response.status() != StatusCode::OK {
+        *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+    }
     response
 }
 

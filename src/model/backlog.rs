@@ -12,7 +12,7 @@ use super::time::Moment;
 pub(crate) const FAR: u64 = 500;
 
 /// The shortest interval between two samples of the apply rate. It is just below the default `heartbeat.interval`.
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(750);
+pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(750);
 
 /// Measures the applier's speed. Only a busy applier shows it: one that keeps up runs at the primary's speed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -42,6 +42,8 @@ pub struct NodeConfig {
     pub max_lag: Duration,
     /// `failover.catch_up_timeout`.
     pub catch_up_timeout: Duration,
+    /// `flow_control.max_catch_up`. `None` turns flow control off.
+    pub max_catch_up: Option<Duration>,
     /// `zookeeper.renew_interval`.
     pub renew_interval: Duration,
     /// `zookeeper.op_timeout`.

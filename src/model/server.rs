@@ -1,6 +1,7 @@
 //! What the agent knows about its own server.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::backlog::ApplyRate;
 use super::facts::ServerFacts;
@@ -32,6 +33,8 @@ pub struct Server {
     pub high_water: HighWaterMark,
     /// The speed of its applier.
     pub apply_rate: ApplyRate,
+    /// The delay that flow control has put into effect ([`crate::core::flow_control`]).
+    pub commit_delay: Duration,
     /// Evidence that the server applied less than it received. `None` if never observed for this data.
     pub filtered: Option<FilteredData>,
     /// The `server_uuid` whose applier has an `UNTIL` condition. mysqld forgets the condition when it restarts.

@@ -91,6 +91,11 @@ pub fn relaxed(state_dir: &Path) -> StateFile<String> {
     StateFile::text(RawFile::in_state_dir(state_dir, "relaxed", Synced), String::clone, |text| Some(text.to_owned()))
 }
 
+/// The operator's `binlog_group_commit_sync_delay`, in microseconds. Exists once flow control has acted in this boot.
+pub fn commit_delay_floor(config: &Config) -> StateFile<u64> {
+    StateFile::json(RawFile::in_run_dir(config, "commit_delay.floor", Unsynced)).with_hint("remove the file")
+}
+
 /// Tells the guard and a restarted agent that the server is managed, even if ZooKeeper is unavailable.
 pub fn member(state_dir: &Path) -> StateFile<Member> {
     StateFile::json(RawFile::in_state_dir(state_dir, "member.json", Synced))
@@ -163,6 +168,7 @@ pub fn remove_all(config: &Config) -> Vec<StoreError> {
         filtered(config).into_raw(),
         until(config).into_raw(),
         relaxed(state_dir).into_raw(),
+        commit_delay_floor(config).into_raw(),
         member(state_dir).into_raw(),
         manual_fence(state_dir).into_raw(),
         // A leftover rejoin request or clone state would make a future agent discard the data.

@@ -13,6 +13,7 @@ mod eligibility;
 mod eviction;
 mod failsafe;
 mod fences;
+mod flow_control;
 mod history;
 mod hooks;
 mod large_transactions;

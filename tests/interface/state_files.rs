@@ -59,6 +59,7 @@ fn names_and_formats_are_stable_and_remove_all_leaves_nothing() {
     round_trip(filtered(config), "left_out", &format!("{UUID} Replicate_Do_DB: app"));
     round_trip(until(config), "until", UUID);
     round_trip(relaxed(dir), "relaxed", "boot");
+    round_trip(commit_delay_floor(config), "c-db1.commit_delay.floor", "500");
     round_trip(member(dir), "member.json", r#"{"cluster":"c","server_uuid":"u","adopted":true}"#);
     let marker = "set by 'mysql-ha-agent fence', removed by 'mysql-ha-agent unfence'\n";
     round_trip(manual_fence(dir), "fenced_by_hand", marker);

@@ -21,6 +21,7 @@ mod durability_settings;
 mod eligibility;
 mod ensemble;
 mod eviction;
+mod flow_control;
 mod frozen;
 mod guard;
 mod harness;

@@ -126,6 +126,7 @@ impl Agent {
             sync_replicas: plan.k,
             max_lag: plan.max_lag,
             catch_up_timeout: Duration::from_secs(5),
+            max_catch_up: None,
             renew_interval: ms(RENEW),
             op_timeout: ms(OP_TIMEOUT),
             fencing_budget: ms(BUDGET),
@@ -268,6 +269,7 @@ impl World {
             agent.schedule.request();
         }
         step.persist.into_iter().for_each(|change| agent.files.apply(change));
+        self.servers[i].commit_delay = step.decision.commit_delay;
         let Decision { rule, outcome, .. } = &step.decision;
         let last = agent.decision.replace(step.decision.clone());
         if last.is_none_or(|last| last.rule != *rule || last.outcome.reason != outcome.reason) {

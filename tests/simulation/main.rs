@@ -23,6 +23,7 @@ mod executor;
 mod faults;
 mod fence;
 mod files;
+mod flow_control;
 mod forecast;
 mod guard;
 mod hooks;

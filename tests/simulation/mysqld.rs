@@ -9,6 +9,7 @@ use mysql_ha_agent::model::gtid::GtidSet;
 
 use super::clone::CloneJob;
 use super::throughput::{SMALL, Speeds, advance, per_tick};
+use super::world::TICK;
 
 /// The size of a row, for counting the applier's row operations.
 const ROW_BYTES: u64 = 100;
@@ -137,6 +138,9 @@ pub(crate) struct Mysqld {
     pub(crate) lacks_rows: bool,
     pub(crate) newest: Option<u64>,
     pub(crate) speeds: Speeds,
+    /// `binlog_group_commit_sync_delay`, and how much of it the waiting commits have spent.
+    pub(crate) commit_delay: Duration,
+    delayed: Duration,
     /// The disk's progress in the first commit that waits for it: its size to write it, and its size again to sync it.
     flushed: u64,
     /// How many bytes of the relay log's first transaction have been applied.
@@ -189,6 +193,8 @@ impl Mysqld {
             lacks_rows: false,
             newest: None,
             speeds,
+            commit_delay: Duration::ZERO,
+            delayed: Duration::ZERO,
             flushed: 0,
             applied: 0,
             binlog_bytes: 0,
@@ -226,7 +232,7 @@ impl Mysqld {
         self.next += 1;
         let tx = Tx { origin: self.id, number: self.next, time: now, bytes };
         let mut at = None;
-        if bytes <= SMALL && self.speeds.disk > 0 && !self.is_flushing() {
+        if bytes <= SMALL && self.speeds.disk > 0 && self.commit_delay.is_zero() && !self.is_flushing() {
             at = Some(self.log.len());
             self.log.push(tx);
             self.binlog_bytes += bytes;
@@ -254,6 +260,11 @@ impl Mysqld {
         if !self.answers() || !self.is_flushing() {
             return vec![];
         }
+        self.delayed += Duration::from_millis(TICK);
+        if self.delayed <= self.commit_delay {
+            return vec![];
+        }
+        self.delayed = Duration::ZERO;
         let mut budget = per_tick(self.speeds.disk);
         for waiting in self.waiting.iter_mut().filter(|waiting| waiting.at.is_none()) {
             // No counter moves during the sync.
@@ -348,6 +359,7 @@ impl Mysqld {
         self.up = false;
         self.frozen = false;
         self.relaxed = false;
+        self.commit_delay = Duration::ZERO;
         // Crash recovery rolls back what is not in the binary log, and its GTIDs are used again.
         if let Some(first) = self.waiting.iter().find(|waiting| waiting.at.is_none()) {
             self.next = first.tx.number - 1;

@@ -26,7 +26,7 @@ use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::local::target::own_target;
 use crate::model::records::Member;
 use crate::model::snapshot::ClusterSnapshot;
-use crate::mysql::actions::{accounts, flushing};
+use crate::mysql::actions::{accounts, commit_delay, flushing};
 use crate::mysql::admin::leave;
 use crate::mysql::connection::LazyConnection;
 use crate::store::{self, StateDir, StoreError, cluster_mismatch};
@@ -82,6 +82,7 @@ pub(crate) async fn leave(config: &Config) -> Result<String, ExitMessage> {
     if !matches!(store::relaxed(&config.state_dir).try_read(), Ok(None)) {
         flushing::restore(&mut conn).await.map_err(mysql_error)?;
     }
+    commit_delay::set(&mut conn, &store::commit_delay_floor(config), Duration::ZERO).await.map_err(mysql_error)?;
     leave::reset_persisted_variables(&mut conn).await.map_err(mysql_error)?;
     // A read-only server rejects account statements, so the operator must unlock these later.
     let locked = accounts::locked_for_members(&mut conn, QUERY_TIMEOUT).await.unwrap_or_default();

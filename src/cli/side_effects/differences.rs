@@ -12,6 +12,7 @@ const IGNORED: &str = "\
     server_memory temptable_max_ram \
     gtid_executed gtid_owned gtid_purged event_scheduler innodb_buffer_pool_dump_now innodb_buffer_pool_load_now \
     read_only super_read_only offline_mode skip_replica_start binlog_error_action rpl_semi_sync_* clone clone_* \
+    binlog_group_commit_sync_delay \
     slave_* *_slave* master_* sync_master_info";
 
 /// Variables that clients notice. They are listed first. Other text values are not shown, because they may be secret.

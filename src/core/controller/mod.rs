@@ -227,10 +227,15 @@ impl Controller {
         outcome.actions.extend(flushing::restore(ctx, &outcome).map(Action::Mysql));
         failsafe::record_decision(ctx, &mut self.local.receiver, &outcome);
         let lease = ctx.view.lease.as_ref();
+        let heartbeat_write = ctx.may_write() && ctx.writable() && !self.local.switchover.is_disabling_writes();
         Decision {
             rule,
             epoch: lease.map_or(0, |lease| lease.epoch),
-            heartbeat_write: ctx.may_write() && ctx.writable() && !self.local.switchover.is_disabling_writes(),
+            heartbeat_write,
+            commit_delay: match &mut self.state {
+                State::Primary(primary) => primary.flow_control.step(ctx, heartbeat_write),
+                _ => Duration::ZERO,
+            },
             // The lease keeper never clears `writes_enabled` during a lease, so a decision that predates the lease is
             // harmless. An inherited lease must not count, or a new claim would record `writes_enabled` before the old
             // lease expires.

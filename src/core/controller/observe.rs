@@ -34,6 +34,7 @@ pub(super) fn report_only(mut decision: Decision) -> Decision {
     decision.outcome.urgent = false;
     Decision {
         heartbeat_write: false,
+        commit_delay: Duration::ZERO,
         want_writes_enabled: false,
         may_acknowledge: false,
         pause: None,

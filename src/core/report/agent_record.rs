@@ -111,6 +111,7 @@ fn server_record(
         // A new primary keeps its stopped channel for a while.
         lag_ms: lag.filter(|_| !facts.writable()).map(milliseconds),
         apply_rate: server.apply_rate.per_second(),
+        commit_delay_us: Some(server.commit_delay.as_micros() as u64).filter(|delay| *delay > 0),
         replicas: facts.replicas.clone(),
         blocked: match &server.health {
             Health::Slow { why } => Some(format!("the server is slow: {why}")),

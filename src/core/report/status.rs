@@ -10,6 +10,7 @@ use crate::core::context::Context;
 use crate::core::durability::eviction;
 use crate::core::durability::unmanaged::HINT;
 use crate::core::eligibility::{candidates, non_sync, policy, rehearsals};
+use crate::core::flow_control;
 use crate::core::message::with_hint;
 use crate::core::readiness::{self, Ages, Forecast, Readiness};
 use crate::model::gtid::GtidSet;
@@ -118,6 +119,7 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
             Some(format!("{}: {}", member.name, maintenance::describe(&member.name, member.maintenance.as_ref()?)))
         }))
         .chain(rejoining)
+        .chain(flow_control::describe(snapshot))
         .chain(in_service.iter().copied().filter_map(missing_guard))
         .chain(partial_fast_takeover(&members))
         .chain(members.iter().filter_map(|member| unapplied_replica_keys(snapshot, member)))

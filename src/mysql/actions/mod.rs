@@ -6,6 +6,7 @@
 pub(crate) mod accounts;
 mod binlog;
 pub mod clone;
+pub(crate) mod commit_delay;
 pub mod control;
 mod delay;
 mod disable_writes;

@@ -359,3 +359,19 @@ fn status_matches_its_schema() {
         assert!(std::panic::catch_unwind(|| assert_is_status(&json)).is_err(), "a new field in `{object}` passed");
     }
 }
+
+#[test]
+fn every_agent_reports_the_primarys_commit_delay() {
+    for world in [primary(), replica()] {
+        assert_eq!(AgentFixture::of(world.clone()).code("/throttle"), 200);
+        let world = world.with(|w| w.agent("db1").commit_delay_us = Some(12_300));
+        let agent = AgentFixture::of(world.clone());
+        assert_eq!(agent.code("/throttle"), 429);
+        for path in ["/throttle", "/status", "/ui/state"] {
+            let body = agent.ask("GET", path).into_body();
+            assert!(body.contains("flow control delays commits on db1 by 12.3 ms"), "{path}: {body}");
+        }
+        let stale = world.with(|w| w.view.snapshot.complete = false);
+        assert_eq!(AgentFixture::of(stale).code("/throttle"), 200);
+    }
+}

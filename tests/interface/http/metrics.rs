@@ -17,7 +17,7 @@ use support::world::{NOW, World, gtids, primary, replica, request, seen, unadopt
 use super::{AgentFixture, tool};
 
 /// The stable metric names (`docs/reference/metrics.md`).
-const NAMES: [&str; 25] = [
+const NAMES: [&str; 26] = [
     "role",
     "phase_code",
     "epoch",
@@ -33,6 +33,7 @@ const NAMES: [&str; 25] = [
     "last_failover_timestamp_seconds",
     "failover_ready",
     "estimated_failover_seconds",
+    "flow_control_delay_seconds",
     "sync_replicas_connected",
     "unmanaged_semi_sync_replicas",
     "guard_up",
@@ -125,6 +126,7 @@ fn promtool_finds_nothing_wrong() {
 fn values_of_a_primary() {
     let mut agent = AgentFixture::of(primary());
     agent.now = NOW + Duration::from_secs(2);
+    agent.server.commit_delay = Duration::from_millis(20);
     agent.history = Some(vec![failover("2026-11-30T10:00:00.250Z")]);
     agent.metrics.failovers.with_label_values(&[Reason::MysqlDown.code()]).inc();
     agent.metrics.fences.with_label_values(&["kill_process"]).inc();
@@ -139,6 +141,7 @@ fn values_of_a_primary() {
         ("sync_replicas_connected", 2.0),
         ("failover_ready{reason=\"ready\"}", 1.0),
         ("estimated_failover_seconds", 0.0),
+        ("flow_control_delay_seconds", 0.02),
         ("degraded", 0.0),
         ("paused", 0.0),
         ("maintenance{member=\"db1\"}", 0.0),

@@ -575,6 +575,9 @@ pub struct ServerRecord {
     /// Transactions applied per second (`model::backlog::ApplyRate::per_second`). None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apply_rate: Option<u64>,
+    /// The delay that flow control imposes on commits, in microseconds. None while it imposes none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit_delay_us: Option<u64>,
     /// UUIDs of the replicas connected to it.
     #[serde(default)]
     pub replicas: Vec<String>,

@@ -16,6 +16,7 @@ use crate::core::durability::eviction::{self, Evictions};
 use crate::core::durability::state::SyncState;
 use crate::core::durability::unmanaged::{self, Tracker};
 use crate::core::durability::{history, semi_sync, settings, sync_set, zones};
+use crate::core::flow_control::FlowControl;
 use crate::core::local_state::LocalState;
 use crate::core::records::topology;
 use crate::core::switchover;
@@ -32,6 +33,8 @@ pub struct Primary {
     evictions: Evictions,
     /// Members without a server report, and since when.
     unreported_since: BTreeMap<String, Moment>,
+    /// Steps after every decision, whichever rule made it.
+    pub flow_control: FlowControl,
 }
 
 impl Primary {
