@@ -87,6 +87,9 @@ fn is_off(value: &str) -> bool {
 pub(crate) const SERVER_RULE: &str = "mysql-server";
 
 const RISKY: &str = "risky-settings";
+const APPLIER: &str = "applier-speed";
+/// Its rows matter only with `flow_control.max_catch_up`.
+pub(crate) const FLOW_CONTROL_RULE: &str = "flow-control";
 const GTIDS: &str = "set it to ON in my.cnf";
 const SYNC: &str = "set it to 1 in my.cnf, or a host crash can lose acknowledged writes";
 const SKIPS: &str = "remove it from my.cnf: a replica that skips errors can be promoted without acknowledged writes";
@@ -133,6 +136,14 @@ pub(crate) const ALL: &[Requirement] = &[
     row("stored-programs", Advised, "log_bin_trust_function_creators", is_off,
         "turn it off unless you trust every account that can create triggers or functions: \
          these can lock any table, and so suspend failover (docs/security.md#database-accounts)"),
+    row(APPLIER, Advised, "replica_parallel_workers", |value| !matches!(value, "0" | "1"),
+        "set it to 4 or more and restart the applier: one thread may not keep up, which lengthens a failover"),
+    row(APPLIER, Advised, "replica_parallel_type", |value| value != "DATABASE",
+        "set it to LOGICAL_CLOCK, or each schema is applied by one thread"),
+    row(FLOW_CONTROL_RULE, Advised, "binlog_transaction_dependency_tracking", |value| value == "WRITESET",
+        "set it to WRITESET, so that replicas apply more in parallel and the primary is slowed less"),
+    row(FLOW_CONTROL_RULE, Advised, "binlog_group_commit_sync_no_delay_count", |value| value == "0",
+        "set it to 0, or that many concurrent commits skip the delay of flow control"),
     row(RISKY, Advised, "binlog_error_action", |value| value == "ABORT_SERVER",
         "set it to ABORT_SERVER, or the server goes on committing without a binary log"),
     row(RISKY, Advised, "binlog_expire_logs_seconds", |value| !matches!(value.parse(), Ok(1..3600_u64)),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use crate::config::Config;
 use crate::core::eligibility::problems;
-use crate::core::eligibility::requirements::{self, Need, SERVER_RULE};
+use crate::core::eligibility::requirements::{self, FLOW_CONTROL_RULE, Need, SERVER_RULE};
 use crate::model::facts::ServerFacts;
 use crate::model::records::DurabilityMode;
 use crate::mysql::admin::grants;
@@ -24,7 +24,7 @@ pub(super) async fn settings(config: &Config, conn: &mut LazyConnection, report:
         Ok(settings) => settings,
         Err(error) => return report.fail("mysql-settings", error, RUN_GRANTS),
     };
-    required_values(report, &variables, durability);
+    required_values(report, &variables, config);
     read_only_at_boot(report, &variables, &command_line, facts);
     if durability == DurabilityMode::Lossless {
         let plugins = facts.semi_sync.source.is_some() && facts.semi_sync.replica.is_some();
@@ -45,15 +45,17 @@ async fn read(conn: &mut LazyConnection) -> Result<(Variables, Vec<String>), Mys
 }
 
 /// Reports each unsuitable value, and each rule that has none. [`problems::settings`] has covered [`SERVER_RULE`].
-fn required_values(report: &mut Report, variables: &Variables, durability: DurabilityMode) {
+fn required_values(report: &mut Report, variables: &Variables, config: &Config) {
+    let matters =
+        |rule| rule != SERVER_RULE && (rule != FLOW_CONTROL_RULE || config.flow_control.max_catch_up.is_some());
     let rules = requirements::ALL.chunk_by(|one, next| one.rule == next.rule);
-    for rows in rules.filter(|rows| rows[0].rule != SERVER_RULE) {
+    for rows in rules.filter(|rows| matters(rows[0].rule)) {
         let unmet: Vec<_> = rows.iter().filter(|row| row.is_unmet(variables)).collect();
         if unmet.is_empty() {
             report.pass(rows[0].rule, "no risky value");
         }
         for row in unmet {
-            let is_required = row.need != Need::Advised && row.applies(durability);
+            let is_required = row.need != Need::Advised && row.applies(config.failover.durability);
             let verdict = if is_required { Verdict::Fail } else { Verdict::Warn };
             report.add(row.rule, verdict, row.describe(variables), row.hint);
         }
