@@ -38,15 +38,19 @@ struct Options {
     /// Sets `failover.fast_takeover`. A deposed primary may then be writable, but must lose no acknowledged write.
     #[arg(long)]
     fast_takeover: bool,
+    /// Sets `flow_control.max_catch_up` to 2 s.
+    #[arg(long)]
+    flow_control: bool,
 }
 
 fn main() {
     let options = Options::parse();
-    let Options { minutes, seed, hosts, no_faults, fast_takeover } = options;
+    let Options { minutes, seed, hosts, no_faults, fast_takeover, flow_control } = options;
     let interrupt = Interrupt::listen();
     let (story, mut places) = (EventLog::default(), Vec::new());
     println!("chaos: seed {seed}, {hosts} hosts, {minutes} min");
-    let order = Order { length: Duration::from_secs(60 * minutes), seed, hosts, no_faults, fast_takeover };
+    let order =
+        Order { length: Duration::from_secs(60 * minutes), seed, hosts, no_faults, fast_takeover, flow_control };
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         support::run_on_disk(&format!("chaos_{seed}"), async |stage| {
             places.extend([stage.folder().to_owned(), stage.sockets().to_owned()]);
@@ -72,7 +76,8 @@ fn main() {
         story.lock().unwrap_or_else(PoisonError::into_inner).iter().for_each(|line| eprintln!("{line}"));
         let mode = if no_faults { " --no-faults" } else { "" };
         let takeover = if fast_takeover { " --fast-takeover" } else { "" };
-        eprintln!("\nRepeat it: tests/chaos --minutes {minutes} --seed {seed} --hosts {hosts}{mode}{takeover}");
+        let flow = if flow_control { " --flow-control" } else { "" };
+        eprintln!("\nRepeat it: tests/chaos --minutes {minutes} --seed {seed} --hosts {hosts}{mode}{takeover}{flow}");
         1
     }));
 }

@@ -54,6 +54,8 @@ pub(crate) struct Order {
     pub(crate) no_faults: bool,
     /// `failover.fast_takeover`.
     pub(crate) fast_takeover: bool,
+    /// Whether `flow_control.max_catch_up` is set.
+    pub(crate) flow_control: bool,
 }
 
 /// The event log. It is shared so that it can be printed after a panic.
@@ -93,6 +95,8 @@ pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Coun
     let options = options.set("*", "failover.sync_replicas", if order.hosts > 3 { 2 } else { 1 });
     // Older builds reject the key.
     let options = if order.fast_takeover { options.set("*", "failover.fast_takeover", true) } else { options };
+    // The bound is short, so that the backlogs after faults and large jobs exceed it.
+    let options = if order.flow_control { options.set("*", "flow_control.max_catch_up", "2s") } else { options };
     let options = (1..=order.hosts)
         .map(|host| format!("db{host}"))
         .fold(options, |options, host| options.set(&host, "zone", room(&host, usize::from(order.hosts))));
