@@ -114,24 +114,20 @@ pub enum MysqlAction {
         /// The timeout for one attempt.
         limit: Duration,
     },
-    /// Check for errant transactions as `Compare` does, change the source to the primary, and start replication.
+    /// Check for errant transactions as `Compare` does, change the source, and start replication.
     Replicate {
-        /// `host:port` of the primary.
-        address: String,
-        /// The primary's UUID. Any other server at that address is refused.
-        server_uuid: String,
-        /// Whether to enable or disable replica-side semi-sync.
-        acknowledge: bool,
-    },
-    /// Like `Replicate`, but replicate through another replica, without semi-sync. It shares the kind of `Replicate`.
-    /// Leaves the current source only if `via` accepts connections.
-    ReplicateVia {
         /// `host:port` of the primary, with which the GTIDs are compared.
         address: String,
-        /// The primary's UUID. Any other server at that address is refused.
+        /// The primary's UUID. The comparison refuses any other server at that address.
         server_uuid: String,
-        /// `host:port` of the replica that becomes the source.
-        via: String,
+        /// `host:port` of a replica that becomes the source instead of the primary. The current source is left only if
+        /// that replica accepts connections.
+        via: Option<String>,
+        /// GTIDs that the primary is known to have. If there are any, and this server has no others, the comparison and
+        /// its login are skipped.
+        known: GtidSet,
+        /// Whether to enable or disable replica-side semi-sync.
+        acknowledge: bool,
     },
     /// Check for errant transactions, reading the local GTID set before the primary's. Changes nothing.
     Compare {
@@ -343,7 +339,7 @@ impl MysqlKind {
             Self::RestoreFlushing => "restore log flushing",
             Self::LiftDelay => "clear SOURCE_DELAY",
             Self::Fetch => "fetch transactions",
-            Self::Replicate | Self::ReplicateVia => "replicate from primary",
+            Self::Replicate => "replicate from primary",
             Self::Compare => "check for errant transactions",
             Self::ReplicateFromTarget => "replicate from switchover target",
             Self::ReconcileHeartbeats => "reconcile errant heartbeats",
@@ -392,7 +388,6 @@ impl MysqlAction {
         match self {
             Self::Fetch { from, .. } => Some(from),
             Self::Replicate { address, .. }
-            | Self::ReplicateVia { address, .. }
             | Self::Compare { address, .. }
             | Self::ReplicateFromTarget { address, .. }
             | Self::ReconcileHeartbeats { address, .. }
@@ -403,10 +398,10 @@ impl MysqlAction {
         }
     }
 
-    /// Returns the variant without its arguments. Both ways to change the source count as [`MysqlKind::Replicate`].
+    /// Returns the variant without its arguments.
     #[must_use]
     pub fn kind(&self) -> MysqlKind {
-        if matches!(self, Self::ReplicateVia { .. }) { MysqlKind::Replicate } else { MysqlKind::from(self) }
+        MysqlKind::from(self)
     }
 }
 

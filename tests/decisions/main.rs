@@ -27,6 +27,7 @@ mod rejoin;
 mod repair;
 mod restart;
 mod rotation;
+mod round_trips;
 mod scenarios;
 mod takeover;
 mod unmanaged;

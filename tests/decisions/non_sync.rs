@@ -97,8 +97,8 @@ fn wait(world: &mut World, seconds: u64) {
 /// Returns the address that the next step changes the source to, if any.
 fn next_source(world: &mut World) -> Option<String> {
     world.step().outcome.actions.into_iter().find_map(|action| match action {
-        Action::Mysql(MysqlAction::Replicate { address, acknowledge: false, .. }) => Some(address),
-        Action::Mysql(MysqlAction::ReplicateVia { address: primary, via, .. }) => {
+        Action::Mysql(MysqlAction::Replicate { address, via: None, acknowledge: false, .. }) => Some(address),
+        Action::Mysql(MysqlAction::Replicate { address: primary, via: Some(via), acknowledge: false, .. }) => {
             assert_eq!(primary, address("db1"), "GTIDs are compared with the primary's");
             Some(via)
         }
@@ -219,7 +219,7 @@ fn cascade_waits_before_it_leaves_a_failing_source_and_before_it_returns() {
     }
 }
 
-/// `ReplicateVia` fails without touching the channel if the source cannot be reached.
+/// `Replicate` fails without touching the channel if the source cannot be reached.
 #[test]
 fn cascade_stays_on_the_primary_if_the_change_of_source_fails() {
     let mut world = direct();

@@ -18,7 +18,13 @@ fn a_replica_reconnects_only_while_it_switches() {
 
 #[test]
 fn an_action_that_began_with_the_old_secrets_does_not_count() {
-    let follow = MysqlAction::Replicate { address: address("db1"), server_uuid: uuid("db1"), acknowledge: true };
+    let follow = MysqlAction::Replicate {
+        address: address("db1"),
+        server_uuid: uuid("db1"),
+        via: None,
+        known: Default::default(),
+        acknowledge: true,
+    };
     let mut world = replica();
     let early = world.start(follow.clone(), NOW);
     world.view.server.rotation = at(Stage::Switching);

@@ -175,7 +175,9 @@ pub(crate) fn replicate(scope: &Scope, world: &World, server: Server) -> Option<
         tree.locks[server as usize].as_ref().is_none_or(|lock| !lock.current) || !scope.keeps(Rule::ResumeWithoutLock);
     let may = host.up && host.mode == Mode::ReadOnly && host.held.is_none() && unlocked;
     let from = world.host(source);
-    let subset = host.received() & !from.executed == 0 && from.up && !from.frozen;
+    // `source::change_action`: a voter compares itself with the floor, and so does not need the winner to answer.
+    let within_floor = tree.locks[server as usize].is_some() && host.received() & !tree.floor == 0;
+    let subset = within_floor || (host.received() & !from.executed == 0 && from.up && !from.frozen);
     let acknowledges = !scope.sync_changes && in_sync(world, server);
     let there = host.source == Some(source) && host.io && (host.semi || !acknowledges);
     if !may || !subset || there || vacancy(scope, world, server) {

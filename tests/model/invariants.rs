@@ -15,6 +15,8 @@ use crate::world::{Host, Mode, World, bit, servers};
 pub(crate) const ONE_WRITER: &str = "one writer";
 /// The lossless failover guarantee.
 pub(crate) const NOTHING_LOST: &str = "nothing acknowledged is lost";
+/// What lets a voter skip the comparison with the winner.
+const HAS_FLOOR: &str = "the holder of master has the floor";
 /// The recovery guarantee.
 pub(crate) const HEALS: &str = "heals";
 
@@ -24,6 +26,11 @@ pub(crate) fn all(scope: &Scope) -> Vec<Property<Scope>> {
         Property::always(ONE_WRITER, |_, world: &World| one_writer(world)),
         Property::always(NOTHING_LOST, |_, world: &World| nothing_lost(world)),
     ];
+    if scope.without.is_none() {
+        all.push(Property::always(HAS_FLOOR, |_, world: &World| {
+            world.tree.master.is_none_or(|master| world.tree.floor & !world.host(master).executed == 0)
+        }));
+    }
     if scope.heals {
         all.push(Property::always(HEALS, heals));
     }

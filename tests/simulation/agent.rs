@@ -296,7 +296,7 @@ impl World {
 
     pub(crate) fn start_action(&mut self, i: usize, id: ActionId, action: MysqlAction, after: Option<Prerequisite>) {
         let (started, now) = (self.t, self.now(i));
-        let ready = started + self.rng.between(10, 60);
+        let ready = started + self.delay(10, 60);
         let agent = &mut self.agents[i];
         let execution = Execution::start(&mut agent.server, id, action, now);
         agent.action_in_progress = Some(RunningAction { execution, after, ready, started, half_way: false });

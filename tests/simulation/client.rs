@@ -4,6 +4,8 @@ use mysql_ha_agent::core::lease::{Outcome, ReadResult};
 use mysql_ha_agent::model::action::Op;
 
 use super::agent::OP_TIMEOUT;
+use super::lease::Running;
+use super::round_trips::WRITE;
 use super::world::World;
 
 /// How often a ZooKeeper member reports live sessions to its leader, in milliseconds.
@@ -101,7 +103,7 @@ impl World {
             return;
         }
         if self.agents[i].seen_revision != self.zk.revision && self.agents[i].refresh_at.is_none() {
-            self.agents[i].refresh_at = Some(t + self.rng.between(0, 40));
+            self.agents[i].refresh_at = Some(t + self.delay(0, 40));
         }
         if self.agents[i].refresh_at.is_some_and(|at| t >= at) {
             self.refresh(i);
@@ -136,8 +138,11 @@ impl World {
         let t = self.t;
         let slow = self.faults && self.rng.percent(2);
         let lost = self.faults && self.rng.percent(2);
-        let apply_at = t + self.rng.between(1, if slow { OP_TIMEOUT * 3 } else { 20 });
-        let reply_at = apply_at + self.rng.between(1, 20);
+        // Renewals get no latency. Whether a write has to wait for one is a matter of chance.
+        let is_renewal = matches!((caller, &self.agents[i].running), (Caller::Lease, Some(Running::Renew(_))));
+        let network = if is_renewal { 0 } else { self.latency(WRITE) };
+        let apply_at = t + network + self.delay(1, if slow { OP_TIMEOUT * 3 } else { 20 });
+        let reply_at = apply_at + self.delay(1, 20);
         // ZooKeeper executes a session's calls in order.
         let apply_at = self.agents[i].calls.iter().map(|call| call.apply_at).fold(apply_at, u64::max);
         let reply_at = reply_at.max(apply_at + 1);

@@ -8,6 +8,7 @@ use mysql_ha_agent::model::gtid::GtidSet;
 
 use super::disk::StateFiles;
 use super::mysqld::{Replication, address, to_gtids, uuid};
+use super::round_trips::{ATTACH, COMPARISON};
 use super::world::World;
 
 /// The statement timeout, in milliseconds.
@@ -140,11 +141,11 @@ impl World {
                 }
                 Done::NotYet
             }
-            MysqlAction::Replicate { address, server_uuid, acknowledge } => {
-                self.follow(i, [host_of(address); 2], server_uuid, &GtidSet::new(), *acknowledge)
-            }
-            MysqlAction::ReplicateVia { address, server_uuid, via } => {
-                self.follow(i, [host_of(address), host_of(via)], server_uuid, &GtidSet::new(), false)
+            MysqlAction::Replicate { address, server_uuid, via, known, acknowledge } => {
+                let (primary, source) = (host_of(address), host_of(via.as_ref().unwrap_or(address)));
+                let has_known = self.servers[primary].executed.gtids().contains(known);
+                assert!(has_known || self.primary() != Some(primary), "the primary lacks the floor {known}");
+                self.follow(i, [primary, source], server_uuid, known, *acknowledge)
             }
             MysqlAction::Compare { address, server_uuid } => {
                 let primary = host_of(address);
@@ -324,8 +325,8 @@ impl World {
     }
 
     /// Returns the server's errant GTIDs relative to `primary`, as `mysql::actions::replicate` does.
-    fn errant_gtids(&self, i: usize, primary: usize, server_uuid: &str, final_set: &GtidSet) -> GtidSet {
-        let mut own = self.servers[i].received().subtract(final_set);
+    fn errant_gtids(&self, i: usize, primary: usize, server_uuid: &str, known: &GtidSet) -> GtidSet {
+        let mut own = self.servers[i].received().subtract(known);
         if self.servers[i].channel.as_ref().is_some_and(|channel| channel.source == primary) {
             own = own.subtract(&format!("{server_uuid}:1-9999999").parse().unwrap());
         }
@@ -338,7 +339,7 @@ impl World {
 
     /// Returns whether the first of an action's two statements should take effect now.
     fn first_half(&mut self, i: usize, least: u64, most: u64) -> bool {
-        let (t, takes) = (self.t, self.rng.between(least, most));
+        let (t, takes) = (self.t, self.delay(least, most));
         let action_in_progress = self.agents[i].action_in_progress.as_mut().unwrap();
         if action_in_progress.half_way {
             return false;
@@ -352,18 +353,21 @@ impl World {
         i: usize,
         [primary, source]: [usize; 2],
         server_uuid: &str,
-        final_set: &GtidSet,
+        known: &GtidSet,
         acknowledge: bool,
     ) -> Done {
         assert_eq!(uuid(primary), server_uuid);
         if self.agents[i].action_in_progress.as_ref().unwrap().half_way {
+            let first_arrival = self.t + self.latency(ATTACH);
             let server = &mut self.servers[i];
             server.replica_enabled = acknowledge;
             let user = server.user.clone();
             server.point_at(source, &user);
+            server.channel.as_mut().unwrap().first_arrival = first_arrival;
             return Done::Yes;
         }
-        if !self.reaches(i, primary) || !self.servers[primary].answers() {
+        let compares = known.is_empty() || !known.contains(&self.servers[i].received());
+        if compares && (!self.reaches(i, primary) || !self.servers[primary].answers()) {
             return Done::Failed("cannot connect".into());
         }
         // Like `mysql::actions::replicate`, set read-only first. A waiting commit blocks that.
@@ -372,23 +376,20 @@ impl World {
         }
         let server = &mut self.servers[i];
         (server.super_read_only, server.offline, server.disabling_writes) = (true, false, false);
-        let extra = self.errant_gtids(i, primary, server_uuid, final_set);
+        let extra = self.errant_gtids(i, primary, server_uuid, known);
         if !extra.is_empty() {
             return Done::Diverged(extra);
         }
-        if self.servers[i].channel.as_ref().is_none_or(|channel| channel.source != source) && !self.reaches(i, source) {
+        let is_new = self.servers[i].channel.as_ref().is_none_or(|channel| channel.source != source);
+        let checks_source = is_new && source != primary;
+        if checks_source && !self.reaches(i, source) {
             return Done::Failed("cannot reach the source".into());
         }
         self.servers[i].acknowledgements = 0;
         // The IO thread is stopped for CHANGE REPLICATION SOURCE. START REPLICA comes last.
-        if self.first_half(i, 10, 100) {
-            self.stop_io(i);
-            return Done::NotYet;
-        }
-        let server = &mut self.servers[i];
-        server.replica_enabled = acknowledge;
-        let user = server.user.clone();
-        server.point_at(source, &user);
-        Done::Yes
+        let remote = self.latency(COMPARISON * u64::from(compares) + u64::from(checks_source));
+        self.first_half(i, 10 + remote, 100 + remote);
+        self.stop_io(i);
+        Done::NotYet
     }
 }

@@ -37,6 +37,7 @@ mod operator;
 mod outage;
 mod plan;
 mod power;
+mod round_trips;
 mod scenarios;
 mod script;
 mod takeover;

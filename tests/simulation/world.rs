@@ -70,6 +70,8 @@ pub(crate) struct World {
     pub(crate) purged: Option<usize>,
     /// How long a fetch must run without interruption to deliver anything, in milliseconds.
     pub(crate) fetch_time: u64,
+    /// The round trip time between hosts, in milliseconds. If set, it replaces the random delays (`round_trips.rs`).
+    pub(crate) round_trip: Option<u64>,
     pub(crate) servers: Vec<Mysqld>,
     pub(crate) hosts: Vec<Host>,
     pub(crate) agents: Vec<Agent>,
@@ -145,6 +147,7 @@ impl World {
             zones: ZoneFailures::new(seed, scenario == FaultScenario::Zones),
             purged: purged(seed, plan.hosts),
             fetch_time: if seed.is_multiple_of(3) { 3000 } else { 0 },
+            round_trip: None,
             power: (scenario == FaultScenario::Power).then(|| Power::new(seed)),
             calm: scenario == FaultScenario::Calm,
             maintains: scenario == FaultScenario::Maintenance,
@@ -299,7 +302,7 @@ impl World {
                 self.servers[i].channel.as_mut().unwrap().connected = false;
                 continue;
             }
-            if self.rng.percent(10) {
+            if self.round_trip.is_none() && self.rng.percent(10) {
                 continue;
             }
             let channel = self.servers[i].channel.as_mut().unwrap();

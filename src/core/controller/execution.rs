@@ -128,12 +128,7 @@ impl Execution {
                 (actions.writes_enabled_at, actions.enabling_writes_until, server.errant) =
                     (Some(now), None, GtidSet::new());
             }
-            (
-                MysqlAction::Replicate { .. }
-                | MysqlAction::ReplicateVia { .. }
-                | MysqlAction::ReplicateFromTarget { .. },
-                _,
-            ) => {
+            (MysqlAction::Replicate { .. } | MysqlAction::ReplicateFromTarget { .. }, _) => {
                 server.errant = GtidSet::new();
                 let has_reconnected = self.has_new_secrets && server.is_switching_secrets();
                 if let Some(rotation) = server.rotation.as_mut().filter(|_| has_reconnected) {

@@ -48,8 +48,8 @@ pub(super) fn report_only(mut decision: Decision) -> Decision {
 fn describe(action: &Action) -> String {
     match action {
         Action::Fence(_) => "make this server read-only".to_owned(),
-        Action::Mysql(MysqlAction::Replicate { address, .. } | MysqlAction::ReplicateVia { via: address, .. }) => {
-            format!("replicate from {address}")
+        Action::Mysql(MysqlAction::Replicate { address, via, .. }) => {
+            format!("replicate from {}", via.as_ref().unwrap_or(address))
         }
         Action::Mysql(action) => action.kind().name().to_owned(),
         Action::Write(write) => write.purpose.name().to_owned(),

@@ -27,7 +27,6 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::time::Instant;
 
 use crate::model::action::MysqlAction;
-use crate::model::gtid::GtidSet;
 
 use super::connection::error::MysqlError;
 use super::connection::outcome::{ActionResult, ControlError, WithOperation};
@@ -89,11 +88,9 @@ impl Control {
             MysqlAction::RestoreFlushing => flushing::restore(&mut self.conn).await,
             MysqlAction::LiftDelay => delay::lift(self).await,
             MysqlAction::Fetch { from, set, limit } => replicate::fetch(self, from, set, *limit).await,
-            MysqlAction::Replicate { address, server_uuid, acknowledge } => {
-                replicate::replicate(self, address, server_uuid, address, &GtidSet::new(), *acknowledge).await
-            }
-            MysqlAction::ReplicateVia { address, server_uuid, via } => {
-                replicate::replicate(self, address, server_uuid, via, &GtidSet::new(), false).await
+            MysqlAction::Replicate { address, server_uuid, via, known, acknowledge } => {
+                let source = via.as_ref().unwrap_or(address);
+                replicate::replicate(self, address, server_uuid, source, known, *acknowledge).await
             }
             MysqlAction::Compare { address, server_uuid } => replicate::compare(self, address, server_uuid).await,
             MysqlAction::ReplicateFromTarget { address, server_uuid, final_set, acknowledge } => {

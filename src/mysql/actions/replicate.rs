@@ -44,8 +44,8 @@ const REACH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the primary to commit a transaction that this server has already received, in seconds.
 const COMMIT_WAIT_SECONDS: f64 = 1.0;
 
-/// See `MysqlAction::Replicate`, `ReplicateVia` and `ReplicateFromTarget`. Changes the source to `source`, unless this
-/// server has transactions that the primary at `address` lacks. GTIDs in `assumed` count as present there.
+/// See `MysqlAction::Replicate` and `ReplicateFromTarget`. Changes the source to `source`, unless this server
+/// has transactions that the primary at `address` lacks. GTIDs in `assumed` count as present there.
 pub(crate) async fn replicate(
     control: &mut Control,
     address: &str,
@@ -59,8 +59,7 @@ pub(crate) async fn replicate(
     // Read the local set first, or transactions committed between the reads would look errant.
     let local = gtids_to_compare(control, server_uuid, assumed).await?;
     let skip_comparison = local.is_empty() && !assumed.is_empty();
-    // A switchover needs no comparison, which saves a login on the server being promoted. Its identity is checked once
-    // the IO thread connects (`Channel::source_uuid`).
+    // The new primary's first commit waits for this server, and the login costs several round trips.
     if !skip_comparison {
         let primary = connect_to_compare(control, address, server_uuid).await?;
         let errant = errant_gtids(primary, address, &local).await?;
@@ -76,12 +75,12 @@ pub(crate) async fn replicate(
             }
             return Ok(ActionResult::Diverged { extra: errant });
         }
-        let missing = super::relay_log::reset_if_damaged(control, address, server_uuid).await?;
-        if !missing.is_empty() {
-            // These may have been acknowledged. The agent must observe the loss before the server receives again,
-            // so that its vote does not count until it has caught up (`model::high_water_mark`).
-            return Ok(ActionResult::NotYet { missing });
-        }
+    }
+    let missing = super::relay_log::reset_if_damaged(control, address, server_uuid).await?;
+    if !missing.is_empty() {
+        // These may have been acknowledged. The agent must observe the loss before the server receives again, so that
+        // its vote does not count until it has caught up (`model::high_water_mark`).
+        return Ok(ActionResult::NotYet { missing });
     }
     // The comparison reached only the primary. Do not leave the current source for one behind a firewall.
     if source != address && control.channel().await?.is_none_or(|channel| channel.source != source) {

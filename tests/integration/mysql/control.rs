@@ -37,8 +37,13 @@ pub(crate) async fn act(server: &Server, action: MysqlAction) -> Result<ActionRe
 }
 
 pub(crate) async fn follow(server: &Server, primary: &Server) -> Result<ActionResult, ControlError> {
-    let action =
-        MysqlAction::Replicate { address: primary.address(), server_uuid: primary.uuid().await, acknowledge: false };
+    let action = MysqlAction::Replicate {
+        address: primary.address(),
+        server_uuid: primary.uuid().await,
+        via: None,
+        known: Default::default(),
+        acknowledge: false,
+    };
     act(server, action).await
 }
 
@@ -222,7 +227,13 @@ async fn new_server_replicates_unless_it_has_errant_transactions() {
     assert_eq!(status(&fresh, "Relay_Log_File").await, relay_log, "repeating the source change must change nothing");
 
     let server_uuid = "11111111-1111-1111-1111-111111111111".to_owned();
-    let another = MysqlAction::Replicate { address: primary.address(), server_uuid, acknowledge: false };
+    let another = MysqlAction::Replicate {
+        address: primary.address(),
+        server_uuid,
+        via: None,
+        known: Default::default(),
+        acknowledge: false,
+    };
     let error = act(&fresh, another).await.unwrap_err();
     assert!(matches!(&error, ControlError::WrongServer { .. }), "{error}");
     assert!(!is_read_only(&primary).await);

@@ -424,7 +424,8 @@ async fn heartbeat_is_reconciled_on_a_primary_that_waits_for_this_server() {
     act(&bed.server, give.clone()).await.expect_err("the commit waits for an acknowledgement");
     assert_eq!(act(&bed.server, give).await.unwrap(), ActionResult::Done);
     assert!(!executed(&primary).await.contains(&set));
-    let follow = MysqlAction::Replicate { address, server_uuid, acknowledge: true };
+    let follow =
+        MysqlAction::Replicate { address, server_uuid, via: None, known: Default::default(), acknowledge: true };
     assert_eq!(act(&bed.server, follow).await.unwrap(), ActionResult::Done);
     // Acknowledging a later commit also releases the earlier ones.
     primary.root_runs(&["INSERT INTO app.x VALUES (72)"]).await;

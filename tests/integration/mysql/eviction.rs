@@ -182,7 +182,13 @@ async fn fetch_uses_an_account_that_is_not_locked() {
     replica.until("(SELECT SERVICE_STATE FROM performance_schema.replication_connection_status) = 'ON'").await;
     primary.root_runs(&["ALTER USER repl ACCOUNT LOCK"]).await;
     let server_uuid = primary.uuid().await;
-    let follow = MysqlAction::Replicate { address: primary.address(), server_uuid, acknowledge: false };
+    let follow = MysqlAction::Replicate {
+        address: primary.address(),
+        server_uuid,
+        via: None,
+        known: Default::default(),
+        acknowledge: false,
+    };
     let refused = act(&replica, follow.clone()).await.unwrap_err().to_string();
     assert!(refused.contains("current account stays in use"), "{refused}");
     assert_eq!(status(&replica, "Source_User").await, "old");

@@ -22,8 +22,13 @@ async fn refused(server: &Server, action: MysqlAction) -> String {
 async fn plugins_are_loaded_without_a_restart() {
     let without = |_: &Path| vec!["--plugin-load=clone=mysql_clone.so".to_owned()];
     let (primary, replica) = tokio::join!(Server::start_with(without), Server::start_with(without));
-    let follow =
-        MysqlAction::Replicate { address: primary.address(), server_uuid: primary.uuid().await, acknowledge: true };
+    let follow = MysqlAction::Replicate {
+        address: primary.address(),
+        server_uuid: primary.uuid().await,
+        via: None,
+        known: Default::default(),
+        acknowledge: true,
+    };
     act(&replica, follow).await.unwrap();
 
     let load = |lift| MysqlAction::LoadSemiSync { lift };

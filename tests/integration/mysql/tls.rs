@@ -123,8 +123,13 @@ async fn reports_a_server_without_tls() {
 
 async fn follow(replica: &Server, primary: &Server, files: Option<Files>) -> Result<ActionResult, ControlError> {
     let own = files.map_or(replica.agent(), |files| replica.agent().with_tls(files));
-    let action =
-        MysqlAction::Replicate { address: primary.address(), server_uuid: primary.uuid().await, acknowledge: false };
+    let action = MysqlAction::Replicate {
+        address: primary.address(),
+        server_uuid: primary.uuid().await,
+        via: None,
+        known: Default::default(),
+        acknowledge: false,
+    };
     Control::new(own, settings(true)).execute(&action).await
 }
 

@@ -87,11 +87,15 @@ pub(super) fn change(
 }
 
 fn change_action(ctx: &Context<'_>, upstream: &Upstream<'_>) -> MysqlAction {
-    let (address, server_uuid) = (upstream.primary.address.clone(), upstream.primary.server_uuid.clone());
-    if upstream.is_direct() {
-        MysqlAction::Replicate { address, server_uuid, acknowledge: acks::allowed(ctx) && acks::announced(ctx) }
-    } else {
-        MysqlAction::ReplicateVia { address, server_uuid, via: upstream.address.to_owned() }
+    // The claim recorded the winner's executed set as the floor, so a voter need not ask the winner for it. Any other
+    // server does, which also verifies the primary's identity (`docs/round-trips.md#crash-of-mysqld`).
+    let topology = ctx.topology().filter(|_| ctx.own_locks().next().is_some());
+    MysqlAction::Replicate {
+        address: upstream.primary.address.clone(),
+        server_uuid: upstream.primary.server_uuid.clone(),
+        via: (!upstream.is_direct()).then(|| upstream.address.to_owned()),
+        known: topology.map(|topology| topology.record.durability.floor.clone()).unwrap_or_default(),
+        acknowledge: acks::allowed(ctx) && acks::announced(ctx),
     }
 }
 
