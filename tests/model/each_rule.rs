@@ -211,3 +211,11 @@ fn member_must_publish_intent_before_acknowledging() {
 fn new_sync_set_keeps_members_that_may_already_acknowledge() {
     needs(Rule::NewSetKeepsMembers, NOTHING_LOST, Scope { epochs: 3, ..sync_changes() });
 }
+
+/// The replica no longer acknowledges to the primary, but it may have the only copy of an earlier write.
+/// See `docs/hazards.md#31-early-attach`.
+#[test]
+#[ignore = "slow"]
+fn early_attach_must_not_shrink_the_sync_set() {
+    needs(Rule::EarlyReplicaStaysInSet, NOTHING_LOST, Scope { early_attach: true, ..switchovers() });
+}

@@ -169,12 +169,34 @@ pub(crate) fn withdraw(scope: &Scope, world: &World, server: Server) -> Option<W
 /// Rules `LeaveElection` and `ChangeSource`: replicates from the holder of `master`. The member's vote must be gone or
 /// outdated, and it must have no errant transactions (`Diverged`).
 pub(crate) fn replicate(scope: &Scope, world: &World, server: Server) -> Option<World> {
+    change_source(scope, world, server, world.tree.master?)
+}
+
+/// Rule `ChangeSource` before a switchover: replicates from the other replica, and acknowledges to that one
+/// (`docs/hazards.md#31-early-attach`). Any replica may do so at any time, which covers every stale or aborted request.
+pub(crate) fn attach_early(scope: &Scope, world: &World, server: Server) -> Option<World> {
+    let primary = world.tree.master.filter(|_| scope.early_attach)?;
+    let target = servers().find(|other| *other != server && *other != primary)?;
+    // `switchover::validate` refuses a target with errant transactions.
+    if world.host(target).received() & !world.host(primary).executed != 0 {
+        return None;
+    }
+    let mut next = change_source(scope, world, server, target)?;
+    next.host_mut(server).semi |= world.host(server).semi;
+    if !scope.keeps(Rule::EarlyReplicaStaysInSet) {
+        next.tree.sync &= !bit(server);
+        next.topology_changed();
+    }
+    Some(next)
+}
+
+fn change_source(scope: &Scope, world: &World, server: Server, source: Server) -> Option<World> {
     let (host, tree) = (world.host(server), &world.tree);
-    let source = tree.master.filter(|source| *source != server && tree.lease.name == *source)?;
+    let primary = tree.master.filter(|primary| *primary != server && tree.lease.name == *primary)?;
     let unlocked =
         tree.locks[server as usize].as_ref().is_none_or(|lock| !lock.current) || !scope.keeps(Rule::ResumeWithoutLock);
     let may = host.up && host.mode == Mode::ReadOnly && host.held.is_none() && unlocked;
-    let from = world.host(source);
+    let from = world.host(primary);
     // `source::change_action`: a voter compares itself with the floor, and so does not need the winner to answer.
     let within_floor = tree.locks[server as usize].is_some() && host.received() & !tree.floor == 0;
     let subset = within_floor || (host.received() & !from.executed == 0 && from.up && !from.frozen);

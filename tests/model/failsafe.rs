@@ -160,6 +160,13 @@ fn one_writer_and_healing_with_early_freezing() {
     holds(&Scope { stop_io_early: true, heals: true, ..failsafe() });
 }
 
+/// See `docs/hazards.md#31-early-attach`.
+#[test]
+#[ignore = "slow"]
+fn one_writer_with_early_attach() {
+    holds(&Scope { early_attach: true, ..failsafe() });
+}
+
 /// T = 3, P = 2: members stop their IO threads early, at T − P = 1.
 #[test]
 #[ignore = "slow"]

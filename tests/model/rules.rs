@@ -63,6 +63,9 @@ pub(crate) enum Rule {
     IntentBeforeEnabling,
     /// A new primary's sync set keeps every member that may already acknowledge its commits.
     NewSetKeepsMembers,
+    /// A replica that attaches to a switchover's target early stays in the sync set
+    /// (`docs/hazards.md#31-early-attach`).
+    EarlyReplicaStaysInSet,
     /// The winner waits for the failsafe window after its quorum stopped replicating.
     WaitFailsafeWindow,
     /// A remote fence replaces the failsafe wait only if it began after the old lease expired.
@@ -105,6 +108,8 @@ pub(crate) struct Scope {
     pub(crate) relay: bool,
     /// Whether switchovers happen.
     pub(crate) switchovers: bool,
+    /// Whether replicas attach to each other, as they do to the target of a switchover.
+    pub(crate) early_attach: bool,
     /// Whether members leave and join the sync set while the primary is writable.
     pub(crate) sync_changes: bool,
     /// db1 has an unmanaged semi-sync replica that connects and disconnects at any time.
@@ -173,6 +178,7 @@ impl Scope {
             symmetry: true,
             relay: false,
             switchovers: false,
+            early_attach: false,
             sync_changes: false,
             unmanaged: false,
             failsafe: false,

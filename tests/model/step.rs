@@ -53,6 +53,7 @@ pub(crate) enum What {
     Claim,
     Withdraw,
     Replicate,
+    AttachEarly,
     // sync set changes
     Add,
     Remove,
@@ -111,6 +112,7 @@ pub(crate) const ALL: &[What] = &[
     What::Receive,
     What::Renew,
     What::Write,
+    What::AttachEarly,
     What::StopIoEarly,
     What::FenceOld,
     What::DisableWrites,
@@ -129,12 +131,13 @@ impl What {
     /// Returns whether the recovery check skips this step, as it does faults and client or operator requests.
     pub(crate) fn is_optional(self) -> bool {
         use What::{
-            Crash, Disable, DisableWrites, Expire, FenceOld, GiveUp, Pause, PowerLost, Release, Remove, StopIoEarly,
-            Undo, Write,
+            AttachEarly, Crash, Disable, DisableWrites, Expire, FenceOld, GiveUp, Pause, PowerLost, Release, Remove,
+            StopIoEarly, Undo, Write,
         };
         matches!(
             self,
             Write
+                | AttachEarly
                 | StopIoEarly
                 | FenceOld
                 | DisableWrites
@@ -189,6 +192,7 @@ impl Scope {
             What::Claim => election::claim(self, world, server),
             What::Withdraw => election::withdraw(self, world, server),
             What::Replicate => election::replicate(self, world, server),
+            What::AttachEarly => election::attach_early(self, world, server),
             What::Add => sync_set::add(self, world, server),
             What::Remove => sync_set::remove(self, world, server),
             What::RecordIncarnation => election::record_incarnation(self, world, server),
@@ -272,6 +276,7 @@ impl fmt::Display for Step {
             What::Claim => "sends its claim",
             What::Withdraw => "withdraws its lock",
             What::Replicate => "replicates from the holder of master",
+            What::AttachEarly => "replicates from the other replica, the target of a switchover",
             What::Add => "adds a member to the sync set",
             What::RecordIncarnation => "has caught up in a new incarnation: its vote counts again",
             What::Remove => "sends the removal of a sync set member",

@@ -54,6 +54,16 @@ fn switchovers_and_their_outcomes() {
     holds(&Scope { switchovers: true, heals: true, kinds: NO_FAULTS, ..Scope::small() });
 }
 
+/// See `docs/hazards.md#31-early-attach`.
+#[test]
+#[ignore = "slow"]
+fn early_attach_with_switchovers_crashes_and_sync_set_changes() {
+    let early = Scope { early_attach: true, kinds: NO_FAULTS, ..Scope::small() };
+    holds(&Scope { switchovers: true, heals: true, ..early.clone() });
+    holds(&Scope { kinds: Faults { crash: true, ..NO_FAULTS }, ..early.clone() });
+    holds(&Scope { sync_changes: true, ..early });
+}
+
 #[test]
 #[ignore = "slow"]
 fn answers_that_come_late() {
