@@ -1,9 +1,16 @@
 //! The steps that keep logins out of a role change's write downtime (`docs/round-trips.md`).
 
-use mysql_ha_agent::model::action::{Action, MysqlAction};
+use std::time::Duration;
+
+use mysql_ha_agent::model::action::{Action, MysqlAction, MysqlKind};
 use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::records::{Progress, SwitchoverRequest};
+use mysql_ha_agent::model::server::Health;
 use mysql_ha_agent::model::snapshot::Node;
-use support::world::{T, VERSION, World, gtids, master, seen, vacant};
+use support::world::{
+    NOW, T, VERSION, World, address, gtids, led_away, master, replica, request, seen, switching, switching_until,
+    vacant,
+};
 
 /// Returns the change of source that the next step asks for.
 fn change(world: &mut World) -> Option<MysqlAction> {
@@ -23,5 +30,85 @@ fn only_a_voter_relies_on_the_floor_instead_of_asking_the_winner() {
         (world.topology().epoch, world.topology().durability.floor) = (8, gtids(9));
         let Some(MysqlAction::Replicate { known, .. }) = change(&mut world) else { panic!("no change of source") };
         assert_eq!(known, expected);
+    }
+}
+
+/// Lets db3 report, and the switchover's check for blockers pass.
+fn checked(mut world: World) -> World {
+    world.view.snapshot.agents.get_mut("db3").unwrap().first_seen = NOW;
+    world.assert_step(&["CheckBlockers"]);
+    world.succeeded(MysqlKind::CheckBlockers, NOW);
+    world
+}
+
+/// Applies the next step's write of the request, and returns the replicas that it names.
+fn next_attach(world: &mut World) -> Vec<String> {
+    let decision = world.step();
+    world.commit(&decision);
+    world.view.snapshot.switchover.record().unwrap().attach.clone()
+}
+
+fn attaching() -> World {
+    checked(switching()).with(|w| assert_eq!(next_attach(w), ["db3"]))
+}
+
+/// See `docs/hazards.md#31-early-attach`.
+#[test]
+fn clients_are_drained_after_a_replica_has_had_time_to_attach() {
+    let mut world = attaching();
+    world.wait(Duration::from_millis(499));
+    world.assert_step(&[]);
+    world.wait(Duration::from_millis(1));
+    world.assert_step(&["CheckBlockers"]);
+    world.succeeded(MysqlKind::CheckBlockers, world.now);
+    world.assert_step(&["Members"]);
+}
+
+#[test]
+fn no_replica_attaches_early_if_commits_need_it_or_time_is_short() {
+    for mut world in [
+        checked(switching()).with(|w| w.agent("db2").acknowledging = false),
+        checked(switching()).with(|w| w.topology().durability.retiring = vec!["db2".into()]),
+        checked(switching()).with(|w| w.facts().semi_sync.source.as_mut().unwrap().count = 2),
+        checked(switching_until(NOW + Duration::from_secs(2))),
+    ] {
+        world.assert_step(&["Members"]);
+    }
+}
+
+#[test]
+fn primary_recalls_early_replicas_if_its_commits_block_or_the_attempt_fails() {
+    let blocked = attaching().with(|w| w.view.server.health = Health::Blocked { by: "no acknowledgement".into() });
+    let failed = attaching().with(|w| {
+        w.wait(Duration::from_secs(1));
+        led_away(w);
+        w.assert_step(&["DisableWrites"]);
+        w.failed(MysqlKind::DisableWrites, "a lock", w.now, true);
+    });
+    for mut world in [blocked, failed] {
+        assert!(next_attach(&mut world).is_empty());
+    }
+}
+
+#[test]
+fn replica_attaches_early_only_while_the_request_holds_and_the_target_is_up() {
+    let asked = SwitchoverRequest { to: "db3".into(), attach: vec!["db2".into()], ..request(Progress::Requested) };
+    let seeing = |request: SwitchoverRequest| {
+        replica().with(|w| w.view.snapshot.switchover = Node::Present(seen(request, 0, Duration::ZERO)))
+    };
+    let Some(MysqlAction::Replicate { via, acknowledge, .. }) = change(&mut seeing(asked.clone())) else {
+        panic!("no change of source")
+    };
+    assert_eq!((via, acknowledge), (Some(address("db3")), true));
+    let attached = |w: &mut World| w.channel().source = address("db3");
+    assert_eq!(change(&mut seeing(asked.clone()).with(attached)), None);
+    for world in [
+        seeing(SwitchoverRequest { progress: Progress::Refused, ..asked.clone() }),
+        seeing(SwitchoverRequest { epoch: 6, ..asked.clone() }),
+        seeing(SwitchoverRequest { attach: Vec::new(), ..asked.clone() }),
+        seeing(asked.clone()).with(|w| w.agent("db3").healthy = false),
+    ] {
+        let action = change(&mut world.with(attached));
+        assert!(matches!(action, Some(MysqlAction::Replicate { via: None, acknowledge: true, .. })), "{action:?}");
     }
 }

@@ -97,6 +97,42 @@ fn switchover_there_and_back() {
     });
 }
 
+/// db3 connects to db2 before db2 enables semi-sync as a source, and must acknowledge on that connection afterwards.
+/// See `docs/hazards.md#31-early-attach`.
+#[test]
+#[ignore = "needs servers"]
+fn replica_attaches_to_the_target_before_writes_stop() {
+    run("switch_early_attach", async |sandbox| {
+        let options = lossless().standalone().set("db1", "switchover.drain_timeout", "1m");
+        let bed = TestBed::start(&sandbox, options).await;
+        let [db1, db2] = ["db1", "db2"].map(|name| bed.cluster.host(name));
+        let dump_threads = "SELECT ID FROM performance_schema.processlist WHERE COMMAND LIKE 'Binlog Dump%'";
+        let open = db1.hold("BEGIN").await;
+        let attached = async {
+            let thread = wait_for("db3 replicates from db2", LIMIT, async || {
+                db2.try_query::<(u64,)>(dump_threads).await?.pop().ok_or_else(|| "no dump thread".to_owned())
+            })
+            .await;
+            bed.writer.wait_for_acknowledged(50).await;
+            assert!(db1.is_writable().await.expect("db1 answers"));
+            drop(open);
+            thread
+        };
+        let (promoted, thread) = tokio::join!(bed.cluster.subcommand("db1", &["promote", "db2"]), attached);
+        promoted.expect_code(0);
+        at_rest(&bed.cluster, "db2").await;
+        // Only db3 can acknowledge while db1 is paused.
+        db1.pause(Kind::Mysqld);
+        bed.writer.wait_for_acknowledged(50).await;
+        let topology = bed.cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("a topology");
+        db1.resume(Kind::Mysqld);
+        assert_eq!(topology["durability"]["degraded"], false);
+        assert!(db2.query::<(u64,)>(dump_threads).await.contains(&thread), "db3 has reconnected");
+        at_rest(&bed.cluster, "db2").await;
+        bed.end().await;
+    });
+}
+
 /// If the target lags, nothing changes and the primary stays writable.
 #[test]
 #[ignore = "needs servers"]

@@ -330,10 +330,8 @@ impl World {
         if self.servers[i].channel.as_ref().is_some_and(|channel| channel.source == primary) {
             own = own.subtract(&format!("{server_uuid}:1-9999999").parse().unwrap());
         }
-        if !self.plan.replicas.is_empty() {
-            // A cascade can receive a commit that still waits for its acknowledgement.
-            own = own.subtract(&to_gtids(&self.servers[primary].awaiting_acknowledgement().collect()));
-        }
+        // Through another replica, a server can receive a commit that still waits for its acknowledgement.
+        own = own.subtract(&to_gtids(&self.servers[primary].awaiting_acknowledgement().collect()));
         own.subtract(&self.servers[primary].executed.gtids())
     }
 

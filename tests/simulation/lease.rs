@@ -13,7 +13,7 @@ use super::world::World;
 
 /// The operation that holds the lease mutex and waits for a reply.
 pub(crate) enum Running {
-    Renew(Renew),
+    Renew(Box<Renew>),
     Commit(Commit),
 }
 
@@ -156,7 +156,7 @@ impl World {
     pub(crate) fn continue_lease_operation(&mut self, i: usize, session: i64, reply: Reply) {
         match self.agents[i].running.take().expect("an operation waits for this reply") {
             Running::Renew(renew) => {
-                let step = self.apply_reply(i, renew, reply);
+                let step = self.apply_reply(i, *renew, reply);
                 self.drive_renewal(i, session, step);
             }
             Running::Commit(commit) => {
@@ -176,7 +176,7 @@ impl World {
     }
 
     fn drive_renewal(&mut self, i: usize, session: i64, step: Step<Renew>) {
-        if let Some(renewal) = self.drive(i, session, step, Running::Renew) {
+        if let Some(renewal) = self.drive(i, session, step, |renew| Running::Renew(Box::new(renew))) {
             self.renewed(i, &renewal);
         }
     }

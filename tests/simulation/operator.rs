@@ -105,6 +105,7 @@ impl World {
             after_loss: false,
             force: false,
             allow_newer: false,
+            attach: Vec::new(),
             drain: None,
         }
     }

@@ -4,7 +4,7 @@
 
 use std::cell::Cell;
 
-use mysql_ha_agent::model::records::{DurabilityMode, Mode};
+use mysql_ha_agent::model::records::{DurabilityMode, Mode, Progress};
 
 use super::plan::Plan;
 use super::script::run;
@@ -69,8 +69,67 @@ fn crash() {
     assert_eq!(round_trips(3, 1, |w| w.crash_mysqld(0)), 3 * WRITE + ATTACH);
 }
 
-/// The release and the replica's login.
+/// The release, the claim and the publication.
 #[test]
 fn switchover() {
-    assert_eq!(round_trips(3, 1, |w| w.ask_for_a_switchover(1)), WRITE + ATTACH);
+    for (hosts, k) in [(3, 1), (5, 2)] {
+        assert_eq!(round_trips(hosts, k, |w| w.ask_for_a_switchover(1)), 3 * WRITE);
+    }
+}
+
+/// The primary needs two of its three replicas, so the target's two attach only after the release.
+#[test]
+fn switchover_without_spare_replicas() {
+    assert_eq!(round_trips(4, 2, |w| w.ask_for_a_switchover(1)), WRITE + ATTACH);
+}
+
+/// Runs `script` once db3 replicates from db2, the target of a switchover, while db1 is still writable.
+/// See `docs/hazards.md#31-early-attach`.
+fn after_early_attach(script: impl Fn(&mut World)) {
+    run(
+        || Plan::three_hosts(DurabilityMode::Lossless),
+        |w| {
+            w.ask_for_a_switchover(1);
+            w.run_until("db3 replicates from db2", |w| w.source(2) == Some(1));
+            assert!(w.servers[0].accepts());
+            script(w);
+        },
+    );
+}
+
+#[test]
+fn commits_resume_without_degrading_if_the_target_fails_after_an_early_attach() {
+    for fault in [World::crash_mysqld, World::cut_power] {
+        after_early_attach(|w| {
+            fault(w, 1);
+            let (tx, _) = w.servers[0].commit(w.t, true).expect("db1 is writable");
+            w.run_until("the commit returns", |w| w.servers[0].executed.all.contains(&tx));
+            assert!(w.servers[2].has_received(tx) && !w.topology().unwrap().durability.degraded);
+            assert_eq!(w.epoch(), 1);
+        });
+    }
+}
+
+#[test]
+fn primary_fails_after_an_early_attach() {
+    for fault in [World::crash_mysqld, World::cut_power] {
+        after_early_attach(|w| {
+            let (tx, _) = w.servers[0].commit(w.t, true).expect("db1 is writable");
+            w.run_until("the commit returns", |w| w.servers[0].executed.all.contains(&tx));
+            fault(w, 0);
+            let primary = w.run_until_replaced(0);
+            assert!(w.servers[primary].executed.all.contains(&tx));
+        });
+    }
+}
+
+#[test]
+fn early_replica_returns_and_stays_readable_after_a_refusal() {
+    after_early_attach(|w| {
+        w.run_for(100);
+        w.agents[1].config.priority = 0;
+        w.agents[1].schedule.request();
+        w.assert_for(2_000, "db3 is readable and in the sync set", |w| w.is_readable(2) && w.in_sync_set(2));
+        assert_eq!((w.switchover_progress(), w.source(2)), (Some(Progress::Refused), Some(0)));
+    });
 }

@@ -200,7 +200,8 @@ pub fn asked() -> World {
     world
 }
 
-/// db1 is handing over to db2, which has caught up. The request times out in 20 s.
+/// db1 is handing over to db2, which has caught up. The request times out in 20 s. db3 has not reported since the
+/// request, so it is not told to attach to db2.
 pub fn switching() -> World {
     switching_until(NOW + Duration::from_secs(20))
 }
@@ -213,6 +214,7 @@ pub fn switching_until(deadline: Moment) -> World {
     let reported = |world: &mut World| world.view.snapshot.agents.get_mut("db2").unwrap().first_seen = world.now;
     let mut world = primary();
     world.view.snapshot.switchover = Node::Present(seen(request, 0, age));
+    world.view.snapshot.agents.get_mut("db3").unwrap().first_seen = NOW - age;
     world.step_at(NOW - age, reported);
     world.with(reported)
 }
@@ -246,6 +248,7 @@ pub fn request(progress: Progress) -> SwitchoverRequest {
         after_loss: false,
         force: false,
         allow_newer: false,
+        attach: Vec::new(),
         drain: None,
     }
 }

@@ -49,7 +49,7 @@ pub(super) fn is_acknowledging(ctx: &Context<'_>, name: &str) -> bool {
 }
 
 /// Returns the sync set members that currently acknowledge.
-pub(super) fn acknowledging_members<'a>(
+pub(crate) fn acknowledging_members<'a>(
     ctx: &'a Context<'_>,
     durability: &'a Durability,
 ) -> impl Iterator<Item = &'a String> {

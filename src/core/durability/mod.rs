@@ -5,7 +5,7 @@ pub(super) mod acks;
 pub mod counters;
 pub mod eviction;
 pub mod history;
-mod members;
+pub(super) mod members;
 pub(super) mod plugins;
 pub(super) mod semi_sync;
 pub(super) mod settings;

@@ -297,8 +297,8 @@ fn may_join(ctx: &Context<'_>, name: &str, primary_uuid: Option<&str>) -> bool {
     reports_acks && replicates && has_right_data && !non_sync::is_configured(&ctx.view.snapshot, name)
 }
 
-/// How long after a claim a replica stays readable without replicating from the new primary. Changing the source takes
-/// tenths of a second, which does not justify disconnecting its readers.
+/// How long after a claim or an aborted switchover a replica stays readable without replicating from the primary.
+/// Changing the source takes tenths of a second, which does not justify disconnecting its readers.
 const SOURCE_CHANGE_GRACE: Duration = Duration::from_secs(5);
 
 /// How long a member stays readable without a report from its agent. A restart or upgrade of the agent takes tenths of
@@ -320,9 +320,11 @@ fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet
     let mut members = topology.members.clone();
     let Some(primary) = own_member(ctx) else { return members };
     let own_uuid = primary.server_uuid.clone();
-    let claimed = ctx.own_master().is_some_and(|master| ctx.now.since(master.first_seen) < SOURCE_CHANGE_GRACE);
+    let answered = ctx.view.snapshot.switchover.present().map(|request| request.first_seen);
+    let changed = ctx.own_master().map(|master| master.first_seen).max(answered);
+    let is_recent = changed.is_some_and(|at| ctx.now.since(at) < SOURCE_CHANGE_GRACE);
     for (name, member) in &mut members {
-        let stays = claimed && member.state == MemberState::Read;
+        let stays = is_recent && member.state == MemberState::Read;
         // Without an agent, the server's state is unknown.
         member.state = match ctx.agent(name) {
             _ if unreported.contains(name) => member.state,

@@ -43,7 +43,7 @@ pub(super) fn disable_writes(request: Request<'_>, switchover: &mut ActiveSwitch
         }
     }
     let why = switchover.failure.as_deref().unwrap_or_default();
-    let outcome = request.report(&format!("retrying until the timeout: {why}"));
+    let outcome = request.attach(request.report(&format!("retrying until the timeout: {why}")), Vec::new());
     // If the server is still read-only, writes must be enabled first. The steady primary then releases the clients.
     Err(if ctx.writable() { request.announce(outcome, false) } else { outcome })
 }

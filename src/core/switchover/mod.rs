@@ -5,8 +5,9 @@
 //! deadline and then enable writes. If we die after the release, the others hold an election once the hold has expired
 //! on their clocks. If a long statement blocks read-only, the switchover is undone before anything else has changed.
 //!
-//! Each attempt checks for blockers, runs `hooks.pre_demote`, announces itself in `topology` and waits for open
-//! transactions ([`drain`]). Clients finish their work and hold new work, instead of seeing error 1290.
+//! Each attempt checks for blockers, attaches replicas to the target, runs `hooks.pre_demote`, announces itself in
+//! `topology` and waits for open transactions ([`drain`]). Clients finish their work and hold new work, instead of
+//! seeing error 1290.
 //!
 //! The request's timeout covers the whole switchover, which mostly waits for the target or for locks. Writes block only
 //! briefly. Each attempt to disable them gets `DISABLE_WRITES_TIMEOUT`, and they resume if it fails. The target must

@@ -1,9 +1,12 @@
-//! Prepares an attempt to disable writes: checks for blockers, runs `hooks.pre_demote` and drains the clients.
+//! Prepares an attempt to disable writes: checks for blockers, attaches replicas to the target, runs
+//! `hooks.pre_demote` and drains the clients.
 
 use std::time::Duration;
 
 use super::state::{ActiveSwitchover, Phase, Request};
 use crate::core::decision::Outcome;
+use crate::core::durability::members::acknowledging_members;
+use crate::core::eligibility::rehearsals;
 use crate::core::hooks::pre_demote;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::records::DrainRecord;
@@ -11,6 +14,10 @@ use crate::model::time::milliseconds;
 
 /// How long one action waits for open transactions. Other actions get the executor in between.
 const DRAIN_SLICE: Duration = Duration::from_millis(100);
+
+/// How long replicas get to attach to the target while writes continue. Nothing depends on their success. A login takes
+/// about 24 round trips, of which the handover hides 8 (`docs/round-trips.md#switchover`).
+const ATTACH_TIME: Duration = Duration::from_millis(500);
 
 /// Returns `None` only in the phases `DisablingWrites`, once the clients have drained, and `BackingOff`.
 pub(super) fn drain_clients(request: Request<'_>, switchover: &mut ActiveSwitchover) -> Option<Outcome> {
@@ -26,7 +33,12 @@ pub(super) fn drain_clients(request: Request<'_>, switchover: &mut ActiveSwitcho
         Phase::Draining { prepared, announced } => (prepared, announced),
     };
     let is_announced = request.topology.record.draining;
-    match ctx.actions().result_of(MysqlKind::CheckBlockers, prepared) {
+    let attached = (!request.node.record.attach.is_empty()).then(|| request.node.first_seen + ATTACH_TIME);
+    if attached.is_some_and(|attached| ctx.now < attached) {
+        return Some(request.report("waiting for replicas to attach to it"));
+    }
+    // The check is repeated after that wait.
+    match ctx.actions().result_of(MysqlKind::CheckBlockers, prepared.max(attached.unwrap_or(prepared))) {
         // After the announcement the check has passed, even if a later action replaced its result.
         None if !is_announced => {
             return Some(request.report("checking for blocking sessions").mysql(MysqlAction::CheckBlockers));
@@ -36,6 +48,9 @@ pub(super) fn drain_clients(request: Request<'_>, switchover: &mut ActiveSwitcho
             return None;
         }
         _ => {}
+    }
+    if let Some(replicas) = early_replicas(request, switchover).filter(|_| attached.is_none() && !is_announced) {
+        return Some(request.attach(request.report("telling replicas to attach to it"), replicas));
     }
     if ctx.view.config.demotion_hooks && switchover.demotion.is_none() {
         switchover.demotion = pre_demote::new_attempt(ctx, &switchover.operation, &switchover.to);
@@ -58,4 +73,20 @@ pub(super) fn drain_clients(request: Request<'_>, switchover: &mut ActiveSwitcho
     let drain = DrainRecord { ms: milliseconds(ctx.now.since(announced)), timed_out: !is_drained };
     switchover.phase = Phase::DisablingWrites { since: ctx.now, drain };
     None
+}
+
+/// Chooses the replicas that will acknowledge the target's first commit, if enough others acknowledge ours until then
+/// (`docs/hazards.md#31-early-attach`). `None` also if time is short, or an attempt has blocked writes and failed.
+fn early_replicas(Request { ctx, topology, .. }: Request<'_>, switchover: &ActiveSwitchover) -> Option<Vec<String>> {
+    let durability = &topology.record.durability;
+    let count = usize::try_from(durability.ack_count()).ok()?;
+    // The record of a dead host remains until its session expires.
+    let is_alive = |name: &str| ctx.view.snapshot.agents.get(name).is_some_and(|it| it.first_seen > switchover.started);
+    let mut replicas: Vec<String> = acknowledging_members(ctx, durability).cloned().collect();
+    replicas.retain(|name| durability.counts_on(name) && is_alive(name));
+    let has_spare = replicas.len() >= 2 * count && ctx.facts()?.semi_sync.waits_for_exactly(durability.ack_count());
+    let can_log_in = |name: &str| ctx.agent(name).is_some_and(|it| rehearsals::between(it, &switchover.to).is_none());
+    replicas.retain(|name| *name != switchover.to && can_log_in(name));
+    let is_worthwhile = switchover.tries == 0 && ctx.now + ATTACH_TIME * 4 < switchover.deadline;
+    replicas.get(..count).filter(|_| has_spare && is_worthwhile).map(<[String]>::to_vec)
 }

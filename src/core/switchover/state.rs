@@ -21,7 +21,8 @@ const RECHECK_DELAY: Duration = Duration::from_millis(500);
 pub enum Phase {
     /// The target is not ready. An attempt returns here if that changes before it disables writes.
     AwaitingTarget,
-    /// Checking for blocking sessions, running `hooks.pre_demote` and announcing the attempt.
+    /// Checking for blocking sessions, attaching replicas to the target, running `hooks.pre_demote` and announcing the
+    /// attempt.
     Preparing { since: Moment },
     /// Waiting for open transactions. `announced` is when `topology` first showed the announcement, which clients see
     /// at about the same time. `prepared` is when the previous phase began.
@@ -133,6 +134,15 @@ impl<'a> Request<'a> {
     pub(super) fn answer(self, progress: Progress, detail: String) -> Op {
         let record = SwitchoverRequest { progress, detail, ..self.node.record.clone() };
         Op::Set(Path::Switchover, Record::Switchover(record), self.node.version)
+    }
+
+    /// Adds the write that makes exactly these replicas replicate from the target, unless the request says so already.
+    pub(super) fn attach(self, outcome: Outcome, attach: Vec<String>) -> Outcome {
+        if self.node.record.attach == attach {
+            return outcome;
+        }
+        let record = Record::Switchover(SwitchoverRequest { attach, ..self.node.record.clone() });
+        outcome.write(Purpose::Progress, vec![Op::Set(Path::Switchover, record, self.node.version)])
     }
 
     /// Adds the write that tells clients to drain, or to resume, unless `topology` says so already.

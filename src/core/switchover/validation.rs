@@ -49,9 +49,10 @@ pub(super) fn refuse_or_wait(request: Request<'_>, state: &mut Switchover) -> Op
         }
         Err(Objection::Transient(why) | Objection::Permanent(why)) => return Some(refuse(state, request, why)),
     };
-    // Release drained clients while the switchover waits.
+    // Recall the replicas and release drained clients while the switchover waits.
     state.end_preparation();
-    Some(request.announce(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent(), false))
+    let outcome = request.attach(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent(), Vec::new());
+    Some(request.announce(outcome, false))
 }
 
 fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitchover) -> Result<(), Objection> {

@@ -59,6 +59,7 @@ fn request(operation: &str) -> Record {
         after_loss: false,
         force: false,
         allow_newer: false,
+        attach: Vec::new(),
         drain: None,
     })
 }

@@ -888,6 +888,9 @@ pub struct SwitchoverRequest {
     /// `--allow-newer`: proceeds even if some replicas are too old to replicate from the target.
     #[serde(default, skip_serializing_if = "is_false")]
     pub allow_newer: bool,
+    /// The replicas that the primary has told to replicate from `to` already (`docs/hazards.md#31-early-attach`).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub attach: Vec<String>,
     /// The drain, once the lease is released. None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainRecord>,

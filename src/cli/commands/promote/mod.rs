@@ -185,6 +185,7 @@ fn request(tree: &Tree, plan: &Plan, timeout: Duration, by: String) -> Option<Sw
         after_loss: plan.after_loss,
         force: plan.forced,
         allow_newer: plan.allow_newer,
+        attach: Vec::new(),
         drain: None,
     })
 }
@@ -321,15 +322,18 @@ fn describe_timeout(tree: &Tree, request: &SwitchoverRequest) -> String {
     format!("the request timed out and was withdrawn; {}: {detail}", request.to)
 }
 
+/// Tries twice, because the primary may just have added `attach`. Once it has released the role, a result will follow.
 async fn withdraw(tree: &Tree, request: &SwitchoverRequest, detail: String) {
-    let snapshot = tree.now();
-    let Some(current) = snapshot.switchover.present() else { return };
-    if current.record.operation != request.operation || current.record.progress != Progress::Requested {
-        return;
+    for detail in [detail.clone(), detail] {
+        let snapshot = tree.now();
+        let Some(current) = snapshot.switchover.present() else { return };
+        if current.record.operation != request.operation || current.record.progress != Progress::Requested {
+            return;
+        }
+        let record = SwitchoverRequest { progress: Progress::Refused, detail, ..current.record.clone() };
+        let _ = tree.write(Op::Set(Path::Switchover, Record::Switchover(record), current.version)).await;
+        let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
     }
-    let record = SwitchoverRequest { progress: Progress::Refused, detail, ..current.record.clone() };
-    // A rejection means that execution has started, and a result will follow.
-    let _ = tree.write(Op::Set(Path::Switchover, Record::Switchover(record), current.version)).await;
 }
 
 /// Writes the request to ZooKeeper, unless a switchover is in progress.

@@ -1,5 +1,5 @@
 //! Chooses the replication source: `replica.source` while it is usable, otherwise the primary
-//! (`docs/non-sync-replicas.md#cascading`).
+//! (`docs/non-sync-replicas.md#cascading`). Just before a switchover, it may be the target.
 //!
 //! The source only relays. GTIDs are always compared with the primary's (`docs/hazards.md#27-unsound-cascade`).
 
@@ -67,6 +67,9 @@ pub(super) struct Cascade {
 
 /// Returns the server to replicate from.
 pub(super) fn choose<'a>(ctx: &Context<'a>, state: &mut Cascade, primary: &'a Master) -> Upstream<'a> {
+    if let Some(target) = switchover_target(ctx, primary) {
+        return target;
+    }
     let returning_since = state.returning_since.take();
     let direct = |bypass| Upstream { bypass, ..Upstream::direct(primary) };
     let Some((name, topology)) = ctx.view.config.replica_source.as_deref().zip(ctx.topology()) else {
@@ -85,6 +88,16 @@ pub(super) fn choose<'a>(ctx: &Context<'a>, state: &mut Cascade, primary: &'a Ma
         Some(why) => direct(Some(Bypass::Fallback(format!("not using replica.source {name}: {why}")))),
         None => Upstream { primary, name, address: &member.address, bypass: None },
     }
+}
+
+/// Returns the target of a pending switchover, if the primary wants this replica there already and the target is up
+/// (`docs/hazards.md#31-early-attach`).
+fn switchover_target<'a>(ctx: &Context<'a>, primary: &'a Master) -> Option<Upstream<'a>> {
+    let request = ctx.view.snapshot.switchover.record().filter(|request| request.progress == Progress::Requested)?;
+    let is_asked = request.epoch == primary.epoch && request.attach.iter().any(|name| name == ctx.me());
+    let target =
+        ctx.agent(&request.to).filter(|agent| is_asked && topology::replicates_from(agent, &primary.server_uuid))?;
+    Some(Upstream { primary, name: &target.name, address: &target.address, bypass: None })
 }
 
 /// Returns what rules out the source at once.
