@@ -14,7 +14,7 @@ use super::world::World;
 /// The operation that holds the lease mutex and waits for a reply.
 pub(crate) enum Running {
     Renew(Box<Renew>),
-    Commit(Commit),
+    Commit(Box<Commit>),
 }
 
 /// A renewal that waits for the lease mutex. As in the agent, its inputs can become stale meanwhile.
@@ -160,7 +160,7 @@ impl World {
                 self.drive_renewal(i, session, step);
             }
             Running::Commit(commit) => {
-                let step = self.apply_reply(i, commit, reply);
+                let step = self.apply_reply(i, *commit, reply);
                 self.drive_commit(i, session, step);
             }
         }
@@ -182,7 +182,7 @@ impl World {
     }
 
     fn drive_commit(&mut self, i: usize, session: i64, step: Step<Commit>) {
-        if let Some(outcome) = self.drive(i, session, step, Running::Commit) {
+        if let Some(outcome) = self.drive(i, session, step, |commit| Running::Commit(Box::new(commit))) {
             self.wrote(i, &outcome);
         }
     }
