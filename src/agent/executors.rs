@@ -22,7 +22,7 @@ use crate::model::server::Server;
 use crate::model::time::in_ms;
 use crate::mysql::actions::control::{ActionResult, Control, ControlError, Settings};
 use crate::mysql::facts::Reading;
-use crate::store::Persisted;
+use crate::store::{self, Persisted};
 use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Refusal, Writer};
@@ -33,6 +33,9 @@ const ARCHIVE_ATTEMPTS: u32 = 5;
 /// After this many consecutive rejections, each followed by a full refresh, the ZooKeeper server is presumed stale. An
 /// election causes a few. Permanent rejections with another cause only lead to an occasional change of server.
 const RECONNECT_AFTER: u32 = 6;
+
+/// How long a promotion waits for a stalled `state_dir` before it relies on the last known manual fence.
+const MARKER_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Slower actions are logged at `info` to explain a slow role change. A whole switchover normally takes half this time
 /// (`docs/benchmarks.md`).
@@ -311,6 +314,12 @@ impl MysqlExecutor {
         self.stop_file.read().await.is_some_and(|stopped| stopped.keeps_read_only(incarnation, now()))
     }
 
+    /// Reads the marker of `fence` afresh. A probe can find the server read-only before the marker's watcher has run.
+    async fn is_manually_fenced(&self) -> bool {
+        let marker = store::manual_fence(&self.ctx.config.state_dir);
+        matches!(tokio::time::timeout(MARKER_TIMEOUT, tokio::fs::try_exists(marker.path())).await, Ok(Ok(true)))
+    }
+
     /// Makes `after` durable. Returns whether to execute the action.
     async fn prepare(
         &self,
@@ -336,6 +345,10 @@ impl MysqlExecutor {
             }
             _ if action.kind() == MysqlKind::EnableWrites && self.is_being_stopped(&self.ctx.incarnation()).await => {
                 Err(ControlError::BeingStopped)
+            }
+            _ if action.kind() == MysqlKind::EnableWrites && self.is_manually_fenced().await => {
+                self.ctx.shared.server.update(|server| server.manually_fenced = true);
+                Err(ControlError::ManuallyFenced)
             }
             _ => Ok(true),
         }

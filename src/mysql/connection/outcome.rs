@@ -29,6 +29,9 @@ pub enum ControlError {
     /// `prestop` has disabled writes.
     #[error("cannot enable writes: mysqld is being stopped (mysql-ha-agent prestop)")]
     BeingStopped,
+    /// `fence` has disabled writes.
+    #[error("cannot enable writes: the server is manually fenced; hint: mysql-ha-agent unfence")]
+    ManuallyFenced,
     /// The action is unsafe while the relay log has unapplied transactions.
     #[error(
         "cannot {what}: unapplied transactions in the relay log ({missing}); \
@@ -64,7 +67,10 @@ impl From<&ControlError> for ActionError {
             why: error.to_string(),
             touched: !matches!(
                 error,
-                ControlError::Blocked { .. } | ControlError::Backup(_) | ControlError::BeingStopped
+                ControlError::Blocked { .. }
+                    | ControlError::Backup(_)
+                    | ControlError::BeingStopped
+                    | ControlError::ManuallyFenced
             ),
             may_still_act: matches!(error, ControlError::Mysql { error: Timeout { .. } | Lost { .. }, .. }),
         }
