@@ -34,7 +34,7 @@ const ARCHIVE_ATTEMPTS: u32 = 5;
 /// election causes a few. Permanent rejections with another cause only lead to an occasional change of server.
 const RECONNECT_AFTER: u32 = 6;
 
-/// How long a promotion waits for a stalled `state_dir` before it relies on the last known manual fence.
+/// Timeout for reading the fence marker before enabling writes. A stalled `state_dir` must not block a failover.
 const MARKER_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Slower actions are logged at `info` to explain a slow role change. A whole switchover normally takes half this time
@@ -314,7 +314,8 @@ impl MysqlExecutor {
         self.stop_file.read().await.is_some_and(|stopped| stopped.keeps_read_only(incarnation, now()))
     }
 
-    /// Reads the marker of `fence` afresh. A probe can find the server read-only before the marker's watcher has run.
+    /// Returns whether the fence marker exists now, or false if it cannot be read in time. The cached value can be
+    /// 100 ms old, so a probe may see the read-only server first.
     async fn is_manually_fenced(&self) -> bool {
         let marker = store::manual_fence(&self.ctx.config.state_dir);
         matches!(tokio::time::timeout(MARKER_TIMEOUT, tokio::fs::try_exists(marker.path())).await, Ok(Ok(true)))
