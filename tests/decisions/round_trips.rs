@@ -8,8 +8,8 @@ use mysql_ha_agent::model::records::{Progress, SwitchoverRequest};
 use mysql_ha_agent::model::server::Health;
 use mysql_ha_agent::model::snapshot::Node;
 use support::world::{
-    NOW, T, VERSION, World, address, gtids, led_away, master, replica, request, seen, switching, switching_until,
-    vacant,
+    NOW, T, VERSION, World, address, gtids, led_away, master, promoted_over_lease, replica, request, seen, switching,
+    switching_until, vacant,
 };
 
 /// Returns the change of source that the next step asks for.
@@ -111,4 +111,13 @@ fn replica_attaches_early_only_while_the_request_holds_and_the_target_is_up() {
         let action = change(&mut world.with(attached));
         assert!(matches!(action, Some(MysqlAction::Replicate { via: None, acknowledge: true, .. })), "{action:?}");
     }
+}
+
+#[test]
+fn only_a_writable_primary_names_early_replicas() {
+    let request = switching().view.snapshot.switchover;
+    let mut waiting_winner = promoted_over_lease(T).with(|w| w.view.snapshot.switchover = request);
+    waiting_winner.assert_step(&["FenceRemote"]);
+    let mut read_only = checked(switching()).with(|w| (w.facts().read_only, w.facts().super_read_only) = (true, true));
+    assert!(next_attach(&mut read_only).is_empty());
 }

@@ -173,11 +173,17 @@ pub(crate) fn replicate(scope: &Scope, world: &World, server: Server) -> Option<
 }
 
 /// Rule `ChangeSource` before a switchover: replicates from the other replica, and acknowledges to that one
-/// (`docs/hazards.md#31-early-attach`). Any replica may do so at any time, which covers every stale or aborted request.
+/// (`docs/hazards.md#31-early-attach`). Any replica may do so at any time after the promotion, which covers every stale
+/// or aborted request.
 pub(crate) fn attach_early(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let primary = world.tree.master.filter(|_| scope.early_attach)?;
     let target = servers().find(|other| *other != server && *other != primary)?;
-    // `switchover::validate` refuses a target with errant transactions.
+    // `switchover::validate` runs only on a writable primary, and a request holds only in its epoch.
+    let is_promoted = world.tree.lease.writes_enabled && world.last_writable == primary;
+    if !is_promoted && scope.keeps(Rule::AttachAfterPromotion) {
+        return None;
+    }
+    // It also refuses a target with errant transactions.
     if world.host(target).received() & !world.host(primary).executed != 0 {
         return None;
     }

@@ -167,6 +167,13 @@ fn one_writer_with_early_attach() {
     holds(&Scope { early_attach: true, ..failsafe() });
 }
 
+/// A voter that attaches to the old primary during the winner's wait would extend that server's failsafe window.
+#[test]
+#[ignore = "slow"]
+fn no_early_attach_during_the_winners_wait() {
+    needs(Rule::AttachAfterPromotion, ONE_WRITER, Scope { early_attach: true, faults: 0, ..failsafe() });
+}
+
 /// T = 3, P = 2: members stop their IO threads early, at T − P = 1.
 #[test]
 #[ignore = "slow"]

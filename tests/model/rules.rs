@@ -66,6 +66,8 @@ pub(crate) enum Rule {
     /// A replica that attaches to a switchover's target early stays in the sync set
     /// (`docs/hazards.md#31-early-attach`).
     EarlyReplicaStaysInSet,
+    /// Only a primary that has enabled writes tells replicas to attach early (`docs/hazards.md#31-early-attach`).
+    AttachAfterPromotion,
     /// The winner waits for the failsafe window after its quorum stopped replicating.
     WaitFailsafeWindow,
     /// A remote fence replaces the failsafe wait only if it began after the old lease expired.
