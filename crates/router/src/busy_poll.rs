@@ -1,8 +1,8 @@
 //! Busy-polls for responses. Waking a thread takes microseconds, which is most of the router's latency on short
 //! queries.
 //!
-//! Polling blocks the thread. Yielding would wake another thread each time and take CPU from the client and server. A
-//! connection therefore backs off exponentially when a poll times out or another connection is active.
+//! Polling blocks the thread. Yielding to tokio would wake another thread each time and take CPU from the client and
+//! server. A connection therefore backs off exponentially when a poll times out or another connection is active.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -37,10 +37,12 @@ impl BusyPoll {
         let since = Instant::now();
         let mut readable = false;
         while !readable && since.elapsed() < MAX_POLL_TIME {
+            // A local server may be waiting for this core.
+            std::thread::yield_now();
             // Poll the client too. The request may be incomplete or have no response.
             readable = Socket::any_readable([client, server]);
         }
-        self.record_result(readable);
+        self.record_result(readable && since.elapsed() < MAX_POLL_TIME);
     }
 
     fn should_poll(&mut self, request: u64) -> bool {
