@@ -211,6 +211,19 @@ impl Origin {
         let _ = gone.await.map(drop);
     }
 
+    /// Waits until the connection's session must not continue on another server. For a write connection, the server has
+    /// lost its role other than by a switchover, so its last commits may be lost. For a read connection, it is
+    /// [`gone`](Self::gone).
+    pub async fn failed(&self) {
+        if !self.writes {
+            return self.gone().await;
+        }
+        let mut snapshots = self.source.watcher().snapshot();
+        let failed = snapshots.wait_for(|now| now.failed_as_primary(self.source.member(), self.opened));
+        // Cannot fail: see `lost`.
+        let _ = failed.await.map(drop);
+    }
+
     /// Waits until a read connection should move from the primary to a replica. Either its server was promoted, or it
     /// fell back to the primary and a replica has appeared. Readers that never move accumulate on the primary with each
     /// failure. Never returns for a write connection.

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
+use mysql_ha_topology::model::reason::Reason;
 use mysql_ha_topology::model::records::{Member, ServerRecord, Topology};
 use mysql_ha_topology::model::time::Moment;
 use serde::{Deserialize, Serialize};
@@ -93,6 +95,8 @@ pub(super) struct Server {
     available_since: u64,
     /// The snapshot since which it has been the primary. A drain does not interrupt that. `None` for other servers.
     primary_since: Option<u64>,
+    /// The snapshots of its last term as the primary that a switchover ended.
+    handed_over: Range<u64>,
 }
 
 impl Snapshot {
@@ -133,6 +137,9 @@ impl Snapshot {
         for (name, _) in self.servers.iter().filter(|(name, _)| !topology.members.contains_key(*name)) {
             change(name, self.state(name), DsState::Na);
         }
+        // An epoch that was skipped may have begun with a failover.
+        let is_planned = matches!(topology.reason, Reason::Switchover | Reason::SwitchoverUndone)
+            && stamp.epoch <= self.epoch() + u64::from(topology.handover.is_none());
         let mut servers = BTreeMap::new();
         for (name, member) in &topology.members {
             let state = state(topology, name, member);
@@ -149,6 +156,11 @@ impl Snapshot {
             let available = same.filter(|it| it.state.is_available());
             let primary_since = same.filter(|_| stamp.epoch == self.epoch()).and_then(|it| it.primary_since);
             let is_primary = DsState::of(member.state).is_writable();
+            let ended = before.and_then(|it| it.primary_since).filter(|_| !is_primary || primary_since.is_none());
+            let handed_over = match ended {
+                Some(since) if is_planned => since..number,
+                _ => before.map_or(0..0, |it| it.handed_over.clone()),
+            };
             servers.insert(
                 name.clone(),
                 Server {
@@ -157,6 +169,7 @@ impl Snapshot {
                     state,
                     available_since: available.map_or(number, |it| it.available_since),
                     primary_since: is_primary.then_some(primary_since.unwrap_or(number)),
+                    handed_over,
                 },
             );
         }
@@ -174,6 +187,12 @@ impl Snapshot {
                 && server.available_since <= opened
                 && (!writes || server.primary_since.is_some_and(|since| since <= opened))
         })
+    }
+
+    /// Whether `name` has lost the role that it had in snapshot `opened`, other than by a switchover.
+    pub(super) fn failed_as_primary(&self, name: &str, opened: u64) -> bool {
+        !self.still_valid(name, opened, true)
+            && self.servers.get(name).is_none_or(|it| !it.handed_over.contains(&opened))
     }
 
     /// Whether that connection is valid and may start new work.
@@ -325,6 +344,24 @@ mod tests {
         let last = snapshot.last.clone().unwrap().without_drain();
         let (offline, _) = snapshot.next(last.stamp, &last.topology);
         assert_eq!((offline.state("db1"), offline.is_draining("db1")), (DsState::ReadWrite, false));
+    }
+
+    #[test]
+    fn only_a_switchover_ends_a_term_without_a_failure() {
+        let (first, _) = Snapshot::default().next(stamp(1, 0, 1), &topology("db1=READ_WRITE db2=READ"));
+        for (reason, epoch, states, expected) in [
+            (Reason::Switchover, 1, "db1=READ db2=READ", false),
+            (Reason::Switchover, 2, "db1=NA db2=READ_WRITE", false),
+            (Reason::SwitchoverUndone, 2, "db1=READ_WRITE db2=READ", false),
+            (Reason::Switchover, 3, "db1=READ db2=READ_WRITE", true),
+            (Reason::AgentLost, 1, "db1=NA db2=READ", true),
+            (Reason::AgentLost, 2, "db1=READ db2=READ_WRITE", true),
+        ] {
+            let (next, _) = first.next(stamp(1, 1, epoch), &Topology { reason, ..topology(states) });
+            let (later, _) = next.next(stamp(1, 2, epoch), &topology("db1=NA db2=READ_WRITE"));
+            let failed = [next, later].map(|snapshot| snapshot.failed_as_primary("db1", 1));
+            assert_eq!(failed, [expected; 2], "{reason:?} {epoch} {states}");
+        }
     }
 
     #[test]
