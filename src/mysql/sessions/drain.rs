@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::core::switchover::drain::{Drain, NOTICE, Transaction};
+use crate::model::records::SESSION_ATTRIBUTE;
 use crate::model::time::Moment;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::ActionResult;
@@ -41,13 +42,14 @@ pub(crate) enum ListError {
     Mysql(#[from] MysqlError),
 }
 
-/// See `MysqlAction::Drain`. `draining` is the last drain. If transactions cannot be listed, clients get [`NOTICE`] to
-/// finish.
+/// See `MysqlAction::Drain`. `draining` is the last drain. It lasts at least `notice`. If transactions cannot be listed,
+/// clients get [`NOTICE`] to finish.
 pub(crate) async fn wait(
     conn: &mut LazyConnection,
     other: &mut LazyConnection,
     draining: &mut Option<Draining>,
     announced: Moment,
+    notice: Duration,
     limit: Duration,
 ) -> ActionResult {
     let entered = Instant::now();
@@ -59,8 +61,9 @@ pub(crate) async fn wait(
         tokio::join!(latest_transactions(conn, STATEMENT_TIMEOUT), require_tracking(other, STATEMENT_TIMEOUT));
     let (mut asked, mut sample) = (entered, tracked.and(rows.map_err(ListError::from)));
     loop {
+        let elapsed = asked - *started;
         match sample {
-            Ok(rows) if drain.observe(asked - *started, &transactions(&rows)) => return ActionResult::Done,
+            Ok(rows) if drain.observe(elapsed, &transactions(&rows)) && elapsed >= notice => return ActionResult::Done,
             Ok(_) if entered.elapsed() >= limit => return ActionResult::Draining,
             Ok(_) => {}
             Err(error) => {
@@ -79,6 +82,13 @@ pub(crate) async fn wait(
 pub(crate) async fn count_open(conn: &mut LazyConnection, limit: Duration) -> Result<usize, ListError> {
     require_tracking(conn, limit).await?;
     Ok(transactions(&latest_transactions(conn, limit).await?).iter().filter(|transaction| transaction.open).count())
+}
+
+/// Returns the ids of the sessions that a router with `keep_sessions` will move. Any client can claim that.
+pub(crate) async fn routed_sessions(conn: &mut LazyConnection) -> Result<BTreeSet<u64>, MysqlError> {
+    let table = "performance_schema.session_connect_attrs";
+    let sql = format!("SELECT PROCESSLIST_ID AS id FROM {table} WHERE ATTR_NAME = '{SESSION_ATTRIBUTE}'");
+    Ok(conn.rows(&sql, STATEMENT_TIMEOUT).await?.iter().filter_map(|row| row.number("id")).collect())
 }
 
 async fn require_tracking(conn: &mut LazyConnection, limit: Duration) -> Result<(), ListError> {

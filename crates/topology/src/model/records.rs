@@ -13,6 +13,9 @@ use super::gtid::GtidSet;
 use super::reason::Reason;
 use super::time::{Moment, Wall};
 
+/// The connection attribute of a session that a router will move in a switchover (`docs/sessions.md`).
+pub const SESSION_ATTRIBUTE: &str = "mysql_ha_keep_session";
+
 /// What a client may do with a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
