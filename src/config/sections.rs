@@ -467,6 +467,21 @@ pub struct Route {
     /// The directory for the router's persistent state.
     #[serde(default = "defaults::router_state_dir", deserialize_with = "rule::path")]
     pub state_dir: PathBuf,
+    /// Whether sessions move to the next server in a switchover.
+    #[serde(default, deserialize_with = "value::flag")]
+    pub keep_sessions: bool,
+    /// The certificate that clients see with `keep_sessions`.
+    #[serde(default)]
+    pub tls: RouteTls,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RouteTls {
+    #[serde(deserialize_with = "rule::path")]
+    pub cert_file: Option<PathBuf>,
+    #[serde(deserialize_with = "rule::path")]
+    pub key_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

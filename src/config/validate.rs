@@ -71,6 +71,7 @@ pub(super) fn validate(config: &mut Config, file: &mut Reader<'_>, program: Prog
     }
     secret(file, "zookeeper.auth.second_password", false);
     certificate(file, "zookeeper.tls");
+    certificate(file, "route.tls");
     config.combine_keys();
 }
 
@@ -120,7 +121,7 @@ fn certificate(file: &mut Reader<'_>, section: &str) {
         }
     }
     // A client certificate does not authenticate the server. That needs a CA.
-    if (file.contains(&certificate) || file.contains(&key)) && !file.contains(&ca) {
+    if section != "route.tls" && (file.contains(&certificate) || file.contains(&key)) && !file.contains(&ca) {
         let hint = "add the CA bundle that signed the server certificates";
         file.error(&ca, format!("is required with {certificate}"), hint);
     }

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use mysql_ha_client::{LastTopology, WatchOptions};
-use mysql_ha_router::{Options, Router, TopologyCache};
+use mysql_ha_router::{KeepSessions, Options, Router, SessionOptions, TopologyCache};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -26,6 +26,11 @@ const OTHER_FILES: usize = 100;
 /// Runs the router until it is told to stop. Returns the exit code and a message for stderr.
 pub(crate) async fn run(config: Config) -> (Exit, String) {
     let route = &config.route;
+    let keep_sessions = match route.keep_sessions.then(|| KeepSessions::new(&session_options(&config))).transpose() {
+        Ok(keep_sessions) => keep_sessions,
+        Err(error) => return (Exit::Usage, error),
+    };
+    let options = router_options(route, keep_sessions);
     raise_file_limit(route.max_connections);
     let unusable = |why: &String| {
         warn!(
@@ -37,7 +42,7 @@ pub(crate) async fn run(config: Config) -> (Exit, String) {
     let (_lock, cache) = open_cache(&route.state_dir).inspect_err(unusable).ok().unzip();
     let mut tasks = JoinSet::new();
     tasks.spawn(ignore_hangups());
-    let router = match Router::start(watch_options(&config), cache, &router_options(route), &mut tasks).await {
+    let router = match Router::start(watch_options(&config), cache, &options, &mut tasks).await {
         Ok(router) => router,
         // The address may become available soon, so use an exit code that restarts the service.
         Err(error) => return (Exit::No, error.to_string()),
@@ -93,7 +98,15 @@ fn raise_file_limit(connections: usize) {
     }
 }
 
-fn router_options(route: &Route) -> Options {
+fn session_options(config: &Config) -> SessionOptions {
+    SessionOptions {
+        identity: config.route.tls.cert_file.clone().zip(config.route.tls.key_file.clone()),
+        ca_file: config.mysql.tls.as_ref().map(|tls| tls.ca_file.clone()),
+        move_always: std::env::var_os("MYSQL_HA_ROUTE_MOVE_ALWAYS").is_some_and(|value| value == "1"),
+    }
+}
+
+fn router_options(route: &Route, keep_sessions: Option<KeepSessions>) -> Options {
     let listen = |listen: &Listen| match listen {
         Listen::Tcp(address) => mysql_ha_router::Listen::Tcp(address.to_string()),
         Listen::Socket(path) => mysql_ha_router::Listen::Socket(path.clone()),
@@ -106,6 +119,7 @@ fn router_options(route: &Route) -> Options {
         drain: route.drain,
         max_connections: route.max_connections,
         proxy_protocol: route.proxy_protocol,
+        keep_sessions,
     }
 }
 

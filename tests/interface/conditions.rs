@@ -26,6 +26,7 @@ const RUN: &[Block] = &[
     live::EMPTY_TRANSACTION,
     live::KEEP_RELAY_LOG,
     live::MANUAL_WRITES,
+    live::USER_VARIABLES,
     packaging::INSTALL,
     packaging::ADOPT,
     packaging::BOOTSTRAP,

@@ -26,7 +26,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("guard", &["config", "core", "host", "local", "model", "mysql", "store"]),
     // `binlog` looks up errant transactions in the running server's files.
     ("agent", &["binlog", "config", "core", "host", "http", "local", "model", "mysql", "store", "zookeeper"]),
-    // No MySQL: the router only forwards bytes.
+    // No MySQL: the router has no account of its own.
     ("route", &["config", "host", "http", "store"]),
     (
         "cli",
@@ -56,7 +56,7 @@ const ONLY_IN: &[(&str, &[&str])] = &[
     ("zookeeper_client", &["zookeeper"]),
     ("mysql_async", &["mysql", "client"]),
     ("mysql_ha_topology::zookeeper", &["zookeeper", "client"]),
-    ("mysql_ha_topology::tls", &["mysql", "local", "cli", "client"]),
+    ("mysql_ha_topology::tls", &["mysql", "local", "cli", "client", "router"]),
     // `mysql` and `agent` share the client's handling of driver panics.
     ("mysql_ha_client", &["mysql", "agent", "route", "router"]),
     ("mysql_ha_router", &["route"]),
@@ -99,7 +99,26 @@ const CRATES: &[(&str, &[&str])] = &[
         &["rustls", "serde", "serde_json", "thiserror", "tokio", "tokio-rustls", "tracing", "zookeeper-client"],
     ),
     ("client", &["deadpool", "mysql-ha-topology", "mysql_async", "serde", "thiserror", "tokio", "tracing"]),
-    ("router", &["mysql-ha-client", "prometheus", "rustix", "serde", "serde_json", "tokio", "tracing"]),
+    (
+        "router",
+        &[
+            "aws-lc-rs",
+            "base64",
+            "mysql-ha-client",
+            "mysql-ha-topology",
+            "mysql_common",
+            "prometheus",
+            "rcgen",
+            "rustix",
+            "rustls",
+            "serde",
+            "serde_json",
+            "strum",
+            "tokio",
+            "tracing",
+            "zeroize",
+        ],
+    ),
 ];
 
 /// The source trees whose directories are layers.

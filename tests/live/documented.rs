@@ -20,3 +20,4 @@ pub(crate) const PRESTART: Block = Block::sh(&["prestart --dry-run"]);
 pub(crate) const EMPTY_TRANSACTION: Block = Block::sql(&["GTID_NEXT"]);
 pub(crate) const KEEP_RELAY_LOG: Block = Block::sql(&["RELAY_LOG_FILE"]);
 pub(crate) const MANUAL_WRITES: Block = Block::sql(&["rpl_semi_sync_source_enabled"]);
+pub(crate) const USER_VARIABLES: Block = Block::sql(&["user_variables_by_thread"]);

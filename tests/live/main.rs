@@ -53,6 +53,7 @@ mod restarts;
 mod rewinds;
 mod rotation;
 mod security;
+mod sessions;
 mod state_files;
 mod storage;
 mod switchovers;

@@ -26,6 +26,11 @@ pub struct Router {
 impl Cluster {
     /// Starts a router for this cluster. `settings` overrides keys in the `route` section.
     pub fn start_router(&self, settings: Value) -> Router {
+        self.start_router_with(settings, json!({}))
+    }
+
+    /// Like [`Self::start_router`]. `config` has further top-level sections.
+    pub fn start_router_with(&self, settings: Value, mut config: Value) -> Router {
         let (writes, http) = (free(), free());
         let reads = self.sandbox.sockets().join(format!("router-{writes}.sock"));
         let mut route = json!({
@@ -37,9 +42,10 @@ impl Cluster {
         }
         let state = route["state_dir"].as_str().expect("state_dir is a string").into();
         let file = self.sandbox.folder().join(format!("router-{writes}.yaml"));
-        let text =
-            json!({"cluster": self.options.name, "zookeeper": {"hosts": self.ensemble()}, "route": route}).to_string();
-        std::fs::write(&file, text).expect("the router's configuration can be written");
+        config["cluster"] = json!(self.options.name);
+        config["zookeeper"] = json!({"hosts": self.ensemble()});
+        config["route"] = route;
+        std::fs::write(&file, config.to_string()).expect("the router's configuration can be written");
         let args = ["route", "--config", &file.display().to_string()];
         let program = self.start_program(&format!("router-{writes}"), &binary(), &args);
         Router { program, port: writes, reads, http, state }
@@ -60,6 +66,11 @@ impl Router {
     /// The process's id.
     pub fn pid(&self) -> u32 {
         self.program.pid()
+    }
+
+    /// What it has logged.
+    pub fn log(&self) -> String {
+        self.program.log()
     }
 
     /// Sends a GET request to the router's HTTP API.

@@ -15,9 +15,13 @@
 //! - Read connections to the primary end in the same way, `route.drain` after a replica becomes available.
 //! - A single active connection busy-polls for fast responses (`busy_poll`).
 //! - Without ZooKeeper, the last `topology` stays in use. With a [`TopologyCache`], it also survives a restart.
+//!
+//! With [`KeepSessions`] it speaks the MySQL protocol instead, and moves sessions that it would otherwise close in a
+//! switchover (`session`).
 
 mod balance;
 mod busy_poll;
+mod connect;
 mod events;
 mod metrics;
 mod port;
@@ -26,11 +30,13 @@ mod refusal;
 mod relay;
 mod router;
 mod scrape;
+mod session;
 mod socket;
 mod status;
 mod topology_cache;
 
 pub use port::Listen;
-pub use router::{BindError, Options, Router};
+pub use router::{BindError, KeepSessions, Options, Router};
+pub use session::SessionOptions;
 pub use status::{PortStatus, Status};
 pub use topology_cache::{TopologyCache, WriteTopology};

@@ -1,6 +1,8 @@
 //! Per-port metrics.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use super::balance::OpenConnections;
 
@@ -15,6 +17,10 @@ pub(super) struct PortMetrics {
     pub(super) refused_max_connections: AtomicU64,
     /// Connections refused because no server was available within `route.wait`.
     pub(super) refused_no_server: AtomicU64,
+    /// Sessions that moved to another server.
+    pub(super) moved: AtomicU64,
+    /// Sessions that were closed because they could not move, by reason.
+    closed: Mutex<BTreeMap<&'static str, u64>>,
     /// Bytes from applications to servers.
     pub(super) bytes_to_servers: AtomicU64,
     /// Bytes from servers to applications.
@@ -27,6 +33,14 @@ pub(super) struct WaitingGuard<'a>(&'a AtomicU64);
 impl PortMetrics {
     pub(super) fn new(open: OpenConnections) -> Self {
         Self { open, ..Self::default() }
+    }
+
+    pub(super) fn count_closed(&self, reason: &'static str) {
+        *self.closed.lock().unwrap_or_else(PoisonError::into_inner).entry(reason).or_default() += 1;
+    }
+
+    pub(super) fn closed(&self, reason: &str) -> u64 {
+        self.closed.lock().unwrap_or_else(PoisonError::into_inner).get(reason).copied().unwrap_or_default()
     }
 
     pub(super) fn start_waiting(&self) -> WaitingGuard<'_> {

@@ -6,19 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mysql_ha_client::{ActiveDsSelector, GroupDataSource, ReadingDsSelector, WatchOptions, ZkWatcher};
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::balance::{LeastConnections, OpenConnections};
 use super::events;
 use super::metrics::PortMetrics;
 use super::port::{Listen, Listener, Port, READS};
+use super::session::{SessionOptions, Sessions};
 use super::status::Status;
 use super::topology_cache::TopologyCache;
 
 /// The settings of a [`Router`]. They have the names of the `route` keys.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Options {
     /// The listener for read-write connections.
     pub writes: Option<Listen>,
@@ -34,6 +36,31 @@ pub struct Options {
     pub max_connections: usize,
     /// Whether to send client addresses with the PROXY protocol.
     pub proxy_protocol: bool,
+    /// Present if sessions move with a switchover.
+    pub keep_sessions: Option<KeepSessions>,
+}
+
+/// The keys that a router needs to move sessions.
+#[derive(Clone)]
+pub struct KeepSessions(Arc<Sessions>);
+
+impl KeepSessions {
+    /// Also disables core dumps of this process, which will hold passwords.
+    ///
+    /// # Errors
+    /// A message that names the unusable setting and has a hint.
+    pub fn new(options: &SessionOptions) -> Result<Self, String> {
+        set_dumpable_behavior(DumpableBehavior::NotDumpable)
+            .map_err(|error| format!("cannot disable core dumps: {error}"))?;
+        if options.ca_file.is_none() {
+            warn!(
+                event = "servers_unverified",
+                "servers are not verified, so a host that poses as one can obtain the applications' passwords; \
+                 hint: set mysql.tls.ca_file"
+            );
+        }
+        Ok(Self(Arc::new(Sessions::new(options)?)))
+    }
 }
 
 /// A port cannot listen.
@@ -96,6 +123,7 @@ impl Router {
                 max_connections: options.max_connections,
                 drain: options.drain,
                 proxy_protocol: options.proxy_protocol,
+                sessions: options.keep_sessions.as_ref().map(|keep| Arc::clone(&keep.0)),
                 metrics: PortMetrics::new(open),
             });
             tasks.spawn(Arc::clone(&port).serve(listener));

@@ -27,7 +27,16 @@ impl Status<'_> {
         let refused = counter_vec("router_refused_total", help, &["port", "reason"]);
         let sent = counter_vec("router_to_servers_bytes_total", "Bytes sent by applications.", &["port"]);
         let received = counter_vec("router_to_applications_bytes_total", "Bytes sent by servers.", &["port"]);
+        let moved = counter_vec("router_sessions_moved_total", "Sessions that moved to another server.", &["port"]);
+        let help = "Sessions that were closed because they could not move, by reason.";
+        let closed = counter_vec("router_sessions_closed_total", help, &["port", "reason"]);
         for (&port, status) in &self.ports {
+            if let Some(count) = status.sessions_moved {
+                moved.with_label_values(&[port]).inc_by(count);
+            }
+            for (&reason, &count) in &status.sessions_closed {
+                closed.with_label_values(&[port, reason]).inc_by(count);
+            }
             for server in self.servers.keys() {
                 routable.with_label_values(&[port, server.as_str()]).set(f64::from(status.leads_to.contains(server)));
             }

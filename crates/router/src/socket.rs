@@ -97,6 +97,26 @@ impl Socket {
         }
     }
 
+    /// Waits for data and appends about `limit` bytes at most to `buffer`. Returns their number, which is 0 on EOF.
+    pub(super) async fn read_into(&self, buffer: &mut Vec<u8>, limit: usize) -> io::Result<usize> {
+        tokio::task::consume_budget().await;
+        loop {
+            let mut ready = self.0.readable().await?;
+            buffer.reserve(limit);
+            let read = ready.try_io(|fd| Ok(rustix::io::read(fd, rustix::buffer::spare_capacity(buffer))?));
+            if buffer.is_empty() {
+                *buffer = Vec::new();
+            }
+            if let Ok(read) = read {
+                // A short read drained the socket, as in `forward_once`.
+                if read.as_ref().is_ok_and(|length| (1..limit).contains(length)) {
+                    ready.clear_ready();
+                }
+                return read;
+            }
+        }
+    }
+
     /// Writes without blocking and returns the remaining bytes.
     fn try_write(&self, bytes: &[u8]) -> io::Result<Vec<u8>> {
         match rustix::io::write(self.0.get_ref(), bytes) {

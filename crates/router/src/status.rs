@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use mysql_ha_client::{NamedDataSource, StateDataSource, ZkWatcher};
 use serde::Serialize;
+use strum::VariantNames;
 
 use super::port::Port;
+use super::session::Reason;
 
 /// The router's state. Its JSON form is a stable interface.
 #[derive(Debug, Serialize)]
@@ -39,6 +41,12 @@ pub struct PortStatus {
     pub led: u64,
     /// Refused connections by reason.
     pub refused: BTreeMap<&'static str, u64>,
+    /// Sessions that moved to another server. Only with `route.keep_sessions`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sessions_moved: Option<u64>,
+    /// Sessions that could not move, by reason. Only with `route.keep_sessions`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub sessions_closed: BTreeMap<&'static str, u64>,
     /// Bytes sent by applications.
     pub bytes_to_servers: u64,
     /// Bytes sent by servers.
@@ -62,6 +70,7 @@ impl PortStatus {
     fn new(port: &Port) -> Self {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let metrics = &port.metrics;
+        let reasons = if port.sessions.is_some() { Reason::VARIANTS } else { &[] };
         Self {
             listen: port.listen.to_string(),
             leads_to: port.destinations(),
@@ -72,6 +81,8 @@ impl PortStatus {
                 ("max_connections", read(&metrics.refused_max_connections)),
                 ("no_server", read(&metrics.refused_no_server)),
             ]),
+            sessions_moved: port.sessions.as_ref().map(|_| read(&metrics.moved)),
+            sessions_closed: reasons.iter().map(|reason| (*reason, metrics.closed(reason))).collect(),
             bytes_to_servers: read(&metrics.bytes_to_servers),
             bytes_to_applications: read(&metrics.bytes_to_clients),
         }

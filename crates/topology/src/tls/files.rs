@@ -39,7 +39,7 @@ impl Material {
     ///
     /// # Errors
     /// One of the files is invalid.
-    pub(super) fn client(&self) -> Result<ClientConfig, Unusable> {
+    pub fn client(&self) -> Result<ClientConfig, Unusable> {
         let mut roots = RootCertStore::empty();
         for certificate in certificates(&self.ca).map_err(Unusable::Ca)? {
             roots.add(certificate).map_err(|error| Unusable::Ca(error.to_string()))?;
@@ -65,9 +65,12 @@ pub(super) fn trusting(roots: RootCertStore) -> ConfigBuilder<ClientConfig, Want
 
 /// Which file cannot be used, and why.
 #[derive(Debug)]
-pub(super) enum Unusable {
+pub enum Unusable {
+    /// `ca_file`.
     Ca(String),
+    /// `cert_file`.
     Certificate(String),
+    /// `key_file`.
     Key(String),
 }
 

@@ -1,0 +1,150 @@
+//! The packets of the connection phase ("Connection Phase" in MySQL's source documentation). Uses no I/O.
+
+use mysql_ha_topology::model::records::SESSION_ATTRIBUTE;
+
+use super::wire::{self, BufMutExt, Capabilities, EOF, ParseBuf};
+
+pub(super) const CACHING_SHA2: &[u8] = b"caching_sha2_password";
+
+/// Features that the router does not offer, because they change the framing or the login.
+const WITHHELD: Capabilities = Capabilities::CLIENT_COMPRESS
+    .union(Capabilities::CLIENT_ZSTD_COMPRESSION_ALGORITHM)
+    .union(Capabilities::CLIENT_OPTIONAL_RESULTSET_METADATA)
+    .union(Capabilities::MULTI_FACTOR_AUTHENTICATION)
+    .union(Capabilities::CLIENT_PROGRESS_OBSOLETE)
+    .union(Capabilities::CLIENT_SSL_VERIFY_SERVER_CERT)
+    .union(Capabilities::CLIENT_REMEMBER_OPTIONS);
+/// Features of the login, which the router chooses for each side.
+const LOGIN: Capabilities = Capabilities::CLIENT_PROTOCOL_41
+    .union(Capabilities::CLIENT_SECURE_CONNECTION)
+    .union(Capabilities::CLIENT_PLUGIN_AUTH)
+    .union(Capabilities::CLIENT_PLUGIN_AUTH_LENENC_CLIENT_DATA)
+    .union(Capabilities::CLIENT_CONNECT_ATTRS);
+
+/// The server's first packet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Greeting {
+    pub(super) version: Vec<u8>,
+    pub(super) connection_id: u32,
+    pub(super) nonce: Vec<u8>,
+    pub(super) capabilities: Capabilities,
+    /// The default collation and the status flags.
+    pub(super) defaults: [u8; 3],
+}
+
+impl Greeting {
+    pub(super) fn parse(payload: &[u8]) -> Option<Self> {
+        let mut buf = ParseBuf(payload.strip_prefix(&[10])?);
+        let (version, connection_id) = (wire::c_string(&mut buf)?.to_vec(), buf.checked_eat_u32_le()?);
+        let nonce = &buf.checked_eat(9)?[..8];
+        let (low, defaults) = (buf.checked_eat_u16_le()?, buf.checked_eat(3)?.try_into().ok()?);
+        let capabilities =
+            Capabilities::from_bits_truncate(u32::from(low) | u32::from(buf.checked_eat_u16_le()?) << 16);
+        let nonce = [nonce, &buf.checked_eat(11 + 12)?[11..]].concat();
+        Some(Self { version, connection_id, nonce, capabilities, defaults })
+    }
+
+    /// Returns the greeting that the router sends instead.
+    pub(super) fn for_client(&self, connection_id: u32, offers_tls: bool) -> Self {
+        let mut capabilities = self.capabilities - WITHHELD;
+        capabilities.set(Capabilities::CLIENT_SSL, offers_tls);
+        Self { connection_id, capabilities, ..self.clone() }
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let (flags, id) = (self.capabilities.bits().to_le_bytes(), self.connection_id.to_le_bytes());
+        let start: [&[u8]; 9] =
+            [&[10], &self.version, &[0], &id, &self.nonce[..8], &[0], &flags[..2], &self.defaults, &flags[2..]];
+        [&start.concat()[..], &[21], &[0; 10], &self.nonce[8..], &[0], CACHING_SHA2, &[0]].concat()
+    }
+}
+
+/// What a client asks for when it logs in.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Request {
+    pub(super) capabilities: Capabilities,
+    pub(super) user: Vec<u8>,
+    pub(super) schema: Vec<u8>,
+    max_packet: u32,
+    collation: u8,
+    attributes: Vec<u8>,
+}
+
+/// Whether a client's first packet asks for TLS.
+pub(super) fn asks_for_tls(payload: &[u8]) -> bool {
+    ParseBuf(payload).checked_eat_u16_le().is_some_and(|flags| u32::from(flags) & Capabilities::CLIENT_SSL.bits() != 0)
+}
+
+impl Request {
+    /// Parses a handshake response. Also returns its `caching_sha2_password` scramble, if it has one.
+    pub(super) fn parse(payload: &[u8], offered: Capabilities) -> Option<(Self, Option<&[u8]>)> {
+        let mut buf = ParseBuf(payload);
+        let capabilities = Capabilities::from_bits_truncate(buf.checked_eat_u32_le()?) & offered;
+        let has = |flag| capabilities.contains(flag);
+        if !has(Capabilities::CLIENT_PROTOCOL_41 | Capabilities::CLIENT_PLUGIN_AUTH) {
+            return None;
+        }
+        let (max_packet, collation) = (buf.checked_eat_u32_le()?, buf.checked_eat(24)?[0]);
+        let user = wire::c_string(&mut buf)?.to_vec();
+        let scramble = match has(Capabilities::CLIENT_PLUGIN_AUTH_LENENC_CLIENT_DATA) {
+            true => buf.checked_eat_lenenc_str()?,
+            false => buf.checked_eat_u8_str()?,
+        };
+        let schema = if has(Capabilities::CLIENT_CONNECT_WITH_DB) { wire::c_string(&mut buf)? } else { &[] }.to_vec();
+        let scramble = (wire::c_string(&mut buf) == Some(CACHING_SHA2)).then_some(scramble);
+        let attributes = buf.checked_eat_lenenc_str().unwrap_or_default().to_vec();
+        Some((Self { capabilities, user, schema, max_packet, collation, attributes }, scramble))
+    }
+
+    /// Returns the request after a `COM_CHANGE_USER`.
+    pub(super) fn change_user(&self, command: &[u8]) -> Option<Self> {
+        let mut buf = ParseBuf(command.get(1..)?);
+        let user = wire::c_string(&mut buf)?.to_vec();
+        buf.checked_eat_u8_str()?;
+        let schema = wire::c_string(&mut buf)?.to_vec();
+        let collation = buf.checked_eat_u16_le().and_then(|id| u8::try_from(id).ok()).filter(|id| *id != 0);
+        let attributes = wire::c_string(&mut buf).and_then(|_| buf.checked_eat_lenenc_str());
+        let attributes = attributes.unwrap_or(&self.attributes).to_vec();
+        Some(Self { user, schema, collation: collation.unwrap_or(self.collation), attributes, ..self.clone() })
+    }
+
+    /// A request that mysqld denies. Unlike an abandoned handshake, it does not count towards `max_connect_errors`.
+    pub(super) fn placeholder() -> Self {
+        let (user, schema, attributes) = (SESSION_ATTRIBUTE.into(), Vec::new(), Vec::new());
+        Self { capabilities: LOGIN, user, schema, max_packet: 1024, collation: 255, attributes }
+    }
+
+    /// Whether a server with this greeting has the features that the client relies on.
+    pub(super) fn is_supported_by(&self, greeting: &Greeting) -> bool {
+        greeting.capabilities.contains(self.capabilities - Capabilities::CLIENT_SSL)
+    }
+
+    /// Encodes the part that is also the request for TLS.
+    pub(super) fn encode_start(&self, tls: bool) -> Vec<u8> {
+        let mut capabilities = self.capabilities | LOGIN;
+        capabilities.set(Capabilities::CLIENT_SSL, tls);
+        capabilities.set(Capabilities::CLIENT_CONNECT_WITH_DB, !self.schema.is_empty());
+        [&capabilities.bits().to_le_bytes()[..], &self.max_packet.to_le_bytes(), &[self.collation], &[0; 23]].concat()
+    }
+
+    pub(super) fn encode(&self, tls: bool, scramble: &[u8]) -> Vec<u8> {
+        let mut payload = [&self.encode_start(tls)[..], &self.user, &[0]].concat();
+        payload.put_lenenc_str(scramble);
+        if !self.schema.is_empty() {
+            payload.extend([&self.schema[..], &[0]].concat());
+        }
+        payload.extend([CACHING_SHA2, &[0]].concat());
+        // Ours comes first, because the server truncates the list.
+        let mut attributes = Vec::new();
+        attributes.put_lenenc_str(SESSION_ATTRIBUTE.as_bytes());
+        attributes.put_lenenc_str(b"1");
+        attributes.extend(&self.attributes);
+        payload.put_lenenc_str(&attributes);
+        payload
+    }
+}
+
+/// Asks a client to start over with `caching_sha2_password`.
+pub(super) fn auth_switch(nonce: &[u8]) -> Vec<u8> {
+    [&[EOF], CACHING_SHA2, &[0], nonce, &[0]].concat()
+}

@@ -1,0 +1,41 @@
+//! Sessions that move to another server (`route.keep_sessions`, `docs/sessions.md`).
+//!
+//! | Without I/O | Purpose |
+//! | --- | --- |
+//! | `wire`, `handshake`, `tls` | Packets. |
+//! | `response` | Finds the end of a response. |
+//! | `sql`, `tracker` | Follow what the client does to its session. |
+//! | `state`, `values`, `unmovable` | Decides whether it can move, and how. |
+//!
+//! | With I/O | Purpose |
+//! | --- | --- |
+//! | `stream`, `server` | Connections. |
+//! | `security`, `login`, `registry` | Keys, logins and connection ids. |
+//! | `link` | A session's server connection: reads its state and moves it. |
+//! | `driver` | Forwards commands, and decides when to move. |
+//!
+//! **Invariant:** a client's command is sent to one server, once. A session moves only between two commands.
+
+mod driver;
+mod handshake;
+mod link;
+mod login;
+mod registry;
+mod response;
+mod security;
+mod server;
+mod sql;
+mod state;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod tls;
+mod tracker;
+mod unmovable;
+mod values;
+mod wire;
+
+pub(crate) use driver::serve;
+pub(crate) use link::{Route, Sessions};
+pub use security::SessionOptions;
+pub(crate) use unmovable::Reason;

@@ -1,0 +1,96 @@
+//! What the sessions of one router share: their connection ids and their passwords.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use tokio::time::Instant;
+
+use super::login::Password;
+use super::wire::ErrorPacket;
+
+/// The ids that clients are told. A server's own would name another session after a move. mysqld counts up from 1, and
+/// some drivers read the id as a signed number.
+const IDS: Range<u32> = 1 << 30..1 << 31;
+
+/// A server's address, and a connection id on it.
+pub(super) type Location = (String, u32);
+
+/// A user and password that a server has accepted. It lives as long as a session uses it.
+pub(super) struct Account {
+    user: Vec<u8>,
+    pub(super) password: Password,
+    /// The last login for a move. The first one to a server runs alone: it fills the server's authentication cache,
+    /// and a password that has changed is tried only once, which cannot lock the account.
+    pub(super) last_login: tokio::sync::Mutex<Option<LastLogin>>,
+}
+
+pub(super) struct LastLogin {
+    pub(super) address: String,
+    pub(super) at: Instant,
+    pub(super) denial: Option<ErrorPacket>,
+}
+
+#[derive(Default)]
+pub(super) struct Registry {
+    locations: Mutex<HashMap<u32, Location>>,
+    accounts: Mutex<Vec<Weak<Account>>>,
+}
+
+/// A session's id. It is free again when dropped.
+pub(super) struct Registration<'a> {
+    registry: &'a Registry,
+    pub(super) id: u32,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Registry {
+    /// Ids are random, so that a `KILL` that reaches another router finds nothing.
+    pub(super) fn register(&self, location: Location) -> Registration<'_> {
+        let mut locations = locked(&self.locations);
+        loop {
+            let id = IDS.start + RandomState::new().hash_one(0) as u32 % (IDS.end - IDS.start);
+            if let std::collections::hash_map::Entry::Vacant(entry) = locations.entry(id) {
+                entry.insert(location);
+                return Registration { registry: self, id };
+            }
+        }
+    }
+
+    pub(super) fn locate(&self, id: u32) -> Option<Location> {
+        locked(&self.locations).get(&id).cloned()
+    }
+
+    /// Returns the one [`Account`] with this user and password, which a server has just accepted.
+    pub(super) fn account(&self, user: &[u8], password: Password) -> Arc<Account> {
+        let mut accounts = locked(&self.accounts);
+        accounts.retain(|account| account.strong_count() > 0);
+        let is_same = |it: &Arc<Account>| it.user == user && verify_slices_are_equal(&it.password, &password).is_ok();
+        if let Some(known) = accounts.iter().filter_map(Weak::upgrade).find(is_same) {
+            if let Ok(mut last) = known.last_login.try_lock() {
+                last.take_if(|last| last.denial.is_some());
+            }
+            return known;
+        }
+        let account = Arc::new(Account { user: user.to_vec(), password, last_login: Default::default() });
+        accounts.push(Arc::downgrade(&account));
+        account
+    }
+}
+
+impl Registration<'_> {
+    pub(super) fn relocate(&self, location: Location) {
+        locked(&self.registry.locations).insert(self.id, location);
+    }
+}
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        locked(&self.registry.locations).remove(&self.id);
+    }
+}

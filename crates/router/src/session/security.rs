@@ -1,0 +1,168 @@
+//! The router's keys, and its trust in servers.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use aws_lc_rs::encoding::AsDer;
+use aws_lc_rs::rsa::{self, OAEP_SHA1_MGF1SHA1};
+use base64::Engine;
+use mysql_ha_topology::tls::files::{Files, Material};
+use rustls::client::UnbufferedClientConnection;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::server::UnbufferedServerConnection;
+use rustls::{ClientConfig, DigitallySignedStruct, ServerConfig, SignatureScheme};
+use zeroize::Zeroizing;
+
+use super::tls::Side;
+
+/// The settings of `route.keep_sessions`.
+#[derive(Debug, Clone, Default)]
+pub struct SessionOptions {
+    /// The certificate chain and key for clients, as PEM files. Without them the router signs its own.
+    pub identity: Option<(PathBuf, PathBuf)>,
+    /// The CAs that sign the servers' certificates. Without them servers are not verified.
+    pub ca_file: Option<PathBuf>,
+    /// For tests: moves each session to a new connection before every statement, where it can.
+    pub move_always: bool,
+}
+
+pub(super) struct Security {
+    for_clients: Arc<ServerConfig>,
+    rsa: rsa::OaepPrivateDecryptingKey,
+    /// The RSA public key, as PEM.
+    pub(super) public_key: String,
+    ca: Option<Files>,
+    /// The configuration for servers, and the contents of the CA file that it was built from.
+    for_servers: Mutex<(Option<Arc<Material>>, Arc<ClientConfig>)>,
+}
+
+type Error = Box<dyn std::error::Error>;
+
+impl Security {
+    pub(super) fn new(options: &SessionOptions) -> Result<Self, Error> {
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let for_clients = for_clients(Arc::clone(&provider), options.identity.as_ref()).map_err(|error| {
+            format!("route.tls: {error}; hint: use a PEM certificate and its key, readable by the router")
+        })?;
+        // The agent's client certificate is left out. It would satisfy REQUIRE X509 for every client.
+        let ca = options.ca_file.clone().map(|file| Files::new("mysql.tls", file, None));
+        ca.as_ref().map(Files::read).transpose()?;
+        let unverified = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions()?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(AnyCertificate(provider)))
+            .with_no_client_auth();
+        let key = rsa::PrivateDecryptingKey::generate(rsa::KeySize::Rsa2048)?;
+        let encoded = base64::engine::general_purpose::STANDARD.encode(key.public_key().as_der()?.as_ref());
+        let lines: Vec<_> = encoded.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
+        Ok(Self {
+            for_clients: Arc::new(for_clients),
+            rsa: rsa::OaepPrivateDecryptingKey::new(key)?,
+            public_key: format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----\n", lines.join("\n")),
+            ca,
+            for_servers: Mutex::new((None, Arc::new(unverified))),
+        })
+    }
+
+    pub(super) fn verifies_servers(&self) -> bool {
+        self.ca.is_some()
+    }
+
+    pub(super) fn accept(&self) -> io::Result<Side> {
+        UnbufferedServerConnection::new(Arc::clone(&self.for_clients)).map(Side::Server).map_err(io::Error::other)
+    }
+
+    /// `address` is `host:port`. The CA file is read again, so that a rotation needs no restart.
+    pub(super) async fn connect(&self, address: &str) -> io::Result<Side> {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let material = match &self.ca {
+            Some(files) => Some(files.current().await.map_err(io::Error::other)?),
+            None => None,
+        };
+        let mut cached = self.for_servers.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(material) = material.filter(|material| cached.0.as_ref() != Some(material)) {
+            let config = material.client().map_err(|error| io::Error::other(format!("{error:?}")))?;
+            *cached = (Some(material), Arc::new(config));
+        }
+        UnbufferedClientConnection::new(Arc::clone(&cached.1), name).map(Side::Client).map_err(io::Error::other)
+    }
+
+    /// Decrypts the NUL-terminated password that a client has encrypted with [`Self::public_key`].
+    pub(super) fn decrypt(&self, encrypted: &[u8], nonce: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+        let mut plain = Zeroizing::new(vec![0; self.rsa.min_output_size()]);
+        Some(xor(self.rsa.decrypt(&OAEP_SHA1_MGF1SHA1, encrypted, &mut plain, None).ok()?, nonce))
+    }
+}
+
+/// Encrypts a NUL-terminated password with a server's PEM key.
+pub(super) fn encrypt(password: &[u8], nonce: &[u8], key: &[u8]) -> Option<Vec<u8>> {
+    let key = rsa::PublicEncryptingKey::from_der(&SubjectPublicKeyInfoDer::from_pem_slice(key).ok()?).ok()?;
+    let key = rsa::OaepPublicEncryptingKey::new(key).ok()?;
+    let mut encrypted = vec![0; key.ciphertext_size()];
+    key.encrypt(&OAEP_SHA1_MGF1SHA1, &xor(password, nonce), &mut encrypted, None).ok().map(|bytes| bytes.to_vec())
+}
+
+fn xor(bytes: &[u8], nonce: &[u8]) -> Zeroizing<Vec<u8>> {
+    Zeroizing::new(bytes.iter().zip(nonce.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect())
+}
+
+fn for_clients(provider: Arc<CryptoProvider>, identity: Option<&(PathBuf, PathBuf)>) -> Result<ServerConfig, Error> {
+    let (chain, key) = match identity {
+        Some((chain, key)) => (
+            CertificateDer::pem_file_iter(chain)
+                .and_then(Iterator::collect)
+                .map_err(|error| format!("{}: {error}", chain.display()))?,
+            PrivateKeyDer::from_pem_file(key).map_err(|error| format!("{}: {error}", key.display()))?,
+        ),
+        None => {
+            let signed = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
+            (vec![signed.cert.der().clone()], PrivateKeyDer::Pkcs8(signed.signing_key.serialize_der().into()))
+        }
+    };
+    let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    Ok(builder.with_no_client_auth().with_single_cert(chain, key)?)
+}
+
+/// Accepts any certificate, as MySQL's clients do by default.
+#[derive(Debug)]
+struct AnyCertificate(Arc<CryptoProvider>);
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+}
