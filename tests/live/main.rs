@@ -45,6 +45,7 @@ mod partitions;
 mod peers;
 mod readiness;
 mod readme;
+mod real_clients;
 mod rehearsals;
 mod rejoin;
 mod repairs;
