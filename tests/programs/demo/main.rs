@@ -8,6 +8,7 @@ mod live;
 mod report;
 mod saved;
 mod screen;
+mod session;
 mod story;
 
 use std::io::IsTerminal as _;
@@ -89,7 +90,7 @@ async fn demo(screen: &Screen, stage: &Sandbox, staying: Option<(&AtomicBool, Tc
 const INTRODUCTION: &str = "
 This demo runs a MySQL primary and two replicas, each with an agent. It kills the primary while a
 client writes. After the failover, the old primary rejoins as a replica, and a switchover makes it
-the primary again.
+the primary again. A connection through the router stays open during the switchover.
 
 ";
 

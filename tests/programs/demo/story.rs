@@ -14,6 +14,7 @@ use support::{
 use super::live;
 use super::report::{Mark, RoleChange};
 use super::screen::Screen;
+use super::session::Session;
 
 /// Writes between two steps: some two seconds at the client's pace.
 const A_WHILE: usize = 400;
@@ -144,6 +145,10 @@ async fn come_back(screen: &Screen, cluster: &Cluster, primary: &str, verdicts: 
 
 /// Switches over to db1.
 async fn switch_back(screen: &Screen, cluster: &Cluster, writer: &Writer, primary: &str, verdicts: &mut Verdicts) {
+    let mut session = Session::open(cluster).await;
+    let first = session.execute().await.unwrap_or_else(|error| panic!("the prepared statement failed: {error}"));
+    screen
+        .say(&format!("a client connects through the router (keep_sessions); its prepared statement runs on {first}"));
     let before = Instant::now();
     writer.wait_for_acknowledged(20).await;
     screen.say("switchover: mysql-ha-agent promote db1");
@@ -155,6 +160,13 @@ async fn switch_back(screen: &Screen, cluster: &Cluster, writer: &Writer, primar
     if answer.code != 0 {
         return;
     }
+    let second = session.execute().await;
+    screen.say(&match &second {
+        Ok(server) => format!("the same connection and prepared statement now run on {server}"),
+        Err(error) => format!("the prepared statement failed: {error}"),
+    });
+    let survived = first == primary && second.is_ok_and(|server| server == "db1");
+    verdicts.add("switchover: a connection through the router and its prepared statement survived", survived);
     at_rest(cluster, "db1").await;
     writer.wait_for_acknowledged(A_WHILE).await;
     let topology = cluster.wait_for_topology("db1 is writable", LIMIT, |topology| topology["primary"] == "db1").await;
