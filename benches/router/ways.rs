@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use mysql_async::Conn;
+use mysql_async::{Conn, SslOpts};
 use serde_json::json;
 use support::manual_topology::{LIMIT, ManualTopology, app};
 use support::{MYSQL_PORT, Program, Router, free, repository, wait_for};
@@ -11,6 +11,8 @@ use support::{MYSQL_PORT, Program, Router, free, repository, wait_for};
 /// A direct or proxied route.
 pub(crate) struct Way {
     pub(crate) name: &'static str,
+    /// Whether the client asks for TLS.
+    pub(crate) tls: bool,
     host: String,
     port: u16,
     through: Through,
@@ -24,19 +26,26 @@ enum Through {
 
 impl Way {
     /// Starts all routes and waits until they accept connections.
-    pub(crate) async fn all(manual: &ManualTopology, folder: &Path, connections: usize) -> [Self; 4] {
+    pub(crate) async fn all(manual: &ManualTopology, folder: &Path, connections: usize) -> Vec<Self> {
         let fetched = Command::new(repository().join("tests/servers")).args(["tools", "mysqlrouter"]).status();
         assert!(fetched.is_ok_and(|status| status.success()), "tests/servers failed");
         let db1 = format!("{}:{MYSQL_PORT}", manual.cluster.host("db1").address);
-        let router = manual.cluster.start_router(json!({"max_connections": connections}));
-        let all = [
+        let route = |name, keep_sessions: bool| {
+            let settings = json!({"max_connections": connections, "keep_sessions": keep_sessions});
+            let router = manual.cluster.start_router(settings);
+            Self::local(name, router.port, Through::Router(router))
+        };
+        let all = vec![
             Self {
                 name: "none: straight to mysqld",
+                tls: false,
                 host: manual.cluster.host("db1").address.to_string(),
                 port: MYSQL_PORT,
                 through: Through::Nothing,
             },
-            Self::local("`mysql-ha-agent route`", router.port, Through::Router(router)),
+            route("`mysql-ha-agent route`", false),
+            route("`mysql-ha-agent route` with `keep_sessions`", true),
+            Self { tls: true, ..route("`mysql-ha-agent route` with `keep_sessions`, TLS on both sides", true) },
             haproxy(manual, folder, &db1, connections),
             mysqlrouter(manual, folder, &db1, connections),
         ];
@@ -50,11 +59,12 @@ impl Way {
     }
 
     fn local(name: &'static str, port: u16, through: Through) -> Self {
-        Self { name, host: "127.0.0.1".into(), port, through }
+        Self { name, tls: false, host: "127.0.0.1".into(), port, through }
     }
 
     fn options(&self) -> mysql_async::OptsBuilder {
-        app().ip_or_hostname(self.host.clone()).tcp_port(self.port).prefer_socket(false)
+        let tls = self.tls.then(|| SslOpts::default().with_danger_accept_invalid_certs(true));
+        app().ip_or_hostname(self.host.clone()).tcp_port(self.port).prefer_socket(false).ssl_opts(tls)
     }
 
     pub(crate) async fn connect(&self) -> Conn {
