@@ -68,7 +68,7 @@ fn a_session_moves_with_all_its_state() {
             "GRANT reader TO app",
             &documented::USER_VARIABLES.text(),
             "CREATE TABLE app.s (id INT AUTO_INCREMENT PRIMARY KEY, v VARCHAR(20))",
-            "CREATE PROCEDURE app.hide() BEGIN SELECT 7 INTO @hidden; SET div_precision_increment = 9; END",
+            "CREATE PROCEDURE app.hide() BEGIN DECLARE n INT; SET n = 7; SELECT n INTO @hidden; END",
         ];
         cluster.host("db1").execute(&setup).await;
         let router = start_router(&cluster, json!({})).await;
@@ -87,7 +87,8 @@ fn a_session_moves_with_all_its_state() {
         for change in changes {
             conn.query_drop(change).await.expect(change);
         }
-        let mut called = session(through(&router), &["SET ROLE reader", "CALL hide()"]).await;
+        let mut called =
+            session(through(&router), &["SET ROLE reader", "SET div_precision_increment = 9", "CALL hide()"]).await;
         let state = "SELECT DATABASE(), CURRENT_ROLE(), LAST_INSERT_ID(), @@sql_mode, @@time_zone, @@autocommit, \
             @@collation_connection, @@character_set_results, @@long_query_time, @@max_join_size, @@sql_select_limit, \
             @@transaction_isolation, @i, @u, @f, @d, HEX(@`a b`), COLLATION(@`a b`), @b, @selected, COLLATION(@selected)";
@@ -129,12 +130,13 @@ fn a_session_that_cannot_move_is_closed_and_counted() {
             "CREATE TABLE app.locked (id INT PRIMARY KEY)",
             "CREATE PROCEDURE app.temporary() CREATE TEMPORARY TABLE x (id INT)",
             "CREATE FUNCTION app.remember() RETURNS INT NO SQL BEGIN SET @hidden = 1; RETURN 1; END",
+            "CREATE PROCEDURE app.configure() SET TRANSACTION READ ONLY",
             "CREATE FUNCTION app.pick() RETURNS INT NO SQL BEGIN SELECT 1 INTO @hidden; RETURN 1; END",
             "CREATE FUNCTION app.take() RETURNS INT NO SQL RETURN GET_LOCK('hidden', 0)",
         ];
         manual.cluster.host("db1").execute(&setup).await;
         let router = start_router(&manual.cluster, json!({})).await;
-        let cases: [(&[&str], &str); 12] = [
+        let cases: [(&[&str], &str); 13] = [
             (&["BEGIN", "INSERT INTO s VALUES (1)"], "transaction"),
             (&["SET autocommit = 0", "SELECT * FROM s"], "transaction"),
             (&["SET TRANSACTION READ ONLY"], "transaction"),
@@ -145,7 +147,8 @@ fn a_session_that_cannot_move_is_closed_and_counted() {
             (&["DO take()"], "lock"),
             (&["PREPARE p FROM 'DO 1'"], "unsupported"),
             (&["SET timestamp = 1"], "unsupported"),
-            (&["DO remember()"], "user_variables"),
+            (&["DO remember()"], "unsupported"),
+            (&["CALL configure()"], "unsupported"),
             (&["SELECT pick()"], "user_variables"),
         ];
         let mut pinned = Vec::new();

@@ -201,8 +201,7 @@ impl Link<'_> {
         }
         let (user_variables, _) =
             self.try_query(state::LIST_USER_VARIABLES).await?.map_err(|_| Reason::UserVariables)?;
-        let variables = self.query(state::LIST_VARIABLES).await?;
-        state::adopt_names(&mut self.tracker, &user_variables, &variables)?;
+        state::adopt_names(&mut self.tracker, &user_variables)?;
         self.read_values().await
     }
 

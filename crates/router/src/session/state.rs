@@ -37,11 +37,6 @@ pub(super) const COUNTERS: &str = "SHOW SESSION STATUS WHERE Variable_name IN ('
 /// Lists the user variables, if the account may.
 pub(super) const LIST_USER_VARIABLES: &str = "SELECT CAST(VARIABLE_NAME AS BINARY) FROM \
     performance_schema.user_variables_by_thread WHERE THREAD_ID = PS_CURRENT_THREAD_ID() LIMIT 1000";
-/// Lists the session variables that differ from their global values.
-pub(super) const LIST_VARIABLES: &str = "SELECT CAST(VARIABLE_NAME AS BINARY) FROM performance_schema.session_variables s \
-    LEFT JOIN performance_schema.global_variables g USING (VARIABLE_NAME) WHERE s.VARIABLE_VALUE <> g.VARIABLE_VALUE \
-    AND VARIABLE_NAME NOT IN ('character_set_database', 'collation_database', 'gtid_owned') \
-    OR (VARIABLE_NAME = 'sql_log_bin' AND s.VARIABLE_VALUE = 'OFF') LIMIT 1000";
 /// Releases the user locks and counts them. It is the only way to count them, so it runs last.
 pub(super) const RELEASE_LOCKS: &str = "SELECT CAST(RELEASE_ALL_LOCKS() AS BINARY) LIMIT 1";
 
@@ -93,11 +88,10 @@ impl Names {
     }
 }
 
-/// Replaces the names that the router has seen by those that the server has listed.
-pub(super) fn adopt_names(tracker: &mut Tracker, user_variables: &Rows, variables: &Rows) -> Result<(), Unmovable> {
+/// Replaces the user variables that the router has seen by those that the server has listed.
+pub(super) fn adopt_names(tracker: &mut Tracker, user_variables: &Rows) -> Result<(), Unmovable> {
     tracker.user_variables =
         user_variables.texts(0).map(|name| format!("@`{}`", name.replace('`', "``")).into()).collect();
-    tracker.variables.extend(variables.texts(0));
     if tracker.user_variables.len() > MAX_NAMES {
         return Err(Unmovable(Reason::UserVariables, format!("it has more than {MAX_NAMES} user variables")));
     }
@@ -125,7 +119,7 @@ impl SessionState {
         Some([u8::MAX, limit].map(|limit| format!("SET SESSION sql_select_limit = {limit}")))
     }
 
-    /// Checks the result of [`COUNTERS`]. Returns whether the router has seen the names of all variables.
+    /// Checks the result of [`COUNTERS`]. Returns whether the router has seen the names of all user variables.
     pub(super) fn check(&self, tracker: &Tracker, mut seen: Counts, counters: &Rows) -> Result<bool, Unmovable> {
         let counters: BTreeMap<_, _> = counters.texts(0).zip(counters.texts(1)).collect();
         let count = |name: &str| counters.get(name).and_then(|value| value.parse::<u64>().ok()).ok_or(Reason::Failed);
@@ -148,14 +142,19 @@ impl SessionState {
         if !tracker.user_variables.iter().all(is_readable) {
             return Err(Unmovable(Reason::UserVariables, "a user variable's name is not in UTF-8".to_owned()));
         }
-        // A stored program sets a user variable with SET or SELECT INTO.
         seen += self.init_connect.counts;
-        Ok(count("Com_set_option")? <= seen.sets
-            && count("Com_select")? <= seen.selects + count("Com_stmt_reprepare")?
+        // No query reveals all that a SET can do, such as configure the next transaction.
+        if count("Com_set_option")? > seen.sets {
+            return Err(Unmovable(Reason::Unsupported, "a stored program or a failed batch has run SET".to_owned()));
+        }
+        if AMBIGUOUS_CHARSETS.contains(&&*charset) {
+            return Err(Unmovable(Reason::Unsupported, format!("the router cannot read statements in {charset}")));
+        }
+        // A stored program can also set a user variable with SELECT INTO.
+        Ok(count("Com_select")? <= seen.selects + count("Com_stmt_reprepare")?
             && count("Com_call_procedure")? == 0
             && self.init_connect.user_variables.is_empty()
-            && tracker.user_variables.len() <= MAX_NAMES
-            && !AMBIGUOUS_CHARSETS.contains(&&*charset))
+            && tracker.user_variables.len() <= MAX_NAMES)
     }
 
     /// Returns the commands that give a new session this state.

@@ -28,7 +28,7 @@ pub(super) struct Unmovable(pub(super) Reason, pub(super) String);
 impl From<Reason> for Unmovable {
     fn from(reason: Reason) -> Self {
         let text = match reason {
-            Reason::Transaction => "it has an open transaction",
+            Reason::Transaction => "it has begun or configured a transaction",
             Reason::Lock => "it may hold a lock",
             Reason::Cursor => "it has an open cursor or pending long data",
             Reason::RunningStatement => "its statement ran for longer than route.drain",

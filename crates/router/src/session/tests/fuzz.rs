@@ -186,7 +186,7 @@ proptest! {
         if let Ok(state) = Names::of(&tracker).unwrap().read(&values) {
             let _ = (state.lift_limit(), state.check(&tracker, Counts::default(), &counters), state.restore(MODERN));
         }
-        let _ = state::adopt_names(&mut tracker, &values, &counters);
+        let _ = state::adopt_names(&mut tracker, &values);
         let _ = Names::of(&tracker).map(|names| names.query());
     }
 }
