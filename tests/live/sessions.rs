@@ -191,6 +191,7 @@ fn a_session_that_cannot_move_is_closed_and_counted() {
             assert!(conn.ping().await.is_err(), "{case:?} continues");
         }
         assert_ne!(server_id(&mut free).await, first);
+        counting.query_drop("BEGIN").await.expect("the session has moved");
         let error = counting.query_drop("SELECT FOUND_ROWS()").await.expect_err("the count is lost");
         assert!(error.to_string().contains("row count"), "{error}");
         let closed = status(&router, "writes").await["sessions_closed"].clone();

@@ -48,8 +48,8 @@ pub(super) struct Effects {
     pub(super) configures_transaction: Option<bool>,
     /// It may change the schema or one of [`PARSING`].
     pub(super) changes_context: bool,
-    /// It reads `ROW_COUNT()` or `FOUND_ROWS()`.
     pub(super) reads_row_count: bool,
+    pub(super) reads_found_rows: bool,
     pub(super) reads_warnings: bool,
     pub(super) takes_user_lock: bool,
     /// Whether it is `KILL QUERY`, and the connection id.
@@ -176,7 +176,8 @@ impl Effects {
                 self.user_variables.insert(name.to_vec());
             }
             Token::Word(word) if word.len() >= 8 => {
-                self.reads_row_count |= token.is_any(&["row_count", "found_rows"]);
+                self.reads_row_count |= token.is("row_count");
+                self.reads_found_rows |= token.is("found_rows");
                 self.reads_warnings |= token.is_any(&["warning_count", "error_count"]);
                 self.takes_user_lock |= token.is("get_lock");
             }

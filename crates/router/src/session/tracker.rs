@@ -71,6 +71,8 @@ pub(super) struct Tracker {
     pub(super) status_is_stale: bool,
     /// The router has run statements of its own since the client's last one.
     row_count_lost: bool,
+    /// Likewise, since the client's last `SELECT`.
+    found_rows_lost: bool,
     status: u16,
     last_id: u32,
     locks_tables: bool,
@@ -102,13 +104,17 @@ impl Tracker {
 
     /// Whether `command` asks about the previous statement.
     fn reads_diagnostics(&self, command: &Command) -> bool {
-        command.effects.reads_row_count || (command.effects.reads_warnings && self.warnings != Warnings::None)
+        command.effects.reads_row_count
+            || command.effects.reads_found_rows
+            || (command.effects.reads_warnings && self.warnings != Warnings::None)
     }
 
     /// Whether `command` would get an answer about one of the router's statements instead.
     pub(super) fn lacks_diagnostics_for(&self, command: &Command) -> bool {
-        let Effects { reads_row_count, reads_warnings, .. } = *command.effects;
-        let is_lost = (reads_row_count && self.row_count_lost) || (reads_warnings && self.warnings == Warnings::Lost);
+        let Effects { reads_row_count, reads_found_rows, reads_warnings, .. } = *command.effects;
+        let is_lost = (reads_row_count && self.row_count_lost)
+            || (reads_found_rows && self.found_rows_lost)
+            || (reads_warnings && self.warnings == Warnings::Lost);
         is_lost && command.kind() != Some(com::PREPARE)
     }
 
@@ -117,7 +123,7 @@ impl Tracker {
         let queries = commands.iter().filter(|command| command.first() == Some(&com::QUERY));
         for text in queries.filter_map(|command| wire::query_text(capabilities, command)) {
             self.seen += Counts { queries: 1, ..Effects::of(text, true).counts };
-            self.row_count_lost = true;
+            (self.row_count_lost, self.found_rows_lost) = (true, true);
             if self.warnings == Warnings::Present {
                 self.warnings = Warnings::Lost;
             }
@@ -250,6 +256,7 @@ impl Tracker {
             self.warnings = if outcome.warnings > 0 { Warnings::Present } else { Warnings::None };
         }
         self.row_count_lost = false;
+        self.found_rows_lost &= !succeeded || effects.counts.selects == 0;
     }
 
     /// Forgets what belonged to the previous server connection.
