@@ -195,8 +195,9 @@ impl Effects {
             b"set" => self.read_set(statement.skip(1)),
             b"select" | b"table" | b"values" => self.counts.selects += 1,
             b"with" | b"explain" | b"describe" | b"desc" => {
-                let mut verbs = statement.filter(|it| it.is_any(&["select", "table", "values", "insert", "replace"]));
-                self.counts.selects += u64::from(verbs.next().is_some_and(|it| !it.is_any(&["insert", "replace"])));
+                let mut keywords =
+                    statement.filter(|it| it.is_any(&["select", "table", "values", "insert", "replace"]));
+                self.counts.selects += u64::from(keywords.next().is_some_and(|it| !it.is_any(&["insert", "replace"])));
             }
             b"use" => self.changes_context = true,
             b"create" if next().is("table") => self.counts.creates += 1,

@@ -1,8 +1,8 @@
-//! Decides whether a session's state can move, and builds the statements that read and restore it. Uses no I/O and
-//! needs no privilege (`docs/sessions.md`).
+//! Decides whether a session's state can move, and builds the statements that read and restore it. Uses no I/O
+//! (`docs/sessions.md`).
 //!
-//! The router has seen the names of the variables that the client set. The server's counters then prove that nothing
-//! else has happened, for example in a stored program.
+//! The router has seen the names of the variables that the client set. The server's counters then show whether
+//! other statements have run, for example in a stored program. They do not show an assignment inside an expression.
 
 use std::collections::BTreeMap;
 

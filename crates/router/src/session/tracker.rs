@@ -71,7 +71,7 @@ pub(super) struct Tracker {
     pub(super) status_is_stale: bool,
     /// The router has run statements of its own since the client's last one.
     row_count_lost: bool,
-    /// Likewise, since the client's last `SELECT`.
+    /// The router has run statements of its own since the client's last `SELECT`.
     found_rows_lost: bool,
     status: u16,
     last_id: u32,

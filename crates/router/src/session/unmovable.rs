@@ -11,7 +11,7 @@ pub(crate) enum Reason {
     Cursor,
     RunningStatement,
     TemporaryTable,
-    /// `HANDLER`, `PREPARE` in SQL, a resource group, or a variable that does not read back.
+    /// State that the router cannot read, such as that of `HANDLER` or of a `SET` in a stored program.
     Unsupported,
     UserVariables,
     Diagnostics,
