@@ -21,6 +21,7 @@ pub(crate) async fn idle(manual: &ManualTopology, ways: &[Way]) {
         let before = resident_kb(pid);
         let sessions: Vec<Conn> = stream::iter(0..IDLE).map(|_| way.connect()).buffer_unordered(50).collect().await;
         println!("| {} | {:.1} | {:.1} |", way.name, mb(before), mb(resident_kb(pid)));
+        assert_eq!(sessions.len(), IDLE);
         drop(sessions);
         all_gone(manual).await;
     }
