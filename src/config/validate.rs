@@ -58,7 +58,7 @@ pub(super) fn validate(config: &mut Config, file: &mut Reader<'_>, program: Prog
     if is_agent {
         endpoint(&mut config.mysql, file);
         mysql_accounts(config, file);
-        certificate(file, "mysql.tls");
+        client_tls(file, "mysql.tls");
         timing(config, file);
         replication(config, file);
     }
@@ -70,8 +70,8 @@ pub(super) fn validate(config: &mut Config, file: &mut Reader<'_>, program: Prog
         file.error("zookeeper.auth.user", "is required with a password", "add the user, or remove the password");
     }
     secret(file, "zookeeper.auth.second_password", false);
-    certificate(file, "zookeeper.tls");
-    certificate(file, "route.tls");
+    client_tls(file, "zookeeper.tls");
+    key_pair(file, "route.tls");
     config.combine_keys();
 }
 
@@ -113,17 +113,23 @@ fn mysql_accounts(config: &Config, file: &mut Reader<'_>) {
     }
 }
 
-fn certificate(file: &mut Reader<'_>, section: &str) {
-    let [ca, certificate, key] = ["ca_file", "cert_file", "key_file"].map(|name| format!("{section}.{name}"));
+/// Requires a certificate and its key together. Returns whether either is set.
+fn key_pair(file: &mut Reader<'_>, section: &str) -> bool {
+    let [certificate, key] = ["cert_file", "key_file"].map(|name| format!("{section}.{name}"));
     for (given, missing) in [(&certificate, &key), (&key, &certificate)] {
         if file.contains(given) && !file.contains(missing) {
             file.error(missing, format!("is required with {given}"), "set both cert_file and key_file");
         }
     }
-    // A client certificate does not authenticate the server. That needs a CA.
-    if section != "route.tls" && (file.contains(&certificate) || file.contains(&key)) && !file.contains(&ca) {
+    file.contains(&certificate) || file.contains(&key)
+}
+
+/// Requires a CA with a client certificate, which does not authenticate the server.
+fn client_tls(file: &mut Reader<'_>, section: &str) {
+    let ca = format!("{section}.ca_file");
+    if key_pair(file, section) && !file.contains(&ca) {
         let hint = "add the CA bundle that signed the server certificates";
-        file.error(&ca, format!("is required with {certificate}"), hint);
+        file.error(&ca, format!("is required with {section}.cert_file"), hint);
     }
 }
 
