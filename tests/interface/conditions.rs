@@ -35,6 +35,7 @@ const RUN: &[Block] = &[
     packaging::BACKUP,
     packaging::RESTORE,
     packaging::ROUTE,
+    packaging::ROUTER_CONFIG,
 ];
 
 const EXEMPT: &[Block] = &[

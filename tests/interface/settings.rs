@@ -38,8 +38,9 @@ fn documented_settings_are_valid() {
     assert!(settings.len() > 1, "the router's configuration with ZooKeeper TLS: {settings:?}");
     for block in settings {
         let cluster = if block.starts_with("cluster:") { "" } else { "cluster: orders\n" };
+        let ensemble = if block.contains("zookeeper:") { "" } else { "zookeeper: {hosts: [zk1:2181]}\n" };
         let block = block.replace("/etc/mysql-ha-agent/zookeeper.password", &password.display().to_string());
-        std::fs::write(&file, format!("{cluster}{block}")).expect("the file is writable");
+        std::fs::write(&file, format!("{cluster}{ensemble}{block}")).expect("the file is writable");
         load_as(&file, Program::Router).unwrap_or_else(|faults| panic!("{faults}\n{block}"));
     }
 }

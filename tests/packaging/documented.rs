@@ -13,3 +13,4 @@ pub(crate) const ROLLING_RESTART: Block = Block::sh(&["for host in"]);
 pub(crate) const BACKUP: Block = Block::sh(&["--dump-replica"]);
 pub(crate) const RESTORE: Block = Block::sh(&["--reason restore"]);
 pub(crate) const ROUTE: Block = Block::sh(&["mysql-ha-agent route"]);
+pub(crate) const ROUTER_CONFIG: Block = Block::yaml(&["zk1:2181, zk2:2181, zk3:2181"]);

@@ -15,7 +15,6 @@ use std::sync::Mutex;
 
 use serde_json::json;
 use support::dns::Bind;
-use support::doc_blocks::block_in;
 use support::{repository, zookeeper};
 
 use machine::{Machine, must, servers, wait_for};
@@ -369,7 +368,7 @@ fn routes(machine: &Machine, zookeeper: u16) {
     assert_eq!(sockets, "mysql-ha-route-orders");
     machine.shell("systemctl stop mysql-ha-route && systemctl clean --what=state mysql-ha-route");
 
-    let file = block_in("yaml", &[HOSTS]).replace(HOSTS, &format!("127.0.0.1:{zookeeper}"));
+    let file = documented::ROUTER_CONFIG.text().replace(HOSTS, &format!("127.0.0.1:{zookeeper}"));
     std::fs::write(machine.path("/root/router.yaml"), file).unwrap();
     let line = documented::ROUTE.text();
     machine.shell(&format!("systemd-run --unit=printed --working-directory=/root sh -c '{line}'"));

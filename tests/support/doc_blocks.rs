@@ -25,7 +25,7 @@ pub fn blocks(language: &str) -> Vec<String> {
     blocks.map(|(block, _)| block.to_owned()).collect()
 }
 
-/// A documented block of commands.
+/// A documented block of commands or settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Block {
     language: &'static str,
@@ -41,6 +41,11 @@ impl Block {
     /// The only SQL block that contains all of `parts`.
     pub const fn sql(parts: &'static [&'static str]) -> Self {
         Self { language: "sql", parts }
+    }
+
+    /// The only YAML block that contains all of `parts`.
+    pub const fn yaml(parts: &'static [&'static str]) -> Self {
+        Self { language: "yaml", parts }
     }
 
     /// Returns the block as it is printed.
