@@ -69,6 +69,7 @@ fn a_session_moves_with_all_its_state() {
             &documented::USER_VARIABLES.text(),
             "CREATE TABLE app.s (id INT AUTO_INCREMENT PRIMARY KEY, v VARCHAR(20))",
             "CREATE PROCEDURE app.hide() BEGIN DECLARE n INT; SET n = 7; SELECT n INTO @hidden; END",
+            "CREATE FUNCTION app.assign() RETURNS INT NO SQL RETURN @assigned := 8",
         ];
         cluster.host("db1").execute(&setup).await;
         let router = start_router(&cluster, json!({})).await;
@@ -89,6 +90,8 @@ fn a_session_moves_with_all_its_state() {
         }
         let mut called =
             session(through(&router), &["SET ROLE reader", "SET div_precision_increment = 9", "CALL hide()"]).await;
+        // No counter shows this assignment. The client names the variable only after the last move.
+        let mut assigned = session(through(&router), &["DO assign()"]).await;
         let state = "SELECT DATABASE(), CURRENT_ROLE(), LAST_INSERT_ID(), @@sql_mode, @@time_zone, @@autocommit, \
             @@collation_connection, @@character_set_results, @@long_query_time, @@max_join_size, @@sql_select_limit, \
             @@transaction_isolation, @i, @u, @f, @d, HEX(@`a b`), COLLATION(@`a b`), @b, @selected, COLLATION(@selected)";
@@ -107,6 +110,7 @@ fn a_session_moves_with_all_its_state() {
             assert_eq!(hidden.expect("the session is alive"), Some((9, 7)));
             at_rest(&cluster, to).await;
         }
+        assert_eq!(row(&mut assigned, "SELECT CAST(@assigned AS SIGNED)").await, [Sql::Int(8)]);
         let kill = format!("KILL QUERY {}", called.id());
         let cancel = async {
             tokio::time::sleep(Duration::from_millis(500)).await;

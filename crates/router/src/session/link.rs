@@ -179,15 +179,16 @@ impl Link<'_> {
         Ok(prepared.err())
     }
 
-    async fn read_values(&mut self) -> Result<SessionState, Unmovable> {
-        let names = Names::of(&self.tracker)?;
-        let values = self.query(&names.query()).await?;
-        names.read(&values)
-    }
-
     /// Reads the session's state, and checks that it is complete. The session remains usable.
     pub(super) async fn capture(&mut self) -> Result<SessionState, Unmovable> {
-        let state = self.read_values().await?;
+        // This comes first, so that a refusal does not remain in the session's warnings.
+        let is_listed = match self.try_query(state::LIST_USER_VARIABLES).await? {
+            Ok((listed, _)) => state::adopt_names(&mut self.tracker, &listed)?,
+            Err(_) => false,
+        };
+        let names = Names::of(&self.tracker)?;
+        let values = self.query(&names.query()).await?;
+        let state = names.read(&values)?;
         let limit = state.lift_limit();
         if let Some([lift, _]) = &limit {
             self.query(lift).await?;
@@ -196,13 +197,8 @@ impl Link<'_> {
         if let Some([_, restore]) = &limit {
             self.query(restore).await?;
         }
-        if state.check(&self.tracker, seen, &counters?)? {
-            return Ok(state);
-        }
-        let (user_variables, _) =
-            self.try_query(state::LIST_USER_VARIABLES).await?.map_err(|_| Reason::UserVariables)?;
-        state::adopt_names(&mut self.tracker, &user_variables)?;
-        self.read_values().await
+        let has_seen_all = state.check(&self.tracker, seen, &counters?)?;
+        if is_listed || has_seen_all { Ok(state) } else { Err(Reason::UserVariables.into()) }
     }
 
     /// Waits for the server that the port leads to, and moves the session there. Returns its new origin, and whether it

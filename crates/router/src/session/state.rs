@@ -2,7 +2,8 @@
 //! (`docs/sessions.md`).
 //!
 //! The router has seen the names of the variables that the client set. The server's counters then show whether
-//! other statements have run, for example in a stored program. They do not show an assignment inside an expression.
+//! other statements have run, for example in a stored program. They do not show an assignment inside an expression, so
+//! the server's list of user variables is used whenever the account may read it.
 
 use std::collections::BTreeMap;
 
@@ -34,9 +35,10 @@ const AMBIGUOUS_CHARSETS: [&str; 5] = ["big5", "cp932", "gb18030", "gbk", "sjis"
 pub(super) const COUNTERS: &str = "SHOW SESSION STATUS WHERE Variable_name IN ('Questions', 'Com_set_option', \
     'Com_select', 'Com_stmt_reprepare', 'Com_call_procedure', 'Com_create_table', 'Com_flush', 'Com_lock_instance', \
     'Com_ha_open', 'Com_prepare_sql', 'Com_set_resource_group', 'Com_xa_start', 'Com_xa_commit', 'Com_xa_rollback')";
-/// Lists the user variables, if the account may.
-pub(super) const LIST_USER_VARIABLES: &str = "SELECT CAST(VARIABLE_NAME AS BINARY) FROM \
-    performance_schema.user_variables_by_thread WHERE THREAD_ID = PS_CURRENT_THREAD_ID() LIMIT 1000";
+/// Lists the user variables, if the account may. An empty name shows that `performance_schema` knows the session.
+pub(super) const LIST_USER_VARIABLES: &str = "SELECT _binary'' FROM DUAL WHERE PS_CURRENT_THREAD_ID() IS NOT NULL \
+    UNION ALL SELECT CAST(VARIABLE_NAME AS BINARY) FROM performance_schema.user_variables_by_thread \
+    WHERE THREAD_ID = PS_CURRENT_THREAD_ID() LIMIT 1000";
 /// Releases the user locks and counts them. It is the only way to count them, so it runs last.
 pub(super) const RELEASE_LOCKS: &str = "SELECT CAST(RELEASE_ALL_LOCKS() AS BINARY) LIMIT 1";
 
@@ -88,14 +90,18 @@ impl Names {
     }
 }
 
-/// Replaces the user variables that the router has seen by those that the server has listed.
-pub(super) fn adopt_names(tracker: &mut Tracker, user_variables: &Rows) -> Result<(), Unmovable> {
-    tracker.user_variables =
-        user_variables.texts(0).map(|name| format!("@`{}`", name.replace('`', "``")).into()).collect();
+/// Replaces the user variables that the router has seen by the result of [`LIST_USER_VARIABLES`]. Returns false if the
+/// server could not list them.
+pub(super) fn adopt_names(tracker: &mut Tracker, listed: &Rows) -> Result<bool, Unmovable> {
+    if listed.rows.is_empty() {
+        return Ok(false);
+    }
+    let names = listed.texts(0).filter(|name| !name.is_empty());
+    tracker.user_variables = names.map(|name| format!("@`{}`", name.replace('`', "``")).into()).collect();
     if tracker.user_variables.len() > MAX_NAMES {
         return Err(Unmovable(Reason::UserVariables, format!("it has more than {MAX_NAMES} user variables")));
     }
-    Ok(())
+    Ok(true)
 }
 
 /// What moves with a session, apart from its prepared statements.
