@@ -42,8 +42,8 @@ pub(crate) enum ListError {
     Mysql(#[from] MysqlError),
 }
 
-/// See `MysqlAction::Drain`. `draining` is the last drain. It lasts at least `notice`. If transactions cannot be listed,
-/// clients get [`NOTICE`] to finish.
+/// See `MysqlAction::Drain`. `draining` is the last drain, and `notice` the shortest time that this one takes. If
+/// transactions cannot be listed, clients get [`NOTICE`] to finish.
 pub(crate) async fn wait(
     conn: &mut LazyConnection,
     other: &mut LazyConnection,
