@@ -18,6 +18,7 @@ use super::error::is_read_only;
 use super::reading::ReadOnlyScope;
 use super::scope::Route;
 use super::server::ZkStateDataSource;
+use super::snapshot::Snapshot;
 use super::statement::{StatementClass, classify, is_single_write};
 
 /// The timeout for a graceful disconnect.
@@ -169,7 +170,50 @@ impl Opened {
     }
 }
 
+/// What the topology says about a connection's server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// The connection may start new work.
+    Serving,
+    /// The primary drains for a switchover. It serves again if that is aborted.
+    Draining,
+    /// The connection is [`lost`](Origin::lost) or [`outgrown`](Origin::outgrown).
+    Ended,
+}
+
 impl Origin {
+    /// Returns the current phase.
+    #[must_use]
+    pub fn phase(&self) -> Phase {
+        self.phase_in(&self.source.watcher().snapshot().borrow())
+    }
+
+    /// Waits until the phase differs from `phase`.
+    pub async fn leaves(&self, phase: Phase) {
+        self.wait_for(|now| self.phase_in(now) != phase).await;
+    }
+
+    /// Waits for [`Phase::Ended`].
+    pub async fn ended(&self) {
+        self.wait_for(|now| self.phase_in(now) == Phase::Ended).await;
+    }
+
+    fn phase_in(&self, now: &Snapshot) -> Phase {
+        let Self { source, opened, writes } = self;
+        if !now.still_valid(source.member(), *opened, *writes) || (!writes && now.outgrown(source.member(), *opened)) {
+            Phase::Ended
+        } else if now.still_good(source.member(), *opened, *writes) {
+            Phase::Serving
+        } else {
+            Phase::Draining
+        }
+    }
+
+    async fn wait_for(&self, holds: impl Fn(&Snapshot) -> bool) {
+        // Cannot fail, because our own source keeps the watcher alive.
+        let _ = self.source.watcher().snapshot().wait_for(|now| holds(now)).await.map(drop);
+    }
+
     /// The server.
     #[must_use]
     pub fn server(&self) -> &ZkStateDataSource {
@@ -186,29 +230,20 @@ impl Origin {
 
     /// Waits until `is_good` becomes false.
     pub(super) async fn unusable(&self) {
-        let mut snapshots = self.source.watcher().snapshot();
-        let unusable = snapshots.wait_for(|now| !now.still_good(self.source.member(), self.opened, self.writes));
-        // Cannot fail: see `lost`.
-        let _ = unusable.await.map(drop);
+        self.wait_for(|now| !now.still_good(self.source.member(), self.opened, self.writes)).await;
     }
 
     /// Waits until the connection should be closed: the server is unavailable or, for a write connection, no longer
     /// the primary. A drain does not count, because open transactions may finish during it.
     pub async fn lost(&self) {
-        let mut snapshots = self.source.watcher().snapshot();
-        let lost = snapshots.wait_for(|now| !now.still_valid(self.source.member(), self.opened, self.writes));
-        // Cannot fail, because our own source keeps the watcher alive.
-        let _ = lost.await.map(drop);
+        self.wait_for(|now| !now.still_valid(self.source.member(), self.opened, self.writes)).await;
     }
 
     /// Waits until the server becomes unavailable, so that pending statements may never be answered. Unlike `lost`, it
     /// ignores a change to read-only, and maintenance of a server that still answers.
     pub async fn gone(&self) {
-        let (mut snapshots, name) = (self.source.watcher().snapshot(), self.source.member());
-        let gone = snapshots
-            .wait_for(|now| !now.still_valid(name, self.opened, false) && !now.is_drained_for_maintenance(name));
-        // Cannot fail: see `lost`.
-        let _ = gone.await.map(drop);
+        let name = self.source.member();
+        self.wait_for(|now| !now.still_valid(name, self.opened, false) && !now.is_drained_for_maintenance(name)).await;
     }
 
     /// Waits until the connection's session must not continue on another server. For a write connection, the server has
@@ -218,20 +253,14 @@ impl Origin {
         if !self.writes {
             return self.gone().await;
         }
-        let mut snapshots = self.source.watcher().snapshot();
-        let failed = snapshots.wait_for(|now| now.failed_as_primary(self.source.member(), self.opened));
-        // Cannot fail: see `lost`.
-        let _ = failed.await.map(drop);
+        self.wait_for(|now| now.failed_as_primary(self.source.member(), self.opened)).await;
     }
 
     /// Waits until a read connection should move from the primary to a replica. Either its server was promoted, or it
     /// fell back to the primary and a replica has appeared. Readers that never move accumulate on the primary with each
     /// failure. Never returns for a write connection.
     pub async fn outgrown(&self) {
-        let mut snapshots = self.source.watcher().snapshot();
-        let outgrown = snapshots.wait_for(|now| !self.writes && now.outgrown(self.source.member(), self.opened));
-        // Cannot fail: see `lost`.
-        let _ = outgrown.await.map(drop);
+        self.wait_for(|now| !self.writes && now.outgrown(self.source.member(), self.opened)).await;
     }
 
     /// Runs `call`, and fails as soon as the server becomes unavailable. `mysql_async` closes a connection whose call

@@ -104,7 +104,7 @@ mod suspects;
 mod test_server;
 mod watcher;
 
-pub use connection::{Connection, Origin};
+pub use connection::{Connection, Origin, Phase};
 pub use error::Error;
 pub use group::{GroupDataSource, Opening};
 pub use listener::{DsChangeEvent, DsListener};
