@@ -2,9 +2,10 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use mysql_ha_client::{LastTopology, WatchOptions};
-use mysql_ha_router::{KeepSessions, Options, Router, SessionOptions, TopologyCache};
+use mysql_ha_router::{Options, Router, SessionOptions, Sessions, TopologyCache};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -26,10 +27,11 @@ const OTHER_FILES: usize = 100;
 /// Runs the router until it is told to stop. Returns the exit code and a message for stderr.
 pub(crate) async fn run(config: Config) -> (Exit, String) {
     let route = &config.route;
-    let keep_sessions = match route.keep_sessions.then(|| KeepSessions::new(&session_options(&config))).transpose() {
-        Ok(keep_sessions) => keep_sessions,
-        Err(error) => return (Exit::Usage, error),
-    };
+    let keep_sessions =
+        match route.keep_sessions.then(|| Sessions::new(&session_options(&config)).map(Arc::new)).transpose() {
+            Ok(keep_sessions) => keep_sessions,
+            Err(error) => return (Exit::Usage, error),
+        };
     let options = router_options(route, keep_sessions);
     raise_file_limit(route.max_connections);
     let unusable = |why: &String| {
@@ -102,14 +104,14 @@ fn session_options(config: &Config) -> SessionOptions {
     SessionOptions {
         identity: config.route.tls.cert_file.clone().zip(config.route.tls.key_file.clone()),
         ca_file: config.mysql.tls.as_ref().map(|tls| tls.ca_file.clone()),
-        move_always: std::env::var_os("MYSQL_HA_ROUTE_MOVE_ALWAYS").is_some_and(|value| value == "1"),
+        move_every: std::env::var("MYSQL_HA_ROUTE_MOVE_ALWAYS").ok().and_then(|value| value.parse().ok()).unwrap_or(0),
     }
 }
 
-fn router_options(route: &Route, keep_sessions: Option<KeepSessions>) -> Options {
+fn router_options(route: &Route, keep_sessions: Option<Arc<Sessions>>) -> Options {
     let listen = |listen: &Listen| match listen {
         Listen::Tcp(address) => mysql_ha_router::Listen::Tcp(address.to_string()),
-        Listen::Socket(path) => mysql_ha_router::Listen::Socket(path.clone()),
+        Listen::Socket(path) => mysql_ha_router::Listen::Socket(path.display().to_string()),
     };
     Options {
         writes: route.writes.as_ref().map(listen),

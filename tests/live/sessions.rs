@@ -69,6 +69,7 @@ fn a_session_moves_with_all_its_state() {
             &documented::USER_VARIABLES.text(),
             "CREATE TABLE app.s (id INT AUTO_INCREMENT PRIMARY KEY, v VARCHAR(20))",
             "CREATE PROCEDURE app.hide() BEGIN DECLARE n INT; SET n = 7; SELECT n INTO @hidden; END",
+            "CREATE PROCEDURE app.configure() SET default_week_format = 3",
             "CREATE FUNCTION app.assign() RETURNS INT NO SQL RETURN @assigned := 8",
         ];
         cluster.host("db1").execute(&setup).await;
@@ -88,8 +89,11 @@ fn a_session_moves_with_all_its_state() {
         for change in changes {
             conn.query_drop(change).await.expect(change);
         }
-        let mut called =
-            session(through(&router), &["SET ROLE reader", "SET div_precision_increment = 9", "CALL hide()"]).await;
+        let mut called = session(
+            through(&router),
+            &["SET ROLE reader", "SET div_precision_increment = 9", "CALL hide()", "CALL configure()"],
+        )
+        .await;
         // No counter shows this assignment. The client names the variable only after the last move.
         let mut assigned = session(through(&router), &["DO assign()"]).await;
         let state = "SELECT DATABASE(), CURRENT_ROLE(), LAST_INSERT_ID(), @@sql_mode, @@time_zone, @@autocommit, \
@@ -99,15 +103,15 @@ fn a_session_moves_with_all_its_state() {
         for (from, to) in [("db1", "db2"), ("db2", "db3")] {
             cluster.subcommand(to, &["promote", to]).await.expect_code(0);
             let request = cluster.tree.get("control/switchover").await.expect("ZooKeeper answers").expect("a request");
-            assert!(request["drain"]["ms"].as_u64() >= Some(50), "the router got no time to notice: {request}");
+            assert!(request["drain"]["timed_out"] == false, "the router did not acknowledge: {request}");
             emptied(&router, from).await;
             assert_eq!(row(&mut conn, state).await, before, "{}", router.log());
             assert_ne!(server_id(&mut conn).await, first);
             assert_eq!(conn.exec_first(&statement, (41,)).await.expect("it runs"), Some(("a".to_owned(), 42)));
             conn.query_drop("COMMIT").await.expect("it commits");
             assert_eq!(row(&mut conn, state).await, before, "preparing again left the session as it was");
-            let hidden = called.query_first("SELECT @@div_precision_increment, @hidden").await;
-            assert_eq!(hidden.expect("the session is alive"), Some((9, 7)));
+            let hidden = called.query_first("SELECT @@div_precision_increment, @hidden, @@default_week_format").await;
+            assert_eq!(hidden.expect("the session is alive"), Some((9, 7, 3)));
             at_rest(&cluster, to).await;
         }
         assert_eq!(row(&mut assigned, "SELECT CAST(@assigned AS SIGNED)").await, [Sql::Int(8)]);
@@ -140,10 +144,11 @@ fn a_session_that_cannot_move_is_closed_and_counted() {
         ];
         manual.cluster.host("db1").execute(&setup).await;
         let router = start_router(&manual.cluster, json!({})).await;
-        let cases: [(&[&str], &str); 13] = [
+        let cases: [(&[&str], &str); 16] = [
             (&["BEGIN", "INSERT INTO s VALUES (1)"], "transaction"),
             (&["SET autocommit = 0", "SELECT * FROM s"], "transaction"),
             (&["SET TRANSACTION READ ONLY"], "transaction"),
+            (&["SET autocommit = 0", "SAVEPOINT s"], "transaction"),
             (&["XA START 'x'"], "transaction"),
             (&["CREATE TEMPORARY TABLE x (id INT)"], "temporary_table"),
             (&["CALL temporary()"], "temporary_table"),
@@ -151,8 +156,10 @@ fn a_session_that_cannot_move_is_closed_and_counted() {
             (&["DO take()"], "lock"),
             (&["PREPARE p FROM 'DO 1'"], "unsupported"),
             (&["SET timestamp = 1"], "unsupported"),
-            (&["DO remember()"], "unsupported"),
-            (&["CALL configure()"], "unsupported"),
+            (&["SET session_track_transaction_info = OFF"], "unsupported"),
+            (&["SET session_track_system_variables = ''", "SET rand_seed1 = 1"], "unsupported"),
+            (&["DO remember()"], "user_variables"),
+            (&["CALL configure()"], "transaction"),
             (&["SELECT pick()"], "user_variables"),
         ];
         let mut pinned = Vec::new();
@@ -162,6 +169,7 @@ fn a_session_that_cannot_move_is_closed_and_counted() {
         let finished = [
             "LOCK TABLES locked READ",
             "UNLOCK TABLES",
+            "SET session_track_system_variables = 'time_zone', @a = 1",
             "CREATE TABLE y (id INT PRIMARY KEY)",
             "(SELECT 1) UNION (SELECT 2); TABLE y; VALUES ROW(1); WITH c AS (SELECT 1) SELECT * FROM c",
             "EXPLAIN SELECT 1; SHOW TABLES; SHOW VARIABLES; DESCRIBE y; INSERT INTO y SELECT 1; SHOW INDEX FROM y",
@@ -186,7 +194,7 @@ fn a_session_that_cannot_move_is_closed_and_counted() {
             manual.publish_under(1, ["READ_WRITE", "READ"]).await;
         };
         let (stayed, temporary, ()) =
-            tokio::join!(server_id(&mut free), pinned[4].query_drop("SELECT * FROM x"), abort);
+            tokio::join!(server_id(&mut free), pinned[5].query_drop("SELECT * FROM x"), abort);
         assert_eq!((stayed, temporary.ok()), (first, Some(())));
 
         manual.publish(["READ", "READ_WRITE"]).await;

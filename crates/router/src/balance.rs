@@ -1,60 +1,18 @@
 //! Least-connections load balancing for reads.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mysql_ha_client::{DsSelector, ReadingDsSelector, StateDataSource};
 
-/// The number of open connections from one port to each server.
-#[derive(Debug, Clone, Default)]
-pub(super) struct OpenConnections(Arc<Mutex<BTreeMap<String, usize>>>);
-
-/// Counts one connection until dropped.
-pub(super) struct ConnectionGuard {
-    open: OpenConnections,
-    server: String,
-}
-
-impl OpenConnections {
-    pub(super) fn count(&self, server: &str) -> ConnectionGuard {
-        *self.all().entry(server.to_owned()).or_default() += 1;
-        ConnectionGuard { open: self.clone(), server: server.to_owned() }
-    }
-
-    fn count_for(&self, server: &str) -> usize {
-        self.all().get(server).copied().unwrap_or_default()
-    }
-
-    /// Returns the current counts, including servers that have dropped to 0.
-    pub(super) fn read(&self) -> BTreeMap<String, usize> {
-        self.all().clone()
-    }
-
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for ConnectionGuard {
-    fn drop(&mut self) {
-        if let Some(count) = self.open.all().get_mut(&self.server) {
-            *count -= 1;
-        }
-    }
-}
+use super::metrics::{Gauge, Labelled};
 
 /// Selects the server with the fewest connections among those that `reading` accepts.
 pub(super) struct LeastConnections {
-    reading: ReadingDsSelector,
-    open: OpenConnections,
-    next_index: AtomicUsize,
-}
-
-impl LeastConnections {
-    pub(super) fn new(reading: ReadingDsSelector, open: OpenConnections) -> Self {
-        Self { reading, open, next_index: AtomicUsize::new(0) }
-    }
+    pub(super) reading: ReadingDsSelector,
+    /// The open connections to each server.
+    pub(super) open: Arc<Labelled<Gauge>>,
+    pub(super) next_index: AtomicUsize,
 }
 
 impl DsSelector for LeastConnections {
@@ -64,7 +22,7 @@ impl DsSelector for LeastConnections {
         // Break ties round-robin. Connections count only once established, so a burst would all go to one server.
         let first = self.next_index.fetch_add(1, Ordering::Relaxed).checked_rem(candidates.len())?;
         candidates.rotate_left(first);
-        candidates.into_iter().min_by_key(|server| self.open.count_for(server.name()))
+        candidates.into_iter().min_by_key(|server| self.open.with(server.name(), |open| open.get()))
     }
 
     fn keeps(&self, server: &dyn StateDataSource, among: &[&dyn StateDataSource]) -> bool {
@@ -112,11 +70,13 @@ mod tests {
 
     #[test]
     fn selects_the_replica_with_the_fewest_connections() {
-        let open = OpenConnections::default();
-        let selector = LeastConnections::new(
-            ReadingDsSelector::default().within(Duration::from_secs(5)).or_primary(),
-            open.clone(),
-        );
+        let open = Arc::<Labelled<Gauge>>::default();
+        let count = |server| open.with(server, |open| open.count());
+        let selector = LeastConnections {
+            reading: ReadingDsSelector::default().within(Duration::from_secs(5)).or_primary(),
+            open: Arc::clone(&open),
+            next_index: AtomicUsize::new(0),
+        };
         let next = |servers: &[Server]| {
             let among: Vec<&dyn StateDataSource> = servers.iter().map(|server| server as _).collect();
             selector.select(&among).map(|server| server.name().to_owned())
@@ -130,10 +90,10 @@ mod tests {
         let mut burst: Vec<_> = (0..4).filter_map(|_| next(&all)).collect();
         burst.sort();
         assert_eq!(burst, ["db2", "db2", "db3", "db3"]);
-        let guards = [open.count("db2"), open.count("db2"), open.count("db3")];
+        let guards = [count("db2"), count("db2"), count("db3")];
         assert_eq!([next(&all), next(&all)], [Some("db3".into()), Some("db3".into())]);
         drop(guards);
-        let _one = open.count("db3");
+        let _one = count("db3");
         assert_eq!([next(&all), next(&all)], [Some("db2".into()), Some("db2".into())]);
         assert_eq!(next(&all[..1]).as_deref(), Some("db1"), "falls back to the primary");
         assert_eq!(next(&[]), None);

@@ -17,6 +17,9 @@ const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 /// reading while `LOAD DATA LOCAL` waits for a row lock, for up to 50 s with the default `innodb_lock_wait_timeout`.
 const USER_TIMEOUT_MS: u32 = 60_000;
 
+/// A new connection to a server, and its `host:port`.
+pub(super) type Connected = (Socket, String);
+
 /// Disables Nagle's algorithm.
 pub(super) fn with_nodelay(stream: TcpStream) -> io::Result<OwnedFd> {
     stream.set_nodelay(true)?;
@@ -34,21 +37,17 @@ fn with_keepalive(stream: TcpStream) -> io::Result<OwnedFd> {
     with_nodelay(stream)
 }
 
-/// Connects, sends `proxy_header` and waits for the handshake. A stalled, starting or stopping server accepts but
-/// stays silent. With `fail_on_error_packet`, a rejection (server full, host blocked) is a failure, so that another
+/// Connects, sends the PROXY `header` and waits for the handshake. A stalled, starting or stopping server accepts but
+/// stays silent. With `can_skip`, a rejection (server full, host blocked) is a failure, so that another
 /// server can be tried.
-pub(super) async fn connect_until_handshake(
-    address: &str,
-    proxy_header: &[u8],
-    fail_on_error_packet: bool,
-) -> io::Result<Socket> {
-    let server = Socket::new(with_keepalive(TcpStream::connect(address).await?)?)?;
-    server.write_all(proxy_header).await?;
+pub(super) async fn connect_until_handshake(address: String, header: &[u8], can_skip: bool) -> io::Result<Connected> {
+    let server = Socket::new(with_keepalive(TcpStream::connect(&address).await?)?)?;
+    server.write_all(header).await?;
     match server.wait_for_data().await? {
-        true if fail_on_error_packet && server.sent_error_packet() => {
+        true if can_skip && server.sent_error_packet() => {
             Err(io::Error::new(io::ErrorKind::ConnectionRefused, "the server rejects new connections"))
         }
-        true => Ok(server),
+        true => Ok((server, address)),
         false => Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the server disconnected before the handshake")),
     }
 }

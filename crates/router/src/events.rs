@@ -1,15 +1,14 @@
 //! The state that `/events` streams: where each port sends new connections (`docs/reference/http.md#events`).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use mysql_ha_client::{NamedDataSource, StateDataSource, ZkWatcher};
+use mysql_ha_client::{NamedDataSource, StateDataSource};
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::port::Port;
+use super::router::Router;
 
 /// Replica lag and connection failures change the destinations without a new `topology`.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,20 +23,23 @@ struct Event {
     ports: BTreeMap<&'static str, Vec<String>>,
 }
 
-/// Publishes each new state as JSON. Never returns. The ports route by the same `topology`, so the router already does
-/// what an event says.
-pub(super) async fn publish(watcher: &ZkWatcher, ports: &[Arc<Port>], events: &watch::Sender<String>) {
-    loop {
-        let (event, changed) = watcher.observe(|| {
-            let mut servers = ports.iter().flat_map(|port| port.group.servers());
-            Event {
-                epoch: watcher.epoch(),
-                draining: servers.find(StateDataSource::is_draining).map(|server| server.name().to_owned()),
-                ports: ports.iter().map(|port| (port.name, port.destinations())).collect(),
-            }
-        });
-        let event = serde_json::to_string(&event).expect("an event has only string keys");
-        events.send_if_modified(|last| std::mem::replace(last, event.clone()) != event);
-        let _ = timeout(POLL_INTERVAL, changed).await;
+impl Router {
+    /// Sends the ports' destinations as JSON whenever they change. Never returns. The ports route by the same `topology`, so the router already does
+    /// what an event says.
+    pub async fn publish_events(&self, events: &watch::Sender<String>) {
+        let Self { watcher, ports } = self;
+        loop {
+            let (event, changed) = watcher.observe(|| {
+                let mut servers = ports.iter().flat_map(|port| port.group.servers());
+                Event {
+                    epoch: watcher.epoch(),
+                    draining: servers.find(StateDataSource::is_draining).map(|server| server.name().to_owned()),
+                    ports: ports.iter().map(|port| (port.name, port.destinations())).collect(),
+                }
+            });
+            let event = serde_json::to_string(&event).expect("an event has only string keys");
+            events.send_if_modified(|last| std::mem::replace(last, event.clone()) != event);
+            let _ = timeout(POLL_INTERVAL, changed).await;
+        }
     }
 }

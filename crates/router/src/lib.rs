@@ -16,7 +16,7 @@
 //! - A single active connection busy-polls for fast responses (`busy_poll`).
 //! - Without ZooKeeper, the last `topology` stays in use. With a [`TopologyCache`], it also survives a restart.
 //!
-//! With [`KeepSessions`] it speaks the MySQL protocol instead, and moves sessions that it would otherwise close in a
+//! With [`Sessions`] it speaks the MySQL protocol instead, and moves sessions that it would otherwise close in a
 //! switchover (`session`).
 
 mod balance;
@@ -26,17 +26,15 @@ mod events;
 mod metrics;
 mod port;
 mod proxied;
-mod refusal;
 mod relay;
 mod router;
-mod scrape;
 mod session;
 mod socket;
 mod status;
 mod topology_cache;
 
 pub use port::Listen;
-pub use router::{BindError, KeepSessions, Options, Router};
-pub use session::SessionOptions;
-pub use status::{PortStatus, Status};
+pub use router::{BindError, Options, Router};
+pub use session::{SessionOptions, Sessions};
+pub use status::Status;
 pub use topology_cache::{TopologyCache, WriteTopology};

@@ -1,56 +1,68 @@
 //! Per-port metrics.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::balance::OpenConnections;
+use serde::{Serialize, Serializer};
 
-/// Counters that connections update and the HTTP endpoints read.
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Counts the guards that exist.
 #[derive(Debug, Default)]
+pub(super) struct Gauge(Arc<()>);
+
+impl Gauge {
+    /// Counts one until the result is dropped.
+    pub(super) fn count(&self) -> Arc<()> {
+        Arc::clone(&self.0)
+    }
+
+    pub(super) fn get(&self) -> usize {
+        Arc::strong_count(&self.0) - 1
+    }
+}
+
+impl Serialize for Gauge {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.get().serialize(serializer)
+    }
+}
+
+/// A metric with one label. A value stays once it has been used.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Labelled<T>(Mutex<BTreeMap<String, T>>);
+
+impl<T: Default> Labelled<T> {
+    pub(super) fn with<R>(&self, label: &str, work: impl FnOnce(&mut T) -> R) -> R {
+        work(locked(&self.0).entry(label.to_owned()).or_default())
+    }
+
+    pub(super) fn each(&self, work: impl Fn(&str, &T)) {
+        locked(&self.0).iter().for_each(|(label, value)| work(label, value));
+    }
+}
+
+/// What connections update. Its JSON form is part of `/status`, a stable interface.
+#[derive(Debug, Default, Serialize)]
 pub(super) struct PortMetrics {
-    pub(super) open: OpenConnections,
+    /// Open connections by server.
+    pub(super) open: Arc<Labelled<Gauge>>,
     /// Connections that are waiting for a server.
-    pub(super) waiting: AtomicU64,
+    #[serde(rename = "held")]
+    pub(super) waiting: Gauge,
+    #[serde(rename = "led")]
     pub(super) forwarded: AtomicU64,
-    /// Connections refused because all slots were in use.
-    pub(super) refused_max_connections: AtomicU64,
-    /// Connections refused because no server was available within `route.wait`.
-    pub(super) refused_no_server: AtomicU64,
-    /// Sessions that moved to another server.
-    pub(super) moved: AtomicU64,
-    /// Sessions that were closed because they could not move, by reason.
-    closed: Mutex<BTreeMap<&'static str, u64>>,
-    /// Bytes from applications to servers.
+    /// Refused connections by reason.
+    pub(super) refused: Labelled<u64>,
+    /// Only with `route.keep_sessions`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) sessions_moved: Option<AtomicU64>,
+    /// Sessions that could not move, by reason.
+    pub(super) sessions_closed: Labelled<u64>,
     pub(super) bytes_to_servers: AtomicU64,
-    /// Bytes from servers to applications.
+    #[serde(rename = "bytes_to_applications")]
     pub(super) bytes_to_clients: AtomicU64,
-}
-
-/// Counts a connection as waiting until dropped.
-pub(super) struct WaitingGuard<'a>(&'a AtomicU64);
-
-impl PortMetrics {
-    pub(super) fn new(open: OpenConnections) -> Self {
-        Self { open, ..Self::default() }
-    }
-
-    pub(super) fn count_closed(&self, reason: &'static str) {
-        *self.closed.lock().unwrap_or_else(PoisonError::into_inner).entry(reason).or_default() += 1;
-    }
-
-    pub(super) fn closed(&self, reason: &str) -> u64 {
-        self.closed.lock().unwrap_or_else(PoisonError::into_inner).get(reason).copied().unwrap_or_default()
-    }
-
-    pub(super) fn start_waiting(&self) -> WaitingGuard<'_> {
-        self.waiting.fetch_add(1, Ordering::Relaxed);
-        WaitingGuard(&self.waiting)
-    }
-}
-
-impl Drop for WaitingGuard<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
 }

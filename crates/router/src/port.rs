@@ -1,9 +1,8 @@
 //! A listening port of the router.
 
-use std::fmt;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,9 +16,9 @@ use tracing::warn;
 use super::connect::{connect_until_handshake, with_nodelay};
 use super::metrics::PortMetrics;
 use super::proxied::header;
-use super::refusal::{NO_SERVER, TOO_MANY, packet};
 use super::relay::relay;
-use super::session::{self, Route, Sessions};
+use super::router::Options;
+use super::session::{self, Route, frame};
 use super::socket::Socket;
 
 /// Timeout for sending an error packet to a rejected client.
@@ -27,24 +26,18 @@ const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after a failed `accept`. The usual cause is a lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-pub(super) const READS: &str = "reads";
+/// The longest message, in bytes, that clients show in full.
+const MAX_MESSAGE_BYTES: usize = 500;
 
 /// Where a port listens.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, strum::Display)]
 pub enum Listen {
     /// `host:port`.
+    #[strum(to_string = "{0}")]
     Tcp(String),
     /// The path of a Unix socket.
-    Socket(PathBuf),
-}
-
-impl fmt::Display for Listen {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Tcp(address) => f.write_str(address),
-            Self::Socket(path) => write!(f, "{}", path.display()),
-        }
-    }
+    #[strum(to_string = "{0}")]
+    Socket(String),
 }
 
 pub(super) enum Listener {
@@ -57,7 +50,7 @@ impl Listener {
         match listen {
             Listen::Tcp(address) => TcpListener::bind(address.as_str()).await.map(Self::Tcp),
             Listen::Socket(path) => {
-                remove_stale_socket(path).await?;
+                remove_stale_socket(path.as_ref()).await?;
                 let listener = UnixListener::bind(path)?;
                 // Same mode as mysqld's socket. MySQL accounts control access.
                 std::fs::set_permissions(path, PermissionsExt::from_mode(0o777))?;
@@ -87,16 +80,12 @@ async fn remove_stale_socket(path: &Path) -> io::Result<()> {
 pub(super) struct Port {
     /// `writes` or `reads`.
     pub(super) name: &'static str,
+    pub(super) writes: bool,
     pub(super) listen: Listen,
     pub(super) group: GroupDataSource,
     /// Free connection slots, shared by all ports.
     pub(super) slots: Arc<Semaphore>,
-    pub(super) max_connections: usize,
-    pub(super) drain: Duration,
-    /// Whether to send a PROXY protocol header to the server.
-    pub(super) proxy_protocol: bool,
-    /// Present with `route.keep_sessions`.
-    pub(super) sessions: Option<Arc<Sessions>>,
+    pub(super) options: Options,
     pub(super) metrics: PortMetrics,
 }
 
@@ -120,50 +109,58 @@ impl Port {
     }
 
     async fn route(self: Arc<Self>, client: Socket) {
+        let Self { writes, group, options, metrics, .. } = &*self;
         let Ok(_slot) = self.slots.try_acquire() else {
-            self.metrics.refused_max_connections.fetch_add(1, Ordering::Relaxed);
-            let text =
-                format!("Too many connections through this router: route.max_connections is {}", self.max_connections);
-            return refuse(&client, TOO_MANY, &text).await;
+            let limit = options.max_connections;
+            let text = format!("Too many connections through this router: route.max_connections is {limit}");
+            return self.refuse(&client, "max_connections", 1040, &text).await;
         };
-        let proxy_header = if self.proxy_protocol { header(client.addresses()) } else { Vec::new() };
-        let waiting = self.metrics.start_waiting();
-        let (proxy_header, writes) = (&proxy_header[..], self.name != READS);
-        let connect = |address: String| async move {
-            connect_until_handshake(&address, proxy_header, !writes).await.map(|server| (server, address))
-        };
+        let proxy_header = &if options.proxy_protocol { header(client.addresses()) } else { Vec::new() };
+        let waiting = metrics.waiting.count();
+        let connect = |address| connect_until_handshake(address, proxy_header, !writes);
         let result = tokio::select! {
-            result = self.group.open(connect) => result,
-            () = disconnected(&client) => return,
+            result = group.open(connect) => result,
+            // A client that sends data before the handshake is left for the server to reject.
+            Ok(false) | Err(_) = client.wait_for_data() => return,
         };
         drop(waiting);
-        match result {
-            Ok((server, origin)) => {
-                let Self { group, drain, metrics, .. } = &*self;
-                metrics.forwarded.fetch_add(1, Ordering::Relaxed);
-                if let Some(sessions) = &self.sessions {
-                    let route = Route { sessions, group, writes, drain: *drain, metrics, proxy_header };
-                    return Box::pin(session::serve(&route, client, server, origin)).await;
-                }
-                let _guard = metrics.open.count(origin.server().name());
-                relay(&client, &server.0, &origin, *drain, metrics).await;
-            }
-            Err(error) => {
-                self.metrics.refused_no_server.fetch_add(1, Ordering::Relaxed);
-                refuse(&client, NO_SERVER, &error.to_string()).await;
-            }
+        let (server, origin) = match result {
+            Ok(opened) => opened,
+            Err(error) => return self.refuse(&client, "no_server", 2003, &error.to_string()).await,
+        };
+        metrics.forwarded.fetch_add(1, Ordering::Relaxed);
+        if let Some(sessions) = &options.keep_sessions {
+            let route = Route { sessions, port: &self, proxy_header };
+            return Box::pin(session::serve(&route, client, server, origin)).await;
         }
+        let _counted = metrics.open.with(origin.server().name(), |open| open.count());
+        relay(&client, &server.0, &origin, options.drain, metrics).await;
+    }
+
+    /// Sends an error instead of the handshake, best effort. MySQL rejects connections this way, so all clients show it.
+    async fn refuse(&self, client: &Socket, reason: &str, code: u16, text: &str) {
+        self.metrics.refused.with(reason, |count| *count += 1);
+        let _ = timeout(REFUSE_TIMEOUT, client.write_all(&refusal(code, text))).await;
     }
 }
 
-/// Returns when the client disconnects. A client that sends data before the handshake is left for the server to reject.
-async fn disconnected(client: &Socket) {
-    if let Ok(true) = client.wait_for_data().await {
-        std::future::pending().await
-    }
+/// Encodes an error packet. It has no SQLSTATE, because that is negotiated in the handshake.
+fn refusal(code: u16, text: &str) -> Vec<u8> {
+    let end = (0..=MAX_MESSAGE_BYTES).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    frame(0, &[&[0xff][..], &code.to_le_bytes(), &text.as_bytes()[..end]].concat()).0
 }
 
-/// Sends an error packet, best effort.
-async fn refuse(client: &Socket, code: u16, text: &str) {
-    let _ = timeout(REFUSE_TIMEOUT, client.write_all(&packet(code, text))).await;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_packet_has_the_right_length() {
+        assert_eq!(refusal(1040, "no"), [5, 0, 0, 0, 0xff, 0x10, 0x04, b'n', b'o']);
+        let long = refusal(2003, &"ü".repeat(1000));
+        assert_eq!(
+            (usize::from(long[0]) + 256 * usize::from(long[1]), long.len()),
+            (3 + MAX_MESSAGE_BYTES, 4 + 3 + MAX_MESSAGE_BYTES)
+        );
+    }
 }

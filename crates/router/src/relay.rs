@@ -25,16 +25,20 @@ pub(super) async fn relay(client: &Socket, server: &Socket, origin: &Origin, dra
             pending::<()>().await;
         }
     };
-    // The connection still works, so a pool that follows `/events` gets time to replace it.
-    let outgrown = async {
-        origin.outgrown().await;
+    // An outgrown connection still works, so a pool that follows `/events` gets time to replace it. A client also gets time
+    // to read the last words of its server.
+    let overdue = async {
+        tokio::select! {
+            () = origin.outgrown() => {}
+            () = server.closed() => {}
+        }
         sleep(drain).await;
     };
     tokio::select! {
         _ = &mut responses => return,
         () = requests => return,
         () = origin.lost() => {}
-        () = outgrown => {}
+        () = overdue => {}
     }
     // On EOF, mysqld answers the running statement and then ends the session.
     server.shutdown_write();

@@ -1,22 +1,19 @@
 //! Opens the ports.
 
-use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mysql_ha_client::{ActiveDsSelector, GroupDataSource, ReadingDsSelector, WatchOptions, ZkWatcher};
-use rustix::process::{DumpableBehavior, set_dumpable_behavior};
-use tokio::sync::{Semaphore, watch};
+use strum::VariantNames;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tracing::{info, warn};
+use tracing::info;
 
-use super::balance::{LeastConnections, OpenConnections};
-use super::events;
+use super::balance::LeastConnections;
 use super::metrics::PortMetrics;
-use super::port::{Listen, Listener, Port, READS};
-use super::session::{SessionOptions, Sessions};
-use super::status::Status;
+use super::port::{Listen, Listener, Port};
+use super::session::{Reason, Sessions};
 use super::topology_cache::TopologyCache;
 
 /// The settings of a [`Router`]. They have the names of the `route` keys.
@@ -37,57 +34,24 @@ pub struct Options {
     /// Whether to send client addresses with the PROXY protocol.
     pub proxy_protocol: bool,
     /// Present if sessions move with a switchover.
-    pub keep_sessions: Option<KeepSessions>,
-}
-
-/// The keys that a router needs to move sessions.
-#[derive(Clone)]
-pub struct KeepSessions(Arc<Sessions>);
-
-impl KeepSessions {
-    /// Also disables core dumps of this process, which will hold passwords.
-    ///
-    /// # Errors
-    /// A message that names the unusable setting and has a hint.
-    pub fn new(options: &SessionOptions) -> Result<Self, String> {
-        set_dumpable_behavior(DumpableBehavior::NotDumpable)
-            .map_err(|error| format!("cannot disable core dumps: {error}"))?;
-        if options.ca_file.is_none() {
-            warn!(
-                event = "servers_unverified",
-                "servers are not verified, so a host that poses as one can obtain the applications' passwords; \
-                 hint: set mysql.tls.ca_file"
-            );
-        }
-        Ok(Self(Arc::new(Sessions::new(options)?)))
-    }
+    pub keep_sessions: Option<Arc<Sessions>>,
 }
 
 /// A port cannot listen.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("cannot listen on {listen}: {error}; hint: {hint}, or change route.{port}")]
 pub struct BindError {
-    /// `writes` or `reads`.
-    pub port: &'static str,
-    /// Its address.
-    pub listen: Listen,
-    /// The cause.
-    pub error: io::Error,
-}
-
-impl fmt::Display for BindError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { port, listen, error } = self;
-        let hint =
-            if error.kind() == io::ErrorKind::NotFound { "create the socket's directory" } else { "free the address" };
-        write!(f, "cannot listen on {listen}: {error}; hint: {hint}, or change route.{port}")
-    }
+    port: &'static str,
+    listen: Listen,
+    error: io::Error,
+    hint: &'static str,
 }
 
 /// A handle to the running ports. Cheap to clone.
 #[derive(Clone)]
 pub struct Router {
-    watcher: ZkWatcher,
-    ports: Vec<Arc<Port>>,
+    pub(super) watcher: ZkWatcher,
+    pub(super) ports: Vec<Arc<Port>>,
 }
 
 impl Router {
@@ -107,44 +71,33 @@ impl Router {
         let watcher = &ZkWatcher::start(watching);
         let slots = Arc::new(Semaphore::new(options.max_connections));
         let mut ports = Vec::new();
-        let open = OpenConnections::default();
-        for (name, listen, group, open) in [
-            ("writes", &options.writes, primary(watcher), OpenConnections::default()),
-            (READS, &options.reads, replicas(watcher, options.max_lag, &open), open),
-        ] {
-            let Some(listen) = listen else { continue };
-            let failed = |error| BindError { port: name, listen: listen.clone(), error };
-            let listener = Listener::bind(listen).await.map_err(failed)?;
-            let port = Arc::new(Port {
-                name,
-                listen: listen.clone(),
-                group: group.waiting_up_to(options.wait),
-                slots: Arc::clone(&slots),
-                max_connections: options.max_connections,
-                drain: options.drain,
-                proxy_protocol: options.proxy_protocol,
-                sessions: options.keep_sessions.as_ref().map(|keep| Arc::clone(&keep.0)),
-                metrics: PortMetrics::new(open),
-            });
+        for (name, listen, writes) in [("writes", &options.writes, true), ("reads", &options.reads, false)] {
+            let Some(listen) = listen.clone() else { continue };
+            let listener = Listener::bind(&listen).await.map_err(|error| {
+                let hint = if error.kind() == io::ErrorKind::NotFound {
+                    "create the socket's directory"
+                } else {
+                    "free the address"
+                };
+                BindError { port: name, listen: listen.clone(), error, hint }
+            })?;
+            info!(event = "listening", cluster = watcher.cluster(), "listening for {name} on {listen}");
+            let moved = options.keep_sessions.as_ref().map(|_| 0.into());
+            let metrics = PortMetrics { sessions_moved: moved, ..PortMetrics::default() };
+            // A scraper sees the first increase only of a counter that exists.
+            ["max_connections", "no_server"].iter().for_each(|reason| metrics.refused.with(reason, |_| ()));
+            let reasons = Reason::VARIANTS.iter().filter(|_| options.keep_sessions.is_some());
+            reasons.for_each(|reason| metrics.sessions_closed.with(reason, |_| ()));
+            let group = if writes { primary(watcher) } else { replicas(watcher, options.max_lag, &metrics) };
+            let (group, slots) = (group.waiting_up_to(options.wait), Arc::clone(&slots));
+            let port = Arc::new(Port { name, writes, listen, group, slots, options: options.clone(), metrics });
             tasks.spawn(Arc::clone(&port).serve(listener));
             ports.push(port);
-            info!(event = "listening", cluster = watcher.cluster(), "listening for {name} on {listen}");
         }
         if let Some(cache) = cache {
             tasks.spawn(cache.keep_updated(watcher.clone(), primary(watcher)));
         }
         Ok(Self { watcher: watcher.clone(), ports })
-    }
-
-    /// Returns the current state.
-    #[must_use]
-    pub fn status(&self) -> Status<'_> {
-        Status::new(&self.watcher, &self.ports)
-    }
-
-    /// Sends the ports' destinations as JSON whenever they change. Never returns.
-    pub async fn publish_events(&self, sender: &watch::Sender<String>) {
-        events::publish(&self.watcher, &self.ports, sender).await;
     }
 }
 
@@ -154,12 +107,8 @@ fn primary(watcher: &ZkWatcher) -> GroupDataSource {
     GroupDataSource::new(watcher, Default::default(), ActiveDsSelector)
 }
 
-/// `open` counts the current connections to each server.
-fn replicas(watcher: &ZkWatcher, max_lag: Option<Duration>, open: &OpenConnections) -> GroupDataSource {
-    let reading = ReadingDsSelector::default().or_primary();
-    let reading = match max_lag {
-        Some(bound) => reading.within(bound),
-        None => reading,
-    };
-    GroupDataSource::new(watcher, Default::default(), LeastConnections::new(reading, open.clone()))
+fn replicas(watcher: &ZkWatcher, max_lag: Option<Duration>, metrics: &PortMetrics) -> GroupDataSource {
+    let reading = max_lag.into_iter().fold(ReadingDsSelector::default().or_primary(), ReadingDsSelector::within);
+    let selector = LeastConnections { reading, open: Arc::clone(&metrics.open), next_index: 0.into() };
+    GroupDataSource::new(watcher, Default::default(), selector)
 }

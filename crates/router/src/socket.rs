@@ -1,6 +1,5 @@
 //! A connected socket that forwards bytes directly to another socket.
 
-use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -8,14 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvFlags, Shutdown};
+use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+/// About the most that is read at once.
 const BUFFER_BYTES: usize = 64 * 1024;
-
-thread_local! {
-    /// Shared by all connections of a thread, so idle connections hold no buffer.
-    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; BUFFER_BYTES]);
-}
 
 /// A connected stream, TCP or Unix.
 pub(super) struct Socket(AsyncFd<OwnedFd>);
@@ -63,66 +59,44 @@ impl Socket {
 
     /// Forwards data to `to` until EOF and counts it in `bytes`. Calls `forwarded` after each chunk.
     pub(super) async fn forward(&self, to: &Self, bytes: &AtomicU64, mut forwarded: impl FnMut()) -> io::Result<()> {
-        while let Some(rest) = self.forward_once(to, bytes).await? {
-            to.write_all(&rest).await?;
-            forwarded();
-            // A continuous transfer would otherwise starve the other tasks.
-            tokio::task::consume_budget().await;
-        }
-        Ok(())
-    }
-
-    /// Forwards one chunk. Returns the part that `to` did not accept immediately, or `None` on EOF.
-    async fn forward_once(&self, to: &Self, bytes: &AtomicU64) -> io::Result<Option<Vec<u8>>> {
         loop {
-            let mut ready = self.0.readable().await?;
-            let moved = BUFFER.with_borrow_mut(|buffer| {
-                let read = ready.try_io(|fd| Ok(rustix::io::read(fd, &mut buffer[..])?));
-                // A short read drained the socket, so skip the empty read that would follow. This is safe: epoll
-                // reports each later arrival, and EOF readiness is never cleared.
-                if matches!(read, Ok(Ok(1..BUFFER_BYTES))) {
-                    ready.clear_ready();
-                }
-                read.map(|read| match read? {
-                    0 => Ok(None),
-                    length => {
-                        bytes.fetch_add(length as u64, Ordering::Relaxed);
-                        to.try_write(&buffer[..length]).map(Some)
-                    }
-                })
-            });
-            if let Ok(moved) = moved {
-                return moved;
+            let mut chunk = Vec::new();
+            match self.read_into(&mut chunk).await {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
+                read => read?,
             }
+            bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
+            to.write_all(&chunk).await?;
+            forwarded();
         }
     }
 
-    /// Waits for data and appends about `limit` bytes at most to `buffer`. Returns their number, which is 0 on EOF.
-    pub(super) async fn read_into(&self, buffer: &mut Vec<u8>, limit: usize) -> io::Result<usize> {
+    /// Waits until the peer has closed the connection, even if some of its data is unread.
+    pub(super) async fn closed(&self) {
+        // No priority data is ever signalled, but this interest includes EOF.
+        let _ = self.0.ready(Interest::PRIORITY | Interest::ERROR).await;
+    }
+
+    /// Waits for data and appends it to `buffer`, which takes no memory until then. Fails at EOF.
+    pub(super) async fn read_into(&self, buffer: &mut Vec<u8>) -> io::Result<()> {
+        // A continuous transfer would otherwise starve the other tasks.
         tokio::task::consume_budget().await;
         loop {
             let mut ready = self.0.readable().await?;
-            buffer.reserve(limit);
+            buffer.reserve(BUFFER_BYTES);
             let read = ready.try_io(|fd| Ok(rustix::io::read(fd, rustix::buffer::spare_capacity(buffer))?));
             if buffer.is_empty() {
                 *buffer = Vec::new();
             }
-            if let Ok(read) = read {
-                // A short read drained the socket, as in `forward_once`.
-                if read.as_ref().is_ok_and(|length| (1..limit).contains(length)) {
-                    ready.clear_ready();
-                }
-                return read;
+            match read.ok().transpose()? {
+                None => continue,
+                Some(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                // A short read drained the socket, so skip the empty read that would follow. This is safe: epoll reports
+                // each later arrival, and EOF readiness is never cleared.
+                Some(..BUFFER_BYTES) => ready.clear_ready(),
+                Some(_) => {}
             }
-        }
-    }
-
-    /// Writes without blocking and returns the remaining bytes.
-    fn try_write(&self, bytes: &[u8]) -> io::Result<Vec<u8>> {
-        match rustix::io::write(self.0.get_ref(), bytes) {
-            Ok(written) => Ok(bytes[written..].to_vec()),
-            Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => Ok(bytes.to_vec()),
-            Err(error) => Err(error.into()),
+            return Ok(());
         }
     }
 
@@ -193,7 +167,7 @@ mod tests {
         assert!(!wait_for_data());
         application.write_all(b"?").await.unwrap();
         assert!(wait_for_data());
-        client.forward_once(&server, &AtomicU64::new(0)).await.unwrap();
+        client.read_into(&mut Vec::new()).await.unwrap();
         assert!(!wait_for_data());
         drop(mysqld);
         assert!(wait_for_data());

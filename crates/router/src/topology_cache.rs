@@ -35,9 +35,7 @@ impl TopologyCache {
     /// Makes a watcher begin with the cached topology, if there is one.
     pub(super) fn seed(&self, options: WatchOptions) -> WatchOptions {
         match (&self.contents, fs::metadata(&self.path).and_then(|file| file.modified())) {
-            (Some(last), Ok(confirmed)) => {
-                options.beginning_with(last.clone(), confirmed.elapsed().unwrap_or_default())
-            }
+            (Some(last), Ok(at)) => options.beginning_with(last.clone(), at.elapsed().unwrap_or_default()),
             _ => options,
         }
     }

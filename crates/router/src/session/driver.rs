@@ -1,57 +1,50 @@
 //! Serves one client: logs it in, forwards its commands one at a time, and decides when its session moves.
 
 use std::io;
-use std::pin::{Pin, pin};
+use std::mem::replace;
+use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mysql_ha_client::{NamedDataSource, Origin};
-use tokio::time::{sleep, timeout};
+use mysql_ha_client::{NamedDataSource, Origin, Phase};
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, warn};
 
+use super::end::{End, Reason};
 use super::handshake::Request;
-use super::link::{Link, Login, Route, in_time};
+use super::link::{IS_READ_ONLY, Link, Login, Route, in_time};
 use super::login;
+use super::reports::Reports;
 use super::response::{Expect, Response};
 use super::server::Server;
-use super::state::SessionState;
 use super::stream::Stream;
 use super::tracker::{Command, Tracker};
-use super::unmovable::{Reason, Unmovable};
 use super::wire::{self, Capabilities, ErrorPacket, MAX_PAYLOAD, com};
 use crate::busy_poll::BusyPoll;
+use crate::connect::Connected;
+use crate::port::Port;
+use crate::router::Options;
 use crate::socket::Socket;
 
 /// The time for a last packet to a peer that may not read.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long an idle session waits before it moves, so that the busy ones go first.
-const IDLE_DELAY: Duration = Duration::from_millis(300);
+/// How long a session may stay on a demoted server. An idle one lets the busy ones go first, and a busy one may still ask
+/// about its last statement.
+const GRACE: Duration = Duration::from_millis(300);
+/// How long a new session on a read-only primary waits for the topology to say why. It may only want to read.
+const LOGIN_PATIENCE: Duration = Duration::from_secs(1);
+/// How often a read-only primary is asked again.
+const READ_ONLY_POLL: Duration = Duration::from_millis(100);
+/// Commands above this size take turns ([`super::registry::Account::large_commands`]), and are not kept once sent.
+const LARGE_COMMAND: usize = 1 << 20;
+/// Closes a statement that does not exist, which has no response.
+const PROBE: [u8; 9] = [5, 0, 0, 0, com::CLOSE, 0, 0, 0, 0];
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why a session ends.
-enum End {
-    /// Either side disconnected or broke the protocol, or the server is gone.
-    Disconnected,
-    Unmovable(Unmovable),
-}
-
-impl From<io::Error> for End {
-    fn from(error: io::Error) -> Self {
-        debug!(%error, "a session has ended");
-        Self::Disconnected
-    }
-}
-
-impl From<Unmovable> for End {
-    fn from(why: Unmovable) -> Self {
-        Self::Unmovable(why)
-    }
-}
-
-impl From<Reason> for End {
-    fn from(reason: Reason) -> Self {
-        Self::Unmovable(reason.into())
-    }
-}
+/// The server's answer to a login.
+type Reply = Result<Vec<u8>, ErrorPacket>;
 
 struct Session<'a> {
     route: &'a Route<'a>,
@@ -59,20 +52,26 @@ struct Session<'a> {
     /// The nonce of the client's greeting.
     nonce: Vec<u8>,
     link: Link<'a>,
-    /// A command that has been received, and sent to no server.
+    /// A command that has been received, and has had no effect on any server.
     held: Option<Command>,
+    /// Present while that command is large.
+    turn: Option<OwnedSemaphorePermit>,
+    /// Present while a drain must wait for this session.
+    busy: Option<watch::Receiver<()>>,
+    /// Counts the commands for [`super::SessionOptions::move_every`].
+    commands: u32,
     busy_poll: BusyPoll,
 }
 
-/// Serves `client`. `server` is a new connection to `address`.
-pub(crate) async fn serve(route: &Route<'_>, client: Socket, (server, address): (Socket, String), mut origin: Origin) {
+/// Serves `client`.
+pub(crate) async fn serve(route: &Route<'_>, client: Socket, server: Connected, mut origin: Origin) {
     // The futures that are rarely needed are boxed, which keeps an idle session small.
-    let Some(mut session) = Box::pin(Session::start(route, client, server, address, &origin)).await else { return };
+    let Some(mut session) = Box::pin(Session::start(route, client, server, &origin)).await else { return };
     let end = loop {
-        let _counted = route.metrics.open.count(origin.server().name());
+        let _counted = route.port.metrics.open.with(origin.server().name(), |open| open.count());
         let result = tokio::select! {
             biased;
-            () = origin.failed() => Err(End::Disconnected),
+            () = origin.failed() => Err(io::Error::other("the server has failed").into()),
             result = session.serve_on(&origin) => result,
         };
         match result {
@@ -84,24 +83,16 @@ pub(crate) async fn serve(route: &Route<'_>, client: Socket, (server, address): 
 }
 
 impl<'a> Session<'a> {
-    async fn start(
-        route: &'a Route<'a>,
-        client: Socket,
-        server: Socket,
-        address: String,
-        origin: &Origin,
-    ) -> Option<Self> {
+    async fn start(route: &'a Route<'a>, client: Socket, server: Connected, origin: &Origin) -> Option<Self> {
         let (security, registry) = (&route.sessions.security, &route.sessions.registry);
         let is_local = client.addresses().is_none_or(|(peer, own)| peer.ip().is_loopback() || peer.ip() == own.ip());
         let mut client = Stream::new(client);
-        let mut server = match in_time(Server::greeted(server, address)).await.ok()? {
+        let mut server = match in_time(Server::greeted(server)).await.ok()? {
             Ok(server) => server,
             Err(error) => return client.send(&error.0).await.ok().and(None),
         };
         let registration = registry.register((server.address.clone(), server.greeting.connection_id));
-        // A client that requires TLS must not get a session that is in clear text behind the router.
-        let offers_tls = server.greeting.capabilities.contains(Capabilities::CLIENT_SSL);
-        let greeting = server.greeting.for_client(registration.id, offers_tls);
+        let greeting = server.greeting.for_client(registration.id);
         let (request, password) = match in_time(login::accept(&mut client, &greeting, security)).await {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -114,6 +105,7 @@ impl<'a> Session<'a> {
         // mysqld must see clear text from another host as such, so that it can enforce REQUIRE SSL.
         let tls = client.is_encrypted() || (is_local && security.verifies_servers());
         let mut login = Login { route, request, tls };
+        login.request.router.extend(route.port.writes.then_some(&*route.sessions.name));
         let verdict = tokio::select! {
             verdict = in_time(login.on(&mut server, &password)) => verdict,
             () = origin.failed() => return None,
@@ -125,144 +117,144 @@ impl<'a> Session<'a> {
         });
         let tracker = conclude_login(&mut client, verdict, &mut login.request).await.ok()?;
         let account = registry.account(&login.request.user, password);
-        let link = Link { login, account, registration, server, tracker };
-        Some(Self { route, client, nonce: greeting.nonce, link, held: None, busy_poll: BusyPoll::default() })
+        let mut link = Link { login, account, registration, server, tracker };
+        if in_time(link.track(true)).await.ok()? && route.port.writes {
+            let _ = timeout(LOGIN_PATIENCE, origin.leaves(Phase::Serving)).await;
+        }
+        let (nonce, busy_poll) = (greeting.nonce, BusyPoll::default());
+        Some(Self { route, client, nonce, link, held: None, turn: None, busy: None, commands: 0, busy_poll })
     }
 
     /// Serves the session on one server. Returns its next origin.
     async fn serve_on(&mut self, origin: &Origin) -> Result<Origin, End> {
-        let (drain, writes) = (self.route.drain, self.route.writes);
-        let ended = || async {
-            tokio::select! {
-                () = origin.lost() => {}
-                () = origin.outgrown() => {}
-            }
-        };
-        let mut leaving = pin!(ended());
+        let Route { sessions, port: &Port { writes, options: Options { drain, .. }, .. }, .. } = *self.route;
+        let (mut phase, mut since) = (Phase::Serving, Instant::now());
+        let mut changed = pin!(origin.leaves(phase));
         let mut overdue = pin!(async {
-            ended().await;
+            origin.ended().await;
             sleep(drain).await;
         });
-        let (mut is_leaving, mut is_overdue) = (false, false);
-        // A held command is forwarded without another move, so that `move_always` makes progress.
-        let mut was_held = self.held.is_some();
         loop {
-            let has_command = self.held.is_some() || !self.client.input.is_empty();
-            if !has_command && !is_leaving {
-                tokio::select! {
-                    biased;
-                    () = &mut leaving => is_leaving = true,
-                    result = self.await_client() => result?,
-                }
-                continue;
+            // This precedes the look at the phase, so a drain waits for every session that has not seen it.
+            if writes && self.held.is_some() {
+                self.busy.get_or_insert_with(|| sessions.busy.subscribe());
             }
-            is_leaving |= !origin.is_good() && is_ready(pin!(origin.lost())).await;
-            let must_leave = is_leaving || !origin.is_good();
-            let always = self.route.sessions.move_always && !must_leave && !std::mem::take(&mut was_held);
-            if must_leave || always {
-                Box::pin(self.link.refresh_status()).await?;
+            if let Some(next) = Some(origin.phase()).filter(|next| *next != phase && phase != Phase::Ended) {
+                (phase, since) = (next, Instant::now());
+                changed.set(origin.leaves(phase));
             }
-            let unfinished = (must_leave || always).then(|| self.link.tracker.unfinished()).flatten();
+            let (must_move, has_ended) = (phase != Phase::Serving, phase == Phase::Ended);
+            let is_test = self.held.is_some() && sessions.move_every > 0 && self.commands >= sessions.move_every;
+            let can_hold = |command| self.link.tracker.can_hold(command) || (has_ended && since.elapsed() >= GRACE);
+            let is_due = (must_move || is_test) && self.held.as_ref().is_none_or(can_hold);
+            if is_due && self.link.tracker.is_stale {
+                // Gets the status flags and reports that the last response did not have.
+                Box::pin(in_time(self.link.run(vec![vec![com::PING]]))).await?;
+            }
+            let unfinished = self.link.tracker.unfinished();
             // A demoted primary cannot commit. A read may finish within the drain.
-            if let Some(reason) = unfinished.filter(|_| is_leaving && (writes || is_overdue)) {
+            if let Some(reason) = unfinished.filter(|_| is_due && has_ended && writes) {
                 return Err(reason.into());
             }
-            if !has_command {
-                let idle_moves = &self.route.sessions.idle_moves;
+            let can_move = is_due && unfinished.is_none();
+            if self.held.is_none() {
+                self.busy.take_if(|_| unfinished.is_none());
+                // During a drain, the first idle sessions are held too, so that one of them acknowledges it.
                 let turn = async {
-                    sleep(IDLE_DELAY).await;
-                    idle_moves.acquire().await
+                    sleep_until(since + if has_ended { GRACE } else { Duration::ZERO }).await;
+                    sessions.idle_moves[usize::from(writes)].acquire().await
                 };
                 tokio::select! {
                     biased;
-                    result = self.await_client() => result?,
-                    _turn = turn, if unfinished.is_none() => return Box::pin(self.hold()).await,
-                    () = &mut overdue, if !is_overdue => is_overdue = true,
+                    result = while_idle(&mut self.link.server.stream, self.client.header()) => drop(result?),
+                    () = &mut changed, if !has_ended => changed.set(origin.leaves(phase)),
+                    _turn = turn, if can_move => return Box::pin(self.hold(origin)).await,
+                    () = &mut overdue, if unfinished.is_some() => return Err(unfinished.unwrap_or(Reason::Failed).into()),
+                }
+                if wire::header(&self.client.input).is_none() {
+                    continue;
+                }
+                // A client that is slow to send its command must not stay behind.
+                if can_move && has_ended && since.elapsed() >= GRACE {
+                    return Box::pin(self.hold(origin)).await;
+                }
+                tokio::select! {
+                    biased;
+                    result = self.receive() => result?,
+                    () = &mut overdue => return Err(Reason::RunningStatement.into()),
                 }
                 continue;
             }
-            if self.held.is_none() {
-                self.held = Some(self.receive().await?);
-                // The server may have changed its role while a long command arrived.
-                if !must_leave && !origin.is_good() {
-                    continue;
-                }
+            if can_move && must_move {
+                return Box::pin(self.hold(origin)).await;
             }
-            let tracker = &self.link.tracker;
-            if unfinished.is_none() && self.held.as_ref().is_some_and(|command| tracker.can_hold(command)) {
-                if must_leave {
-                    return Box::pin(self.hold()).await;
-                }
-                if always
-                    && !tracker.took_user_lock
-                    && let Ok(state) = Box::pin(self.link.capture()).await
-                {
-                    return Box::pin(self.follow(Ok(state), true)).await;
-                }
+            if can_move
+                && !self.link.tracker.took_user_lock
+                && let Ok(state) = Box::pin(self.link.capture()).await
+            {
+                self.commands = 0;
+                return Box::pin(self.link.follow(Ok(state), true)).await;
             }
-            // Past the drain, a statement that cannot be held gets a drain of its own.
-            let deadline = async { if is_overdue { sleep(drain).await } else { overdue.as_mut().await } };
             tokio::select! {
                 biased;
-                result = self.execute() => result?,
-                () = deadline => return Err(unfinished.unwrap_or(Reason::RunningStatement).into()),
+                result = self.execute(origin) => result?,
+                () = &mut overdue => return Err(unfinished.unwrap_or(Reason::RunningStatement).into()),
             }
         }
     }
 
-    /// Waits for the next bytes of a command. An idle server speaks only to say why it disconnects.
-    async fn await_client(&mut self) -> io::Result<()> {
-        let server = &mut self.link.server.stream;
-        while self.client.input.is_empty() && server.input.is_empty() {
-            tokio::select! {
-                biased;
-                result = self.client.fill() => result?,
-                result = server.fill() => result?,
+    /// Receives a whole command, and holds it.
+    async fn receive(&mut self) -> io::Result<()> {
+        let Self { client, turn, link, .. } = self;
+        let payload = while_idle(&mut link.server.stream, async {
+            match client.header().await? {
+                (..=LARGE_COMMAND, 0) => {}
+                (_, 0) => *turn = Arc::clone(&link.account.large_commands).acquire_owned().await.ok(),
+                _ => return Err(wire::malformed("sequence id")),
             }
-        }
-        if server.input.is_empty() {
-            return Ok(());
-        }
-        Err(io::ErrorKind::ConnectionAborted.into())
-    }
-
-    /// Receives a whole command. As in mysqld, `max_allowed_packet` bounds the memory for it.
-    async fn receive(&mut self) -> Result<Command, End> {
-        while wire::header(&self.client.input).is_none() {
-            self.client.fill().await?;
-        }
-        let mut limit = MAX_PAYLOAD;
-        match wire::header(&self.client.input) {
-            Some((MAX_PAYLOAD, 0)) => {
-                let rows = Box::pin(self.link.query("SELECT CAST(@@max_allowed_packet AS BINARY) LIMIT 1")).await?;
-                limit += rows.texts(0).find_map(|text| text.parse::<u32>().ok()).unwrap_or(0) as usize;
-            }
-            Some((_, 0)) => {}
-            _ => return Err(wire::malformed("sequence id").into()),
-        }
-        let payload = self.client.receive(limit).await;
+            client.receive(link.tracker.max_allowed_packet + MAX_PAYLOAD).await
+        });
+        let payload = payload.await;
         if payload.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::FileTooLarge) {
             let error = ErrorPacket::new(1153, "08S01", "Got a packet bigger than 'max_allowed_packet' bytes");
-            self.client.send(&error.0).await?;
+            in_time(client.send(&error.0)).await?;
         }
-        Ok(self.link.tracker.read(payload?, self.link.capabilities()))
+        self.held = Some(link.tracker.read(payload?, link.capabilities()));
+        self.commands = self.commands.saturating_add(1);
+        Ok(())
     }
 
-    /// Holds the session until the port leads somewhere. Its state is read meanwhile.
-    async fn hold(&mut self) -> Result<Origin, End> {
-        let _waiting = self.route.metrics.start_waiting();
-        let state = in_time(async { Ok(self.link.capture().await) }).await.map_err(Unmovable::from)?;
-        self.follow(state, false).await
+    /// Holds the session until the port leads somewhere. It acknowledges a drain once no session is in a transaction.
+    async fn hold(&mut self, origin: &Origin) -> Result<Origin, End> {
+        (self.busy, self.turn) = (None, None);
+        let Self { route: Route { sessions, port, .. }, client, link, held, .. } = self;
+        // An idle session does not wait until its client sends something.
+        let waiting = async {
+            let _counted = (held.is_some() || client.header().await.is_ok()).then(|| port.metrics.waiting.count());
+            std::future::pending().await
+        };
+        let moving = async {
+            let is_drained = tokio::select! {
+                biased;
+                () = origin.leaves(Phase::Draining) => false,
+                drained = timeout(port.options.wait, sessions.busy.closed()) => drained.is_ok(),
+            };
+            // The primary's agent waits for this lock (`docs/protocol.md#draining`).
+            if is_drained {
+                in_time(link.queries([&format!("DO GET_LOCK('{}', 0)", sessions.name)])).await.map(drop)?;
+            }
+            let state = in_time(async { Ok(link.capture().await) }).await?;
+            link.follow(state, false).await
+        };
+        let result = tokio::select! {
+            result = waiting => result,
+            result = moving => result,
+        };
+        result.map_err(|end| if let End::Disconnected(error) = end { Reason::Failed.because(error) } else { end })
     }
 
-    async fn follow(&mut self, state: Result<SessionState, Unmovable>, always: bool) -> Result<Origin, End> {
-        let (origin, has_moved) = self.link.follow(state, always).await?;
-        self.route.metrics.moved.fetch_add(u64::from(has_moved), Ordering::Relaxed);
-        Ok(origin)
-    }
-
-    /// Runs the held command.
-    async fn execute(&mut self) -> Result<(), End> {
+    /// Runs the held command. It is still held afterwards if a read-only server has refused it.
+    async fn execute(&mut self, origin: &Origin) -> Result<(), End> {
         let Some(command) = &self.held else { return Ok(()) };
         let (kind, kills) = (command.kind(), command.effects.kills);
         let (link, registry) = (&mut self.link, &self.route.sessions.registry);
@@ -272,17 +264,19 @@ impl<'a> Session<'a> {
         {
             // The statement would have failed in the same way, for example because its table was dropped.
             if kind == Some(com::SEND_LONG_DATA) {
-                return Err(Unmovable::from(error).into());
+                return Err(error.into());
             }
-            self.held = None;
-            return Ok(self.client.send(&error.0).await?);
+            return Ok(Box::pin(self.answer(&error)).await?);
         }
-        if link.tracker.needs_context(command) {
-            let context = Box::pin(link.context()).await?;
-            link.tracker.record_context(context);
+        if kind == Some(com::PREPARE) && link.tracker.can_hold(command) {
+            Box::pin(link.complete_context()).await?;
         }
         if link.tracker.lacks_diagnostics_for(command) {
             return Err(Reason::Diagnostics.into());
+        }
+        // Later commands, such as that of the clone plugin, switch to protocols of their own.
+        if kind > Some(com::RESET_CONNECTION) {
+            return Ok(Box::pin(self.answer(&ErrorPacket::new(1047, "08S01", "Unknown command"))).await?);
         }
         let Some(mut command) = self.held.take() else { return Ok(()) };
         if kind == Some(com::CHANGE_USER) {
@@ -297,33 +291,71 @@ impl<'a> Session<'a> {
             if address != link.server.address {
                 match Box::pin(in_time(link.login.at(&address, &link.account.password))).await? {
                     Ok((server, _)) => elsewhere = Some(Box::new(server)),
-                    Err(error) => return Ok(self.client.send(&error.0).await?),
+                    Err(error) => return Ok(Box::pin(self.answer(&error)).await?),
                 }
             }
         }
+        let is_large = command.payload.len() > LARGE_COMMAND && kind != Some(com::PREPARE);
+        let can_repeat = !is_large && link.tracker.can_repeat(&command);
+        self.busy.take_if(|_| can_repeat && link.tracker.needs_no_drain(&command));
         let mut response = link.tracker.send(&mut command, capabilities);
         let server = &mut elsewhere.as_deref_mut().unwrap_or(&mut link.server).stream;
         server.sequence = 0;
         // If this fails, the server may still have sent the reason.
         let _ = server.send(&command.payload).await;
-        self.route.metrics.bytes_to_servers.fetch_add(command.payload.len() as u64, Ordering::Relaxed);
+        self.route.port.metrics.bytes_to_servers.fetch_add(command.payload.len() as u64, Ordering::Relaxed);
+        if is_large {
+            command.payload = command.payload[..2].to_vec();
+        }
+        self.turn = None;
         response.sequence_shift = self.client.sequence.wrapping_sub(server.sequence);
         if !response.is_paused() {
             self.busy_poll.wait(&self.client.socket, &server.socket);
         }
-        forward(&mut response, server, &mut self.client, self.route).await?;
+        let refusal = forward(&mut response, server, &mut self.client, &mut link.tracker.reports, self.route).await?;
+        let succeeded = response.outcome.error.is_none();
         match (elsewhere, &command.payload[..]) {
-            (Some(mut server), _) => {
-                server.quit().await;
-                return Ok(());
-            }
-            (None, [com::QUIT, ..]) => return Err(End::Disconnected),
-            (None, [com::SET_OPTION, off, ..]) if response.outcome.error.is_none() => {
+            (Some(mut server), _) => return Ok(server.quit().await?),
+            (None, [com::QUIT, ..]) => return Err(io::Error::other("the client has quit").into()),
+            (None, [com::SET_OPTION, off, ..]) if succeeded => {
                 link.login.request.capabilities.set(Capabilities::CLIENT_MULTI_STATEMENTS, *off == 0);
             }
             _ => {}
         }
-        link.tracker.finish(command, response.outcome);
+        link.tracker.finish(&mut command, response.outcome);
+        let is_new = kind == Some(com::RESET_CONNECTION);
+        if succeeded && (is_new || link.tracker.reports.is_expected) {
+            Box::pin(link.track(is_new)).await?;
+        }
+        let Some(refusal) = refusal else { return Ok(()) };
+        if Box::pin(link.query(IS_READ_ONLY)).await?.rows.is_empty() {
+            return Ok(in_time(self.client.write(&refusal)).await?);
+        }
+        self.held = Some(command);
+        if !can_repeat || link.tracker.unfinished().is_some() {
+            return Err(Reason::Transaction.because("the primary became read-only during its transaction or procedure"));
+        }
+        Box::pin(self.await_topology(origin)).await
+    }
+
+    /// Answers the held command with an error.
+    async fn answer(&mut self, error: &ErrorPacket) -> io::Result<()> {
+        (self.held, self.turn) = (None, None);
+        in_time(self.client.send(&error.0)).await
+    }
+
+    /// Waits until the topology explains why the primary is read-only, or until it is writable again.
+    async fn await_topology(&mut self, origin: &Origin) -> Result<(), End> {
+        self.busy = None;
+        let Port { options, metrics, .. } = self.route.port;
+        let (deadline, _waiting) = (Instant::now() + options.wait, metrics.waiting.count());
+        while timeout(READ_ONLY_POLL, origin.leaves(Phase::Serving)).await.is_err()
+            && !self.link.query(IS_READ_ONLY).await?.rows.is_empty()
+        {
+            if Instant::now() >= deadline {
+                return Err(Reason::NoServer.because("the primary is read-only"));
+            }
+        }
         Ok(())
     }
 
@@ -333,7 +365,7 @@ impl<'a> Session<'a> {
         link.login.request =
             link.login.request.change_user(command).ok_or_else(|| wire::malformed("COM_CHANGE_USER"))?;
         let password = login::ask_for_password(&mut self.client, &self.nonce, None, &sessions.security).await?;
-        link.server.quit().await;
+        link.server.quit().await?;
         while link.server.stream.fill().await.is_ok() {}
         let verdict = link.login.at(&link.server.address, &password).await?.map(|(server, ok)| {
             link.server = server;
@@ -342,18 +374,22 @@ impl<'a> Session<'a> {
         link.registration.relocate((link.server.address.clone(), link.server.greeting.connection_id));
         link.tracker = conclude_login(&mut self.client, verdict, &mut link.login.request).await?;
         link.account = sessions.registry.account(&link.login.request.user, password);
-        Ok(())
+        link.track(true).await.map(drop)
     }
 
     async fn close(mut self, end: End) {
-        let End::Unmovable(Unmovable(reason, why)) = end else {
-            let _ = self.client.write(&self.link.server.stream.input).await;
-            return;
+        let End::Unmovable(reason, why) = end else {
+            debug!(%end, "a session has ended");
+            return self.client.write(&self.link.server.stream.input).await.unwrap_or_default();
         };
-        self.route.metrics.count_closed(reason.into());
+        self.route.port.metrics.sessions_closed.with(reason.into(), |count| *count += 1);
         let user = String::from_utf8_lossy(&self.link.login.request.user).into_owned();
-        let name: &str = reason.into();
-        warn!(event = "session_closed", reason = name, ?user, "closing a session that cannot move: {why}");
+        warn!(
+            event = "session_closed",
+            reason = <&str>::from(reason),
+            ?user,
+            "closing a session that cannot move: {why}"
+        );
         if self.held.is_some() {
             let text = format!("The router closed this session, which cannot move to another server: {why}");
             let _ = self.client.send(&ErrorPacket::new(1053, "08S01", &text).0).await;
@@ -362,40 +398,62 @@ impl<'a> Session<'a> {
 }
 
 /// Passes the server's verdict to the client, and fails if it is a refusal.
-async fn conclude_login(client: &mut Stream, verdict: login::Verdict, request: &mut Request) -> io::Result<Tracker> {
-    let (Ok(payload) | Err(ErrorPacket(payload))) = &verdict;
-    client.send(payload).await?;
-    let mut ok = verdict.map_err(|_| io::ErrorKind::PermissionDenied)?;
-    let (mut response, length) = (Response::to(&[], request.capabilities), ok.len());
-    response.next(&mut ok, length);
+async fn conclude_login(client: &mut Stream, mut verdict: Reply, request: &mut Request) -> io::Result<Tracker> {
     let mut tracker = Tracker::default();
-    tracker.set_status(response.outcome.status.ok_or_else(|| wire::malformed("OK packet"))?);
+    tracker.reports.are_wanted = request.capabilities.contains(Capabilities::CLIENT_SESSION_TRACK);
+    let (Ok(payload) | Err(ErrorPacket(payload))) = &mut verdict;
+    Response::to(&[], request.capabilities).next(payload, &mut tracker.reports);
+    client.send(payload).await?;
     // A move selects the schema that is current by then.
     request.schema = Vec::new();
-    Ok(tracker)
+    verdict.map(|_| tracker).map_err(|_| io::ErrorKind::PermissionDenied.into())
 }
 
-/// Streams a response to the client, and a file that the server asks for to the server.
+/// Does `work` for as long as `server` stays silent. An idle server speaks only to say why it disconnects.
+async fn while_idle<T>(server: &mut Stream, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let mut work = pin!(work);
+    while server.input.is_empty() {
+        tokio::select! {
+            biased;
+            result = &mut work => return result,
+            result = server.fill() => result?,
+        }
+    }
+    Err(io::ErrorKind::ConnectionAborted.into())
+}
+
+/// Streams a response to the client, and a file that the server asks for to the server. If the response is a read-only
+/// primary's refusal, it is returned instead.
 async fn forward(
     response: &mut Response,
     server: &mut Stream,
     client: &mut Stream,
+    reports: &mut Reports,
     route: &Route<'_>,
-) -> io::Result<()> {
+) -> io::Result<Option<Vec<u8>>> {
     let mut is_client_open = true;
     loop {
-        let length = response.scan(&mut server.input)?;
+        let length = response.scan(&mut server.input, reports)?;
         if length > 0 {
-            client.write(&server.input[..length]).await?;
-            server.consume(length);
-            route.metrics.bytes_to_clients.fetch_add(length as u64, Ordering::Relaxed);
+            let rest = server.input.split_off(length);
+            let part = replace(&mut server.input, rest);
+            if route.port.writes && response.outcome.is_refusal {
+                return Ok(Some(part));
+            }
+            // If the client does not read, the end of the server's connection is queued behind the result. Writing to it
+            // gets a reset instead.
+            let mut write = pin!(client.write(&part));
+            while timeout(PROBE_INTERVAL, &mut write).await.ok().transpose()?.is_none() {
+                server.write(&PROBE).await?;
+            }
+            route.port.metrics.bytes_to_clients.fetch_add(length as u64, Ordering::Relaxed);
         }
         if response.is_paused() && response.expect == Expect::Nothing {
-            return Ok(());
+            return Ok(None);
         }
         if response.is_paused() {
             Box::pin(upload(client, server)).await?;
-            response.uploaded();
+            response.expect = Expect::Result;
         }
         tokio::select! {
             biased;
@@ -413,14 +471,11 @@ async fn forward(
 async fn upload(client: &mut Stream, server: &mut Stream) -> io::Result<()> {
     let mut is_continued = false;
     loop {
-        let Some((length, _)) = wire::header(&client.input) else {
-            client.fill().await?;
-            continue;
-        };
+        let (length, _) = while_idle(server, client.header()).await?;
         let mut remaining = wire::HEADER + length;
         while remaining > 0 {
             if client.input.is_empty() {
-                client.fill().await?;
+                while_idle(server, client.fill()).await?;
             }
             let part = remaining.min(client.input.len());
             server.write(&client.input[..part]).await?;
@@ -432,9 +487,4 @@ async fn upload(client: &mut Stream, server: &mut Stream) -> io::Result<()> {
         }
         is_continued = length == MAX_PAYLOAD;
     }
-}
-
-async fn is_ready(mut future: Pin<&mut impl Future>) -> bool {
-    let poll = std::future::poll_fn(|context| future.as_mut().poll(context).is_ready().into());
-    tokio::task::unconstrained(poll).await
 }

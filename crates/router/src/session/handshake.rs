@@ -7,13 +7,13 @@ use super::wire::{self, BufMutExt, Capabilities, EOF, ParseBuf};
 pub(super) const CACHING_SHA2: &[u8] = b"caching_sha2_password";
 
 /// Features that the router does not offer, because they change the framing or the login.
-const WITHHELD: Capabilities = Capabilities::CLIENT_COMPRESS
+const WITHHELD: Capabilities =
+    FRAMING.union(Capabilities::MULTI_FACTOR_AUTHENTICATION).union(Capabilities::CLIENT_PROGRESS_OBSOLETE);
+/// Features that a client uses from its first command on, even if they were not offered.
+const FRAMING: Capabilities = Capabilities::CLIENT_COMPRESS
     .union(Capabilities::CLIENT_ZSTD_COMPRESSION_ALGORITHM)
-    .union(Capabilities::CLIENT_OPTIONAL_RESULTSET_METADATA)
-    .union(Capabilities::MULTI_FACTOR_AUTHENTICATION)
-    .union(Capabilities::CLIENT_PROGRESS_OBSOLETE)
-    .union(Capabilities::CLIENT_SSL_VERIFY_SERVER_CERT)
-    .union(Capabilities::CLIENT_REMEMBER_OPTIONS);
+    .union(Capabilities::CLIENT_OPTIONAL_RESULTSET_METADATA);
+const NOT_OFFERED: &str = "route.keep_sessions supports neither compression nor optional metadata";
 /// Features of the login, which the router chooses for each side.
 const LOGIN: Capabilities = Capabilities::CLIENT_PROTOCOL_41
     .union(Capabilities::CLIENT_SECURE_CONNECTION)
@@ -44,11 +44,10 @@ impl Greeting {
         Some(Self { version, connection_id, nonce, capabilities, defaults })
     }
 
-    /// Returns the greeting that the router sends instead.
-    pub(super) fn for_client(&self, connection_id: u32, offers_tls: bool) -> Self {
-        let mut capabilities = self.capabilities - WITHHELD;
-        capabilities.set(Capabilities::CLIENT_SSL, offers_tls);
-        Self { connection_id, capabilities, ..self.clone() }
+    /// Returns the greeting that the router sends instead. It offers TLS only if the server does, so that a client that
+    /// requires TLS gets no session that is in clear text behind the router.
+    pub(super) fn for_client(&self, connection_id: u32) -> Self {
+        Self { connection_id, capabilities: self.capabilities - WITHHELD, ..self.clone() }
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -68,11 +67,24 @@ pub(super) struct Request {
     max_packet: u32,
     collation: u8,
     attributes: Vec<u8>,
+    /// The value of [`SESSION_ATTRIBUTE`].
+    pub(super) router: String,
 }
 
-/// Whether a client's first packet asks for TLS.
-pub(super) fn asks_for_tls(payload: &[u8]) -> bool {
-    ParseBuf(payload).checked_eat_u16_le().is_some_and(|flags| u32::from(flags) & Capabilities::CLIENT_SSL.bits() != 0)
+/// Returns the features that a client's first packet asks for.
+pub(super) fn asked(payload: &[u8]) -> Capabilities {
+    Capabilities::from_bits_truncate(ParseBuf(payload).checked_eat_u32_le().unwrap_or(0))
+}
+
+/// Fails if a client would wait forever for one of the `missing` features.
+pub(super) fn check_features(missing: Capabilities) -> Result<(), String> {
+    match (missing & (FRAMING | Capabilities::CLIENT_SSL)).iter_names().next() {
+        None => Ok(()),
+        Some(("CLIENT_SSL", _)) => {
+            Err("the server has TLS disabled; hint: enable it, or turn it off in the client".into())
+        }
+        Some((name, _)) => Err(format!("{NOT_OFFERED}; hint: turn off {name} in the client")),
+    }
 }
 
 impl Request {
@@ -93,7 +105,7 @@ impl Request {
         let schema = if has(Capabilities::CLIENT_CONNECT_WITH_DB) { wire::c_string(&mut buf)? } else { &[] }.to_vec();
         let scramble = (wire::c_string(&mut buf) == Some(CACHING_SHA2)).then_some(scramble);
         let attributes = buf.checked_eat_lenenc_str().unwrap_or_default().to_vec();
-        Some((Self { capabilities, user, schema, max_packet, collation, attributes }, scramble))
+        Some((Self { capabilities, user, schema, max_packet, collation, attributes, router: String::new() }, scramble))
     }
 
     /// Returns the request after a `COM_CHANGE_USER`.
@@ -111,7 +123,7 @@ impl Request {
     /// A request that mysqld denies. Unlike an abandoned handshake, it does not count towards `max_connect_errors`.
     pub(super) fn placeholder() -> Self {
         let (user, schema, attributes) = (SESSION_ATTRIBUTE.into(), Vec::new(), Vec::new());
-        Self { capabilities: LOGIN, user, schema, max_packet: 1024, collation: 255, attributes }
+        Self { capabilities: LOGIN, user, schema, max_packet: 1024, collation: 255, attributes, router: String::new() }
     }
 
     /// Whether a server with this greeting has the features that the client relies on.
@@ -121,7 +133,7 @@ impl Request {
 
     /// Encodes the part that is also the request for TLS.
     pub(super) fn encode_start(&self, tls: bool) -> Vec<u8> {
-        let mut capabilities = self.capabilities | LOGIN;
+        let mut capabilities = self.capabilities | LOGIN | Capabilities::CLIENT_SESSION_TRACK;
         capabilities.set(Capabilities::CLIENT_SSL, tls);
         capabilities.set(Capabilities::CLIENT_CONNECT_WITH_DB, !self.schema.is_empty());
         [&capabilities.bits().to_le_bytes()[..], &self.max_packet.to_le_bytes(), &[self.collation], &[0; 23]].concat()
@@ -137,7 +149,7 @@ impl Request {
         // Ours comes first, because the server truncates the list.
         let mut attributes = Vec::new();
         attributes.put_lenenc_str(SESSION_ATTRIBUTE.as_bytes());
-        attributes.put_lenenc_str(b"1");
+        attributes.put_lenenc_str(self.router.as_bytes());
         attributes.extend(&self.attributes);
         payload.put_lenenc_str(&attributes);
         payload

@@ -1,30 +1,37 @@
 //! A session's connection to its server, and the move to another.
 
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mysql_ha_client::{GroupDataSource, Origin};
-use tokio::sync::Semaphore;
+use mysql_ha_client::Origin;
+use mysql_ha_topology::model::records::ROUTER_PREFIX;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
+use super::counters;
+use super::end::{End, Reason};
 use super::handshake::Request;
 use super::login::{self, Verdict};
 use super::registry::{Account, LastLogin, Registration, Registry};
+use super::reports::{self, Reports, TRACKING};
+use super::response::Outcome;
 use super::security::{Security, SessionOptions};
 use super::server::{Reply, Server};
-use super::state::{self, Names, SessionState};
+use super::sql::Effects;
+use super::state::{self, SessionState};
 use super::tracker::Tracker;
-use super::unmovable::{Reason, Unmovable};
-use super::values::{Context, Rows};
-use super::wire::{self, Capabilities, ErrorPacket, com};
+use super::values::Rows;
+use super::wire::{self, Capabilities, ErrorPacket};
 use crate::connect::connect_until_handshake;
-use crate::metrics::PortMetrics;
+use crate::port::Port;
 
 /// The time for one side of a login, and for reading or restoring a session's state. It is below the default
 /// `connect_timeout` of mysqld, which waits while a client logs in.
 const STEP_TIMEOUT: Duration = Duration::from_secs(8);
-/// Idle sessions that move at the same time. More would slow down the sessions that are waiting.
+/// Idle sessions of one port that move at the same time. More would slow down the sessions that are waiting.
 const IDLE_MOVES: usize = 2;
 /// How long the result of a login stands for other sessions with the same password.
 const LOGIN_MEMORY: Duration = Duration::from_secs(60);
@@ -32,31 +39,43 @@ const LOGIN_MEMORY: Duration = Duration::from_secs(60);
 const ACCOUNT_ERRORS: [u16; 4] = [1045, 3118, 1862, 3955];
 /// Errors that may pass: too many connections, shutdown, offline mode.
 const TRANSIENT_ERRORS: [u16; 3] = [1040, 1053, 3032];
+/// The client's own tracking settings, which are read before the router changes them, and two more.
+const SETTINGS: [&str; 4] = [reports::VARIABLES, reports::TRANSACTIONS, "max_allowed_packet", "init_connect"];
+/// Has a row if an agent has disabled writes. Otherwise it leaves `FOUND_ROWS()` as in a new session.
+pub(super) const IS_READ_ONLY: &str = "SELECT 1 FROM DUAL WHERE @@super_read_only LIMIT 1";
+/// Releases the user locks and counts them. It is the only way to count them, so it runs last.
+const RELEASE_LOCKS: &str = "SELECT CAST(RELEASE_ALL_LOCKS() AS BINARY) LIMIT 1";
 
 /// What all sessions of a router share.
-pub(crate) struct Sessions {
+pub struct Sessions {
     pub(super) security: Security,
     pub(super) registry: Registry,
-    pub(super) idle_moves: Semaphore,
-    pub(super) move_always: bool,
+    /// For the read port and the write port.
+    pub(super) idle_moves: [Semaphore; 2],
+    /// Names this router to the primary's agent, and is the name of the lock that acknowledges a drain.
+    pub(super) name: String,
+    /// Has a receiver for each session of the write port that a drain must wait for.
+    pub(super) busy: watch::Sender<()>,
+    pub(super) move_every: u32,
 }
 
 impl Sessions {
-    /// Loads and generates the keys. The error names the setting and has a hint.
-    pub(crate) fn new(options: &SessionOptions) -> Result<Self, String> {
+    /// Loads and generates the keys. Also disables core dumps of this process, which will hold passwords.
+    ///
+    /// # Errors
+    /// A message that names the unusable setting and has a hint.
+    pub fn new(options: &SessionOptions) -> Result<Self, String> {
         let security = Security::new(options).map_err(|error| error.to_string())?;
-        let (registry, idle_moves) = (Registry::default(), Semaphore::new(IDLE_MOVES));
-        Ok(Self { security, registry, idle_moves, move_always: options.move_always })
+        let (registry, idle_moves) = (Registry::default(), [IDLE_MOVES; 2].map(Semaphore::new));
+        let name = format!("{ROUTER_PREFIX}{:016x}", RandomState::new().hash_one(0));
+        Ok(Self { security, registry, idle_moves, name, busy: watch::Sender::new(()), move_every: options.move_every })
     }
 }
 
 /// Where a client's port leads.
 pub(crate) struct Route<'a> {
     pub(crate) sessions: &'a Sessions,
-    pub(crate) group: &'a GroupDataSource,
-    pub(crate) writes: bool,
-    pub(crate) drain: Duration,
-    pub(crate) metrics: &'a PortMetrics,
+    pub(crate) port: &'a Port,
     pub(crate) proxy_header: &'a [u8],
 }
 
@@ -68,48 +87,36 @@ pub(super) struct Login<'a> {
 }
 
 impl Login<'_> {
-    pub(super) async fn on(&self, server: &mut Server, password: &[u8]) -> io::Result<Verdict> {
-        let tls = self.tls.then_some(&self.route.sessions.security);
-        login::log_in(&mut server.stream, (&server.address, &server.greeting), (&self.request, password), tls).await
+    pub(super) async fn on(&self, server: &mut Server, password: &[u8]) -> Verdict {
+        login::log_in(server, &self.request, password, self.tls.then_some(&self.route.sessions.security)).await
     }
 
     /// Connects and logs in. Returns the connection and the server's OK packet.
-    pub(super) async fn at(
-        &self,
-        address: &str,
-        password: &[u8],
-    ) -> io::Result<Result<(Server, Vec<u8>), ErrorPacket>> {
-        let socket = connect_until_handshake(address, self.route.proxy_header, false).await?;
-        Ok(match Server::greeted(socket, address.to_owned()).await? {
+    pub(super) async fn at(&self, address: &str, password: &[u8]) -> Verdict<(Server, Vec<u8>)> {
+        let connected = connect_until_handshake(address.to_owned(), self.route.proxy_header, false).await?;
+        Ok(match Server::greeted(connected).await? {
             Ok(mut server) => self.on(&mut server, password).await?.map(|ok| (server, ok)),
             Err(error) => Err(error),
         })
     }
 
     /// Logs in for a move ([`Account::last_login`]). After an I/O error another attempt may succeed.
-    async fn again(&self, address: String, account: &Account) -> io::Result<Result<Server, ErrorPacket>> {
+    async fn again(&self, address: String, account: &Account) -> Verdict<Server> {
         let last = account.last_login.lock().await;
-        let first = match last.as_ref().filter(|last| last.address == address && last.at.elapsed() < LOGIN_MEMORY) {
-            Some(LastLogin { denial: Some(denial), .. }) => return Ok(Err(denial.clone())),
-            Some(_) => {
-                drop(last);
-                None
-            }
-            None => Some(last),
-        };
+        let known = last.as_ref().filter(|last| last.address == address && last.at.elapsed() < LOGIN_MEMORY);
+        if let Some(denial) = known.and_then(|last| last.denial.clone()) {
+            return Ok(Err(denial));
+        }
+        let is_first = known.is_none();
+        let first = Some(last).filter(|_| is_first);
         let result = self.at(&address, &account.password).await?;
         let denial = result.as_ref().err().cloned();
-        match (denial, first) {
-            (Some(error), _) if TRANSIENT_ERRORS.contains(&error.code()) => {
-                return Err(io::Error::other(error.to_string()));
-            }
-            (Some(error), _) if !ACCOUNT_ERRORS.contains(&error.code()) => {}
-            (denial, Some(mut last)) => *last = Some(LastLogin { address, at: Instant::now(), denial }),
-            (Some(denial), None) => {
-                *account.last_login.lock().await =
-                    Some(LastLogin { address, at: Instant::now(), denial: Some(denial) });
-            }
-            (None, None) => {}
+        if let Some(error) = denial.as_ref().filter(|error| TRANSIENT_ERRORS.contains(&error.code())) {
+            return Err(io::Error::other(error.to_string()));
+        }
+        if denial.as_ref().map_or(is_first, |error| ACCOUNT_ERRORS.contains(&error.code())) {
+            let mut last = if let Some(last) = first { last } else { account.last_login.lock().await };
+            *last = Some(LastLogin { address, at: Instant::now(), denial });
         }
         Ok(result.map(|(server, _)| server))
     }
@@ -130,119 +137,159 @@ impl Link<'_> {
     }
 
     /// Runs the router's own commands in the client's session.
-    async fn run(&mut self, commands: &[Vec<u8>]) -> io::Result<Vec<Reply>> {
-        self.tracker.interrupt(commands, self.login.request.capabilities);
-        self.server.run(commands, self.login.request.capabilities).await
+    pub(super) async fn run(&mut self, commands: Vec<Vec<u8>>) -> io::Result<Vec<Reply>> {
+        let capabilities = self.capabilities();
+        self.tracker.reports.is_expected = true;
+        let replies = self.server.run(&commands, capabilities, &mut self.tracker.reports).await?;
+        for (command, reply) in commands.into_iter().zip(&replies) {
+            // These statements are well-formed, so the server counts them unless it lacks a variable.
+            let failed = |error: &ErrorPacket| Outcome {
+                completed: (error.code() != 1193).into(),
+                warnings: 1,
+                ..Default::default()
+            };
+            let outcome = reply.as_ref().map_or_else(failed, |result| result.outcome);
+            self.tracker.interrupt(&self.tracker.read(command, capabilities), outcome);
+        }
+        Ok(replies)
     }
 
-    async fn try_query(&mut self, sql: &str) -> io::Result<Reply> {
-        let reply = self.run(&[wire::query(self.capabilities(), sql)]).await?.pop();
-        reply.ok_or_else(|| wire::malformed("response"))
+    pub(super) async fn queries<const N: usize>(&mut self, queries: [&str; N]) -> io::Result<[Reply; N]> {
+        let replies = self.run(queries.map(|sql| wire::query(self.capabilities(), sql)).to_vec()).await?;
+        replies.try_into().map_err(|_| wire::malformed("response"))
     }
 
-    pub(super) async fn query(&mut self, sql: &str) -> Result<Rows, Unmovable> {
-        Ok(self.try_query(sql).await??.0)
+    pub(super) async fn query(&mut self, sql: &str) -> Result<Rows, End> {
+        let [rows] = self.queries([sql]).await?;
+        Ok(rows?)
     }
 
-    /// Reads the status flags again after an error, which may have ended or begun a transaction.
-    pub(super) async fn refresh_status(&mut self) -> Result<(), Unmovable> {
-        if self.tracker.status_is_stale {
-            let reply = self.run(&[vec![com::PING]]).await?.pop().ok_or(Reason::Failed)?;
-            self.tracker.set_status(reply?.1.status.ok_or(Reason::Failed)?);
+    /// Turns the trackers on: all of them in a new session, else the one whose variable the client has just set. Returns
+    /// whether the server is read-only.
+    pub(super) async fn track(&mut self, is_new: bool) -> io::Result<bool> {
+        let set = reports::track(if is_new { &TRACKING } else { &TRACKING[..1] });
+        let read = format!("SELECT {} LIMIT 1", SETTINGS.map(|name| format!("CAST(@@{name} AS BINARY)")).join(", "));
+        let [Ok(settings), Ok(read_only), Ok(_)] = self.queries([&read, IS_READ_ONLY, &set]).await? else {
+            // A session with an expired password can run no query.
+            self.tracker.reports.are_incomplete = true;
+            return Ok(false);
+        };
+        let [variables, transactions, max_packet, init_connect] =
+            [0, 1, 2, 3].map(|at| settings.texts(at).collect::<String>());
+        self.tracker.reports.wanted_variables = variables;
+        self.tracker.max_allowed_packet = max_packet.parse().map_err(io::Error::other)?;
+        if is_new {
+            self.tracker.reports.wants_transactions = transactions != "OFF";
+            self.tracker.note_names(&Effects::of(init_connect.as_bytes(), &self.tracker.reports.context));
+            if !init_connect.is_empty()
+                && let [Ok(counters)] = self.queries([counters::QUERY]).await?
+            {
+                self.tracker.seen = Default::default();
+                self.tracker.seen.add_initial(&counters);
+            }
+            self.tracker.lost = 0;
+        }
+        Ok(!read_only.rows.is_empty())
+    }
+
+    /// Has the server report the collation, unless it is known. A statement is prepared with it.
+    pub(super) async fn complete_context(&mut self) -> io::Result<()> {
+        if self.tracker.reports.context.get("collation_connection").is_empty() && !self.tracker.reports.are_incomplete {
+            self.queries([&reports::track(&[])]).await.map(drop)?;
         }
         Ok(())
     }
 
-    pub(super) async fn context(&mut self) -> Result<Context, Unmovable> {
-        Ok(Context::read(&self.query(&Context::query()).await?).ok_or(Reason::Failed)?)
-    }
-
-    /// Prepares the statement `id` on this server, unless it has been. Returns the server's error, if any.
-    pub(super) async fn prepare_again(&mut self, id: u32) -> Result<Option<ErrorPacket>, Unmovable> {
-        let Some(statement) = self.tracker.statements.get(&id).filter(|statement| statement.server_id.is_none()) else {
-            return Ok(None);
-        };
+    /// Prepares the statement `id` on this server. Returns the server's error, if any.
+    pub(super) async fn prepare_again(&mut self, id: u32) -> Result<Option<ErrorPacket>, End> {
+        self.complete_context().await?;
+        let (statement, current) = (&self.tracker.statements[&id], &self.tracker.reports.context);
         let (mut commands, mut position) = (vec![statement.command.clone()], 0);
-        if let Some(original) = statement.context.clone() {
-            let current = self.context().await?;
-            if current != *original {
-                let enter = original.enter(self.capabilities());
-                position = enter.len();
-                commands = [enter, commands, current.enter(self.capabilities())].concat();
+        if statement.context != *current {
+            // A schema cannot be left again.
+            let is_without_schema = current.schema.is_empty() && !statement.context.schema.is_empty();
+            if self.tracker.reports.are_incomplete || is_without_schema {
+                return Err(Reason::Unsupported.because("a statement cannot be prepared as it was"));
             }
+            let enter = statement.context.enter(self.capabilities());
+            position = enter.len();
+            commands = [enter, commands, current.enter(self.capabilities())].concat();
         }
-        let mut replies = self.run(&commands).await?;
+        let mut replies = self.run(commands).await?;
         let prepared = replies.remove(position);
         replies.into_iter().try_for_each(|reply| reply.map(drop))?;
-        let server_id = prepared.as_ref().ok().and_then(|(_, outcome)| outcome.prepared).map(|(id, _)| id);
+        let server_id = prepared.as_ref().ok().and_then(|result| result.outcome.prepared).map(|(id, _)| id);
         self.tracker.statements.entry(id).and_modify(|statement| statement.server_id = server_id);
         Ok(prepared.err())
     }
 
     /// Reads the session's state, and checks that it is complete. The session remains usable.
-    pub(super) async fn capture(&mut self) -> Result<SessionState, Unmovable> {
-        // This comes first, so that a refusal does not remain in the session's warnings.
-        let is_listed = match self.try_query(state::LIST_USER_VARIABLES).await? {
-            Ok((listed, _)) => state::adopt_names(&mut self.tracker, &listed)?,
-            Err(_) => false,
-        };
-        let names = Names::of(&self.tracker)?;
-        let values = self.query(&names.query()).await?;
-        let state = names.read(&values)?;
+    pub(super) async fn capture(&mut self) -> Result<SessionState, End> {
+        // The list comes first, so that a refusal does not remain in the session's warnings. `DO` gets all reports.
+        let [listed, differences, _] =
+            self.queries([state::LIST_USER_VARIABLES, state::LIST_DIFFERENCES, "DO 0"]).await?;
+        let incomplete = self.tracker.reports.are_incomplete.then_some(Reason::Unsupported);
+        self.tracker.unfinished().or(incomplete).map_or(Ok(()), Err)?;
+        let listed = listed.ok().filter(|listed| !listed.rows.is_empty());
+        if let Some(listed) = &listed {
+            self.tracker.user_variables = listed.texts(0).filter(|name| !name.is_empty()).collect();
+        }
+        let mut state = SessionState::new(&self.tracker.reports, &self.tracker.user_variables, &differences?)?;
+        let values = self.query(&state.query()).await?;
+        state.read(&values)?;
         let limit = state.lift_limit();
         if let Some([lift, _]) = &limit {
             self.query(lift).await?;
         }
-        let (counters, seen) = (self.query(state::COUNTERS).await, self.tracker.seen);
+        let (counters, seen) = (self.query(counters::QUERY).await, self.tracker.seen.clone());
         if let Some([_, restore]) = &limit {
             self.query(restore).await?;
         }
-        let has_seen_all = state.check(&self.tracker, seen, &counters?)?;
-        if is_listed || has_seen_all { Ok(state) } else { Err(Reason::UserVariables.into()) }
+        let has_all_names =
+            seen.check(&counters?, self.tracker.reports.is_autocommit)? && !self.tracker.has_unread_names;
+        if listed.is_some() || has_all_names { Ok(state) } else { Err(Reason::UserVariables.into()) }
     }
 
-    /// Waits for the server that the port leads to, and moves the session there. Returns its new origin, and whether it
-    /// has moved: unless `always` is set, it stays if that is its current server. Then `state` is not needed.
-    pub(super) async fn follow(
-        &mut self,
-        state: Result<SessionState, Unmovable>,
-        always: bool,
-    ) -> Result<(Origin, bool), Unmovable> {
+    /// Waits for the server that the port leads to, and moves the session there. Returns its new origin. Unless `always`
+    /// is set, it stays if that is its current server. Then `state` is not needed.
+    pub(super) async fn follow(&mut self, state: Result<SessionState, End>, always: bool) -> Result<Origin, End> {
         let Self { login, account, server, .. } = &*self;
         let open = |address: String| {
-            let stays = (address == server.address && !always, state.is_err());
-            async move {
-                match stays {
-                    (false, false) => login.again(address, account).await.map(|server| (false, Some(server))),
-                    (stays, _) => Ok((stays, None)),
-                }
-            }
+            let (stays, can_move) = (address == server.address && !always, state.is_ok());
+            async move { Ok((stays, if can_move && !stays { Some(login.again(address, account).await?) } else { None })) }
         };
-        let opened = login.route.group.open(open).await;
-        let ((stays, server), origin) = opened.map_err(|error| Unmovable(Reason::NoServer, error.to_string()))?;
+        let Route { port, sessions, .. } = login.route;
+        let opened = port.group.open(open).await;
+        let ((stays, server), origin) = opened.map_err(|error| Reason::NoServer.because(error))?;
+        let withdraw = format!("DO RELEASE_LOCK('{}')", sessions.name);
         if stays {
-            return Ok((origin, false));
+            return Ok(in_time(self.queries([&withdraw])).await.map(|_| origin)?);
         }
         let state = state?;
-        let server = server.ok_or(Reason::Login)?.map_err(|error| Unmovable(Reason::Login, error.to_string()))?;
-        in_time(async { Ok(self.move_to(server, &state).await) }).await??;
-        Ok((origin, true))
+        let server = server.ok_or(Reason::Login)?.map_err(|error| Reason::Login.because(error))?;
+        in_time(async { Ok(self.move_to(server, &state, &withdraw).await) }).await??;
+        port.metrics.sessions_moved.as_ref().map(|count| count.fetch_add(1, Ordering::Relaxed));
+        Ok(origin)
     }
 
-    async fn move_to(&mut self, mut server: Server, state: &SessionState) -> Result<(), Unmovable> {
+    async fn move_to(&mut self, server: Server, state: &SessionState, withdraw: &str) -> Result<(), End> {
         // From here on `KILL` goes to the new connection. One that hit the old connection fails the query below.
         self.registration.relocate((server.address.clone(), server.greeting.connection_id));
-        let capabilities = self.capabilities();
-        let commands = state.restore(capabilities);
-        let (restored, locks) = tokio::join!(server.run(&commands, capabilities), self.query(state::RELEASE_LOCKS));
-        std::mem::replace(&mut self.server, server).quit().await;
-        if !locks?.texts(0).eq(["0"]) {
+        let (capabilities, mut old) = (self.capabilities(), std::mem::replace(&mut self.server, server));
+        let release = [withdraw, RELEASE_LOCKS].map(|sql| wire::query(capabilities, sql));
+        self.tracker.moved();
+        let (restore, mut unused) = (
+            [vec![wire::query(capabilities, counters::QUERY)], state.restore(capabilities)].concat(),
+            Reports::default(),
+        );
+        let (restored, released) = tokio::join!(self.run(restore), old.run(&release, capabilities, &mut unused));
+        let _ = old.quit().await;
+        if !released?.pop().ok_or(Reason::Failed)??.texts(0).eq(["0"]) {
             return Err(Reason::Lock.into());
         }
-        restored?.into_iter().try_for_each(|reply| reply.map(drop))?;
-        self.tracker.moved();
-        self.tracker.interrupt(&commands, capabilities);
-        Ok(())
+        let mut restored = restored?;
+        self.tracker.seen.add_initial(&restored.swap_remove(0)?);
+        state.verify(&restored.swap_remove(0)?)
     }
 }
 

@@ -7,6 +7,7 @@ use zeroize::Zeroizing;
 
 use super::handshake::{self, CACHING_SHA2, Greeting, Request};
 use super::security::{self, Security};
+use super::server::Server;
 use super::stream::Stream;
 use super::wire::{self, Capabilities, EOF, ERR, ErrorPacket, OK, ParseBuf, malformed};
 
@@ -21,21 +22,20 @@ const MAX_STEPS: usize = 8;
 /// A password without its terminator. It is wiped when dropped.
 pub(super) type Password = Zeroizing<Vec<u8>>;
 
-/// The server's OK packet, or its refusal.
-pub(super) type Verdict = Result<Vec<u8>, ErrorPacket>;
+type Credentials = (Request, Password);
+
+/// The server's OK packet, or its refusal, unless the exchange fails.
+pub(super) type Verdict<T = Vec<u8>> = io::Result<Result<T, ErrorPacket>>;
 
 /// Greets a client, and returns its request and password.
-pub(super) async fn accept(
-    client: &mut Stream,
-    greeting: &Greeting,
-    security: &Security,
-) -> io::Result<(Request, Password)> {
+pub(super) async fn accept(client: &mut Stream, greeting: &Greeting, security: &Security) -> io::Result<Credentials> {
     client.send(&greeting.encode()).await?;
     let mut payload = client.receive_secret().await?;
-    if handshake::asks_for_tls(&payload) && greeting.capabilities.contains(Capabilities::CLIENT_SSL) {
+    if (handshake::asked(&payload) & greeting.capabilities).contains(Capabilities::CLIENT_SSL) {
         client.start_tls(security.accept()?).await?;
         payload = client.receive_secret().await?;
     }
+    handshake::check_features(handshake::asked(&payload) - greeting.capabilities).map_err(io::Error::other)?;
     let (request, scramble) = Request::parse(&payload, greeting.capabilities).ok_or_else(|| malformed("handshake"))?;
     Ok((request, ask_for_password(client, &greeting.nonce, scramble, security).await?))
 }
@@ -73,13 +73,9 @@ pub(super) async fn ask_for_password(
     Ok(reply)
 }
 
-/// Answers the `greeting` of the server at `address`.
-pub(super) async fn log_in(
-    server: &mut Stream,
-    (address, greeting): (&str, &Greeting),
-    (request, password): (&Request, &[u8]),
-    tls: Option<&Security>,
-) -> io::Result<Verdict> {
+/// Answers the server's greeting.
+pub(super) async fn log_in(to: &mut Server, request: &Request, password: &[u8], tls: Option<&Security>) -> Verdict {
+    let Server { stream: server, address, greeting } = to;
     if !request.is_supported_by(greeting) {
         return Err(io::Error::other("the server lacks a protocol feature that the client uses"));
     }
@@ -99,7 +95,7 @@ pub(super) async fn log_in(
     let (is_encrypted, mut nonce) = (server.is_encrypted(), greeting.nonce.clone());
     let terminated = Zeroizing::new([password, &[0]].concat());
     let sha256 = |nonce: &[u8]| scramble_sha256(nonce, password).map(Vec::from).unwrap_or_default();
-    server.send_secret(&request.encode(is_encrypted, &sha256(&nonce))).await?;
+    server.send(&request.encode(is_encrypted, &sha256(&nonce))).await?;
     for _ in 0..MAX_STEPS {
         let payload = server.receive_secret().await?;
         let reply = match &payload[..] {
@@ -129,7 +125,7 @@ pub(super) async fn log_in(
             }
             _ => break,
         };
-        server.send_secret(&Zeroizing::new(reply)).await?;
+        server.send(&Zeroizing::new(reply)).await?;
     }
     Err(malformed("login"))
 }

@@ -4,8 +4,8 @@
 //! | --- | --- |
 //! | `wire`, `handshake`, `tls` | Packets. |
 //! | `response` | Finds the end of a response. |
-//! | `sql`, `tracker` | Follow what the client does to its session. |
-//! | `state`, `values`, `unmovable` | Decides whether it can move, and how. |
+//! | `reports`, `sql`, `tracker` | Follow what the client does to its session. |
+//! | `counters`, `state`, `values`, `end` | Decide whether it can move, and how. |
 //!
 //! | With I/O | Purpose |
 //! | --- | --- |
@@ -14,13 +14,16 @@
 //! | `link` | A session's server connection: reads its state and moves it. |
 //! | `driver` | Forwards commands, and decides when to move. |
 //!
-//! **Invariant:** a client's command is sent to one server, once. A session moves only between two commands.
+//! **Invariant:** a command that may have had an effect is never sent again. A session moves only between two commands.
 
+mod counters;
 mod driver;
+mod end;
 mod handshake;
 mod link;
 mod login;
 mod registry;
+mod reports;
 mod response;
 mod security;
 mod server;
@@ -31,11 +34,12 @@ mod stream;
 mod tests;
 mod tls;
 mod tracker;
-mod unmovable;
 mod values;
 mod wire;
 
 pub(crate) use driver::serve;
-pub(crate) use link::{Route, Sessions};
+pub(crate) use end::Reason;
+pub(crate) use link::Route;
+pub use link::Sessions;
 pub use security::SessionOptions;
-pub(crate) use unmovable::Reason;
+pub(crate) use wire::frame;

@@ -3,17 +3,22 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::login::Password;
 use super::wire::ErrorPacket;
+use crate::metrics::locked;
 
 /// The ids that clients are told. A server's own would name another session after a move. mysqld counts up from 1, and
 /// some drivers read the id as a signed number.
 const IDS: Range<u32> = 1 << 30..1 << 31;
+
+/// How many large commands of one account the router receives at a time.
+const LARGE_COMMANDS: usize = 2;
 
 /// A server's address, and a connection id on it.
 pub(super) type Location = (String, u32);
@@ -25,6 +30,8 @@ pub(super) struct Account {
     /// The last login for a move. The first one to a server runs alone: it fills the server's authentication cache,
     /// and a password that has changed is tried only once, which cannot lock the account.
     pub(super) last_login: tokio::sync::Mutex<Option<LastLogin>>,
+    /// Bounds the memory for the account's commands, without letting it starve another account.
+    pub(super) large_commands: Arc<Semaphore>,
 }
 
 pub(super) struct LastLogin {
@@ -45,21 +52,14 @@ pub(super) struct Registration<'a> {
     pub(super) id: u32,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Registry {
     /// Ids are random, so that a `KILL` that reaches another router finds nothing.
     pub(super) fn register(&self, location: Location) -> Registration<'_> {
         let mut locations = locked(&self.locations);
-        loop {
-            let id = IDS.start + RandomState::new().hash_one(0) as u32 % (IDS.end - IDS.start);
-            if let std::collections::hash_map::Entry::Vacant(entry) = locations.entry(id) {
-                entry.insert(location);
-                return Registration { registry: self, id };
-            }
-        }
+        let mut ids = std::iter::repeat_with(|| IDS.start + RandomState::new().hash_one(0) as u32 % IDS.len() as u32);
+        let id = ids.find(|id| !locations.contains_key(id)).expect("invariant: the sequence is endless");
+        locations.insert(id, location);
+        Registration { registry: self, id }
     }
 
     pub(super) fn locate(&self, id: u32) -> Option<Location> {
@@ -77,7 +77,8 @@ impl Registry {
             }
             return known;
         }
-        let account = Arc::new(Account { user: user.to_vec(), password, last_login: Default::default() });
+        let (last_login, large_commands) = (Default::default(), Arc::new(Semaphore::new(LARGE_COMMANDS)));
+        let account = Arc::new(Account { user: user.to_vec(), password, last_login, large_commands });
         accounts.push(Arc::downgrade(&account));
         account
     }

@@ -2,10 +2,11 @@
 
 use std::io;
 
-use super::wire::{self, Capabilities, EOF, ERR, HEADER, LOCAL_INFILE, MAX_PAYLOAD, OK, ParseBuf, StatusFlags, com};
+use super::reports::Reports;
+use super::wire::{self, BufMutExt, Capabilities, EOF, ERR, HEADER, MAX_PAYLOAD, OK, ParseBuf, StatusFlags, com};
 
-/// Everything that decides the next state is within this many bytes of a payload.
-const PREFIX: usize = 32;
+/// The first byte of a request for a file.
+const LOCAL_INFILE: u8 = 0xfb;
 
 /// What the next packet is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +23,7 @@ pub(super) enum Expect {
     Prepared,
     /// This many packets whose contents do not matter.
     Last(u32),
-    /// The client's file. Call [`Response::uploaded`] after it.
+    /// The client's file. A result follows it.
     Upload,
     /// The response is complete.
     Nothing,
@@ -34,7 +35,11 @@ pub(super) struct Outcome {
     /// From the last OK or EOF packet. An error packet has none.
     pub(super) status: Option<StatusFlags>,
     pub(super) warnings: u16,
+    /// The number of results that have ended without an error.
+    pub(super) completed: usize,
     pub(super) error: Option<u16>,
+    /// The whole response is the error of a read-only server.
+    pub(super) is_refusal: bool,
     /// The server's id and the parameter count of a newly prepared statement.
     pub(super) prepared: Option<(u32, u16)>,
 }
@@ -73,49 +78,54 @@ impl Response {
         self.remaining == 0 && !self.continued && matches!(self.expect, Expect::Nothing | Expect::Upload)
     }
 
-    pub(super) fn uploaded(&mut self) {
-        self.expect = Expect::Result;
-    }
-
     /// Examines and rewrites the next `bytes` from the server. Returns how many of them may be forwarded. The others
     /// must be passed again.
-    pub(super) fn scan(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+    pub(super) fn scan(&mut self, bytes: &mut Vec<u8>, reports: &mut Reports) -> io::Result<usize> {
         let mut at = 0;
         loop {
             let passed = self.remaining.min(bytes.len() - at);
             (at, self.remaining) = (at + passed, self.remaining - passed);
-            let Some((length, sequence)) = wire::header(&bytes[at..]).filter(|_| !self.is_paused()) else {
+            let Some((mut length, sequence)) = wire::header(&bytes[at..]).filter(|_| !self.is_paused()) else {
                 return Ok(at);
             };
-            let Some(prefix) = bytes.get_mut(at + HEADER..at + HEADER + length.min(PREFIX)) else { return Ok(at) };
-            if !self.continued {
-                self.expect = self.next(prefix, length).ok_or_else(|| wire::malformed("response"))?;
+            let start = at + HEADER;
+            // A row is streamed. It begins with the byte of an EOF packet only if it has 16 MB or more.
+            let is_row = self.expect == Expect::Rows
+                && bytes.get(start).is_some_and(|first| *first < EOF || length == MAX_PAYLOAD);
+            if !self.continued && !is_row {
+                let Some(mut payload) = bytes.get(start..start + length).map(Vec::from) else { return Ok(at) };
+                self.expect = self.next(&mut payload, reports).ok_or_else(|| wire::malformed("response"))?;
+                let old = start..start + std::mem::replace(&mut length, payload.len());
+                bytes.splice(old, payload);
             }
-            bytes[at + 3] = sequence.wrapping_add(self.sequence_shift);
+            bytes[at..start].copy_from_slice(&wire::encode_header(length, sequence.wrapping_add(self.sequence_shift)));
             (self.remaining, self.continued) = (HEADER + length, length == MAX_PAYLOAD);
         }
     }
 
-    /// Takes the beginning of a payload of `length` bytes, and returns what follows it.
-    pub(super) fn next(&mut self, payload: &mut [u8], length: usize) -> Option<Expect> {
+    /// Takes a payload and rewrites it for the client. Returns what follows it.
+    pub(super) fn next(&mut self, payload: &mut Vec<u8>, reports: &mut Reports) -> Option<Expect> {
         let mut buf = ParseBuf(payload);
         Some(match (self.expect, buf.checked_eat_u8()?) {
-            (_, ERR) => {
+            (expected, ERR) => {
                 self.outcome.error = Some(buf.checked_eat_u16_le()?);
+                // Other options give this error too. Each language's message names the option.
+                self.outcome.is_refusal = (expected, self.outcome.completed, self.outcome.error)
+                    == (Expect::Result, 0, Some(1290))
+                    && buf.0.windows(10).any(|text| text == b"-read-only");
                 Expect::Nothing
             }
-            (Expect::Result, OK) => self.end_result(buf, true)?,
+            (Expect::Result, OK) => self.end_result(payload, Some(reports))?,
             (Expect::Result, LOCAL_INFILE) => Expect::Upload,
-            // A row begins with this byte only if it has 16 MB or more.
-            (Expect::Result | Expect::Rows, EOF) if length < MAX_PAYLOAD => self.end_result(buf, self.deprecate_eof)?,
+            (Expect::Result | Expect::Rows, EOF) => self.end_result(payload, self.deprecate_eof.then_some(reports))?,
             (Expect::Result, _) => Expect::Columns(ParseBuf(payload).checked_eat_lenenc_int()?),
             (Expect::Columns(1), _) if !self.deprecate_eof => Expect::ColumnsEnd,
             (Expect::Columns(1) | Expect::Rows, _) => Expect::Rows,
             (Expect::Columns(count), _) => Expect::Columns(count.checked_sub(1)?),
             (Expect::ColumnsEnd, EOF) => {
-                self.end_result(buf, false)?;
-                let has_cursor = self.outcome.status?.contains(StatusFlags::SERVER_STATUS_CURSOR_EXISTS);
-                if has_cursor { Expect::Nothing } else { Expect::Rows }
+                let status = StatusFlags::from_bits_truncate(buf.checked_eat_u16_le().and(buf.checked_eat_u16_le())?);
+                let has_cursor = status.contains(StatusFlags::SERVER_STATUS_CURSOR_EXISTS);
+                if has_cursor { self.end_result(payload, None)? } else { Expect::Rows }
             }
             (Expect::Prepared, OK) => {
                 let id = buf.checked_eat_u32_le()?;
@@ -131,15 +141,27 @@ impl Response {
         })
     }
 
-    fn end_result(&mut self, mut buf: ParseBuf<'_>, is_ok_packet: bool) -> Option<Expect> {
-        if is_ok_packet {
-            buf.checked_eat_lenenc_int()?;
-            buf.checked_eat_lenenc_int()?;
+    /// Takes an OK packet, or without `reports` an EOF packet.
+    fn end_result(&mut self, payload: &mut Vec<u8>, reports: Option<&mut Reports>) -> Option<Expect> {
+        let mut buf = ParseBuf(&payload[1..]);
+        if reports.is_some() {
+            buf.checked_eat_lenenc_int().and(buf.checked_eat_lenenc_int())?;
         }
-        let (first, second) = (buf.checked_eat_u16_le()?, buf.checked_eat_u16_le()?);
-        let (status, warnings) = if is_ok_packet { (first, second) } else { (second, first) };
-        let status = StatusFlags::from_bits_truncate(status);
+        let flags_at = payload.len() - buf.len();
+        // A stored program's handler ends a result with a short packet (observed on 9.7).
+        let (first, second) = (buf.checked_eat_u16_le()?, buf.checked_eat_u16_le().unwrap_or(0));
+        let (bits, warnings) = if reports.is_some() { (first, second) } else { (second, first) };
+        let (status, changed) = (StatusFlags::from_bits_truncate(bits), StatusFlags::SERVER_SESSION_STATE_CHANGED);
+        if let Some(reports) = reports.filter(|_| status.contains(changed)) {
+            let (message, passed) = (buf.checked_eat_lenenc_str()?, reports.take(buf.checked_eat_lenenc_str()?)?);
+            let bits = if passed.is_empty() { bits & !changed.bits() } else { bits };
+            let mut rest = [bits.to_le_bytes(), warnings.to_le_bytes()].concat();
+            let count = if passed.is_empty() { usize::from(!message.is_empty()) } else { 2 };
+            [message, &passed].into_iter().take(count).for_each(|field| rest.put_lenenc_str(field));
+            payload.splice(flags_at.., rest);
+        }
         (self.outcome.status, self.outcome.warnings) = (Some(status), warnings);
+        self.outcome.completed += 1;
         Some(if status.contains(StatusFlags::SERVER_MORE_RESULTS_EXISTS) { Expect::Result } else { Expect::Nothing })
     }
 }

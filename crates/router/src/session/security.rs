@@ -2,12 +2,12 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use aws_lc_rs::encoding::AsDer;
 use aws_lc_rs::rsa::{self, OAEP_SHA1_MGF1SHA1};
-use base64::Engine;
 use mysql_ha_topology::tls::files::{Files, Material};
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use rustls::client::UnbufferedClientConnection;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -26,8 +26,8 @@ pub struct SessionOptions {
     pub identity: Option<(PathBuf, PathBuf)>,
     /// The CAs that sign the servers' certificates. Without them servers are not verified.
     pub ca_file: Option<PathBuf>,
-    /// For tests: moves each session to a new connection before every statement, where it can.
-    pub move_always: bool,
+    /// For tests: moves each session to a new connection before every Nth command, where it can. 0 is off.
+    pub move_every: u32,
 }
 
 pub(super) struct Security {
@@ -44,6 +44,12 @@ type Error = Box<dyn std::error::Error>;
 
 impl Security {
     pub(super) fn new(options: &SessionOptions) -> Result<Self, Error> {
+        set_dumpable_behavior(DumpableBehavior::NotDumpable)
+            .map_err(|error| format!("cannot disable core dumps: {error}"))?;
+        if options.ca_file.is_none() {
+            let risk = "servers are not verified, so a host that poses as one can obtain the applications' passwords";
+            tracing::warn!(event = "servers_unverified", "{risk}; hint: set mysql.tls.ca_file");
+        }
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let for_clients = for_clients(Arc::clone(&provider), options.identity.as_ref()).map_err(|error| {
             format!("route.tls: {error}; hint: use a PEM certificate and its key, readable by the router")
@@ -57,12 +63,11 @@ impl Security {
             .with_custom_certificate_verifier(Arc::new(AnyCertificate(provider)))
             .with_no_client_auth();
         let key = rsa::PrivateDecryptingKey::generate(rsa::KeySize::Rsa2048)?;
-        let encoded = base64::engine::general_purpose::STANDARD.encode(key.public_key().as_der()?.as_ref());
-        let lines: Vec<_> = encoded.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
+        let public_key = pem::Pem::new("PUBLIC KEY", key.public_key().as_der()?.as_ref());
         Ok(Self {
             for_clients: Arc::new(for_clients),
             rsa: rsa::OaepPrivateDecryptingKey::new(key)?,
-            public_key: format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----\n", lines.join("\n")),
+            public_key: pem::encode_config(&public_key, pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF)),
             ca,
             for_servers: Mutex::new((None, Arc::new(unverified))),
         })
@@ -84,7 +89,7 @@ impl Security {
             Some(files) => Some(files.current().await.map_err(io::Error::other)?),
             None => None,
         };
-        let mut cached = self.for_servers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = crate::metrics::locked(&self.for_servers);
         if let Some(material) = material.filter(|material| cached.0.as_ref() != Some(material)) {
             let config = material.client().map_err(|error| io::Error::other(format!("{error:?}")))?;
             *cached = (Some(material), Arc::new(config));
@@ -112,12 +117,11 @@ fn xor(bytes: &[u8], nonce: &[u8]) -> Zeroizing<Vec<u8>> {
 }
 
 fn for_clients(provider: Arc<CryptoProvider>, identity: Option<&(PathBuf, PathBuf)>) -> Result<ServerConfig, Error> {
+    let in_file = |path: &PathBuf, error| format!("{}: {error}", path.display());
     let (chain, key) = match identity {
         Some((chain, key)) => (
-            CertificateDer::pem_file_iter(chain)
-                .and_then(Iterator::collect)
-                .map_err(|error| format!("{}: {error}", chain.display()))?,
-            PrivateKeyDer::from_pem_file(key).map_err(|error| format!("{}: {error}", key.display()))?,
+            CertificateDer::pem_file_iter(chain).and_then(Iterator::collect).map_err(|error| in_file(chain, error))?,
+            PrivateKeyDer::from_pem_file(key).map_err(|error| in_file(key, error))?,
         ),
         None => {
             let signed = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;

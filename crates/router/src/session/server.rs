@@ -3,11 +3,12 @@
 use std::io;
 
 use super::handshake::Greeting;
-use super::response::{Expect, Outcome, Response};
+use super::reports::Reports;
+use super::response::{Expect, Response};
 use super::stream::Stream;
-use super::values::{Row, Rows};
+use super::values::{Column, Row, Rows};
 use super::wire::{self, Capabilities, ERR, ErrorPacket, MAX_PAYLOAD, ParseBuf, com, malformed};
-use crate::socket::Socket;
+use crate::connect::Connected;
 
 pub(super) struct Server {
     pub(super) stream: Stream,
@@ -17,11 +18,11 @@ pub(super) struct Server {
 }
 
 /// The response to one of the router's commands.
-pub(super) type Reply = Result<(Rows, Outcome), ErrorPacket>;
+pub(super) type Reply = Result<Rows, ErrorPacket>;
 
 impl Server {
     /// Reads the greeting, or the error that the server sends instead.
-    pub(super) async fn greeted(socket: Socket, address: String) -> io::Result<Result<Self, ErrorPacket>> {
+    pub(super) async fn greeted((socket, address): Connected) -> io::Result<Result<Self, ErrorPacket>> {
         let mut stream = Stream::new(socket);
         let payload = stream.receive(1024).await?;
         if payload.first() == Some(&ERR) {
@@ -32,26 +33,28 @@ impl Server {
     }
 
     /// Sends `commands` together and returns their replies, which must be small.
-    pub(super) async fn run(&mut self, commands: &[Vec<u8>], capabilities: Capabilities) -> io::Result<Vec<Reply>> {
-        let mut packets = Vec::new();
-        for command in commands {
-            wire::frame(&mut packets, 0, command);
-        }
-        self.stream.write(&packets).await?;
+    pub(super) async fn run(
+        &mut self,
+        commands: &[Vec<u8>],
+        capabilities: Capabilities,
+        reports: &mut Reports,
+    ) -> io::Result<Vec<Reply>> {
+        self.stream.write(&commands.iter().flat_map(|command| wire::frame(0, command).0).collect::<Vec<_>>()).await?;
         let mut replies = Vec::new();
         for command in commands {
-            replies.push(self.reply(Response::to(command, capabilities)).await?);
+            // The rest of a reply must not pass for the answer to a client's command.
+            let reply = self.reply(Response::to(command, capabilities), reports).await;
+            replies.push(reply.inspect_err(|_| self.stream.socket.shutdown_write())?);
         }
         Ok(replies)
     }
 
-    async fn reply(&mut self, mut response: Response) -> io::Result<Reply> {
-        let (mut result, mut budget) = (Rows::default(), 4 * MAX_PAYLOAD);
+    async fn reply(&mut self, mut response: Response, reports: &mut Reports) -> io::Result<Reply> {
+        let (mut result, mut budget) = (Rows::default(), MAX_PAYLOAD - 1);
         while response.expect != Expect::Nothing {
-            let mut payload = self.stream.receive(budget).await?;
-            let (length, was) = (payload.len(), response.expect);
-            budget -= length;
-            response.expect = response.next(&mut payload, length).ok_or_else(|| malformed("response"))?;
+            let (mut payload, was) = (self.stream.receive(budget).await?, response.expect);
+            budget -= payload.len();
+            response.expect = response.next(&mut payload, reports).ok_or_else(|| malformed("response"))?;
             match (was, response.expect) {
                 _ if response.outcome.error.is_some() => return Ok(Err(ErrorPacket(payload))),
                 (_, Expect::Upload) => return Err(malformed("response")),
@@ -60,24 +63,20 @@ impl Server {
                 _ => {}
             }
         }
-        Ok(Ok((result, response.outcome)))
+        Ok(Ok(Rows { outcome: response.outcome, ..result }))
     }
 
     /// Ends the session without the server counting an aborted connection.
-    pub(super) async fn quit(&mut self) {
-        self.stream.sequence = 0;
-        let _ = self.stream.send(&[com::QUIT]).await;
+    pub(super) async fn quit(&mut self) -> io::Result<()> {
+        self.stream.write(&wire::frame(0, &[com::QUIT]).0).await
     }
 }
 
-/// Returns the type and flags of a column definition.
-fn column(payload: &[u8]) -> Option<(u8, u16)> {
-    let mut buf = ParseBuf(payload);
-    for _name in 0..6 {
-        buf.checked_eat_lenenc_str()?;
-    }
-    buf.checked_eat(7)?;
-    Some((buf.checked_eat_u8()?, buf.checked_eat_u16_le()?))
+/// Returns the collation, type and flags of a column definition, which ends with fields of fixed length.
+fn column(payload: &[u8]) -> Option<Column> {
+    payload
+        .last_chunk()
+        .map(|&[low, high, _, _, _, _, kind, flags, _, _, _, _]| (u16::from_le_bytes([low, high]), kind, flags))
 }
 
 fn row(payload: &[u8]) -> Option<Row> {

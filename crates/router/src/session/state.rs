@@ -1,177 +1,138 @@
-//! Decides whether a session's state can move, and builds the statements that read and restore it. Uses no I/O
+//! Builds the statements that read a session's values, restore them, and prove that they were restored. Uses no I/O
 //! (`docs/sessions.md`).
-//!
-//! The router has seen the names of the variables that the client set. The server's counters then show whether
-//! other statements have run, for example in a stored program. They do not show an assignment inside an expression, so
-//! the server's list of user variables is used whenever the account may read it.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-use super::sql::{Counts, Effects, MAX_NAMES};
-use super::tracker::Tracker;
-use super::unmovable::{Reason, Unmovable};
-use super::values::{Literal, Rows, literals, select, session_variable, set, use_schema};
+use super::end::{End, Reason};
+use super::reports::{Reports, TRACKING};
+use super::sql::MAX_NAMES;
+use super::values::{Literal, PARSING, Rows, literals, select, use_schema};
 use super::wire::{self, Capabilities};
 
-/// These variables always move, because a default that differs on the next server would change results.
-const ALWAYS: [&str; 9] = [
-    "autocommit",
-    "character_set_client",
-    "character_set_results",
-    "collation_connection",
-    "sql_mode",
-    "sql_select_limit",
-    "time_zone",
-    "transaction_isolation",
-    "transaction_read_only",
-];
-/// Reading these does not tell what was set.
-const UNREADABLE: [&str; 6] =
-    ["timestamp", "rand_seed1", "rand_seed2", "gtid_next", "pseudo_thread_id", "pseudo_replica_mode"];
-/// In these character sets a byte within a character can look like a backslash, which misleads the lexer.
-const AMBIGUOUS_CHARSETS: [&str; 5] = ["big5", "cp932", "gb18030", "gbk", "sjis"];
+/// These variables always move, like [`PARSING`], because another default on the next server would change results.
+const ALWAYS: [&str; 5] =
+    ["autocommit", "character_set_results", "sql_select_limit", "transaction_isolation", "transaction_read_only"];
+/// These make the server record the session's statements.
+const RECORDING: [&str; 2] = ["optimizer_trace", "profiling"];
+/// The values that are not variables.
+const FIXED: [&str; 4] = ["DATABASE()", "CURRENT_ROLE()", "LAST_INSERT_ID()", "CURRENT_USER()"];
+/// The limit for the values of all user variables. The router holds several copies.
+const MAX_USER_BYTES: usize = 1 << 20;
 
-/// Reads the counters. `performance_schema` does not have them.
-pub(super) const COUNTERS: &str = "SHOW SESSION STATUS WHERE Variable_name IN ('Questions', 'Com_set_option', \
-    'Com_select', 'Com_stmt_reprepare', 'Com_call_procedure', 'Com_create_table', 'Com_flush', 'Com_lock_instance', \
-    'Com_ha_open', 'Com_prepare_sql', 'Com_set_resource_group', 'Com_xa_start', 'Com_xa_commit', 'Com_xa_rollback')";
 /// Lists the user variables, if the account may. An empty name shows that `performance_schema` knows the session.
 pub(super) const LIST_USER_VARIABLES: &str = "SELECT _binary'' FROM DUAL WHERE PS_CURRENT_THREAD_ID() IS NOT NULL \
     UNION ALL SELECT CAST(VARIABLE_NAME AS BINARY) FROM performance_schema.user_variables_by_thread \
     WHERE THREAD_ID = PS_CURRENT_THREAD_ID() LIMIT 1000";
-/// Releases the user locks and counts them. It is the only way to count them, so it runs last.
-pub(super) const RELEASE_LOCKS: &str = "SELECT CAST(RELEASE_ALL_LOCKS() AS BINARY) LIMIT 1";
+/// Lists the system variables that differ from their default, and whether they have one. It needs no privilege.
+pub(super) const LIST_DIFFERENCES: &str = "SELECT /*+ SET_VAR(sql_big_selects = ON) */ CAST(VARIABLE_NAME AS BINARY), \
+    CAST(g.VARIABLE_NAME IS NOT NULL AS BINARY) FROM performance_schema.session_variables s \
+    LEFT JOIN performance_schema.global_variables g USING (VARIABLE_NAME) \
+    WHERE NOT s.VARIABLE_VALUE <=> g.VARIABLE_VALUE LIMIT 1000";
 
-/// The variables to read.
-pub(super) struct Names {
-    system: Vec<String>,
-    user: Vec<String>,
-}
-
-/// The values that are not variables of the session. `init_connect` is needed to interpret the counters.
-const FIXED: [&str; 4] = ["DATABASE()", "CURRENT_ROLE()", "LAST_INSERT_ID()", "@@GLOBAL.init_connect"];
-
-impl Names {
-    pub(super) fn of(tracker: &Tracker) -> Result<Self, Unmovable> {
-        if tracker.variables.len() > MAX_NAMES || UNREADABLE.iter().any(|name| tracker.variables.contains(*name)) {
-            return Err(Reason::Unsupported.into());
-        }
-        let mut system: Vec<_> = tracker.variables.iter().map(String::as_str).chain(ALWAYS).collect();
-        // In this order `collation_connection` follows its character set, and `sql_big_selects` `max_join_size`.
-        system.sort_unstable();
-        system.dedup();
-        let user = tracker.user_variables.iter().filter_map(|name| String::from_utf8(name.clone()).ok());
-        // An unterminated name comes from a statement that the server rejected.
-        let is_complete =
-            |name: &String| !name[1..].starts_with(['`', '\'', '"']) || (name.len() > 3 && name.ends_with(&name[1..2]));
-        Ok(Self {
-            system: system.into_iter().map(session_variable).collect(),
-            user: user.filter(is_complete).collect(),
-        })
-    }
-
-    pub(super) fn query(&self) -> String {
-        select(FIXED.into_iter().chain(self.system.iter().chain(&self.user).map(String::as_str)))
-    }
-
-    pub(super) fn read(self, result: &Rows) -> Result<SessionState, Unmovable> {
-        let count = FIXED.len() + self.system.len() + self.user.len();
-        let mut values = literals(result).filter(|values| values.len() == count).ok_or(Reason::Failed)?.into_iter();
-        let [schema, roles, last_insert_id, init_connect] = [(); 4].map(|()| values.next().and_then(|it| it.bytes));
-        let text = |bytes: Option<Vec<u8>>| bytes.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or(Reason::Failed);
-        Ok(SessionState {
-            schema,
-            roles: text(roles)?,
-            last_insert_id: text(last_insert_id)?.parse().map_err(|_| Reason::Failed)?,
-            init_connect: Effects::of(&init_connect.unwrap_or_default(), true),
-            system: self.system.into_iter().zip(values.by_ref()).collect(),
-            user: self.user.into_iter().zip(values).filter(|(_, value)| value.bytes.is_some()).collect(),
-        })
-    }
-}
-
-/// Replaces the user variables that the router has seen by the result of [`LIST_USER_VARIABLES`]. Returns false if the
-/// server could not list them.
-pub(super) fn adopt_names(tracker: &mut Tracker, listed: &Rows) -> Result<bool, Unmovable> {
-    if listed.rows.is_empty() {
-        return Ok(false);
-    }
-    let names = listed.texts(0).filter(|name| !name.is_empty());
-    tracker.user_variables = names.map(|name| format!("@`{}`", name.replace('`', "``")).into()).collect();
-    if tracker.user_variables.len() > MAX_NAMES {
-        return Err(Unmovable(Reason::UserVariables, format!("it has more than {MAX_NAMES} user variables")));
-    }
-    Ok(true)
-}
-
-/// What moves with a session, apart from its prepared statements.
+/// The values of a session.
+#[derive(Default)]
 pub(super) struct SessionState {
-    schema: Option<Vec<u8>>,
-    roles: String,
-    last_insert_id: u64,
-    init_connect: Effects,
-    system: BTreeMap<String, Literal>,
-    user: BTreeMap<String, Literal>,
+    /// The expressions that must read the same after a move: [`FIXED`], the user variables, and the system variables that
+    /// were set.
+    required: Vec<String>,
+    /// Variables whose default has changed since the login. The account may not be able to set them.
+    defaults: Vec<String>,
+    /// Bounds the size of the user variables.
+    condition: String,
+    /// The values of `required`, and then of `defaults`.
+    values: Vec<Literal>,
 }
 
 impl SessionState {
-    fn value(&self, name: &str) -> &[u8] {
-        self.system.get(&session_variable(name)).and_then(|value| value.bytes.as_deref()).unwrap_or_default()
+    /// Chooses what to read. `differences` is the result of [`LIST_DIFFERENCES`].
+    pub(super) fn new(reports: &Reports, user: &BTreeSet<String>, differences: &Rows) -> Result<Self, End> {
+        let (mut state, mut system) = (Self::default(), reports.variables.clone());
+        system.extend(PARSING.into_iter().chain(ALWAYS).chain(TRACKING.map(|(name, _)| name)).map(str::to_owned));
+        for (name, has_default) in differences.texts(0).zip(differences.texts(1)) {
+            match (system.contains(&name), has_default == "1" && !RECORDING.contains(&&*name)) {
+                // A variable without a default, such as `timestamp` or `rand_seed1`, does not read as it was set.
+                (true, false) => return Err(Reason::Unsupported.because(format!("it has set {name}"))),
+                (false, true) => state.defaults.push(system_variable(&name)),
+                _ => {}
+            }
+        }
+        let is_utf8 = reports.context.get("character_set_client").starts_with("utf8");
+        if user.len() > MAX_NAMES || !(is_utf8 || user.iter().all(|name| name.is_ascii())) {
+            let why = format!("it has over {MAX_NAMES} user variables, or one whose name needs UTF-8");
+            return Err(Reason::UserVariables.because(why));
+        }
+        let user = user.iter().map(|name| format!("@`{}`", name.replace('`', "``")));
+        let size: String = user.clone().map(|name| format!(" + IFNULL(LENGTH({name}), 0)")).collect();
+        state.condition = format!("0{size} <= {MAX_USER_BYTES}");
+        state.required.extend(FIXED.map(str::to_owned).into_iter().chain(user));
+        // In this order `collation_connection` follows its character set, and `sql_big_selects` `max_join_size`.
+        state.required.extend(system.iter().map(|name| system_variable(name)));
+        Ok(state)
     }
 
-    /// Returns the statements around [`COUNTERS`] that keep `sql_select_limit` from cutting its result.
+    pub(super) fn query(&self) -> String {
+        select(self.required.iter().chain(&self.defaults), &self.condition)
+    }
+
+    /// Takes the result of [`Self::query`].
+    pub(super) fn read(&mut self, result: &Rows) -> Result<(), End> {
+        if result.rows.is_empty() {
+            return Err(Reason::UserVariables.because("its user variables hold more than 1 MB"));
+        }
+        let count = self.required.len() + self.defaults.len();
+        self.values = literals(result).filter(|values| values.len() == count).ok_or(Reason::Failed)?;
+        // The variable has a collation, which only a result's columns show.
+        let results = self.required.iter().zip(&mut self.values).find(|(name, _)| *name == "@@character_set_results");
+        if let Some((_, results)) = results.filter(|(_, value)| value.bytes.is_some()) {
+            results.sql = result.columns[0].0.to_string();
+        }
+        let is_on = |(name, value): &(&str, &str)| [*value, "1"].contains(&&*self.value(name));
+        if TRACKING.iter().all(is_on) { Ok(()) } else { Err(Reason::Unsupported.into()) }
+    }
+
+    fn value(&self, variable: &str) -> String {
+        let position = self.required.iter().position(|name| *name == system_variable(variable));
+        position.map(|at| self.values[at].text()).unwrap_or_default()
+    }
+
+    /// Returns the statements around a `SHOW` that keep `sql_select_limit` from cutting its result.
     pub(super) fn lift_limit(&self) -> Option<[String; 2]> {
-        let limit: u8 = String::from_utf8_lossy(self.value("sql_select_limit")).parse().ok()?;
+        let limit: u8 = self.value("sql_select_limit").parse().ok()?;
         Some([u8::MAX, limit].map(|limit| format!("SET SESSION sql_select_limit = {limit}")))
     }
 
-    /// Checks the result of [`COUNTERS`]. Returns whether the router has seen the names of all user variables.
-    pub(super) fn check(&self, tracker: &Tracker, mut seen: Counts, counters: &Rows) -> Result<bool, Unmovable> {
-        let counters: BTreeMap<_, _> = counters.texts(0).zip(counters.texts(1)).collect();
-        let count = |name: &str| counters.get(name).and_then(|value| value.parse::<u64>().ok()).ok_or(Reason::Failed);
-        if count("Questions")? < seen.queries {
-            return Err(Unmovable(Reason::Failed, "FLUSH STATUS has reset the counters that describe it".to_owned()));
-        }
-        let obstacles = [
-            (count("Com_xa_start")? > count("Com_xa_commit")? + count("Com_xa_rollback")?, Reason::Transaction),
-            (count("Com_create_table")? > seen.creates, Reason::TemporaryTable),
-            (count("Com_flush")? > 0 || count("Com_lock_instance")? > 0, Reason::Lock),
-            (count("Com_ha_open")? > 0 || count("Com_prepare_sql")? > 0, Reason::Unsupported),
-            (count("Com_set_resource_group")? > 0, Reason::Unsupported),
-        ];
-        if let Some((_, reason)) = obstacles.into_iter().find(|(applies, _)| *applies) {
-            return Err(reason.into());
-        }
-        let charset = String::from_utf8_lossy(self.value("character_set_client"));
-        let is_readable =
-            |name: &Vec<u8>| name.is_ascii() || (charset.starts_with("utf8") && str::from_utf8(name).is_ok());
-        if !tracker.user_variables.iter().all(is_readable) {
-            return Err(Unmovable(Reason::UserVariables, "a user variable's name is not in UTF-8".to_owned()));
-        }
-        seen += self.init_connect.counts;
-        // No query reveals all that a SET can do, such as configure the next transaction.
-        if count("Com_set_option")? > seen.sets {
-            return Err(Unmovable(Reason::Unsupported, "a stored program or a failed batch has run SET".to_owned()));
-        }
-        if AMBIGUOUS_CHARSETS.contains(&&*charset) {
-            return Err(Unmovable(Reason::Unsupported, format!("the router cannot read statements in {charset}")));
-        }
-        // A stored program can also set a user variable with SELECT INTO.
-        Ok(count("Com_select")? <= seen.selects + count("Com_stmt_reprepare")?
-            && count("Com_call_procedure")? == 0
-            && self.init_connect.user_variables.is_empty()
-            && tracker.user_variables.len() <= MAX_NAMES)
-    }
-
-    /// Returns the commands that give a new session this state.
+    /// Returns the commands that give a new session this state. They may fail: the last one is for [`Self::verify`].
     pub(super) fn restore(&self, capabilities: Capabilities) -> Vec<Vec<u8>> {
         let query = |sql: &str| wire::query(capabilities, sql);
-        // Names are in UTF-8. Roles come first, because the other commands may need their privileges.
-        let mut commands = vec![query("SET NAMES utf8mb4"), query(&format!("SET ROLE {}", self.roles))];
-        commands.extend(self.schema.as_deref().map(use_schema));
-        let sets = [set(self.user.iter()), set(self.system.iter())];
-        commands.extend(sets.iter().flatten().map(|sql| query(sql)));
-        commands.push(query(&format!("DO LAST_INSERT_ID({})", self.last_insert_id)));
+        let [schema, roles, last_insert_id] = [0, 1, 2].map(|at| &self.values[at]);
+        // Names are in UTF-8. Roles come first, because the other commands may need their privileges. Only a change
+        // of `autocommit` updates its status flag.
+        let mut commands =
+            vec![query("SET NAMES utf8mb4, autocommit = 1"), query(&format!("SET ROLE {}", roles.text()))];
+        commands.extend(schema.bytes.as_deref().map(use_schema));
+        commands.push(query(&format!("DO LAST_INSERT_ID({})", last_insert_id.sql)));
+        for (name, value) in self.required.iter().chain(&self.defaults).zip(&self.values).skip(FIXED.len()) {
+            // Without a scope, a transaction's characteristics would apply only to the next one.
+            let target = name.strip_prefix("@@").map_or(name.clone(), |name| format!("@@SESSION.{name}"));
+            let steps = [&*value.sql].into_iter().chain(value.bytes.is_none().then_some("NULL"));
+            commands.extend(steps.take_while(|sql| !sql.is_empty()).map(|sql| query(&format!("SET {target} = {sql}"))));
+        }
+        commands.push(query(&select(&self.required, "TRUE")));
         commands
     }
+
+    /// Checks that the new session reads as the old one did.
+    pub(super) fn verify(&self, restored: &Rows) -> Result<(), End> {
+        let mut restored = literals(restored).unwrap_or_default().into_iter();
+        let mut old = self.required.iter().zip(&self.values);
+        match old.find(|(_, old)| restored.next().is_none_or(|new| new.bytes != old.bytes)) {
+            Some((name, _)) => Err(Reason::Failed.because(format!("{name} cannot be restored on the new server"))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Has no scope, because a global variable that changes during [`LIST_DIFFERENCES`] is listed too.
+fn system_variable(name: &str) -> String {
+    format!("@@{name}")
 }

@@ -2,17 +2,21 @@
 
 use std::io;
 use std::mem::take;
+use std::time::Duration;
 
+use tokio::time::timeout;
 use zeroize::{Zeroize, Zeroizing};
 
 use super::tls::{Side, Tls};
 use super::wire::{self, HEADER, MAX_PAYLOAD};
 use crate::socket::Socket;
 
-/// The most that is read at once.
-const CHUNK: usize = 32 * 1024;
+/// The most that is encrypted at once.
+const CHUNK: usize = 64 * 1024;
 /// The limit for a packet of a login. Connection attributes can have 64 KB.
 const MAX_LOGIN_PACKET: usize = 128 * 1024;
+/// How long a peer may pause within a message. It is the default `net_read_timeout` of mysqld.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Stream {
     pub(super) socket: Socket,
@@ -42,14 +46,14 @@ impl Stream {
             if tls.is_established {
                 return Ok(());
             }
-            read(&self.socket, &mut tls.incoming).await?;
+            self.socket.read_into(&mut tls.incoming).await?;
         }
     }
 
     /// Waits for bytes from the socket, which may add none to `input`. Fails at EOF. Can be cancelled.
     pub(super) async fn fill(&mut self) -> io::Result<()> {
-        let Some(tls) = &mut self.tls else { return read(&self.socket, &mut self.input).await };
-        read(&self.socket, &mut tls.incoming).await?;
+        let Some(tls) = &mut self.tls else { return self.socket.read_into(&mut self.input).await };
+        self.socket.read_into(&mut tls.incoming).await?;
         tls.process(&mut self.input, &[])
     }
 
@@ -62,41 +66,41 @@ impl Stream {
 
     pub(super) async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         let Some(tls) = &mut self.tls else { return self.socket.write_all(bytes).await };
-        for chunk in bytes.chunks(2 * CHUNK) {
+        for chunk in bytes.chunks(CHUNK) {
             tls.process(&mut self.input, chunk)?;
             self.socket.write_all(&take(&mut tls.outgoing)).await?;
         }
         Ok(())
     }
 
-    /// Sends the next message of the current exchange.
+    /// Sends the next message of the current exchange. Its copy is wiped, because it may hold a password.
     pub(super) async fn send(&mut self, payload: &[u8]) -> io::Result<()> {
-        let mut packets = Vec::new();
-        self.sequence = wire::frame(&mut packets, self.sequence, payload);
-        self.write(&packets).await
+        let packets;
+        (packets, self.sequence) = wire::frame(self.sequence, payload);
+        self.write(&Zeroizing::new(packets)).await
     }
 
-    /// Like [`Self::send`], and wipes its copy.
-    pub(super) async fn send_secret(&mut self, payload: &[u8]) -> io::Result<()> {
-        let mut packets = Zeroizing::new(Vec::new());
-        self.sequence = wire::frame(&mut packets, self.sequence, payload);
-        self.write(&packets).await
+    /// Waits until `input` begins with a header, and returns its payload length and sequence id.
+    pub(super) async fn header(&mut self) -> io::Result<(usize, u8)> {
+        loop {
+            match wire::header(&self.input) {
+                Some(header) => return Ok(header),
+                None => self.fill().await?,
+            }
+        }
     }
 
     /// Waits until `input` begins with a whole packet of at most `limit` bytes, and returns its payload length.
     async fn packet(&mut self, limit: usize) -> io::Result<usize> {
-        loop {
-            match wire::header(&self.input) {
-                Some((length, _)) if length > limit => {
-                    return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the packet is too large"));
-                }
-                Some((length, sequence)) if self.input.len() >= HEADER + length => {
-                    self.sequence = sequence.wrapping_add(1);
-                    return Ok(length);
-                }
-                _ => self.fill().await?,
-            }
+        let (length, sequence) = timeout(READ_TIMEOUT, self.header()).await??;
+        self.sequence = sequence.wrapping_add(1);
+        if length > limit {
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the packet is too large"));
         }
+        while self.input.len() < HEADER + length {
+            timeout(READ_TIMEOUT, self.fill()).await??;
+        }
+        Ok(length)
     }
 
     /// Receives a message of at most `limit` bytes, which may span packets.
@@ -119,12 +123,5 @@ impl Stream {
         self.input[..end].zeroize();
         self.consume(end);
         Ok(payload)
-    }
-}
-
-async fn read(socket: &Socket, buffer: &mut Vec<u8>) -> io::Result<()> {
-    match socket.read_into(buffer, CHUNK).await? {
-        0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed")),
-        _ => Ok(()),
     }
 }

@@ -1,18 +1,34 @@
 //! Reads values from one session, and writes them as SQL for another. Uses no I/O.
 
-use super::sql::PARSING;
+use std::collections::BTreeMap;
+
+use super::response::Outcome;
 use super::wire::{self, Capabilities, com};
+
+/// The variables that take effect when a statement is prepared.
+pub(super) const PARSING: [&str; 8] = [
+    "character_set_client",
+    "collation_connection",
+    "default_week_format",
+    "div_precision_increment",
+    "group_concat_max_len",
+    "lc_time_names",
+    "sql_mode",
+    "time_zone",
+];
 
 /// A value of a text result. `None` is NULL.
 type Value = Option<Vec<u8>>;
 pub(super) type Row = Vec<Value>;
+/// A column's collation, type and low byte of flags.
+pub(super) type Column = (u16, u8, u8);
 
-/// A result set.
+/// The result of one of the router's commands.
 #[derive(Debug, Default)]
 pub(super) struct Rows {
-    /// Each column's type and flags.
-    pub(super) columns: Vec<(u8, u16)>,
+    pub(super) columns: Vec<Column>,
     pub(super) rows: Vec<Row>,
+    pub(super) outcome: Outcome,
 }
 
 impl Rows {
@@ -24,37 +40,43 @@ impl Rows {
 }
 
 /// Builds a query whose result [`literals`] can read, whatever the session's settings.
-pub(super) fn select<'a>(expressions: impl IntoIterator<Item = &'a str>) -> String {
-    let columns = |it| format!("{it} AS v, CAST({it} AS BINARY) AS b, CAST(COLLATION({it}) AS BINARY) AS c");
-    format!("SELECT {} LIMIT 1", expressions.into_iter().map(columns).collect::<Vec<_>>().join(", "))
+pub(super) fn select<'a>(expressions: impl IntoIterator<Item = &'a String>, condition: &str) -> String {
+    let columns = |it| format!("{it} AS v, CAST({it} AS BINARY) AS b, CAST(COLLATION({it}) AS BINARY) AS c, ");
+    format!("SELECT {}0 FROM DUAL WHERE {condition} LIMIT 1", expressions.into_iter().map(columns).collect::<String>())
 }
 
 /// A value as its bytes, and as an SQL expression of the same type and collation.
 pub(super) struct Literal {
     pub(super) bytes: Value,
-    sql: String,
+    /// For NULL, another value of its type, which assigning NULL then keeps. Empty if there is nothing to set.
+    pub(super) sql: String,
+}
+
+impl Literal {
+    pub(super) fn text(&self) -> String {
+        String::from_utf8_lossy(self.bytes.as_deref().unwrap_or_default()).into_owned()
+    }
 }
 
 pub(super) fn literals(result: &Rows) -> Option<Vec<Literal>> {
-    const UNSIGNED: u16 = 32;
-    let literal = |(column, values): (&[(u8, u16)], &[Value])| {
-        let (&(kind, flags), bytes) = (&column[0], values[1].clone());
-        let Some(value) = &bytes else { return Some(Literal { bytes, sql: "NULL".to_owned() }) };
-        let word = |bytes: &[u8]| {
+    const UNSIGNED: u8 = 32;
+    let literal = |(column, values): (&[Column], &[Value])| {
+        let (&(_, kind, flags), bytes) = (&column[0], values[1].clone());
+        let word = |value: &Value| {
+            let bytes = value.as_deref().unwrap_or(b"0");
             let is_plain = bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_.+-".contains(byte));
             is_plain.then(|| String::from_utf8_lossy(bytes).into_owned())
         };
-        // Integers, floating point numbers, decimals and strings.
+        let (number, collation) = (word(&bytes), word(&values[2])?);
+        // Integers, floating point numbers, decimals, a user variable that was never set, and strings.
         let sql = match kind {
-            1..=3 | 8 | 9 if flags & UNSIGNED != 0 => format!("CAST({} AS UNSIGNED)", word(value)?),
-            1..=3 | 8 | 9 => word(value)?,
-            4 | 5 if value.contains(&b'e') => word(value)?,
-            4 | 5 => format!("{}e0", word(value)?),
-            0 | 246 if value.contains(&b'.') => word(value)?,
-            0 | 246 => format!("CAST({} AS DECIMAL(65))", word(value)?),
+            1..=3 | 8 | 9 if flags & UNSIGNED != 0 => format!("CAST({} AS UNSIGNED)", number?),
+            4 | 5 if !number.as_ref()?.contains('e') => format!("{}e0", number?),
+            0 | 246 if !number.as_ref()?.contains('.') => format!("CAST({} AS DECIMAL(65))", number?),
+            0..=5 | 8 | 9 | 246 => number?,
+            253 if bytes.is_none() && collation == "binary" => String::new(),
             _ => {
-                let collation = word(values[2].as_ref()?)?;
-                let hex: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
+                let hex: String = bytes.iter().flatten().map(|byte| format!("{byte:02x}")).collect();
                 format!("_{} x'{hex}' COLLATE `{collation}`", collation.split('_').next()?)
             }
         };
@@ -63,44 +85,35 @@ pub(super) fn literals(result: &Rows) -> Option<Vec<Literal>> {
     result.columns.chunks_exact(3).zip(result.rows.first()?.chunks_exact(3)).map(literal).collect()
 }
 
-pub(super) fn session_variable(name: &str) -> String {
-    format!("@@SESSION.`{}`", name.replace('`', "``").replace('.', "`.`"))
-}
-
-/// Builds a `SET` statement, unless there is nothing to set.
-pub(super) fn set<'a>(assignments: impl Iterator<Item = (&'a String, &'a Literal)>) -> Option<String> {
-    let assignments: Vec<_> = assignments.map(|(name, value)| format!("{name} = {}", value.sql)).collect();
-    (!assignments.is_empty()).then(|| format!("SET {}", assignments.join(", ")))
-}
-
 pub(super) fn use_schema(schema: &[u8]) -> Vec<u8> {
     [&[com::INIT_DB], schema].concat()
 }
 
-/// The schema and settings that give a statement's text its meaning.
-#[derive(Debug, PartialEq, Eq)]
+/// The schema and the settings that give a statement's text its meaning, as the server has reported them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Context {
-    schema: Option<Vec<u8>>,
-    set: String,
+    /// Empty if there is none.
+    pub(super) schema: Vec<u8>,
+    /// Those of [`PARSING`] that are known.
+    pub(super) values: BTreeMap<&'static str, String>,
 }
 
 impl Context {
-    pub(super) fn query() -> String {
-        select(std::iter::once("DATABASE()").chain(PARSING.map(session_variable).iter().map(String::as_str)))
+    pub(super) fn get(&self, name: &str) -> &str {
+        self.values.get(name).map_or("", String::as_str)
     }
 
-    pub(super) fn read(result: &Rows) -> Option<Self> {
-        let values = literals(result)?;
-        let (schema, settings) = values.split_first()?;
-        Some(Self { schema: schema.bytes.clone(), set: set(PARSING.map(session_variable).iter().zip(settings))? })
-    }
-
-    /// Returns the commands that enter this context, of which two are `SET` statements.
+    /// Returns the commands that enter this context.
     pub(super) fn enter(&self, capabilities: Capabilities) -> Vec<Vec<u8>> {
+        let assignment = |(name, value): (_, &String)| match value.parse::<u64>() {
+            Ok(number) => format!("{name} = {number}"),
+            Err(_) => format!("{name} = '{}'", value.replace('\'', "''")),
+        };
         // The schema's name is in UTF-8.
         let mut commands = vec![wire::query(capabilities, "SET character_set_client = utf8mb4")];
-        commands.extend(self.schema.as_deref().map(use_schema));
-        commands.push(wire::query(capabilities, &self.set));
+        commands.extend((!self.schema.is_empty()).then(|| use_schema(&self.schema)));
+        let assignments: Vec<_> = self.values.iter().map(assignment).collect();
+        commands.push(wire::query(capabilities, &format!("SET {}", assignments.join(", "))));
         commands
     }
 }

@@ -11,7 +11,6 @@ pub(super) const HEADER: usize = 4;
 
 /// The first byte of a response packet.
 pub(super) const OK: u8 = 0x00;
-pub(super) const LOCAL_INFILE: u8 = 0xfb;
 pub(super) const EOF: u8 = 0xfe;
 pub(super) const ERR: u8 = 0xff;
 
@@ -48,19 +47,19 @@ pub(super) fn header(bytes: &[u8]) -> Option<(usize, u8)> {
     Some((u32::from_le_bytes([a, b, c, 0]) as usize, sequence))
 }
 
-/// Appends `payload` as one or more packets. Returns the next sequence id.
-pub(super) fn frame(out: &mut Vec<u8>, mut sequence: u8, mut payload: &[u8]) -> u8 {
-    out.reserve(HEADER + payload.len());
-    loop {
-        let (part, rest) = payload.split_at(payload.len().min(MAX_PAYLOAD));
-        out.extend(&(part.len() as u32).to_le_bytes()[..3]);
-        out.push(sequence);
-        out.extend(part);
-        (sequence, payload) = (sequence.wrapping_add(1), rest);
-        if part.len() < MAX_PAYLOAD {
-            return sequence;
-        }
+pub(super) fn encode_header(length: usize, sequence: u8) -> [u8; HEADER] {
+    (length as u32 | u32::from(sequence) << 24).to_le_bytes()
+}
+
+/// Returns `payload` as one or more packets, and the next sequence id. The last packet is never full.
+pub(crate) fn frame(mut sequence: u8, payload: &[u8]) -> (Vec<u8>, u8) {
+    let mut packets = Vec::with_capacity(payload.len() + HEADER * (1 + payload.len() / MAX_PAYLOAD));
+    for part in payload.chunks(MAX_PAYLOAD).chain(payload.len().is_multiple_of(MAX_PAYLOAD).then_some(&[][..])) {
+        packets.extend(encode_header(part.len(), sequence));
+        packets.extend(part);
+        sequence = sequence.wrapping_add(1);
     }
+    (packets, sequence)
 }
 
 /// Reads a string that must end with NUL.

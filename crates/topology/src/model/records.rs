@@ -15,6 +15,9 @@ use super::time::{Moment, Wall};
 
 /// The connection attribute of a session that a router will move in a switchover (`docs/sessions.md`).
 pub const SESSION_ATTRIBUTE: &str = "mysql_ha_keep_session";
+/// Begins the value of [`SESSION_ATTRIBUTE`] for a router's write port. Sixteen hexadecimal digits follow. The router
+/// acknowledges a drain by taking the user lock of that whole name (`docs/protocol.md#draining`).
+pub const ROUTER_PREFIX: &str = "mysql_ha_router_";
 
 /// What a client may do with a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

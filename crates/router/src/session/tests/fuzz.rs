@@ -10,16 +10,16 @@ use proptest::sample::{Index, select};
 
 use super::super::handshake::{Greeting, Request, auth_switch};
 use super::super::login;
+use super::super::reports::Reports;
 use super::super::response::{Outcome, Response};
 use super::super::security::{Security, SessionOptions};
 use super::super::server::Server;
-use super::super::sql::Counts;
-use super::super::state::{self, Names};
+use super::super::state::SessionState;
 use super::super::stream::Stream;
 use super::super::tracker::Tracker;
-use super::super::values::{Context, Rows};
+use super::super::values::Rows;
 use super::super::wire::{self, Capabilities, ERR, ErrorPacket, OK, com};
-use super::{CLASSIC, COLUMN, DEADLOCK, MODERN, framed, ok, result_set};
+use super::{CLASSIC, COLUMN, DEADLOCK, MODERN, framed, ok, reporting, result_set};
 use crate::socket::Socket;
 
 static SECURITY: LazyLock<Security> = LazyLock::new(|| Security::new(&SessionOptions::default()).unwrap());
@@ -89,6 +89,7 @@ fn responses() -> Vec<Vec<Vec<u8>>> {
         result_set(MODERN, &[b"\x011"], 8),
         result_set(CLASSIC, &[b"\x011"], 0),
         prepared,
+        vec![reporting(b"hi")],
         vec![ok(8), DEADLOCK.to_vec()],
     ]
 }
@@ -117,8 +118,12 @@ fn capabilities() -> impl Strategy<Value = Capabilities> {
 
 fn rows() -> impl Strategy<Value = Rows> {
     let value = proptest::option::of(damaged(vec![b"1".to_vec(), b"1.5".to_vec(), b"utf8mb4_bin".to_vec()]));
-    let column = (select(&[0, 3, 5, 8, 246, 253][..]), any::<u16>());
-    (vec(column, 0..45), vec(vec(value, 0..45), 0..2)).prop_map(|(columns, rows)| Rows { columns, rows })
+    let column = (any::<u16>(), select(&[0, 3, 5, 8, 246, 253][..]), any::<u8>());
+    (vec(column, 58..64), vec(vec(value, 58..64), 0..2)).prop_map(|(columns, rows)| Rows {
+        columns,
+        rows,
+        ..Rows::default()
+    })
 }
 
 proptest! {
@@ -140,8 +145,8 @@ proptest! {
             let mut command = tracker.read(payload, capabilities);
             tracker.send(&mut command, capabilities);
             let prepared = (command.kind() == Some(com::PREPARE)).then_some((1, 1));
-            tracker.finish(command, Outcome { prepared, ..Outcome::default() });
-            let _ = Names::of(&tracker).map(|names| names.query());
+            tracker.finish(&mut command, Outcome { prepared, ..Outcome::default() });
+            let _ = SessionState::new(&tracker.reports, &tracker.user_variables, &Rows::default()).map(|it| it.query());
             if moves {
                 tracker.moved();
             }
@@ -151,11 +156,10 @@ proptest! {
     #[test]
     fn login_and_reply_from_a_server(bytes in damaged_exchange(server_sessions())) {
         receiving(&bytes, async |socket| {
-            let Ok(Ok(mut server)) = Server::greeted(socket, "db1:3306".to_owned()).await else { return };
-            server.greeting.for_client(1, true).encode();
-            let login = (&Request::placeholder(), &b"secret"[..]);
-            let _ = login::log_in(&mut server.stream, (&server.address, &server.greeting), login, None).await;
-            let _ = server.run(&[wire::query(MODERN, "SELECT 1")], MODERN).await;
+            let Ok(Ok(mut server)) = Server::greeted((socket, "db1:3306".to_owned())).await else { return };
+            server.greeting.for_client(1).encode();
+            let _ = login::log_in(&mut server, &Request::placeholder(), b"secret", None).await;
+            let _ = server.run(&[wire::query(MODERN, "SELECT 1")], MODERN, &mut Reports::default()).await;
         });
     }
 
@@ -170,7 +174,7 @@ proptest! {
             let (mut response, mut pending, mut forwarded) = (Response::to(&[command], capabilities), Vec::new(), Vec::new());
             for piece in bytes.chunks(step) {
                 pending.extend(piece);
-                let length = response.scan(&mut pending).ok()?;
+                let length = response.scan(&mut pending, &mut Reports::default()).ok()?;
                 forwarded.extend(pending.drain(..length));
             }
             Some((forwarded, response.expect))
@@ -181,12 +185,12 @@ proptest! {
 
     #[test]
     fn session_state_from_a_server(values in rows(), counters in rows()) {
-        let mut tracker = Tracker::default();
-        Context::read(&values).map(|context| context.enter(MODERN));
-        if let Ok(state) = Names::of(&tracker).unwrap().read(&values) {
-            let _ = (state.lift_limit(), state.check(&tracker, Counts::default(), &counters), state.restore(MODERN));
+        let tracker = Tracker::default();
+        let _ = SessionState::new(&tracker.reports, &tracker.user_variables, &counters);
+        let mut state = SessionState::new(&tracker.reports, &tracker.user_variables, &Rows::default()).unwrap();
+        if state.read(&values).is_ok() {
+            let _ = (state.lift_limit(), state.restore(MODERN), state.verify(&counters));
         }
-        let _ = state::adopt_names(&mut tracker, &values);
-        let _ = Names::of(&tracker).map(|names| names.query());
+        let _ = tracker.seen.check(&counters, false);
     }
 }

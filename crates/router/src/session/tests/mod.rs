@@ -1,4 +1,4 @@
-//! Tests of the protocol without a server. `tests/live/sessions.rs` and `tests/drivers` use real ones.
+//! Tests of the protocol without a server. `tests/live`, `tests/moves` and `tests/drivers` use real ones.
 
 mod fuzz;
 mod responses;
@@ -31,7 +31,16 @@ fn result_set(capabilities: Capabilities, rows: &[&[u8]], status: u8) -> Vec<Vec
 }
 
 fn framed(payloads: &[Vec<u8>]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    payloads.iter().fold(1, |sequence, payload| wire::frame(&mut bytes, sequence, payload));
-    bytes
+    let mut sequence = 1;
+    let frame = |payload: &Vec<u8>| {
+        let packets;
+        (packets, sequence) = wire::frame(sequence, payload);
+        packets
+    };
+    payloads.iter().flat_map(frame).collect()
+}
+
+/// An OK packet that reports a system variable and a schema.
+fn reporting(message: &[u8]) -> Vec<u8> {
+    [b"\0\0\0\x02\x40\0\0", &[message.len() as u8][..], message, b"\x0a\0\x04\x01a\x011\x01\x02\x01s"].concat()
 }

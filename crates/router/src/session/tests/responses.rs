@@ -1,9 +1,11 @@
 //! Finding the end of a response.
 
+use super::super::reports::Reports;
 use super::super::response::{Expect, Response};
-use super::super::wire::{Capabilities, EOF, LOCAL_INFILE, MAX_PAYLOAD, OK, com};
-use super::{CLASSIC, COLUMN, DEADLOCK, MODERN, end, framed, ok, result_set};
+use super::super::wire::{Capabilities, EOF, MAX_PAYLOAD, OK, com};
+use super::{CLASSIC, COLUMN, DEADLOCK, MODERN, end, framed, ok, reporting, result_set};
 
+const LOCAL_INFILE: u8 = 0xfb;
 const MORE_RESULTS: u8 = 8;
 const CURSOR_EXISTS: u8 = 0x40;
 
@@ -15,7 +17,7 @@ fn follow(command: u8, capabilities: Capabilities, payloads: &[Vec<u8>], step: u
     for piece in framed(payloads).chunks(step) {
         assert!(!response.is_paused(), "it ended early");
         pending.extend(piece);
-        let length = response.scan(&mut pending).unwrap();
+        let length = response.scan(&mut pending, &mut Reports::default()).unwrap();
         forwarded.extend(pending.drain(..length));
     }
     assert!(response.is_paused() && pending.is_empty(), "it has not ended: {response:?}");
@@ -36,6 +38,7 @@ fn response_ends_with_its_last_byte_however_it_is_split() {
             (com::QUERY, rows(&[&[OK], &[LOCAL_INFILE]], 2)),
             (com::QUERY, [rows(&[], MORE_RESULTS), vec![ok(MORE_RESULTS)], rows(&[b"\x011"], 2)].concat()),
             (com::EXECUTE, vec![vec![1], COLUMN.to_vec(), end(capabilities, CURSOR_EXISTS)]),
+            (com::QUERY, vec![vec![1], COLUMN.to_vec(), end(CLASSIC, MORE_RESULTS), DEADLOCK.to_vec()]),
             (com::FETCH, vec![vec![OK, 0, 1], end(capabilities, CURSOR_EXISTS)]),
             (com::STATISTICS, vec![b"Uptime: 1".to_vec()]),
         ] {
@@ -67,4 +70,33 @@ fn client_gets_the_routers_statement_id() {
 #[test]
 fn request_for_a_file_pauses_the_response() {
     assert_eq!(follow(com::QUERY, MODERN, &[b"\xfb/tmp/rows".to_vec()], 1).0.expect, Expect::Upload);
+}
+
+#[test]
+fn client_gets_only_the_reports_that_it_asked_for() {
+    for (are_wanted, wanted_variables, message, expected) in [
+        (false, "*", &b""[..], &b"\0\0\0\x02\0\0\0"[..]),
+        (false, "*", b"hi", b"\0\0\0\x02\0\0\0\x02hi"),
+        (true, "b", b"", b"\0\0\0\x02\x40\0\0\0\x04\x01\x02\x01s"),
+        (true, "b, A", b"hi", &reporting(b"hi")),
+    ] {
+        let mut reports = Reports { are_wanted, wanted_variables: wanted_variables.to_owned(), ..Reports::default() };
+        let mut bytes = framed(&[reporting(message)]);
+        let length = Response::to(&[com::QUERY], MODERN).scan(&mut bytes, &mut reports).unwrap();
+        assert_eq!((length, &bytes), (bytes.len(), &framed(&[expected.to_vec()])));
+        assert!(reports.variables.contains("a") && reports.context.schema == b"s");
+    }
+}
+
+#[test]
+fn only_a_whole_response_is_a_refusal() {
+    let error = |option: &str| [&b"\xff\x0a\x05#HY000running with the "[..], option.as_bytes()].concat();
+    for (payloads, expected) in [
+        (vec![error("--read-only")], true),
+        (vec![error("--super-read-only")], true),
+        (vec![error("--secure-file-priv")], false),
+        (vec![ok(MORE_RESULTS), error("--read-only")], false),
+    ] {
+        assert_eq!(follow(com::QUERY, MODERN, &payloads, 1).0.outcome.is_refusal, expected);
+    }
 }

@@ -1,0 +1,64 @@
+//! Why a session ends (`docs/sessions.md#why-a-session-was-closed`).
+
+use strum::EnumMessage;
+
+use super::wire::ErrorPacket;
+
+/// Why a session cannot move. The names are the values of the metric's `reason` label, and the comments are the default
+/// descriptions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, EnumMessage, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum Reason {
+    /// it has begun or configured a transaction
+    Transaction,
+    /// it may hold a lock
+    Lock,
+    /// it has an open cursor or pending long data
+    Cursor,
+    /// its statement ran for longer than route.drain
+    RunningStatement,
+    /// it may have a temporary table
+    TemporaryTable,
+    /// it has turned off a session tracker, or has over 8 MB of prepared statements
+    Unsupported,
+    /// it may have user variables that the router has not seen, such as a stored program's; hint: grant the account
+    /// SELECT on `performance_schema.user_variables_by_thread`
+    UserVariables,
+    /// it asked for the row count or warnings of a statement on its previous server
+    Diagnostics,
+    /// the server's answer about its state was incomplete
+    Failed,
+    /// the login failed
+    Login,
+    /// no server was available
+    NoServer,
+}
+
+/// Why a session ends.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum End {
+    /// Either side disconnected or broke the protocol, or the server is gone.
+    #[error(transparent)]
+    Disconnected(#[from] std::io::Error),
+    /// With a description for the log and the client.
+    #[error("{1}")]
+    Unmovable(Reason, String),
+}
+
+impl Reason {
+    pub(super) fn because(self, description: impl ToString) -> End {
+        End::Unmovable(self, description.to_string())
+    }
+}
+
+impl From<Reason> for End {
+    fn from(reason: Reason) -> Self {
+        Self::Unmovable(reason, reason.get_documentation().unwrap_or_default().trim().replace('\n', " "))
+    }
+}
+
+impl From<ErrorPacket> for End {
+    fn from(error: ErrorPacket) -> Self {
+        Self::Unmovable(Reason::Failed, error.to_string())
+    }
+}
