@@ -70,8 +70,6 @@ pub struct Control {
     pub(super) checked_at: Option<Instant>,
     /// When a session that blocked the applier was last killed.
     pub(super) unblocked_at: Option<Instant>,
-    /// The least time that the next drain takes.
-    pub(super) notice: Duration,
     /// The last drain.
     pub(crate) draining: Option<Draining>,
 }
@@ -113,7 +111,6 @@ impl Control {
             newest_at_close: None,
             checked_at: None,
             unblocked_at: None,
-            notice: Duration::ZERO,
             draining: None,
         }
     }

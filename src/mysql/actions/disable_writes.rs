@@ -19,12 +19,11 @@ use tokio::time::Instant;
 use super::control::Control;
 use super::events;
 use super::peer::connect_as;
-use crate::core::switchover::drain::NOTICE;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
 use crate::mysql::facts;
-use crate::mysql::sessions::{blockers, drain, xa};
+use crate::mysql::sessions::{blockers, xa};
 
 const READ_ONLY: &str = "SET GLOBAL super_read_only=ON";
 const STATE: &str = "SELECT @@global.super_read_only AND @@global.read_only AS closed, @@global.read_only AS read_only, @@global.gtid_executed AS executed";
@@ -112,9 +111,6 @@ pub(crate) async fn precheck_switchover(control: &mut Control) -> Result<ActionR
     match xa::count_abandoned(&mut control.conn).await.doing("checking for XA transactions")? {
         0 => {
             record_disabled_events(control).await;
-            // A quiet session does not prove that its router has seen the announcement.
-            let routed = drain::routed_sessions(&mut control.conn).await.doing("reading connection attributes")?;
-            control.notice = if routed.is_empty() { Duration::ZERO } else { NOTICE };
             control.checked_at = Some(Instant::now());
             Ok(ActionResult::Done)
         }

@@ -117,8 +117,7 @@ impl Control {
             }
             MysqlAction::CheckBlockers => disable_writes::precheck_switchover(self).await,
             MysqlAction::Drain { announced, limit } => {
-                let Self { conn, killer, draining, notice, .. } = self;
-                Ok(drain::wait(conn, killer, draining, *announced, *notice, *limit).await)
+                Ok(drain::wait(&mut self.conn, &mut self.killer, &mut self.draining, *announced, *limit).await)
             }
             MysqlAction::DisableWrites { limit } => disable_writes::disable_writes_for_switchover(self, *limit).await,
             MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
@@ -260,10 +259,13 @@ impl Control {
         // an agent restart the cutoff is unknown, and they are killed too.
         let is_newer = |session: &Session| self.newest_at_close.is_some_and(|newest| session.id > newest);
         sessions.retain(|session| !is_newer(session) && !session.is_system);
-        // A router with `keep_sessions` reads each session's state, and then closes it.
+        // A router with `keep_sessions` reads each session's state, and then closes it. One that has not acknowledged the
+        // drain may never learn of the switchover, so it gets only the grace period.
         let routed = drain::routed_sessions(&mut self.conn).await.doing("reading connection attributes")?;
-        sessions.retain(|session| !routed.contains(&session.id));
-        let (idle, busy): (Vec<Session>, Vec<Session>) = sessions.into_iter().partition(Session::is_idle);
+        let is_late = |router| self.draining.as_ref().is_some_and(|drain| drain.late_routers.contains(router));
+        sessions.retain(|session| routed.get(&session.id).is_none_or(is_late));
+        let (idle, busy): (Vec<Session>, Vec<Session>) =
+            sessions.into_iter().partition(|session| session.is_idle() && !routed.contains_key(&session.id));
         let [mut idle, busy] =
             [idle, busy].map(|sessions| sessions.iter().map(|session| session.id).collect::<Vec<_>>());
         let more_idle = idle.split_off(idle.len().min(MAX_INLINE_KILLS));

@@ -4,13 +4,13 @@
 //! The source is `performance_schema.events_transactions_current`, which is enabled by default since 8.0.
 //! `information_schema.INNODB_TRX` is cached for 100 ms, and lacks a transaction that has only run `BEGIN`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use crate::core::switchover::drain::{Drain, NOTICE, Transaction};
-use crate::model::records::SESSION_ATTRIBUTE;
+use crate::model::records::{ROUTER_PREFIX, SESSION_ATTRIBUTE};
 use crate::model::time::Moment;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::ActionResult;
@@ -28,6 +28,8 @@ pub(crate) struct Draining {
     announced: Moment,
     started: Instant,
     drain: Drain,
+    /// The routers that had not acknowledged the drain when it was last asked.
+    pub(crate) late_routers: BTreeSet<String>,
 }
 
 /// Why open transactions cannot be listed.
@@ -42,39 +44,43 @@ pub(crate) enum ListError {
     Mysql(#[from] MysqlError),
 }
 
-/// See `MysqlAction::Drain`. `draining` is the last drain, and `notice` the shortest time that this one takes. If
-/// transactions cannot be listed, clients get [`NOTICE`] to finish.
+/// See `MysqlAction::Drain`. `draining` is the last drain. If transactions cannot be listed, clients get [`NOTICE`] to
+/// finish.
 pub(crate) async fn wait(
     conn: &mut LazyConnection,
     other: &mut LazyConnection,
     draining: &mut Option<Draining>,
     announced: Moment,
-    notice: Duration,
     limit: Duration,
 ) -> ActionResult {
     let entered = Instant::now();
     draining.take_if(|draining| draining.announced != announced);
-    let Draining { started, drain, .. } =
-        draining.get_or_insert_with(|| Draining { announced, started: entered, drain: Drain::default() });
+    let new = || Draining { announced, started: entered, drain: Drain::default(), late_routers: BTreeSet::new() };
+    let Draining { started, drain, late_routers, .. } = draining.get_or_insert_with(new);
     // Use both connections at once, because clients are already holding their work.
     let (rows, tracked) =
         tokio::join!(latest_transactions(conn, STATEMENT_TIMEOUT), require_tracking(other, STATEMENT_TIMEOUT));
     let (mut asked, mut sample) = (entered, tracked.and(rows.map_err(ListError::from)));
     loop {
-        let elapsed = asked - *started;
-        match sample {
-            Ok(rows) if drain.observe(elapsed, &transactions(&rows)) && elapsed >= notice => return ActionResult::Done,
-            Ok(_) if entered.elapsed() >= limit => return ActionResult::Draining,
-            Ok(_) => {}
-            Err(error) => {
-                tracing::warn!(event = "drain_untracked", %error, "cannot list open transactions; waiting {NOTICE:?}");
-                sleep(NOTICE.saturating_sub(started.elapsed()).min(limit)).await;
-                return ActionResult::Done;
+        let is_drained = match &sample {
+            Ok(rows) => drain.observe(asked - *started, &transactions(rows)),
+            Err(_) => asked - *started >= NOTICE,
+        };
+        // A quiet session does not prove that its router has seen the announcement.
+        *late_routers = unacknowledged(other).await.unwrap_or_default();
+        if is_drained && late_routers.is_empty() {
+            if let Err(error) = sample {
+                tracing::warn!(event = "drain_untracked", %error, "cannot list open transactions; waited {NOTICE:?}");
             }
+            return ActionResult::Done;
+        } else if entered.elapsed() >= limit {
+            return ActionResult::Draining;
         }
         sleep(POLL_INTERVAL).await;
         asked = Instant::now();
-        sample = latest_transactions(conn, STATEMENT_TIMEOUT).await.map_err(ListError::from);
+        if sample.is_ok() {
+            sample = latest_transactions(conn, STATEMENT_TIMEOUT).await.map_err(ListError::from);
+        }
     }
 }
 
@@ -84,11 +90,24 @@ pub(crate) async fn count_open(conn: &mut LazyConnection, limit: Duration) -> Re
     Ok(transactions(&latest_transactions(conn, limit).await?).iter().filter(|transaction| transaction.open).count())
 }
 
-/// Returns the ids of the sessions that a router with `keep_sessions` will move. Any client can claim that.
-pub(crate) async fn routed_sessions(conn: &mut LazyConnection) -> Result<BTreeSet<u64>, MysqlError> {
-    let table = "performance_schema.session_connect_attrs";
-    let sql = format!("SELECT PROCESSLIST_ID AS id FROM {table} WHERE ATTR_NAME = '{SESSION_ATTRIBUTE}'");
-    Ok(conn.rows(&sql, STATEMENT_TIMEOUT).await?.iter().filter_map(|row| row.number("id")).collect())
+/// Returns the sessions that a router with `keep_sessions` will move, each with the router's name. Any client can claim
+/// that.
+pub(crate) async fn routed_sessions(conn: &mut LazyConnection) -> Result<BTreeMap<u64, String>, MysqlError> {
+    let rows = conn.rows(&select_routed("PROCESSLIST_ID AS id, ATTR_VALUE AS router"), STATEMENT_TIMEOUT).await?;
+    Ok(rows.iter().filter_map(|row| Some((row.number("id")?, row.text_or_empty("router").to_owned()))).collect())
+}
+
+/// Returns the routers whose write port has a session here, and may still begin a transaction.
+async fn unacknowledged(conn: &mut LazyConnection) -> Result<BTreeSet<String>, MysqlError> {
+    // Another value might not be a valid name for a lock.
+    let is_free = format!("IF(router REGEXP '^{ROUTER_PREFIX}[0-9a-f]{{16}}$', IS_FREE_LOCK(router), FALSE)");
+    let sql =
+        format!("SELECT router FROM ({}) routers WHERE {is_free}", select_routed("DISTINCT ATTR_VALUE AS router"));
+    Ok(conn.rows(&sql, STATEMENT_TIMEOUT).await?.iter().map(|row| row.text_or_empty("router").to_owned()).collect())
+}
+
+fn select_routed(columns: &str) -> String {
+    format!("SELECT {columns} FROM performance_schema.session_connect_attrs WHERE ATTR_NAME = '{SESSION_ATTRIBUTE}'")
 }
 
 async fn require_tracking(conn: &mut LazyConnection, limit: Duration) -> Result<(), ListError> {
