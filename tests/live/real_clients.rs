@@ -14,7 +14,7 @@ use support::{Cluster, Program, Router, repository, run_alone, sysbench, wait_fo
 const SWITCHOVERS: usize = 20;
 
 /// The name and shell command of each client. They run in the test's directory.
-const CLIENTS: [(&str, &str); 7] = [
+const CLIENTS: [(&str, &str); 8] = [
     // One thread cannot deadlock. No error has the number 0, so none is ignored.
     (
         "sysbench",
@@ -28,6 +28,7 @@ const CLIENTS: [(&str, &str); 7] = [
     ),
     ("pdo", r#"php "$SOURCES/pdo.php" $PORT"#),
     ("pymysql", r#""$SERVERS/clients/bin/python" "$SOURCES/py_mysql.py" $PORT"#),
+    ("django", r#""$SERVERS/clients/bin/python" "$SOURCES/django_atomic.py" $PORT"#),
     ("mysql2", r#"env NODE_PATH="$SERVERS/clients/node_modules" node "$SOURCES/mysql2.js" $PORT"#),
     ("go", "./database_sql $PORT"),
     ("prompt", r#"env PATH="$SERVERS/bin:$PATH" sh "$SOURCES/prompt.sh" $PORT"#),
@@ -49,7 +50,7 @@ fn build_go_client(folder: &Path) {
     assert!(go.status().is_ok_and(|status| status.success()), "go build failed");
 }
 
-fn start_clients(cluster: &Cluster, folder: &Path, port: u16) -> [(&'static str, Program); 7] {
+fn start_clients(cluster: &Cluster, folder: &Path, port: u16) -> [(&'static str, Program); 8] {
     let (sources, servers) = (repository().join("tests/live/real_clients"), repository().join("target/servers"));
     let (folder, sources, servers) = (folder.display(), sources.display(), servers.display());
     CLIENTS.map(|(name, command)| {

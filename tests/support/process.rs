@@ -130,8 +130,17 @@ fn spawn_from_spawner_thread(command: Command) -> Child {
 
 /// `VmRSS` of a process, in kB.
 pub fn resident_kb(pid: u32) -> u64 {
+    memory_kb(pid, "VmRSS:")
+}
+
+/// The greatest resident size that a process has had, in kB.
+pub fn peak_resident_kb(pid: u32) -> u64 {
+    memory_kb(pid, "VmHWM:")
+}
+
+fn memory_kb(pid: u32, field: &str) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the process is running");
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a process has a resident size");
+    let line = text.lines().find_map(|line| line.strip_prefix(field)).expect("a process has a resident size");
     line.trim().trim_end_matches(" kB").parse().expect("a size is a number")
 }
 

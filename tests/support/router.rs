@@ -43,7 +43,9 @@ impl Cluster {
         let state = route["state_dir"].as_str().expect("state_dir is a string").into();
         let file = self.sandbox.folder().join(format!("router-{writes}.yaml"));
         config["cluster"] = json!(self.options.name);
-        config["zookeeper"] = json!({"hosts": self.ensemble()});
+        if config["zookeeper"].is_null() {
+            config["zookeeper"] = json!({"hosts": self.ensemble()});
+        }
         config["route"] = route;
         std::fs::write(&file, config.to_string()).expect("the router's configuration can be written");
         let args = ["route", "--config", &file.display().to_string()];

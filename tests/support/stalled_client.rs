@@ -33,7 +33,8 @@ pub fn stall(socket: &Path, user: &str, statements: &[&str], command: &[u8]) -> 
     stream
 }
 
-fn packet(sequence: u8, payload: &[u8]) -> Vec<u8> {
+/// Frames a payload of less than 16 MB.
+pub fn packet(sequence: u8, payload: &[u8]) -> Vec<u8> {
     [&payload.len().to_le_bytes()[..3], &[sequence], payload].concat()
 }
 
