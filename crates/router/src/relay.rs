@@ -25,20 +25,16 @@ pub(super) async fn relay(client: &Socket, server: &Socket, origin: &Origin, dra
             pending::<()>().await;
         }
     };
-    // An outgrown connection still works, so a pool that follows `/events` gets time to replace it. A client also gets time
-    // to read the last words of its server.
-    let overdue = async {
-        tokio::select! {
-            () = origin.outgrown() => {}
-            () = server.closed() => {}
-        }
+    // The connection still works, so a pool that follows `/events` gets time to replace it.
+    let outgrown = async {
+        origin.outgrown().await;
         sleep(drain).await;
     };
     tokio::select! {
         _ = &mut responses => return,
         () = requests => return,
         () = origin.lost() => {}
-        () = overdue => {}
+        () = outgrown => {}
     }
     // On EOF, mysqld answers the running statement and then ends the session.
     server.shutdown_write();

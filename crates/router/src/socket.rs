@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvFlags, Shutdown};
-use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 /// About the most that is read at once.
@@ -69,12 +68,6 @@ impl Socket {
             to.write_all(&chunk).await?;
             forwarded();
         }
-    }
-
-    /// Waits until the peer has closed the connection, even if some of its data is unread.
-    pub(super) async fn closed(&self) {
-        // No priority data is ever signalled, but this interest includes EOF.
-        let _ = self.0.ready(Interest::PRIORITY | Interest::ERROR).await;
     }
 
     /// Waits for data and appends it to `buffer`, which takes no memory until then. Fails at EOF.

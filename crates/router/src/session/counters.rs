@@ -14,13 +14,13 @@ use super::values::Rows;
 pub(super) const QUERY: &str =
     "SHOW SESSION STATUS WHERE Value <> '0' AND (LEFT(Variable_name, 4) = 'Com_' OR Variable_name = 'Questions')";
 
-/// The statements that leave nothing in a session but user variables, and what the trackers or status flags report. These are the
-/// beginnings of the counters' names.
-const HARMLESS: &str = "alter_ analyze assign_to_keycache begin call_procedure change_db check commit create_db create_event \
-    create_function create_index create_library create_procedure create_role create_server create_spatial create_trigger \
-    create_user create_view delete do drop_ empty_query explain_other get_diagnostics grant help insert kill load lock_tables optimize \
-    preload_keys purge release_savepoint rename_ repair replace resignal revoke rollback set_password set_role show_ \
-    signal truncate unlock_ update xa_";
+/// The statements that leave nothing in a session but user variables, and what the trackers or status flags report.
+/// These are the beginnings of the counters' names.
+const HARMLESS: &str = "alter_ analyze assign_to_keycache begin call_procedure change_db check commit create_db \
+    create_event create_function create_index create_library create_procedure create_role create_server create_spatial \
+    create_trigger create_user create_view delete do drop_ empty_query explain_other get_diagnostics grant help insert \
+    kill load lock_tables optimize preload_keys purge release_savepoint rename_ repair replace resignal revoke \
+    rollback set_password set_role show_ signal truncate unlock_ update xa_";
 /// The statements that are harmless if the router has read their text.
 const CHECKED: [(Kind, &str); 4] = [
     (Kind::Select, "select"),
@@ -28,10 +28,11 @@ const CHECKED: [(Kind, &str); 4] = [
     (Kind::CreateTable, "create_table"),
     (Kind::Savepoint, "savepoint"),
 ];
-/// Errors that only the execution of a statement gives, after the server has counted it: an existing table, an unknown
-/// column or table, a denied table, column or variable, a lock timeout, a deadlock, a wrong value or time zone, a subquery
-/// with several rows, an interruption, a timeout and `NOWAIT`.
-const RUNTIME_ERRORS: [u16; 14] = [1050, 1054, 1146, 1142, 1143, 1227, 1205, 1213, 1231, 1298, 1242, 1317, 3024, 3572];
+/// Errors that the parser does not raise for a `SELECT` or `SET`, so the server has counted the statement: about names,
+/// privileges, grouping, locks, values, read-only and interruptions.
+const RUNTIME_ERRORS: [u16; 19] =
+    [1052, 1054, 1146, 1142, 1143, 1227, 1055, 1140, 1205, 1213, 3572, 1231, 1242, 1298, 1690, 3141, 1290, 1317, 3024];
+const TABLE_EXISTS: u16 = 1050;
 
 /// The statements that the router has seen on the current server connection, by counter.
 #[derive(Debug, Default, Clone)]
@@ -45,10 +46,11 @@ impl Seen {
 
     /// Counts the statements of a command that has been answered.
     pub(super) fn ran(&mut self, kinds: &[Kind], Outcome { completed, error, .. }: Outcome, is_prepared: bool) {
-        // A write is refused on a read-only server before it is counted, and a locking read after.
-        let is_counted =
-            |code| RUNTIME_ERRORS.contains(&code) || (code, kinds.get(completed)) == (1290, Some(&Kind::Select));
-        let counted = &kinds[..kinds.len().min(completed + usize::from(error.is_some_and(is_counted)))];
+        let is_counted = match (kinds.get(completed), error) {
+            (Some(Kind::Select | Kind::Set), Some(code)) => RUNTIME_ERRORS.contains(&code),
+            (kind, error) => (kind, error) == (Some(&Kind::CreateTable), Some(TABLE_EXISTS)),
+        };
+        let counted = &kinds[..kinds.len().min(completed + usize::from(is_counted))];
         for kind in counted {
             self.add(CHECKED.iter().find(|(it, _)| it == kind).map_or("other", |(_, name)| name), 1);
         }

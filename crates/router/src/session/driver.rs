@@ -21,6 +21,7 @@ use super::response::{Expect, Response};
 use super::server::Server;
 use super::stream::Stream;
 use super::tracker::{Command, Tracker};
+use super::values::COLLATION;
 use super::wire::{self, Capabilities, ErrorPacket, MAX_PAYLOAD, com};
 use crate::busy_poll::BusyPoll;
 use crate::connect::Connected;
@@ -30,8 +31,8 @@ use crate::socket::Socket;
 
 /// The time for a last packet to a peer that may not read.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a session may stay on a demoted server. An idle one lets the busy ones go first, and a busy one may still ask
-/// about its last statement.
+/// How long a session is left alone after its last statement or its server's demotion. It may still ask about that
+/// statement, and the busy sessions move first.
 const GRACE: Duration = Duration::from_millis(300);
 /// How long a new session on a read-only primary waits for the topology to say why. It may only want to read.
 const LOGIN_PATIENCE: Duration = Duration::from_secs(1);
@@ -42,9 +43,6 @@ const LARGE_COMMAND: usize = 1 << 20;
 /// Closes a statement that does not exist, which has no response.
 const PROBE: [u8; 9] = [5, 0, 0, 0, com::CLOSE, 0, 0, 0, 0];
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The server's answer to a login.
-type Reply = Result<Vec<u8>, ErrorPacket>;
 
 struct Session<'a> {
     route: &'a Route<'a>,
@@ -128,6 +126,7 @@ impl<'a> Session<'a> {
     /// Serves the session on one server. Returns its next origin.
     async fn serve_on(&mut self, origin: &Origin) -> Result<Origin, End> {
         let Route { sessions, port: &Port { writes, options: Options { drain, .. }, .. }, .. } = *self.route;
+        // `since` is when the session was last active, or else when its server was demoted.
         let (mut phase, mut since) = (Phase::Serving, Instant::now());
         let mut changed = pin!(origin.leaves(phase));
         let mut overdue = pin!(async {
@@ -140,7 +139,7 @@ impl<'a> Session<'a> {
                 self.busy.get_or_insert_with(|| sessions.busy.subscribe());
             }
             if let Some(next) = Some(origin.phase()).filter(|next| *next != phase && phase != Phase::Ended) {
-                (phase, since) = (next, Instant::now());
+                (phase, since) = (next, if next == Phase::Ended { Instant::now() } else { since });
                 changed.set(origin.leaves(phase));
             }
             let (must_move, has_ended) = (phase != Phase::Serving, phase == Phase::Ended);
@@ -161,7 +160,7 @@ impl<'a> Session<'a> {
                 self.busy.take_if(|_| unfinished.is_none());
                 // During a drain, the first idle sessions are held too, so that one of them acknowledges it.
                 let turn = async {
-                    sleep_until(since + if has_ended { GRACE } else { Duration::ZERO }).await;
+                    sleep_until(since + GRACE).await;
                     sessions.idle_moves[usize::from(writes)].acquire().await
                 };
                 tokio::select! {
@@ -200,6 +199,7 @@ impl<'a> Session<'a> {
                 result = self.execute(origin) => result?,
                 () = &mut overdue => return Err(unfinished.unwrap_or(Reason::RunningStatement).into()),
             }
+            since = if has_ended { since } else { Instant::now() };
         }
     }
 
@@ -250,7 +250,8 @@ impl<'a> Session<'a> {
             result = waiting => result,
             result = moving => result,
         };
-        result.map_err(|end| if let End::Disconnected(error) = end { Reason::Failed.because(error) } else { end })
+        let Err(End::Disconnected(error)) = result else { return result };
+        Err(Reason::Failed.because(format!("its connection to the old or the new server failed: {error}")))
     }
 
     /// Runs the held command. It is still held afterwards if a read-only server has refused it.
@@ -258,6 +259,10 @@ impl<'a> Session<'a> {
         let Some(command) = &self.held else { return Ok(()) };
         let (kind, kills) = (command.kind(), command.effects.kills);
         let (link, registry) = (&mut self.link, &self.route.sessions.registry);
+        let is_known = !link.tracker.reports.context.get(COLLATION).is_empty() || link.tracker.reports.are_incomplete;
+        if !is_known && command.effects.reads == 0 && link.tracker.can_hold(command) {
+            Box::pin(link.complete_context()).await?;
+        }
         if let Some(id) = command.statement.filter(|_| !matches!(kind, Some(com::CLOSE | com::RESET)))
             && link.tracker.statements.get(&id).is_some_and(|statement| statement.server_id.is_none())
             && let Some(error) = Box::pin(link.prepare_again(id)).await?
@@ -267,9 +272,6 @@ impl<'a> Session<'a> {
                 return Err(error.into());
             }
             return Ok(Box::pin(self.answer(&error)).await?);
-        }
-        if kind == Some(com::PREPARE) && link.tracker.can_hold(command) {
-            Box::pin(link.complete_context()).await?;
         }
         if link.tracker.lacks_diagnostics_for(command) {
             return Err(Reason::Diagnostics.into());
@@ -398,7 +400,7 @@ impl<'a> Session<'a> {
 }
 
 /// Passes the server's verdict to the client, and fails if it is a refusal.
-async fn conclude_login(client: &mut Stream, mut verdict: Reply, request: &mut Request) -> io::Result<Tracker> {
+async fn conclude_login(client: &mut Stream, mut verdict: login::Answer, request: &mut Request) -> io::Result<Tracker> {
     let mut tracker = Tracker::default();
     tracker.reports.are_wanted = request.capabilities.contains(Capabilities::CLIENT_SESSION_TRACK);
     let (Ok(payload) | Err(ErrorPacket(payload))) = &mut verdict;
@@ -441,9 +443,10 @@ async fn forward(
                 return Ok(Some(part));
             }
             // If the client does not read, the end of the server's connection is queued behind the result. Writing to it
-            // gets a reset instead.
-            let mut write = pin!(client.write(&part));
-            while timeout(PROBE_INTERVAL, &mut write).await.ok().transpose()?.is_none() {
+            // gets a reset instead. That defers `wait_timeout`, so the router applies `net_write_timeout` itself.
+            let limit = Duration::from_secs(reports.write_timeout.unwrap_or(60));
+            let mut write = pin!(timeout(limit, client.write(&part)));
+            while timeout(PROBE_INTERVAL, &mut write).await.ok().transpose()?.transpose()?.is_none() {
                 server.write(&PROBE).await?;
             }
             route.port.metrics.bytes_to_clients.fetch_add(length as u64, Ordering::Relaxed);

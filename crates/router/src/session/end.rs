@@ -9,9 +9,9 @@ use super::wire::ErrorPacket;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, EnumMessage, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum Reason {
-    /// it has begun or configured a transaction
+    /// it is in a transaction, or has run SET TRANSACTION for the next one
     Transaction,
-    /// it may hold a lock
+    /// it holds a table lock or a user lock
     Lock,
     /// it has an open cursor or pending long data
     Cursor,
@@ -19,7 +19,7 @@ pub(crate) enum Reason {
     RunningStatement,
     /// it may have a temporary table
     TemporaryTable,
-    /// it has turned off a session tracker, or has over 8 MB of prepared statements
+    /// it has changed a session tracker, `profiling` or `optimizer_trace`, or has over 8 MB of prepared statements
     Unsupported,
     /// it may have user variables that the router has not seen, such as a stored program's; hint: grant the account
     /// SELECT on `performance_schema.user_variables_by_thread`

@@ -23,7 +23,7 @@ use super::server::{Reply, Server};
 use super::sql::Effects;
 use super::state::{self, SessionState};
 use super::tracker::Tracker;
-use super::values::Rows;
+use super::values::{COLLATION, Rows};
 use super::wire::{self, Capabilities, ErrorPacket};
 use crate::connect::connect_until_handshake;
 use crate::port::Port;
@@ -169,7 +169,9 @@ impl Link<'_> {
     pub(super) async fn track(&mut self, is_new: bool) -> io::Result<bool> {
         let set = reports::track(if is_new { &TRACKING } else { &TRACKING[..1] });
         let read = format!("SELECT {} LIMIT 1", SETTINGS.map(|name| format!("CAST(@@{name} AS BINARY)")).join(", "));
-        let [Ok(settings), Ok(read_only), Ok(_)] = self.queries([&read, IS_READ_ONLY, &set]).await? else {
+        // The last statement also clears the warnings about deprecated values.
+        let replies = self.queries([&read, &set, IS_READ_ONLY, "SET autocommit = @@autocommit"]).await?;
+        let [Ok(settings), Ok(_), Ok(read_only), Ok(_)] = replies else {
             // A session with an expired password can run no query.
             self.tracker.reports.are_incomplete = true;
             return Ok(false);
@@ -192,23 +194,21 @@ impl Link<'_> {
         Ok(!read_only.rows.is_empty())
     }
 
-    /// Has the server report the collation, unless it is known. A statement is prepared with it.
+    /// Has the server report the collation after a `SET NAMES`, because statements are prepared with it. The row count
+    /// stays 0, and the next command must replace the warnings.
     pub(super) async fn complete_context(&mut self) -> io::Result<()> {
-        if self.tracker.reports.context.get("collation_connection").is_empty() && !self.tracker.reports.are_incomplete {
-            self.queries([&reports::track(&[])]).await.map(drop)?;
-        }
-        Ok(())
+        let lost = self.tracker.lost;
+        self.queries([&reports::track(&[])]).await.map(|_| self.tracker.lost = lost)
     }
 
     /// Prepares the statement `id` on this server. Returns the server's error, if any.
     pub(super) async fn prepare_again(&mut self, id: u32) -> Result<Option<ErrorPacket>, End> {
-        self.complete_context().await?;
         let (statement, current) = (&self.tracker.statements[&id], &self.tracker.reports.context);
         let (mut commands, mut position) = (vec![statement.command.clone()], 0);
         if statement.context != *current {
-            // A schema cannot be left again.
+            // The session must be able to return. It cannot leave a schema without entering another.
             let is_without_schema = current.schema.is_empty() && !statement.context.schema.is_empty();
-            if self.tracker.reports.are_incomplete || is_without_schema {
+            if self.tracker.reports.are_incomplete || is_without_schema || current.get(COLLATION).is_empty() {
                 return Err(Reason::Unsupported.because("a statement cannot be prepared as it was"));
             }
             let enter = statement.context.enter(self.capabilities());
@@ -225,11 +225,12 @@ impl Link<'_> {
 
     /// Reads the session's state, and checks that it is complete. The session remains usable.
     pub(super) async fn capture(&mut self) -> Result<SessionState, End> {
-        // The list comes first, so that a refusal does not remain in the session's warnings. `DO` gets all reports.
+        let check = |it: &Tracker| it.unfinished().or(it.reports.are_incomplete.then_some(Reason::Unsupported));
+        check(&self.tracker).map_or(Ok(()), Err)?;
+        // The list comes first, so that a refusal does not remain in the session's warnings. `DO` gets the last reports.
         let [listed, differences, _] =
             self.queries([state::LIST_USER_VARIABLES, state::LIST_DIFFERENCES, "DO 0"]).await?;
-        let incomplete = self.tracker.reports.are_incomplete.then_some(Reason::Unsupported);
-        self.tracker.unfinished().or(incomplete).map_or(Ok(()), Err)?;
+        check(&self.tracker).map_or(Ok(()), Err)?;
         let listed = listed.ok().filter(|listed| !listed.rows.is_empty());
         if let Some(listed) = &listed {
             self.tracker.user_variables = listed.texts(0).filter(|name| !name.is_empty()).collect();

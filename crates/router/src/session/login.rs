@@ -24,8 +24,10 @@ pub(super) type Password = Zeroizing<Vec<u8>>;
 
 type Credentials = (Request, Password);
 
-/// The server's OK packet, or its refusal, unless the exchange fails.
-pub(super) type Verdict<T = Vec<u8>> = io::Result<Result<T, ErrorPacket>>;
+/// The server's OK packet, or its refusal.
+pub(super) type Answer<T = Vec<u8>> = Result<T, ErrorPacket>;
+/// An [`Answer`], unless the exchange fails.
+pub(super) type Verdict<T = Vec<u8>> = io::Result<Answer<T>>;
 
 /// Greets a client, and returns its request and password.
 pub(super) async fn accept(client: &mut Stream, greeting: &Greeting, security: &Security) -> io::Result<Credentials> {

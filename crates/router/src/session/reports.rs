@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::sql::MAX_NAMES;
-use super::values::{Context, PARSING};
+use super::values::{COLLATION, Context, PARSING};
 use super::wire::{BufMutExt, ParseBuf};
 
 /// The variables that configure the trackers, and the values that the router needs.
@@ -15,14 +15,16 @@ pub(super) const TRACKING: [(&str, &str); 3] = [(VARIABLES, "*"), (TRANSACTIONS,
 pub(super) const VARIABLES: &str = "session_track_system_variables";
 pub(super) const TRANSACTIONS: &str = "session_track_transaction_info";
 const SCHEMA: &str = "session_track_schema";
+/// These make the server record the session's statements, and the records cannot move.
+const RECORDING: [&str; 2] = ["optimizer_trace", "profiling"];
 
-/// Builds the statement that makes `settings`, and has the server report the [`Context`] and `autocommit`.
+/// Builds the statement that makes `settings`, and has the server report the [`Context`] and `net_write_timeout`.
 pub(super) fn track(settings: &[(&str, &str)]) -> String {
     let settings = settings.iter().map(|(name, value)| format!("{name} = '{value}'"));
     format!(
         "SET {}",
         settings
-            .chain(PARSING.iter().chain(&["autocommit"]).map(|name| format!("{name} = @@{name}")))
+            .chain(PARSING.iter().chain(&["net_write_timeout"]).map(|name| format!("{name} = @@{name}")))
             .collect::<Vec<_>>()
             .join(", ")
     )
@@ -35,10 +37,12 @@ pub(super) struct Reports {
     pub(super) context: Arc<Context>,
     /// The status flag is wrong in a session that began without autocommit.
     pub(super) is_autocommit: bool,
+    /// `net_write_timeout`, in seconds.
+    pub(super) write_timeout: Option<u64>,
     pub(super) locks_tables: bool,
     /// It has begun or configured a transaction.
     pub(super) has_characteristics: bool,
-    /// A tracker may have been off.
+    /// The session has state that the router does not know, for example because a tracker was off.
     pub(super) are_incomplete: bool,
     /// The current command is the router's, or one after which the router turns the trackers on again.
     pub(super) is_expected: bool,
@@ -85,20 +89,20 @@ impl Reports {
     fn take_variable(&mut self, name: &str, value: &[u8]) -> bool {
         // Every statement changes this one.
         if name != "statement_id" {
+            let value = String::from_utf8_lossy(value).into_owned();
             if !self.is_expected && TRACKING.iter().any(|(tracking, _)| *tracking == name) {
-                self.are_incomplete |=
-                    name == VARIABLES || !TRACKING.contains(&(name, &String::from_utf8_lossy(value)));
+                self.are_incomplete |= name == VARIABLES || !TRACKING.contains(&(name, &value));
                 self.wants_transactions |= name == TRANSACTIONS;
             }
-            self.are_incomplete |= self.variables.len() > MAX_NAMES;
+            self.are_incomplete |= self.variables.len() > MAX_NAMES || RECORDING.contains(&name);
             self.variables.insert(name.to_owned());
-            if let Some(name) = PARSING.into_iter().find(|it| *it == name) {
-                Arc::make_mut(&mut self.context).values.insert(name, String::from_utf8_lossy(value).into_owned());
-            } else if name == "autocommit" {
-                self.is_autocommit = value == b"ON";
-            } else if name == "character_set_connection" {
+            match (name, PARSING.into_iter().find(|it| *it == name)) {
+                (_, Some(name)) => drop(Arc::make_mut(&mut self.context).values.insert(name, value)),
+                ("autocommit", _) => self.is_autocommit = value == "ON",
+                ("net_write_timeout", _) => self.write_timeout = value.parse().ok(),
                 // It changes the collation without a report.
-                Arc::make_mut(&mut self.context).values.remove("collation_connection");
+                ("character_set_connection", _) => drop(Arc::make_mut(&mut self.context).values.remove(COLLATION)),
+                _ => {}
             }
         }
         // After a change of the list, the server reports by the client's new one.

@@ -61,10 +61,10 @@ enum Mark {
 const PATTERNS: [(&str, Mark); 19] = [
     (r"^\s*(insert|replace|update|delete|with\b.*\)\s*(update|delete))\b", Mark::Is(Kind::Write)),
     (
-        r"^\s*((explain|desc|describe)\s(\s|analyze|format\s*=\s*\w+)*)?((select|table|values)\b|\()",
+        r"^\s*((explain|desc|describe)\s([\s?]|analyze|format\s*=\s*\w+|into)*)?((select|table|values)\b|\()",
         Mark::Is(Kind::Select),
     ),
-    (r"^\s*with\b", Mark::Is(Kind::Select)),
+    (r"^\s*(with|show\s+count)\b", Mark::Is(Kind::Select)),
     (r"^\s*(set\s+(role|password|default|resource)|rollback\s.*\bto)\b", Mark::Is(Kind::Other)),
     (r"^\s*set\b", Mark::Is(Kind::Set)),
     (r"^\s*create\s+table\b", Mark::Is(Kind::CreateTable)),
@@ -80,8 +80,8 @@ const PATTERNS: [(&str, Mark); 19] = [
     (r"^\s*kill(\s+(query|connection))?\s+\d+\s*$", Mark::Kills),
     (r"^\s*set\b.*\b(sql_mode|names|char\w*)\b", Mark::ChangesMode),
     (r"^\s*set\b.*\bsession_track_system_variables\s*:?=", Mark::ChangesTracking),
-    // An unclosed string or comment, a dollar-quoted string, or a statement in a string.
-    (r#"['"`]|/\*|\*/|[^\w$]\$|^\s*prepare\b"#, Mark::Opaque),
+    // The end of no comment, a dollar-quoted string, or a statement in a string.
+    (r#"\*/|[^\w$]\$|^\s*prepare\b"#, Mark::Opaque),
 ];
 
 const VALID: &str = "invariant: the patterns are valid constants";
@@ -95,7 +95,8 @@ static ASSIGNMENT: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"(?-u)(\w{1,64
 /// within which a backslash escapes.
 static TOKENS: LazyLock<[Regex; 3]> = LazyLock::new(|| {
     let quoted = |q, escapes| if escapes { format!(r"({q}([^{q}\\]|\\.)*{q})+") } else { format!("({q}[^{q}]*{q})+") };
-    let rest = r"@@|@[\w$.\x80-\xff]+|/\*.*?\*/|#[^\n]*|--(\n|[\x00-\x20][^\n]*)|\binto\s+\w+";
+    // What is never closed takes the rest of the text. Otherwise each later token would search all of it again.
+    let rest = r#"@@|@[\w$.\x80-\xff]+|/\*.*?\*/|#[^\n]*|--(\n|[\x00-\x20][^\n]*)|\binto\s+\w+|(['"`]|/\*).*"#;
     let pattern =
         |n| format!("(?is-u)@?({}|{}|{})|{rest}", quoted('\'', n > 0), quoted('"', n > 1), quoted('`', false));
     [0, 1, 2].map(|escaping| Regex::new(&pattern(escaping)).expect(VALID))
@@ -159,11 +160,13 @@ impl Effects {
 
     /// Returns `text` without its strings and comments, and records its user variables.
     fn strip(&mut self, text: &[u8], tokens: &Regex, charset: &str) -> Vec<u8> {
-        let (mut stripped, mut at) = (Vec::new(), 0);
+        // Only an unclosed token includes the final newline.
+        let (text, mut stripped, mut at) = (&[text, b"\n"].concat(), Vec::new(), 0);
         for token in tokens.find_iter(text) {
             stripped.extend(&text[std::mem::replace(&mut at, token.end())..token.start()]);
             stripped.push(b' ');
             match token.as_bytes() {
+                _ if token.end() == text.len() => self.is_opaque = true,
                 b"@@" => stripped.extend(b"@@"),
                 [b'@', name @ ..] => {
                     self.note(name, charset);

@@ -12,8 +12,6 @@ use super::wire::{self, Capabilities};
 /// These variables always move, like [`PARSING`], because another default on the next server would change results.
 const ALWAYS: [&str; 5] =
     ["autocommit", "character_set_results", "sql_select_limit", "transaction_isolation", "transaction_read_only"];
-/// These make the server record the session's statements.
-const RECORDING: [&str; 2] = ["optimizer_trace", "profiling"];
 /// The values that are not variables.
 const FIXED: [&str; 4] = ["DATABASE()", "CURRENT_ROLE()", "LAST_INSERT_ID()", "CURRENT_USER()"];
 /// The limit for the values of all user variables. The router holds several copies.
@@ -24,10 +22,10 @@ pub(super) const LIST_USER_VARIABLES: &str = "SELECT _binary'' FROM DUAL WHERE P
     UNION ALL SELECT CAST(VARIABLE_NAME AS BINARY) FROM performance_schema.user_variables_by_thread \
     WHERE THREAD_ID = PS_CURRENT_THREAD_ID() LIMIT 1000";
 /// Lists the system variables that differ from their default, and whether they have one. It needs no privilege.
-pub(super) const LIST_DIFFERENCES: &str = "SELECT /*+ SET_VAR(sql_big_selects = ON) */ CAST(VARIABLE_NAME AS BINARY), \
-    CAST(g.VARIABLE_NAME IS NOT NULL AS BINARY) FROM performance_schema.session_variables s \
-    LEFT JOIN performance_schema.global_variables g USING (VARIABLE_NAME) \
-    WHERE NOT s.VARIABLE_VALUE <=> g.VARIABLE_VALUE LIMIT 1000";
+pub(super) const LIST_DIFFERENCES: &str = "SELECT /*+ SET_VAR(sql_big_selects = ON) MAX_EXECUTION_TIME(5000) */ \
+    CAST(VARIABLE_NAME AS BINARY), CAST(g.VARIABLE_NAME IS NOT NULL AS BINARY) \
+    FROM performance_schema.session_variables s LEFT JOIN performance_schema.global_variables g USING (VARIABLE_NAME) \
+    WHERE NOT (s.VARIABLE_VALUE <=> g.VARIABLE_VALUE) LIMIT 1000";
 
 /// The values of a session.
 #[derive(Default)]
@@ -49,7 +47,7 @@ impl SessionState {
         let (mut state, mut system) = (Self::default(), reports.variables.clone());
         system.extend(PARSING.into_iter().chain(ALWAYS).chain(TRACKING.map(|(name, _)| name)).map(str::to_owned));
         for (name, has_default) in differences.texts(0).zip(differences.texts(1)) {
-            match (system.contains(&name), has_default == "1" && !RECORDING.contains(&&*name)) {
+            match (system.contains(&name), has_default == "1") {
                 // A variable without a default, such as `timestamp` or `rand_seed1`, does not read as it was set.
                 (true, false) => return Err(Reason::Unsupported.because(format!("it has set {name}"))),
                 (false, true) => state.defaults.push(system_variable(&name)),
@@ -84,7 +82,7 @@ impl SessionState {
         // The variable has a collation, which only a result's columns show.
         let results = self.required.iter().zip(&mut self.values).find(|(name, _)| *name == "@@character_set_results");
         if let Some((_, results)) = results.filter(|(_, value)| value.bytes.is_some()) {
-            results.sql = result.columns[0].0.to_string();
+            results.steps = vec![result.columns[0].0.to_string()];
         }
         let is_on = |(name, value): &(&str, &str)| [*value, "1"].contains(&&*self.value(name));
         if TRACKING.iter().all(is_on) { Ok(()) } else { Err(Reason::Unsupported.into()) }
@@ -110,12 +108,11 @@ impl SessionState {
         let mut commands =
             vec![query("SET NAMES utf8mb4, autocommit = 1"), query(&format!("SET ROLE {}", roles.text()))];
         commands.extend(schema.bytes.as_deref().map(use_schema));
-        commands.push(query(&format!("DO LAST_INSERT_ID({})", last_insert_id.sql)));
+        commands.push(query(&format!("DO LAST_INSERT_ID({})", last_insert_id.steps.concat())));
         for (name, value) in self.required.iter().chain(&self.defaults).zip(&self.values).skip(FIXED.len()) {
             // Without a scope, a transaction's characteristics would apply only to the next one.
             let target = name.strip_prefix("@@").map_or(name.clone(), |name| format!("@@SESSION.{name}"));
-            let steps = [&*value.sql].into_iter().chain(value.bytes.is_none().then_some("NULL"));
-            commands.extend(steps.take_while(|sql| !sql.is_empty()).map(|sql| query(&format!("SET {target} = {sql}"))));
+            commands.extend(value.steps.iter().map(|sql| query(&format!("SET {target} = {sql}"))));
         }
         commands.push(query(&select(&self.required, "TRUE")));
         commands

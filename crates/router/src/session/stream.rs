@@ -57,11 +57,9 @@ impl Stream {
         tls.process(&mut self.input, &[])
     }
 
+    /// Also releases the buffer, which a large packet has grown.
     pub(super) fn consume(&mut self, length: usize) {
-        self.input.drain(..length);
-        if self.input.is_empty() {
-            self.input = Vec::new();
-        }
+        self.input = self.input[length..].to_vec();
     }
 
     pub(super) async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use super::response::Outcome;
 use super::wire::{self, Capabilities, com};
 
+pub(super) const COLLATION: &str = "collation_connection";
 /// The variables that take effect when a statement is prepared.
 pub(super) const PARSING: [&str; 8] = [
     "character_set_client",
-    "collation_connection",
+    COLLATION,
     "default_week_format",
     "div_precision_increment",
     "group_concat_max_len",
@@ -41,15 +42,15 @@ impl Rows {
 
 /// Builds a query whose result [`literals`] can read, whatever the session's settings.
 pub(super) fn select<'a>(expressions: impl IntoIterator<Item = &'a String>, condition: &str) -> String {
-    let columns = |it| format!("{it} AS v, CAST({it} AS BINARY) AS b, CAST(COLLATION({it}) AS BINARY) AS c, ");
+    let columns = |it| format!("{it} AS v, CAST({it} AS BINARY) AS b, CAST(COLLATION(CONCAT({it})) AS BINARY) AS c, ");
     format!("SELECT {}0 FROM DUAL WHERE {condition} LIMIT 1", expressions.into_iter().map(columns).collect::<String>())
 }
 
-/// A value as its bytes, and as an SQL expression of the same type and collation.
+/// A value as its bytes, and as SQL of the same type and collation.
 pub(super) struct Literal {
     pub(super) bytes: Value,
-    /// For NULL, another value of its type, which assigning NULL then keeps. Empty if there is nothing to set.
-    pub(super) sql: String,
+    /// The expressions to assign, in this order. A NULL keeps the collation that the variable had before.
+    pub(super) steps: Vec<String>,
 }
 
 impl Literal {
@@ -63,24 +64,26 @@ pub(super) fn literals(result: &Rows) -> Option<Vec<Literal>> {
     let literal = |(column, values): (&[Column], &[Value])| {
         let (&(_, kind, flags), bytes) = (&column[0], values[1].clone());
         let word = |value: &Value| {
-            let bytes = value.as_deref().unwrap_or(b"0");
+            let bytes = value.as_deref().unwrap_or(b"NULL");
             let is_plain = bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_.+-".contains(byte));
             is_plain.then(|| String::from_utf8_lossy(bytes).into_owned())
         };
         let (number, collation) = (word(&bytes), word(&values[2])?);
+        let hex: String = bytes.iter().flatten().map(|byte| format!("{byte:02x}")).collect();
+        let string = format!("_{} x'{hex}' COLLATE `{collation}`", collation.split('_').next()?);
         // Integers, floating point numbers, decimals, a user variable that was never set, and strings.
-        let sql = match kind {
+        let typed = match kind {
             1..=3 | 8 | 9 if flags & UNSIGNED != 0 => format!("CAST({} AS UNSIGNED)", number?),
-            4 | 5 if !number.as_ref()?.contains('e') => format!("{}e0", number?),
-            0 | 246 if !number.as_ref()?.contains('.') => format!("CAST({} AS DECIMAL(65))", number?),
-            0..=5 | 8 | 9 | 246 => number?,
-            253 if bytes.is_none() && collation == "binary" => String::new(),
-            _ => {
-                let hex: String = bytes.iter().flatten().map(|byte| format!("{byte:02x}")).collect();
-                format!("_{} x'{hex}' COLLATE `{collation}`", collation.split('_').next()?)
-            }
+            1..=3 | 8 | 9 => format!("CAST({} AS SIGNED)", number?),
+            4 | 5 if bytes.as_ref().is_some_and(|text| !text.contains(&b'e')) => format!("{}e0", number?),
+            4 | 5 => format!("CAST({} AS DOUBLE)", number?),
+            0 | 246 if number.as_ref()?.contains('.') => number?,
+            0 | 246 => format!("CAST({} AS DECIMAL(65))", number?),
+            253 if bytes.is_none() && collation == "binary" => return Some(Literal { bytes, steps: Vec::new() }),
+            _ if bytes.is_none() => number?,
+            _ => return Some(Literal { bytes, steps: vec![string] }),
         };
-        Some(Literal { bytes, sql })
+        Some(Literal { steps: bytes.is_none().then_some(string).into_iter().chain([typed]).collect(), bytes })
     };
     result.columns.chunks_exact(3).zip(result.rows.first()?.chunks_exact(3)).map(literal).collect()
 }

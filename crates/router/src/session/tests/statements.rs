@@ -62,6 +62,7 @@ fn text_that_the_server_may_read_differently_explains_no_counter() {
         "/*!50000 SELECT '*/' */",
         "SET sql_mode = ''; SELECT '\\\\'",
         "SELECT $$'$$",
+        &"/* @a \\' @b ".repeat(100_000),
         "SELECT @`a``b`",
         &format!("DO @{}", "x".repeat(1000)),
     ] {
@@ -91,7 +92,12 @@ fn counters_that_the_client_does_not_explain_keep_a_session_from_moving() {
     };
     let (create, temporary) = ("CREATE TABLE t (a INT)", ("CREATE TEMPORARY TABLE t (a INT)", succeeded()));
     assert_eq!(check(&[(create, succeeded()), (create, failed(1050))], &[("Com_create_table", 2)]), Ok(true));
-    assert_eq!(check(&[(create, failed(1273)), temporary], &[("Com_create_table", 1)]), Err(Reason::TemporaryTable));
+    for code in [1273, 1054] {
+        assert_eq!(
+            check(&[(create, failed(code)), temporary], &[("Com_create_table", 1)]),
+            Err(Reason::TemporaryTable)
+        );
+    }
     assert_eq!(check(&[("SELECT f()", succeeded())], &[("Com_select", 2)]), Ok(false));
     assert_eq!(check(&[], &[("Com_savepoint", 1)]), Err(Reason::Transaction));
     assert_eq!(check(&[], &[("Com_of_a_later_version", 1)]), Err(Reason::Unsupported));
