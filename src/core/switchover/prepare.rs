@@ -68,7 +68,9 @@ pub(super) fn drain_clients(request: Request<'_>, switchover: &mut ActiveSwitcho
     if !is_drained && ctx.now < until {
         switchover.phase = Phase::Draining { prepared, announced };
         let limit = until.until(ctx.now).min(DRAIN_SLICE);
-        return Some(request.report("waiting for open transactions").mysql(MysqlAction::Drain { announced, limit }));
+        return Some(
+            request.report("waiting for open transactions and routers").mysql(MysqlAction::Drain { announced, limit }),
+        );
     }
     let drain = DrainRecord { ms: milliseconds(ctx.now.since(announced)), timed_out: !is_drained };
     switchover.phase = Phase::DisablingWrites { since: ctx.now, drain };

@@ -21,6 +21,7 @@ mod plugins;
 mod relay_log;
 mod replicate;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::net::{TcpStream, lookup_host};
@@ -259,13 +260,16 @@ impl Control {
         // an agent restart the cutoff is unknown, and they are killed too.
         let is_newer = |session: &Session| self.newest_at_close.is_some_and(|newest| session.id > newest);
         sessions.retain(|session| !is_newer(session) && !session.is_system);
-        // A router with `keep_sessions` reads each session's state, and then closes it. One that has not acknowledged the
-        // drain may never learn of the switchover, so it gets only the grace period.
-        let routed = drain::routed_sessions(&mut self.conn).await.doing("reading connection attributes")?;
-        let is_late = |router| self.draining.as_ref().is_some_and(|drain| drain.late_routers.contains(router));
-        sessions.retain(|session| routed.get(&session.id).is_none_or(is_late));
-        let (idle, busy): (Vec<Session>, Vec<Session>) =
-            sessions.into_iter().partition(|session| session.is_idle() && !routed.contains_key(&session.id));
+        // A router with `keep_sessions` reads each session's state, and then closes it. The read port has no name, and its
+        // sessions may have a reason to stay.
+        let mut routed = drain::routed_sessions(&mut self.conn).await.doing("reading connection attributes")?;
+        let old: BTreeSet<u64> = sessions.iter().map(|session| session.id).collect();
+        let spared: BTreeSet<u64> = routed.values().flatten().copied().collect();
+        sessions.retain(|session| !spared.contains(&session.id));
+        routed.remove("");
+        routed.values_mut().for_each(|ids| ids.retain(|id| old.contains(id)));
+        tokio::spawn(end_abandoned_sessions(LazyConnection::new(self.conn.target().clone()), routed));
+        let (idle, busy): (Vec<Session>, Vec<Session>) = sessions.into_iter().partition(Session::is_idle);
         let [mut idle, busy] =
             [idle, busy].map(|sessions| sessions.iter().map(|session| session.id).collect::<Vec<_>>());
         let more_idle = idle.split_off(idle.len().min(MAX_INLINE_KILLS));
@@ -279,4 +283,29 @@ impl Control {
         end_sessions(&mut self.conn, idle).await.doing("killing client connections")?;
         Ok(ActionResult::Done)
     }
+}
+
+/// Kills the sessions of each router that moves none of them for [`DRAIN_TIME`]. It may never learn of the switchover.
+async fn end_abandoned_sessions(
+    mut conn: LazyConnection,
+    mut routed: BTreeMap<String, Vec<u64>>,
+) -> Result<(), MysqlError> {
+    while routed.values().any(|ids| !ids.is_empty()) {
+        tokio::time::sleep(DRAIN_TIME).await;
+        let remaining: BTreeSet<u64> = drain::routed_sessions(&mut conn).await?.into_values().flatten().collect();
+        for (router, ids) in routed.iter_mut().filter(|(_, ids)| !ids.is_empty()) {
+            let before = ids.len();
+            ids.retain(|id| remaining.contains(id));
+            if ids.len() == before {
+                tracing::warn!(
+                    event = "router_late",
+                    ?router,
+                    sessions = before,
+                    "closing the sessions that a router has not moved; hint: check that it runs and reaches ZooKeeper"
+                );
+                end_sessions(&mut conn, std::mem::take(ids)).await?;
+            }
+        }
+    }
+    Ok(())
 }

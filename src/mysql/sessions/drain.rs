@@ -28,8 +28,6 @@ pub(crate) struct Draining {
     announced: Moment,
     started: Instant,
     drain: Drain,
-    /// The routers that had not acknowledged the drain when it was last asked.
-    pub(crate) late_routers: BTreeSet<String>,
 }
 
 /// Why open transactions cannot be listed.
@@ -55,8 +53,8 @@ pub(crate) async fn wait(
 ) -> ActionResult {
     let entered = Instant::now();
     draining.take_if(|draining| draining.announced != announced);
-    let new = || Draining { announced, started: entered, drain: Drain::default(), late_routers: BTreeSet::new() };
-    let Draining { started, drain, late_routers, .. } = draining.get_or_insert_with(new);
+    let Draining { started, drain, .. } =
+        draining.get_or_insert_with(|| Draining { announced, started: entered, drain: Drain::default() });
     // Use both connections at once, because clients are already holding their work.
     let (rows, tracked) =
         tokio::join!(latest_transactions(conn, STATEMENT_TIMEOUT), require_tracking(other, STATEMENT_TIMEOUT));
@@ -67,8 +65,7 @@ pub(crate) async fn wait(
             Err(_) => asked - *started >= NOTICE,
         };
         // A quiet session does not prove that its router has seen the announcement.
-        *late_routers = unacknowledged(other).await.unwrap_or_default();
-        if is_drained && late_routers.is_empty() {
+        if is_drained && !awaits_router(other).await.unwrap_or(false) {
             if let Err(error) = sample {
                 tracing::warn!(event = "drain_untracked", %error, "cannot list open transactions; waited {NOTICE:?}");
             }
@@ -90,24 +87,28 @@ pub(crate) async fn count_open(conn: &mut LazyConnection, limit: Duration) -> Re
     Ok(transactions(&latest_transactions(conn, limit).await?).iter().filter(|transaction| transaction.open).count())
 }
 
-/// Returns the sessions that a router with `keep_sessions` will move, each with the router's name. Any client can claim
-/// that.
-pub(crate) async fn routed_sessions(conn: &mut LazyConnection) -> Result<BTreeMap<u64, String>, MysqlError> {
-    let rows = conn.rows(&select_routed("PROCESSLIST_ID AS id, ATTR_VALUE AS router"), STATEMENT_TIMEOUT).await?;
-    Ok(rows.iter().filter_map(|row| Some((row.number("id")?, row.text_or_empty("router").to_owned()))).collect())
+/// Returns the ids of the sessions that a router with `keep_sessions` will move, by the router's name. Any client can
+/// claim that. It returns none on a writable server.
+pub(crate) async fn routed_sessions(conn: &mut LazyConnection) -> Result<BTreeMap<String, Vec<u64>>, MysqlError> {
+    let sql = select_routed("PROCESSLIST_ID AS id, ATTR_VALUE AS router", "@@global.super_read_only");
+    let mut sessions = BTreeMap::<_, Vec<_>>::new();
+    for row in conn.rows(&sql, STATEMENT_TIMEOUT).await? {
+        sessions.entry(row.text_or_empty("router").to_owned()).or_default().extend(row.number("id"));
+    }
+    Ok(sessions)
 }
 
-/// Returns the routers whose write port has a session here, and may still begin a transaction.
-async fn unacknowledged(conn: &mut LazyConnection) -> Result<BTreeSet<String>, MysqlError> {
+/// Returns whether a router's write port has a session here, and has not acknowledged the drain.
+async fn awaits_router(conn: &mut LazyConnection) -> Result<bool, MysqlError> {
     // Another value might not be a valid name for a lock.
     let is_free = format!("IF(router REGEXP '^{ROUTER_PREFIX}[0-9a-f]{{16}}$', IS_FREE_LOCK(router), FALSE)");
-    let sql =
-        format!("SELECT router FROM ({}) routers WHERE {is_free}", select_routed("DISTINCT ATTR_VALUE AS router"));
-    Ok(conn.rows(&sql, STATEMENT_TIMEOUT).await?.iter().map(|row| row.text_or_empty("router").to_owned()).collect())
+    let sql = format!("SELECT 1 FROM ({}) r WHERE {is_free}", select_routed("DISTINCT ATTR_VALUE AS router", "TRUE"));
+    Ok(!conn.rows(&sql, STATEMENT_TIMEOUT).await?.is_empty())
 }
 
-fn select_routed(columns: &str) -> String {
-    format!("SELECT {columns} FROM performance_schema.session_connect_attrs WHERE ATTR_NAME = '{SESSION_ATTRIBUTE}'")
+fn select_routed(columns: &str, condition: &str) -> String {
+    let table = "performance_schema.session_connect_attrs";
+    format!("SELECT {columns} FROM {table} WHERE ATTR_NAME = '{SESSION_ATTRIBUTE}' AND {condition}")
 }
 
 async fn require_tracking(conn: &mut LazyConnection, limit: Duration) -> Result<(), ListError> {

@@ -162,7 +162,8 @@ pub(crate) async fn promote(
     if let Some(drain) = current.drain.filter(|drain| drain.timed_out && drain.ms > 0) {
         text.push_str(&format!(
             "warning: the drain timed out after {} ms, so open transactions may have failed; \
-             hint: end forgotten transactions first (see 'promote --dry-run'), or raise switchover.drain_timeout\n",
+             hint: end forgotten transactions first (see 'promote --dry-run'), check that each router with \
+             keep_sessions runs and reaches ZooKeeper, or raise switchover.drain_timeout\n",
             drain.ms
         ));
     }
