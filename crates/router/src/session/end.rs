@@ -59,6 +59,6 @@ impl From<Reason> for End {
 
 impl From<ErrorPacket> for End {
     fn from(error: ErrorPacket) -> Self {
-        Self::Unmovable(Reason::Failed, error.to_string())
+        Reason::Failed.because(error)
     }
 }

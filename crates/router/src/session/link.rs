@@ -176,14 +176,13 @@ impl Link<'_> {
             self.tracker.reports.are_incomplete = true;
             return Ok(false);
         };
-        let [variables, transactions, max_packet, init_connect] =
-            [0, 1, 2, 3].map(|at| settings.texts(at).collect::<String>());
-        self.tracker.reports.wanted_variables = variables;
-        self.tracker.max_allowed_packet = max_packet.parse().map_err(io::Error::other)?;
+        let setting = |at| settings.texts(at).collect::<String>();
+        self.tracker.reports.wanted_variables = setting(0);
+        self.tracker.max_allowed_packet = setting(2).parse().map_err(io::Error::other)?;
         if is_new {
-            self.tracker.reports.wants_transactions = transactions != "OFF";
-            self.tracker.note_names(&Effects::of(init_connect.as_bytes(), &self.tracker.reports.context));
-            if !init_connect.is_empty()
+            self.tracker.reports.wants_transactions = setting(1) != "OFF";
+            self.tracker.note_names(&Effects::of(setting(3).as_bytes(), &self.tracker.reports.context));
+            if !setting(3).is_empty()
                 && let [Ok(counters)] = self.queries([counters::QUERY]).await?
             {
                 self.tracker.seen = Default::default();
@@ -246,9 +245,9 @@ impl Link<'_> {
         if let Some([_, restore]) = &limit {
             self.query(restore).await?;
         }
-        let has_all_names =
-            seen.check(&counters?, self.tracker.reports.is_autocommit)? && !self.tracker.has_unread_names;
-        if listed.is_some() || has_all_names { Ok(state) } else { Err(Reason::UserVariables.into()) }
+        let is_explained = seen.check(&counters?, self.tracker.reports.is_autocommit)?;
+        let has_all_names = listed.is_some() || (is_explained && !self.tracker.has_unread_names);
+        if has_all_names { Ok(state) } else { Err(Reason::UserVariables.into()) }
     }
 
     /// Waits for the server that the port leads to, and moves the session there. Returns its new origin. Unless `always`

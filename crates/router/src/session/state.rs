@@ -50,7 +50,8 @@ impl SessionState {
             match (system.contains(&name), has_default == "1") {
                 // A variable without a default, such as `timestamp` or `rand_seed1`, does not read as it was set.
                 (true, false) => return Err(Reason::Unsupported.because(format!("it has set {name}"))),
-                (false, true) => state.defaults.push(system_variable(&name)),
+                // Its collation always moves, and setting it would reset that.
+                (false, true) if name != "character_set_connection" => state.defaults.push(system_variable(&name)),
                 _ => {}
             }
         }
@@ -111,7 +112,9 @@ impl SessionState {
         commands.push(query(&format!("DO LAST_INSERT_ID({})", last_insert_id.steps.concat())));
         for (name, value) in self.required.iter().chain(&self.defaults).zip(&self.values).skip(FIXED.len()) {
             // Without a scope, a transaction's characteristics would apply only to the next one.
-            let target = name.strip_prefix("@@").map_or(name.clone(), |name| format!("@@SESSION.{name}"));
+            // A number takes the connection's collation. The system variables come later, and restore that.
+            let user = format!("collation_connection = '{}', {name}", value.collation);
+            let target = name.strip_prefix("@@").map_or(user, |name| format!("@@SESSION.{name}"));
             commands.extend(value.steps.iter().map(|sql| query(&format!("SET {target} = {sql}"))));
         }
         commands.push(query(&select(&self.required, "TRUE")));

@@ -236,8 +236,7 @@ impl Tracker {
         self.lost |= if command.kind() == Some(com::PREPARE) { 0 } else { ROW_COUNT };
         self.lost |= if keeps_found_rows { 0 } else { FOUND_ROWS };
         if command.kind() != Some(com::PING) {
-            self.lost &= !WARNINGS;
-            self.lost |= if self.has_warnings || outcome.warnings > 0 { WARNINGS } else { 0 };
+            self.lost = self.lost & !WARNINGS | if self.has_warnings || outcome.warnings > 0 { WARNINGS } else { 0 };
         }
     }
 

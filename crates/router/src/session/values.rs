@@ -49,6 +49,7 @@ pub(super) fn select<'a>(expressions: impl IntoIterator<Item = &'a String>, cond
 /// A value as its bytes, and as SQL of the same type and collation.
 pub(super) struct Literal {
     pub(super) bytes: Value,
+    pub(super) collation: String,
     /// The expressions to assign, in this order. A NULL keeps the collation that the variable had before.
     pub(super) steps: Vec<String>,
 }
@@ -62,7 +63,7 @@ impl Literal {
 pub(super) fn literals(result: &Rows) -> Option<Vec<Literal>> {
     const UNSIGNED: u8 = 32;
     let literal = |(column, values): (&[Column], &[Value])| {
-        let (&(_, kind, flags), bytes) = (&column[0], values[1].clone());
+        let (&(id, kind, flags), bytes) = (&column[0], values[1].clone());
         let word = |value: &Value| {
             let bytes = value.as_deref().unwrap_or(b"NULL");
             let is_plain = bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_.+-".contains(byte));
@@ -71,19 +72,19 @@ pub(super) fn literals(result: &Rows) -> Option<Vec<Literal>> {
         let (number, collation) = (word(&bytes), word(&values[2])?);
         let hex: String = bytes.iter().flatten().map(|byte| format!("{byte:02x}")).collect();
         let string = format!("_{} x'{hex}' COLLATE `{collation}`", collation.split('_').next()?);
-        // Integers, floating point numbers, decimals, a user variable that was never set, and strings.
+        // Integers, floating point numbers, decimals, a user variable that was never set (binary), and strings.
         let typed = match kind {
-            1..=3 | 8 | 9 if flags & UNSIGNED != 0 => format!("CAST({} AS UNSIGNED)", number?),
-            1..=3 | 8 | 9 => format!("CAST({} AS SIGNED)", number?),
-            4 | 5 if bytes.as_ref().is_some_and(|text| !text.contains(&b'e')) => format!("{}e0", number?),
-            4 | 5 => format!("CAST({} AS DOUBLE)", number?),
-            0 | 246 if number.as_ref()?.contains('.') => number?,
-            0 | 246 => format!("CAST({} AS DECIMAL(65))", number?),
-            253 if bytes.is_none() && collation == "binary" => return Some(Literal { bytes, steps: Vec::new() }),
-            _ if bytes.is_none() => number?,
-            _ => return Some(Literal { bytes, steps: vec![string] }),
+            1..=3 | 8 | 9 if flags & UNSIGNED != 0 => Some(format!("CAST({} AS UNSIGNED)", number?)),
+            1..=3 | 8 | 9 => Some(format!("CAST({} AS SIGNED)", number?)),
+            4 | 5 if bytes.as_ref().is_some_and(|text| !text.contains(&b'e')) => Some(format!("{}e0", number?)),
+            4 | 5 => Some(format!("CAST({} AS DOUBLE)", number?)),
+            0 | 246 if number.as_ref()?.contains('.') => number,
+            0 | 246 => Some(format!("CAST({} AS DECIMAL(65))", number?)),
+            253 if bytes.is_none() && id == 63 => return Some(Literal { bytes, collation, steps: Vec::new() }),
+            _ => number.filter(|_| bytes.is_none()),
         };
-        Some(Literal { steps: bytes.is_none().then_some(string).into_iter().chain([typed]).collect(), bytes })
+        let first = Some(string).filter(|_| bytes.is_none() || typed.is_none());
+        Some(Literal { bytes, collation, steps: first.into_iter().chain(typed).collect() })
     };
     result.columns.chunks_exact(3).zip(result.rows.first()?.chunks_exact(3)).map(literal).collect()
 }
