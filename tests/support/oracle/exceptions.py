@@ -1,0 +1,136 @@
+"""All that `tests/moves` leaves out or tolerates. The summary counts each reason."""
+import re
+
+from .client import METADATA_CHANGED, STATE_CHANGED, TRANSACTION_STATE
+
+# `mysqltest`: these includes are ignored. They skip a test that can run here, or set a GTID mode that is already off.
+IGNORED_INCLUDES = r"include/(no_valgrind_without_big|not_as_root|rpl/set_gtid_mode_(on|off))\.inc"
+
+# `mysqltest`: a file is left out if its lowercase text, or that of a file that it includes, matches.
+LEFT_OUT = {
+    "restarts the server": r"^[ \t-]*(shutdown|send_shutdown|restart\b)|mysqld\.1\.expect",
+    "runs other programs": r"^[ \t-]*(exec|execw|exec_in_background|system|perl)\b",
+    "needs a debug build, a plugin or hours": r"have_debug|debug_sync|big_test|have_\w*(plugin|component)"
+                                              r"|have_hypergraph|^\s*install (plugin|component)",
+    "needs replication": r"include/rpl/(init|connect)|^\s*(change replication|start replica)",
+    "persists settings": r"set\s+(@@)?persist",
+    "keeps CONNECTION_ID() for later": r"let\s.*connection_id\(\)",
+}
+
+# `mysqltest`: a difference is tolerated if "FILE: STATEMENT\n- DIRECT LINES\n+ ROUTED LINES" matches, ignoring case.
+DIFFERENCES = [
+    ("reads status counters",
+     r"show\s+(session\s+|local\s+|global\s+)?status|(session|global)_status|\n[-+] handler_\w+\t"),
+    ("reads the connection's id", r"connection_id\(\)|pseudo_thread_id"),
+    ("reads the session_track_* variables", r"session_track_"),
+    ("lists the server's connections", r"processlist|performance_schema\.threads"),
+    ("reads the server's statistics on statements", r"performance_schema\.events_"),
+    ("gets a lowered global max_allowed_packet", r"\Apacket: .*SELECT length\(\"a{1000}.*CR_SERVER_LOST"),
+    ("repeats the warnings about a stored program's text",
+     r"\Asp-ucs2: [^\n]*\n\+ Warnings:(\n\+ Warning\t4079\t[^\n]*)+\Z"),
+]
+
+
+def without_reports(packet):
+    if not packet.get("status", 0) & STATE_CHANGED:
+        return packet
+    plain = {key: value for key, value in packet.items() if key != "tracked" and value != b""}
+    return plain | {"status": packet["status"] & ~STATE_CHANGED}
+
+
+# `random`: two replies agree if they are equal after these functions. Each takes a packet and the steps up to its own.
+def track_variables(packet, steps):
+    """reads the session_track_* variables"""
+    hidden = "row" in packet and (b"session_track_" in packet["row"] or "SELECT @@session_track_" in steps[-1])
+    return {"row": None} if hidden else packet
+
+
+def unrequested_state(packet, steps):
+    """mysqld reports a transaction's state although the client does not track it"""
+    if any("session_track_transaction_info =" in step for step in steps):
+        return packet
+    tracked = [change for change in packet.get("tracked", []) if change[0] != TRANSACTION_STATE]
+    return packet | {"tracked": tracked} if tracked else without_reports(packet)
+
+
+def changed_table(packet, steps):
+    """a statement that is prepared anew does not flag a table's new definition"""
+    changed = steps[-1].startswith("!execute") and any(re.search(r"(ALTER|CREATE).* TABLE", step) for step in steps)
+    return packet | {"status": packet["status"] & ~METADATA_CHANGED} if changed and "status" in packet else packet
+
+
+def inherited_row_count(packet, steps):
+    """a procedure that only sets its parameters returns the previous statement's ROW_COUNT()"""
+    return packet | {"affected": 0} if "affected" in packet and steps[-1].startswith("CALL p_out") else packet
+
+
+def reset_schema_charset(packet, steps):
+    """a reset leaves the server's character set in character_set_database, and a move the schema's"""
+    if "row" not in packet or "!reset_connection" not in steps:
+        return packet
+    if "@@character_set_database" in steps[-1]:
+        return {"row": None}
+    return {"row": None} if re.search(rb"(character_set|collation)_database", packet["row"] or b"") else packet
+
+
+MASKS = [track_variables, unrequested_state, changed_table, inherited_row_count, reset_schema_charset]
+
+
+def lost_report(direct, routed, flushed):
+    """a tracker report that mysqld had not sent yet is lost"""
+    # `flushed` returns the direct reply after a ping has collected such reports. What remains is the step's own.
+    if [*map(without_reports, direct)] != [*map(without_reports, routed)]:
+        return False
+    reports = ([set(packet.get("tracked", [])) for packet in reply] for reply in (flushed(), routed, direct))
+    return all(own <= received <= every for own, received, every in zip(*reports))
+
+
+# `random`: these functions take a session and return its steps without what MySQL gives no way to see.
+def name_hidden_variable(session):
+    """`:=` in a stored program, without the grant, on a variable that the client has not named"""
+    named = False
+    for step in session.steps if session.user == "plain" else []:
+        if re.search(r"_hidden|fires VALUES \(6", step) and not named:
+            return ["SET @hidden = 0", *(step for step in session.steps if step != "!reset_connection")]
+        named = step == "SET @hidden = 0" or named and step != "!reset_connection"
+    return session.steps
+
+
+def keep_parameter_type(session):
+    """a string parameter after mysqld has derived an integer type from an earlier execution"""
+    steps, texts, derived, long_data = [], {}, set(), set()
+    for step in session.steps:
+        method, slot, value, *_ = *step.split(",,"), "", ""
+        if method == "!prepare":
+            texts[slot] = texts.get(slot, "") + value  # A failed attempt leaves the previous statement in the slot.
+        elif method == "!long_data":
+            long_data.add(slot)
+        elif method == "!reset_statement":
+            long_data.discard(slot)
+        elif method == "!execute" and "?" in texts.get(slot, ""):
+            if not value.isdigit() and slot in derived:
+                step = step.replace(value, "3")
+            # With long data, an integer is refused before it has an effect.
+            elif value.isdigit() and slot not in long_data:
+                derived.add(slot)
+            elif not value.isdigit():
+                long_data.discard(slot)
+        steps.append(step)
+    return steps
+
+
+def keep_variable_type(session):
+    """a prepared statement that reads a user variable whose type may have changed since"""
+    steps, reading, stale = [], set(), set()
+    for step in session.steps:
+        method, slot, value, *_ = *step.split(",,"), "", ""
+        if method == "!prepare" and re.search(r"(SELECT |\(|= )@(?!@)", value):
+            reading.add(slot)
+        elif re.search(r"(?<!@)@(?!@).*=|INTO @|p_out", step):
+            stale |= reading
+        if method != "!execute" or slot not in stale:
+            steps.append(step)
+    return steps
+
+
+AVOIDED = [name_hidden_variable, keep_parameter_type, keep_variable_type]
