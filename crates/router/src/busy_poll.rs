@@ -46,8 +46,8 @@ impl BusyPoll {
     }
 
     fn should_poll(&mut self, request: u64) -> bool {
-        let alone = std::mem::replace(&mut self.next, request + 1) == request;
-        if !alone {
+        // Another connection has been active.
+        if std::mem::replace(&mut self.next, request + 1) != request {
             self.record_result(false);
         }
         let skips_left = self.skips_left > 0;

@@ -24,8 +24,8 @@ struct Event {
 }
 
 impl Router {
-    /// Sends the ports' destinations as JSON whenever they change. Never returns. The ports route by the same `topology`, so the router already does
-    /// what an event says.
+    /// Sends the ports' destinations as JSON whenever they change. Never returns. The ports route by the same
+    /// `topology`, so the router already does what an event says.
     pub async fn publish_events(&self, events: &watch::Sender<String>) {
         let Self { watcher, ports } = self;
         loop {

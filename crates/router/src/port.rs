@@ -137,7 +137,8 @@ impl Port {
         relay(&client, &server.0, &origin, options.drain, metrics).await;
     }
 
-    /// Sends an error instead of the handshake, best effort. MySQL rejects connections this way, so all clients show it.
+    /// Sends an error instead of the handshake, best effort. MySQL rejects connections this way, so all clients show
+    /// it.
     async fn refuse(&self, client: &Socket, reason: &str, code: u16, text: &str) {
         self.metrics.refused.with(reason, |count| *count += 1);
         let _ = timeout(REFUSE_TIMEOUT, client.write_all(&refusal(code, text))).await;

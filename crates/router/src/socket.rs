@@ -84,8 +84,8 @@ impl Socket {
             match read.ok().transpose()? {
                 None => continue,
                 Some(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                // A short read drained the socket, so skip the empty read that would follow. This is safe: epoll reports
-                // each later arrival, and EOF readiness is never cleared.
+                // A short read drained the socket, so skip the empty read that would follow. This is safe: epoll
+                // reports each later arrival, and EOF readiness is never cleared.
                 Some(..BUFFER_BYTES) => ready.clear_ready(),
                 Some(_) => {}
             }

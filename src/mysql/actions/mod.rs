@@ -260,8 +260,8 @@ impl Control {
         // an agent restart the cutoff is unknown, and they are killed too.
         let is_newer = |session: &Session| self.newest_at_close.is_some_and(|newest| session.id > newest);
         sessions.retain(|session| !is_newer(session) && !session.is_system);
-        // A router with `keep_sessions` reads each session's state, and then closes it. The read port has no name, and its
-        // sessions may have a reason to stay.
+        // A router with `keep_sessions` reads each session's state, and then closes it. The read port has no name, and
+        // its sessions may have a reason to stay.
         let mut routed = drain::routed_sessions(&mut self.conn).await.doing("reading connection attributes")?;
         let old: BTreeSet<u64> = sessions.iter().map(|session| session.id).collect();
         let spared: BTreeSet<u64> = routed.values().flatten().copied().collect();

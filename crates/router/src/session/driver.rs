@@ -155,7 +155,7 @@ impl<'a> Session<'a> {
             if let Some(reason) = unfinished.filter(|_| is_due && has_ended && writes) {
                 return Err(reason.into());
             }
-            let can_move = is_due && unfinished.is_none();
+            let (can_move, why) = (is_due && unfinished.is_none(), unfinished.unwrap_or(Reason::RunningStatement));
             if self.held.is_none() {
                 self.busy.take_if(|_| unfinished.is_none());
                 // During a drain, the first idle sessions are held too, so that one of them acknowledges it.
@@ -168,7 +168,7 @@ impl<'a> Session<'a> {
                     result = while_idle(&mut self.link.server.stream, self.client.header()) => drop(result?),
                     () = &mut changed, if !has_ended => changed.set(origin.leaves(phase)),
                     _turn = turn, if can_move => return Box::pin(self.hold(origin)).await,
-                    () = &mut overdue, if unfinished.is_some() => return Err(unfinished.unwrap_or(Reason::Failed).into()),
+                    () = &mut overdue, if unfinished.is_some() => return Err(why.into()),
                 }
                 if wire::header(&self.client.input).is_none() {
                     continue;
@@ -197,7 +197,7 @@ impl<'a> Session<'a> {
             tokio::select! {
                 biased;
                 result = self.execute(origin) => result?,
-                () = &mut overdue => return Err(unfinished.unwrap_or(Reason::RunningStatement).into()),
+                () = &mut overdue => return Err(why.into()),
             }
             since = if has_ended { since } else { Instant::now() };
         }
@@ -442,8 +442,8 @@ async fn forward(
             if route.port.writes && response.outcome.is_refusal {
                 return Ok(Some(part));
             }
-            // If the client does not read, the end of the server's connection is queued behind the result. Writing to it
-            // gets a reset instead. That defers `wait_timeout`, so the router applies `net_write_timeout` itself.
+            // If the client does not read, the end of the server's connection is queued behind the result. Writing to
+            // it gets a reset instead. That defers `wait_timeout`, so the router applies `net_write_timeout` itself.
             let limit = Duration::from_secs(reports.write_timeout.unwrap_or(60));
             let mut write = pin!(timeout(limit, client.write(&part)));
             while timeout(PROBE_INTERVAL, &mut write).await.ok().transpose()?.transpose()?.is_none() {

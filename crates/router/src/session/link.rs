@@ -164,8 +164,8 @@ impl Link<'_> {
         Ok(rows?)
     }
 
-    /// Turns the trackers on: all of them in a new session, else the one whose variable the client has just set. Returns
-    /// whether the server is read-only.
+    /// Turns the trackers on: all of them in a new session, else the one whose variable the client has just set.
+    /// Returns whether the server is read-only.
     pub(super) async fn track(&mut self, is_new: bool) -> io::Result<bool> {
         let set = reports::track(if is_new { &TRACKING } else { &TRACKING[..1] });
         let read = format!("SELECT {} LIMIT 1", SETTINGS.map(|name| format!("CAST(@@{name} AS BINARY)")).join(", "));
@@ -226,7 +226,8 @@ impl Link<'_> {
     pub(super) async fn capture(&mut self) -> Result<SessionState, End> {
         let check = |it: &Tracker| it.unfinished().or(it.reports.are_incomplete.then_some(Reason::Unsupported));
         check(&self.tracker).map_or(Ok(()), Err)?;
-        // The list comes first, so that a refusal does not remain in the session's warnings. `DO` gets the last reports.
+        // The list comes first, so that a refusal does not remain in the session's warnings. `DO` gets the last
+        // reports.
         let [listed, differences, _] =
             self.queries([state::LIST_USER_VARIABLES, state::LIST_DIFFERENCES, "DO 0"]).await?;
         check(&self.tracker).map_or(Ok(()), Err)?;
@@ -250,13 +251,13 @@ impl Link<'_> {
         if has_all_names { Ok(state) } else { Err(Reason::UserVariables.into()) }
     }
 
-    /// Waits for the server that the port leads to, and moves the session there. Returns its new origin. Unless `always`
-    /// is set, it stays if that is its current server. Then `state` is not needed.
+    /// Waits for the server that the port leads to, and moves the session there. Returns its new origin. Unless
+    /// `always` is set, it stays if that is its current server. Then `state` is not needed.
     pub(super) async fn follow(&mut self, state: Result<SessionState, End>, always: bool) -> Result<Origin, End> {
         let Self { login, account, server, .. } = &*self;
         let open = |address: String| {
-            let (stays, can_move) = (address == server.address && !always, state.is_ok());
-            async move { Ok((stays, if can_move && !stays { Some(login.again(address, account).await?) } else { None })) }
+            let (stays, ready) = (address == server.address && !always, state.is_ok());
+            async move { Ok((stays, if ready && !stays { Some(login.again(address, account).await?) } else { None })) }
         };
         let Route { port, sessions, .. } = login.route;
         let opened = port.group.open(open).await;

@@ -32,7 +32,7 @@ pub(super) fn track(settings: &[(&str, &str)]) -> String {
 
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    /// The system variables that were set.
+    /// The system variables that were set, except those that have a field of their own.
     pub(super) variables: BTreeSet<String>,
     pub(super) context: Arc<Context>,
     /// The status flag is wrong in a session that began without autocommit.
@@ -95,14 +95,13 @@ impl Reports {
                 self.wants_transactions |= name == TRANSACTIONS;
             }
             self.are_incomplete |= self.variables.len() > MAX_NAMES || RECORDING.contains(&name);
-            self.variables.insert(name.to_owned());
             match (name, PARSING.into_iter().find(|it| *it == name)) {
                 (_, Some(name)) => drop(Arc::make_mut(&mut self.context).values.insert(name, value)),
                 ("autocommit", _) => self.is_autocommit = value == "ON",
                 ("net_write_timeout", _) => self.write_timeout = value.parse().ok(),
                 // It changes the collation without a report.
                 ("character_set_connection", _) => drop(Arc::make_mut(&mut self.context).values.remove(COLLATION)),
-                _ => {}
+                _ => drop(self.variables.insert(name.to_owned())),
             }
         }
         // After a change of the list, the server reports by the client's new one.

@@ -91,8 +91,8 @@ static MARKS: LazyLock<RegexSet> =
 static MENTION: LazyLock<Regex> =
     LazyLock::new(|| Regex::new("(?i-u)(row_count|found_rows)\\W*\\(|@@.*_count").expect(VALID));
 static ASSIGNMENT: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"(?-u)(\w{1,64})\s*:?=").expect(VALID));
-/// Finds quoted text, user variables, comments and the table of an `INSERT`. The index is the number of quote characters
-/// within which a backslash escapes.
+/// Finds quoted text, user variables, comments and the table of an `INSERT`. The index is the number of quote
+/// characters within which a backslash escapes.
 static TOKENS: LazyLock<[Regex; 3]> = LazyLock::new(|| {
     let quoted = |q, escapes| if escapes { format!(r"({q}([^{q}\\]|\\.)*{q})+") } else { format!("({q}[^{q}]*{q})+") };
     // What is never closed takes the rest of the text. Otherwise each later token would search all of it again.

@@ -10,8 +10,8 @@ use super::values::{Literal, PARSING, Rows, literals, select, use_schema};
 use super::wire::{self, Capabilities};
 
 /// These variables always move, like [`PARSING`], because another default on the next server would change results.
-const ALWAYS: [&str; 5] =
-    ["autocommit", "character_set_results", "sql_select_limit", "transaction_isolation", "transaction_read_only"];
+const ALWAYS: &str =
+    "autocommit character_set_results net_write_timeout sql_select_limit transaction_isolation transaction_read_only";
 /// The values that are not variables.
 const FIXED: [&str; 4] = ["DATABASE()", "CURRENT_ROLE()", "LAST_INSERT_ID()", "CURRENT_USER()"];
 /// The limit for the values of all user variables. The router holds several copies.
@@ -30,8 +30,8 @@ pub(super) const LIST_DIFFERENCES: &str = "SELECT /*+ SET_VAR(sql_big_selects = 
 /// The values of a session.
 #[derive(Default)]
 pub(super) struct SessionState {
-    /// The expressions that must read the same after a move: [`FIXED`], the user variables, and the system variables that
-    /// were set.
+    /// The expressions that must read the same after a move: [`FIXED`], the user variables, and the system variables
+    /// that were set.
     required: Vec<String>,
     /// Variables whose default has changed since the login. The account may not be able to set them.
     defaults: Vec<String>,
@@ -45,7 +45,9 @@ impl SessionState {
     /// Chooses what to read. `differences` is the result of [`LIST_DIFFERENCES`].
     pub(super) fn new(reports: &Reports, user: &BTreeSet<String>, differences: &Rows) -> Result<Self, End> {
         let (mut state, mut system) = (Self::default(), reports.variables.clone());
-        system.extend(PARSING.into_iter().chain(ALWAYS).chain(TRACKING.map(|(name, _)| name)).map(str::to_owned));
+        system.extend(
+            PARSING.into_iter().chain(ALWAYS.split(' ')).chain(TRACKING.map(|(name, _)| name)).map(str::to_owned),
+        );
         for (name, has_default) in differences.texts(0).zip(differences.texts(1)) {
             match (system.contains(&name), has_default == "1") {
                 // A variable without a default, such as `timestamp` or `rand_seed1`, does not read as it was set.

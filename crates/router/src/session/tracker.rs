@@ -267,7 +267,8 @@ impl Tracker {
 }
 
 impl Statement {
-    /// Records the parameter types of a `COM_STMT_EXECUTE`, or inserts the last ones, which this server may not have seen.
+    /// Records the parameter types of a `COM_STMT_EXECUTE`, or inserts the last ones, which this server may not have
+    /// seen.
     fn bind_types(&mut self, execute: &mut Vec<u8>, capabilities: Capabilities) -> Option<()> {
         let named = capabilities.contains(Capabilities::CLIENT_QUERY_ATTRIBUTES);
         let mut buf = ParseBuf(execute.get(10..)?);
