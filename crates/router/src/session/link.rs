@@ -266,8 +266,7 @@ impl Link<'_> {
         if stays {
             return Ok(in_time(self.queries([&withdraw])).await.map(|_| origin)?);
         }
-        let state = state?;
-        let server = server.ok_or(Reason::Login)?.map_err(|error| Reason::Login.because(error))?;
+        let (state, server) = (state?, server.ok_or(Reason::Login)?.map_err(|error| Reason::Login.because(error))?);
         in_time(async { Ok(self.move_to(server, &state, &withdraw).await) }).await??;
         port.metrics.sessions_moved.as_ref().map(|count| count.fetch_add(1, Ordering::Relaxed));
         Ok(origin)

@@ -203,6 +203,7 @@ impl Tracker {
         // A diagnostic statement keeps the warnings that it shows.
         let keeps_warnings = effects.reads & WARNINGS != 0 || !(command.runs() || kind == Some(com::PREPARE));
         self.has_warnings = !succeeded || outcome.warnings > 0 || (self.has_warnings && keeps_warnings);
+        self.lost &= if kind == Some(com::PREPARE) { !WARNINGS } else { u8::MAX };
         match (kind, command.statement, outcome.prepared) {
             (Some(com::CLOSE), Some(id), _) => drop(self.statements.remove(&id)),
             (Some(com::RESET_CONNECTION), ..) if succeeded => {
