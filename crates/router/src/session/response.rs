@@ -91,7 +91,7 @@ impl Response {
             let start = at + HEADER;
             // A row is streamed. It begins with the byte of an EOF packet only if it has 16 MB or more.
             let is_row = self.expect == Expect::Rows
-                && bytes.get(start).is_some_and(|first| *first < EOF || length == MAX_PAYLOAD);
+                && bytes.get(start).is_some_and(|first| length > 0 && (*first < EOF || length == MAX_PAYLOAD));
             if !self.continued && !is_row {
                 let Some(mut payload) = bytes.get(start..start + length).map(Vec::from) else { return Ok(at) };
                 self.expect = self.next(&mut payload, reports).ok_or_else(|| wire::malformed("response"))?;
