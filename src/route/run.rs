@@ -32,7 +32,7 @@ pub(crate) async fn run(config: Config) -> (Exit, String) {
             Ok(keep_sessions) => keep_sessions,
             Err(error) => return (Exit::Usage, error),
         };
-    let options = router_options(route, keep_sessions);
+    let options = router_options(route);
     raise_file_limit(route.max_connections);
     let unusable = |why: &String| {
         warn!(
@@ -44,7 +44,7 @@ pub(crate) async fn run(config: Config) -> (Exit, String) {
     let (_lock, cache) = open_cache(&route.state_dir).inspect_err(unusable).ok().unzip();
     let mut tasks = JoinSet::new();
     tasks.spawn(ignore_hangups());
-    let router = match Router::start(watch_options(&config), cache, &options, &mut tasks).await {
+    let router = match Router::start(watch_options(&config), cache, &options, keep_sessions, &mut tasks).await {
         Ok(router) => router,
         // The address may become available soon, so use an exit code that restarts the service.
         Err(error) => return (Exit::No, error.to_string()),
@@ -108,7 +108,7 @@ fn session_options(config: &Config) -> SessionOptions {
     }
 }
 
-fn router_options(route: &Route, keep_sessions: Option<Arc<Sessions>>) -> Options {
+fn router_options(route: &Route) -> Options {
     let listen = |listen: &Listen| match listen {
         Listen::Tcp(address) => mysql_ha_router::Listen::Tcp(address.to_string()),
         Listen::Socket(path) => mysql_ha_router::Listen::Socket(path.display().to_string()),
@@ -121,7 +121,6 @@ fn router_options(route: &Route, keep_sessions: Option<Arc<Sessions>>) -> Option
         drain: route.drain,
         max_connections: route.max_connections,
         proxy_protocol: route.proxy_protocol,
-        keep_sessions,
     }
 }
 

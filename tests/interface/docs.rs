@@ -126,7 +126,7 @@ fn every_subcommand_is_listed_with_its_options() {
 #[test]
 fn every_metric_is_listed() {
     let page = read("docs/reference/metrics.md");
-    let source = ["src/http/metrics.rs", "src/http/scrape.rs", "crates/router/src/scrape.rs"].map(read).concat();
+    let source = ["src/http/metrics.rs", "src/http/scrape.rs", "crates/router/src/status.rs"].map(read).concat();
     let mut count = 0;
     for call in ["gauge(", "gauge_vec(", "histogram(", "counter_vec("] {
         for rest in source.split(call).skip(1) {

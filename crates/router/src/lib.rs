@@ -33,8 +33,8 @@ mod socket;
 mod status;
 mod topology_cache;
 
-pub use port::Listen;
-pub use router::{BindError, Options, Router};
+pub use port::{Listen, Options};
+pub use router::{BindError, Router};
 pub use session::{SessionOptions, Sessions};
 pub use status::Status;
 pub use topology_cache::{TopologyCache, WriteTopology};

@@ -1,41 +1,33 @@
-//! Opens the ports.
+//! Opens the ports, and routes their clients.
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mysql_ha_client::{ActiveDsSelector, GroupDataSource, ReadingDsSelector, WatchOptions, ZkWatcher};
+use mysql_ha_client::{ActiveDsSelector, GroupDataSource, NamedDataSource, ReadingDsSelector, WatchOptions, ZkWatcher};
 use strum::VariantNames;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tracing::info;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
 
 use super::balance::LeastConnections;
+use super::connect::connect_until_handshake;
 use super::metrics::PortMetrics;
-use super::port::{Listen, Listener, Port};
-use super::session::{Reason, Sessions};
+use super::port::{Listen, Listener, Options, Port};
+use super::session::{self, Reason, Route, Sessions, frame};
+use super::socket::Socket;
 use super::topology_cache::TopologyCache;
+use super::{proxied, relay};
 
-/// The settings of a [`Router`]. They have the names of the `route` keys.
-#[derive(Clone)]
-pub struct Options {
-    /// The listener for read-write connections.
-    pub writes: Option<Listen>,
-    /// The listener for read-only connections.
-    pub reads: Option<Listen>,
-    /// How long a new connection is held while there is no server for it.
-    pub wait: Duration,
-    /// The lag above which a replica gets no new connections.
-    pub max_lag: Option<Duration>,
-    /// How long statements may keep running after a server becomes read-only.
-    pub drain: Duration,
-    /// The maximum number of concurrent connections on both ports.
-    pub max_connections: usize,
-    /// Whether to send client addresses with the PROXY protocol.
-    pub proxy_protocol: bool,
-    /// Present if sessions move with a switchover.
-    pub keep_sessions: Option<Arc<Sessions>>,
-}
+/// Timeout for sending an error packet to a rejected client.
+const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Delay after a failed `accept`. The usual cause is a lack of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The longest message, in bytes, that clients show in full.
+const MAX_MESSAGE_BYTES: usize = 500;
 
 /// A port cannot listen.
 #[derive(Debug, thiserror::Error)]
@@ -55,11 +47,13 @@ pub struct Router {
 }
 
 impl Router {
-    /// Watches `topology` and opens the ports. They accept connections until `tasks` is dropped.
+    /// Watches `topology` and opens the ports. They accept connections until `tasks` is dropped. With
+    /// `sessions`, those move in a switchover.
     pub async fn start(
         mut watching: WatchOptions,
         cache: Option<TopologyCache>,
         options: &Options,
+        sessions: Option<Arc<Sessions>>,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, BindError> {
         if options.max_lag.is_some() {
@@ -82,16 +76,16 @@ impl Router {
                 BindError { port: name, listen: listen.clone(), error, hint }
             })?;
             info!(event = "listening", cluster = watcher.cluster(), "listening for {name} on {listen}");
-            let moved = options.keep_sessions.as_ref().map(|_| 0.into());
+            let moved = sessions.as_ref().map(|_| 0.into());
             let metrics = PortMetrics { sessions_moved: moved, ..PortMetrics::default() };
             // A scraper sees the first increase only of a counter that exists.
             ["max_connections", "no_server"].iter().for_each(|reason| metrics.refused.with(reason, |_| ()));
-            let reasons = Reason::VARIANTS.iter().filter(|_| options.keep_sessions.is_some());
+            let reasons = Reason::VARIANTS.iter().filter(|_| sessions.is_some());
             reasons.for_each(|reason| metrics.sessions_closed.with(reason, |_| ()));
             let group = if writes { primary(watcher) } else { replicas(watcher, options.max_lag, &metrics) };
             let (group, slots) = (group.waiting_up_to(options.wait), Arc::clone(&slots));
             let port = Arc::new(Port { name, writes, listen, group, slots, options: options.clone(), metrics });
-            tasks.spawn(Arc::clone(&port).serve(listener));
+            tasks.spawn(Arc::clone(&port).serve(listener, sessions.clone()));
             ports.push(port);
         }
         if let Some(cache) = cache {
@@ -111,4 +105,75 @@ fn replicas(watcher: &ZkWatcher, max_lag: Option<Duration>, metrics: &PortMetric
     let reading = max_lag.into_iter().fold(ReadingDsSelector::default().or_primary(), ReadingDsSelector::within);
     let selector = LeastConnections { reading, open: Arc::clone(&metrics.open), next_index: 0.into() };
     GroupDataSource::new(watcher, Default::default(), selector)
+}
+
+impl Port {
+    async fn serve(self: Arc<Self>, listener: Listener, sessions: Option<Arc<Sessions>>) {
+        loop {
+            match listener.accept().await {
+                Ok(client) => drop(tokio::spawn(Arc::clone(&self).route(client, sessions.clone()))),
+                Err(error) => {
+                    warn!(event = "accept_failed", %error, "cannot accept a connection");
+                    sleep(ACCEPT_RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    async fn route(self: Arc<Self>, client: Socket, sessions: Option<Arc<Sessions>>) {
+        let Self { writes, group, options, metrics, .. } = &*self;
+        let Ok(_slot) = self.slots.try_acquire() else {
+            let limit = options.max_connections;
+            let text = format!("Too many connections through this router: route.max_connections is {limit}");
+            return self.refuse(&client, "max_connections", 1040, &text).await;
+        };
+        let proxy_header = &if options.proxy_protocol { proxied::header(client.addresses()) } else { Vec::new() };
+        let waiting = metrics.waiting.count();
+        let connect = |address| connect_until_handshake(address, proxy_header, !writes);
+        let result = tokio::select! {
+            result = group.open(connect) => result,
+            // A client that sends data before the handshake is left for the server to reject.
+            Ok(false) | Err(_) = client.wait_for_data() => return,
+        };
+        drop(waiting);
+        let (server, origin) = match result {
+            Ok(opened) => opened,
+            Err(error) => return self.refuse(&client, "no_server", 2003, &error.to_string()).await,
+        };
+        metrics.forwarded.fetch_add(1, Ordering::Relaxed);
+        if let Some(sessions) = &sessions {
+            let route = Route { sessions, port: &self, proxy_header };
+            return Box::pin(session::serve(&route, client, server, origin)).await;
+        }
+        let _counted = metrics.open.with(origin.server().name(), |open| open.count());
+        relay::relay(&client, &server.0, &origin, options.drain, metrics).await;
+    }
+
+    /// Sends an error instead of the handshake, best effort. MySQL rejects connections this way, so all clients show
+    /// it.
+    async fn refuse(&self, client: &Socket, reason: &str, code: u16, text: &str) {
+        self.metrics.refused.with(reason, |count| *count += 1);
+        let _ = timeout(REFUSE_TIMEOUT, client.write_all(&refusal(code, text))).await;
+    }
+}
+
+/// Encodes an error packet. It has no SQLSTATE, because that is negotiated in the handshake.
+fn refusal(code: u16, text: &str) -> Vec<u8> {
+    let end = (0..=MAX_MESSAGE_BYTES).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    frame(0, &[&[0xff][..], &code.to_le_bytes(), &text.as_bytes()[..end]].concat()).0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_packet_has_the_right_length() {
+        assert_eq!(refusal(1040, "no"), [5, 0, 0, 0, 0xff, 0x10, 0x04, b'n', b'o']);
+        let long = refusal(2003, &"ü".repeat(1000));
+        assert_eq!(
+            (usize::from(long[0]) + 256 * usize::from(long[1]), long.len()),
+            (3 + MAX_MESSAGE_BYTES, 4 + 3 + MAX_MESSAGE_BYTES)
+        );
+    }
 }

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use super::end::{End, Reason};
-use super::response::Outcome;
 use super::sql::Kind;
 use super::values::Rows;
+use super::wire::Outcome;
 
 /// Reads the counters. `performance_schema` does not have them.
 pub(super) const QUERY: &str =

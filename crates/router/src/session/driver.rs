@@ -25,8 +25,7 @@ use super::values::COLLATION;
 use super::wire::{self, Capabilities, ErrorPacket, MAX_PAYLOAD, com};
 use crate::busy_poll::BusyPoll;
 use crate::connect::Connected;
-use crate::port::Port;
-use crate::router::Options;
+use crate::port::{Options, Port};
 use crate::socket::Socket;
 
 /// The time for a last packet to a peer that may not read.

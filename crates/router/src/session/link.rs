@@ -1,38 +1,31 @@
 //! A session's connection to its server, and the move to another.
 
-use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mysql_ha_client::Origin;
-use mysql_ha_topology::model::records::ROUTER_PREFIX;
-use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
 use super::counters;
 use super::end::{End, Reason};
 use super::handshake::Request;
 use super::login::{self, Verdict};
-use super::registry::{Account, LastLogin, Registration, Registry};
+use super::registry::{Account, LastLogin, Registration, Sessions};
 use super::reports::{self, Reports, TRACKING};
-use super::response::Outcome;
-use super::security::{Security, SessionOptions};
 use super::server::{Reply, Server};
 use super::sql::Effects;
 use super::state::{self, SessionState};
 use super::tracker::Tracker;
 use super::values::{COLLATION, Rows};
-use super::wire::{self, Capabilities, ErrorPacket};
+use super::wire::{self, Capabilities, ErrorPacket, Outcome};
 use crate::connect::connect_until_handshake;
 use crate::port::Port;
 
 /// The time for one side of a login, and for reading or restoring a session's state. It is below the default
 /// `connect_timeout` of mysqld, which waits while a client logs in.
 const STEP_TIMEOUT: Duration = Duration::from_secs(8);
-/// Idle sessions of one port that move at the same time. More would slow down the sessions that are waiting.
-const IDLE_MOVES: usize = 2;
 /// How long the result of a login stands for other sessions with the same password.
 const LOGIN_MEMORY: Duration = Duration::from_secs(60);
 /// Errors that depend only on the account: access denied, account locked, password expired, account blocked.
@@ -45,32 +38,6 @@ const SETTINGS: [&str; 4] = [reports::VARIABLES, reports::TRANSACTIONS, "max_all
 pub(super) const IS_READ_ONLY: &str = "SELECT 1 FROM DUAL WHERE @@super_read_only LIMIT 1";
 /// Releases the user locks and counts them. It is the only way to count them, so it runs last.
 const RELEASE_LOCKS: &str = "SELECT CAST(RELEASE_ALL_LOCKS() AS BINARY) LIMIT 1";
-
-/// What all sessions of a router share.
-pub struct Sessions {
-    pub(super) security: Security,
-    pub(super) registry: Registry,
-    /// For the read port and the write port.
-    pub(super) idle_moves: [Semaphore; 2],
-    /// Names this router to the primary's agent, and is the name of the lock that acknowledges a drain.
-    pub(super) name: String,
-    /// Has a receiver for each session of the write port that a drain must wait for.
-    pub(super) busy: watch::Sender<()>,
-    pub(super) move_every: u32,
-}
-
-impl Sessions {
-    /// Loads and generates the keys. Also disables core dumps of this process, which will hold passwords.
-    ///
-    /// # Errors
-    /// A message that names the unusable setting and has a hint.
-    pub fn new(options: &SessionOptions) -> Result<Self, String> {
-        let security = Security::new(options).map_err(|error| error.to_string())?;
-        let (registry, idle_moves) = (Registry::default(), [IDLE_MOVES; 2].map(Semaphore::new));
-        let name = format!("{ROUTER_PREFIX}{:016x}", RandomState::new().hash_one(0));
-        Ok(Self { security, registry, idle_moves, name, busy: watch::Sender::new(()), move_every: options.move_every })
-    }
-}
 
 /// Where a client's port leads.
 pub(crate) struct Route<'a> {

@@ -40,6 +40,6 @@ mod wire;
 pub(crate) use driver::serve;
 pub(crate) use end::Reason;
 pub(crate) use link::Route;
-pub use link::Sessions;
+pub use registry::Sessions;
 pub use security::SessionOptions;
 pub(crate) use wire::frame;

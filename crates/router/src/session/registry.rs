@@ -1,4 +1,4 @@
-//! What the sessions of one router share: their connection ids and their passwords.
+//! What the sessions of one router share: keys, connection ids, passwords and the state of a drain.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -6,10 +6,12 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, Weak};
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
-use tokio::sync::Semaphore;
+use mysql_ha_topology::model::records::ROUTER_PREFIX;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::login::Password;
+use super::security::{Security, SessionOptions};
 use super::wire::ErrorPacket;
 use crate::metrics::locked;
 
@@ -19,6 +21,35 @@ const IDS: Range<u32> = 1 << 30..1 << 31;
 
 /// How many large commands of one account the router receives at a time.
 const LARGE_COMMANDS: usize = 2;
+
+/// Idle sessions of one port that move at the same time. More would slow down the sessions that are waiting.
+const IDLE_MOVES: usize = 2;
+
+/// What all sessions of a router share.
+pub struct Sessions {
+    pub(super) security: Security,
+    pub(super) registry: Registry,
+    /// For the read port and the write port.
+    pub(super) idle_moves: [Semaphore; 2],
+    /// Names this router to the primary's agent, and is the name of the lock that acknowledges a drain.
+    pub(super) name: String,
+    /// Has a receiver for each session of the write port that a drain must wait for.
+    pub(super) busy: watch::Sender<()>,
+    pub(super) move_every: u32,
+}
+
+impl Sessions {
+    /// Loads and generates the keys. Also disables core dumps of this process, which will hold passwords.
+    ///
+    /// # Errors
+    /// A message that names the unusable setting and has a hint.
+    pub fn new(options: &SessionOptions) -> Result<Self, String> {
+        let security = Security::new(options).map_err(|error| error.to_string())?;
+        let (registry, idle_moves) = (Registry::default(), [IDLE_MOVES; 2].map(Semaphore::new));
+        let name = format!("{ROUTER_PREFIX}{:016x}", RandomState::new().hash_one(0));
+        Ok(Self { security, registry, idle_moves, name, busy: watch::Sender::new(()), move_every: options.move_every })
+    }
+}
 
 /// A server's address, and a connection id on it.
 pub(super) type Location = (String, u32);

@@ -3,7 +3,8 @@
 use std::io;
 
 use super::reports::Reports;
-use super::wire::{self, BufMutExt, Capabilities, EOF, ERR, HEADER, MAX_PAYLOAD, OK, ParseBuf, StatusFlags, com};
+use super::wire::StatusFlags;
+use super::wire::{self, BufMutExt, Capabilities, EOF, ERR, HEADER, MAX_PAYLOAD, OK, Outcome, ParseBuf, com};
 
 /// The first byte of a request for a file.
 const LOCAL_INFILE: u8 = 0xfb;
@@ -27,21 +28,6 @@ pub(super) enum Expect {
     Upload,
     /// The response is complete.
     Nothing,
-}
-
-/// What a response has said so far.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Outcome {
-    /// From the last OK or EOF packet. An error packet has none.
-    pub(super) status: Option<StatusFlags>,
-    pub(super) warnings: u16,
-    /// The number of results that have ended without an error.
-    pub(super) completed: usize,
-    pub(super) error: Option<u16>,
-    /// The whole response is the error of a read-only server.
-    pub(super) is_refusal: bool,
-    /// The server's id and the parameter count of a newly prepared statement.
-    pub(super) prepared: Option<(u32, u16)>,
 }
 
 /// The response to one command.

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use super::counters::Seen;
 use super::end::Reason;
 use super::reports::{Reports, TRANSACTIONS};
-use super::response::{Outcome, Response};
+use super::response::Response;
 use super::sql::{Effects, FOUND_ROWS, Kind, MAX_NAMES, ROW_COUNT, WARNINGS};
 use super::values::Context;
-use super::wire::{self, Capabilities, ParseBuf, StatusFlags, com};
+use super::wire::{self, Capabilities, Outcome, ParseBuf, StatusFlags, com};
 
 /// The flag of `COM_STMT_EXECUTE` that announces a parameter count for a statement without parameters.
 const PARAMETER_COUNT_AVAILABLE: u8 = 8;

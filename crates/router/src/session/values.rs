@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::response::Outcome;
-use super::wire::{self, Capabilities, com};
+use super::wire::{self, Capabilities, Outcome, com};
 
 pub(super) const COLLATION: &str = "collation_connection";
 /// The variables that take effect when a statement is prepared.

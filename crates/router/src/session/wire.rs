@@ -110,6 +110,21 @@ pub(super) fn parameter_types(buf: &mut ParseBuf<'_>, count: usize, named: bool)
     (0..count).map(one).collect()
 }
 
+/// What a response has said so far.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Outcome {
+    /// From the last OK or EOF packet. An error packet has none.
+    pub(super) status: Option<StatusFlags>,
+    pub(super) warnings: u16,
+    /// The number of results that have ended without an error.
+    pub(super) completed: usize,
+    pub(super) error: Option<u16>,
+    /// The whole response is the error of a read-only server.
+    pub(super) is_refusal: bool,
+    /// The server's id and the parameter count of a newly prepared statement.
+    pub(super) prepared: Option<(u32, u16)>,
+}
+
 /// The payload of an error packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ErrorPacket(pub(super) Vec<u8>);

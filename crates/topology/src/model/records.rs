@@ -17,7 +17,7 @@ use super::time::{Moment, Wall};
 pub const SESSION_ATTRIBUTE: &str = "mysql_ha_keep_session";
 /// Begins the value of [`SESSION_ATTRIBUTE`] for a router's write port. Sixteen hexadecimal digits follow. The router
 /// acknowledges a drain by taking the user lock of that whole name (`docs/protocol.md#draining`).
-pub const ROUTER_PREFIX: &str = "mysql_ha_router_";
+pub const ROUTER_PREFIX: &str = "mysql_ha_drained_";
 
 /// What a client may do with a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,14 +11,14 @@ use proptest::sample::{Index, select};
 use super::super::handshake::{Greeting, Request, auth_switch};
 use super::super::login;
 use super::super::reports::Reports;
-use super::super::response::{Outcome, Response};
+use super::super::response::Response;
 use super::super::security::{Security, SessionOptions};
 use super::super::server::Server;
 use super::super::state::SessionState;
 use super::super::stream::Stream;
 use super::super::tracker::Tracker;
 use super::super::values::Rows;
-use super::super::wire::{self, Capabilities, ERR, ErrorPacket, OK, com};
+use super::super::wire::{self, Capabilities, ERR, ErrorPacket, OK, Outcome, com};
 use super::{CLASSIC, COLUMN, DEADLOCK, MODERN, framed, ok, reporting, result_set};
 use crate::socket::Socket;
 

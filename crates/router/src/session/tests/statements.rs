@@ -1,11 +1,10 @@
 //! What the router learns from a client's commands.
 
 use super::super::end::{End, Reason};
-use super::super::response::Outcome;
 use super::super::sql::{Effects, FOUND_ROWS, Kind, ROW_COUNT, WARNINGS};
 use super::super::tracker::{Command, Tracker};
 use super::super::values::{Context, Rows};
-use super::super::wire::{self, Capabilities, StatusFlags, com};
+use super::super::wire::{self, Capabilities, Outcome, StatusFlags, com};
 use super::{CLASSIC, MODERN};
 
 fn effects(sql: &str) -> Effects {
