@@ -171,7 +171,7 @@ impl Round<'_> {
         // It may come back with other accounts.
         if server.is_some_and(|server| !server.healthy) {
             peer.attempt = None;
-            return Rehearsal::Unproven("the server is down".to_owned());
+            return Rehearsal::Unproven("the server is unavailable".to_owned());
         }
         if let Some(login) = login {
             // Only two replicas need recent evidence. The other pairs are prepared for the next role change.

@@ -9,7 +9,7 @@ use tracing::{info, warn};
 
 use super::context::TaskContext;
 use super::shared::now;
-use crate::core::health::detector::{self, FailureDetector, Next, Outcome};
+use crate::core::health::detector::{self, FailureDetector, Next, Outcome, SHUTTING_DOWN};
 use crate::host::mysqld::process::Mysqld;
 use crate::host::mysqld::shutdown::{self, Shutdown};
 use crate::local::target::tcp;
@@ -142,6 +142,7 @@ impl Watcher {
             }
         });
         let outcome = self.with_host_evidence(probe.outcome).await;
+        self.ctx.shared.server.update(|server| server.lingering = outcome == Outcome::Exited);
         self.observe(outcome);
     }
 
@@ -201,7 +202,10 @@ impl Watcher {
         self.ctx.shared.server.update(|server| {
             server.probe_retrying = probe_retrying;
             server.recovering = self.detector.is_recovering();
-            server.health = health;
+            server.health = match health {
+                Health::Failed { since, .. } if server.lingering => Health::Failed { since, why: SHUTTING_DOWN.into() },
+                health => health,
+            };
             server.process = process;
         });
     }

@@ -27,6 +27,8 @@ pub struct Server {
     pub health: Health,
     /// The process behind the socket.
     pub process: Process,
+    /// mysqld counts as exited because it has closed all sockets, but its process still runs.
+    pub lingering: bool,
     /// The last complete probe result, and when that probe started.
     pub facts: Option<(ServerFacts, Moment)>,
     /// The server's GTID high-water mark.

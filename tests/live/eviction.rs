@@ -40,7 +40,10 @@ fn dead_host_is_evicted_and_the_remaining_replica_can_take_over() {
         let agent = cluster.tree.get("agents/db1").await.expect("ZooKeeper answers").expect("db1 has an agent");
         let detail = agent["detail"].to_string();
         assert!(detail.contains("db3") && detail.contains("evicted from the sync set"), "{agent}");
-        assert!(status.stdout.contains("db3: the agent is not running; evicted"), "{status:?}");
+        assert!(
+            status.stdout.contains("db3: the agent is not running or cannot reach ZooKeeper; evicted"),
+            "{status:?}"
+        );
         bed.writer.wait_for_acknowledged(50).await;
 
         let paused = bed.writer.pause_between_writes().await;

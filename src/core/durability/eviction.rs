@@ -227,7 +227,7 @@ pub(crate) fn evict(ctx: &Context<'_>, state: &mut Evictions) -> Option<Outcome>
         return remove_evicted(ctx, state, topology, name, users, change.ended);
     }
     let text = format!(
-        "evicting {name}, whose agent is down: locking account {} and closing its connections",
+        "evicting {name}, whose agent is absent: locking account {} and closing its connections",
         quote_users(users)
     );
     retry_is_due(ctx, EVICT_RETRY_DELAY).then(|| attempt(ctx, Reason::Evicted, text, action))

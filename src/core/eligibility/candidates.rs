@@ -4,7 +4,7 @@
 use super::non_sync;
 use super::problems::{self, Eligibility};
 use crate::core::context::Context;
-use crate::core::message::describe_errant;
+use crate::core::message::{ABSENT, describe_errant, split_hints};
 use crate::model::backlog::FAR;
 use crate::model::records::{AgentRecord, IneligibleKind, MemberState, Mode, ServerRecord, Topology};
 use crate::model::snapshot::ClusterSnapshot;
@@ -75,7 +75,7 @@ pub fn why_not_promotable(
     let Some(agent) = snapshot.agents.get(to).map(|node| &node.record) else {
         return Some(match snapshot.unreadable_agents.get(to) {
             Some(why) => format!("cannot read the record of the agent on {to}: {why}"),
-            None => format!("the agent on {to} is not running"),
+            None => format!("the agent on {to} {ABSENT}"),
         });
     };
     let Some(server) = agent.server.as_ref() else {
@@ -91,7 +91,8 @@ pub fn why_not_promotable(
         return Some(format!("{to} has failover.priority 0 and is never promoted"));
     }
     if !server.healthy {
-        return Some(format!("MySQL on {to} is not responding"));
+        let why = server.blocked.as_deref().map_or("no probe has finished", |why| split_hints(why).0);
+        return Some(format!("MySQL on {to} is unavailable: {why}"));
     }
     if !server.errant.is_empty() {
         return Some(format!("{to} has {}", describe_errant(&server.errant)));

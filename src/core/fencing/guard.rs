@@ -250,12 +250,12 @@ pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdic
         // The server was writable under that lease, and may still be.
         (Some(Answer::Unresponsive(_)), Some(lease)) => verdict(
             GuardRule::UnresponsiveAfterLease,
-            "the lease has expired and the server is not responding",
+            "the lease has expired and the guard cannot query the server",
             fence(Some(lease)),
         ),
         (Some(Answer::Unresponsive(_)), None) => warning(
             GuardRule::Unresponsive,
-            "the server is not responding, but was not seen writable without a lease",
+            "the guard cannot query the server, which was not seen writable without a lease",
             Action::Wait(None),
         ),
         // With an unreadable marker, only a lease shows that the server is managed.

@@ -18,6 +18,9 @@ use std::time::Duration;
 use crate::model::server::{Health, Process};
 use crate::model::time::Moment;
 
+pub(crate) const SHUTTING_DOWN: &str = "mysqld is shutting down";
+pub(crate) const STARTED: &str = "mysqld has started but has not responded yet";
+
 /// The detector's part of `heartbeat.*`. The caller applies the probe timeouts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Config {
@@ -113,8 +116,7 @@ impl FailureDetector {
             Outcome::Slow { why } => self.progressed(Health::Slow { why }),
             Outcome::Stalled { why } => self.stalled(Health::Slow { why: why.clone() }, &why, now),
             Outcome::ShuttingDown => {
-                let why = "mysqld is shutting down";
-                self.stalled(Health::Unreachable { why: why.into() }, why, now);
+                self.stalled(Health::Unreachable { why: SHUTTING_DOWN.into() }, SHUTTING_DOWN, now);
             }
             Outcome::Failure { why } => self.failed(why, now),
             Outcome::Blocked { by } => self.responded(Health::Blocked { by }),
@@ -122,7 +124,10 @@ impl FailureDetector {
             Outcome::Exited => self.exited(now),
             // Finding the first process is not a restart.
             Outcome::NewProcess if self.process == Process::Unknown => self.process = Process::Alive,
-            Outcome::NewProcess => self.process = Process::Started,
+            Outcome::NewProcess => {
+                self.process = Process::Started;
+                self.explain(STARTED);
+            }
         }
     }
 
@@ -172,11 +177,14 @@ impl FailureDetector {
         self.successes = self.successes.saturating_add(1);
         if !self.is_failed() || self.successes >= self.config.recover_after {
             self.health = health;
+        } else {
+            self.explain("mysqld answers again, but has yet to pass heartbeat.recover_after probes");
         }
     }
 
     fn stalled(&mut self, health: Health, why: &str, now: Moment) {
         (self.failures, self.failing_since) = (0, None);
+        self.explain(why);
         let since = *self.stalled_since.get_or_insert(now);
         if now.since(since) >= self.config.stall_timeout {
             self.successes = 0;
@@ -191,6 +199,7 @@ impl FailureDetector {
         self.answered();
         (self.failures, self.failing_since, self.stalled_since) = (0, None, None);
         self.successes = 0;
+        self.explain(&why);
         if !self.is_failed() {
             self.health = Health::Unreachable { why };
         }
@@ -210,6 +219,7 @@ impl FailureDetector {
             self.tick(now);
             return;
         }
+        self.explain(&why);
         let since = *self.failing_since.get_or_insert(now);
         self.failures = self.failures.saturating_add(1);
         if self.failures > self.config.retries {
@@ -224,6 +234,13 @@ impl FailureDetector {
             self.process = Process::Exited { at: now };
         }
         self.tick(now);
+    }
+
+    /// A verdict can outlast its cause, so its explanation follows the latest observation.
+    fn explain(&mut self, observed: &str) {
+        if let Health::Failed { why, .. } | Health::Unreachable { why } = &mut self.health {
+            observed.clone_into(why);
+        }
     }
 
     /// Marks the server as failed, keeping the time of the first failure and the latest reason.
@@ -257,6 +274,27 @@ mod tests {
         detector.observe(Outcome::Success, at(0));
         assert_eq!(detector.health(), &Health::Healthy);
         detector
+    }
+
+    #[test]
+    fn a_failed_server_is_described_by_the_latest_observation() {
+        let observations = [
+            (Outcome::NewProcess, "has started"),
+            (Outcome::Refused { why: "denied".into() }, "denied"),
+            (Outcome::Failure { why: "silent".into() }, "silent"),
+            (Outcome::Stalled { why: "stalled".into() }, "stalled"),
+            (Outcome::ShuttingDown, "shutting down"),
+            (Outcome::Success, "answers again"),
+        ];
+        for (earlier, _) in &observations {
+            for (latest, text) in &observations {
+                let mut detector = FailureDetector::new(CONFIG);
+                for outcome in [&Outcome::Exited, &Outcome::NewProcess, earlier, latest] {
+                    detector.observe(outcome.clone(), at(1));
+                }
+                assert!(matches!(detector.health(), Health::Failed { why, .. } if why.contains(text)), "{detector:?}");
+            }
+        }
     }
 
     #[test]

@@ -218,12 +218,12 @@ pub(crate) fn donor<'a>(ctx: &Context<'a>, from: Option<&str>, avoid: Option<&st
 
 /// Returns the member's record, or the reason it cannot be a donor.
 fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result<&'a AgentRecord, &'static str> {
-    let agent = ctx.agent(name).ok_or("the agent is not running")?;
+    let agent = ctx.agent(name).ok_or("the agent is not registered in ZooKeeper")?;
     // MySQL would reject the address only after we had disabled `super_read_only`.
     if agent.address.starts_with('[') {
         return Err("mysql.advertise is an IPv6 address, but CLONE needs a host name or IPv4 address");
     }
-    let server = agent.server.as_ref().filter(|server| server.healthy).ok_or("MySQL is not responding")?;
+    let server = agent.server.as_ref().filter(|server| server.healthy).ok_or("MySQL is unavailable")?;
     if agent.rejoin.as_ref().is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying || rejoin.dropped) {
         return Err("the server is being rebuilt");
     }

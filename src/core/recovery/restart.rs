@@ -38,6 +38,7 @@ use crate::core::backoff::{Backoff, TRIES};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::policy;
+use crate::core::health::detector::SHUTTING_DOWN;
 use crate::core::message::{join, record_incident};
 use crate::model::action::Action;
 use crate::model::reason::Reason;
@@ -111,6 +112,9 @@ const EXITED: &str = "mysqld is not running";
 
 /// Returns a message that mysqld is down, with a hint on how to start it.
 pub(crate) fn describe_exit(ctx: &Context<'_>) -> String {
+    if ctx.view.server.lingering {
+        return SHUTTING_DOWN.to_owned();
+    }
     // The agent will start it, and reports that separately.
     if down_by_fence(ctx).is_some() {
         return EXITED.to_owned();

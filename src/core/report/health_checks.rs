@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::core::context::Context;
 use crate::core::decision::Decision;
+use crate::core::health::detector::{SHUTTING_DOWN, STARTED};
 use crate::model::duration::written;
 use crate::model::facts::ServerFacts;
 use crate::model::node_config::NodeConfig;
@@ -77,8 +78,9 @@ impl<'a> HealthCheck<'a> {
     /// Returns the last probe's facts if they are fresh and mysqld has not exited since.
     fn fresh_facts(&self) -> Result<&'a ServerFacts, String> {
         match self.server.process {
+            Process::Exited { .. } if self.server.lingering => return Err(SHUTTING_DOWN.to_owned()),
             Process::Exited { .. } => return Err("mysqld has exited".to_owned()),
-            Process::Started => return Err("mysqld has started but has not responded yet".to_owned()),
+            Process::Started => return Err(STARTED.to_owned()),
             Process::Alive | Process::Unknown => {}
         }
         let (facts, read_at) = self.server.facts.as_ref().ok_or("the agent has not reached MySQL yet")?;

@@ -11,7 +11,7 @@ use crate::core::durability::eviction;
 use crate::core::durability::unmanaged::HINT;
 use crate::core::eligibility::{candidates, non_sync, policy, rehearsals};
 use crate::core::flow_control;
-use crate::core::message::with_hint;
+use crate::core::message::{ABSENT, with_hint};
 use crate::core::readiness::{self, Ages, Forecast, Readiness};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
@@ -263,7 +263,7 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
         // `topology.primary` is stale: without an agent, the server is fenced when its lease expires.
         Node::Present(_) if no_agents => {
             let hint = "run 'systemctl start mysql-ha-agent' on each host";
-            problems.push(format!("no agent is running, so no server is writable; hint: {hint}"));
+            problems.push(format!("no agent is running or reaches ZooKeeper; the primary may be fenced; hint: {hint}"));
         }
         Node::Present(topology) => problems.extend(topology_problem(&topology.record)),
     }
@@ -291,7 +291,7 @@ fn missing_agent(snapshot: &ClusterSnapshot, name: &str, eviction: Option<&Strin
     let eviction = eviction.map(|text| format!("; {text}")).unwrap_or_default();
     let Some(why) = snapshot.unreadable_agents.get(name) else {
         let hint = format!("run 'systemctl start mysql-ha-agent' on {name}");
-        return with_hint(&format!("{name}: the agent is not running{eviction}"), &hint);
+        return with_hint(&format!("{name}: the agent {ABSENT}{eviction}"), &hint);
     };
     let hint = format!("check the agent's version on {name}, and what else writes the znode agents/{name}");
     with_hint(&format!("{name}: cannot read the agent's record: {why}{eviction}"), &hint)

@@ -113,7 +113,7 @@ async fn status_lists_every_cluster_worst_first() {
     }
     insta::assert_snapshot!(status("", &[]).await.expect_code(1).stdout, @r"
     cluster       state      primary  epoch  available  failover      first issue
-    stopped       DOWN       db1      7      3/3        no_candidate  no agent is running, so no server is writable (+1 more)
+    stopped       DOWN       db1      7      3/3        no_candidate  no agent is running or reaches ZooKeeper; the primary may be fenced (+1 more)
     vacant        DOWN       -        7      2/3        -             no server is writable (primary); the last primary was db1 (+2 more)
     bad-agent     UNHEALTHY  db1      7      3/3        no_quorum     db2: cannot read the agent's record: not JSON: expected value at line 1 column 1 (+1 more)
     bad-topology  UNHEALTHY  -        -      -          not_adopted   role changes are blocked: cannot read the topology znode: not JSON: expected val… (+3 more)

@@ -72,7 +72,8 @@ fn problems_have_their_hints_and_are_not_repeated() {
         world.view.snapshot.agents.retain(|name, _| name == "db1");
     })));
     let hint = "run 'systemctl start mysql-ha-agent' on db2, db3";
-    let expected = json!({"level": "problem", "text": "db2, db3: the agent is not running", "hints": [hint]});
+    let text = "db2, db3: the agent is not running or cannot reach ZooKeeper";
+    let expected = json!({"level": "problem", "text": text, "hints": [hint]});
     assert_eq!((&content["notices"][0], &content["health"]["text"]), (&expected, &json!("1 problem")));
 }
 

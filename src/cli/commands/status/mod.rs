@@ -342,7 +342,7 @@ mod tests {
             status.warnings.push(format!("{name}: retired; hint: mysql-ha-agent remove {name}"));
         }
         insta::assert_snapshot!(text(&status, false).split("cluster c").next().unwrap(), @r"
-        !  db10, db3: the agent is not running
+        !  db10, db3: the agent is not running or cannot reach ZooKeeper
            hint: run 'systemctl start mysql-ha-agent' on db10, db3
         ~  db1, db2: the guard is not running, so the server would not be fenced if its agent failed
            hint: run 'systemctl start mysql-ha-guard.service' on db1, db2

@@ -71,6 +71,7 @@ fn mysqld_exited(ctx: &Context<'_>, local: &mut LocalState, Term { topology, lea
     // If our fence killed mysqld, record the original failure as the cause.
     let cause = ctx.view.server.exit_cause();
     let text = match cause {
+        Reason::MysqlDown if ctx.view.server.lingering => "mysqld is shutting down; releasing the lease".to_owned(),
         Reason::MysqlDown => "mysqld is not running; releasing the lease".to_owned(),
         _ => format!("mysqld was stopped by a fence ({cause}); releasing the lease"),
     };
