@@ -364,7 +364,12 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown
                 Some(count) => format!("about {count} transactions would be lost, as of the last reports"),
                 None => "the possible data loss is unknown".to_owned(),
             };
-            return format!("{} would be promoted automatically; {lost}", names.join(" or "));
+            let text = format!("{} would be promoted automatically; {lost}", names.join(" or "));
+            names.retain(|name| ctx.agent(name).is_some_and(|agent| agent.pre_promote.is_some()));
+            if names.is_empty() {
+                return text;
+            }
+            return format!("{text}; hooks.pre_promote can veto the promotion of {}", names.join(" and "));
         }
         Readiness::NoZookeeper => "ZooKeeper is unavailable, so failover readiness is unknown",
         Readiness::NotAdopted => "the replica set has not been adopted yet",

@@ -226,3 +226,13 @@ fn promote_picks_the_member_that_would_vote_first() {
     assert_eq!(best_candidate(&Context { view: &world.view, now: NOW }, &topology, false), Some("db3"));
     assert!(names(&world.step()).is_empty());
 }
+
+#[test]
+fn forecast_names_the_candidates_whose_hook_can_veto() {
+    let mut world = primary();
+    for (name, ending) in [("db1", "would be lost"), ("db3", "hooks.pre_promote can veto the promotion of db3")] {
+        world.view.snapshot.agents.get_mut(name).unwrap().record.pre_promote = Some(Default::default());
+        let forecast = forecast(&Context { view: &world.view, now: NOW }, None);
+        assert!(forecast.verdict() == "failover ready" && forecast.text.ends_with(ending), "{forecast:?}");
+    }
+}
