@@ -6,6 +6,7 @@ use tracing::{info, warn};
 
 use crate::core::decision::{Decision, Reported};
 use crate::core::durability::unmanaged::HINT;
+use crate::core::message;
 use crate::host::systemd::notify::Notifier;
 use crate::model::reason::Reason;
 use crate::model::records::Report;
@@ -14,13 +15,17 @@ use crate::model::time::Moment;
 /// How long a recurring decision is not logged again, such as probing a silent primary twice a second.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The rule, reason and epoch of a log line, and whether it has a hint.
+type Key = (&'static str, Reason, u64, bool);
+
 #[derive(Debug, Default)]
 pub(super) struct DecisionLog {
     reported: Reported,
     /// Whether the current decision has yet to be logged.
     pending: bool,
-    /// The rule, reason and epoch of recent log lines.
-    recent: Vec<((&'static str, Reason, u64), Moment)>,
+    /// Whether it has a hint. A wait gains one when it starts to need an operator, and is then logged again.
+    has_hint: bool,
+    recent: Vec<(Key, Moment)>,
     unmanaged: Option<Report>,
 }
 
@@ -35,7 +40,9 @@ impl DecisionLog {
         now: Moment,
     ) {
         let outcome = &decision.outcome;
-        if self.reported.update(decision) {
+        let has_hint = outcome.detail.contains(message::HINT);
+        let gained_hint = !outcome.routine && !std::mem::replace(&mut self.has_hint, has_hint) && has_hint;
+        if self.reported.update(decision) || gained_hint {
             self.pending = true;
             notifier.status(&format!("{}: {}", outcome.role, outcome.detail));
         }
@@ -44,7 +51,7 @@ impl DecisionLog {
         if self.pending && !write_deferred && !releasing && !outcome.routine {
             self.pending = false;
             let rule = decision.rule.name();
-            let key = (rule, outcome.reason, epoch);
+            let key = (rule, outcome.reason, epoch, has_hint);
             self.recent.retain(|(_, at)| now.since(*at) < REPEAT_INTERVAL);
             if !self.recent.iter().any(|(logged, _)| *logged == key) {
                 self.recent.push((key, now));

@@ -236,3 +236,17 @@ fn forecast_names_the_candidates_whose_hook_can_veto() {
         assert!(forecast.verdict() == "failover ready" && forecast.text.ends_with(ending), "{forecast:?}");
     }
 }
+
+#[test]
+fn only_a_blocked_election_hints_at_data_loss() {
+    let hints = |world: &mut World| {
+        let outcome = world.step().outcome;
+        assert_eq!(outcome.reason, Reason::NoQuorum, "{outcome:?}");
+        outcome.detail.contains("--allow-data-loss")
+    };
+    let mut world = voted().with(|w| w.view.snapshot.locks.retain(|_, lock| lock.record.name == "db2"));
+    assert!(!hints(&mut world), "db3 is about to vote");
+    assert!(hints(&mut world.clone().with(|w| w.view.snapshot.agents.retain(|name, _| name == "db2"))));
+    world.wait(Duration::from_secs(6));
+    assert!(hints(&mut world), "the vote is overdue");
+}

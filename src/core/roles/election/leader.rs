@@ -9,7 +9,7 @@ use crate::core::decision::Checked;
 use crate::core::eligibility::{candidates, policy};
 use crate::core::flushing;
 use crate::core::hooks::pre_promote::{self, HOOK_RETRY_INTERVAL, PrePromoteState};
-use crate::core::message::plural;
+use crate::core::message::{plural, split_hints};
 use crate::core::quorum::{self, Lock};
 use crate::core::records::topology;
 use crate::model::action::MysqlAction;
@@ -21,6 +21,12 @@ const VOTE_WAIT: Duration = Duration::from_millis(500);
 
 /// The same after an operator's request. Members then vote anew, and non-sync replicas must first stop replicating.
 const REQUESTED_VOTE_WAIT: Duration = Duration::from_secs(3);
+
+/// A member that can vote has done so within this time.
+const VOTE_OVERDUE: Duration = Duration::from_secs(5);
+
+/// Only for an election that will not end without an operator.
+const BLOCKED: &str = "; hint: restore a missing member, or see 'mysql-ha-agent promote --dry-run --allow-data-loss'";
 
 /// What entitles the leader to claim the role.
 pub(super) enum Mandate<'a> {
@@ -64,23 +70,30 @@ pub(super) fn await_quorum<'a>(candidate: Candidate<'a>, election: &mut Election
     }
     let durability = ctx.counted_by().ok_or_else(|| wait(Reason::NoQuorum, "the sync set is unknown"))?;
     if let Some(missing) = quorum::quorum_missing(votes, &durability, ctx.last_writer()) {
-        let text = format!(
-            "leading the election, waiting for votes: {missing}; hint: if this persists, restore a missing member, \
-             or see 'mysql-ha-agent promote --dry-run --allow-data-loss'"
-        );
+        let text = format!("leading the election, waiting for votes: {missing}");
+        let text = if expects_votes(candidate, election) { split_hints(&text).0.to_owned() } else { text + BLOCKED };
         return Err(wait(Reason::NoQuorum, text));
     }
     await_likely_voters(candidate, election)?;
     let missing = topology::not_received(&topology.record, ctx, votes).subtract(&facts.received());
     if durability.mode == DurabilityMode::Lossless && !missing.is_empty() {
         let text = format!("failover is blocked: no candidate has received the acknowledged transactions {missing}");
-        return Err(wait(Reason::BehindWatermark, text));
+        return Err(wait(Reason::BehindWatermark, text + BLOCKED));
     }
     election.take_lead(ctx.now);
     if durability.mode == DurabilityMode::Async && request.is_none() {
         check_lag(candidate, election)?;
     }
     Ok(Mandate::Quorum(Quorum(votes)))
+}
+
+/// Returns whether a member is about to vote. Every change of `topology` needs new votes.
+fn expects_votes(candidate: Candidate<'_>, election: &Election) -> bool {
+    let Candidate { ctx, topology, .. } = candidate;
+    let mut voters =
+        ctx.others().filter(|agent| candidates::takes_part(ctx, agent) && candidates::can_vote(ctx, agent));
+    ctx.now < election.noticed.max(topology.first_seen) + VOTE_OVERDUE
+        && voters.any(|agent| !candidate.has_vote_of(&agent.name))
 }
 
 /// Gives the other live candidates a moment to vote, since they may have more.
