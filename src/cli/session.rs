@@ -16,6 +16,7 @@ use crate::host::clock;
 use crate::host::files::lease_file::{self, LeaseFile, LeaseState};
 use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::model::action::{Op, Path as Znode, Purpose, Write};
+use crate::model::duration::lasting;
 use crate::model::node_config::NodeConfig;
 use crate::model::records::HistoryRecord;
 use crate::model::server::Server;
@@ -116,9 +117,8 @@ pub(super) fn describe_lease(config: &Config) -> String {
 pub(super) fn describe(remaining: Option<Duration>) -> String {
     match remaining {
         Some(remaining) => format!(
-            "the local lease allows writes for another {:.1} s; with failover.failsafe, each acknowledged \
-             heartbeat extends it",
-            remaining.as_secs_f64()
+            "the local lease allows writes {}; with failover.failsafe, each acknowledged heartbeat extends it",
+            lasting(remaining)
         ),
         None => "the local lease does not allow writes on this server".to_owned(),
     }

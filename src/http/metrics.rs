@@ -9,6 +9,7 @@ use crate::core::fencing::escalation::FenceStep;
 use crate::core::readiness::{self, Readiness};
 use crate::core::report::health_checks::HealthCheck;
 use crate::core::report::status::is_silenced;
+use crate::model::duration::is_indefinite;
 use crate::model::reason::Reason;
 use crate::model::records::{HistoryRecord, Role};
 
@@ -124,8 +125,9 @@ fn server_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
     }
     let phase = outcome.reason.phase_code();
     scrape.gauge("phase_code", "The number of the reason code (docs/reference/reason-codes.md).", Some(phase));
-    let lease = last_cycle.view.lease.as_ref().map(|local_lease| local_lease.until.until(now).as_secs_f64());
-    scrape.gauge("lease_remaining_seconds", "Time until this server's lease expires; absent without a lease.", lease);
+    let lease = last_cycle.view.lease.as_ref().map(|local_lease| local_lease.until.until(now));
+    let lease = lease.filter(|left| !is_indefinite(*left)).map(|left| left.as_secs_f64());
+    scrape.gauge("lease_remaining_seconds", "Time until this server's lease expires; absent if none does.", lease);
     scrape.gauge("zookeeper_connected", "Whether ZooKeeper is available.", Some(last_cycle.view.snapshot.is_usable()));
     let age = server.facts.as_ref().map(|(_, probed)| now.since(*probed).as_secs_f64());
     scrape.gauge("probe_age_seconds", "Age of the last complete probe of MySQL.", age);

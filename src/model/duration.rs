@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::records::Lease;
+
 /// The units, the longest first, each with its length in milliseconds.
 const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
@@ -54,6 +56,16 @@ pub fn written(duration: Duration) -> String {
         Some((unit, length)) => format!("{}{unit}", ms / length),
         None => format!("{ms}ms"),
     }
+}
+
+/// Returns whether the rest of a lease stands for an indefinite pause.
+pub(crate) fn is_indefinite(left: Duration) -> bool {
+    left > Duration::from_millis(Lease::FOREVER_MS / 2)
+}
+
+/// Describes how long a lease lasts.
+pub(crate) fn lasting(left: Duration) -> String {
+    if is_indefinite(left) { "until the pause ends".into() } else { format!("for another {:.1} s", left.as_secs_f64()) }
 }
 
 #[cfg(test)]

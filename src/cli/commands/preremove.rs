@@ -4,16 +4,17 @@
 use crate::cli::session;
 use crate::config::Config;
 use crate::host::runtime::exit::{Exit, refused};
+use crate::model::duration::lasting;
 use crate::store;
 
 /// Refuses if the local server is the primary. Otherwise describes what the removal leaves behind.
 pub(crate) fn preremove(config: &Config) -> (Exit, String) {
     if let Some(lease) = session::leases_here(&config.run_dir).first() {
         return refused(format!(
-            "{} is the primary (lease expires in {:.1} s) and cannot be fenced without the agent and guard; \
+            "{} is the primary (its lease lasts {}) and cannot be fenced without the agent and guard; \
              hint: run 'mysql-ha-agent promote' first, or stop both services and wait for the lease to expire",
             lease.of,
-            lease.left.as_secs_f64()
+            lasting(lease.left)
         ));
     }
     // An unreadable marker still counts.

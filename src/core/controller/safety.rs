@@ -9,6 +9,7 @@ use crate::core::local_state::LocalState;
 use crate::core::records::ownership::master_of;
 use crate::core::recovery::clone;
 use crate::model::action::{Action, Op, Path, Purpose, Record};
+use crate::model::duration::lasting;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Lease, Master, Role, Topology};
 use crate::model::snapshot::{Node, Versioned};
@@ -151,12 +152,12 @@ fn describe_lease(ctx: &Context<'_>, local: &LocalState, lease: &LocalLease) -> 
     if local.pause.is_some() {
         return "paused: ZooKeeper is unavailable, but the primary stays writable".to_owned();
     }
-    let left = (lease.until - ctx.view.config.fencing_budget).until(ctx.now).as_secs_f64();
+    let left = lasting((lease.until - ctx.view.config.fencing_budget).until(ctx.now));
     let then = match failsafe_deadline(ctx) {
         Some(_) => "writes continue while replicas acknowledge them (failover.failsafe)",
         None => "the server is fenced",
     };
-    format!("waiting for ZooKeeper; the lease allows writes for another {left:.1} s; if it expires, {then}")
+    format!("waiting for ZooKeeper; the lease allows writes {left}; if it expires, {then}")
 }
 
 /// Describes a primary that the failsafe keeps writable after its lease expired.

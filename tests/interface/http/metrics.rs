@@ -378,3 +378,9 @@ fn role_changes_count_once() {
     let all = found.iter().filter(|(name, _)| name.starts_with("failovers_total"));
     assert_eq!(all.map(|(_, count)| count).sum::<f64>(), 1.0, "{found:?}");
 }
+
+#[test]
+fn an_indefinite_lease_has_no_remaining_time() {
+    let world = primary().with(|w| w.local_lease().until = NOW + Duration::from_secs(3_090_527_972));
+    assert!(!samples(&AgentFixture::of(world)).contains_key("lease_remaining_seconds"));
+}
