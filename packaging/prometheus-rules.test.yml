@@ -315,3 +315,15 @@ tests:
       - expr: count by (instance) (ALERTS{alertname="MysqlHaCertificateExpires",alertstate="firing"})
         eval_time: 6m
         exp_samples: [{labels: '{instance="db1"}', value: 1}]
+
+  - name: one disk stays nearly full, and another only for a minute
+    interval: 15s
+    input_series:
+      - {series: 'mysql_ha_disk_free_bytes{cluster="orders",instance="db1"}', values: '90x20'}
+      - {series: 'mysql_ha_disk_size_bytes{cluster="orders",instance="db1"}', values: '1000x20'}
+      - {series: 'mysql_ha_disk_free_bytes{cluster="orders",instance="db2"}', values: '110x12 90x7'}
+      - {series: 'mysql_ha_disk_size_bytes{cluster="orders",instance="db2"}', values: '1000x20'}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="MysqlHaDiskSpaceLow",alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{labels: '{instance="db1"}', value: 1}]

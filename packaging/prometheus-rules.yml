@@ -173,6 +173,14 @@ groups:
           summary: Lease renewals on {{ $labels.instance }} take {{ $value | humanizeDuration }} (p99).
           action: Check ZooKeeper's disks and network before the primary loses its lease.
           runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#lease-renewals-are-slow
+      - alert: MysqlHaDiskSpaceLow
+        expr: mysql_ha_disk_free_bytes / mysql_ha_disk_size_bytes < 0.1 unless on (cluster, instance) member:mysql_ha_maintenance:active
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: A disk of MySQL on {{ $labels.instance }} has {{ $value | humanizePercentage }} free space.
+          action: Enlarge the disk, or purge binary logs that every member has applied.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#disk-space-is-low
       - alert: MysqlHaCertificateExpires
         expr: mysql_ha_certificate_expiry_timestamp_seconds - time() < 60 * 86400
         for: 5m

@@ -19,6 +19,7 @@ const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Polls the free space until the program ends.
 pub(super) async fn watch_disk_space(server: ServerCell) {
+    let _ = server.changes().wait_for(|server| server.facts.is_some()).await;
     loop {
         let files_and_uuid = server.inspect(|server| {
             let (facts, _) = server.facts.as_ref()?;

@@ -137,6 +137,9 @@ fn server_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
     scrape.gauge("flow_control_delay_seconds", help, Some(server.commit_delay.as_secs_f64()));
     let errant = server.facts.as_ref().map(|_| server.errant.count() as f64);
     scrape.gauge("errant_transactions", "Transactions on this server that the primary lacks.", errant);
+    let (free, size) = server.disk_space.as_ref().map(|disk| (disk.free as f64, disk.total as f64)).unzip();
+    scrape.gauge("disk_free_bytes", "The least free space on the disks of the data, binary logs and relay logs.", free);
+    scrape.gauge("disk_size_bytes", "The size of the disk with the least free space.", size);
     let (help, expiry) = ("Unix time at which mysqld's TLS certificate expires.", server.certificate_expiry);
     scrape.gauge("certificate_expiry_timestamp_seconds", help, expiry.map(|time| time as f64));
 }

@@ -10,6 +10,7 @@ use mysql_ha_agent::core::readiness::Readiness;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, HistoryRecord, Mode, Phases, Progress};
+use mysql_ha_agent::model::server::DiskSpace;
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Wall;
 use support::world::{NOW, World, gtids, primary, replica, request, seen, unadopted, vacant};
@@ -17,7 +18,7 @@ use support::world::{NOW, World, gtids, primary, replica, request, seen, unadopt
 use super::{AgentFixture, tool};
 
 /// The stable metric names (`docs/reference/metrics.md`).
-const NAMES: [&str; 26] = [
+const NAMES: [&str; 28] = [
     "role",
     "phase_code",
     "epoch",
@@ -40,6 +41,8 @@ const NAMES: [&str; 26] = [
     "degraded",
     "errant_transactions",
     "certificate_expiry_timestamp_seconds",
+    "disk_free_bytes",
+    "disk_size_bytes",
     "paused",
     "maintenance",
     "member_maintenance",
@@ -90,6 +93,7 @@ pub(crate) fn full() -> [String; 2] {
         let mut agent = AgentFixture::of(world);
         agent.history = Some(vec![failover("2026-11-30T10:00:00.250Z")]);
         agent.server.certificate_expiry = Some(1_900_000_000);
+        agent.server.disk_space = Some(DiskSpace { path: "/data".into(), free: 1 << 30, total: 1 << 32 });
         agent.metrics.renewals.observe(0.003);
         agent.metrics.probes.observe(0.002);
         page(&agent)
