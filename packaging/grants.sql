@@ -13,7 +13,8 @@ GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, ALTER, DROP ON `mysql_ha`.* TO 'my
 -- Find the locks and sessions that block read-only mode, and the source of each variable.
 GRANT SELECT ON performance_schema.* TO 'mysql_ha_agent';
 
--- SHOW VIEW lists all tables in information_schema without access to their rows. `check` looks for MEMORY tables.
+-- SHOW VIEW lists all tables in information_schema without access to their rows. `check` looks for MEMORY tables
+-- and missing primary keys.
 GRANT SHOW VIEW ON *.* TO 'mysql_ha_agent';
 
 -- RELOAD: RESET REPLICA and FLUSH.

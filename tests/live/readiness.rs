@@ -173,3 +173,43 @@ fn failover_succeeds_after_the_agents_password_expired() {
         bed.end().await;
     });
 }
+
+#[test]
+#[ignore = "needs servers"]
+fn check_names_large_tables_without_a_key() {
+    run("readiness_keys", async |sandbox| {
+        let options = ClusterOptions { hosts: 1, replicate: false, ..with_options(&[]) };
+        let cluster = Cluster::start(&sandbox, options).await;
+        let db1 = cluster.host("db1");
+        let tables = [
+            ("bare", "a INT", true),
+            ("indexed", "a INT NOT NULL, KEY (a)", true),
+            ("nullable", "a INT NOT NULL, b INT, UNIQUE (a, b)", true),
+            ("keyed", "a INT PRIMARY KEY", false),
+            ("equivalent", "a INT NOT NULL UNIQUE", false),
+        ];
+        for (name, columns, _) in tables {
+            db1.execute(&[&format!("CREATE TABLE app.{name} ({columns})")]).await;
+        }
+        // This caches the sizes of the empty tables.
+        db1.execute(&["DO (SELECT SUM(TABLE_ROWS) FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'app')"]).await;
+        assert_check(&cluster, "db1", &[("pass", "primary-keys", "no table")]).await;
+        for (name, ..) in tables {
+            let rows = "WITH RECURSIVE n (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i < 199) \
+                        SELECT x.i * 200 + y.i FROM n x, n y";
+            db1.execute(&[&format!("INSERT INTO app.{name} (a) {rows}")]).await;
+        }
+        let finding = cluster.subcommand("db1", &["check", "--json"]).await.findings("primary-keys").remove(0);
+        for (name, _, is_named) in tables {
+            let table = format!("app.{name}");
+            assert_eq!(finding.to_string().contains(&table), is_named, "{name}: {finding}");
+            if is_named {
+                let (_, sql) = finding["mend"].as_str().unwrap().split_once(": ").unwrap();
+                db1.execute(&[&sql.replace('…', &table)]).await;
+            }
+        }
+        assert_check(&cluster, "db1", &[("pass", "primary-keys", "no table")]).await;
+        db1.execute(&["REVOKE SHOW VIEW ON *.* FROM mysql_ha_agent"]).await;
+        assert_check(&cluster, "db1", &["primary-keys", "memory-tables"].map(|rule| ("warn", rule, "SHOW VIEW"))).await;
+    });
+}

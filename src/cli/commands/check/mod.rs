@@ -16,6 +16,7 @@ pub(crate) mod report;
 mod rewind;
 mod security;
 mod settings;
+mod tables;
 mod unit;
 
 use std::path::Path;
@@ -75,6 +76,9 @@ async fn run_rules(config: &Config, path: &Path, report: &mut Report) {
     if let (Some(snapshot), Some(facts)) = (&snapshot, &facts) {
         clock::clock(config, report, snapshot, facts).await;
         promotion(config, report, snapshot).await;
+    }
+    if facts.is_some() {
+        tables::check(config, report).await;
     }
 }
 

@@ -4,16 +4,12 @@ use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
 use crate::config::Config;
 use crate::core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
 use crate::model::facts::ServerFacts;
-use crate::mysql::admin::grants;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{LazyConnection, literal};
 
 pub(super) async fn check(config: &Config, conn: &mut LazyConnection, report: &mut Report, facts: &ServerFacts) {
     filters(&config.heartbeat.schema, report, facts);
     password_expiry("password-expiry", conn, report).await;
-    if let Err(error) = memory_tables(conn, report).await {
-        report.warn("memory-tables", error, RUN_GRANTS);
-    }
 }
 
 fn filters(schema: &str, report: &mut Report, facts: &ServerFacts) {
@@ -61,21 +57,4 @@ async fn password_lifetime(conn: &mut LazyConnection) -> Result<(String, Option<
     let account = row.text_or_empty("account");
     let (user, host) = account.rsplit_once('@').unwrap_or_default();
     Ok((format!("{}@{}", literal(user), literal(host)), lifetime))
-}
-
-/// After a restart MySQL logs that it emptied each MEMORY table (manual: "Replication and MEMORY Tables").
-async fn memory_tables(conn: &mut LazyConnection, report: &mut Report) -> Result<(), MysqlError> {
-    const SQL: &str = "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) AS name FROM information_schema.TABLES \
-                       WHERE ENGINE = 'MEMORY' ORDER BY name LIMIT 10";
-    let tables: Vec<String> =
-        conn.rows(SQL, QUERY_TIMEOUT).await?.iter().map(|row| row.text_or_empty("name")).collect();
-    let message = if !tables.is_empty() {
-        format!("MEMORY tables create errant transactions after a replica restarts, such as {}", tables.join(", "))
-    } else if grants::of_session(conn, QUERY_TIMEOUT).await?.has("SHOW VIEW") {
-        "none".to_owned()
-    } else {
-        format!("none visible; to let this check see all tables, {RUN_GRANTS}")
-    };
-    report.should("memory-tables", tables.is_empty(), message, "on the primary: ALTER TABLE … ENGINE=InnoDB");
-    Ok(())
 }
