@@ -9,6 +9,8 @@ use super::time::Moment;
 /// public fields are effects that must outlast the next result.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ActionResults {
+    /// The action on MySQL that has yet to return. A reading may show it half done.
+    pub running: Option<MysqlKind>,
     /// The last action on MySQL that succeeded.
     success: Option<Success>,
     /// The last failed MySQL action other than a remote fence.

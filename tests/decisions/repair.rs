@@ -237,3 +237,12 @@ fn cleanly_stopped_thread_gets_a_grace_period() {
     };
     assert_eq!(first(once_before), MANUAL_STOP_DELAY);
 }
+
+#[test]
+fn a_thread_that_the_agent_is_restarting_is_no_fault() {
+    let mut world = replica().with(|w| w.channel().sql_running = false);
+    world.view.server.actions.running = Some(MysqlKind::Replicate);
+    assert_eq!(world.step().outcome.detail, "reconfiguring replication");
+    world.view.server.actions.running = None;
+    assert!(world.step().outcome.detail.starts_with("the applier stopped"));
+}

@@ -38,6 +38,7 @@ impl Execution {
     /// state that the action is about to undo.
     pub fn start(server: &mut Server, id: ActionId, action: MysqlAction, now: Moment) -> Self {
         let earlier_enabling_writes = server.actions.enabling_writes_until;
+        server.actions.running = Some(action.kind());
         match action {
             // A member that is being readmitted must never count as evicted.
             MysqlAction::Evict { .. } | MysqlAction::Readmit { .. } => server.actions.accounts = None,
@@ -88,6 +89,7 @@ impl Execution {
     /// Records the result together with the reading that shows its effect.
     pub fn finish(self, server: &mut Server, result: Result<ActionResult, ActionError>, read: ReadBack, now: Moment) {
         let kind = self.action.kind();
+        server.actions.running = None;
         if server.actions.enabling == Enabling::UnderWay {
             server.actions.enabling = Enabling::Returned(read.sent);
         }
