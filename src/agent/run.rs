@@ -41,6 +41,7 @@ use crate::local::directories::trusted_directories;
 use crate::local::mysqld;
 use crate::local::reload::reloads;
 use crate::local::target::own_target;
+use crate::model::duration::lasting;
 use crate::model::gtid::GtidSet;
 use crate::model::node_config::{NodeConfig, Policy};
 use crate::model::records::{Mode, Role, Stage};
@@ -307,7 +308,7 @@ impl Startup {
                 if holds_lease.get().is_none() && !shared.server.may_be_writable() && !is_marked {
                     let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, name.unregister()).await;
                 }
-                stopped(&shared)
+                stopped(&shared, holds_lease.get().map(|until| until.until(now())))
             }
             end = reloader.run(config, path.to_owned()) => end,
         }
@@ -344,16 +345,21 @@ fn predecessor(path: &std::path::Path, boot_id: &str) -> Option<String> {
     presence::lock(&file).unwrap_or(false).then_some(state.instance)
 }
 
-fn stopped(shared: &Shared) -> ExitMessage {
+/// `lease` is the rest of this agent's lease.
+fn stopped(shared: &Shared, lease: Option<Duration>) -> ExitMessage {
+    /// A pause that ends sooner leaves too little time for work on the agent.
+    const LONG_PAUSE: Duration = Duration::from_secs(60);
     notify::stopping();
-    if shared.role() == Role::Primary {
-        warn!(
+    match lease {
+        Some(left) if shared.is_paused() && left > LONG_PAUSE => {
+            info!(event = "stopped", "stopping the primary's agent in a pause; its lease lasts {}", lasting(left));
+        }
+        _ if shared.role() == Role::Primary && shared.config.borrow().mode != Mode::Observe => warn!(
             event = "stopped",
-            "stopping the primary's agent; the cluster fails over if the lease expires; \
-             hint: restart the agent now; before a longer stop, run 'mysql-ha-agent promote'"
-        );
-    } else {
-        info!(event = "stopped", "stopping the agent");
+            "stopping the primary's agent; if the lease expires, the server is fenced and the cluster fails over as \
+             configured; hint: restart the agent now; before a longer stop, run 'mysql-ha-agent promote'"
+        ),
+        _ => info!(event = "stopped", "stopping the agent"),
     }
     (Exit::Done, String::new())
 }

@@ -287,6 +287,11 @@ impl Shared {
         self.decision.borrow().as_ref().map_or(Role::Unknown, |decision| decision.outcome.role)
     }
 
+    /// Returns whether this primary has acknowledged a pause.
+    pub(super) fn is_paused(&self) -> bool {
+        self.decision.borrow().as_ref().is_some_and(|decision| decision.pause.is_some())
+    }
+
     /// Returns the epoch for which heartbeats are written, if this is a writable primary.
     pub(super) fn heartbeat_epoch(&self) -> Option<u64> {
         self.decision.borrow().as_ref().filter(|decision| decision.heartbeat_write).map(|decision| decision.epoch)

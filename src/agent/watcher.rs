@@ -10,12 +10,16 @@ use tracing::{info, warn};
 use super::context::TaskContext;
 use super::shared::now;
 use crate::core::health::detector::{self, FailureDetector, Next, Outcome, SHUTTING_DOWN};
+use crate::core::report::status::is_silenced;
 use crate::host::mysqld::process::Mysqld;
 use crate::host::mysqld::shutdown::{self, Shutdown};
+use crate::local::mysqld::RESTART_TIME;
 use crate::local::target::tcp;
 use crate::model::gtid::GtidSet;
 use crate::model::node_config::NodeConfig;
+use crate::model::records::Role;
 use crate::model::server::Health;
+use crate::model::time::Moment;
 use crate::mysql::probe::{Beat, Prober};
 
 /// The shortest heartbeat interval that `degrade.check_period` can cause.
@@ -29,6 +33,10 @@ pub(super) struct Watcher {
     detector: FailureDetector,
     ctx: TaskContext,
     watermarks: watch::Sender<GtidSet>,
+    /// When mysqld began to stop or the agent started, until mysqld answers.
+    restarting_since: Option<Moment>,
+    /// The event that last described the server's health.
+    logged: &'static str,
 }
 
 impl Watcher {
@@ -43,7 +51,7 @@ impl Watcher {
             stall_timeout: config.heartbeat.stall_timeout,
         });
         let prober = Prober::new(target.clone(), admin, config.heartbeat.schema.clone());
-        Self { prober, detector, ctx, watermarks }
+        Self { prober, detector, ctx, watermarks, restarting_since: Some(now()), logged: "" }
     }
 
     /// Runs until the program ends.
@@ -62,10 +70,7 @@ impl Watcher {
                     // Detect an exit without waiting for the next probe.
                     () = wait_for_exit(exit), if !self.known_exited() => self.observe(Outcome::Exited),
                     // `exit_grace` has passed.
-                    () = sleep(wake.unwrap_or(Duration::MAX)), if wake.is_some() => {
-                        self.detector.tick(now());
-                        self.publish();
-                    }
+                    () = sleep(wake.unwrap_or(Duration::MAX)), if wake.is_some() => self.observe(Outcome::Exited),
                     // Probe a new process immediately.
                     Ok(()) = self.ctx.mysqld.changed() => {
                         let incarnation = self.ctx.incarnation();
@@ -171,29 +176,58 @@ impl Watcher {
     }
 
     fn observe(&mut self, outcome: Outcome) {
-        let before = self.detector.health().clone();
+        match outcome {
+            Outcome::Exited | Outcome::ShuttingDown => self.restarting_since = self.restarting_since.or(Some(now())),
+            Outcome::Success | Outcome::Slow { .. } | Outcome::Blocked { .. } | Outcome::Refused { .. } => {
+                self.restarting_since = None;
+            }
+            Outcome::Failure { .. } | Outcome::Stalled { .. } | Outcome::NewProcess => {}
+        }
+        let is_refusal = matches!(outcome, Outcome::Refused { .. });
         self.detector.observe(outcome, now());
         self.detector.tick(now());
-        let after = self.detector.health().clone();
-        if std::mem::discriminant(&before) != std::mem::discriminant(&after) {
-            match &after {
-                Health::Healthy => info!(event = "healthy", "the server is healthy"),
-                Health::Unknown => {}
-                Health::Slow { why } => warn!(event = "slow", %why, "the server is slow"),
-                Health::Blocked { by } => warn!(event = "blocked", %by, "the server is up, but writes are blocked"),
-                Health::Unreachable { why } => warn!(
-                    event = "unreachable", %why,
-                    "the server rejects the agent's connections"
-                ),
-                Health::Failed { why, .. }
-                    if self.ctx.shared.server.inspect(|server| server.clone_record.is_some()) =>
-                {
-                    info!(event = "failed", %why, "the server is down during a clone");
-                }
-                Health::Failed { why, .. } => warn!(event = "failed", %why, "the server has failed"),
+        // A failed primary loses its role as soon as that is published.
+        let is_expected = self.is_outage_expected();
+        self.publish();
+        self.log_health(is_refusal, is_expected);
+    }
+
+    /// Returns whether an unavailable server needs no attention. The process monitor still warns about a crash.
+    fn is_outage_expected(&self) -> bool {
+        let TaskContext { config, shared, snapshot, .. } = &self.ctx;
+        if shared.role() == Role::Primary && !shared.is_paused() {
+            return false;
+        }
+        self.restarting_since.is_some_and(|since| now().since(since) < RESTART_TIME)
+            || shared.server.inspect(|server| server.clone_record.is_some())
+            || is_silenced(&snapshot.borrow(), &config.name)
+    }
+
+    fn log_health(&mut self, is_refusal: bool, is_expected: bool) {
+        let health = self.ctx.shared.server.inspect(|server| server.health.clone());
+        let (event, text) = match health {
+            Health::Unknown => return,
+            Health::Healthy => ("healthy", "the server is healthy"),
+            Health::Slow { .. } => ("slow", "the server is slow"),
+            Health::Blocked { .. } => ("blocked", "the server is up, but writes are blocked"),
+            _ if is_refusal => ("unreachable", "the server rejects the agent's connections"),
+            _ if self.detector.is_recovering() || self.logged == "failed" => return,
+            Health::Failed { .. } if !is_expected => ("failed", "the server has failed"),
+            Health::Failed { .. } | Health::Unreachable { .. } => ("unavailable", "the server is unavailable"),
+        };
+        if std::mem::replace(&mut self.logged, event) == event {
+            return;
+        }
+        match health {
+            Health::Unknown | Health::Healthy => info!(event, "{text}"),
+            Health::Blocked { by } => warn!(event, %by, "{text}"),
+            Health::Failed { why, .. } | Health::Unreachable { why } if event == "unavailable" => {
+                info!(event, %why, "{text}");
+            }
+            Health::Failed { why, .. } | Health::Unreachable { why } | Health::Slow { why } => {
+                warn!(event, %why, "{text}")
             }
         }
-        self.publish();
     }
 
     fn publish(&self) {

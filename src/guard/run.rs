@@ -24,6 +24,7 @@ use crate::local::mysqld;
 use crate::local::reload::reloads;
 use crate::local::target::own_target;
 use crate::model::reason::Reason;
+use crate::model::rule::GuardRule;
 use crate::model::time::{Moment, in_ms};
 use crate::mysql::actions::commit_delay;
 use crate::mysql::connection::error::MysqlError;
@@ -85,10 +86,12 @@ pub(crate) async fn run(config: Config, path: &Path) -> ExitMessage {
             Some(next) = reloads.recv() => guard.reload(&next),
             () = &mut stop => {
                 notify::stopping();
-                warn!(
-                    event = "stopped",
-                    "stopping the guard; nothing on this host fences the server if the agent fails"
-                );
+                // A running agent warns if the guard stays away.
+                if guard.rule == GuardRule::LeaseValid.name() && presence::holder(&guard.files.lease_path).is_none() {
+                    warn!(event = "stopped", "stopping the guard; nothing on this host fences the primary now");
+                } else {
+                    info!(event = "stopped", "stopping the guard");
+                }
                 return (Exit::Done, String::new());
             }
         }
@@ -126,6 +129,10 @@ struct Guard {
     budget: Duration,
     /// The rule that matched last, for the log.
     rule: &'static str,
+    /// Whether it was logged as a warning.
+    warned: bool,
+    /// Since when a running mysqld has not answered, as is normal while it starts or stops.
+    silent_since: Option<Moment>,
     /// When the fencing connections were last checked.
     last_keepalive: Moment,
     footprint: Footprint,
@@ -162,6 +169,8 @@ impl Guard {
             observe: config.failover.mode == Mode::Observe,
             budget: config.fencing.budget,
             rule: "",
+            warned: false,
+            silent_since: None,
             last_keepalive: Moment(0),
             footprint: Footprint::Start,
             agent: None,
@@ -248,12 +257,16 @@ impl Guard {
     }
 
     async fn probe(&mut self, limit: Duration) -> Answer {
+        let silent_since = self.silent_since.take();
         match self.fence.read_state(limit).await {
             Ok(State { fenced: true, uuid, .. }) => Answer::ReadOnly { uuid },
             Ok(State { read_only, uuid, .. }) => Answer::Writable { uuid, admins_only: read_only },
             // During shutdown mysqld refuses connections but still completes commits. It is down only once it exits.
             Err(MysqlError::Refused { .. }) if !self.fence.process_is_alive() => Answer::Down,
-            Err(error) => Answer::Unresponsive(error.to_string()),
+            Err(error) => {
+                self.silent_since = error.is_unanswered().then(|| silent_since.unwrap_or_else(clock::now));
+                Answer::Unresponsive(error.to_string())
+            }
         }
     }
 
@@ -416,12 +429,15 @@ impl Guard {
 
     fn log_decision(&mut self, verdict: &Verdict, answer: Option<&Answer>) {
         let rule = verdict.rule.name();
-        if std::mem::replace(&mut self.rule, rule) == rule {
+        let may_be_restarting = self.silent_since.is_some_and(|since| clock::now().since(since) < mysqld::RESTART_TIME);
+        let warns = verdict.is_warning && !may_be_restarting;
+        if self.rule == rule && (self.warned || !warns) {
             return;
         }
+        (self.rule, self.warned) = (rule, warns);
         self.notifier.status(verdict.message);
         let answer = answer.map(tracing::field::display);
-        match verdict.is_warning {
+        match warns {
             true => warn!(event = "guard", rule, answer, "{}", verdict.message),
             false => info!(event = "guard", rule, answer, "{}", verdict.message),
         }
@@ -448,6 +464,7 @@ impl Guard {
         }
         match holder {
             Some(pid) => info!(event = "agent_present", pid, "the agent is running"),
+            None if self.rule == GuardRule::Unmanaged.name() => {}
             None => warn!(
                 event = "agent_missing",
                 "the agent is not running; the server will be read-only once it has no lease; \

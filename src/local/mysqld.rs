@@ -21,6 +21,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Extra delay if the socket does not identify the process.
 const UNIDENTIFIED_DELAY: Duration = Duration::from_secs(2);
 
+/// How long a replica's mysqld may take to restart before that is worth a warning.
+pub(crate) const RESTART_TIME: Duration = Duration::from_secs(60);
+
 /// The mysqld process as last found.
 pub(crate) type MysqldWatch = watch::Receiver<Option<Arc<Mysqld>>>;
 
@@ -107,7 +110,13 @@ async fn track_process(socket: Option<PathBuf>, pid_file: Option<PathBuf>, sende
                 sender.send_replace(Some(mysqld.clone()));
                 // Keep the old process published until it is replaced, so that other tasks see its exit.
                 mysqld.exited().await;
-                warn!(event = "mysqld_exited", pid = mysqld.pid(), "mysqld has exited");
+                // An orderly shutdown removes both files.
+                match pid_file.as_ref().or(socket.as_ref()) {
+                    Some(file) if exists(file).await => {
+                        warn!(event = "mysqld_exited", pid = mysqld.pid(), "mysqld has exited without a shutdown");
+                    }
+                    _ => info!(event = "mysqld_exited", pid = mysqld.pid(), "mysqld has exited"),
+                }
             }
             Err(error) => {
                 if !std::mem::replace(&mut logged, true) {

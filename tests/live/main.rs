@@ -63,4 +63,5 @@ mod switchovers;
 mod takeover;
 mod units;
 mod unmanaged;
+mod warnings;
 mod zones;

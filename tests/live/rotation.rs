@@ -12,7 +12,7 @@ use support::{Cluster, ClusterOptions, CommandOutput, Host, Kind, MYSQL_PORT, Tr
 use super::documented;
 use super::rehearsals::forecast_is;
 
-fn options() -> ClusterOptions {
+pub(super) fn options() -> ClusterOptions {
     ClusterOptions { own_accounts: true, ..lossless().standalone() }.set("*", "zookeeper.auth.user", "ha").set(
         "*",
         "zookeeper.auth.password",
@@ -20,7 +20,7 @@ fn options() -> ClusterOptions {
     )
 }
 
-fn config(host: &Host) -> Config {
+pub(super) fn config(host: &Host) -> Config {
     config::load(&host.config()).expect("the file is valid")
 }
 
@@ -32,7 +32,7 @@ async fn rotate(cluster: &Cluster, host: &str, options: &str) -> CommandOutput {
 }
 
 /// Runs the documented commands, each twice. `more` is added to the first.
-async fn both_rounds(cluster: &Cluster, more: &str) {
+pub(super) async fn both_rounds(cluster: &Cluster, more: &str) {
     let block = documented::ROTATE.text();
     let commands: Vec<&str> = block.lines().filter_map(|line| line.strip_prefix("mysql-ha-agent rotate")).collect();
     let [first, join, finish] = commands[..] else { panic!("expected three commands: {block}") };
@@ -65,7 +65,7 @@ async fn logs_in(address: (&str, u16), user: &str, password: &str, ca: Option<&s
     Conn::new(options.user(Some(user)).pass(Some(password)).ssl_opts(tls)).await.is_ok()
 }
 
-fn tree(cluster: &Cluster, config: &Config) -> Tree {
+pub(super) fn tree(cluster: &Cluster, config: &Config) -> Tree {
     let auth = config.zookeeper.auth.clone().map(|auth| (auth.user, auth.password.reveal().to_owned()));
     Tree::new(cluster.ensemble().join(","), cluster.options.node(), auth)
 }

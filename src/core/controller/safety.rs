@@ -140,7 +140,7 @@ pub(super) fn no_zookeeper(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
         _ if ctx.may_write() && ctx.writable() => (Role::Primary, Reason::Failsafe, describe_failsafe(ctx)),
         // Not urgent: we will see the registration when it appears, and it may never succeed.
         _ if ctx.view.snapshot.complete => {
-            (Role::Unknown, Reason::Starting, "registering this agent in ZooKeeper".into())
+            (Role::Unknown, Reason::Starting, "this agent is not registered in ZooKeeper".into())
         }
         _ => (Role::Unknown, Reason::NoZookeeper, "waiting for a ZooKeeper session".into()),
     };
