@@ -75,10 +75,15 @@ pub struct ReadOnlyProbe {
 impl ReadOnlyProbe {
     /// Starts probing.
     pub fn start(cluster: &Cluster) -> Self {
+        Self::every(cluster, ROUND)
+    }
+
+    /// Like `start`, with another interval between samples.
+    pub fn every(cluster: &Cluster, round: Duration) -> Self {
         let (stop, stopped) = watch::channel(false);
         let mut tasks = JoinSet::new();
         for host in &cluster.hosts {
-            tasks.spawn(probe(Arc::clone(host), stopped.clone()));
+            tasks.spawn(probe(Arc::clone(host), round, stopped.clone()));
         }
         Self { started: Instant::now(), stop, tasks }
     }
@@ -95,11 +100,11 @@ impl ReadOnlyProbe {
     }
 }
 
-async fn probe(host: Arc<Host>, stopped: watch::Receiver<bool>) -> (String, Vec<Sample>) {
+async fn probe(host: Arc<Host>, round: Duration, stopped: watch::Receiver<bool>) -> (String, Vec<Sample>) {
     let mut samples = Vec::new();
     let mut conn: Option<Conn> = None;
     let mut connection = 0;
-    let mut rounds = tokio::time::interval(ROUND);
+    let mut rounds = tokio::time::interval(round);
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !*stopped.borrow() {
         rounds.tick().await;

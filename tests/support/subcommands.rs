@@ -83,7 +83,21 @@ impl Cluster {
             writer.write_all(input).expect("the pipe is open");
             reader.into()
         });
-        let line = self.subcommand_line(host, args);
+        self.output_of(host, &self.subcommand_line(host, args), stdin).await
+    }
+
+    /// Like [`Self::subcommand`], as the last arguments of the command `wrapper`.
+    pub async fn wrapped_subcommand(&self, wrapper: &[&str], host: &str, args: &[&str]) -> CommandOutput {
+        let mut line = self.subcommand_line(host, args);
+        let at = line
+            .iter()
+            .position(|word| self.options.binary.as_os_str() == word.as_str())
+            .expect("the line names the binary");
+        line.splice(at..at, wrapper.iter().map(ToString::to_string));
+        self.output_of(host, &line, Stdio::null()).await
+    }
+
+    async fn output_of(&self, host: &str, line: &[String], stdin: Stdio) -> CommandOutput {
         let mut command = tokio::process::Command::new(&line[0]);
         command.envs(self.host(host).environment.iter().cloned());
         command.args(&line[1..]).stdin(stdin).kill_on_drop(true);

@@ -106,18 +106,6 @@ fn work(number: usize, queue: &Queue, catalog: &Catalog) {
     }
 }
 
-/// Returns how many clusters run at once. They mostly wait, but each needs about 1 GB.
-fn clusters() -> usize {
-    if let Ok(count) = std::env::var("SWEEP_CLUSTERS") {
-        return count.parse().expect("SWEEP_CLUSTERS is a number");
-    }
-    let memory = std::fs::read_to_string("/proc/meminfo").expect("/proc is mounted");
-    let available = memory.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.split_whitespace().next());
-    let kilobytes: usize = available.and_then(|number| number.parse().ok()).expect("the available memory is listed");
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    (4 * cores).min(kilobytes / 1_500_000).max(1)
-}
-
 #[test]
 #[ignore = "needs servers"]
 fn sweep() {
@@ -129,7 +117,7 @@ fn sweep() {
     let mut report = Report::new(&catalog, &server);
     let cases = report.select(catalog.cases(&server), &filters);
     let jobs: VecDeque<Job> = catalog.batches(cases).into_iter().map(|cases| Job { cases, fresh: false }).collect();
-    let clusters = clusters();
+    let clusters = support::concurrent_clusters("SWEEP_CLUSTERS", 4);
     println!("sweep: {} batches, up to {clusters} clusters at once", jobs.len());
     let queue = Queue { state: Mutex::new(State { jobs, running: 0, report }), changed: Condvar::new() };
     std::thread::scope(|scope| {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 use serde_json::Value;
 use support::test_bed::{LIMIT, lossless};
-use support::{Cluster, ClusterOptions, Kind, Sandbox, Writer, WriterOptions, ask};
+use support::{Cluster, ClusterOptions, Kind, Sandbox, Writer, WriterOptions, ask, light_mysqld};
 use tokio::time::sleep;
 
 use crate::catalog::Case;
@@ -292,15 +292,6 @@ impl<'a> Bench<'a> {
             }
         }
     }
-}
-
-/// Returns options that save processor time, which limits the sweep.
-fn light_mysqld() -> Vec<String> {
-    let histories = ["statements", "stages", "waits", "transactions"].into_iter().flat_map(|events| {
-        ["", "-long"].map(|length| format!("--performance-schema-events-{events}-history{length}-size=0"))
-    });
-    let threads = ["read-io", "write-io", "purge"].map(|kind| format!("--innodb-{kind}-threads=1"));
-    histories.chain(threads).chain(["--innodb-log-writer-threads=OFF".to_owned()]).collect()
 }
 
 impl Outcome {

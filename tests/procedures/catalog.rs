@@ -1,0 +1,287 @@
+//! The procedures: their commands, the mistakes that may follow, and what they must achieve. No step is listed here.
+
+use serde_json::json;
+use support::test_bed::{LIMIT, lossless};
+use support::{ClusterOptions, Kind, light_mysqld, next_heartbeat, wait_for};
+
+use crate::bench::{Bench, Secrets, ensure};
+
+/// A command is a host and its arguments. `FILE` stands for the secrets file that another host wrote.
+pub(crate) struct Procedure {
+    pub(crate) name: &'static str,
+    goal: Goal,
+    pub(crate) commands: &'static [&'static str],
+    /// What an operator might run instead of the interrupted command.
+    pub(crate) mistakes: &'static [&'static str],
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Goal {
+    Initialized,
+    Rotated,
+    InMaintenance(&'static str),
+    InService,
+    SwitchedOver,
+    FailedOver,
+    Rejoined,
+    Cloned,
+    Left,
+    Dissolved,
+    Removed,
+}
+
+pub(crate) const PROCEDURES: &[Procedure] = &[
+    Procedure {
+        name: "init",
+        goal: Goal::Initialized,
+        commands: &["db1 init NEW_CLUSTER --tls", "db2 init --join FILE", "db3 init --join FILE"],
+        mistakes: &["db2 init NEW_CLUSTER --tls", "db3 init --join FILE", "db1 init --join FILE", "db1 init"],
+    },
+    Procedure {
+        name: "rotate",
+        goal: Goal::Rotated,
+        commands: &[
+            "db1 rotate --tls",
+            "db2 rotate --join FILE",
+            "db3 rotate --join FILE",
+            "db2 rotate --finish",
+            "db1 rotate --finish",
+            "db3 rotate --finish",
+        ],
+        mistakes: &["db3 rotate --finish", "db1 rotate --finish", "db2 rotate", "db3 rotate --join FILE", "db1 init"],
+    },
+    Procedure {
+        name: "rotate-replica",
+        goal: Goal::Rotated,
+        commands: &[
+            "db2 rotate",
+            "db1 rotate --join FILE",
+            "db3 rotate --join FILE",
+            "db3 rotate --finish",
+            "db2 rotate --finish",
+            "db1 rotate --finish",
+        ],
+        mistakes: &["db3 rotate --finish", "db1 rotate --finish", "db1 rotate", "db1 promote db3"],
+    },
+    Procedure {
+        name: "leave",
+        goal: Goal::Left,
+        commands: &["db3 leave"],
+        mistakes: &["db1 remove db3", "db2 leave", "db3 rejoin", "db1 promote db2"],
+    },
+    Procedure {
+        name: "leave-last",
+        goal: Goal::Dissolved,
+        commands: &["db1 leave"],
+        mistakes: &["db2 leave", "db2 remove db1"],
+    },
+    Procedure {
+        name: "remove",
+        goal: Goal::Removed,
+        commands: &["db1 remove db3"],
+        mistakes: &["db2 remove db3", "db1 remove db2", "db1 promote db2"],
+    },
+    Procedure {
+        name: "maintenance-on",
+        goal: Goal::InMaintenance("db3"),
+        commands: &["db3 maintenance on"],
+        mistakes: &["db1 maintenance on db3", "db2 maintenance on", "db3 maintenance off", "db1 promote db3"],
+    },
+    Procedure {
+        name: "maintenance-primary",
+        goal: Goal::InMaintenance("db1"),
+        commands: &["db1 maintenance on"],
+        mistakes: &["db2 maintenance on db1", "db2 maintenance on", "db1 maintenance off", "db2 promote db1"],
+    },
+    Procedure {
+        name: "maintenance-off",
+        goal: Goal::InService,
+        commands: &["db3 maintenance off"],
+        mistakes: &["db1 maintenance off", "db2 maintenance on", "db3 rejoin", "db1 promote db3"],
+    },
+    Procedure {
+        name: "promote",
+        goal: Goal::SwitchedOver,
+        commands: &["db1 promote db2"],
+        mistakes: &["db2 promote db2", "db3 promote db3", "db2 promote db2 --allow-data-loss", "db1 rejoin"],
+    },
+    Procedure {
+        name: "promote-failover",
+        goal: Goal::FailedOver,
+        commands: &["db2 promote db2"],
+        mistakes: &["db3 promote db3", "db3 promote db3 --allow-data-loss", "db3 bootstrap", "db2 remove db1"],
+    },
+    Procedure {
+        name: "rejoin",
+        goal: Goal::Rejoined,
+        commands: &["db3 rejoin"],
+        mistakes: &["db3 rejoin --clone", "db1 rejoin", "db2 rejoin"],
+    },
+    Procedure {
+        name: "rejoin-clone",
+        goal: Goal::Cloned,
+        commands: &["db3 rejoin --clone"],
+        mistakes: &["db3 rejoin", "db3 rejoin --data-complete", "db1 rejoin --clone", "db1 promote db2"],
+    },
+];
+
+impl Procedure {
+    pub(crate) fn options(&self) -> ClusterOptions {
+        // With the default timeouts, the load of the other clusters expires no lease.
+        let options = lossless().standalone().default_timing().set("*", "route.drain", "100ms");
+        let options = options.set("*", "zookeeper.auth.user", "ha").set("*", "zookeeper.auth.password", "zk-secret");
+        let (own_accounts, zookeeper) = (self.goal != Goal::Initialized, vec!["tickTime=2000".into()]);
+        let options = ClusterOptions { own_accounts, zookeeper, mysqld: light_mysqld(), ..options };
+        match self.goal {
+            Goal::FailedOver => options.set("*", "failover.mode", "manual"),
+            Goal::Rejoined => options.set("db3", "rejoin.policy", "manual"),
+            Goal::Dissolved => ClusterOptions { hosts: 2, ..options.set("*", "failover.durability", "async") },
+            _ => options,
+        }
+    }
+
+    /// Whether a failover must be possible even if the operator abandons the procedure.
+    pub(crate) fn is_optional(&self) -> bool {
+        !matches!(self.goal, Goal::Initialized | Goal::Dissolved | Goal::Removed | Goal::FailedOver)
+    }
+
+    /// Takes a new or restored cluster to where the procedure starts.
+    pub(crate) async fn prepare(&self, bench: &Bench) {
+        if self.goal == Goal::Initialized {
+            return uninstall(bench).await;
+        }
+        if bench.runs.get() == 0 {
+            bench.cluster.hosts.iter().for_each(|host| bench.start_services(&host.name));
+        }
+        bench.come_to_rest().await;
+    }
+
+    /// Creates the reason for the procedure, while the client is writing.
+    pub(crate) async fn cause(&self, bench: &Bench) {
+        let host = |name| bench.cluster.host(name);
+        match self.goal {
+            Goal::InService => drop(bench.run("db3 maintenance on").await.expect_code(0)),
+            Goal::FailedOver => {
+                next_heartbeat(host("db1")).await;
+                bench.keep_down("db1");
+                bench.await_status("the crash is noticed", |status| status["healthy"] == false).await;
+            }
+            Goal::Rejoined => {
+                bench.stop_services("db3").await;
+                host("db3").execute(&["STOP REPLICA", "RESET REPLICA ALL"]).await;
+                bench.start_agent("db3").await;
+            }
+            Goal::Cloned => {
+                let errant = format!("SET gtid_next='aaaaaaaa-aaaa-aaaa-aaaa-aaaaaaaaaaaa:{}'", bench.runs.get() + 1);
+                host("db3").execute(&[&errant, "BEGIN", "COMMIT"]).await;
+                bench.await_status("db3 has diverged", |status| status["healthy"] == false).await;
+            }
+            Goal::Left => bench.stop_services("db3").await,
+            Goal::Dissolved => {
+                bench.stop_services("db2").await;
+                bench.run("db2 leave").await.expect_code(0);
+                bench.stop_services("db1").await;
+            }
+            Goal::Removed => {
+                bench.stop_services("db3").await;
+                bench.keep_down("db3");
+                bench.await_status("db3 is evicted", |it| it["topology"]["durability"]["sync"] == json!(["db2"])).await;
+                host("db1").execute(&["DROP USER repl_db3"]).await;
+                bench.await_replica("db2").await;
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks the result on the servers. `old` has the secrets from before the procedure.
+    pub(crate) async fn is_complete(&self, bench: &Bench, old: &[Secrets]) -> Result<(), String> {
+        let status = bench.status().await;
+        let member = |name: &str| status["members"].as_array()?.iter().find(|member| member["name"] == name);
+        let has_state = |name, state| ensure(member(name).is_some_and(|it| it["state"] == state), "a state differs");
+        match self.goal {
+            Goal::Initialized => has_state("db2", "READ").and(has_state("db3", "READ")),
+            Goal::Rotated => {
+                for (host, old) in bench.cluster.hosts.iter().zip(old) {
+                    ensure(!host.folder.join("agent.secrets.new").exists(), "agent.secrets.new remains")?;
+                    bench.rejects(old).await?;
+                }
+                Ok(())
+            }
+            Goal::InMaintenance(name) => {
+                let is_out = member(name).is_some_and(|it| it["maintenance"].is_object() && it["in_sync_set"] == false);
+                ensure(is_out, "the member is in service").and(has_state(name, "NA"))
+            }
+            Goal::InService | Goal::Rejoined | Goal::Cloned => {
+                ensure(status["healthy"] == true, "the cluster is not healthy")?;
+                has_state("db3", "READ").or(has_state("db3", "READ_WRITE"))
+            }
+            Goal::SwitchedOver | Goal::FailedOver => has_state("db2", "READ_WRITE"),
+            Goal::Removed => ensure(status["primary"].is_string() && member("db3").is_none(), "db3 is a member"),
+            Goal::Left => {
+                ensure(status["primary"].is_string() && member("db3").is_none(), "db3 is a member")?;
+                let sql = "SELECT SERVICE_STATE = 'ON' AND NOT @@rpl_semi_sync_replica_enabled \
+                           FROM performance_schema.replication_connection_status";
+                ensure(bench.cluster.host("db3").value(sql).await, "db3 does not replicate without semi-sync")?;
+                left_nothing(bench, "db3").await
+            }
+            Goal::Dissolved => {
+                let nodes = bench.cluster.tree.everything().await?;
+                ensure(!nodes.contains(&bench.cluster.options.node()), "znodes remain")?;
+                let sql = "SELECT COUNT(*) = 0 FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = 'mysql_ha'";
+                ensure(bench.cluster.host("db1").value(sql).await, "the heartbeat schema remains")?;
+                left_nothing(bench, "db1").await
+            }
+        }
+    }
+
+    /// Brings back the hosts that the procedure took out.
+    pub(crate) async fn restore(&self, bench: &Bench) {
+        if self.goal == Goal::Removed {
+            let account =
+                ["CREATE USER repl_db3 IDENTIFIED BY 'repl-secret'", "GRANT REPLICATION SLAVE ON *.* TO repl_db3"];
+            bench.cluster.writable_host().await.execute(&account).await;
+        }
+        bench.down.set(None);
+        if matches!(self.goal, Goal::Left | Goal::Dissolved | Goal::Removed) {
+            wait_for("every mysqld answers", LIMIT, async || {
+                bench.cluster.hosts.last().expect("there are hosts").is_writable().await
+            })
+            .await;
+            for host in bench.cluster.hosts.iter().filter(|host| !host.is_running(Kind::Agent)) {
+                bench.start_agent(&host.name).await;
+            }
+        }
+    }
+}
+
+async fn left_nothing(bench: &Bench, name: &str) -> Result<(), String> {
+    let host = bench.cluster.host(name);
+    let sql = "SELECT COUNT(*) = 0 FROM performance_schema.persisted_variables";
+    ensure(host.value(sql).await, "persisted variables remain")?;
+    ensure(std::fs::read_dir(host.state_directory()).is_ok_and(|files| files.count() == 0), "state files remain")
+}
+
+/// Leaves a plain replica set, which is much cheaper than starting another. Each run has its own `zookeeper.root`.
+async fn uninstall(bench: &Bench) {
+    let cluster = &bench.cluster;
+    for host in &cluster.hosts {
+        [Kind::Guard, Kind::Agent].into_iter().for_each(|kind| host.kill(kind));
+    }
+    cluster.stop_waiting("db1").await;
+    for host in &cluster.hosts {
+        let settings = "SET GLOBAL ssl_ca='ca.pem', GLOBAL ssl_cert='server-cert.pem', GLOBAL ssl_key='server-key.pem', \
+                        GLOBAL sync_binlog=0, GLOBAL rpl_semi_sync_replica_enabled=OFF, GLOBAL super_read_only=OFF";
+        host.execute(&["RESET PERSIST", settings, "ALTER INSTANCE RELOAD TLS"]).await;
+        let remove = "cd \"$0\" && rm -rf agent.yaml* agent.secrets* agent.*pem state/* run/* mysql/mysql-ha-*";
+        host.run(&["sh", "-c", remove, &host.folder.display().to_string()]);
+        if host.name != "db1" {
+            host.execute(&["STOP REPLICA", "RESET REPLICA ALL"]).await;
+            cluster.follow(&host.name, "db1").await;
+        }
+    }
+    let accounts = "DROP USER IF EXISTS mysql_ha_agent, ha, ha@localhost, repl_db1, repl_db2, repl_db3";
+    cluster.host("db1").execute(&[accounts]).await;
+    for name in ["db2", "db3"] {
+        bench.await_replica(name).await;
+    }
+}
