@@ -69,7 +69,9 @@ pub(super) fn stored(outcome: Outcome) -> Result<(), ExitMessage> {
         Outcome::Rejected { why, .. } => {
             Err(refused(format!("conflict with a concurrent request ({why}); hint: {HINT}")))
         }
-        Outcome::NotDone { why } => Err((Exit::ZooKeeperUnreachable, format!("cannot send the request: {why}"))),
+        Outcome::NotDone { why } => {
+            Err((Exit::ZooKeeperUnreachable, format!("cannot send the request: {why}; hint: {HINT}")))
+        }
         Outcome::Unknown { why } => Err(unanswered(&why, HINT)),
     }
 }

@@ -111,7 +111,9 @@ pub(crate) async fn on(config: &Config, args: &MaintenanceArgs) -> Result<String
     };
     Err(match withdraw(&tree, name, &entry, previous.as_ref()).await {
         true => (Exit::No, format!("{done}request withdrawn, do NOT stop {name}: {why}\n")),
-        false => (Exit::Unknown, format!("{done}outcome unknown, do NOT stop {name}: {why}\n")),
+        false => {
+            (Exit::Unknown, format!("{done}outcome unknown, do NOT stop {name}: {why}; hint: mysql-ha-agent status\n"))
+        }
     })
 }
 
@@ -238,7 +240,9 @@ async fn store(
             // An earlier attempt may still be applied.
             _ if failure.0 == Exit::Unknown => failure,
             Outcome::Rejected { why, .. } => (Exit::Refused, format!("ZooKeeper rejected the request: {why}")),
-            Outcome::NotDone { why } => (Exit::ZooKeeperUnreachable, format!("cannot send the request: {why}")),
+            Outcome::NotDone { why } => {
+                (Exit::ZooKeeperUnreachable, format!("cannot send the request: {why}; hint: repeat the command"))
+            }
         };
         let _ = tree.viewer.refresh_all().await;
     }
