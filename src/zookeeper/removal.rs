@@ -1,15 +1,15 @@
 //! Deletes a cluster's tree.
 
-use zookeeper_client::Error;
+use zookeeper_client::{Error, MultiWriteError};
 
 use super::session::{CallError, LiveSession};
 use super::writer::Writer;
 
 impl Writer {
-    /// Deletes `<root>/<cluster>` recursively, leaves first. Idempotent.
+    /// Deletes `<root>/<cluster>` in one transaction. Without `topology`, nobody could tell whose the rest is.
     ///
     /// # Errors
-    /// A ZooKeeper call failed. The tree may be partly deleted.
+    /// A ZooKeeper call failed.
     pub async fn remove_tree(&self) -> Result<(), String> {
         let live = self.session_handle.live()?;
         let mut nodes = vec![self.tree.base().to_owned()];
@@ -19,13 +19,24 @@ impl Writer {
             nodes.extend(children(&live, &parent).await?.into_iter().map(|name| format!("{parent}/{name}")));
             at += 1;
         }
-        for node in nodes.iter().rev() {
-            match live.limited(live.client.delete(node, None)).await {
-                Ok(()) | Err(CallError::Zookeeper(Error::NoNode)) => {}
-                Err(error) => return Err(format!("removing {node}: {error}")),
+        loop {
+            let mut transaction = live.client.new_multi_writer();
+            for node in nodes.iter().rev() {
+                transaction.add_delete(node, None).map_err(|error| error.to_string())?;
             }
+            match live.limited(async { Ok(transaction.commit().await) }).await.map_err(|error| error.to_string())? {
+                // An ephemeral node has expired, or the root's owner does not let us delete the empty directory.
+                Err(MultiWriteError::OperationFailed { index, source: Error::NoNode }) => {
+                    nodes.remove(nodes.len() - 1 - index)
+                }
+                Err(MultiWriteError::OperationFailed { index, source: Error::NoAuth })
+                    if nodes[nodes.len() - 1 - index] == self.tree.base() =>
+                {
+                    nodes.remove(0)
+                }
+                result => return result.map(drop).map_err(|error| error.to_string()),
+            };
         }
-        Ok(())
     }
 }
 

@@ -81,6 +81,12 @@ fn the_last_server_leaves_nothing_behind() {
         at_rest(&cluster, "db1").await;
         for host in ["db2", "db1"] {
             cluster.host(host).stop(Kind::Agent).await;
+            if host == "db1" {
+                let topology = cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
+                cluster.tree.put("topology", "damaged").await;
+                cluster.subcommand(host, &["leave"]).await.expect_code(5);
+                cluster.tree.put("topology", &topology.to_string()).await;
+            }
             cluster.subcommand(host, &["leave"]).await.expect_code(0);
             assert_eq!(cluster.host(host).value::<u64>(PERSISTED).await, 0, "{host}");
         }

@@ -34,8 +34,12 @@ use crate::store::{self, StateDir, StoreError, cluster_mismatch};
 /// Timeout for one query or wait.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Both work after a failure at any step. Until then, the server has no agent and may not replicate.
+const UNFINISHED: &str = "run 'mysql-ha-agent leave' again, or stay in the cluster with \
+     'systemctl enable --now mysql-ha-guard mysql-ha-agent mysql-ha-handover'";
+
 fn mysql_error(error: impl std::fmt::Display) -> ExitMessage {
-    (Exit::MysqlUnreachable, format!("{error}\n"))
+    (Exit::MysqlUnreachable, format!("{error}; hint: {UNFINISHED}\n"))
 }
 
 /// Leaves the cluster.
@@ -57,6 +61,10 @@ pub(crate) async fn leave(config: &Config) -> Result<String, ExitMessage> {
     let mut conn = LazyConnection::new(own_target(config));
     let uuid = leave::server_uuid(&mut conn).await.map_err(mysql_error)?;
     let snapshot = tree.now();
+    // A member would otherwise pass for a non-member, and lose its read-only settings.
+    if snapshot.topology.is_unreadable() {
+        return Err(refused("cannot read the topology; hint: mysql-ha-agent status"));
+    }
     let member = snapshot.topology.record().and_then(|topology| topology.members.get(&config.name));
     let other = snapshot.topology.record().and_then(|topology| {
         topology.members.iter().find(|(name, member)| **name != config.name && member.server_uuid == uuid)
@@ -113,8 +121,7 @@ async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnecti
     let Some(topology) = snapshot.topology.present() else { return Err(refused("cannot read the topology")) };
     if topology.record.members.len() == 1 {
         leave::clean_up_primary(conn, &config.heartbeat.schema).await.map_err(mysql_error)?;
-        let hint = "run 'mysql-ha-agent leave' again";
-        let failed = |why| (Exit::No, format!("cannot delete all of the cluster's znodes: {why}; hint: {hint}"));
+        let failed = |why| (Exit::No, format!("cannot delete the cluster's znodes: {why}; hint: {UNFINISHED}"));
         tree.writer.remove_tree().await.map_err(failed)?;
         return Ok("the last member has left; the cluster was deleted from ZooKeeper".to_owned());
     }
@@ -141,7 +148,7 @@ async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnecti
 
 /// Waits until others have everything that only this server acknowledged, then removes it from `topology`.
 async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<(), ExitMessage> {
-    let rolled_back = |why: &str| (Exit::No, format!("leave rolled back: {why}"));
+    let rolled_back = |why: &str| (Exit::No, format!("leave rolled back: {why}; hint: {UNFINISHED}"));
     let target = own_target(config).at(&primary.address).map_err(mysql_error)?;
     let mut primary_conn = LazyConnection::new(target);
     if leave::server_uuid(&mut primary_conn).await.map_err(mysql_error)? != primary.server_uuid {
@@ -158,7 +165,7 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
         let Some(topology) = snapshot.topology.present() else { break };
         let same_primary = snapshot.master.record().is_some_and(|master| master.server_uuid == primary.server_uuid);
         if !same_primary || topology.record.primary.is_none() {
-            return Err(rolled_back("the primary changed; hint: try again"));
+            return Err(rolled_back("the primary changed"));
         }
         let write = membership::leave(topology, &snapshot, &config.name, &floor);
         // Judge by reading back: the reply can be lost, or another write can intervene. A late record from the stopped
@@ -173,7 +180,7 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
             return Ok(());
         }
     }
-    Err(rolled_back("the topology kept changing; hint: try again"))
+    Err(rolled_back("the topology kept changing, or ZooKeeper did not accept the write"))
 }
 
 /// Rereads the tree in sync with the ZooKeeper leader, retrying across reconnects. Returns false on timeout.
