@@ -151,7 +151,7 @@ pub(crate) async fn promote(
             Ok(format!("{to} is the primary ({ms:.0} ms); {}\n", describe_old_primary(tree, from, to).await))
         }
         Progress::Requested | Progress::Refused if is_primary(tree, to) => {
-            Ok(format!("{to} is the primary: a failover from {from} completed first ({ms:.0} ms)\n"))
+            Ok(format!("{to} is the primary: another role change completed first ({ms:.0} ms)\n"))
         }
         Progress::Requested => Err(see_status(Exit::No, "another server was promoted first")),
         Progress::Refused if detail == CANCELLED => Err((Exit::No, detail)),
