@@ -11,6 +11,7 @@ use super::context::TaskContext;
 use super::shared::now;
 use crate::core::health::detector::{self, FailureDetector, Next, Outcome, SHUTTING_DOWN};
 use crate::core::report::status::is_silenced;
+use crate::core::switchover::TARGET_PROBE_INTERVAL;
 use crate::host::mysqld::process::Mysqld;
 use crate::host::mysqld::shutdown::{self, Shutdown};
 use crate::local::mysqld::RESTART_TIME;
@@ -94,8 +95,10 @@ impl Watcher {
     fn next_probe(&self, started: Instant, ended: Instant) -> Instant {
         let TaskContext { config, shared, .. } = &self.ctx;
         let writes = shared.heartbeat_epoch().is_some();
+        let is_target = shared.decision.borrow().as_ref().is_some_and(|decision| decision.target_probed_at.is_some());
         match self.detector.next() {
             Next::Interval if writes => started + heartbeat_interval(&shared.config.borrow()),
+            Next::Interval if is_target => started + TARGET_PROBE_INTERVAL,
             Next::Interval => started + config.heartbeat.interval,
             Next::Retry => ended + config.heartbeat.retry_interval,
         }
@@ -291,6 +294,7 @@ mod tests {
             receives_nothing: false,
             ineligible: Vec::new(),
             pre_promote_result: None,
+            target_probed_at: None,
             suspects: None,
             unmanaged: None,
             failsafe_window: None,

@@ -164,6 +164,8 @@ pub struct Decision {
     pub receives_nothing: bool,
     /// The `pre_promote` result for a switchover, or `None` if the hook is not configured.
     pub pre_promote_result: Option<PrePromoteRecord>,
+    /// When the local server last answered, while it is the target of a pending switchover.
+    pub target_probed_at: Option<Moment>,
     /// The pre-vote for a fast takeover: the `lease` version whose holder is unreachable.
     pub suspects: Option<i32>,
     /// Connected semi-sync replicas outside the sync set, if any.
@@ -194,8 +196,9 @@ impl Decision {
             lease.is_some_and(|lease| !lease.inherited && self.want_writes_enabled != lease.writes_enabled);
         let changed = last.is_none_or(|last| last.rule != self.rule || last.outcome.reason != self.outcome.reason);
         let awaited = last.is_some_and(|last| {
-            // In a switchover, the primary waits for our `pre_promote` result.
+            // In a switchover, the primary waits for our `pre_promote` result and our probes.
             last.pre_promote_result != self.pre_promote_result
+                || last.target_probed_at < self.target_probed_at
                 // A replica starts acknowledging only after its record announces it.
                 || last.may_acknowledge != self.may_acknowledge
                 || last.non_sync != self.non_sync

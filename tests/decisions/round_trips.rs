@@ -77,6 +77,20 @@ fn no_replica_attaches_early_if_commits_need_it_or_time_is_short() {
 }
 
 #[test]
+fn no_replica_attaches_early_if_a_hook_drains_the_clients() {
+    checked(switching()).with(|w| w.view.config.demotion_hooks = true).assert_step(&["RunHook"]);
+}
+
+#[test]
+fn silent_target_holds_the_switchover_and_loses_its_replicas_for_good() {
+    let mut world = attaching().with(|w| w.agent("db2").probe_age_ms = Some(301));
+    assert!(next_attach(&mut world).is_empty());
+    world.assert_step(&[]);
+    world.agent("db2").probe_age_ms = Some(0);
+    world.assert_step(&["Members"]);
+}
+
+#[test]
 fn primary_recalls_early_replicas_if_its_commits_block_or_the_attempt_fails() {
     let blocked = attaching().with(|w| w.view.server.health = Health::Blocked { by: "no acknowledgement".into() });
     let failed = attaching().with(|w| {
@@ -106,6 +120,7 @@ fn replica_attaches_early_only_while_the_request_holds_and_the_target_is_up() {
         seeing(SwitchoverRequest { progress: Progress::Refused, ..asked.clone() }),
         seeing(SwitchoverRequest { epoch: 6, ..asked.clone() }),
         seeing(SwitchoverRequest { attach: Vec::new(), ..asked.clone() }),
+        seeing(asked.clone()).with(|w| w.wait(Duration::from_secs(1))),
         seeing(asked.clone()).with(|w| w.agent("db3").healthy = false),
     ] {
         let action = change(&mut world.with(attached));

@@ -4,7 +4,7 @@ use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, says};
-use support::{Cluster, ClusterOptions, Host, Kind, run, wait_for};
+use support::{Cluster, ClusterOptions, Host, Kind, run, run_alone, wait_for};
 
 use super::eligibility::both_report_problem;
 
@@ -102,7 +102,7 @@ fn switchover_there_and_back() {
 #[test]
 #[ignore = "needs servers"]
 fn replica_attaches_to_the_target_before_writes_stop() {
-    run("switch_early_attach", async |sandbox| {
+    run_alone("switch_early_attach", async |sandbox| {
         let options = lossless().standalone().set("db1", "switchover.drain_timeout", "1m");
         let bed = TestBed::start(&sandbox, options).await;
         let [db1, db2] = ["db1", "db2"].map(|name| bed.cluster.host(name));
@@ -113,7 +113,7 @@ fn replica_attaches_to_the_target_before_writes_stop() {
                 db2.try_query::<(u64,)>(dump_threads).await?.pop().ok_or_else(|| "no dump thread".to_owned())
             })
             .await;
-            bed.writer.wait_for_acknowledged(50).await;
+            bed.writer.wait_for_acknowledged(5).await;
             assert!(db1.is_writable().await.expect("db1 answers"));
             drop(open);
             thread

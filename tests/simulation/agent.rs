@@ -11,6 +11,7 @@ use mysql_ha_agent::core::health::detector::{Config, FailureDetector, Next, Outc
 use mysql_ha_agent::core::health::write_progress::{LogBytes, WriteProgress};
 use mysql_ha_agent::core::lease::{Keeper, Schedule, writable_until};
 use mysql_ha_agent::core::report::agent_record::agent_record;
+use mysql_ha_agent::core::switchover::TARGET_PROBE_INTERVAL;
 use mysql_ha_agent::model::action::{ActionId, AwaitedHook, MysqlAction, Path, Record, Write};
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::node_config::{NodeConfig, Policy};
@@ -387,6 +388,9 @@ impl World {
         self.read_facts(i);
         self.observed(i, outcome);
         let pause = match self.agents[i].detector.next() {
+            Next::Interval if self.agents[i].decision.as_ref().is_some_and(|it| it.target_probed_at.is_some()) => {
+                TARGET_PROBE_INTERVAL.as_millis() as u64
+            }
             Next::Interval => PROBE,
             Next::Retry => PROBE_RETRY,
         };

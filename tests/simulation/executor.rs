@@ -8,7 +8,7 @@ use mysql_ha_agent::model::gtid::GtidSet;
 
 use super::disk::StateFiles;
 use super::mysqld::{Replication, address, to_gtids, uuid};
-use super::round_trips::{ATTACH, COMPARISON};
+use super::round_trips::{ATTACH, COMPARISON, GREETING};
 use super::world::World;
 
 /// The statement timeout, in milliseconds.
@@ -379,13 +379,14 @@ impl World {
             return Done::Diverged(extra);
         }
         let is_new = self.servers[i].channel.as_ref().is_none_or(|channel| channel.source != source);
-        let checks_source = is_new && source != primary;
-        if checks_source && !self.reaches(i, source) {
+        let kind = self.agents[i].action_in_progress.as_ref().unwrap().execution.action().kind();
+        let checks_source = (is_new && source != primary) || kind == MysqlKind::ReplicateFromTarget;
+        if checks_source && !(self.reaches(i, source) && self.servers[source].answers()) {
             return Done::Failed("cannot reach the source".into());
         }
         self.servers[i].acknowledgements = 0;
         // The IO thread is stopped for CHANGE REPLICATION SOURCE. START REPLICA comes last.
-        let remote = self.latency(COMPARISON * u64::from(compares) + u64::from(checks_source));
+        let remote = self.latency(COMPARISON * u64::from(compares) + GREETING * u64::from(checks_source));
         self.first_half(i, 10 + remote, 100 + remote);
         self.stop_io(i);
         Done::NotYet

@@ -3,6 +3,7 @@
 //! The controller decides what is sent, and in which order. The costs of the remote steps are assumptions, given below.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use mysql_ha_agent::model::records::{DurabilityMode, Mode, Progress};
 
@@ -14,6 +15,8 @@ use super::world::World;
 pub(crate) const WRITE: u64 = 2;
 /// The round trips for an agent to log in to another server and read its GTIDs.
 pub(crate) const COMPARISON: u64 = 7;
+/// The round trips until a server's greeting shows that it is not frozen.
+pub(crate) const GREETING: u64 = 2;
 /// The round trips from `START REPLICA` until the source sends transactions.
 pub(crate) const ATTACH: u64 = 16;
 
@@ -80,7 +83,7 @@ fn switchover() {
 /// The primary needs two of its three replicas, so the target's two attach only after the release.
 #[test]
 fn switchover_without_spare_replicas() {
-    assert_eq!(round_trips(4, 2, |w| w.ask_for_a_switchover(1)), WRITE + ATTACH);
+    assert_eq!(round_trips(4, 2, |w| w.ask_for_a_switchover(1)), WRITE + GREETING + ATTACH);
 }
 
 /// Runs `script` once db3 replicates from db2, the target of a switchover, while db1 is still writable.
@@ -108,6 +111,17 @@ fn commits_resume_without_degrading_if_the_target_fails_after_an_early_attach() 
             assert_eq!(w.epoch(), 1);
         });
     }
+}
+
+#[test]
+fn early_replica_returns_during_a_long_drain() {
+    after_early_attach(|w| {
+        w.servers[0].transaction_until = w.t + 5_000;
+        w.agents[0].config.drain_timeout = Duration::from_secs(5);
+        w.run_until("db3 is back", |w| w.source(2) == Some(0));
+        assert!(w.servers[0].accepts());
+        assert_eq!(w.run_until_replaced(0), 1);
+    });
 }
 
 #[test]

@@ -471,6 +471,7 @@ fn agent(name: &str) -> AgentRecord {
             }),
             lag_ms: replicates.then_some(500),
             apply_rate: None,
+            probe_age_ms: None,
             commit_delay_us: None,
             replicas: vec![],
             blocked: None,

@@ -254,6 +254,7 @@ impl Controller {
             receives_nothing: self.local.eligibility.progress.receives_nothing(),
             unmanaged: unmanaged::report(ctx),
             pre_promote_result: pre_promote::record(ctx),
+            target_probed_at: switchover::target_probed_at(ctx),
             suspects: match &self.state {
                 State::Replica(replica) => replica.checks.and_then(|checks| checks.suspects(ctx)),
                 _ => None,

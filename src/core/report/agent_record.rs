@@ -49,7 +49,7 @@ pub fn agent_record(
         never_degrades: config.degrade.times.is_none(),
         rejoin: rejoin_record(server, outcome),
         server: server.facts.as_ref().map(|(facts, at)| {
-            server_record(server, facts, facts.lag(now.since(*at), config.heartbeat_interval), decision)
+            server_record(server, facts, facts.lag(now.since(*at), config.heartbeat_interval), decision, now)
         }),
         rotation: server.rotation.clone(),
     }
@@ -94,6 +94,7 @@ fn server_record(
     facts: &ServerFacts,
     lag: Option<Duration>,
     decision: Option<&Decision>,
+    now: Moment,
 ) -> ServerRecord {
     let may_acknowledge = decision.is_some_and(|decision| decision.may_acknowledge);
     let exited = matches!(server.process, Process::Exited { .. });
@@ -110,6 +111,7 @@ fn server_record(
         source: facts.channel.as_ref().map(source_record),
         // A new primary keeps its stopped channel for a while.
         lag_ms: lag.filter(|_| !facts.writable()).map(milliseconds),
+        probe_age_ms: decision.and_then(|decision| decision.target_probed_at).map(|at| milliseconds(now.since(at))),
         apply_rate: server.apply_rate.per_second(),
         commit_delay_us: Some(server.commit_delay.as_micros() as u64).filter(|delay| *delay > 0),
         replicas: facts.replicas.clone(),

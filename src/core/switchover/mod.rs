@@ -5,7 +5,7 @@
 //! deadline and then enable writes. If we die after the release, the others hold an election once the hold has expired
 //! on their clocks. If a long statement blocks read-only, the switchover is undone before anything else has changed.
 //!
-//! Each attempt checks for blockers, attaches replicas to the target, runs `hooks.pre_demote`, announces itself in
+//! Each attempt checks for blockers, attaches replicas to the target or runs `hooks.pre_demote`, announces itself in
 //! `topology` and waits for open transactions ([`drain`]). Clients finish their work and hold new work, instead of
 //! seeing error 1290.
 //!
@@ -21,8 +21,8 @@ mod target;
 mod validation;
 
 pub(super) use self::state::Switchover;
-pub(super) use self::target::max_target_lag;
-pub use self::target::{Obstacle, obstacle};
+pub use self::target::{Obstacle, TARGET_PROBE_INTERVAL, obstacle};
+pub(super) use self::target::{max_target_lag, target_probed_at};
 
 use self::state::Request;
 use super::context::Context;

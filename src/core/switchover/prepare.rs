@@ -1,9 +1,10 @@
-//! Prepares an attempt to disable writes: checks for blockers, attaches replicas to the target, runs
-//! `hooks.pre_demote` and drains the clients.
+//! Prepares an attempt to disable writes: checks for blockers, attaches replicas to the target or runs
+//! `hooks.pre_demote`, and drains the clients.
 
 use std::time::Duration;
 
 use super::state::{ActiveSwitchover, Phase, Request};
+use super::target;
 use crate::core::decision::Outcome;
 use crate::core::durability::members::acknowledging_members;
 use crate::core::eligibility::rehearsals;
@@ -34,6 +35,11 @@ pub(super) fn drain_clients(request: Request<'_>, switchover: &mut ActiveSwitcho
     };
     let is_announced = request.topology.record.draining;
     let attached = (!request.node.record.attach.is_empty()).then(|| request.node.first_seen + ATTACH_TIME);
+    switchover.has_attached |= attached.is_some();
+    // Every further step would make clients wait for a target that may be dead.
+    if target::overdue(ctx, &switchover.to) > Duration::ZERO {
+        return Some(request.attach(request.report("waiting for it to respond"), Vec::new()));
+    }
     if attached.is_some_and(|attached| ctx.now < attached) {
         return Some(request.report("waiting for replicas to attach to it"));
     }
@@ -49,7 +55,7 @@ pub(super) fn drain_clients(request: Request<'_>, switchover: &mut ActiveSwitcho
         }
         _ => {}
     }
-    if let Some(replicas) = early_replicas(request, switchover).filter(|_| attached.is_none() && !is_announced) {
+    if let Some(replicas) = early_replicas(request, switchover).filter(|_| !is_announced) {
         return Some(request.attach(request.report("telling replicas to attach to it"), replicas));
     }
     if ctx.view.config.demotion_hooks && switchover.demotion.is_none() {
@@ -78,8 +84,12 @@ pub(super) fn drain_clients(request: Request<'_>, switchover: &mut ActiveSwitcho
 }
 
 /// Chooses the replicas that will acknowledge the target's first commit, if enough others acknowledge ours until then
-/// (`docs/hazards.md#31-early-attach`). `None` also if time is short, or an attempt has blocked writes and failed.
+/// (`docs/hazards.md#31-early-attach`). That happens at most once per request, and not if time is short.
 fn early_replicas(Request { ctx, topology, .. }: Request<'_>, switchover: &ActiveSwitchover) -> Option<Vec<String>> {
+    // Before the hook, commits would depend on the target while it runs. After it, a drained proxy would have to wait.
+    if ctx.view.config.demotion_hooks || switchover.has_attached {
+        return None;
+    }
     let durability = &topology.record.durability;
     let count = usize::try_from(durability.ack_count()).ok()?;
     // The record of a dead host remains until its session expires.

@@ -58,10 +58,17 @@ impl Switchover {
         self.active.as_ref().filter(|switchover| now < switchover.deadline)?.demotion.as_ref()
     }
 
-    /// Ends an attempt that cannot proceed because ZooKeeper, the lease or the server is lost.
+    /// Ends an attempt that cannot proceed because ZooKeeper, the lease, the server or the target is lost.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
         if !(ctx.connected().is_some() && ctx.may_write() && ctx.writable()) {
             self.end_preparation();
+        }
+        // A failed target will not claim the role, so roll back at once. Only one claim can succeed in any case.
+        if let Some(switchover) = &mut self.active
+            && ctx.topology().is_some_and(|topology| topology.record.handover.is_some())
+            && ctx.server_of(&switchover.to).is_some_and(|server| !server.healthy)
+        {
+            switchover.deadline = switchover.deadline.min(ctx.now);
         }
     }
 
@@ -96,6 +103,8 @@ pub struct ActiveSwitchover {
     pub failure: Option<String>,
     /// The number of failed attempts that blocked writes.
     pub tries: u32,
+    /// Whether replicas were ever told to attach to the target.
+    pub has_attached: bool,
 }
 
 impl ActiveSwitchover {

@@ -7,7 +7,28 @@ use crate::core::eligibility::{candidates, non_sync};
 use crate::core::message::describe_errant;
 use crate::core::records::topology;
 use crate::model::reason::Reason;
-use crate::model::records::Topology;
+use crate::model::records::{Progress, Topology};
+use crate::model::time::Moment;
+
+/// How often the target of a pending switchover probes its server and publishes the result. The failure detector and
+/// the ZooKeeper session need seconds, in which the primary would hand its role to a dead target.
+pub const TARGET_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns when the local server last answered, if it is the target of a pending switchover.
+pub(crate) fn target_probed_at(ctx: &Context<'_>) -> Option<Moment> {
+    let request = ctx.view.snapshot.switchover.record()?;
+    let is_pending = request.progress == Progress::Requested && ctx.topology()?.record.primary.is_some();
+    ctx.facts_at().filter(|_| is_pending && request.to == ctx.me())
+}
+
+/// Returns by how long the target's next probe is overdue. Zero for an older agent, which does not report its probes.
+pub(super) fn overdue(ctx: &Context<'_>, to: &str) -> Duration {
+    let silence = ctx.view.snapshot.agents.get(to).and_then(|agent| {
+        let age = Duration::from_millis(agent.record.server.as_ref()?.probe_age_ms?);
+        Some(ctx.now.since(agent.first_seen) + age)
+    });
+    silence.unwrap_or_default().saturating_sub((TARGET_PROBE_INTERVAL * 3).max(ctx.view.config.heartbeat_timeout / 4))
+}
 
 /// An obstacle to a switchover.
 #[derive(Debug, Clone, PartialEq, Eq)]

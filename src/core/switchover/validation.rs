@@ -40,6 +40,7 @@ pub(super) fn refuse_or_wait(request: Request<'_>, state: &mut Switchover) -> Op
         demotion: None,
         failure: None,
         tries: 0,
+        has_attached: false,
     });
     let text = match check(request, switchover) {
         Ok(()) => return None,
@@ -51,7 +52,7 @@ pub(super) fn refuse_or_wait(request: Request<'_>, state: &mut Switchover) -> Op
     };
     // Recall the replicas and release drained clients while the switchover waits.
     state.end_preparation();
-    let outcome = request.attach(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent(), Vec::new());
+    let outcome = request.attach(Outcome::wait(Role::Primary, Reason::Switchover, text), Vec::new());
     Some(request.announce(outcome, false))
 }
 
@@ -99,6 +100,9 @@ fn check_catch_up(ctx: &Context<'_>, switchover: &ActiveSwitchover, to: &str) ->
     let fresh = switchover.started + ctx.view.config.heartbeat_interval;
     if ctx.view.snapshot.agents.get(to).is_none_or(|agent| agent.first_seen <= fresh) && !late {
         return Err(Objection::NoReport);
+    }
+    if target::overdue(ctx, to) > ctx.view.config.op_timeout {
+        return Err(Objection::Transient(format!("mysqld or the agent on {to} does not respond")));
     }
     let Some(lag) = ctx.server_of(to).and_then(|server| server.lag_ms).map(Duration::from_millis) else {
         return Err(Objection::Transient(format!("{to} has not caught up: its lag is unknown")));

@@ -95,6 +95,8 @@ impl Control {
             }
             MysqlAction::Compare { address, server_uuid } => replicate::compare(self, address, server_uuid).await,
             MysqlAction::ReplicateFromTarget { address, server_uuid, final_set, acknowledge } => {
+                // A rollback could not get the IO thread back from a frozen target.
+                self.check_reachable(address, replicate::REACH_TIMEOUT, true).await?;
                 replicate::replicate(self, address, server_uuid, address, final_set, *acknowledge).await
             }
             MysqlAction::ReconcileHeartbeats { address, server_uuid, set } => {

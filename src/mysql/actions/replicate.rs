@@ -38,8 +38,8 @@ const MIN_CONNECT_TIME: Duration = Duration::from_secs(1);
 /// How long to wait for a restarted IO thread to connect.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a cascade's source gets to accept a connection. It is short because a switchover may need the executor.
-const REACH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a source other than the primary gets to answer. It is short because a switchover may need the executor.
+pub(super) const REACH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for the primary to commit a transaction that this server has already received, in seconds.
 const COMMIT_WAIT_SECONDS: f64 = 1.0;
@@ -82,9 +82,10 @@ pub(crate) async fn replicate(
         // its vote does not count until it has caught up (`model::high_water_mark`).
         return Ok(ActionResult::NotYet { missing });
     }
-    // The comparison reached only the primary. Do not leave the current source for one behind a firewall.
+    // The comparison reached only the primary. Do not leave the current source for one behind a firewall, or for a
+    // frozen one: an IO thread that waits for the greeting cannot be stopped until `replica_net_timeout`.
     if source != address && control.channel().await?.is_none_or(|channel| channel.source != source) {
-        control.check_reachable(source, REACH_TIMEOUT, false).await?;
+        control.check_reachable(source, REACH_TIMEOUT, true).await?;
     }
     let was_source = semisync::check_no_waiting_commits(&mut control.conn).await?;
     ensure_source(control, source, replication_account(control)).await?;

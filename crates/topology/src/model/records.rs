@@ -578,6 +578,9 @@ pub struct ServerRecord {
     /// 0 if the replica is up to date, else the age of its newest heartbeat, in milliseconds. `None` if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag_ms: Option<u64>,
+    /// The time since the server last answered, in milliseconds. Only from the target of a pending switchover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe_age_ms: Option<u64>,
     /// Transactions applied per second (`model::backlog::ApplyRate::per_second`). None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apply_rate: Option<u64>,

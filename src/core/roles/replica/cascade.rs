@@ -23,6 +23,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 const LEAVE_LAG: Duration = Duration::from_secs(60);
 const RETURN_LAG: Duration = Duration::from_secs(10);
 
+/// How long a replica stays on the target of a pending switchover. The primary's commits lack its acknowledgements
+/// meanwhile, so the limit does not depend on the primary's agent.
+const EARLY_ATTACH_LIMIT: Duration = Duration::from_secs(1);
+
 /// The server that this replica should replicate from.
 #[derive(Debug, Clone)]
 pub(super) struct Upstream<'a> {
@@ -93,7 +97,8 @@ pub(super) fn choose<'a>(ctx: &Context<'a>, state: &mut Cascade, primary: &'a Ma
 /// Returns the target of a pending switchover, if the primary wants this replica there already and the target is up
 /// (`docs/hazards.md#31-early-attach`).
 fn switchover_target<'a>(ctx: &Context<'a>, primary: &'a Master) -> Option<Upstream<'a>> {
-    let request = ctx.view.snapshot.switchover.record().filter(|request| request.progress == Progress::Requested)?;
+    let node = ctx.view.snapshot.switchover.present().filter(|node| ctx.now < node.first_seen + EARLY_ATTACH_LIMIT)?;
+    let request = Some(&node.record).filter(|request| request.progress == Progress::Requested)?;
     let is_asked = request.epoch == primary.epoch && request.attach.iter().any(|name| name == ctx.me());
     let target =
         ctx.agent(&request.to).filter(|agent| is_asked && topology::replicates_from(agent, &primary.server_uuid))?;
