@@ -66,6 +66,8 @@ impl ControlLoop {
             let (view, at) = (self.view(), now());
             self.inherit_filters(&view);
             let step = self.dispatcher.step(&view, busy, at);
+            #[cfg(debug_assertions)]
+            super::breakpoint::report(&view.config.name, &self.decisions, &step.decision).await;
             step.persist.into_iter().for_each(|change| self.files.write(change));
             self.set_failsafe_deadline(step.decision.acknowledged_until);
             if let Err(refusal) = step.commands.into_iter().try_for_each(|command| self.execute(command)) {

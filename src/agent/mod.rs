@@ -30,6 +30,8 @@
 //! hung ZooKeeper cannot block fencing. Decisions belong in [`crate::core`].
 
 mod acl;
+#[cfg(debug_assertions)]
+mod breakpoint;
 mod context;
 mod control_loop;
 pub mod coordination;

@@ -62,7 +62,7 @@ pub use network::{Direction, FrozenDisk, MYSQL_PORT, ZOOKEEPER_PORT};
 pub use options::ClusterOptions;
 pub use ports::free;
 pub use probe::{Probed, ReadOnlyProbe, Span};
-pub use process::{cpu_time, peak_resident_kb, resident_kb};
+pub use process::{cpu_time, is_stalled, peak_resident_kb, resident_kb};
 pub use program::Program;
 pub use router::Router;
 pub use sandbox::{Sandbox, concurrent_clusters, repository, run, run_alone, run_kept, run_on_disk};

@@ -174,7 +174,7 @@ pub(crate) fn command(args: &[&str]) -> String {
 }
 
 /// Returns whether all threads have stopped. SIGSTOP is asynchronous: each thread first finishes its kernel work.
-pub(crate) fn is_stalled(pid: u32) -> bool {
+pub fn is_stalled(pid: u32) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process is running");
     let mut states = threads.flatten().map(|thread| std::fs::read_to_string(thread.path().join("stat")));
     // "ID (NAME) STATE …"
