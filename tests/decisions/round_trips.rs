@@ -129,6 +129,17 @@ fn replica_attaches_early_only_while_the_request_holds_and_the_target_is_up() {
 }
 
 #[test]
+fn replica_that_is_recalled_while_it_moves_returns_at_once() {
+    let asked = SwitchoverRequest { to: "db3".into(), attach: vec!["db2".into()], ..request(Progress::Requested) };
+    let mut world = replica().with(|w| w.view.snapshot.switchover = Node::Present(seen(asked, 0, Duration::ZERO)));
+    world.assert_step(&["Replicate"]);
+    (world.view.server.actions.running, world.view.snapshot.switchover) = (Some(MysqlKind::Replicate), Node::Absent);
+    world.assert_step(&[]);
+    (world.view.server.actions.running, world.channel().source) = (None, address("db3"));
+    world.assert_step(&["Replicate"]);
+}
+
+#[test]
 fn only_a_writable_primary_names_early_replicas() {
     let request = switching().view.snapshot.switchover;
     let mut waiting_winner = promoted_over_lease(T).with(|w| w.view.snapshot.switchover = request);

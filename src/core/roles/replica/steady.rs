@@ -63,7 +63,11 @@ pub(super) fn maintain(
     upstream: &Upstream<'_>,
 ) -> Option<Outcome> {
     let facts = ctx.facts()?;
-    if !replica.source_change.as_ref().is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation)) {
+    // An outdated change of source may still be running. Its result must not look like an operator's change.
+    let is_changing = matches!(ctx.actions().running, Some(MysqlKind::Replicate | MysqlKind::ReplicateFromTarget));
+    if !is_changing
+        && !replica.source_change.as_ref().is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation))
+    {
         // Replication has run, so a later stop of both threads in this incarnation is deliberate.
         replica.source_change =
             Some(SourceChange { ran: true, ..SourceChange::new(upstream.address, &facts.incarnation, ctx.now) });
