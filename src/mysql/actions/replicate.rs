@@ -142,8 +142,9 @@ async fn errant_gtids(mut primary: Connection, address: &str, local: &GtidSet) -
     if local.is_empty() {
         return Ok(GtidSet::new());
     }
-    let (executed, _) = remote_gtids(&mut primary, address).await?;
-    let extra = local.subtract(&executed);
+    // A pending commit waits for an acknowledgement, possibly from this server.
+    let (executed, committing) = remote_gtids(&mut primary, address).await?;
+    let extra = local.subtract(&executed).subtract(&committing);
     if extra.is_empty() {
         return Ok(extra);
     }
@@ -151,7 +152,6 @@ async fn errant_gtids(mut primary: Connection, address: &str, local: &GtidSet) -
     let part = extra.first_intervals(MAX_INTERVALS_IN_SQL);
     let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {COMMIT_WAIT_SECONDS})", literal(&part.to_string()));
     primary.rows(&wait, STATEMENT_TIMEOUT).await.doing("waiting for the primary's commits")?;
-    // A commit that is still pending waits for an acknowledgement, possibly from this server.
     let (executed, committing) = remote_gtids(&mut primary, address).await?;
     Ok(local.subtract(&executed).subtract(&committing))
 }
