@@ -346,6 +346,13 @@ fn sync_set(case: Add<'_>) {
         "commits wait, and a replica has begun to acknowledge",
         came_back(),
     );
+    case(Rule::WriteMarker, "blocked", "CommitMarker", "the same before the heartbeat has timed out", {
+        came_back().with(|w| {
+            let sent = w.view.server.unacknowledged.take();
+            w.step();
+            w.view.server.unacknowledged = sent;
+        })
+    });
     case(Rule::SteadyPrimary, "primary", "", "the same, and the marker is committed", {
         came_back().with(|w| {
             w.step();

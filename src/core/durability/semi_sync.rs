@@ -120,10 +120,14 @@ pub(crate) fn write_marker(ctx: &Context<'_>, state: &mut SyncState) -> Option<O
     }
     if ctx.view.server.unacknowledged.is_none() {
         // Any later commit acts as a marker.
-        let unneeded = Marker { at: ctx.now, sent: true, retries: 0 };
-        state.marked = acknowledging_members(ctx, durability).map(|name| (name.clone(), unneeded)).collect();
+        for name in acknowledging_members(ctx, durability) {
+            let joined = state.marked.get(name).map_or(Some(ctx.now), |marker| marker.joined);
+            state.marked.insert(name.clone(), Marker { at: ctx.now, sent: true, retries: 0, joined });
+        }
         return None;
     }
+    // A heartbeat is reported only after its timeout, so it may have been waiting already when a member joined.
+    state.marked.retain(|_, marker| marker.joined <= ctx.view.server.unacknowledged);
     let is_overdue = |marker: &Marker| {
         let delay = (MARKER_DELAY * 2_u32.saturating_pow(marker.retries)).min(MAX_MARKER_DELAY);
         ctx.now.since(marker.at) >= delay
@@ -133,9 +137,10 @@ pub(crate) fn write_marker(ctx: &Context<'_>, state: &mut SyncState) -> Option<O
     let due =
         |name: &&String| state.marked.get(*name).is_none_or(|marker| !marker.sent || (enough && is_overdue(marker)));
     let name = acknowledging_members(ctx, durability).find(due)?;
-    let marker = state.marked.entry(name.clone()).or_insert(Marker { at: ctx.now, sent: false, retries: 0 });
+    let marker =
+        state.marked.entry(name.clone()).or_insert(Marker { at: ctx.now, sent: false, retries: 0, joined: None });
     if marker.sent {
-        *marker = Marker { at: ctx.now, sent: false, retries: marker.retries + 1 };
+        *marker = Marker { at: ctx.now, sent: false, retries: marker.retries + 1, joined: None };
     }
     let asked = *marker;
     if ctx.actions().result_of(MysqlKind::CommitMarker, asked.at).is_some() {

@@ -48,6 +48,8 @@ pub struct Marker {
     pub(super) sent: bool,
     /// The number of ineffective markers since commits began to wait.
     pub(super) retries: u32,
+    /// When the member was first seen to acknowledge, if it has had no marker since.
+    pub(super) joined: Option<Moment>,
 }
 
 /// A sync set member whose incarnation differs from the recorded one (`docs/hazards.md#7-relay-log-loss`).
