@@ -128,9 +128,11 @@ fn refuse(state: &mut Switchover, request: Request<'_>, why: String) -> Outcome 
     // Keep the count so that a repeated answer is the same. `clear_if_finished` clears it once the answer is visible.
     state.active.take_if(|switchover| switchover.tries == 0);
     state.end_preparation();
-    let (progress, reason, verb) = match state.active {
-        None => (Progress::Refused, Reason::SwitchoverRefused, "refused"),
-        Some(_) => (Progress::Undone, Reason::SwitchoverUndone, "rolled back"),
+    // The announcement is the only trace of an attempt by the previous agent process.
+    let was_interrupted = request.topology.record.draining && !request.ctx.writable();
+    let (progress, reason, verb) = match state.active.is_some() || was_interrupted {
+        false => (Progress::Refused, Reason::SwitchoverRefused, "refused"),
+        true => (Progress::Undone, Reason::SwitchoverUndone, "rolled back"),
     };
     Outcome::wait(Role::Primary, reason, format!("switchover to {} {verb}: {why}", request.node.record.to))
         .write(Purpose::Progress, vec![request.answer(progress, why)])
