@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use super::shared::{Shared, now};
+use super::shared::{ServerCell, Shared, now};
 use crate::core::decision::Decision;
 use crate::core::lease::{Renewal, Schedule, Trigger, Wanted, writable_until};
 use crate::core::report::agent_record::agent_record;
@@ -233,12 +233,17 @@ fn allows_no_more(new: &LocalLease, old: &LocalLease) -> bool {
 }
 
 /// Periodically checks whether the guard is running, for the agent's record and the log.
-pub async fn watch_guard(path: std::path::PathBuf, guard: watch::Sender<Option<bool>>) {
+pub async fn watch_guard(path: std::path::PathBuf, guard: watch::Sender<Option<bool>>, server: ServerCell) {
     let (mut logged, mut was_running) = (None, true);
     loop {
         let guard_path = path.clone();
-        let holder = tokio::task::spawn_blocking(move || presence::holder(&guard_path)).await;
-        let running = holder.is_ok_and(|holder| holder.is_some());
+        let read = move || presence::holder(&guard_path).map(|_| presence::fingerprints(&guard_path));
+        let loaded = tokio::task::spawn_blocking(read).await.ok().flatten();
+        let running = loaded.is_some();
+        let loaded = loaded.flatten().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
+        if server.inspect(|server| server.guard_fingerprints != loaded) {
+            server.update(|server| server.guard_fingerprints = loaded);
+        }
         guard.send_replace(Some(running));
         // Warn only after two misses, because agent and guard start together at boot and after an upgrade.
         let certain = running || !was_running;

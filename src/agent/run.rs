@@ -38,9 +38,9 @@ use crate::host::runtime::exit::{Exit, ExitMessage};
 use crate::host::systemd::notify;
 use crate::http::server::Endpoint;
 use crate::local::directories::trusted_directories;
-use crate::local::mysqld;
 use crate::local::reload::reloads;
 use crate::local::target::own_target;
+use crate::local::{fingerprint, mysqld};
 use crate::model::duration::lasting;
 use crate::model::gtid::GtidSet;
 use crate::model::node_config::{NodeConfig, Policy};
@@ -204,7 +204,7 @@ impl Startup {
         let shared = Shared { config: node_receiver, server, decision, watermark, guard, metrics, classify };
         let (fatal, mut ended) = mpsc::channel::<ExitMessage>(4);
         let (guards, guard) = watch::channel(None);
-        tokio::spawn(watch_guard(guard_path, guards));
+        tokio::spawn(watch_guard(guard_path, guards, shared.server.clone()));
         let Coordination { executor: zookeeper, archive, renew, history, name } =
             Coordination::start(&config, &shared, predecessor, guard.clone(), fatal.clone());
         let ctx = TaskContext {
@@ -378,6 +378,8 @@ impl Reloader {
     /// Applies each configuration reloaded on SIGHUP. Never completes.
     async fn run(self, mut config: Config, path: std::path::PathBuf) -> ExitMessage {
         let mut reloads = reloads(path);
+        let fingerprints = fingerprint::of_agent(&config);
+        self.mysql.ctx.shared.server.update(|server| server.fingerprints = fingerprints);
         if config.rotation.is_some() {
             self.rotate(&config).await;
         }
@@ -412,7 +414,8 @@ impl Reloader {
         ctx.target.rotate(&own_target(config));
         self.writer.set_logins(logins(config));
         self.rehearsed.send_replace(config.clone());
-        ctx.shared.server.update(|server| server.rotation.clone_from(&config.rotation));
+        let loaded = (config.rotation.clone(), fingerprint::of_agent(config));
+        ctx.shared.server.update(|server| (server.rotation, server.fingerprints) = loaded);
     }
 }
 

@@ -421,6 +421,10 @@ pub struct RotateArgs {
     #[arg(long)]
     pub finish: bool,
 
+    /// Check the preconditions and print the steps, but change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+
     /// Option file with a MySQL administrator's login [default: ~/.my.cnf, or root without a password]
     #[arg(long, value_name = "PATH")]
     pub defaults_file: Option<PathBuf>,

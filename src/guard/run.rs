@@ -20,9 +20,9 @@ use crate::host::runtime::exit::{Exit, ExitMessage};
 use crate::host::runtime::memory;
 use crate::host::systemd::notify::{self, Notifier};
 use crate::local::directories::trusted_directories;
-use crate::local::mysqld;
 use crate::local::reload::reloads;
 use crate::local::target::own_target;
+use crate::local::{fingerprint, mysqld};
 use crate::model::reason::Reason;
 use crate::model::rule::GuardRule;
 use crate::model::time::{Moment, in_ms};
@@ -71,6 +71,7 @@ pub(crate) async fn run(config: Config, path: &Path) -> ExitMessage {
         }
     };
     let mut guard = Guard::new(&config, boot_id, presence);
+    guard.publish_login(&config);
     let mut reloads = reloads(path.to_owned());
     let mut stop = std::pin::pin!(notify::stop_signal());
     let mut socket_moved = std::pin::pin!(mysqld::await_moved_socket(&config));
@@ -486,9 +487,16 @@ impl Guard {
         }));
     }
 
+    fn publish_login(&self, config: &Config) {
+        if let Some(presence) = &self.presence {
+            presence.write_fingerprints(&fingerprint::of_guard(config));
+        }
+    }
+
     fn reload(&mut self, next: &Config) {
         self.target = own_target(next);
         self.fence.retarget(&self.target);
+        self.publish_login(next);
         self.fence.set_kill_connections(next.fencing.kill_connections);
         self.config.hooks.clone_from(&next.hooks);
         self.footprint = Footprint::Start;

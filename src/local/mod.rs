@@ -5,11 +5,13 @@
 //! | [`target`] | MySQL accounts and addresses |
 //! | [`mysqld`] | finds and watches the process; creates its fence |
 //! | [`directories`] | verifies `state_dir` and `run_dir` |
+//! | [`fingerprint`] | shows which secrets a process has loaded |
 //! | [`reload`] | rereads the configuration on SIGHUP |
 //!
 //! The guard depends on this module, so it must not use ZooKeeper.
 
 pub(crate) mod directories;
+pub(crate) mod fingerprint;
 pub(crate) mod mysqld;
 pub(crate) mod reload;
 pub(crate) mod target;

@@ -63,6 +63,10 @@ pub struct Server {
     pub rehearsals: Option<Rehearsals>,
     /// The progress of the last rotation of secrets.
     pub rotation: Option<Rotation>,
+    /// The fingerprints of the secrets that the agent has loaded.
+    pub fingerprints: BTreeSet<String>,
+    /// The same for the guard.
+    pub guard_fingerprints: BTreeSet<String>,
     /// The Unix time at which mysqld's TLS certificate expires, if known.
     pub certificate_expiry: Option<u64>,
     /// The mysqld process whose last heartbeat gained no GTID.

@@ -173,3 +173,56 @@ fn mistakes_are_refused_and_a_failover_between_the_steps_works() {
         bed.end().await;
     });
 }
+
+#[test]
+#[ignore = "needs servers"]
+fn only_passwords_that_nothing_uses_are_revoked() {
+    run("rotation_proofs", async |sandbox| {
+        let bed = TestBed::start(&sandbox, options()).await;
+        let (cluster, before) = (&bed.cluster, epoch(&bed.cluster).await);
+        let (db1, db3) = (cluster.host("db1"), cluster.host("db3"));
+        let address = db1.address.to_string();
+        let works = async |password: &str| logs_in((address.as_str(), MYSQL_PORT), "agent", password, None).await;
+        for host in &cluster.hosts {
+            host.start_if_ended(Kind::Guard);
+            host.execute(&["SET GLOBAL password_history=5"]).await;
+        }
+        let planned = rotate(cluster, "db1", "--dry-run").await.expect_code(0);
+        assert!(planned.stdout.contains("add the new passwords to agent, "), "{planned:?}");
+        assert!(!db1.folder.join("agent.secrets.new").exists() && config(db1).rotation.is_none());
+
+        // The password in use is the secondary one, in both rounds.
+        let stray = |password: &str| format!("ALTER USER agent IDENTIFIED BY '{password}' RETAIN CURRENT PASSWORD");
+        db1.execute(&[&stray("abandoned")]).await;
+        both_rounds(cluster, "--only agent,replication").await;
+        let current = config(db1).mysql.password.reveal().to_owned();
+        db1.execute(&[&stray("stray")]).await;
+        rotate(cluster, "db2", "--finish --dry-run").await.expect_code(0);
+
+        // Every stage says `finished`, but one process on db3 has loaded the other password.
+        let file = std::fs::read_to_string(db3.config()).unwrap();
+        for kind in [Kind::Guard, Kind::Agent] {
+            for (password, code) in [("stray", 5), (current.as_str(), 0)] {
+                std::fs::write(db3.config(), file.replace(&current, password)).unwrap();
+                db3.stop(kind).await;
+                db3.start(kind);
+                wait_for("db3 has published its login", LIMIT, async || {
+                    let output = rotate(cluster, "db2", "--finish --dry-run").await;
+                    let text = if code == 0 { "Dry run" } else { "on db3 does not use" };
+                    format!("{output:?}").contains(text).then_some(()).ok_or(format!("{output:?}"))
+                })
+                .await;
+                rotate(cluster, "db1", "--dry-run").await.expect_code(code);
+                if code != 0 {
+                    rotate(cluster, "db2", "--finish").await.expect_code(1);
+                }
+                assert!(works("stray").await && works(&current).await);
+            }
+        }
+        let repeated = rotate(cluster, "db2", "--finish").await.expect_code(0);
+        assert!(!repeated.stdout.contains("is complete"), "{repeated:?}");
+        assert!(works(&current).await && !works("stray").await);
+        forecast_is(cluster, "ready", "").await;
+        nothing_happened(bed, before).await;
+    });
+}

@@ -451,6 +451,7 @@ fn agent(name: &str) -> AgentRecord {
         replica_source: None,
         never_degrades: false,
         rotation: None,
+        fingerprints: Default::default(),
         server: Some(ServerRecord {
             unmanaged_semi_sync: None,
             server_uuid: uuid(name),

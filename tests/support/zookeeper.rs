@@ -308,6 +308,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         replica_source: None,
         never_degrades: false,
         rotation: None,
+        fingerprints: Default::default(),
         server: None,
     }
 }

@@ -52,6 +52,7 @@ pub fn agent_record(
             server_record(server, facts, facts.lag(now.since(*at), config.heartbeat_interval), decision, now)
         }),
         rotation: server.rotation.clone(),
+        fingerprints: &server.fingerprints | &server.guard_fingerprints,
     }
 }
 

@@ -151,7 +151,9 @@ pub(crate) fn is_silenced(snapshot: &ClusterSnapshot, name: &str) -> bool {
 fn member(name: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> MemberStatus {
     let topology = snapshot.topology.record();
     let recorded = topology.and_then(|topology| topology.members.get(name));
-    let mut agent = snapshot.agents.get(name).map(|node| node.record.clone());
+    // Without `zookeeper.auth` the fingerprints have no key, so they must not leave ZooKeeper.
+    let mut agent =
+        snapshot.agents.get(name).map(|node| AgentRecord { fingerprints: [].into(), ..node.record.clone() });
     let age = agent.as_ref().and_then(|agent| (ages.between)(&agent.at, &ages.now));
     let age_ms = age.and_then(|age| u64::try_from(age.as_millis()).ok());
     if let Some(server) = agent.as_mut().and_then(|agent| agent.server.as_mut())

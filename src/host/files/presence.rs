@@ -135,7 +135,7 @@ impl Presence {
             let text = format!("{}: locked by another process (pid {pid})", path.display());
             return Err(io::Error::new(io::ErrorKind::AddrInUse, text));
         }
-        let previous = read_line(&file).map_err(with_path)?.unwrap_or_default();
+        let previous = read_line(&file, 0).map_err(with_path)?.unwrap_or_default();
         Ok(Self { file, previous })
     }
 
@@ -151,18 +151,28 @@ impl Presence {
     pub fn write(&self, text: &str) -> io::Result<()> {
         self.file.write_all_at(&encode(text), 0)
     }
+
+    /// Records which secrets this process has loaded, after the line. If that fails, `rotate` refuses to go on.
+    pub fn write_fingerprints(&self, text: &str) {
+        let _ = self.file.write_all_at(&encode(text), RECORD_BYTES as u64);
+    }
 }
 
 /// Reads the line in the file at `path`. Returns `None` if it is missing or corrupt.
 pub fn line(path: &Path) -> Option<String> {
     let file = File::open(path).ok()?;
     // Retry in case the read overlapped a write.
-    (0..3).find_map(|_| read_line(&file).ok().flatten())
+    (0..3).find_map(|_| read_line(&file, 0).ok().flatten())
 }
 
-fn read_line(file: &File) -> io::Result<Option<String>> {
+/// Reads what [`Presence::write_fingerprints`] wrote.
+pub fn fingerprints(path: &Path) -> Option<String> {
+    read_line(&File::open(path).ok()?, RECORD_BYTES as u64).ok()?
+}
+
+fn read_line(file: &File, offset: u64) -> io::Result<Option<String>> {
     let mut bytes = [0; RECORD_BYTES];
-    let length = file.read_at(&mut bytes, 0)?;
+    let length = file.read_at(&mut bytes, offset)?;
     Ok(decode(&bytes[..length]))
 }
 

@@ -10,6 +10,9 @@ use crate::mysql::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, Ta
 /// The CA file in the data directory. Channels name it, so its name never changes.
 pub(crate) const CA_FILE: &str = "mysql-ha-ca.pem";
 
+/// Lets `ALTER USER` set a password that the account has or had, despite `password_history`.
+pub(crate) const ALLOW_REUSE: &str = "PASSWORD HISTORY 0 PASSWORD REUSE INTERVAL 0 DAY";
+
 /// Returns the name of a rotation's `cert` or `key` file. Each rotation has its own, so that mysqld does not load them
 /// before the other members trust them, also not after a restart.
 pub(crate) fn file_name(rotation: &str, kind: &str) -> String {
@@ -76,6 +79,14 @@ impl Accounts {
     /// Returns the statement that applies `clause` to all accounts of `user` at once, or `None` if it has none.
     pub(crate) fn alter(&self, user: &str, clause: &str) -> Option<String> {
         self.alter_where(user, clause, |_| true)
+    }
+
+    /// Returns the statement after which `user` has only `password`. `DISCARD OLD PASSWORD` alone would keep whichever
+    /// was set last on each server, and no login shows which that is.
+    pub(crate) fn keep_only(&self, user: &str, password: &str) -> Option<String> {
+        let set = self.alter(user, &format!("IDENTIFIED BY {}", literal(password)))?;
+        let discard = self.alter(user, "DISCARD OLD PASSWORD")?;
+        Some(format!("{discard}, {} {ALLOW_REUSE}", set.strip_prefix("ALTER USER IF EXISTS ")?))
     }
 
     /// Returns the statement that makes `user` require TLS, except on the unix socket, which has none.

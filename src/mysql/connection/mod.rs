@@ -79,6 +79,8 @@ pub struct Target {
     user: String,
     /// Shared, so that a rotation reaches every task of the agent without a restart.
     secrets: Arc<RwLock<Secrets>>,
+    /// See [`Target::encrypted`].
+    always_encrypts: bool,
 }
 
 #[derive(Clone)]
@@ -95,7 +97,12 @@ impl Target {
     }
 
     fn of(location: Location, user: &str, secrets: Secrets) -> Self {
-        Self { location, user: user.to_owned(), secrets: Arc::new(RwLock::new(secrets)) }
+        Self { location, user: user.to_owned(), secrets: Arc::new(RwLock::new(secrets)), always_encrypts: false }
+    }
+
+    /// Uses TLS even without a CA that verifies the server. That protects a password as well as the login does.
+    pub(crate) fn encrypted(self) -> Self {
+        Self { always_encrypts: true, ..self }
     }
 
     /// Enables TLS for TCP connections.
@@ -230,7 +237,11 @@ impl Target {
             Location::Tcp { host, port } => (host, port),
         };
         let opts = opts.ip_or_hostname(host.clone()).tcp_port(*port).tcp_nodelay(true);
-        let Some(files) = &tls else { return Ok(opts.into()) };
+        let Some(files) = &tls else {
+            let unverified =
+                SslOpts::default().with_danger_accept_invalid_certs(true).with_danger_skip_domain_validation(true);
+            return Ok(opts.ssl_opts(self.always_encrypts.then_some(unverified)).into());
+        };
         let bad = |bad: BadFile| MysqlError::Tls { at: self.location.to_string(), why: bad.to_string() };
         Ok(opts.ssl_opts(ssl_options(&*files.current().await.map_err(bad)?)).into())
     }

@@ -530,6 +530,9 @@ pub struct AgentRecord {
     /// The last rotation of secrets that this agent has taken part in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Rotation>,
+    /// Keyed hashes of the logins that the agent and its guard have loaded. Empty from older agents.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub fingerprints: BTreeSet<String>,
 }
 
 /// One host's progress in a rotation of secrets (`docs/tls.md#rotate-secrets`).

@@ -23,7 +23,7 @@ use crate::store;
 /// Timeout for one statement, and for the agent's first report.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// `ER_NOT_VALID_PASSWORD`.
-const PASSWORD_POLICY: u16 = 1819;
+pub(super) const PASSWORD_POLICY: u16 = 1819;
 /// `ER_DA_SSL_LIBRARY_ERROR`.
 const TLS_SETUP: u16 = 3888;
 
@@ -135,12 +135,17 @@ async fn start_after_clone<T>(unit: Option<&str>) -> T {
 /// Writes a file atomically, with the owner and group of its directory. Follows no symbolic link in that directory,
 /// which may belong to mysqld.
 pub(super) fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    write_like(path, text, mode, path.parent().unwrap_or(path))
+}
+
+/// Like [`write()`], with the owner and group of `model`.
+pub(super) fn write_like(path: &Path, text: &str, mode: u32, model: &Path) -> io::Result<()> {
     let directory = path.parent().unwrap_or(path);
     if !directory.exists() {
         fs::create_dir_all(directory)?;
         fs::set_permissions(directory, Permissions::from_mode(0o755))?;
     }
-    let (owner, temporary) = (fs::metadata(directory)?, directory.join(".mysql-ha-init.tmp"));
+    let (owner, temporary) = (fs::metadata(model)?, directory.join(".mysql-ha-init.tmp"));
     // Left by an interrupted run. If it cannot be removed, `create_new` fails.
     let _ = fs::remove_file(&temporary);
     let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;

@@ -5,8 +5,9 @@ use std::os::fd::AsRawFd;
 
 use mysql_ha_topology::tls::files::Files;
 
-use super::host::{Host, failed, text};
+use super::host::{Host, dry_run, failed, text};
 use super::pending::{self, AGENT, CA, Pending, REPLICATION, SECOND, ZOOKEEPER};
+use crate::cli::commands::init::apply::PASSWORD_POLICY;
 use crate::cli::commands::init::settings::secrets_path;
 use crate::cli::commands::init::{authority, observe};
 use crate::cli::session;
@@ -17,18 +18,20 @@ use crate::mysql::admin::rotation::{self, Accounts};
 use crate::mysql::connection::{LazyConnection, Location, Target};
 
 /// Returns what is left for the operator.
-pub(super) async fn finish(host: &mut Host<'_>) -> Result<String, ExitMessage> {
+pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<String, ExitMessage> {
     let pending = Pending::read(&host.path, &host.config).map_err(|why| (Exit::Usage, why))?;
     let progress = host.progress().await.map_err(refused)?;
     let own = host.config.rotation.clone().filter(|own| match &pending {
-        Some(pending) => pending.id == own.id,
-        None => own.stage == Stage::Finished && !progress.has_other_than(&own.id),
+        Some(pending) => {
+            pending.id == own.id && !progress.behind(&own.id, Stage::Prepared).contains(&&*host.config.name)
+        }
+        None => own.stage > Stage::Prepared && !progress.has_other_than(&own.id),
     });
     let Some(own) = own else {
-        return Err(refused(
-            "this host has not completed the first round; hint: run 'mysql-ha-agent rotate' on one host, and \
-             'mysql-ha-agent rotate --join FILE' on the others",
-        ));
+        let id = pending.as_ref().map_or("", |pending| &pending.id);
+        let next = progress.may_start(&host.config.name, id).err();
+        let next = next.as_deref().unwrap_or("hint: run 'mysql-ha-agent rotate' on this host");
+        return Err(refused(format!("this host has not completed the first round; {next}")));
     };
     let unprepared = progress.behind(&own.id, Stage::Prepared).join(", ");
     if !unprepared.is_empty() {
@@ -38,14 +41,42 @@ pub(super) async fn finish(host: &mut Host<'_>) -> Result<String, ExitMessage> {
             own.id
         )));
     }
+    let unfinished = progress.behind(&own.id, Stage::Finished);
+    if is_dry_run {
+        let is_last = unfinished.iter().all(|name| *name == host.config.name);
+        match &pending {
+            // The servers do not have their new certificates yet.
+            Some(pending) => verify(host, pending, None).await.map_err(refused)?,
+            None if unfinished.is_empty() => drop(revocation(host).await.map_err(refused)?),
+            None => {}
+        }
+        let steps = [
+            (pending.as_ref().and_then(Pending::authority).is_some(), "load the new certificate on every server"),
+            (pending.is_some(), "switch the agent, the guard and replication to the new secrets"),
+            (is_last, "revoke every password that no agent or guard uses"),
+        ];
+        return Ok(dry_run(&format!("Second round of rotation {}.", own.id), &steps));
+    }
     if let Some(pending) = &pending {
-        switch(host, pending, own.stage).await.map_err(failed)?;
+        switch(host, pending).await.map_err(failed)?;
+    }
+    let is_repeated = pending.is_none() && !unfinished.contains(&&*host.config.name);
+    if !is_repeated {
+        host.advance(&own.id, Stage::Finished, Vec::new()).await.map_err(failed)?;
     }
     let progress = host.progress().await.map_err(failed)?;
     match progress.behind(&own.id, Stage::Finished).join(", ").as_str() {
         "" => {
             revoke(host).await.map_err(failed)?;
-            Ok(format!("Rotation {} is complete. Delete the copies of the secrets file that you made.\n", own.id))
+            Ok(match is_repeated {
+                true => format!(
+                    "No host has prepared a new rotation. All still use the secrets of {}, and no others work.\n",
+                    own.id
+                ),
+                false => {
+                    format!("Rotation {} is complete. Delete the copies of the secrets file that you made.\n", own.id)
+                }
+            })
         }
         hosts => Ok(format!(
             "{} uses the new secrets. The old ones work until you have run this command on {hosts}.\n",
@@ -54,15 +85,13 @@ pub(super) async fn finish(host: &mut Host<'_>) -> Result<String, ExitMessage> {
     }
 }
 
-async fn switch(host: &mut Host<'_>, pending: &Pending, stage: Stage) -> Result<(), String> {
+async fn switch(host: &mut Host<'_>, pending: &Pending) -> Result<(), String> {
     let mut datadir = String::new();
     if pending.authority().is_some() {
         datadir = use_certificates(host, &pending.id).await?;
     }
-    if stage == Stage::Prepared {
-        verify(host, pending).await?;
-        host.done("every member accepts the new secrets");
-    }
+    verify(host, pending, pending.authority()).await?;
+    host.done("every member accepts the new secrets");
     if host.config.zookeeper.auth.as_ref().is_some_and(|auth| auth.second_password.is_some()) {
         // Every agent now creates its nodes for both passwords. This covers the older nodes.
         repair_acls(host).await?;
@@ -70,30 +99,27 @@ async fn switch(host: &mut Host<'_>, pending: &Pending, stage: Stage) -> Result<
             host.done(&format!("the old ZooKeeper password keeps its permissions on {node}, which others share"));
         }
     }
-    if stage < Stage::Finished {
-        let mut changes = Vec::new();
-        let mysql = &host.config.mysql;
-        let auth = host.config.zookeeper.auth.as_ref().map(|auth| (ZOOKEEPER, &auth.password));
-        for (key, old) in [(AGENT, &mysql.password), (REPLICATION, &mysql.replication.password)].into_iter().chain(auth)
-        {
-            if let Some(new) = pending.password(key) {
-                changes.extend(host.set_password(key, old, Some(new))?);
-            }
+    let mut changes = Vec::new();
+    let mysql = &host.config.mysql;
+    let auth = host.config.zookeeper.auth.as_ref().map(|auth| (ZOOKEEPER, &auth.password));
+    // ZooKeeper's password file first. Until it is replaced, `verify` needs the old MySQL password.
+    for (key, old) in auth.into_iter().chain([(AGENT, &mysql.password), (REPLICATION, &mysql.replication.password)]) {
+        if let Some(new) = pending.password(key) {
+            changes.extend(host.set_password(key, old, Some(new))?);
         }
-        changes.extend(host.set_password(SECOND, &mysql.password, None)?);
-        if pending.authority().is_some() {
-            changes.push(("mysql.tls.ca_file".to_owned(), Some(host.ca_file().display().to_string().into())));
-            changes.push(("mysql.replication.tls".to_owned(), Some(true.into())));
-        }
-        host.advance(&pending.id, Stage::Switching, changes).await?;
-        host.done("the agent, the guard and replication use the new secrets");
     }
+    changes.extend(host.set_password(SECOND, &mysql.password, None)?);
+    if pending.authority().is_some() {
+        changes.push(("mysql.tls.ca_file".to_owned(), Some(host.ca_file().display().to_string().into())));
+        changes.push(("mysql.replication.tls".to_owned(), Some(true.into())));
+    }
+    host.advance(&pending.id, Stage::Switching, changes).await?;
+    host.done("the agent, the guard and replication use the new secrets");
     if let Some(ca) = pending.authority().filter(|_| pending.replaces(CA)) {
         host.trust(&datadir, &ca.certificate)?;
         rotation::use_certificate(&own_target(&host.config), &pending.id).await.map_err(text)?;
         host.done("this host trusts only the new CA");
     }
-    host.advance(&pending.id, Stage::Finished, Vec::new()).await?;
     clean_up(host, pending, &datadir).map_err(|error| format!("cannot remove the old secrets: {error}"))
 }
 
@@ -115,15 +141,21 @@ async fn use_certificates(host: &Host<'_>, id: &str) -> Result<String, String> {
 }
 
 /// Logs in to every member as this host will, with only the new secrets.
-async fn verify(host: &Host<'_>, pending: &Pending) -> Result<(), String> {
+async fn verify(host: &Host<'_>, pending: &Pending, ca: Option<authority::Identity>) -> Result<(), String> {
     let (mysql, cluster, own) = (&host.config.mysql, host.tree.now(), own_target(&host.config));
-    let ca = pending.authority().map(|ca| observe::in_memory(&ca.certificate)).transpose().map_err(text)?;
+    let ca = ca.map(|ca| observe::in_memory(&ca.certificate)).transpose().map_err(text)?;
     let identity = mysql.tls.as_ref().and_then(|tls| tls.identity.clone());
     let files =
         ca.as_ref().map(|ca| Files::new("mysql.tls", format!("/proc/self/fd/{}", ca.as_raw_fd()).into(), identity));
     let files = files.or_else(|| own.tls());
     let agent = (mysql.user.as_str(), pending.password(AGENT).unwrap_or(mysql.password.reveal()));
     let password = pending.password(REPLICATION).unwrap_or(mysql.replication.password.reveal());
+    // The other hosts must be able to use the nodes that this agent creates from now on.
+    if let Some(auth) = &host.config.zookeeper.auth
+        && let Some(new) = pending.password(ZOOKEEPER).filter(|new| *new != auth.password.reveal())
+    {
+        host.prove_zookeeper(new, &[agent.1, mysql.password.reveal()])?;
+    }
     let mut logins = vec![(own.location().clone(), agent)];
     for member in cluster.agents.values().map(|node| &node.record) {
         let location = Location::tcp(&member.address).map_err(text)?;
@@ -182,24 +214,50 @@ fn clean_up(host: &Host<'_>, pending: &Pending, datadir: &str) -> std::io::Resul
     Ok(())
 }
 
-/// Ends the old passwords. Needs only the configuration, so any host can repeat it.
-async fn revoke(host: &mut Host<'_>) -> Result<(), String> {
+/// Proves that no host needs the old secrets. Returns a connection to the primary, the statements that revoke them, and
+/// their effect.
+async fn revocation(host: &Host<'_>) -> Result<(LazyConnection, Vec<String>, String), String> {
     let (mysql, primary) = (&host.config.mysql, host.primary()?);
-    let mut conn = LazyConnection::new(host.target(&primary)?);
-    let all = Accounts::read(&mut conn).await.map_err(text)?;
-    let mut users = host.replication_users(&primary.address, &all).await?;
-    users.insert(mysql.user.clone());
+    // The statements contain passwords.
+    let mut conn = LazyConnection::new(host.target(&primary)?.encrypted());
+    let hint = format!("hint: or run 'mysql-ha-agent rotate --finish' on {}", primary.name);
+    let all = Accounts::read(&mut conn).await.map_err(|error| format!("{error}; {hint}"))?;
+    let mut statements = Vec::from_iter(host.keep_only(&all, &mysql.user, mysql.password.reveal())?);
+    let (mut users, password) = (vec![mysql.user.clone()], mysql.replication.password.reveal());
+    let replication_users = host.replication_users(&primary.address, &all).await?;
+    for user in &replication_users {
+        let statement = host.keep_only(&all, user, password);
+        // Another host may have a password of its own, which no rotation has replaced.
+        if statement.is_ok()
+            || *user == mysql.replication.user
+            || host.accepts(&primary.address, user, password).await?
+        {
+            statements.extend(statement?);
+            users.push(user.clone());
+        }
+    }
+    if let Some(auth) = &host.config.zookeeper.auth {
+        host.prove_zookeeper(auth.password.reveal(), &[mysql.password.reveal()])?;
+    }
     // REQUIRE SSL would replace a REQUIRE X509.
     let requires_tls = host.uses_ca_file()
         && mysql.replication.tls == Some(true)
         && mysql.tls.as_ref().is_some_and(|tls| tls.identity.is_none())
         && all.has_local(&mysql.user);
-    let discard = users.iter().filter_map(|user| all.alter(user, "DISCARD OLD PASSWORD"));
-    let require = users.iter().filter(|_| requires_tls).filter_map(|user| all.require_tls(user));
-    let statements: Vec<String> = discard.chain(require).collect();
-    host.change_accounts(&mut conn, &statements).await?;
+    if requires_tls {
+        host.prove_tls()?;
+        statements.extend(replication_users.iter().chain([&mysql.user]).filter_map(|user| all.require_tls(user)));
+    }
     let tls = if requires_tls { ", and require TLS" } else { "" };
-    host.done(&format!("{} accept only their current passwords{tls}", Vec::from_iter(users).join(", ")));
+    Ok((conn, statements, format!("{} accept only the passwords in use{tls}", users.join(", "))))
+}
+
+/// Ends the old passwords. Needs only the configuration, so any host can repeat it.
+async fn revoke(host: &mut Host<'_>) -> Result<(), String> {
+    let (mut conn, statements, effect) = revocation(host).await?;
+    // A password that `validate_password` rejects is older than the rotation.
+    host.change_accounts(&mut conn, &statements, |error| error.code() == Some(PASSWORD_POLICY)).await?;
+    host.done(&effect);
     if host.config.zookeeper.auth.is_some() {
         // The first session may still present the old password.
         host.tree = session::open(&host.config).await.map_err(|(_, why)| why)?;

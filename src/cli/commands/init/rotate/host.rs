@@ -20,11 +20,13 @@ use crate::config::{self, Config, Secret, SecretOrigin};
 use crate::host::files::lease_file::LeaseFile;
 use crate::host::files::presence;
 use crate::host::runtime::exit::{Exit, ExitMessage, refused};
+use crate::local::fingerprint;
 use crate::local::target::own_target;
 use crate::model::records::{AgentRecord, Stage};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::admin::leave;
 use crate::mysql::admin::rotation::{self, Accounts};
+use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, Target};
 
 /// How long an agent may take to publish a stage.
@@ -49,6 +51,12 @@ pub(super) fn text(error: impl Display) -> String {
 /// Returns the result of a round that stopped after it may have changed something.
 pub(super) fn failed(why: String) -> ExitMessage {
     (Exit::No, format!("{why}; hint: the cluster keeps working; fix this and repeat the command"))
+}
+
+/// Returns the result of `--dry-run`, which lists the steps that apply.
+pub(super) fn dry_run(title: &str, steps: &[(bool, &str)]) -> String {
+    let steps: String = steps.iter().filter(|(applies, _)| *applies).flat_map(|(_, it)| ["  - ", it, "\n"]).collect();
+    format!("{title}\nPlan:\n{steps}\nDry run: nothing was changed.\n")
 }
 
 pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), String> {
@@ -115,9 +123,11 @@ impl<'a> Host<'a> {
         let after = edit(&before, &changes)?;
         let name = self.path.display().to_string();
         self.config = config::parse(&after, &name, &|name| std::env::var(name).ok()).map_err(text)?;
+        // Both processes are about to load the passwords in the file, which may have been edited.
+        self.check_own_login().await?;
         if after != before {
-            write(&file, &after, owner.mode() & 0o777)?;
-            std::os::unix::fs::chown(&file, Some(owner.uid()), Some(owner.gid())).map_err(text)?;
+            apply::write_like(&file, &after, owner.mode() & 0o777, &file)
+                .map_err(|error| format!("cannot write {name}: {error}"))?;
         }
         let Config { run_dir, cluster, name, .. } = &self.config;
         let guard = presence::holder(&presence::guard_path(run_dir, cluster, name));
@@ -125,17 +135,63 @@ impl<'a> Host<'a> {
             kill_process(pid, Signal::HUP)
                 .map_err(|error| format!("cannot reload the agent and the guard: {error}"))?;
         }
+        let (mysql, loaded) = (&self.config.mysql, fingerprint::of_agent(&self.config));
         let has_reached = |cluster: &ClusterSnapshot| {
             let agent = &cluster.agents.get(name)?.record;
-            let own = agent.rotation.as_ref().filter(|own| own.id == id && own.stage >= stage)?;
-            // A primary has no channel to reconnect.
-            (own.stage != Stage::Switching || agent.server.as_ref()?.writable).then_some(())
+            let is_there = match agent.rotation.as_ref().filter(|own| own.id == id)?.stage {
+                // A primary has no channel to reconnect.
+                Stage::Switching => stage == Stage::Switching && agent.server.as_ref()?.writable,
+                Stage::Reconnected => stage == Stage::Switching,
+                own => own == stage,
+            };
+            let is_behind = || fingerprint::needs_another(&self.config, agent, &mysql.user, mysql.password.reveal());
+            (is_there && loaded.is_subset(&agent.fingerprints) && !is_behind()).then_some(())
         };
         self.tree.wait(AGENT_TIMEOUT, has_reached).await.ok_or_else(|| {
-            "the agent has not applied the change; hint: replication must be running, see 'mysql-ha-agent status'; \
-             hint: restart the agent if its log says reload_failed or needs_restart"
+            "the agent or the guard has not applied the change; hint: replication must be running, see \
+             'mysql-ha-agent status'; hint: otherwise restart the guard and the agent"
                 .to_owned()
         })
+    }
+
+    pub(super) async fn check_own_login(&self) -> Result<(), String> {
+        rotation::accepts(&own_target(&self.config)).await.map_err(text)?.then_some(()).ok_or_else(|| {
+            "MySQL rejects mysql.password in agent.yaml; hint: restore the password that is in use, or run \
+             'mysql-ha-agent init' to repair the account"
+                .to_owned()
+        })
+    }
+
+    /// Proves that every member has a running agent, and that none `lacks` the secret `what`.
+    fn prove(&self, what: &str, lacks: impl Fn(&AgentRecord) -> bool) -> Result<(), String> {
+        let cluster = self.tree.now();
+        Progress::of(&cluster)?;
+        let hosts = cluster.agents.iter().filter(|(_, node)| lacks(&node.record)).map(|(name, _)| name.as_str());
+        match Vec::from_iter(hosts).join(", ").as_str() {
+            "" => Ok(()),
+            hosts => Err(format!(
+                "the agent or guard on {hosts} does not use this host's {what}, and would be locked out; hint: correct \
+                 the agent.yaml that is outdated, and restart that host's guard and agent"
+            )),
+        }
+    }
+
+    /// Returns the statement that leaves `user` only this password, if no agent or guard needs another.
+    pub(super) fn keep_only(&self, all: &Accounts, user: &str, password: &str) -> Result<Option<String>, String> {
+        let needs_another = |agent: &AgentRecord| fingerprint::needs_another(&self.config, agent, user, password);
+        self.prove(&format!("password for {user}"), needs_another)?;
+        Ok(all.keep_only(user, password))
+    }
+
+    /// Proves that every agent has the ZooKeeper password `key`. Each uses one of these `passwords` for MySQL.
+    pub(super) fn prove_zookeeper(&self, key: &str, passwords: &[&str]) -> Result<(), String> {
+        let of = |password: &&str| fingerprint::keyed(&self.config, key, &self.config.mysql.user, password);
+        let any: BTreeSet<String> = passwords.iter().map(of).collect();
+        self.prove("passwords", |agent| agent.fingerprints.is_disjoint(&any))
+    }
+
+    pub(super) fn prove_tls(&self) -> Result<(), String> {
+        self.prove("TLS settings", |agent| !agent.fingerprints.contains(fingerprint::TLS))
     }
 
     fn agent_pid(&self) -> Result<u32, String> {
@@ -181,12 +237,17 @@ impl<'a> Host<'a> {
 
     /// Runs account statements on the primary. One that waits for an acknowledgement blocks every login, so a harmless
     /// commit goes first (`docs/hazards.md#16-stuck-commits`).
-    pub(super) async fn change_accounts(&self, primary: &mut LazyConnection, all: &[String]) -> Result<(), String> {
+    pub(super) async fn change_accounts(
+        &self,
+        primary: &mut LazyConnection,
+        all: &[String],
+        is_harmless: fn(&MysqlError) -> bool,
+    ) -> Result<(), String> {
         leave::mark(primary, &self.config.heartbeat.schema).await.map_err(text)?;
         for sql in all {
             // No retry: a second RETAIN CURRENT PASSWORD would drop the old password.
             let connection = primary.open(STATEMENT_TIMEOUT).await.map_err(text)?;
-            connection.run(sql, STATEMENT_TIMEOUT).await.map_err(|error| {
+            connection.run(sql, STATEMENT_TIMEOUT).await.or_empty_if(is_harmless).map_err(|error| {
                 // MySQL may quote the statement.
                 let error = error.to_string();
                 format!("cannot change the accounts: {}", error.split(" near '").next().unwrap_or_default())

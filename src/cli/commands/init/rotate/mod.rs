@@ -1,8 +1,10 @@
 //! `rotate`: replaces the cluster's secrets in two rounds (`docs/tls.md#rotate-secrets`).
 //!
 //! After the first round (`prepare`), everything accepts the old and the new secrets. In the second (`finish`), each
-//! host switches to the new ones, and the last revokes the old ones. The running agents publish their stages, and
-//! `progress` has the rules. Every step can be repeated.
+//! host switches to the new ones, and the last revokes the old ones. Every step can be repeated.
+//!
+//! The agents' stages (`progress`) only order the rounds. A step that takes a secret away first proves that nothing
+//! needs it, by logins and by the fingerprints of what each agent and guard has loaded.
 
 mod edit;
 mod finish;
@@ -26,5 +28,5 @@ pub(in crate::cli) async fn rotate(
     say: &dyn Fn(&str),
 ) -> Result<String, ExitMessage> {
     let mut host = Host::open(config, path, say).await?;
-    if args.finish { finish::finish(&mut host).await } else { prepare::prepare(&mut host, args).await }
+    if args.finish { finish::finish(&mut host, args.dry_run).await } else { prepare::prepare(&mut host, args).await }
 }

@@ -2,12 +2,11 @@
 
 use std::path::Path;
 
-use super::host::{Host, failed, text, write};
+use super::host::{Host, dry_run, failed, text, write};
 use super::pending::{self, AGENT, CA, Pending, REPLICATION, SECOND, ZOOKEEPER};
 use crate::cli::args::RotateArgs;
 use crate::cli::commands::init::{authority, layout, observe};
 use crate::host::runtime::exit::{Exit, ExitMessage, refused};
-use crate::local::target::own_target;
 use crate::model::records::Stage;
 use crate::mysql::admin::provision::{self, Server};
 use crate::mysql::admin::rotation::{self, Accounts};
@@ -32,10 +31,10 @@ pub(super) async fn prepare(host: &mut Host<'_>, args: &RotateArgs) -> Result<St
         Some(pending) if args.tls && pending.authority().is_none() => {
             Err(format!("rotation {} was started without --tls; hint: finish it first", pending.id))
         }
-        Some(pending) => Ok(pending),
+        Some(pending) => progress.may_start(&host.config.name, &pending.id).map(|()| pending),
         None => {
             let has_ca = host.uses_ca_file() && authority::is_issued(&server.certificate);
-            let started = progress.may_prepare("").and_then(|()| progress.may_start(&host.config.name));
+            let started = progress.may_prepare("").and_then(|()| progress.may_start(&host.config.name, ""));
             started.and_then(|()| Pending::generate(args, &host.path, &host.config, has_ca))
         }
     };
@@ -47,7 +46,25 @@ pub(super) async fn prepare(host: &mut Host<'_>, args: &RotateArgs) -> Result<St
         return Ok(format!("This host is past the first round of rotation {}. If not done yet, {finish}", pending.id));
     }
     check(host, &pending, &server).await.map_err(refused)?;
-    run(host, &pending, &mut admin, &server).await.map_err(failed)?;
+    let (users, statements) = accounts(host, &pending, &mut admin).await.map_err(refused)?;
+    if args.dry_run {
+        let steps = [
+            (true, &*format!("write the new secrets to {}", pending::path(&host.path).display())),
+            (pending.authority().is_some(), "trust their CA, and issue a certificate"),
+            (true, "edit agent.yaml, and reload the guard and the agent"),
+            (!users.is_empty(), &format!("add the new passwords to {users}")),
+        ];
+        return Ok(dry_run(&pending.describe(), &steps));
+    }
+    run(host, &pending, &server).await.map_err(failed)?;
+    // Last, so that every host knows of the rotation before an account has two passwords.
+    if !statements.is_empty() {
+        let (_, statements) = accounts(host, &pending, &mut admin).await.map_err(failed)?;
+        host.change_accounts(&mut admin, &statements, |_| false).await.map_err(failed)?;
+    }
+    if !users.is_empty() {
+        host.done(&format!("new passwords for {users}; other programs that use them must change too"));
+    }
 
     let mut next =
         format!("{}\n{} is prepared. The old secrets are still in use.\n", pending.describe(), host.config.name);
@@ -70,10 +87,7 @@ pub(super) async fn prepare(host: &mut Host<'_>, args: &RotateArgs) -> Result<St
 /// Refuses a rotation that would lock out this host or a client.
 async fn check(host: &Host<'_>, pending: &Pending, server: &Server) -> Result<(), String> {
     let (mysql, cluster) = (&host.config.mysql, host.tree.now());
-    // The agent is about to load the passwords in the file, which may have been edited.
-    if !rotation::accepts(&own_target(&host.config)).await.map_err(text)? {
-        return Err("MySQL rejects mysql.password in agent.yaml; hint: restore the password that is in use".to_owned());
-    }
+    host.check_own_login().await?;
     if let Some(node) = cluster.agents.values().find(|node| node.record.replication_user.as_ref() == Some(&mysql.user))
     {
         return Err(format!(
@@ -109,20 +123,12 @@ fn trusted(host: &Host<'_>) -> String {
     std::fs::read_to_string(host.ca_file()).unwrap_or_default()
 }
 
-async fn run(
-    host: &mut Host<'_>,
-    pending: &Pending,
-    admin: &mut LazyConnection,
-    server: &Server,
-) -> Result<(), String> {
+async fn run(host: &mut Host<'_>, pending: &Pending, server: &Server) -> Result<(), String> {
     // The passwords must be on disk before any account uses them.
     let file = pending::path(&host.path);
     write(&file, &format!("{HEADER}{}", pending.settings.yaml()), 0o600)?;
     host.done(&format!("the new secrets are in {}", file.display()));
     certificate(host, pending, server.variable("datadir"))?;
-    if host.primary()?.name == host.config.name {
-        accounts(host, pending, admin).await?;
-    }
     let changes = match &host.config.zookeeper.auth {
         Some(auth) => host.set_password(SECOND, &auth.password, pending.password(ZOOKEEPER))?,
         None => Vec::new(),
@@ -155,8 +161,15 @@ fn certificate(host: &Host<'_>, pending: &Pending, datadir: &str) -> Result<(), 
     Ok(())
 }
 
-/// Adds the new passwords to the accounts. This runs on the primary itself, so that none crosses the network.
-async fn accounts(host: &Host<'_>, pending: &Pending, admin: &mut LazyConnection) -> Result<(), String> {
+/// Returns the users that lack their new password, and the statements that add it. Only the primary has any.
+async fn accounts(
+    host: &Host<'_>,
+    pending: &Pending,
+    admin: &mut LazyConnection,
+) -> Result<(String, Vec<String>), String> {
+    if host.primary()?.name != host.config.name {
+        return Ok(Default::default());
+    }
     let (mysql, address) = (&host.config.mysql, host.config.mysql.advertise.to_string());
     let mut all = Accounts::read(admin).await.map_err(text)?;
     let mut statements = Vec::new();
@@ -176,26 +189,27 @@ async fn accounts(host: &Host<'_>, pending: &Pending, admin: &mut LazyConnection
         let old = mysql.replication.password.reveal();
         users.extend(host.replication_users(&address, &all).await?.into_iter().map(|user| (user, old, new)));
     }
+    let (cluster, mut names) = (host.tree.now(), Vec::new());
     for (user, old, new) in &users {
-        if host.accepts(&address, user, new).await? {
+        let is_added = host.accepts(&address, user, new).await?;
+        // A replica may have been restored or repaired since.
+        let mut is_everywhere = is_added;
+        for node in cluster.agents.values() {
+            is_everywhere = is_everywhere && host.accepts(&node.record.address, user, new).await != Ok(false);
+        }
+        if is_everywhere {
             continue;
         }
         // RETAIN drops the secondary password. After an abandoned rotation, that is the one in use.
-        if rotation::has_two_passwords(admin, user).await.map_err(text)? {
-            if !host.accepts(&address, user, old).await? {
-                host.done(&format!("{user} is unchanged: it has two passwords, and this host cannot log in with it"));
-                continue;
+        if is_added || rotation::has_two_passwords(admin, user).await.map_err(text)? {
+            match host.keep_only(&all, user, old) {
+                Err(_) if is_added => continue,
+                reset => statements.extend(reset?),
             }
-            statements.extend(all.alter(user, &format!("IDENTIFIED BY {}", literal(old))));
         }
-        statements.extend(all.alter(user, &format!("IDENTIFIED BY {} RETAIN CURRENT PASSWORD", literal(new))));
+        let add = all.alter(user, &format!("IDENTIFIED BY {} RETAIN CURRENT PASSWORD", literal(new)));
+        statements.extend(add);
+        names.push(user.as_str());
     }
-    if !statements.is_empty() {
-        host.change_accounts(admin, &statements).await?;
-    }
-    if !users.is_empty() {
-        let names: Vec<&str> = users.iter().map(|(user, ..)| user.as_str()).collect();
-        host.done(&format!("new passwords for {}; other programs that use them must change too", names.join(", ")));
-    }
-    Ok(())
+    Ok((names.join(", "), statements))
 }

@@ -22,9 +22,12 @@ impl Progress {
             let Some(agent) = agent.filter(|agent| agent.server.as_ref().is_some_and(|server| server.healthy)) else {
                 return Err(format!(
                     "the agent or mysqld on {name} is down; hint: start it, or run 'mysql-ha-agent remove {name}' if \
-                     the host is gone"
+                     the host is gone; hint: if MySQL denies that agent, run 'mysql-ha-agent init' there"
                 ));
             };
+            if agent.fingerprints.is_empty() {
+                return Err(format!("the agent on {name} is too old; hint: upgrade and restart it and its guard"));
+            }
             if agent.mode == Mode::Observe {
                 return Err(format!("{name} cannot change its replication channel; hint: leave observe mode first"));
             }
@@ -65,9 +68,9 @@ impl Progress {
         }
     }
 
-    /// Refuses to generate secrets if another host has done so.
-    pub(super) fn may_start(&self, me: &str) -> Result<(), String> {
-        match self.find(|name, own| name != me && own.stage == Stage::Prepared) {
+    /// Refuses to start or resume the rotation `id` if another host has prepared a different one.
+    pub(super) fn may_start(&self, me: &str, id: &str) -> Result<(), String> {
+        match self.find(|name, own| name != me && own.id != id && own.stage == Stage::Prepared) {
             Some((name, own)) => Err(format!(
                 "{name} has prepared rotation {}; hint: copy agent.secrets.new from there, and run \
                  'mysql-ha-agent rotate --join FILE'",
@@ -111,8 +114,8 @@ mod tests {
     #[test]
     fn only_one_host_generates_secrets() {
         let hosts = progress([Some(("b", Prepared)), Some(("a", Finished)), Some(("a", Finished))]);
-        assert!(hosts.may_start("db2").unwrap_err().contains("--join"));
-        assert_eq!((hosts.may_start("db1"), hosts.may_join("b"), hosts.may_prepare("b")), (Ok(()), Ok(()), Ok(())));
+        assert!(hosts.may_start("db2", "").unwrap_err().contains("--join"));
+        assert_eq!((hosts.may_start("db1", ""), hosts.may_join("b"), hosts.may_prepare("b")), (Ok(()), Ok(()), Ok(())));
         assert!(hosts.has_other_than("a") && !hosts.has_other_than("b"));
         assert!(hosts.may_join("a").is_err() && hosts.may_join("older").is_err());
     }
