@@ -57,9 +57,9 @@ GRANT INSERT ON mysql.plugin TO 'mysql_ha_agent';
 -- An existing account keeps its password and its earlier grants.
 CREATE USER IF NOT EXISTS 'agent'@'%' IDENTIFIED BY '@AGENT_PASSWORD@';
 GRANT 'mysql_ha_agent' TO 'agent'@'%';
-ALTER USER 'agent'@'%' DEFAULT ROLE 'mysql_ha_agent';
 -- Open sessions outlive a password, so default_password_lifetime would take effect in the middle of a failover.
 ALTER USER 'agent'@'%' PASSWORD EXPIRE NEVER;
+ALTER USER 'agent'@'%' DEFAULT ROLE 'mysql_ha_agent';
 
 -- A shared replication account (`mysql.replication`). In `lossless`, prefer one per host (repl_db1, repl_db2), so
 -- that a dead replica can be evicted.

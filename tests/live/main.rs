@@ -3,6 +3,7 @@
 //!
 //! In `lossless` mode the agents enable semi-sync, and a test begins once every replica acknowledges.
 
+mod account_repair;
 mod accounts;
 mod backlog;
 mod backups;

@@ -15,7 +15,7 @@ pub enum MysqlError {
     #[error(
         "{at}: {} ({message}); \
          hint: check mysql.user and mysql.password, and that the account is not locked or expired; \
-         hint: if a backup has restored an older password, run 'mysql-ha-agent init' on that host",
+         hint: to repair the account, run 'mysql-ha-agent init' on that host",
         ACCESS_DENIED
     )]
     AccessDenied { at: String, message: String },

@@ -10,7 +10,7 @@ mod hooks;
 mod listener;
 mod members;
 pub(crate) mod monitor;
-mod privileges;
+pub(super) mod privileges;
 mod readiness;
 pub(crate) mod report;
 mod rewind;

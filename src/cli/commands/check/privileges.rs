@@ -42,7 +42,7 @@ const ON_HEARTBEAT: &[Privilege] = &[
 ];
 
 /// Returns the worst verdict and a description of each missing privilege.
-fn missing(grants: &Grants, schema: &str) -> (Verdict, Vec<String>) {
+pub(crate) fn missing(grants: &Grants, schema: &str) -> (Verdict, Vec<String>) {
     let global = GLOBAL.iter().filter(|(names, ..)| !names.split(" or ").any(|name| grants.has(name)));
     let global = global.map(|(names, verdict, purpose)| (*verdict, format!("{names} (to {purpose})")));
     let on = |schema: &str, (name, verdict, purpose): Privilege| {

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::plan::{Action, CERT_FILE, KEY_FILE};
+use super::repair::Repairer;
 use crate::cli::args::RejoinArgs;
 use crate::cli::commands::{bootstrap, rejoin};
 use crate::cli::session::{self, Tree};
@@ -30,6 +31,7 @@ const TLS_SETUP: u16 = 3888;
 pub(super) struct Executor<'a> {
     pub config: &'a Config,
     pub admin: Connection,
+    pub repairer: &'a Repairer<'a>,
     pub tree: &'a mut Tree,
     /// mysqld's systemd unit.
     pub unit: Option<&'a str>,
@@ -47,6 +49,7 @@ impl Executor<'_> {
                 let result = rotation::use_files(&mut self.admin, CERT_FILE, KEY_FILE).await;
                 result.map(drop).map_err(|error| self.describe(&error))
             }
+            Action::RepairAccounts => self.repairer.run(self.tree).await.map_err(|why| self.mask(why)),
             Action::ReloadSystemd => systemctl.run(&["daemon-reload"]).await,
             Action::Stop([guard, agent, _]) => systemctl.run(&["stop", agent, guard]).await,
             Action::Start([guard, agent, handover]) => {
@@ -85,9 +88,13 @@ impl Executor<'_> {
             _ if error.is_denied() => "; hint: use --defaults-file with an account that has ALL WITH GRANT OPTION",
             _ => "",
         };
-        // MySQL may quote the statement.
+        self.mask(format!("{error}{hint}"))
+    }
+
+    /// MySQL may quote the statement.
+    fn mask(&self, text: String) -> String {
         let passwords = [&self.config.mysql.password, &self.config.mysql.replication.password];
-        passwords.iter().fold(format!("{error}{hint}"), |text, password| text.replace(password.reveal(), "***"))
+        passwords.iter().fold(text, |text, password| text.replace(password.reveal(), "***"))
     }
 
     async fn await_agent(&mut self) -> Result<(), String> {

@@ -8,6 +8,7 @@ mod authority;
 mod layout;
 mod observe;
 mod plan;
+mod repair;
 pub(crate) mod rotate;
 mod settings;
 mod verdict;
@@ -18,7 +19,7 @@ use std::path::Path;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use self::observe::unreachable;
+use self::observe::{LOCK_WAIT, unreachable};
 use self::plan::{Account, Input, Plan, Role, Tls};
 use self::settings::Draft;
 use self::verdict::{POLL, SETTLE_TIMEOUT};
@@ -33,10 +34,7 @@ use crate::local::mysqld;
 use crate::model::snapshot::Session;
 use crate::mysql::admin::provision::Server;
 use crate::mysql::connection::error::MysqlError;
-use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT};
-
-/// `lock_wait_timeout` in seconds. `super_read_only` waits for the applier's transactions.
-const LOCK_WAIT: u64 = 10;
+use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target};
 
 /// The result; the JSON form of `init --json`.
 #[derive(Serialize)]
@@ -97,7 +95,7 @@ pub(crate) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
     if let Some(previous) = previous.filter(|_| draft.exists && !args.dry_run) {
         apply::await_rejoin(&previous).await;
     }
-    let Local { config, mut admin, mut server, pid, unit } = inspect(args, path, &mut draft).await?;
+    let Local { config, target, mut admin, mut server, pid, unit } = inspect(args, path, &mut draft).await?;
     observe::resolve(replicas, &config, &server, !draft.exists).await.map_err(usage)?;
     trusted_directories(&config).map_err(|(_, why)| refused(why))?;
     let mut tree = session::open(&config).await?;
@@ -145,6 +143,8 @@ pub(crate) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
         sleep(POLL).await;
         server = observe::server(&mut admin).await?;
     };
+    let repairer = repair::Repairer { config: &config, admin: target };
+    let repairs = if is_member { repairer.find(&cluster).await } else { Ok(Vec::new()) };
     let systemd = match unit.clone() {
         Some(unit) => Some(observe::systemd(unit, path).await),
         None => None,
@@ -159,6 +159,7 @@ pub(crate) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
         tls: tls(&draft, &config, &server).map_err(|error| usage(format!("cannot issue a certificate: {error}")))?,
         server: &server,
         accounts,
+        broken: repairs.map(|all| all.into_iter().map(|repair| repair.user).collect()),
         cluster: &cluster,
         login_error,
         defaults_file: pid.and_then(observe::defaults_file),
@@ -170,7 +171,8 @@ pub(crate) async fn init(args: &InitArgs, path: &Path, progress: &dyn Fn(&str)) 
 
     let (mut check, mut unfinished) = (None, None);
     if !args.dry_run {
-        let mut executor = apply::Executor { config: &config, admin, tree: &mut tree, unit: unit.as_deref() };
+        let mut executor =
+            apply::Executor { config: &config, admin, repairer: &repairer, tree: &mut tree, unit: unit.as_deref() };
         for (number, step) in (1..).zip(&plan.steps) {
             executor.run(&step.action).await.map_err(|why| {
                 let hint = "fix this and repeat the command, which skips the steps that are done";
@@ -207,6 +209,8 @@ fn read_file(path: &Path) -> Option<String> {
 /// The local server, and the configuration for it.
 struct Local {
     config: Config,
+    /// The administrator's account.
+    target: Target,
     admin: Connection,
     server: Server,
     pid: Option<i32>,
@@ -239,7 +243,7 @@ async fn inspect(args: &InitArgs, path: &Path, draft: &mut Draft) -> Result<Loca
             error => unreachable(error),
         })?;
     let server = observe::server(&mut admin).await?;
-    observe::filters(&config, target).await.map_err(refused)?;
+    observe::filters(&config, target.clone()).await.map_err(refused)?;
     let pid = mysqld::find_process(&config).and_then(Result::ok).map(|mysqld| mysqld.pid());
     let unit = match (config.mysql.service_unit.clone(), pid) {
         (None, Some(pid)) => observe::unit_of(pid).await,
@@ -260,7 +264,7 @@ async fn inspect(args: &InitArgs, path: &Path, draft: &mut Draft) -> Result<Loca
         }
         config = settings.config().map_err(usage)?;
     }
-    Ok(Local { config, admin, server, pid, unit })
+    Ok(Local { config, target, admin, server, pid, unit })
 }
 
 /// Returns the address at which the other hosts most likely reach the server.

@@ -26,6 +26,9 @@ use crate::mysql::connection::{Connection, LazyConnection, Location, STATEMENT_T
 use crate::mysql::facts::{self, Reading};
 use crate::store;
 
+/// `lock_wait_timeout` in seconds. `super_read_only` waits for the applier's transactions.
+pub(super) const LOCK_WAIT: u64 = 10;
+
 fn read_optional(path: &Path) -> Result<Option<String>, String> {
     match std::fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
@@ -180,6 +183,8 @@ pub(super) async fn accounts(
                 Account::Ready
             }
             Err(MysqlError::AccessDenied { .. }) => Account::Foreign,
+            // A limit or `offline_mode`, which `repair` and `check` deal with.
+            Err(error) if !error.is_connection_broken() => Account::Ready,
             Err(error) => return Err(error),
         };
         accounts.insert(user.clone(), state);

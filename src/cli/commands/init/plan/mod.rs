@@ -47,6 +47,8 @@ pub(super) struct Input<'a> {
     pub server: &'a Server,
     /// The state of each of [`accounts`] that exists on this server.
     pub accounts: BTreeMap<String, Account>,
+    /// The users that a member has to repair, or why it must not.
+    pub broken: Result<Vec<String>, String>,
     pub cluster: &'a ClusterSnapshot,
     /// Why this host cannot log in to the [`primary`] or the donor with the cluster's accounts.
     pub login_error: Option<String>,
@@ -116,6 +118,7 @@ pub(super) enum Action {
     },
     /// Loads and persists [`CERT_FILE`] and [`KEY_FILE`].
     UseCertificate,
+    RepairAccounts,
     ReloadSystemd,
     /// Stops the first two of the guard, agent and handover units.
     Stop([String; 3]),
@@ -169,6 +172,12 @@ pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
     let options = plan.option_file(input);
     plan.variables(input)?;
     plan.certificate(input)?;
+    if plan.role == Role::Member {
+        let users = input.broken.clone()?.join(", ");
+        if !users.is_empty() {
+            plan.add(format!("repair the MySQL accounts {users}"), Action::RepairAccounts);
+        }
+    }
     plan.accounts_and_plugins(input, &options)?;
     plan.services(input);
     plan.next_steps(input);
@@ -354,6 +363,11 @@ fn units<'a>(input: &'a Input<'_>) -> Option<&'a [String; 3]> {
     input.systemd.as_ref()?.units.as_ref()
 }
 
+fn is_rotating(input: &Input<'_>) -> bool {
+    let published = input.cluster.agents.values().filter_map(|node| node.record.rotation.as_ref());
+    published.chain(&input.config.rotation).any(|rotation| rotation.stage != Stage::Finished)
+}
+
 fn is_lossless(config: &Config) -> bool {
     config.failover.durability == DurabilityMode::Lossless
 }
@@ -498,8 +512,8 @@ impl Plan {
         let has_ca = |text: String| text.contains(tls.ca.trim());
         let is_trusted =
             input.config.mysql.tls.as_ref().is_some_and(|files| (input.read)(&files.ca_file).is_none_or(has_ca));
-        // The member has moved to another CA since the secrets file was written.
-        if self.role == Role::Member && tls.has_certificate && !(is_ours && is_trusted) {
+        // The member has moved to another CA since the secrets file was written, or is about to.
+        if self.role == Role::Member && (is_rotating(input) || (tls.has_certificate && !(is_ours && is_trusted))) {
             return Ok(());
         }
         if !is_trusted {
@@ -579,7 +593,7 @@ impl Plan {
             }
             _ => input.tls.is_some(),
         };
-        let is_confirmed = primary(input.cluster, &input.config.name).is_some() && input.login_error.is_none();
+        let broken = input.broken.as_deref().ok().filter(|_| self.role == Role::Member).unwrap_or_default();
         let mut users = Vec::new();
         let mut statements = Vec::new();
         for (index, (user, password)) in wanted.iter().enumerate() {
@@ -592,20 +606,15 @@ impl Plan {
             }
             let is_shadowed = input.server.accounts.iter().any(|(name, host)| name == user && host != "%");
             match input.accounts.get(user) {
+                _ if broken.contains(user) => continue,
                 Some(Account::Ready) if requires_tls && is_primary && plaintext.contains(user) => {}
                 Some(Account::Ready) => continue,
                 // An eviction may have locked it.
-                Some(Account::Foreign) if self.role == Role::Member && !is_agent => continue,
+                Some(Account::Foreign) if self.role == Role::Member => continue,
                 // An earlier run may have created it, and the clone replaces it anyway.
                 Some(Account::Foreign) if self.is_cloned(input) && !is_shadowed => {
                     let (user, password) = (literal(user), literal(password.reveal()));
                     statements.push(format!("ALTER USER {user}@'%' IDENTIFIED BY {password} ACCOUNT UNLOCK"));
-                }
-                // A restored backup has the password of its time. The primary has accepted ours.
-                Some(Account::Foreign) if self.role == Role::Member && is_confirmed => {
-                    let (user, password) = (literal(user), literal(password.reveal()));
-                    let reset = |host| format!("ALTER USER IF EXISTS {user}@'{host}' IDENTIFIED BY {password}");
-                    statements.extend(["%", "localhost"].map(reset));
                 }
                 Some(Account::Foreign) => {
                     let other = if is_agent { "--set mysql.user=NAME" } else { "another name for that host" };
@@ -615,7 +624,7 @@ impl Plan {
                 }
                 _ if is_primary || self.role == Role::New => {}
                 // It exists on the primary, and replication will bring it.
-                _ if self.role == Role::Replica => continue,
+                _ if self.role == Role::Replica || !broken.is_empty() => continue,
                 _ => return Err(format!("the account {user} is missing; hint: run this command on the primary")),
             }
             users.push(user.as_str());
@@ -629,8 +638,7 @@ impl Plan {
             }
         }
         // A new account would get only one of the two passwords.
-        let mut rotations = input.cluster.agents.values().filter_map(|node| node.record.rotation.as_ref());
-        if is_primary && !users.is_empty() && rotations.any(|rotation| rotation.stage != Stage::Finished) {
+        if is_primary && !users.is_empty() && is_rotating(input) {
             return Err(
                 "a rotation is in progress; hint: run 'mysql-ha-agent rotate --finish' on each host first".to_owned()
             );

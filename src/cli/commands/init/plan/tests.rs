@@ -146,6 +146,7 @@ impl Host {
             tls: self.has_certificate.map(|has_certificate| Tls { ca: self.ca.to_owned(), identity, has_certificate }),
             server: &self.server,
             accounts: self.accounts.clone(),
+            broken: Ok(Vec::new()),
             cluster: &self.cluster,
             login_error: self.login_error.clone(),
             defaults_file: None,
@@ -177,7 +178,7 @@ impl Host {
             Action::UseCertificate => self.server.certificate = "/var/lib/mysql/mysql-ha-cert.pem".to_owned(),
             Action::Start(_) => self.is_done = true,
             Action::Bootstrap | Action::Rejoin { .. } => *self = self.clone().with_topology(&["db1", self.name]),
-            Action::Stop(_) | Action::ReloadSystemd => {}
+            Action::Stop(_) | Action::ReloadSystemd | Action::RepairAccounts => {}
         }
     }
 
