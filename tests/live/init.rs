@@ -64,7 +64,7 @@ async fn is_unprepared(cluster: &Cluster) {
 #[ignore = "needs servers"]
 fn running_replica_set_is_adopted_without_a_restart_or_a_failed_write() {
     run("init_adopts", async |sandbox| {
-        let mysqld = ["--plugin-load=", "--sync-binlog=0"].map(str::to_owned).into();
+        let mysqld = ["--plugin-load=", "--sync-binlog=0", "--relay-log-recovery=ON"].map(str::to_owned).into();
         let mut cluster = Cluster::start(&sandbox, ClusterOptions { mysqld, ..lossless().standalone() }).await;
         let hosts = cluster.hosts.clone();
         let [db1, db2, db3] = &hosts[..] else { panic!("expected three hosts") };
@@ -151,6 +151,12 @@ fn running_replica_set_is_adopted_without_a_restart_or_a_failed_write() {
         db3.kill(Kind::Agent);
         let check = cluster.subcommand("db3", &["check", "--json"]).await.expect_code(1);
         assert!(check.has_finding("agent", "fail"), "{check:?}");
+
+        assert!(db3.value::<bool>("SELECT @@relay_log_recovery").await);
+        db3.kill(Kind::Mysqld);
+        db3.start(Kind::Mysqld);
+        let restarted = async || db3.try_query::<bool>("SELECT @@relay_log_recovery").await;
+        assert_eq!(wait_for("mysqld has restarted", LIMIT, restarted).await, [false]);
     });
 }
 
@@ -193,6 +199,32 @@ fn failed_tls_reload_leaves_the_settings_unchanged() {
         let repeated = init(&cluster, db1, command, "").await.expect_code(1);
         assert!(repeated.stdout.contains("NOT FINISHED: the agent is not running"), "{repeated:?}");
         assert_eq!(db1.value::<u8>(persisted).await, 3);
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn replicas_that_wait_to_reconnect_are_no_reason_to_bootstrap() {
+    run("init_waits", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
+        let db1 = cluster.host("db1");
+        is_unprepared(&cluster).await;
+        for host in &cluster.hosts[1..] {
+            host.execute(&["STOP REPLICA", "CHANGE REPLICATION SOURCE TO SOURCE_CONNECT_RETRY=60", "START REPLICA"])
+                .await;
+        }
+        db1.kill(Kind::Mysqld);
+        db1.start(Kind::Mysqld);
+        wait_for("mysqld has restarted", LIMIT, async || db1.try_query::<u8>("SET GLOBAL read_only=OFF").await).await;
+        let command = "mysql-ha-agent init --cluster orders --zookeeper zk1,zk2,zk3 --set mysql.user=ha --dry-run";
+        let refused = init(&cluster, db1, command, "").await.expect_code(5);
+        assert!(refused.stderr.contains("START REPLICA") && !refused.stderr.contains("--bootstrap"), "{refused:?}");
+        cluster.host("db2").execute(&["STOP REPLICA IO_THREAD", "START REPLICA"]).await;
+        wait_for("db2 has connected", LIMIT, async || {
+            db1.try_query::<mysql_async::Row>("SHOW REPLICAS").await?.pop().ok_or_else(|| "not yet".to_owned())
+        })
+        .await;
+        init(&cluster, db1, command, "").await.expect_code(0);
     });
 }
 

@@ -31,6 +31,8 @@ pub(crate) enum Need {
 pub(crate) enum Init {
     /// Persists this value.
     Persist(&'static str),
+    /// Persists this value for the next start, before which the variable has no effect.
+    PersistOnly(&'static str),
     /// Asks for this change to `my.cnf`, because it needs a restart.
     Refuse(&'static str),
 }
@@ -122,8 +124,8 @@ pub(crate) const ALL: &[Requirement] = &[
     row("durable-commits", Lossless, "innodb_redo_log_enabled", is_on,
         "run ALTER INSTANCE ENABLE INNODB REDO_LOG: mysqld cannot start after a crash while the redo log is disabled"),
     row("relay-log-recovery", Lossless, "relay_log_recovery", is_off,
-        "set relay_log_recovery=OFF in my.cnf, or a crashed replica discards acknowledged writes")
-        .init(Init::Refuse("set relay_log_recovery=OFF")),
+        "run SET PERSIST_ONLY relay_log_recovery=OFF, or a crashed replica discards acknowledged writes")
+        .init(Init::PersistOnly("OFF")),
     row("replica-net-timeout", Advised, "replica_net_timeout", |value| matches!(value.parse(), Ok(0..=10_u64)),
         "set replica_net_timeout=5 in my.cnf to detect an unresponsive source sooner").init(Init::Persist("5")),
     row("name-resolution", Advised, "skip_name_resolve", is_on,

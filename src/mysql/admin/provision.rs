@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::mysql::connection::dialect::{Flavor, SemiSync};
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, Row, STATEMENT_TIMEOUT, identifier, literal};
+use crate::mysql::facts::setup;
 
 const GRANTS: &str = include_str!("../../../packaging/grants.sql");
 
@@ -14,6 +15,7 @@ const PLUGINS: &str = "SELECT PLUGIN_NAME AS name, PLUGIN_LIBRARY IS NOT NULL AS
 const ACCOUNTS: &str = "SELECT User, Host, ssl_type IN ('X509', 'SPECIFIED') AS x509, ssl_type = '' AS plaintext \
      FROM mysql.user WHERE Host <> 'localhost' \
      OR User NOT IN (SELECT TO_USER FROM mysql.role_edges WHERE FROM_USER = 'mysql_ha_agent' AND TO_HOST = '%')";
+const REPLICA_ACCOUNTS: &str = "SELECT 1 FROM mysql.user WHERE Repl_slave_priv = 'Y' AND Create_user_priv = 'N'";
 const GROUP_MEMBERS: &str =
     "SELECT 1 FROM performance_schema.replication_group_members WHERE MEMBER_STATE <> 'OFFLINE' AND MEMBER_ID <> ''";
 
@@ -26,6 +28,8 @@ pub(crate) struct Server {
     pub sources: Vec<(String, String)>,
     /// The number of connected replicas.
     pub replicas: usize,
+    /// Whether it has an account for replicas, besides its administrators.
+    pub expects_replicas: bool,
     /// The names of the active plugins.
     pub plugins: BTreeSet<String>,
     /// Those that are neither built in nor listed in `mysql.plugin`, so that a startup option has to load them.
@@ -58,9 +62,8 @@ impl Server {
 
 /// Reads the server. The inner error says why it is not supported.
 pub(crate) async fn read(admin: &mut Connection) -> Result<Result<Server, String>, MysqlError> {
+    let variables = setup::variables(admin, STATEMENT_TIMEOUT).await?;
     let mut rows = async |sql: &str| admin.rows(sql, STATEMENT_TIMEOUT).await;
-    let variable = |row: &Row| row.text("Variable_name").zip(row.text("Value"));
-    let variables = rows("SHOW GLOBAL VARIABLES").await?.iter().filter_map(variable).collect();
     let mut server = Server { variables, ..Server::default() };
     let mut flavor = Flavor {
         version: server.variable("version").to_owned(),
@@ -78,6 +81,7 @@ pub(crate) async fn read(admin: &mut Connection) -> Result<Result<Server, String
         server.sources.push((address, row.text_or_empty("Source_UUID")));
     }
     server.replicas = rows("SHOW REPLICAS").await?.len();
+    server.expects_replicas = !rows(REPLICA_ACCOUNTS).await?.is_empty();
     let listed: Vec<String> = rows("SELECT name FROM mysql.plugin").await?.iter().filter_map(Row::first_text).collect();
     for row in rows(PLUGINS).await? {
         let name = row.text_or_empty("name");

@@ -23,6 +23,10 @@ const SUMMARY: &str = "SELECT @@global.event_scheduler AS scheduler, \
 const FILTERS: &str = "SELECT CHANNEL_NAME AS channel, CONCAT(FILTER_NAME, '=', FILTER_RULE) AS rule \
      FROM performance_schema.replication_applier_filters WHERE CONFIGURED_BY LIKE '%FOR_CHANNEL' AND FILTER_RULE <> ''";
 
+const NEXT_START: &str = "SELECT VARIABLE_NAME AS Variable_name, \
+     IF(UPPER(VARIABLE_VALUE) IN ('OFF', '0'), 'OFF', 'ON') AS Value FROM performance_schema.persisted_variables \
+     WHERE VARIABLE_NAME = 'relay_log_recovery' AND @@global.persisted_globals_load";
+
 #[derive(Debug, Clone, Default)]
 pub struct Setup {
     pub event_scheduler: bool,
@@ -101,11 +105,14 @@ async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result
 }
 
 /// Reads all global variables, and the status `innodb_redo_log_enabled`. Values may be secret.
+/// `relay_log_recovery` acts only at startup, so its persisted value counts.
 pub(crate) async fn variables(
     server: &mut Connection,
     limit: Duration,
 ) -> Result<BTreeMap<String, String>, MysqlError> {
     let mut rows = server.rows("SHOW GLOBAL VARIABLES", limit).await?;
     rows.extend(server.rows("SHOW GLOBAL STATUS LIKE 'Innodb_redo_log_enabled'", limit).await?);
+    // Without access to the table, the current value stands.
+    rows.extend(server.rows(NEXT_START, limit).await.unwrap_or_default());
     Ok(rows.iter().map(|row| (row.text_or_empty("Variable_name").to_lowercase(), row.lossy_text("Value"))).collect())
 }

@@ -240,6 +240,12 @@ fn role(input: &Input<'_>) -> Result<Role, String> {
                 Err("the primary's agent is not running; hint: run 'mysql-ha-agent init' there first".to_owned())
             }
             None if is_adoptable(server) || args.bootstrap => Ok(Role::Primary),
+            None if server.expects_replicas && !server.is_on("read_only") => Err(
+                "no replica is connected; after a restart or an outage, each waits for its SOURCE_CONNECT_RETRY (60 s \
+                 by default); hint: wait, or run STOP REPLICA IO_THREAD and START REPLICA on one, and repeat the \
+                 command; hint: if this server has no replicas, see 'mysql-ha-agent init --help' for a new cluster"
+                    .to_owned(),
+            ),
             None => Err("this server has no connected replicas, or is read-only; hint: add --bootstrap to start a \
                  new cluster from it; this briefly interrupts its writes"
                 .to_owned()),
@@ -465,8 +471,10 @@ impl Plan {
         let server = input.server;
         self.gtids(server)?;
         for (name, init) in requirements::for_init(&server.variables, input.config.failover.durability) {
-            if let Init::Persist(value) = init {
-                self.statement(format!("SET PERSIST {name}={value}"));
+            match init {
+                Init::Persist(value) => self.statement(format!("SET PERSIST {name}={value}")),
+                Init::PersistOnly(value) => self.statement(format!("SET PERSIST_ONLY {name}={value}")),
+                Init::Refuse(_) => {}
             }
         }
         // MHA turns this off and purges from cron. It still needs the relay logs while we only observe.

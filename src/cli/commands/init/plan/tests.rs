@@ -473,19 +473,20 @@ fn refusals_name_the_fix() {
         change(&mut host);
         host
     };
-    let startup = Host::primary().with("bind_address", "127.0.0.1").with("relay_log_recovery", "ON");
+    let startup = Host::primary().with("bind_address", "127.0.0.1").with("log_replica_updates", "OFF");
     let observe = "durability: lossless, mode: observe";
     for (host, options, expected) in [
         (Host { failover: observe, ..Host::new("db1") }, "--bootstrap", "another failover.mode"),
         (Host { failover: observe, ..Host::empty() }, "--join f --clone", "another failover.mode"),
         (Host { failover: "durability: async, priority: 0", ..Host::new("db1") }, "--bootstrap", "priority is 0"),
+        (changed(Host::new("db1"), |host| host.server.expects_replicas = true), "", "START REPLICA"),
         (Host::new("db1"), "", "add --bootstrap"),
         (Host::primary().with("read_only", "ON"), "", "add --bootstrap"),
         (Host::primary().with("gtid_mode", "OFF"), "", "enable GTIDs on the whole replica set"),
         (Host::primary().with_account("agent", Account::Foreign), "", "--set mysql.user=NAME"),
         (Host::primary(), "--replicas db.east,db.west", "share the account repl_db"),
         (Host::primary().with("datadir", "/x\"\nExecStartPre=+/tmp/p\n#"), "", "control character"),
-        (startup, "", "set relay_log_recovery=OFF, set bind_address"),
+        (startup, "", "set log_replica_updates=ON, set bind_address"),
         (changed(Host::primary(), |host| host.has_certificate = Some(true)), "", "mysql.tls.ca_file"),
         (Host { has_certificate: Some(false), ca: "other", is_done: true, ..Host::replica() }, "--join f", "the CA in"),
         (Host::replica(), "", "already exists in ZooKeeper"),
