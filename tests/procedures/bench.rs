@@ -21,6 +21,7 @@ pub(crate) const SETTLE: Duration = Duration::from_secs(8);
 /// The exit code of a command that `intercept.py` has killed.
 const KILLED: i32 = 137;
 const ACCESS_DENIED: u16 = 1045;
+const ACCOUNT_LOCKED: u16 = 3118;
 
 pub(crate) fn ensure(holds: bool, otherwise: &str) -> Result<(), String> {
     if holds { Ok(()) } else { Err(otherwise.to_owned()) }
@@ -280,10 +281,21 @@ impl Bench {
         for host in self.managed() {
             let secrets = self.secrets(host);
             let works = within(SETTLE * 2, async || {
+                let topology = secrets.tree.get("topology").await?.unwrap_or_default();
+                let locked_on = topology["durability"]["evicted"][&host.name].as_array().cloned().unwrap_or_default();
                 for server in self.managed().filter(|server| self.down.get() != Some(server.name.as_str())) {
                     for account in &secrets.accounts {
                         let tls = secrets.ca.clone().map(|ca| SslOpts::default().with_root_certs(vec![ca.into()]));
                         let result = log_in(server, account, tls).await;
+                        // A former primary is read-only. It lifts a recorded eviction when it is next promoted.
+                        let is_locked =
+                            matches!(&result, Err(mysql_async::Error::Server(it)) if it.code == ACCOUNT_LOCKED);
+                        if is_locked
+                            && topology["primary"] != server.name
+                            && locked_on.iter().any(|it| *it == server.name)
+                        {
+                            continue;
+                        }
                         result.map_err(|error| format!("{} on {}: {error}", account.0, server.name))?;
                     }
                 }
