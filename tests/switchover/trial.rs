@@ -295,5 +295,10 @@ fn is_at_rest(status: &Value) -> bool {
         let is_steady = agent["detail"] == format!("replicating from {primary}") && agent["server"]["lag_ms"].is_u64();
         is_steady && member["in_sync_set"] == true && agent["server"]["acknowledging"] == true
     };
-    status["failover"]["ready"] == true && status["healthy"] == true && members(status).filter(replicates).count() == 2
+    // Readiness needs only one candidate, but either replica may be the next target.
+    let are_eligible = status["not_promoted"].as_object().is_none_or(|members| members.is_empty());
+    are_eligible
+        && status["failover"]["ready"] == true
+        && status["healthy"] == true
+        && members(status).filter(replicates).count() == 2
 }
