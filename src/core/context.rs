@@ -316,7 +316,7 @@ impl<'a> Context<'a> {
 /// Returns until when acknowledged heartbeats allow writes regardless of the lease, or `None` if they do not.
 pub fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
     let lease = ctx.view.lease.as_ref().filter(|lease| lease.writes_enabled && !lease.inherited)?;
-    let topology = &ctx.topology()?.record;
+    let topology = ctx.view.snapshot.last_topology()?;
     let server = &ctx.view.server;
     let heartbeats = server.heartbeat.iter().chain(&server.earlier_heartbeats);
     let heartbeat = heartbeats

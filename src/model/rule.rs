@@ -48,6 +48,8 @@ rules! {
     AwaitFirstProbe,
     /// Not adopted, two writable servers: refuse.
     SeveralWritable,
+    /// ZooKeeper has lost its data, and this server was the last writer: write `topology` back.
+    RestoreTopology,
     /// Not adopted, writable: adopt, or report what is missing.
     Adopt,
     /// Not adopted, read-only: wait.

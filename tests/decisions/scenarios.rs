@@ -62,6 +62,7 @@ pub(crate) fn all() -> Vec<Scenario> {
     switchover(&mut case);
     election(&mut case);
     replicas(&mut case);
+    super::adoption::scenarios(&mut case);
     super::durability::scenarios(&mut case);
     super::eviction::scenarios(&mut case);
     super::unmanaged::scenarios(&mut case);

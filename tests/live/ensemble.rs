@@ -1,7 +1,7 @@
-//! Tests a ZooKeeper member that moves, and one whose data has diverged (as in ZOOKEEPER-4712, and once seen in a
-//! five-host chaos run).
+//! Tests an ensemble that loses its data, a member that moves, and one whose data has diverged (as in ZOOKEEPER-4712,
+//! and once seen in a five-host chaos run).
 
-use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed, two_leases_pass};
 use support::{ALONE_PORT, Cluster, Kind, ZOOKEEPER_PORT, run, wait_for};
 
 /// Makes a follower lose its ephemeral nodes, and returns its name. It runs standalone until its sessions expire. The
@@ -123,5 +123,39 @@ fn zookeeper_member_changes_its_address() {
         cluster.subcommand("db1", &["resume"]).await.expect_code(0);
         at_rest(cluster, "db1").await;
         nothing_happened(bed, before).await;
+    });
+}
+
+/// The ensemble is down for longer than the lease, and returns without its data.
+async fn returns_empty(cluster: &Cluster) {
+    cluster.members[0].kill(Kind::Zookeeper);
+    two_leases_pass().await;
+    cluster.members[0].empty_zookeeper();
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn empty_ensemble_does_not_interrupt_a_writable_primary() {
+    run("empty_ensemble", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let before = epoch(&bed.cluster).await;
+        returns_empty(&bed.cluster).await;
+        at_rest(&bed.cluster, "db1").await;
+        renewed(&bed.cluster, 12).await;
+        nothing_happened(bed, before).await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn empty_ensemble_is_restored_by_a_fenced_primary() {
+    run("empty_ensemble_fenced", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone().set("*", "failover.failsafe", false)).await;
+        let before = epoch(&bed.cluster).await;
+        returns_empty(&bed.cluster).await;
+        let elected = |it: &serde_json::Value| it["primary"].is_string() && it["epoch"] == before + 1;
+        let topology = bed.cluster.wait_for_topology("a primary is elected", LIMIT, elected).await;
+        at_rest(&bed.cluster, topology["primary"].as_str().unwrap()).await;
+        bed.end().await;
     });
 }

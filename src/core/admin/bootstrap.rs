@@ -91,7 +91,11 @@ pub fn first(
 }
 
 /// Returns why another member prevents the bootstrap, if it does.
-fn bootstrap_blocker(snapshot: &ClusterSnapshot, agent: &AgentRecord, facts: &ServerFacts) -> Option<String> {
+pub(crate) fn bootstrap_blocker(
+    snapshot: &ClusterSnapshot,
+    agent: &AgentRecord,
+    facts: &ServerFacts,
+) -> Option<String> {
     let Some(server): Option<&ServerRecord> = agent.server.as_ref() else {
         return Some(format!(
             "the agent on {} has not reached its server yet; hint: wait, or stop that agent",

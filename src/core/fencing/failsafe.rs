@@ -144,7 +144,8 @@ pub struct ReachabilityChecks {
 /// Returns the failsafe window to record in our lease, or zero if the failsafe does not apply.
 pub(crate) fn window(ctx: &Context<'_>) -> Duration {
     let config = &ctx.view.config;
-    let lossless = ctx.topology().is_some_and(|topology| topology.record.durability.mode == DurabilityMode::Lossless);
+    let lossless =
+        ctx.view.snapshot.last_topology().is_some_and(|last| last.durability.mode == DurabilityMode::Lossless);
     let (true, true, Some((_, session_timeout))) = (config.failsafe, lossless, ctx.connected()) else {
         return Duration::ZERO;
     };

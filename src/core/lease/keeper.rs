@@ -98,6 +98,12 @@ impl Attempt {
         // Allows for 2% clock drift.
         self.sent + lease_length(Duration::from_millis(self.record.ttl_ms))
     }
+
+    fn extends(&self, earlier: &Self) -> bool {
+        let is_same_pause = self.record.paused.is_some() && self.record.paused == earlier.record.paused;
+        (is_same_pause || self.until() >= earlier.until())
+            && self.record.failsafe_window_ms >= earlier.record.failsafe_window_ms
+    }
 }
 
 /// What became of a write whose outcome was unknown.
@@ -231,6 +237,11 @@ impl Keeper {
                 "this agent released the lease".to_owned()
             }
             Some(node) if node.version == confirmed.version || node.version == pending.version - 1 => {
+                self.discard();
+                return Resolved::NotApplied;
+            }
+            // Nobody can tell any more whether it was applied. For a plain renewal, that does not matter.
+            None if self.is_ours(&pending.record) && pending.extends(confirmed) => {
                 self.discard();
                 return Resolved::NotApplied;
             }

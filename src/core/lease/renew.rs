@@ -196,8 +196,10 @@ impl Operation for Renew {
                 Resolved::Lost(why) => Renewal::Lost { why },
                 Resolved::Acquired | Resolved::Applied | Resolved::NotApplied => return self.send(keeper, now),
             },
+            // A missing node is no takeover (`docs/hazards.md#32-empty-ensemble`).
+            (Reading::Takeover, Ok(None)) => Renewal::OtherSession,
             (Reading::Takeover, Ok(Some(node)))
-                if keeper.confirmed().is_some_and(|last| last.version == node.version) =>
+                if keeper.confirmed().is_some_and(|last| node.is(&last.record, last.version)) =>
             {
                 Renewal::OtherSession
             }

@@ -1,5 +1,6 @@
 //! Adopts or rejects a running replica set when no `topology` exists yet (`docs/protocol.md#adoption`).
 
+use crate::core::admin::bootstrap;
 use crate::core::context::Context;
 use crate::core::decision::{Outcome, Ruling, try_rule};
 use crate::core::local_state::LocalState;
@@ -8,7 +9,7 @@ use crate::core::records::ownership::{own_lease, own_master, write_lease};
 use crate::core::records::topology;
 use crate::model::action::{Action, Op, Path, Purpose, Record};
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Role};
+use crate::model::records::{AgentRecord, Role, Topology};
 use crate::model::rule::Rule;
 use crate::model::server::Health;
 use crate::model::time::Moment;
@@ -24,6 +25,7 @@ impl Unadopted {
     pub fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState) -> Ruling {
         try_rule!(Rule::AwaitFirstProbe, await_first_probe(ctx));
         try_rule!(Rule::SeveralWritable, several_writable(ctx));
+        try_rule!(Rule::RestoreTopology, restore(ctx, local));
         try_rule!(Rule::Adopt, adopt(ctx, self, local));
         wait_for_adoption(ctx).by(Rule::AwaitAdoption)
     }
@@ -71,6 +73,45 @@ fn several_writable(ctx: &Context<'_>) -> Option<Outcome> {
     Some(if ctx.writable() && published { outcome.act(Action::Refuse(text)) } else { outcome })
 }
 
+/// Writes back the last `topology` if ZooKeeper has lost its data, and this server was the last writer
+/// (`docs/hazards.md#32-empty-ensemble`).
+fn restore(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
+    let (snapshot, facts) = (&ctx.view.snapshot, ctx.facts()?);
+    let lost = snapshot.lost_topology.as_ref().filter(|lost| lost.epoch > 0 && ctx.lease_node().is_none())?;
+    let is_same_server = lost.members.get(ctx.me())?.server_uuid == facts.server_uuid;
+    if !local.had_lease || lost.last_writer.as_deref() != Some(ctx.me()) || !is_same_server {
+        return None;
+    }
+    let role = if ctx.may_write() { Role::Primary } else { Role::Unknown };
+    let outcome =
+        |text: &str| Outcome::wait(role, Reason::WaitingForAdoption, format!("ZooKeeper has lost its data; {text}"));
+    let ops = if ctx.may_write() && ctx.writable() && ctx.view.lease.as_ref()?.epoch == lost.epoch {
+        // A primary that was deposed within its lease has no replica.
+        if lost.members.len() > 1 && !ctx.others().any(|agent| topology::replicates_from(agent, &facts.server_uuid)) {
+            return Some(outcome("waiting for a replica's agent"));
+        }
+        adoption_ops(ctx, topology::reclaimed(lost, ctx))?
+    } else {
+        let has_reported = |name: &&String| ctx.server_of(name).is_some_and(|server| server.healthy);
+        if let Some(name) = lost.members.keys().find(|name| !has_reported(name)) {
+            return Some(outcome(&format!(
+                "waiting for {name}, which may have later writes; hint: start its mysqld and its agent, or run \
+                 'mysql-ha-agent bootstrap' on {} if it is gone",
+                ctx.me()
+            )));
+        }
+        if let Some(why) = ctx.others().find_map(|agent| bootstrap::bootstrap_blocker(snapshot, agent, facts)) {
+            return Some(outcome(&why));
+        }
+        let reason = if lost.primary.is_some() { Reason::LeaseLost } else { lost.reason };
+        let mut next = topology::without_primary(lost, ctx, reason);
+        // The watermark was lost with the lease.
+        next.durability.floor = next.durability.floor.union(&facts.executed);
+        vec![Op::Create(Path::Topology, Record::Topology(Box::new(next)))]
+    };
+    Some(outcome("restoring the topology").write(Purpose::Adopt, ops).urgent())
+}
+
 /// Adopts the replica set if this server is writable and others replicate from it.
 fn adopt(ctx: &Context<'_>, state: &mut Unadopted, local: &mut LocalState) -> Option<Outcome> {
     if !ctx.writable() {
@@ -103,12 +144,12 @@ fn adopt(ctx: &Context<'_>, state: &mut Unadopted, local: &mut LocalState) -> Op
     local.writable_incarnation = Some(facts.incarnation.clone());
     state.adopting = Some(ctx.now);
     let text = format!("adopting the replica set with this server as primary (replicas: {})", replicas.len());
-    Some(Outcome::wait(Role::Unknown, Reason::Adopted, text).write(Purpose::Adopt, adoption_ops(ctx)?).urgent())
+    let ops = adoption_ops(ctx, topology::adopted(ctx)?)?;
+    Some(Outcome::wait(Role::Unknown, Reason::Adopted, text).write(Purpose::Adopt, ops).urgent())
 }
 
-/// The transaction that makes us the primary of the first epoch.
-fn adoption_ops(ctx: &Context<'_>) -> Option<Vec<Op>> {
-    let topology = topology::adopted(ctx)?;
+/// The transaction that creates `topology` with us as its primary.
+fn adoption_ops(ctx: &Context<'_>, topology: Topology) -> Option<Vec<Op>> {
     let lease = own_lease(ctx, topology.epoch, true)?;
     let mut ops = vec![Op::Create(Path::Topology, Record::Topology(Box::new(topology.clone())))];
     // We still hold `master` if someone deleted the `topology` of a running cluster.

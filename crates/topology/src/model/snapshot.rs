@@ -15,6 +15,8 @@ pub struct ClusterSnapshot {
     pub complete: bool,
     /// `topology`.
     pub topology: Node<Topology>,
+    /// The last record of a `topology` that has disappeared, while the node stays absent.
+    pub lost_topology: Option<Topology>,
     /// `master`.
     pub master: Node<Master>,
     /// `lease`.
@@ -41,6 +43,12 @@ impl ClusterSnapshot {
     #[must_use]
     pub fn is_usable(&self) -> bool {
         self.complete && matches!(self.session, Session::Connected { .. })
+    }
+
+    /// Returns `topology`, or its last record if the node has disappeared.
+    #[must_use]
+    pub fn last_topology(&self) -> Option<&Topology> {
+        self.topology.record().or(self.lost_topology.as_ref())
     }
 
     /// Returns how long the session has been disconnected, or `None` if it is connected.

@@ -21,7 +21,10 @@ pub enum Answer {
 /// Updates `snapshot` if `path` is a published node.
 pub fn apply_published(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, answer: &Answer, now: Moment) {
     match path {
-        Path::Topology => update_node(&mut snapshot.topology, answer, now, |bytes| tree.topology(bytes)),
+        Path::Topology => {
+            snapshot.lost_topology = snapshot.last_topology().filter(|_| matches!(answer, Answer::Absent)).cloned();
+            update_node(&mut snapshot.topology, answer, now, |bytes| tree.topology(bytes));
+        }
         Path::Agent(name) => {
             let previous = snapshot.agents.remove(name);
             snapshot.unreadable_agents.remove(name);
