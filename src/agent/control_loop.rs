@@ -13,7 +13,7 @@ use super::persistence::ControllerFiles;
 use super::role_changes::RoleChanges;
 use super::shared::{Deadline, Shared, now};
 use crate::core::context::Context;
-use crate::core::controller::dispatcher::{Busy, Command, Dispatcher};
+use crate::core::controller::dispatcher::{Busy, Command, Dispatcher, Persist};
 use crate::core::decision::Decision;
 use crate::core::eligibility::filters;
 use crate::core::report::health_checks::LoopSnapshot;
@@ -68,7 +68,14 @@ impl ControlLoop {
             let step = self.dispatcher.step(&view, busy, at);
             #[cfg(debug_assertions)]
             super::breakpoint::report(&view.config.name, &self.decisions, &step.decision).await;
-            step.persist.into_iter().for_each(|change| self.files.write(change));
+            for change in step.persist {
+                if let Persist::Managed(uuid) = &change
+                    && view.server.managed_uuid.as_ref() != Some(uuid)
+                {
+                    self.shared.server.update(|server| server.managed_uuid = Some(uuid.clone()));
+                }
+                self.files.write(change);
+            }
             self.set_failsafe_deadline(step.decision.acknowledged_until);
             if let Err(refusal) = step.commands.into_iter().try_for_each(|command| self.execute(command)) {
                 return refusal;

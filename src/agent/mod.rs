@@ -23,6 +23,7 @@
 //! | [`no_ops`] | finds errant transactions that change no data |
 //! | [`last_seen`] | records what `prestart` needs after a crash |
 //! | [`disk_space`] | free disk space |
+//! | `addresses` | finds and fences servers that have taken a member's place |
 //! | [`mod@unit`] | starts mysqld's systemd unit after a fence or clone |
 //! | [`log`] | `tracing` output |
 //!
@@ -30,6 +31,7 @@
 //! hung ZooKeeper cannot block fencing. Decisions belong in [`crate::core`].
 
 mod acl;
+mod addresses;
 #[cfg(debug_assertions)]
 mod breakpoint;
 mod context;

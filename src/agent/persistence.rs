@@ -45,6 +45,7 @@ pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
     let writers = (config.failover.mode != Mode::Observe).then(|| ServerWriters::start(config));
     let cell = ServerCell::new(fence, high_water.unwrap_or_default(), writers);
     cell.update(|server| {
+        server.managed_uuid = store::member(&config.state_dir).read().map(|marker| marker.server_uuid);
         server.filtered = filtered;
         server.relaxed_in = relaxed_in;
         server.until_on = store::until(config).read();

@@ -7,6 +7,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinError;
 use tracing::{info, warn};
 
+use super::addresses::Addresses;
 use super::context::TaskContext;
 use super::control_loop::ControlLoop;
 use super::coordination::{Coordination, logins};
@@ -238,6 +239,7 @@ impl Startup {
         let (mirrored, lease) = watch::channel(None);
         let (acknowledged, acknowledgements) = watch::channel(None);
         tokio::spawn(mirror(zookeeper.keeper.lease(), acknowledgements, lease_file, mirrored));
+        tokio::spawn(Addresses { ctx: ctx.clone(), last_cycle: last_cycle.clone() }.run());
         let listen = http::start(&ctx, last_cycle, guard, history);
         if let Err(error) = crate::host::runtime::memory::lock() {
             warn!(

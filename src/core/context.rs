@@ -72,6 +72,15 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// Returns the local `server_uuid` if `topology`, or else `member.json`, expects another server at our address.
+    pub fn unexpected_uuid(&self) -> Option<&'a String> {
+        let (uuid, View { config, snapshot, server, .. }) = (&self.facts()?.server_uuid, self.view);
+        let entry = snapshot.last_topology().and_then(|topology| topology.members.get(self.me()));
+        let entry = entry.filter(|member| member.address == config.address || member.server_uuid == *uuid);
+        let marked = server.managed_uuid.as_ref().filter(|_| config.managed);
+        (entry.map(|member| &member.server_uuid).or(marked)? != uuid).then_some(uuid)
+    }
+
     /// Returns whether the local server is in `topology.detached`.
     pub fn is_detached(&self) -> bool {
         self.member()
@@ -172,7 +181,9 @@ impl<'a> Context<'a> {
 
     /// Returns true if our server may be writable now, under its lease or the failsafe (`docs/protocol.md#failsafe`).
     pub fn may_write(&self) -> bool {
-        self.leased() || failsafe_deadline(self).is_some_and(|until| self.now + self.view.config.fencing_budget < until)
+        let in_failsafe =
+            || failsafe_deadline(self).is_some_and(|until| self.now + self.view.config.fencing_budget < until);
+        (self.leased() || in_failsafe()) && self.unexpected_uuid().is_none()
     }
 
     /// Returns whether the lease allows writes, without relying on the failsafe.

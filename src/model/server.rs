@@ -31,6 +31,10 @@ pub struct Server {
     pub lingering: bool,
     /// The last complete probe result, and when that probe started.
     pub facts: Option<(ServerFacts, Moment)>,
+    /// The `server_uuid` that `member.json` names.
+    pub managed_uuid: Option<String>,
+    /// An unexpected `server_uuid` of the local server, and whether that server also answers at `mysql.advertise`.
+    pub advertised: Option<(String, bool)>,
     /// The server's GTID high-water mark.
     pub high_water: HighWaterMark,
     /// The speed of its applier.

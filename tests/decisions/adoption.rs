@@ -2,12 +2,13 @@
 
 use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::snapshot::Node;
-use support::world::{World, gtids, primary, replica};
+use support::world::{World, gtids, primary, replica, uuid};
 
 use super::scenarios::Add;
 
 pub(crate) fn scenarios(case: Add<'_>) {
     empty_ensemble(case);
+    replaced_server(case);
 }
 
 fn empty_ensemble(case: Add<'_>) {
@@ -31,4 +32,20 @@ fn empty_ensemble(case: Add<'_>) {
         case(Rule::RestoreTopology, "waiting_for_adoption", actions, name, world);
     }
     case(Rule::AwaitAdoption, "waiting_for_adoption", "", "a replica restores nothing", replica().with(emptied));
+}
+
+fn replaced_server(case: Add<'_>) {
+    for (start, managed) in [(replica(), false), (replica(), true), (primary(), true)] {
+        let world = |answers: Option<bool>| {
+            start.clone().with(|w| {
+                (w.facts().server_uuid, w.facts().super_read_only, w.facts().read_only) = (uuid("db9"), false, false);
+                (w.view.config.managed, w.view.server.advertised) = (managed, answers.map(|it| (uuid("db9"), it)));
+            })
+        };
+        assert!(!world(None).step().heartbeat_write, "a lease covers an unknown server");
+        let reason = if start.view.lease.is_some() { "lease_lost" } else { "writable_without_lease" };
+        case(Rule::WritableNonMember, "not_member", "", "an unknown server behind the socket", world(None));
+        case(Rule::WritableNonMember, "not_member", "Refuse", "it is somebody else's", world(Some(false)));
+        case(Rule::WritableWithoutLease, reason, "Fence", "it answers at the member's address", world(Some(true)));
+    }
 }

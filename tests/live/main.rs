@@ -51,6 +51,7 @@ mod real_clients;
 mod rehearsals;
 mod rejoin;
 mod repairs;
+mod replaced;
 mod replicas;
 mod restarts;
 mod rewinds;

@@ -151,9 +151,7 @@ impl Cluster {
     /// Replaces a host with a fresh one of the same name and address. Its mysqld starts read-only.
     pub async fn replace_host(&self, name: &str) {
         let host = self.host(name);
-        self.kill_host(name);
-        empty_directories(host);
-        fill_data_directory(host, &self.sandbox.servers("data-template"));
+        self.erase_host(name);
         // Start read-only, or the probe could see a second writer. This is the format of `SET PERSIST`. MySQL 9.7
         // ignores an entry whose timestamp is not a plausible number of microseconds.
         let on = r#"{"Value": "ON", "Metadata": {"Host": "localhost", "User": "root", "Timestamp": 1797715594473782}}"#;
@@ -164,6 +162,13 @@ impl Cluster {
         self.start_member_of(host);
         self.start_mysqld(name).await;
         assert!(!host.is_writable().await.expect("the server responds"), "the new server of {name} started writable");
+    }
+
+    /// Kills a host, deletes its state and gives it a new data directory, with which mysqld starts writable.
+    pub fn erase_host(&self, name: &str) {
+        self.kill_host(name);
+        empty_directories(self.host(name));
+        fill_data_directory(self.host(name), &self.sandbox.servers("data-template"));
     }
 
     /// Starts the host's member of ZooKeeper, if it has one.

@@ -7,6 +7,7 @@ use super::Controller;
 use crate::core::context::Context;
 use crate::core::decision::Decision;
 use crate::core::eligibility::policy::WritableEpoch;
+use crate::core::fencing::replaced;
 use crate::core::local_state::DurableState;
 use crate::core::roles::election::takeover;
 use crate::model::action::{Action, ActionId, AwaitedHook, Demotion, MysqlAction, Purpose, Write};
@@ -168,7 +169,7 @@ impl Dispatcher {
         let last = self.last.replace(decision.clone());
         let interval = if decision.outcome.urgent { BUSY_INTERVAL } else { IDLE_INTERVAL };
         Step {
-            persist: self.changes(view),
+            persist: self.changes(view, now),
             commands,
             write_deferred,
             renew: decision.needs_renewal(last.as_ref(), view.lease.as_ref()),
@@ -177,7 +178,7 @@ impl Dispatcher {
         }
     }
 
-    fn changes(&mut self, view: &View) -> Vec<Persist> {
+    fn changes(&mut self, view: &View, now: Moment) -> Vec<Persist> {
         // `observe` mode must persist nothing that a later run in another mode would rely on.
         if view.config.mode == Mode::Observe {
             return Vec::new();
@@ -190,7 +191,7 @@ impl Dispatcher {
             new.writable_epoch.clone().filter(|_| new.writable_epoch != old.writable_epoch).map(Persist::WritableEpoch),
             (new.unmanaged != old.unmanaged).then(|| Persist::Unmanaged(new.unmanaged.clone())),
             (new.demotion != old.demotion).then(|| Persist::Demotion(new.demotion.clone())),
-            managed_uuid(view).map(Persist::Managed),
+            managed_uuid(&Context { view, now }).map(Persist::Managed),
         ];
         changes.into_iter().flatten().collect()
     }
@@ -205,12 +206,11 @@ fn prerequisite(action: &MysqlAction) -> Option<Prerequisite> {
     }
 }
 
-/// Returns the server's UUID once `topology` lists it. A rebuilt server has a new UUID, and needs a new marker.
-fn managed_uuid(view: &View) -> Option<String> {
-    let member = view.snapshot.topology.record()?.members.get(&view.config.name)?;
-    let (facts, _) = view.server.facts.as_ref()?;
+/// Returns the server's UUID once it is a member, or has replaced one. A rebuilt server needs a new marker.
+fn managed_uuid(ctx: &Context<'_>) -> Option<String> {
+    let facts = ctx.facts().filter(|_| ctx.member().is_some() || replaced::is_local(ctx))?;
     // The guard fences a marked, writable server that has no lease in the file. During adoption, the `topology` watch
     // fires before the reply that grants the lease.
-    let guarded = facts.super_read_only || view.lease.as_ref().is_some_and(|lease| lease.writes_enabled);
-    (guarded && member.server_uuid == facts.server_uuid).then(|| facts.server_uuid.clone())
+    let guarded = facts.super_read_only || ctx.view.lease.as_ref().is_some_and(|lease| lease.writes_enabled);
+    guarded.then(|| facts.server_uuid.clone())
 }

@@ -170,7 +170,7 @@ impl Controller {
         let adopting = if let State::Unadopted(unadopted) = state { unadopted.adopting } else { None };
         try_rule!(Rule::UnsupportedServer, safety::unsupported(ctx));
         try_rule!(Rule::DuplicateUuid, safety::duplicate_uuid(ctx));
-        try_rule!(Rule::WritableNonMember, safety::writable_non_member(ctx));
+        try_rule!(Rule::WritableNonMember, safety::unidentified(ctx).or_else(|| safety::writable_non_member(ctx)));
         try_rule!(Rule::WritableWithoutLease, safety::writable_without_lease(ctx, local, adopting));
         if !local.switchover.is_disabling_writes() {
             try_rule!(Rule::RaiseAckCount, unmanaged::raise_ack_count(ctx, &local.unmanaged));

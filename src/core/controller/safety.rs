@@ -4,6 +4,7 @@ use crate::core::context::{Context, failsafe_deadline};
 use crate::core::decision::Outcome;
 use crate::core::durability::plugins;
 use crate::core::eligibility::problems;
+use crate::core::fencing::replaced;
 use crate::core::lease::MASTER_VERSION;
 use crate::core::local_state::LocalState;
 use crate::core::records::ownership::master_of;
@@ -53,11 +54,37 @@ pub(super) fn duplicate_uuid(ctx: &Context<'_>) -> Option<Outcome> {
     Some(refuse(Reason::DuplicateUuid, text))
 }
 
+/// Keeps the later rules from fencing an unexpected server until it has answered at `mysql.advertise`. Exits if it does
+/// not, because it may be somebody else's.
+pub(super) fn unidentified(ctx: &Context<'_>) -> Option<Outcome> {
+    let uuid = ctx.unexpected_uuid().filter(|_| ctx.view.server.clone_record.is_none())?;
+    let has_inherited = ctx.view.lease.as_ref().is_some_and(|lease| lease.inherited);
+    if ctx.reading_is_stale() || (ctx.facts()?.super_read_only && !has_inherited) {
+        return None;
+    }
+    let (found, address) = (format!("this server ({uuid}) is not a member"), &ctx.view.config.address);
+    match replaced::is_advertised(ctx) {
+        Some(true) => None,
+        Some(false) => Some(refuse(
+            Reason::NotMember,
+            format!(
+                "{found}, and does not answer the agent at {address}; nothing was changed; hint: check mysql.socket \
+                 and mysql.advertise; if both are right, run SET PERSIST super_read_only=ON and start the agent again"
+            ),
+        )),
+        None => Some(Outcome::wait(
+            Role::Unknown,
+            Reason::NotMember,
+            format!("{found}; waiting for an answer at {address}; hint: check mysql.socket and mysql.advertise"),
+        )),
+    }
+}
+
 /// Exits if this server is writable but was never a member. An operator must decide its role.
 pub(super) fn writable_non_member(ctx: &Context<'_>) -> Option<Outcome> {
     let topology = &ctx.topology()?.record;
     // A clone disables `super_read_only` while it drops tables. Rule `WritableWithoutLease` handles that case.
-    if ctx.member().is_some() || !ctx.writable() || ctx.view.config.managed || ctx.view.server.clone_record.is_some() {
+    if ctx.member().is_some() || !ctx.writable() || is_managed(ctx) || ctx.view.server.clone_record.is_some() {
         return None;
     }
     let text = format!(
@@ -68,6 +95,10 @@ pub(super) fn writable_non_member(ctx: &Context<'_>) -> Option<Outcome> {
         topology.primary.as_deref().unwrap_or("currently none"),
     );
     Some(refuse(Reason::NotMember, text))
+}
+
+fn is_managed(ctx: &Context<'_>) -> bool {
+    ctx.view.config.managed || replaced::is_local(ctx)
 }
 
 /// Fences a managed server that is writable without a valid lease, in any state (`docs/protocol.md#guarantees`). The
@@ -82,7 +113,7 @@ pub(super) fn writable_without_lease(
     // may be a second agent on the lease holder's server. The lease must count before a new session registers the name,
     // because its first read may show a new epoch, which ends the failsafe.
 
-    let managed = ctx.view.config.managed || local.had_lease || (ctx.topology().is_some() && ctx.connected().is_some());
+    let managed = is_managed(ctx) || local.had_lease || (ctx.topology().is_some() && ctx.connected().is_some());
     // `offline_mode` is not enough: CONNECTION_ADMIN accounts can still write, and commits waiting for semi-sync block
     // read-only until the fence escalates. Ignore a previous incarnation's facts, or we could kill a starting mysqld.
     let read_only = ctx.reading_is_stale() || ctx.facts().is_none_or(|facts| facts.super_read_only);

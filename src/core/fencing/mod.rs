@@ -5,4 +5,5 @@ pub mod escalation;
 pub mod failsafe;
 pub mod guard;
 pub(crate) mod remote;
+pub(crate) mod replaced;
 pub mod tracking;

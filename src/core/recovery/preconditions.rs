@@ -36,6 +36,7 @@
 use super::errant;
 use crate::core::context::Context;
 use crate::core::eligibility::{candidates, problems};
+use crate::core::fencing::replaced;
 use crate::core::records::topology;
 use crate::model::action::MysqlAction;
 use crate::model::facts::{Channel, IoThread, ServerFacts};
@@ -73,7 +74,10 @@ pub(crate) fn pending_clone<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
     let purged = || ctx.channel().is_some_and(|channel| channel.is_purged() && !is_relayed(channel));
     // Errant heartbeats do not justify a clone, and the primary may need this server's acknowledgements.
     let needs_clone = (!server.errant.is_empty() && !errant::are_only_heartbeats(ctx)) || purged();
-    let is_managed = ctx.member().is_some() && ctx.view.snapshot.planned_maintenance(ctx.me()).is_none();
+    // Nothing is known about the data of a replaced server, unless a clone or `rejoin` has started its replication.
+    let is_replaced = replaced::is_local(ctx) && ctx.channel().is_none_or(|channel| channel.io == IoThread::No);
+    let needs_clone = is_replaced || (needs_clone && ctx.member().is_some());
+    let is_managed = ctx.view.snapshot.planned_maintenance(ctx.me()).is_none();
     let automatic = PendingClone { operation: POLICY_OPERATION, from: None, manual: false };
     (ctx.view.config.rejoin == Policy::Clone && needs_clone && is_managed).then_some(automatic)
 }

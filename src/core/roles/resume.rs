@@ -53,7 +53,7 @@ fn retake_ops(ctx: &Context<'_>, on_topology: Op, master: Master, lease: Lease) 
 
 /// Takes over `master` and the lease from this agent's previous session.
 pub(crate) fn after_restart(ctx: &Context<'_>) -> Option<Outcome> {
-    let master = ctx.predecessors_master()?;
+    let master = ctx.predecessors_master().filter(|_| ctx.unexpected_uuid().is_none())?;
     let topology = ctx.topology()?;
     let lease = ctx.lease_node()?;
     let holds_lease =

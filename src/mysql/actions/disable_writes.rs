@@ -21,7 +21,7 @@ use super::events;
 use super::peer::connect_as;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
-use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
+use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT, Target};
 use crate::mysql::facts;
 use crate::mysql::sessions::{blockers, xa};
 
@@ -164,7 +164,7 @@ async fn resolve_timeout(control: &mut Control, limit: Duration, was_read_only: 
 
 /// See `MysqlAction::FenceRemote`.
 pub(crate) async fn fence_remote(
-    control: &mut Control,
+    account: &Target,
     address: &str,
     server_uuid: &str,
     limit: Duration,
@@ -172,7 +172,7 @@ pub(crate) async fn fence_remote(
 ) -> Result<ActionResult, ControlError> {
     const OFFLINE: &str = "SET GLOBAL offline_mode=ON";
     const DISCONNECTING: &str = "disconnecting the old primary's clients";
-    let target = control.conn.target().at(address)?;
+    let target = account.at(address)?;
     let work = async {
         let mut connection = connect_as(&target, address, server_uuid, limit).await?;
         if acknowledged {

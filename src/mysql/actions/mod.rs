@@ -9,14 +9,14 @@ pub mod clone;
 pub(crate) mod commit_delay;
 pub mod control;
 mod delay;
-mod disable_writes;
+pub(crate) mod disable_writes;
 pub mod enable_writes;
 pub mod events;
 pub(crate) mod flushing;
 pub(super) mod heartbeats;
 pub(crate) mod no_ops;
 mod partial_transaction;
-mod peer;
+pub(crate) mod peer;
 mod plugins;
 mod relay_log;
 mod replicate;
@@ -124,7 +124,7 @@ impl Control {
             }
             MysqlAction::DisableWrites { limit } => disable_writes::disable_writes_for_switchover(self, *limit).await,
             MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
-                disable_writes::fence_remote(self, address, server_uuid, *limit, *acknowledged).await
+                disable_writes::fence_remote(self.conn.target(), address, server_uuid, *limit, *acknowledged).await
             }
             MysqlAction::Reach { address, limit, greeting } => self.check_reachable(address, *limit, *greeting).await,
             MysqlAction::FlushBinaryLog => {

@@ -5,8 +5,9 @@ use std::time::Duration;
 use crate::model::gtid::GtidSet;
 
 use super::control::Control;
+use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::outcome::{ControlError, WithOperation};
-use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target};
+use crate::mysql::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target, identifier};
 use crate::mysql::facts;
 
 /// Connects to another member and verifies its `server_uuid`.
@@ -19,7 +20,7 @@ pub(crate) async fn connect_to(
     connect_as(&control.conn.target().at(address)?, address, server_uuid, limit).await
 }
 
-pub(super) async fn connect_as(
+pub(crate) async fn connect_as(
     target: &Target,
     address: &str,
     server_uuid: &str,
@@ -41,4 +42,23 @@ pub(crate) async fn remote_gtids(server: &mut Connection, address: &str) -> Resu
     let row = server.row(sql, STATEMENT_TIMEOUT).await.doing(DOING)?;
     let committing = facts::owned(&row.text_or_empty("owned"), address).doing(DOING)?;
     Ok((facts::set(&row.text_or_empty("executed"), address).doing(DOING)?, committing))
+}
+
+/// Returns the `server_uuid` of a server that applications can write to, unless an agent has written a heartbeat there
+/// within a minute. That server is some cluster's primary, which can get a dead member's address.
+pub(crate) async fn unmanaged_writer(
+    conn: &mut LazyConnection,
+    schema: &str,
+    limit: Duration,
+) -> Result<Option<String>, MysqlError> {
+    let row = conn.row("SELECT @@server_uuid AS uuid, @@global.read_only AS read_only", limit).await?;
+    if row.is_on("read_only") {
+        return Ok(None);
+    }
+    let sql = format!(
+        "SELECT 1 FROM {}.heartbeat WHERE server_uuid = @@server_uuid AND written_at > UTC_TIMESTAMP() - INTERVAL 1 MINUTE",
+        identifier(schema)
+    );
+    let heartbeats = conn.rows(&sql, limit).await.or_empty_if(MysqlError::is_missing_table)?;
+    Ok(row.text("uuid").filter(|_| heartbeats.is_empty()))
 }

@@ -55,6 +55,7 @@ fn replicate(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, p
         try_rule!(Rule::ProbePrimary, probe::check_primary(ctx, replica, local));
     }
     let upstream = &cascade::choose(ctx, &mut replica.cascade, primary);
+    try_rule!(Rule::NonMember, rejoining::persist_read_only(ctx));
     try_rule!(Rule::StartClone, rejoining::start_clone(ctx, local));
     try_rule!(Rule::DisableAcks, acks::disable(ctx));
     try_rule!(Rule::InMaintenance, repair::respect_maintenance(ctx, replica, local, upstream));

@@ -8,8 +8,10 @@ use super::{errors, source};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::filters;
+use crate::core::fencing::replaced;
 use crate::core::local_state::LocalState;
 use crate::core::message::describe_errant;
+use crate::core::records::topology;
 use crate::core::recovery::{clone, preconditions};
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::{Channel, IoThread};
@@ -23,6 +25,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long `rejoin` waits for the transactions from before the last promotion.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Keeps a server that has replaced a member read-only through its restarts.
+pub(super) fn persist_read_only(ctx: &Context<'_>) -> Option<Outcome> {
+    let is_due = !ctx.facts()?.persisted_read_only && !ctx.failed_within(MysqlKind::PersistReadOnly, CONNECT_TIMEOUT);
+    let outcome =
+        Outcome::wait(Role::Replica, Reason::NotMember, "this server's server_uuid has changed; persisting read-only");
+    (replaced::is_local(ctx) && is_due).then(|| outcome.mysql(MysqlAction::PersistReadOnly))
+}
 
 /// Starts a pending clone, after this server has left the sync set.
 pub(super) fn start_clone(ctx: &Context<'_>, local: &mut LocalState) -> Option<Outcome> {
@@ -170,9 +180,11 @@ pub(super) fn await_request(
     Some(Outcome::wait(Role::Replica, Reason::WaitingForRejoin, text))
 }
 
-/// Leaves a server that is not a member unchanged, and reports how it can join.
+/// Leaves the replication of a server that is not a member unchanged, and reports how it can join.
 pub(super) fn non_member(ctx: &Context<'_>, upstream: &Upstream<'_>) -> Option<Outcome> {
-    if ctx.member().is_some() {
+    // Before a clone by policy, the later rules find and save the errant transactions.
+    let has_extra = || topology::unpublished_gtids(ctx).is_some_and(|extra| !extra.is_empty());
+    if ctx.member().is_some() || (preconditions::pending_clone(ctx).is_some_and(|clone| !clone.manual) && has_extra()) {
         return None;
     }
     let receives = |channel: &Channel| channel.source == upstream.address && channel.io != IoThread::No;

@@ -1,0 +1,78 @@
+//! Another server at a member's address, or behind its socket (`docs/hazards.md#33-replaced-host`).
+
+use mysql_async::prelude::Queryable;
+use support::test_bed::{LIMIT, TestBed, at_rest, lossless, says, two_leases_pass};
+use support::{Cluster, ClusterOptions, Host, Kind, assert_nothing_lost, run, wait_for};
+
+use super::rejoin::KeptRunning;
+
+async fn becomes_read_only(host: &Host) {
+    wait_for("the new server is read-only", LIMIT, async || {
+        if host.value::<bool>("SELECT @@global.super_read_only").await { Ok(()) } else { Err("writable".to_owned()) }
+    })
+    .await;
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn primary_that_returns_empty_within_its_lease_is_fenced_and_cloned() {
+    run("replaced_primary", async |sandbox| {
+        let options = lossless().standalone().default_timing().set("*", "rejoin.policy", "clone");
+        let bed = TestBed::start(&sandbox, options).await;
+        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
+        let written = bed.writer.stop().await;
+        cluster.erase_host("db1");
+        cluster.start_host("db1", true).await;
+        becomes_read_only(db1).await;
+        let _supervisor = KeptRunning::start(db1);
+        let elected = |it: &serde_json::Value| it["primary"].is_string() && it["primary"] != "db1";
+        let topology = cluster.wait_for_topology("a replica is promoted", LIMIT, elected).await;
+        at_rest(cluster, topology["primary"].as_str().unwrap()).await;
+        assert_nothing_lost(cluster, &written).await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn server_without_an_agent_is_fenced_and_its_writes_are_saved() {
+    run("replaced_replica", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
+        let written = bed.writer.stop().await;
+        cluster.erase_host("db3");
+        cluster.start_host("db3", false).await;
+        becomes_read_only(db3).await;
+        db3.execute(&["SET GLOBAL super_read_only=OFF", "CREATE SCHEMA stray"]).await;
+        db3.start(Kind::Agent);
+        becomes_read_only(db3).await;
+        says(cluster, "db3", "not_member").await;
+
+        db3.stop(Kind::Agent).await;
+        db3.configure("rejoin.policy", "clone");
+        db3.start(Kind::Agent);
+        let _supervisor = KeptRunning::start(db3);
+        at_rest(cluster, "db1").await;
+        assert_eq!(std::fs::read_dir(db3.state_directory().join("diverged")).unwrap().count(), 1);
+        assert_nothing_lost(cluster, &written).await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn mistyped_socket_does_not_harm_the_other_server() {
+    run("mistyped_socket", async |sandbox| {
+        let alone = ClusterOptions { name: "other".into(), hosts: 1, ..lossless() };
+        let other = Cluster::start(&sandbox, alone).await;
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let mut client = other.host("db1").connect(true).await.unwrap();
+        for host in ["db3", "db1"].map(|name| bed.cluster.host(name)) {
+            host.stop(Kind::Agent).await;
+            host.configure("mysql.socket", other.host("db1").socket().to_str().unwrap());
+            host.start(Kind::Agent);
+            let exit = wait_for("the agent exits", LIMIT, async || host.exit_status(Kind::Agent).ok_or(String::new()));
+            assert_eq!(exit.await.code(), Some(5));
+        }
+        two_leases_pass().await;
+        assert_eq!(client.query_first("SELECT @@global.read_only").await.unwrap(), Some(false));
+    });
+}
