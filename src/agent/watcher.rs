@@ -292,6 +292,7 @@ mod tests {
             last_primary_epoch: None,
             lacks_rows: false,
             receives_nothing: false,
+            freshness: Default::default(),
             ineligible: Vec::new(),
             pre_promote_result: None,
             target_probed_at: None,

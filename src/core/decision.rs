@@ -6,7 +6,7 @@ use super::lease::{PauseTerm, Wanted};
 use crate::model::action::{Action, MysqlAction, Op, Purpose, Write};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{Ineligibility, PrePromoteRecord, Report, Role};
+use crate::model::records::{Freshness, Ineligibility, PrePromoteRecord, Report, Role};
 use crate::model::rule::Rule;
 use crate::model::time::Moment;
 use crate::model::view::LocalLease;
@@ -162,6 +162,8 @@ pub struct Decision {
     pub lacks_rows: bool,
     /// See `ServerRecord::receives_nothing`.
     pub receives_nothing: bool,
+    /// See `ServerRecord::freshness`.
+    pub freshness: Freshness,
     /// The `pre_promote` result for a switchover, or `None` if the hook is not configured.
     pub pre_promote_result: Option<PrePromoteRecord>,
     /// When the local server last answered, while it is the target of a pending switchover.

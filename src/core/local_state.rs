@@ -9,6 +9,7 @@ use super::durability::unmanaged::Tracker;
 use super::eligibility::policy::{self, Epochs, WritableEpoch};
 use super::eligibility::problems::Eligibility;
 use super::fencing::failsafe::{self, FailsafeState, Receiver};
+use super::health::freshness;
 use super::hooks::pre_demote::DemotionHooks;
 use super::lease::PauseTerm;
 use super::recovery::clone::{self, Attempt};
@@ -38,6 +39,8 @@ pub struct LocalState {
     pub receiver: Receiver,
     /// Problems that one reading does not show.
     pub eligibility: Eligibility,
+    /// Whether replication keeps up.
+    pub freshness: freshness::Tracker,
     /// The server's GTID history.
     pub history: History,
     /// Semi-sync replicas outside the sync set.
@@ -102,6 +105,7 @@ impl LocalState {
         failsafe::observe(ctx, &mut self.failsafe);
         failsafe::observe_receiver(ctx, &mut self.receiver);
         self.eligibility.observe(ctx);
+        self.freshness.observe(ctx);
         self.history.observe(ctx);
         self.unmanaged.observe(ctx);
         self.switchover.observe(ctx);

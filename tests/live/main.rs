@@ -47,6 +47,7 @@ mod partitions;
 mod peers;
 mod readiness;
 mod readme;
+mod reads;
 mod real_clients;
 mod rehearsals;
 mod rejoin;

@@ -486,6 +486,7 @@ fn agent(name: &str) -> AgentRecord {
             filtered: None,
             lacks_rows: false,
             receives_nothing: false,
+            freshness: Default::default(),
             ineligible: Vec::new(),
             divergence: None,
             incarnation: Some(name.into()),

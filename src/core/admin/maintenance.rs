@@ -21,9 +21,6 @@ use crate::model::records::{
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::voting::VotingRules;
 
-/// The lag up to which a returning member has caught up, in milliseconds.
-const MAX_LAG_MS: u64 = 5_000;
-
 /// Describes a member's maintenance, with a hint.
 pub(crate) fn describe(name: &str, entry: &Maintenance) -> String {
     if entry.stopping.is_some() {
@@ -172,15 +169,15 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
         return Some(format!("{name} is not back: {}", problem.why));
     }
     let is_readable = topology.members.get(name).is_some_and(|member| member.state == MemberState::Read);
-    let replicates = is_readable && agent.reason == Reason::Replicating && topology::receives(agent);
+    let replicates = agent.reason == Reason::Replicating && topology::receives(agent);
     let Some(server) = agent.server.as_ref().filter(|_| replicates) else {
         return Some(format!("{name} is not back yet: {}", agent.detail));
     };
     let caught_up = match problems::has(agent, IneligibleKind::SourceDelay) {
         true => server.received().contains(target),
-        false => server.executed.contains(target) && server.lag_ms.is_some_and(|lag| lag <= MAX_LAG_MS),
+        false => server.executed.contains(target),
     };
-    if !caught_up {
+    if !caught_up || !is_readable {
         let lag = server.lag_ms.map(|lag| format!(", lag {} s", lag / 1000)).unwrap_or_default();
         return Some(format!("{name} is catching up{lag}"));
     }

@@ -252,6 +252,7 @@ impl Controller {
             ineligible: problems::local_problems(ctx, &self.local.eligibility),
             lacks_rows: problems::missing_rows(ctx, &self.local.eligibility).is_some(),
             receives_nothing: self.local.eligibility.progress.receives_nothing(),
+            freshness: self.local.freshness.get(),
             unmanaged: unmanaged::report(ctx),
             pre_promote_result: pre_promote::record(ctx),
             target_probed_at: switchover::target_probed_at(ctx),

@@ -17,7 +17,9 @@ pub(crate) fn allows_promotion(agent: &AgentRecord) -> bool {
 /// Returns true if this agent is likely to vote. `topology` marks a lost primary `NA` before its own record changes.
 pub(crate) fn is_likely_voter(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
     let member = ctx.topology().and_then(|topology| topology.record.members.get(&agent.name));
-    member.is_some_and(|member| member.state != MemberState::Na) && takes_part(ctx, agent) && can_vote(ctx, agent)
+    member.is_some_and(|member| member.state != MemberState::Na || problems::why_stale(agent).is_some())
+        && takes_part(ctx, agent)
+        && can_vote(ctx, agent)
 }
 
 /// Returns whether an election expects this agent's vote, provided that it [can vote](can_vote).

@@ -378,3 +378,9 @@ pub(crate) fn lacks_data(agent: &AgentRecord) -> bool {
 pub(crate) fn has(agent: &AgentRecord, kind: IneligibleKind) -> bool {
     agent.server.as_ref().is_some_and(|server| server.ineligible.iter().any(|problem| problem.kind == kind))
 }
+
+/// Returns why a replica that is `NA` gets no reads although it is healthy and its applier runs.
+pub(crate) fn why_stale(agent: &AgentRecord) -> Option<&'static str> {
+    let server = agent.server.as_ref().filter(|it| it.healthy && it.errant.is_empty() && !it.lacks_rows)?;
+    server.source.as_ref().filter(|source| source.sql_running).and(server.freshness.why_no_reads(false))
+}

@@ -274,7 +274,9 @@ pub(crate) fn members_changed(
     if durability.mode == DurabilityMode::Lossless {
         // Adding members is safe: the quorum grows with the sync set, so it still covers every earlier write.
         let joins = |(name, member): &(&String, &Member)| {
-            let is_new = *name != ctx.me() && member.state == MemberState::Read && !durability.sync.contains(name);
+            // A replica that is too far behind for reads can still acknowledge.
+            let is_recorded = ctx.server_of(name).is_some_and(|server| server.server_uuid == member.server_uuid);
+            let is_new = *name != ctx.me() && is_recorded && !durability.sync.contains(name);
             is_new && !(enough_remote && ctx.in_our_zone(name)) && may_join(ctx, name, own_uuid.as_deref())
         };
         let joining: Vec<String> = next.members.iter().filter(joins).map(|(name, _)| name.clone()).collect();
@@ -290,10 +292,9 @@ fn may_join(ctx: &Context<'_>, name: &str, primary_uuid: Option<&str>) -> bool {
     let acknowledges = agent.server.as_ref().and_then(|server| server.acknowledges);
     // An observing agent never enables semi-sync, so its server joins only if an operator did.
     let reports_acks = if agent.mode == Mode::Observe { acknowledges == Some(true) } else { acknowledges.is_some() };
-    // Right after a claim, a member can be readable without replicating from us yet. A replica that cannot receive
-    // (purged logs) never acknowledges, yet elections would wait for its vote.
+    // A replica that cannot receive (purged logs) never acknowledges, yet elections would wait for its vote.
     let replicates = primary_uuid.is_some_and(|uuid| replicates_from(agent, uuid)) && receives(agent);
-    let has_right_data = !problems::lacks_data(agent) && has_no_errant(ctx, name);
+    let has_right_data = !lacks_rows(agent) && !problems::lacks_data(agent) && has_no_errant(ctx, name);
     reports_acks && replicates && has_right_data && !non_sync::is_configured(&ctx.view.snapshot, name)
 }
 
@@ -347,7 +348,9 @@ fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet
     }
     for (name, member) in &mut members {
         member.draining = member.state == MemberState::Read && ctx.view.snapshot.maintenance_of(name).is_some();
-        if member.draining {
+        let has_reads = topology.members.get(name).is_some_and(|before| before.state != MemberState::Na);
+        let is_stale = ctx.server_of(name).is_some_and(|server| server.freshness.why_no_reads(has_reads).is_some());
+        if member.draining || is_stale {
             member.state = MemberState::Na;
         }
     }

@@ -6,7 +6,7 @@ use crate::core::decision::{Decision, Outcome};
 use crate::model::facts::{Channel, IoThread, ServerFacts};
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, RejoinProgress, RejoinRecord, Role, ServerRecord, SourceRecord};
+use crate::model::records::{AgentRecord, Freshness, RejoinProgress, RejoinRecord, Role, ServerRecord, SourceRecord};
 use crate::model::results::Enabling;
 use crate::model::server::{Examined, Health, Process, Server};
 use crate::model::time::{Moment, Wall, milliseconds};
@@ -140,6 +140,7 @@ fn server_record(
         filtered: server.filtered.as_ref().map(|filtered| filtered.filters.clone()),
         lacks_rows: decision.is_some_and(|decision| decision.lacks_rows),
         receives_nothing: decision.is_some_and(|decision| decision.receives_nothing),
+        freshness: decision.map_or(Freshness::Behind, |decision| decision.freshness),
         ineligible: decision.map(|decision| decision.ineligible.clone()).unwrap_or_default(),
         divergence: examined(server).map(Examined::record),
         incarnation: Some(facts.data_incarnation()),

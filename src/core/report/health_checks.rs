@@ -14,7 +14,7 @@ use crate::model::duration::written;
 use crate::model::facts::ServerFacts;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
-use crate::model::records::Role;
+use crate::model::records::{MemberState, Role};
 use crate::model::server::{Health, Process, Server};
 use crate::model::time::Moment;
 use crate::model::view::View;
@@ -137,7 +137,7 @@ impl<'a> HealthCheck<'a> {
 
     /// Checks that this server is a readable replica (`READ` in `topology`) that satisfies `filter`.
     ///
-    /// The IO thread may be stopped, so that reads continue during an election. Use `lag` to limit staleness.
+    /// Reads continue during an election, although the IO thread is stopped. Use `lag` to limit staleness.
     ///
     /// # Errors
     /// Describes the first condition that fails.
@@ -155,9 +155,7 @@ impl<'a> HealthCheck<'a> {
         if facts.writable() || facts.offline_mode {
             return Err("the server is writable or in offline_mode".to_owned());
         }
-        if self.context().member().is_none() {
-            return Err("the server is not a cluster member".to_owned());
-        }
+        let member = self.context().member().ok_or("the server is not a cluster member")?;
         if !self.server.errant.is_empty() {
             return Err(format!("the server has errant transactions: {}", self.server.errant));
         }
@@ -167,6 +165,9 @@ impl<'a> HealthCheck<'a> {
         let Some(channel) = &facts.channel else { return Err("replication is not configured".to_owned()) };
         if !channel.sql_running {
             return Err("the applier is not running".to_owned());
+        }
+        if let Some(why) = self.last_cycle.decision.freshness.why_no_reads(member.state != MemberState::Na) {
+            return Err(why.to_owned());
         }
         self.matches(filter)?;
         Ok(self.last_cycle.decision.outcome.detail.clone())

@@ -9,6 +9,7 @@ use crate::core::admin::maintenance;
 use crate::core::context::Context;
 use crate::core::durability::eviction;
 use crate::core::durability::unmanaged::HINT;
+use crate::core::eligibility::problems::why_stale;
 use crate::core::eligibility::{candidates, non_sync, policy, rehearsals};
 use crate::core::flow_control;
 use crate::core::message::{ABSENT, with_hint};
@@ -311,7 +312,9 @@ fn agent_problem(member: &MemberStatus, agent: &AgentRecord, leaderless: bool) -
         _ if agent.manually_fenced => {
             Some(format!("manually fenced, not eligible until 'mysql-ha-agent unfence'; {message}"))
         }
-        Some(MemberState::Na) | None => Some(message),
+        Some(MemberState::Na) | None => {
+            Some(why_stale(agent).map_or(message.clone(), |why| format!("{why}; {message}")))
+        }
         // Without a primary, show in full what each member is waiting for, since the table is too narrow.
         _ if is_unwell || leaderless => Some(message),
         Some(MemberState::Read) => io_thread_problem(agent).map(|why| format!("{why}; {message}")),

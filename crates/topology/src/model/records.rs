@@ -632,6 +632,9 @@ pub struct ServerRecord {
     /// It has received no transaction for several seconds, although the lease's watermark was ahead all that time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub receives_nothing: bool,
+    /// Whether its data keeps up with the primary's.
+    #[serde(default)]
+    pub freshness: Freshness,
     /// Problems that affect its eligibility for promotion.
     #[serde(rename = "unfit", default, skip_serializing_if = "Vec::is_empty")]
     pub ineligible: Vec<Ineligibility>,
@@ -694,6 +697,31 @@ pub struct SourceState {
     /// Why it could neither take over nor change its source, if so.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<String>,
+}
+
+/// How a replica's data relates to the primary's watermark (`docs/readiness.md#reads`).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Freshness {
+    /// It has applied a recent watermark.
+    #[default]
+    CaughtUp,
+    /// It is not known to have.
+    Behind,
+    /// It has stopped receiving or applying.
+    Stalled,
+}
+
+impl Freshness {
+    /// Returns why a replica must get no reads. Lag alone does not end the reads of one that `has_reads`.
+    #[must_use]
+    pub fn why_no_reads(self, has_reads: bool) -> Option<&'static str> {
+        match self {
+            Self::Stalled => Some("no reads, because replication makes no progress"),
+            Self::Behind if !has_reads => Some("no reads until it has caught up"),
+            Self::CaughtUp | Self::Behind => None,
+        }
+    }
 }
 
 impl ServerRecord {

@@ -12,7 +12,7 @@ use crate::cli::session::Tree;
 use crate::config::Config;
 use crate::host::runtime::exit::Exit;
 use crate::model::reason::Reason;
-use crate::model::records::{MemberState, Mode};
+use crate::model::records::{Freshness, MemberState, Mode};
 use crate::model::snapshot::ClusterSnapshot;
 
 /// How long to wait for the accounts to replicate, and for a new agent to take over its server.
@@ -58,7 +58,10 @@ fn join_problem(cluster: &ClusterSnapshot, name: &str) -> Option<String> {
             None => agent.reason == Reason::NoReplicas,
             Some(topology) if topology.primary.as_deref() == Some(name) => server.writable,
             Some(topology) => {
-                let is_attached = topology.members.get(name).is_some_and(|member| member.state != MemberState::Na);
+                let is_attached = topology
+                    .members
+                    .get(name)
+                    .is_some_and(|member| member.state != MemberState::Na || server.freshness == Freshness::Behind);
                 is_attached && agent.reason == Reason::Replicating
             }
         }
