@@ -264,6 +264,8 @@ pub enum MysqlAction {
     },
     /// Find the members whose accounts [`MysqlAction::Evict`] locked here, in any epoch. Changes nothing.
     FindLocked,
+    /// End the logins that `connection_control` is delaying, and reset its counters.
+    EndLoginDelays,
     /// Replace this server's data with `CLONE INSTANCE`. The attempt is recorded in `state_dir` first, and is never
     /// started twice. Returns once the clone is running in the background. Refused while this server receives,
     /// acknowledges or accepts writes.
@@ -362,6 +364,7 @@ impl MysqlKind {
             Self::Evict => "evict member",
             Self::Readmit => "readmit member",
             Self::DisconnectReplicas => "disconnect replicas",
+            Self::EndLoginDelays => "end login delays",
             Self::FindLocked => "find locked accounts",
             Self::Clone => "start clone",
             Self::CancelClone => "cancel clone",

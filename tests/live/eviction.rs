@@ -132,3 +132,28 @@ fn a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_is_reported() {
         bed.end().await;
     });
 }
+
+/// The delay is far longer than the test waits.
+#[test]
+#[ignore = "needs servers"]
+fn failed_logins_of_an_evicted_replica_do_not_delay_its_return() {
+    run("evicted_logins", async |sandbox| {
+        let bed = TestBed::start(&sandbox, own_accounts()).await;
+        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
+        wait_for_separate_accounts(&bed).await;
+        let install = "INSTALL PLUGIN connection_control SONAME 'connection_control.so'";
+        db1.execute(&[install, "SET GLOBAL connection_control_min_connection_delay = 600000"]).await;
+        cluster.host("db3").kill(Kind::Agent);
+        wait_for("a login is delayed", LIMIT, async || {
+            let status: Vec<(String, u64)> = db1.query("SHOW GLOBAL STATUS LIKE 'Connection_control_delay%'").await;
+            if status[0].1 > 0 { Ok(()) } else { Err(format!("{status:?}")) }
+        })
+        .await;
+        cluster.host("db3").start(Kind::Agent);
+        at_rest(cluster, "db1").await;
+        let delayed = "SELECT COUNT(*) FROM information_schema.processlist WHERE STATE LIKE '%connection_control%'";
+        assert_eq!(db1.value::<u64>(delayed).await, 0);
+        assert_eq!(db1.value::<u64>("SELECT @@connection_control_failed_connections_threshold").await, 3);
+        bed.end().await;
+    });
+}

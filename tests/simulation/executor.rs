@@ -296,6 +296,7 @@ impl World {
             // Simulated servers start with the plugins loaded.
             MysqlAction::LoadSemiSync { .. } => panic!("server {i} lacks plugins"),
             MysqlAction::FlushBinaryLog
+            | MysqlAction::EndLoginDelays
             | MysqlAction::PersistReadOnly
             | MysqlAction::CreateHeartbeatTable
             | MysqlAction::DisconnectClients => Done::Yes,

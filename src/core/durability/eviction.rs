@@ -308,6 +308,19 @@ pub(crate) fn readmit(ctx: &Context<'_>) -> Option<Outcome> {
     Some(record_durability(topology, next, Vec::new(), format!("{name} was readmitted")))
 }
 
+/// Ends the delayed login of an evicted member whose agent is back. `STOP REPLICA` waits for that login, so the agent
+/// could not disable semi-sync, which its readmission needs.
+pub(crate) fn end_login_delays(ctx: &Context<'_>) -> Option<MysqlAction> {
+    const INTERVAL: Duration = Duration::from_secs(2);
+    let durability = &as_writable_primary(ctx)?.record.durability;
+    let is_waiting = |agent: &AgentRecord| {
+        let is_up = agent.server.as_ref().is_some_and(|server| server.healthy);
+        is_up && durability.is_locked_at(&agent.name, ctx.me()) && is_refused(ctx, agent)
+    };
+    let is_due = !ctx.actions().returned_since(MysqlKind::EndLoginDelays, ctx.now - INTERVAL);
+    (is_due && ctx.others().any(is_waiting)).then_some(MysqlAction::EndLoginDelays)
+}
+
 /// Returns true if this agent's server is failing to replicate from ours.
 fn is_refused(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
     let Some(source) = agent.server.as_ref().and_then(|server| server.source.as_ref()) else { return false };

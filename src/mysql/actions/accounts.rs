@@ -103,7 +103,40 @@ pub(crate) async fn readmit(control: &mut Control, member: &str) -> Result<Actio
         let sql = format!("ALTER USER {name} ACCOUNT UNLOCK ATTRIBUTE {}", literal(&eviction_attribute(None)));
         alter(&mut session, &sql, DOING).await?;
     }
+    end_login_delays(&mut control.conn).await
+}
+
+/// See `MysqlAction::EndLoginDelays`.
+pub(crate) async fn end_login_delays(conn: &mut LazyConnection) -> Result<ActionResult, ControlError> {
+    forget_failed_logins(conn).await.doing("resetting the counters of connection_control")?;
     Ok(ActionResult::Done)
+}
+
+/// Ends the delay that `connection_control` imposes after the evicted member's failed logins. Assigning the threshold is
+/// the only way to do that, and resets the counters of all accounts (MySQL manual, "Connection Failure Monitoring").
+async fn forget_failed_logins(session: &mut LazyConnection) -> Result<(), MysqlError> {
+    // Matches the plugin and the component.
+    const THRESHOLDS: &str = "SHOW GLOBAL VARIABLES LIKE '%connection_control_failed_connections_threshold'";
+    const DELAYED: &str = "SELECT ID AS id FROM performance_schema.processlist WHERE STATE LIKE '%connection_control%'";
+    for name in session.rows(THRESHOLDS, STATEMENT_TIMEOUT).await?.iter().filter_map(Row::first_text) {
+        let deadline = Instant::now() + KILL_TIMEOUT;
+        // A failed login counts when its delay ends, so the last reset must come after all of them.
+        while Instant::now() < deadline {
+            let delayed = session.rows(DELAYED, STATEMENT_TIMEOUT).await?;
+            session.run(&format!("SET GLOBAL {name} = @@global.{name}"), STATEMENT_TIMEOUT).await?;
+            if delayed.is_empty() {
+                break;
+            }
+            for id in delayed.iter().filter_map(|row| row.number("id")) {
+                session
+                    .run(&format!("KILL {id}"), STATEMENT_TIMEOUT)
+                    .await
+                    .or_empty_if(MysqlError::is_missing_session)?;
+            }
+            sleep(POLL).await;
+        }
+    }
+    Ok(())
 }
 
 /// Runs an account statement, or names the session that is in its way. MySQL allows none during a backup.

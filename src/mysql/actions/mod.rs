@@ -136,6 +136,7 @@ impl Control {
             MysqlAction::Evict { member, users } => accounts::evict(self, member, users).await,
             MysqlAction::Readmit { member } => accounts::readmit(self, member).await,
             MysqlAction::DisconnectReplicas { replicas } => dump_threads::disconnect(&mut self.conn, replicas).await,
+            MysqlAction::EndLoginDelays => accounts::end_login_delays(&mut self.conn).await,
             MysqlAction::FindLocked => accounts::find_locked(&mut self.conn).await,
             MysqlAction::Clone(order) => clone::start(self, &order.address, &order.server_uuid).await,
             MysqlAction::CancelClone => clone::cancel(self).await,

@@ -84,7 +84,9 @@ pub(super) fn maintain(
     } else {
         None
     };
-    outcome.maybe_mysql(load.or(setup).or(unfenced.and_then(|(_, fence)| fence)))
+    outcome.maybe_mysql(
+        load.or(setup).or(unfenced.and_then(|(_, fence)| fence)).or_else(|| eviction::end_login_delays(ctx)),
+    )
 }
 
 /// Returns the next outstanding setup or cleanup action for a primary.
