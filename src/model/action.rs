@@ -239,6 +239,8 @@ pub enum MysqlAction {
     FlushBinaryLog,
     /// Persist the settings that make mysqld restart read-only and with replication stopped.
     PersistReadOnly,
+    /// Set `super_read_only` on a replica that has only `read_only`. Its clients stay connected.
+    SetSuperReadOnly,
     /// Create the heartbeat table on the primary if it is missing.
     CreateHeartbeatTable,
     /// Disconnect the clients of a server that has become read-only (`fencing.kill_connections`).
@@ -358,6 +360,7 @@ impl MysqlKind {
             Self::FenceRemote => "fence old primary",
             Self::Reach => "test connection",
             Self::FlushBinaryLog => "rotate binary log",
+            Self::SetSuperReadOnly => "set super_read_only",
             Self::PersistReadOnly => "persist read-only",
             Self::CreateHeartbeatTable => "create heartbeat table",
             Self::DisconnectClients => "disconnect clients",

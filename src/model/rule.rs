@@ -30,6 +30,8 @@ rules! {
     UnsupportedServer,
     /// Duplicate `server_uuid`: exit without changes.
     DuplicateUuid,
+    /// New replica of this cluster with only `read_only`: set `super_read_only`.
+    PrepareReplica,
     /// Writable non-member in an existing cluster: exit without changes.
     WritableNonMember,
     /// Writable without a valid lease: fence.

@@ -2,13 +2,17 @@
 
 use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::snapshot::Node;
-use support::world::{World, gtids, primary, replica, uuid};
+use support::world::{World, gtids, primary, replica, unadopted, uuid};
 
 use super::scenarios::Add;
 
 pub(crate) fn scenarios(case: Add<'_>) {
     empty_ensemble(case);
     replaced_server(case);
+    let new = || unadopted("db2").with(|w| (w.facts().super_read_only, w.facts().read_only) = (false, true));
+    case(Rule::PrepareReplica, "waiting_for_adoption", "SetSuperReadOnly", "a replica with only read_only", new());
+    let foreign = new().with(|w| drop(w.view.snapshot.agents.remove("db1")));
+    case(Rule::PrepareReplica, "waiting_for_adoption", "", "it may belong to another cluster", foreign);
 }
 
 fn empty_ensemble(case: Add<'_>) {

@@ -108,7 +108,7 @@ fn before_roles(case: Add<'_>) {
         replica().with(|w| {
             w.topology().members.remove("db2");
             w.view.config.managed = false;
-            w.facts().super_read_only = false;
+            (w.facts().super_read_only, w.facts().read_only) = (false, false);
         }),
     );
     case(
@@ -305,7 +305,7 @@ fn adoption(case: Add<'_>) {
         "",
         "writable and a replica at once",
         unadopted("db2").with(|w| {
-            w.facts().super_read_only = false;
+            (w.facts().super_read_only, w.facts().read_only) = (false, false);
             w.agent("db1").writable = false;
         }),
     );

@@ -1,5 +1,6 @@
 //! Tests the subcommands that add and remove hosts.
 
+use mysql_async::prelude::Queryable;
 use serde_json::json;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, says};
 use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
@@ -181,5 +182,28 @@ fn a_dead_host_is_replaced_under_its_name() {
         cluster.subcommand("db3", &["promote", "db3"]).await.expect_code(0);
         at_rest(cluster, "db3").await;
         bed.end().await;
+    });
+}
+
+/// db2 is there before the adoption, and db3 comes after it.
+#[test]
+#[ignore = "needs servers"]
+fn replicas_with_only_read_only_are_adopted_and_keep_their_readers() {
+    run("only_read_only", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
+        let mut readers = Vec::new();
+        for host in &cluster.hosts[1..] {
+            host.execute(&["SET GLOBAL super_read_only=OFF"]).await;
+            readers.push(host.connect(true).await.unwrap());
+        }
+        cluster.host("db2").start(Kind::Agent);
+        says(&cluster, "db2", "waiting_for_adoption").await;
+        cluster.host("db1").start(Kind::Agent);
+        says(&cluster, "db2", "following").await;
+        cluster.host("db3").start(Kind::Agent);
+        at_rest(&cluster, "db1").await;
+        for mut reader in readers {
+            assert_eq!(reader.query_first("SELECT @@global.super_read_only").await.unwrap(), Some(true));
+        }
     });
 }

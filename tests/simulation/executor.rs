@@ -298,6 +298,7 @@ impl World {
             MysqlAction::FlushBinaryLog
             | MysqlAction::EndLoginDelays
             | MysqlAction::PersistReadOnly
+            | MysqlAction::SetSuperReadOnly
             | MysqlAction::CreateHeartbeatTable
             | MysqlAction::DisconnectClients => Done::Yes,
         }

@@ -484,6 +484,7 @@ fn agent(name: &str) -> AgentRecord {
             filters: vec![],
             log_filters: vec![],
             filtered: None,
+            read_only: false,
             lacks_rows: false,
             receives_nothing: false,
             freshness: Default::default(),

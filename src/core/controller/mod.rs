@@ -17,7 +17,7 @@ use super::fencing::failsafe;
 use super::hooks::pre_promote;
 use super::local_state::{DurableState, LocalState};
 use super::recovery::preconditions;
-use super::roles::adoption::Unadopted;
+use super::roles::adoption::{self, Unadopted};
 use super::roles::election::state::{self, Election};
 use super::roles::election::{self, vacancy};
 use super::roles::primary::Primary;
@@ -170,6 +170,7 @@ impl Controller {
         let adopting = if let State::Unadopted(unadopted) = state { unadopted.adopting } else { None };
         try_rule!(Rule::UnsupportedServer, safety::unsupported(ctx));
         try_rule!(Rule::DuplicateUuid, safety::duplicate_uuid(ctx));
+        try_rule!(Rule::PrepareReplica, adoption::prepare_replica(ctx));
         try_rule!(Rule::WritableNonMember, safety::unidentified(ctx).or_else(|| safety::writable_non_member(ctx)));
         try_rule!(Rule::WritableWithoutLease, safety::writable_without_lease(ctx, local, adopting));
         if !local.switchover.is_disabling_writes() {

@@ -69,6 +69,15 @@ pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now:
     if view.snapshot.topology != Node::Absent {
         return None;
     }
+    // Adoption would set `super_read_only` on the replicas that have only `read_only`.
+    let mut view = view.clone();
+    for server in view.snapshot.agents.values_mut().filter_map(|agent| agent.record.server.as_mut()) {
+        server.writable &= !(server.read_only && server.source.is_some());
+    }
+    if let Some((facts, _)) = &mut view.server.facts {
+        facts.super_read_only |= facts.read_only && facts.channel.is_some();
+    }
+    let view = &view;
     let agents: Vec<&AgentRecord> = view.snapshot.agents.values().map(|versioned| &versioned.record).collect();
     let writable: Vec<&AgentRecord> =
         agents.iter().copied().filter(|agent| agent.server.as_ref().is_some_and(|server| server.writable)).collect();

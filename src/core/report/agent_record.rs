@@ -107,6 +107,7 @@ fn server_record(
         // Keep reporting writable (and acknowledging) until proven otherwise, even just after a restart. During a clone
         // only administrators can write, and their writes are dropped too.
         writable: facts.writable() && !exited && !(server.clone_record.is_some() && facts.read_only),
+        read_only: facts.read_only,
         executed: facts.executed.clone(),
         retrieved: facts.channel.as_ref().map(|channel| channel.retrieved.clone()).unwrap_or_default(),
         source: facts.channel.as_ref().map(source_record),

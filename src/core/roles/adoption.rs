@@ -1,5 +1,7 @@
 //! Adopts or rejects a running replica set when no `topology` exists yet (`docs/protocol.md#adoption`).
 
+use std::time::Duration;
+
 use crate::core::admin::bootstrap;
 use crate::core::context::Context;
 use crate::core::decision::{Outcome, Ruling, try_rule};
@@ -7,7 +9,7 @@ use crate::core::local_state::LocalState;
 use crate::core::message::with_hint;
 use crate::core::records::ownership::{own_lease, own_master, write_lease};
 use crate::core::records::topology;
-use crate::model::action::{Action, Op, Path, Purpose, Record};
+use crate::model::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Role, Topology};
 use crate::model::rule::Rule;
@@ -32,7 +34,39 @@ impl Unadopted {
 }
 
 fn is_writable(agent: &AgentRecord) -> bool {
-    agent.server.as_ref().is_some_and(|server| server.writable)
+    agent.server.as_ref().is_some_and(|server| server.writable) && !is_unprepared(agent)
+}
+
+/// Returns whether an agent's server is a replica with only `read_only`.
+fn is_unprepared(agent: &AgentRecord) -> bool {
+    agent.server.as_ref().is_some_and(|server| server.writable && server.read_only && server.source.is_some())
+}
+
+/// Sets `super_read_only` on a new replica that has only `read_only`, once its source is known to be in this cluster.
+pub(crate) fn prepare_replica(ctx: &Context<'_>) -> Option<Outcome> {
+    const RETRY_DELAY: Duration = Duration::from_secs(5);
+    let is_recorded = ctx.topology().is_some_and(|topology| topology.record.members.contains_key(ctx.me()));
+    let channel = ctx.channel().filter(|_| ctx.writable() && !ctx.accepts_writes())?;
+    if is_recorded
+        || ctx.view.config.managed
+        || ctx.view.server.clone_record.is_some()
+        || !ctx.view.snapshot.is_usable()
+    {
+        return None;
+    }
+    let is_source = |agent: &AgentRecord| {
+        agent.address == channel.source || agent.server.as_ref().is_some_and(|it| it.server_uuid == channel.source_uuid)
+    };
+    let wait = |text: String| Outcome::wait(Role::Unknown, Reason::WaitingForAdoption, text);
+    if !ctx.others().any(is_source) {
+        let text = format!("waiting for the agent of this replica's source, {}; nothing was changed", channel.source);
+        return Some(wait(text));
+    }
+    let failure = ctx.actions().failure_of(MysqlKind::SetSuperReadOnly).map(|failure| format!(": {}", failure.why));
+    let is_due = !ctx.failed_within(MysqlKind::SetSuperReadOnly, RETRY_DELAY);
+    let outcome =
+        wait(format!("this replica has only read_only; setting super_read_only{}", failure.unwrap_or_default()));
+    Some(outcome.maybe_mysql(is_due.then_some(MysqlAction::SetSuperReadOnly)))
 }
 
 /// Delays adoption until the local server is healthy and our record is published.
@@ -122,6 +156,11 @@ fn adopt(ctx: &Context<'_>, state: &mut Unadopted, local: &mut LocalState) -> Op
         let text = "this server is writable but configured as a replica; \
              hint: run RESET REPLICA ALL if it is the primary, otherwise SET GLOBAL super_read_only=ON";
         return Some(Outcome::wait(Role::Unknown, Reason::TwoWritableServers, text));
+    }
+    // As a member it would be fenced, which disconnects its readers.
+    if let Some(agent) = ctx.others().find(|agent| is_unprepared(agent)) {
+        let text = format!("adoption is waiting for super_read_only on {}", agent.name);
+        return Some(Outcome::wait(Role::Unknown, Reason::WaitingForAdoption, text));
     }
     let replicas: Vec<&AgentRecord> =
         ctx.others().filter(|agent| topology::replicates_from(agent, &facts.server_uuid)).collect();

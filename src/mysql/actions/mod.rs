@@ -130,6 +130,9 @@ impl Control {
             MysqlAction::FlushBinaryLog => {
                 binlog::rotate(&mut self.conn, binlog::IDLE_ROTATE_BYTES).await.map(|()| ActionResult::Done)
             }
+            MysqlAction::SetSuperReadOnly => {
+                disable_writes::disable_writes(self, STATEMENT_TIMEOUT).await.map(|_| ActionResult::Done)
+            }
             MysqlAction::PersistReadOnly => self.persist_read_only().await,
             MysqlAction::CreateHeartbeatTable => self.create_heartbeat_table().await,
             MysqlAction::DisconnectClients => self.end_client_connections().await,

@@ -569,8 +569,11 @@ pub struct ServerRecord {
     pub version: String,
     /// Whether it answers its probes.
     pub healthy: bool,
-    /// Neither `read_only` nor `super_read_only` nor `offline_mode` keeps clients from writing.
+    /// Neither `super_read_only` nor `offline_mode` keeps clients from writing.
     pub writable: bool,
+    /// `@@read_only`, which does not stop administrators.
+    #[serde(default)]
+    pub read_only: bool,
     /// `@@gtid_executed`.
     pub executed: GtidSet,
     /// Retrieved by the replication channel and perhaps not yet executed.
