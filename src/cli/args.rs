@@ -384,6 +384,10 @@ pub struct MaintenanceArgs {
     /// Proceed even if the others could not fail over; they must still be able to commit
     #[arg(long)]
     pub allow_no_failover: bool,
+
+    /// Turn semi-sync off if commits need this member, as in a pair; there is no failover until it is back
+    #[arg(long)]
+    pub allow_degraded: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::admin::maintenance::{check, why_not_back, why_not_out};
+use mysql_ha_agent::core::admin::maintenance::{Needs, check, why_not_back, why_not_out};
 use mysql_ha_agent::core::context::Context;
 use mysql_ha_agent::core::readiness::forecast;
 use mysql_ha_agent::model::facts::IoThread;
@@ -121,7 +121,9 @@ fn restarted_agent_does_not_rejoin_the_sync_set_or_get_reads() {
 
 #[test]
 fn maintenance_is_refused_if_the_others_could_not_commit_or_fail_over() {
-    let refusal = |world: World, name, needs_failover| check(&world.view.snapshot, name, needs_failover).err();
+    let refusal = |world: World, name, needs_failover| {
+        check(&world.view.snapshot, name, if needs_failover { Needs::Failover } else { Needs::Durability }).err()
+    };
     let refuses = |world, name, needs_failover, why: &str| {
         let found = refusal(world, name, needs_failover).unwrap_or_default();
         assert!(found.contains(why), "{why}: {found}");

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use support::test_bed::{TestBed, at_rest, lossless, says, steady_state_published, two_leases_pass};
-use support::{Kind, Sandbox, ask, run};
+use support::{ClusterOptions, Kind, Sandbox, ask, run};
 
 async fn start(sandbox: &Sandbox) -> TestBed {
     let bed = TestBed::start(sandbox, lossless().standalone()).await;
@@ -85,6 +85,29 @@ fn stopped_replica_leaves_the_sync_set_and_returns() {
         assert_eq!(json!([now["healthy"], now["failover"]["ready"]]), json!([false, true]), "{now}");
         bed.cluster.start_mysqld("db3").await;
         at_rest(&bed.cluster, "db1").await;
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn pair_degrades_at_once_if_that_is_allowed() {
+    run("maintenance_pair", async |sandbox| {
+        let options = ClusterOptions { hosts: 2, ..lossless().standalone() }.set("*", "degrade.allow_times", 2);
+        let bed = TestBed::start(&sandbox, options).await;
+        let cluster = &bed.cluster;
+        for (name, primary) in [("db2", "db1"), ("db1", "db2")] {
+            let refused = cluster.subcommand(name, &["maintenance", "on"]).await.expect_code(5);
+            assert!(refused.stderr.contains("--allow-degraded"), "{refused:?}");
+            cluster.subcommand(name, &["maintenance", "on", "--allow-degraded"]).await.expect_code(0);
+            assert!(!cluster.host(primary).value::<bool>("SELECT @@rpl_semi_sync_source_enabled").await);
+            assert_eq!(status(&bed).await["failover"]["ready"], false);
+            cluster.host(name).stop(Kind::Mysqld).await;
+            bed.writer.wait_for_acknowledged(50).await;
+            cluster.start_mysqld(name).await;
+            let off = cluster.subcommand(name, &["maintenance", "off"]).await.expect_code(0);
+            assert!(off.stdout.contains("failover ready"), "{off:?}");
+        }
         bed.end().await;
     });
 }

@@ -11,7 +11,7 @@ use crate::cli::output::screen::print_stderr;
 use crate::cli::session::{self, Tree};
 use crate::cli::side_effects;
 use crate::config::Config;
-use crate::core::admin::maintenance;
+use crate::core::admin::maintenance::{self, Needs};
 use crate::core::admin::promote::Options;
 use crate::core::eligibility::non_sync;
 use crate::core::readiness::{Forecast, Readiness};
@@ -53,11 +53,15 @@ pub(crate) async fn on(config: &Config, args: &MaintenanceArgs) -> Result<String
     // Maintenance of a replica with `replica.sync: false` makes no difference to a failover.
     let is_primary = snapshot.last_writer() == Some(name);
     let never_counted = previous.is_none() && !is_primary && non_sync::is_outside(&snapshot, name);
-    let needs_failover = !args.allow_no_failover && !never_counted;
-    let check = |snapshot: &ClusterSnapshot| check_replica(snapshot, name, needs_failover);
+    let needs = match args.allow_degraded {
+        true if maintenance::check(&snapshot, name, Needs::Durability).is_err() => Needs::Commits,
+        false if !args.allow_no_failover && !never_counted => Needs::Failover,
+        _ => Needs::Durability,
+    };
+    let check = |snapshot: &ClusterSnapshot| check_replica(snapshot, name, needs);
     let mut done = String::new();
     if is_primary {
-        maintenance::check(&snapshot, name, needs_failover).map_err(refused)?;
+        maintenance::check(&snapshot, name, needs).map_err(refused)?;
         done = switch_over(config, &node, &mut tree, args).await?;
     }
     settle(&mut tree, check).await;
@@ -67,6 +71,7 @@ pub(crate) async fn on(config: &Config, args: &MaintenanceArgs) -> Result<String
         reason: args.reason.clone().unwrap_or_default(),
         by: promote::asked_by(config, None),
         stopping: None,
+        degrades: needs == Needs::Commits,
     };
     store(&tree, name, Some(&entry), check).await.map_err(|(exit, why)| match exit {
         Exit::Refused if !is_primary => refused(why),
@@ -93,7 +98,7 @@ pub(crate) async fn on(config: &Config, args: &MaintenanceArgs) -> Result<String
         }
         let why = match (maintenance::why_not_out(&snapshot, name), session::status(&mut tree, &node).await.failover) {
             (Some(why), _) => why,
-            (None, Some(forecast)) if needs_failover && !forecast.ready && !forecast.is_one_of(&chosen) => {
+            (None, Some(forecast)) if needs == Needs::Failover && !forecast.ready && !forecast.is_one_of(&chosen) => {
                 forecast.summary()
             }
             (None, _) if last_read.is_some_and(|at| at.elapsed() < drain) => {
@@ -170,10 +175,11 @@ async fn leave_sync_set(config: &Config) -> Result<(), String> {
         at: clock::wall(),
         until: clock::wall_after(SHUTDOWN_EXPIRY),
         reason: "shutdown".to_owned(),
+        degrades: false,
         by: promote::asked_by(config, None),
         stopping: Some(process.map(|(mysqld, boot_id)| mysqld.incarnation(&boot_id)).unwrap_or_default()),
     };
-    let check = |snapshot: &ClusterSnapshot| check_replica(snapshot, name, false);
+    let check = |snapshot: &ClusterSnapshot| check_replica(snapshot, name, Needs::Durability);
     // In a pair, the commits of the new primary need this server, however long we wait.
     if tree.now().topology.record().is_some_and(|topology| topology.members.len() > 2) {
         settle(&mut tree, check).await;
@@ -187,8 +193,8 @@ async fn leave_sync_set(config: &Config) -> Result<(), String> {
 }
 
 /// Like [`maintenance::check`], for a member that must not be the primary, or about to become it.
-fn check_replica(snapshot: &ClusterSnapshot, name: &str, needs_failover: bool) -> Result<(), String> {
-    maintenance::check(snapshot, name, needs_failover)?;
+fn check_replica(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(), String> {
+    maintenance::check(snapshot, name, needs)?;
     if snapshot.last_writer() == Some(name) { Err(format!("{name} is the primary")) } else { Ok(()) }
 }
 

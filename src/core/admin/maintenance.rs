@@ -79,12 +79,22 @@ pub(crate) fn topology_with<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Re
     Err(format!("{name} is not a member; hint: name one of {}", members.join(", ")))
 }
 
-/// Checks that the others could commit without `name`, after a switchover if it is the primary. With `needs_failover`,
-/// they must also be able to fail over.
+/// What the other members must still provide during a maintenance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Needs {
+    /// Commits, if necessary without acknowledgements.
+    Commits,
+    /// Commits with the configured durability.
+    Durability,
+    /// Also a failover.
+    Failover,
+}
+
+/// Checks that the others could do without `name`, after a switchover if it is the primary.
 ///
 /// # Errors
 /// They could not. The message has a hint.
-pub fn check(snapshot: &ClusterSnapshot, name: &str, needs_failover: bool) -> Result<(), String> {
+pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(), String> {
     let topology = topology_with(snapshot, name)?;
     let (primary, source) = (topology.primary.as_ref())
         .and_then(|primary| topology.members.get_key_value(primary))
@@ -105,10 +115,18 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs_failover: bool) -> Re
     let promoted = usize::from(name == primary);
     let (durability, remaining) = (&topology.durability, replicas.len().saturating_sub(promoted));
     let lossless = durability.mode == DurabilityMode::Lossless;
+    let may_degrade = snapshot.agents.iter().all(|(other, agent)| other == name || !agent.record.never_degrades);
+    if needs == Needs::Commits && may_degrade {
+        // A degraded primary evicts nobody, so the member's own agent must confirm that it leaves.
+        let absent = || format!("{name} has no agent; hint: run 'systemctl start mysql-ha-agent' there");
+        return snapshot.agents.get(name).map(drop).ok_or_else(absent);
+    }
     if lossless && !durability.is_enough(remaining) {
+        let first = if may_degrade { "" } else { ", which needs degrade.allow_times above 0" };
         return Err(format!(
             "commits would block without {name}: {remaining} of {} required replicas would remain \
-             (failover.sync_replicas); hint: add or repair a replica, or end another member's maintenance",
+             (failover.sync_replicas); hint: add or repair a replica, end another member's maintenance, or do without \
+             semi-sync and failover with 'maintenance on --allow-degraded'{first}",
             durability.ack_count()
         ));
     }
@@ -128,7 +146,11 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs_failover: bool) -> Re
         return Ok(());
     };
     let hint = "add or repair a replica, or accept that with --allow-no-failover";
-    if needs_failover { Err(format!("no failover would work without {name}: {why}; hint: {hint}")) } else { Ok(()) }
+    if needs == Needs::Failover {
+        Err(format!("no failover would work without {name}: {why}; hint: {hint}"))
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns what a member in maintenance has yet to give up, if anything.
@@ -193,6 +215,9 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
         // The sync set leaves out the primary's zone while the others suffice.
         agent.non_sync || (is_local && durability.sync.iter().all(is_remote) && durability.is_enough(others))
     };
+    if durability.degraded && durability.is_enough(count_other_acknowledgers(snapshot, topology, primary)) {
+        return Some("semi-sync has not resumed yet".to_owned());
+    }
     (durability.mode == DurabilityMode::Lossless && !is_counted).then(|| format!("{name} is not in the sync set yet"))
 }
 

@@ -56,6 +56,14 @@ pub(crate) fn acknowledging_members<'a>(
     durability.sync.iter().filter(|name| is_acknowledging(ctx, name))
 }
 
+/// Returns a sync set member that commits need, and whose maintenance allows degrading instead.
+pub(super) fn degrades_for<'a>(ctx: &Context<'_>, durability: &'a Durability) -> Option<&'a String> {
+    let entry = |name: &str| ctx.view.snapshot.maintenance_of(name);
+    let name = durability.sync.iter().find(|name| entry(name).is_some_and(|entry| entry.degrades))?;
+    let staying = acknowledging_members(ctx, durability).filter(|name| entry(name).is_none());
+    (!durability.is_enough(staying.count())).then_some(name)
+}
+
 /// Returns the set executed before the last heartbeat, if that was sent after `since` and at least `count` members
 /// acknowledged it. A heartbeat that returned while semi-sync was briefly off proves nothing, even if every probe shows
 /// it on (`docs/hazards.md#9-semi-sync-fallback`).

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::counters::{AckState, Counters};
 use super::members::{
-    acknowledged_since, acknowledging_members, as_lossless_primary, is_acknowledging, record_durability, retry_is_due,
+    acknowledged_since, acknowledging_members, as_lossless_primary, degrades_for, is_acknowledging, record_durability,
+    retry_is_due,
 };
 use super::state::{Marker, SyncState};
 use super::unmanaged::Tracker;
@@ -49,15 +50,16 @@ pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState) {
     state.degrade.observe(ctx.view.config.degrade, durability.degraded, acks, received, ctx.now);
 }
 
-/// Degrades after too many consecutive missed acknowledgements, or right after a promotion if too few replicas are left
-/// to acknowledge. Records that before disabling semi-sync.
+/// Degrades after too many consecutive missed acknowledgements, or at once if a promotion or a maintenance leaves too
+/// few replicas to acknowledge. Records that before disabling semi-sync.
 pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
     let policy = ctx.view.config.degrade;
     let on = ctx.facts()?.semi_sync.source.is_some_and(|source| source.on);
+    let planned = degrades_for(ctx, durability);
     if durability.degraded {
-        if !on || state.degrade.may_restore(policy) || !retry_is_due(ctx) {
+        if !on || (state.degrade.may_restore(policy) && planned.is_none()) || !retry_is_due(ctx) {
             return None;
         }
         if let Some(outcome) = ack_count::confirm_degraded(state, topology) {
@@ -73,6 +75,8 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
         // Semi-sync returns only after the usual number of successes.
         state.degrade = Counters::default();
         format!("{running} of {} required replicas can attach", durability.ack_count())
+    } else if let Some(name) = planned {
+        format!("{name} is in maintenance")
     } else if state.degrade.too_many_failures(policy) {
         format!("no acknowledgement {times} times in a row ({:.1} s each)", policy.period.as_secs_f64())
     } else {
@@ -175,7 +179,7 @@ pub(crate) fn restore(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Trac
         return None;
     }
     let enough = durability.is_enough(acknowledging_members(ctx, durability).count());
-    if !enough || !state.degrade.may_restore(ctx.view.config.degrade) {
+    if !enough || degrades_for(ctx, durability).is_some() || !state.degrade.may_restore(ctx.view.config.degrade) {
         state.setting = None;
         return None;
     }

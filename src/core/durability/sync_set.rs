@@ -82,7 +82,11 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
         return Some(record_durability(topology, next, Vec::new(), text));
     }
     if durability.degraded {
-        return None;
+        let name = durability.sync.iter().find(|name| durability.counts_on(name) && leaves_degraded(ctx, name))?;
+        let mut next = durability.clone();
+        next.retiring.push(name.clone());
+        let text = format!("{name} is in maintenance; removing it from the sync set");
+        return Some(record_durability(topology, next, Vec::new(), text));
     }
     ctx.track(&mut state.missed, durability.sync.iter().filter(|name| !is_acknowledging(ctx, name)));
     let acknowledging_without = |leaving: &String| {
@@ -120,14 +124,22 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     Some(record_durability(topology, next, Vec::new(), text))
 }
 
+/// Returns whether a member may leave the sync set of a degraded primary without a substitute. No commit waits for it,
+/// elections need the last writer, and restoring semi-sync records a new floor.
+fn leaves_degraded(ctx: &Context<'_>, name: &str) -> bool {
+    let is_off = ctx.facts().is_some_and(|facts| facts.semi_sync.source.is_none_or(|source| !source.on));
+    is_off && ctx.view.snapshot.maintenance_of(name).is_some_and(|entry| entry.degrades)
+}
+
 /// Removes a retiring member once it has stopped acknowledging and the others have acknowledged a later heartbeat.
 pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    let confirmed = durability.retiring.iter().find_map(|name| {
-        let agent = ctx.view.snapshot.agents.get(name)?;
-        (agent.record.server.as_ref()?.acknowledges == Some(false)).then_some((name, agent))
-    });
+    let confirmed =
+        durability.retiring.iter().filter(|name| !durability.degraded || leaves_degraded(ctx, name)).find_map(|name| {
+            let agent = ctx.view.snapshot.agents.get(name)?;
+            (agent.record.server.as_ref()?.acknowledges == Some(false)).then_some((name, agent))
+        });
     let Some((name, agent)) = confirmed else {
         state.confirmed = None;
         return None;
@@ -142,14 +154,13 @@ pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     if ack_senders(&ctx.facts()?.dump_threads).contains(&uuid) {
         return end_old_connection(ctx, name, uuid);
     }
-    let watermark = acknowledged_since(ctx, since, durability.ack_count())?;
-    // The heartbeat counts only if semi-sync was enforced throughout (`docs/hazards.md#9-semi-sync-fallback`).
-    if durability.degraded || !ctx.facts()?.semi_sync.waits_for(durability.ack_count()) {
-        return None;
-    }
     let mut next = durability.clone();
     next.forget(name);
-    next.floor = watermark.clone();
+    if !durability.degraded {
+        // The heartbeat counts only if semi-sync was enforced throughout (`docs/hazards.md#9-semi-sync-fallback`).
+        let is_enforced = ctx.facts()?.semi_sync.waits_for(durability.ack_count());
+        next.floor = acknowledged_since(ctx, since, durability.ack_count()).filter(|_| is_enforced)?.clone();
+    }
     let checks = vec![Op::Check(Path::Agent(name.clone()), agent.version)];
     Some(record_durability(topology, next, checks, format!("{name} has left the sync set")))
 }

@@ -972,6 +972,9 @@ pub struct Maintenance {
     /// takes the member out of the sync set and of reads, until mysqld is back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopping: Option<String>,
+    /// The primary degrades at once if too few other replicas acknowledge (`--allow-degraded`).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub degrades: bool,
 }
 
 /// The kind of an eligibility problem.
