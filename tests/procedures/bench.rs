@@ -180,7 +180,11 @@ impl Bench {
         if args.starts_with("rotate") {
             // The operator's copy outlives the original. The oldest file is that of the host that started the rotation.
             let copy = cluster.hosts[0].folder.join("copy");
-            let files = cluster.hosts.iter().map(|host| host.folder.join("agent.secrets.new"));
+            // A hint to copy it from a certain host takes precedence.
+            let transcript = self.transcript.borrow();
+            let before_hint = transcript.rsplit_once(" has prepared rotation").map(|(before, _)| before);
+            let hosts = cluster.hosts.iter().filter(|host| before_hint.is_none_or(|text| text.ends_with(&host.name)));
+            let files = hosts.map(|host| host.folder.join("agent.secrets.new"));
             if let Some((_, file)) = files.filter_map(|it| Some((it.metadata().ok()?.modified().ok()?, it))).min() {
                 std::fs::copy(file, &copy).expect("the file can be copied");
             }
@@ -282,7 +286,7 @@ impl Bench {
             let secrets = self.secrets(host);
             let works = within(SETTLE * 2, async || {
                 let topology = secrets.tree.get("topology").await?.unwrap_or_default();
-                let locked_on = topology["durability"]["evicted"][&host.name].as_array().cloned().unwrap_or_default();
+                let locked_on = topology["durability"]["shut_out"][&host.name].as_array().cloned().unwrap_or_default();
                 for server in self.managed().filter(|server| self.down.get() != Some(server.name.as_str())) {
                     for account in &secrets.accounts {
                         let tls = secrets.ca.clone().map(|ca| SslOpts::default().with_root_certs(vec![ca.into()]));
