@@ -513,7 +513,18 @@ impl Plan {
 
     /// The files go next to those that mysqld generates, where AppArmor and SELinux let it read them.
     fn certificate(&mut self, input: &Input<'_>) -> Result<(), String> {
-        let (Some(tls), server) = (&input.tls, input.server) else { return Ok(()) };
+        let server = input.server;
+        let Some(tls) = &input.tls else {
+            // An interrupted join has written agent.yaml. Only the secrets file has the CA's key.
+            let uses_our_ca =
+                input.config.mysql.tls.as_ref().is_some_and(|it| it.ca_file == input.path.with_extension("ca.pem"));
+            if uses_our_ca && self.role != Role::Member && !authority::is_issued(&server.certificate) {
+                return Err("this server has no certificate from the cluster's CA yet; hint: run \
+                     'mysql-ha-agent init --join FILE' with the cluster's agent.secrets"
+                    .to_owned());
+            }
+            return Ok(());
+        };
         let path = |name: &str| Path::new(server.variable("datadir")).join(name);
         let is_ours = authority::is_issued(&server.certificate);
         // The files have several CAs during a rotation.
