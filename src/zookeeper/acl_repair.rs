@@ -115,7 +115,9 @@ impl Writer {
             match live.limited(live.client.set_acl(&each.node, &each.wanted, version)).await {
                 Ok(_) | Err(CallError::Zookeeper(Error::NoNode | Error::BadVersion)) => {}
                 Err(CallError::Zookeeper(Error::NoAuth)) => denied.push(each),
-                Err(error) => return Err(format!("setting the ACL of {}: {error}", each.node)),
+                Err(error) => {
+                    return Err(format!("setting the ACL of {}: {error}; hint: mysql-ha-agent check", each.node));
+                }
             }
         }
         Ok(denied)
