@@ -69,10 +69,7 @@ pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<Stri
         "" => {
             revoke(host).await.map_err(failed)?;
             Ok(match is_repeated {
-                true => format!(
-                    "No host has prepared a new rotation. All still use the secrets of {}, and no others work.\n",
-                    own.id
-                ),
+                true => format!("No host has prepared a new rotation. All still use the secrets of {}.\n", own.id),
                 false => {
                     format!("Rotation {} is complete. Delete the copies of the secrets file that you made.\n", own.id)
                 }
@@ -255,9 +252,12 @@ async fn revocation(host: &Host<'_>) -> Result<(LazyConnection, Vec<String>, Str
 /// Ends the old passwords. Needs only the configuration, so any host can repeat it.
 async fn revoke(host: &mut Host<'_>) -> Result<(), String> {
     let (mut conn, statements, effect) = revocation(host).await?;
-    // A password that `validate_password` rejects is older than the rotation.
-    host.change_accounts(&mut conn, &statements, |error| error.code() == Some(PASSWORD_POLICY)).await?;
-    host.done(&effect);
+    // A password that `validate_password` rejects is usually older than the rotation, and has nothing to revoke.
+    let is_complete =
+        host.change_accounts(&mut conn, &statements, |error| error.code() == Some(PASSWORD_POLICY)).await?;
+    let skipped = "validate_password rejects a password in use, so an older one of that account may still work; \
+         hint: relax the policy, and repeat the command";
+    host.done(if is_complete { &effect } else { skipped });
     if host.config.zookeeper.auth.is_some() {
         // The first session may still present the old password.
         host.tree = session::open(&host.config).await.map_err(|(_, why)| why)?;

@@ -237,22 +237,26 @@ impl<'a> Host<'a> {
 
     /// Runs account statements on the primary. One that waits for an acknowledgement blocks every login, so a harmless
     /// commit goes first (`docs/hazards.md#16-stuck-commits`).
+    /// Returns false if a statement has failed harmlessly.
     pub(super) async fn change_accounts(
         &self,
         primary: &mut LazyConnection,
         all: &[String],
         is_harmless: fn(&MysqlError) -> bool,
-    ) -> Result<(), String> {
+    ) -> Result<bool, String> {
+        let mut is_complete = true;
         leave::mark(primary, &self.config.heartbeat.schema).await.map_err(text)?;
         for sql in all {
             // No retry: a second RETAIN CURRENT PASSWORD would drop the old password.
             let connection = primary.open(STATEMENT_TIMEOUT).await.map_err(text)?;
-            connection.run(sql, STATEMENT_TIMEOUT).await.or_empty_if(is_harmless).map_err(|error| {
+            let result = connection.run(sql, STATEMENT_TIMEOUT).await;
+            is_complete &= result.is_ok();
+            result.or_empty_if(is_harmless).map_err(|error| {
                 // MySQL may quote the statement.
                 let error = error.to_string();
                 format!("cannot change the accounts: {}", error.split(" near '").next().unwrap_or_default())
             })?;
         }
-        Ok(())
+        Ok(is_complete)
     }
 }
