@@ -34,12 +34,17 @@ use crate::store::{self, StateDir, StoreError, cluster_mismatch};
 /// Timeout for one query or wait.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Both work after a failure at any step. Until then, the server has no agent and may not replicate.
+/// Both work until the member is removed. Meanwhile, the server has no agent and may not replicate.
 const UNFINISHED: &str = "run 'mysql-ha-agent leave' again, or stay in the cluster with \
      'systemctl enable --now mysql-ha-guard mysql-ha-agent mysql-ha-handover'";
 
 fn mysql_error(error: impl std::fmt::Display) -> ExitMessage {
     (Exit::MysqlUnreachable, format!("{error}; hint: {UNFINISHED}\n"))
+}
+
+/// There is no way back: without `topology`, an agent would fence the last member's server.
+fn after_removal(error: impl std::fmt::Display) -> ExitMessage {
+    (Exit::MysqlUnreachable, format!("{error}; hint: run 'mysql-ha-agent leave' again\n"))
 }
 
 /// Leaves the cluster.
@@ -88,10 +93,10 @@ pub(crate) async fn leave(config: &Config) -> Result<String, ExitMessage> {
     };
     // The agent was stopped during a catch-up.
     if !matches!(store::relaxed(&config.state_dir).try_read(), Ok(None)) {
-        flushing::restore(&mut conn).await.map_err(mysql_error)?;
+        flushing::restore(&mut conn).await.map_err(after_removal)?;
     }
-    commit_delay::set(&mut conn, &store::commit_delay_floor(config), Duration::ZERO).await.map_err(mysql_error)?;
-    leave::reset_persisted_variables(&mut conn).await.map_err(mysql_error)?;
+    commit_delay::set(&mut conn, &store::commit_delay_floor(config), Duration::ZERO).await.map_err(after_removal)?;
+    leave::reset_persisted_variables(&mut conn).await.map_err(after_removal)?;
     // A read-only server rejects account statements, so the operator must unlock these later.
     let locked = accounts::locked_for_members(&mut conn, QUERY_TIMEOUT).await.unwrap_or_default();
     let locked: Vec<String> = locked.into_iter().map(|(account, _)| account).collect();
