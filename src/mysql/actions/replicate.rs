@@ -71,6 +71,14 @@ pub(crate) async fn replicate(
                     && !errant.of_server(&channel.source_uuid).is_empty()
             };
             if control.channel().await?.as_ref().is_some_and(sends_them) {
+                // If our view is stale, the current source is the new primary, and its commits wait for us.
+                let mut primary = connect_to_compare(control, address, server_uuid).await?;
+                let row = primary.row("SELECT @@global.read_only AS is_on", STATEMENT_TIMEOUT).await;
+                if row.doing("reading read_only")?.is_on("is_on") {
+                    return Err(ControlError::NotInForce(format!(
+                        "{address} is read-only, and behind the current source"
+                    )));
+                }
                 control.stop_receiving().await?;
             }
             return Ok(ActionResult::Diverged { extra: errant });
