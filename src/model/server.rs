@@ -31,6 +31,8 @@ pub struct Server {
     pub lingering: bool,
     /// The last complete probe result, and when that probe started.
     pub facts: Option<(ServerFacts, Moment)>,
+    /// When that result arrived.
+    pub answered_at: Option<Moment>,
     /// The `server_uuid` that `member.json` names.
     pub managed_uuid: Option<String>,
     /// An unexpected `server_uuid` of the local server, and whether that server also answers at `mysql.advertise`.

@@ -72,6 +72,7 @@ impl Server {
         if self.facts.as_ref().is_some_and(|(_, at)| *at >= asked) {
             return; // case 7
         }
+        self.answered_at = Some(now);
         self.high_water.observe(&mut facts, asked, now);
         self.apply_rate.observe(&facts, asked);
         if self.facts.as_ref().is_some_and(|(before, _)| !no_ops::proofs_survive(before, &facts)) {

@@ -18,7 +18,7 @@ pub const TARGET_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) fn target_probed_at(ctx: &Context<'_>) -> Option<Moment> {
     let request = ctx.view.snapshot.switchover.record()?;
     let is_pending = request.progress == Progress::Requested && ctx.topology()?.record.primary.is_some();
-    ctx.facts_at().filter(|_| is_pending && request.to == ctx.me())
+    ctx.view.server.answered_at.max(ctx.facts_at()).filter(|_| is_pending && request.to == ctx.me())
 }
 
 /// Returns by how long the target's next probe is overdue. Zero for an older agent, which does not report its probes.
