@@ -6,7 +6,8 @@ use support::{Cluster, ClusterOptions, Kind, ask, next_heartbeat, run};
 /// Asserts for about three seconds that neither `topology` nor `/replica` offers the host.
 async fn gets_no_reads(cluster: &Cluster, name: &str) {
     for _ in 0..10 {
-        assert_eq!(cluster.tree.get("topology").await.unwrap().unwrap()["members"][name]["state"], "NA");
+        let topology = cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
+        assert_eq!(topology["members"][name]["state"], "NA");
         // A restarted agent may not be listening yet.
         assert!(!ask(cluster.host(name), "/replica").await.is_ok_and(|answer| answer.code == 200));
         renewed(cluster, 1).await;
