@@ -103,13 +103,27 @@ fn unanswered_renewal_is_resolved_by_reading_the_node() {
         (Ok(Some(before)), Some(at(9_800))),
         (Err("timeout".to_owned()), Some(at(9_800))),
         (Ok(Some(other_node)), None),
-        (Ok(None), None),
+        // An empty ensemble is no takeover, and no renewal either.
+        (Ok(None), Some(at(9_800))),
     ] {
         let (mut keeper, _) = holder();
         let (renewal, _) = expect_write(renew(&mut keeper, CONNECTION, at(1_000)));
         let renewal = expect_read(renewal.on_write(&mut keeper, unanswered(), at(1_300)));
         let result = expect_done(renewal.on_read(&mut keeper, read, at(1_400)));
         assert_eq!(until(&keeper), expected, "{result:?}");
+    }
+}
+
+/// The other members may have seen the write before the node disappeared, and would then wait less.
+#[test]
+fn missing_node_ends_a_lease_that_an_unanswered_write_may_have_shortened() {
+    let shorter = Lease { ttl_ms: 1_000, ..lease() };
+    for record in [shorter, Lease { failsafe_window_ms: 500, ..lease() }, Lease { released: true, ..lease() }] {
+        let (mut keeper, _) = holder();
+        expect_write(commit(&mut keeper, record.clone(), at(100)));
+        let renewal = expect_read(renew(&mut keeper, CONNECTION, at(300)));
+        let result = expect_done(renewal.on_read(&mut keeper, Ok(None), at(400)));
+        assert!(matches!(result, Renewal::Lost { .. }) && !keeper.may_hold(), "{record:?}: {result:?}");
     }
 }
 
