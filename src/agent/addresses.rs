@@ -65,14 +65,16 @@ impl Addresses {
         let address = self.ctx.config.mysql.advertise.to_string();
         let Ok(target) = self.ctx.target.at(&address) else { return };
         let answers = match peer::connect_as(&target, &address, &uuid, TIMEOUT).await {
-            Ok(_) => true,
-            Err(
-                ControlError::WrongServer { .. }
-                | ControlError::Mysql { error: MysqlError::AccessDenied { .. } | MysqlError::Tls { .. }, .. },
-            ) => false,
+            Ok(_) => Some(true),
+            Err(ControlError::WrongServer { .. }) => Some(false),
+            // A new data directory has neither our certificate nor, perhaps, an account for the network.
+            Err(ControlError::Mysql { error: MysqlError::AccessDenied { .. } | MysqlError::Tls { .. }, .. }) => {
+                peer::greets_at(&self.ctx.target, &uuid, &address, TIMEOUT).await
+            }
             // The name may not resolve yet.
-            Err(_) => return sleep(INTERVAL).await,
+            Err(_) => None,
         };
+        let Some(answers) = answers else { return sleep(INTERVAL).await };
         self.ctx.shared.server.update(|server| server.advertised = Some((uuid, answers)));
         sleep(RETRY_DELAY).await;
     }

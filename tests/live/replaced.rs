@@ -4,6 +4,7 @@ use mysql_async::prelude::Queryable;
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless, says, two_leases_pass};
 use support::{Cluster, ClusterOptions, Host, Kind, assert_nothing_lost, run, wait_for};
 
+use super::accounts::kill_agents_connections;
 use super::rejoin::KeptRunning;
 
 async fn becomes_read_only(host: &Host) {
@@ -54,6 +55,28 @@ fn server_without_an_agent_is_fenced_and_its_writes_are_saved() {
         at_rest(cluster, "db1").await;
         assert_eq!(std::fs::read_dir(db3.state_directory().join("diverged")).unwrap().count(), 1);
         assert_nothing_lost(cluster, &written).await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn server_that_nobody_can_log_in_to_over_the_network_is_fenced() {
+    run("replaced_no_login", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
+        cluster.erase_host("db3");
+        cluster.start_mysqld("db3").await;
+        // The other agents may have fenced it already.
+        let writable = "SET sql_log_bin=0, GLOBAL super_read_only=OFF, GLOBAL read_only=OFF";
+        wait_for("the account is renamed", LIMIT, async || {
+            db3.try_query::<()>(&format!("{writable}; RENAME USER agent TO agent@localhost")).await
+        })
+        .await;
+        kill_agents_connections(&mut db3.hold("DO 1").await).await;
+        db3.execute(&[writable]).await;
+        db3.start(Kind::Agent);
+        becomes_read_only(db3).await;
+        says(cluster, "db3", "not_member").await;
     });
 }
 

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
 use crate::model::gtid::GtidSet;
 
 use super::control::Control;
@@ -42,6 +46,27 @@ pub(crate) async fn remote_gtids(server: &mut Connection, address: &str) -> Resu
     let row = server.row(sql, STATEMENT_TIMEOUT).await.doing(DOING)?;
     let committing = facts::owned(&row.text_or_empty("owned"), address).doing(DOING)?;
     Ok((facts::set(&row.text_or_empty("executed"), address).doing(DOING)?, committing))
+}
+
+/// Returns whether a connection to `address` arrives at the server `local`, which has this UUID. It needs no login at
+/// `address`: the greeting has the connection's id ("Protocol::HandshakeV10" in MySQL's source documentation), and only
+/// that server lists the id as a login in progress.
+pub(crate) async fn greets_at(local: &Target, server_uuid: &str, address: &str, limit: Duration) -> Option<bool> {
+    const PROTOCOL_VERSION: u8 = 10;
+    let mut local = connect_as(local, address, server_uuid, limit).await.ok()?;
+    let greeting = async {
+        let mut stream = BufReader::new(TcpStream::connect(address).await?);
+        let (_header, version) = (stream.read_u32().await?, stream.read_u8().await?);
+        // An error packet, such as for a host without any account.
+        if version != PROTOCOL_VERSION {
+            return Ok(None);
+        }
+        (&mut stream).take(256).read_until(0, &mut Vec::new()).await?;
+        std::io::Result::Ok(Some((stream.read_u32_le().await?, stream)))
+    };
+    let Some((id, _open)) = timeout(limit, greeting).await.ok()?.ok()? else { return Some(false) };
+    let sql = format!("SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = {id} AND USER = 'unauthenticated user'");
+    Some(!local.rows(&sql, limit).await.ok()?.is_empty())
 }
 
 /// Returns the `server_uuid` of a server that applications can write to, unless an agent has written a heartbeat there
