@@ -149,6 +149,7 @@ struct Startup {
 impl Startup {
     fn new(config: Config) -> Result<Self, ExitMessage> {
         trusted_directories(&config)?;
+        mysqld::check_process(&config)?;
         let state_dir = StateDir::take(&config.state_dir).map_err(|error| match error {
             // A killed predecessor stuck in disk I/O still holds the lock. Let systemd retry.
             StoreError::InUse { pid: Some(pid), .. } if is_dying(pid) => {

@@ -49,7 +49,7 @@ pub(crate) async fn run(config: Config, path: &Path) -> ExitMessage {
         Ok(boot_id) => boot_id,
         Err(error) => return (Exit::Usage, format!("cannot read host information: {error}")),
     };
-    if let Err(exit_message) = trusted_directories(&config) {
+    if let Err(exit_message) = trusted_directories(&config).and_then(|()| mysqld::check_process(&config)) {
         return exit_message;
     }
     let presence_path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);

@@ -11,9 +11,12 @@ use tracing::{info, warn};
 use super::target::own_target;
 use crate::config::Config;
 use crate::config::sections::Endpoint;
-use crate::host::mysqld::process::{FindError, Mysqld};
+use crate::host::clock;
+use crate::host::mysqld::process::{FindError, Mysqld, running_pid};
+use crate::host::runtime::exit::{Exit, ExitMessage};
 use crate::mysql::facts::UNKNOWN;
 use crate::mysql::fencing::fence::Fence;
+use crate::store;
 
 /// Polling interval while the process is unknown.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -82,6 +85,29 @@ async fn exists(path: &Path) -> bool {
 /// tokio.
 pub(crate) fn find_process(config: &Config) -> Option<Result<Mysqld, FindError>> {
     Mysqld::find(socket(config), config.fencing.mysqld_pid_file.as_deref())
+}
+
+/// Checks that the configuration still leads to the mysqld that was made writable, if that is running. A fence cannot
+/// read the `server_uuid` of a server that denies the login, and would kill it. Must run within tokio.
+///
+/// # Errors
+/// Exit code 5 and a message with a hint, if it leads to another mysqld.
+pub(crate) fn check_process(config: &Config) -> Result<(), ExitMessage> {
+    let writable = store::writable_incarnation(config).read().zip(clock::boot_id().ok());
+    let Some(ours) = writable.and_then(|(incarnation, boot_id)| running_pid(&incarnation, &boot_id)) else {
+        return Ok(());
+    };
+    match find_process(config) {
+        Some(Ok(found)) if found.pid() != ours => Err((
+            Exit::Refused,
+            format!(
+                "the configuration leads to the mysqld with pid {}, but this member's mysqld is running with pid \
+                 {ours}; nothing was changed; hint: correct mysql.socket and fencing.mysqld_pid_file, or stop pid {ours}",
+                found.pid()
+            ),
+        )),
+        _ => Ok(()),
+    }
 }
 
 pub(crate) fn watch_process(config: &Config) -> MysqldWatch {

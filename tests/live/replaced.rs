@@ -65,15 +65,13 @@ fn server_that_nobody_can_log_in_to_over_the_network_is_fenced() {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
         cluster.erase_host("db3");
-        cluster.start_mysqld("db3").await;
-        // The other agents may have fenced it already.
-        let writable = "SET sql_log_bin=0, GLOBAL super_read_only=OFF, GLOBAL read_only=OFF";
-        wait_for("the account is renamed", LIMIT, async || {
-            db3.try_query::<()>(&format!("{writable}; RENAME USER agent TO agent@localhost")).await
-        })
-        .await;
+        cluster.start_host("db3", false).await;
+        // The other agents fence it until the account is gone.
+        becomes_read_only(db3).await;
+        let lift = "SET sql_log_bin=0, GLOBAL super_read_only=OFF";
+        db3.execute(&[lift, "RENAME USER agent TO agent@localhost"]).await;
         kill_agents_connections(&mut db3.hold("DO 1").await).await;
-        db3.execute(&[writable]).await;
+        db3.execute(&["SET GLOBAL read_only=OFF"]).await;
         db3.start(Kind::Agent);
         becomes_read_only(db3).await;
         says(cluster, "db3", "not_member").await;
@@ -97,5 +95,29 @@ fn mistyped_socket_does_not_harm_the_other_server() {
         }
         two_leases_pass().await;
         assert_eq!(client.query_first("SELECT @@global.read_only").await.unwrap(), Some(false));
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn mistyped_socket_does_not_kill_a_server_that_denies_the_login() {
+    run("mistyped_socket_denied", async |sandbox| {
+        let alone = ClusterOptions { name: "other".into(), hosts: 1, ..lossless() };
+        let other = Cluster::start(&sandbox, alone).await;
+        other.host("db1").execute(&["DROP USER agent"]).await;
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let db1 = bed.cluster.host("db1");
+        db1.stop(Kind::Agent).await;
+        db1.configure("mysql.socket", other.host("db1").socket().to_str().unwrap());
+        for kind in [Kind::Agent, Kind::Guard] {
+            db1.start(kind);
+            let exit = wait_for("it exits", LIMIT, async || db1.exit_status(kind).ok_or(String::new()));
+            assert_eq!(exit.await.code(), Some(5));
+        }
+        for command in [&["fence"][..], &["prestop"], &["config", "test"]] {
+            bed.cluster.subcommand("db1", command).await.expect_code(5);
+        }
+        two_leases_pass().await;
+        assert!(!other.host("db1").value::<bool>("SELECT @@global.read_only").await);
     });
 }

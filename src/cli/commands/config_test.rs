@@ -7,12 +7,13 @@ use crate::cli::session;
 use crate::config::Config;
 use crate::host::runtime::exit::{Exit, refused};
 use crate::local::directories::trusted_directories;
+use crate::local::mysqld;
 use crate::model::records::Mode;
 use crate::store;
 
 /// Returns success, or exit code 5 and the reason why a restart would fail.
 pub(crate) fn would_start(config: &Config) -> (Exit, String) {
-    if let Err(failure) = trusted_directories(config) {
+    if let Err(failure) = trusted_directories(config).and_then(|()| mysqld::check_process(config)) {
         return failure;
     }
     // The running agent already has the lock file open, so only a new process would hit this error.

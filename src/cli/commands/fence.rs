@@ -43,6 +43,7 @@ pub(crate) struct FenceOutput {
 
 /// Fences the local server, escalating as far as necessary.
 pub(crate) async fn fence(config: &Config) -> Result<FenceOutput, ExitMessage> {
+    mysqld::check_process(config)?;
     // Check first: the marker makes the agent release the lease, after which we could not tell that it held one.
     let held_lease = may_write_for(config).is_some();
     let marked = store::manual_fence(&config.state_dir).write(&());

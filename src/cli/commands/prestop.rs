@@ -46,6 +46,9 @@ pub(crate) async fn prestop(config: &Config) -> (Exit, String) {
     if config.failover.mode == Mode::Observe && session::may_write_for(config).is_none() {
         return (Exit::Done, "nothing was changed: failover.mode is observe\n".to_owned());
     }
+    if let Err(refusal) = mysqld::check_process(config) {
+        return refusal;
+    }
     // Record the stop before the switchover too. If a fence kills mysqld meanwhile, it must not be restarted.
     if find_and_record_stop(config).is_err() {
         return (Exit::Done, "mysqld is not running\n".to_owned());

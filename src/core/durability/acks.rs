@@ -39,7 +39,8 @@ fn required_change(ctx: &Context<'_>) -> Option<bool> {
     let channel = facts.channel.as_ref()?;
     let replica = facts.semi_sync.replica?;
     // Any other replica's semi-sync is set when its source changes to the primary. A cascade may never do that.
-    let is_outside = non_sync::is_local_outside(ctx);
+    // An unexpected server may be somebody else's replica.
+    let is_outside = non_sync::is_local_outside(ctx) && ctx.unexpected_uuid().is_none();
     let has_source = is_outside || channel.source == master.record.address;
     if master.record.epoch != topology.epoch || !has_source || !ctx.healthy() {
         return None;

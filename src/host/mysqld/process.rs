@@ -69,6 +69,13 @@ impl ProcessId {
     }
 }
 
+/// Returns the pid of an [incarnation](ProcessId::in_boot) if that process is still running.
+pub fn running_pid(incarnation: &str, boot_id: &str) -> Option<i32> {
+    let pid = incarnation.rsplit('/').next()?.parse().ok().filter(|pid| *pid > 0)?;
+    let process = ProcessId { started: start_ticks(Pid::from_raw(pid)?).ok()?, pid };
+    (process.in_boot(boot_id) == incarnation && !is_dying(pid.cast_unsigned())).then_some(pid)
+}
+
 /// A handle to one mysqld process.
 #[derive(Debug)]
 pub struct Mysqld {
