@@ -12,7 +12,7 @@ fn own_accounts() -> ClusterOptions {
 }
 
 /// Waits until `topology` records a separate account for each replica and the cluster has settled.
-async fn wait_for_separate_accounts(bed: &TestBed) {
+pub(super) async fn wait_for_separate_accounts(bed: &TestBed) {
     let recorded =
         |topology: &Value| topology["durability"]["accounts"] == json!({"db2": ["repl_db2"], "db3": ["repl_db3"]});
     bed.cluster.wait_for_topology("each replica uses its own account", LIMIT, recorded).await;

@@ -1,7 +1,9 @@
 //! A replica is offered for reads only while it keeps receiving and applying (`docs/readiness.md#reads`).
 
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless, renewed};
-use support::{Cluster, ClusterOptions, Kind, ask, next_heartbeat, run};
+use support::{Cluster, ClusterOptions, Kind, ask, next_heartbeat, run, wait_for};
+
+use super::eviction::wait_for_separate_accounts;
 
 /// Asserts for about three seconds that neither `topology` nor `/replica` offers the host.
 async fn gets_no_reads(cluster: &Cluster, name: &str) {
@@ -58,5 +60,23 @@ fn member_gets_no_reads_after_maintenance_until_it_has_caught_up() {
         drop(lock);
         at_rest(cluster, "db1").await;
         bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn evicted_replica_without_zookeeper_gets_no_reads() {
+    run("evicted_reads", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, ClusterOptions { own_accounts: true, ..lossless().standalone() }).await;
+        let cluster = &bed.cluster;
+        wait_for_separate_accounts(&bed).await;
+        cluster.cut_zookeeper("db3");
+        wait_for("/replica fails", LIMIT, async || {
+            let answer = ask(cluster.host("db3"), "/replica").await.unwrap();
+            if answer.body.contains("no progress") { Ok(()) } else { Err(answer.body) }
+        })
+        .await;
+        gets_no_reads(cluster, "db3").await;
     });
 }

@@ -53,10 +53,10 @@ impl Tracker {
         let (received, channel) = (facts.received(), facts.channel.as_ref());
         // A delayed replica is meant to lag.
         let applied = if channel.is_some_and(|channel| !channel.delay.is_zero()) { &received } else { &facts.executed };
-        // Without ZooKeeper the watermark does not advance, but an IO thread that has failed is evidence too.
-        let has_failed = channel.is_some_and(|channel| channel.io == IoThread::No && !channel.io_error.is_empty());
+        // Without ZooKeeper the watermark does not advance, and only the connection to the source is evidence.
+        let is_cut_off = ctx.connected().is_none() && channel.is_none_or(|channel| channel.io != IoThread::Yes);
         let has_primary = ctx.topology().is_some_and(|node| node.record.primary.is_some()) && !facts.writable();
-        let must_receive = has_primary && (has_failed || !received.contains(&target));
+        let must_receive = has_primary && (is_cut_off || !received.contains(&target));
         let must_apply = has_primary && !applied.contains(&received);
         let (position, rows) = channel.map_or((0, 0), |channel| (channel.read_position, channel.row_operations));
         let is_stalled = self.receiver.is_stalled(must_receive, (received.count(), position), *at)
