@@ -75,7 +75,10 @@ pub(crate) fn pending_clone<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
     // Errant heartbeats do not justify a clone, and the primary may need this server's acknowledgements.
     let needs_clone = (!server.errant.is_empty() && !errant::are_only_heartbeats(ctx)) || purged();
     // Nothing is known about the data of a replaced server, unless a clone or `rejoin` has started its replication.
-    let is_replaced = replaced::is_local(ctx) && ctx.channel().is_none_or(|channel| channel.io == IoThread::No);
+    // If that has failed, another clone would fail in the same way, and could overwrite a restored backup.
+    let is_replaced = replaced::is_local(ctx)
+        && ctx.channel().is_none_or(|channel| channel.io == IoThread::No)
+        && server.rejoined.as_ref().is_none_or(|result| result.done);
     let needs_clone = is_replaced || (needs_clone && ctx.member().is_some());
     let is_managed = ctx.view.snapshot.planned_maintenance(ctx.me()).is_none();
     let automatic = PendingClone { operation: POLICY_OPERATION, from: None, manual: false };
