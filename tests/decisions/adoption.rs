@@ -1,5 +1,6 @@
 //! Servers and ensembles that do not match the records.
 
+use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::snapshot::Node;
 use support::world::{World, gtids, primary, replica, unadopted, uuid};
@@ -25,11 +26,16 @@ fn empty_ensemble(case: Add<'_>) {
     let writable = || primary().with(emptied);
     let fenced = || writable().with(|w| (w.view.lease, w.facts().super_read_only) = (None, true));
     let without_db3 = |w: &mut World| drop(w.view.snapshot.agents.remove("db3"));
+    let manually_read_only = |w: &mut World| {
+        let lost = w.view.snapshot.lost_topology.as_mut().unwrap();
+        (lost.primary, lost.reason) = (None, Reason::ManualReadOnly);
+    };
     for (actions, name, world) in [
         ("Adopt", "a writable primary needs one replica", writable().with(without_db3)),
         ("", "it may have been deposed", writable().with(without_db3).with(|w| w.agent("db2").source = None)),
         ("Adopt", "a fenced primary has everything", fenced()),
         ("", "a missing member may have more", fenced().with(without_db3)),
+        ("", "an operator has made it read-only", fenced().with(manually_read_only)),
         ("", "a member has more", fenced().with(|w| w.agent("db3").executed = gtids(1_000_000))),
         ("", "a member is writable", fenced().with(|w| w.agent("db3").writable = true)),
     ] {

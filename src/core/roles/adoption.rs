@@ -126,6 +126,11 @@ fn restore(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
         }
         adoption_ops(ctx, topology::reclaimed(lost, ctx))?
     } else {
+        // The election that follows would enable writes.
+        if lost.primary.is_none() && lost.reason == Reason::ManualReadOnly {
+            let hint = format!("run 'mysql-ha-agent bootstrap' on {} to enable writes", ctx.me());
+            return Some(outcome(&with_hint("an operator has made this server read-only", &hint)));
+        }
         let has_reported = |name: &&String| ctx.server_of(name).is_some_and(|server| server.healthy);
         if let Some(name) = lost.members.keys().find(|name| !has_reported(name)) {
             return Some(outcome(&format!(
