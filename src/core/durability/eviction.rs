@@ -312,10 +312,11 @@ pub(crate) fn readmit(ctx: &Context<'_>) -> Option<Outcome> {
 /// could not disable semi-sync, which its readmission needs.
 pub(crate) fn end_login_delays(ctx: &Context<'_>) -> Option<MysqlAction> {
     const INTERVAL: Duration = Duration::from_secs(2);
-    let durability = &as_writable_primary(ctx)?.record.durability;
+    let topology = &as_writable_primary(ctx)?.record;
     let is_waiting = |agent: &AgentRecord| {
         let is_up = agent.server.as_ref().is_some_and(|server| server.healthy);
-        is_up && durability.is_locked_at(&agent.name, ctx.me()) && is_refused(ctx, agent)
+        let is_locked = topology.durability.is_locked_at(&agent.name, ctx.me());
+        is_up && is_locked && is_refused(ctx, agent) && !may_connect(ctx, topology, &agent.name)
     };
     let is_due = !ctx.actions().returned_since(MysqlKind::EndLoginDelays, ctx.now - INTERVAL);
     (is_due && ctx.others().any(is_waiting)).then_some(MysqlAction::EndLoginDelays)

@@ -103,7 +103,11 @@ pub(crate) async fn readmit(control: &mut Control, member: &str) -> Result<Actio
         let sql = format!("ALTER USER {name} ACCOUNT UNLOCK ATTRIBUTE {}", literal(&eviction_attribute(None)));
         alter(&mut session, &sql, DOING).await?;
     }
-    end_login_delays(&mut control.conn).await
+    // The accounts are unlocked, so this failure only delays the login.
+    if let Err(error) = end_login_delays(&mut control.conn).await {
+        tracing::warn!(event = "login_delayed", member, %error, "connection_control may delay this member's return");
+    }
+    Ok(ActionResult::Done)
 }
 
 /// See `MysqlAction::EndLoginDelays`.
