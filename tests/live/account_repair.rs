@@ -100,3 +100,38 @@ fn a_wrong_file_and_an_eviction_are_left_alone() {
         bed.end().await;
     });
 }
+
+#[test]
+#[ignore = "needs servers"]
+fn account_for_another_subnet_is_left_alone() {
+    run("account_repair_working", async |sandbox| {
+        let bed = TestBed::start(&sandbox, options()).await;
+        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
+        let (user, address) = (cluster.options.account("db2"), cluster.host("db2").address);
+        let subnet = format!("RENAME USER {user} TO {user}@'{address}/255.255.255.255'");
+        db1.execute(&[&subnet]).await;
+        let output = init(cluster, "db1").await.expect_code(0);
+        assert!(!output.stdout.contains("repair the MySQL accounts"), "{output:?}");
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn mistyped_password_is_refused_while_the_other_host_is_down() {
+    run("account_repair_alone", async |sandbox| {
+        let bed = TestBed::start(&sandbox, ClusterOptions { hosts: 2, ..options() }).await;
+        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
+        cluster.subcommand("db2", &["maintenance", "on", "--allow-degraded"]).await.expect_code(0);
+        cluster.host("db2").stop(Kind::Agent).await;
+        cluster.host("db2").stop(Kind::Mysqld).await;
+        db1.stop(Kind::Agent).await;
+        db1.configure("mysql.password", "mistyped");
+        db1.start(Kind::Agent);
+        support::wait_for("only the restarted agent is a witness", LIMIT, async || {
+            let refused = init(cluster, "db1").await.expect_code(5);
+            refused.stderr.contains("no other agent confirms").then_some(()).ok_or(refused.stderr)
+        })
+        .await;
+    });
+}

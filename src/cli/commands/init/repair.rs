@@ -74,15 +74,22 @@ impl Repairer<'_> {
     async fn examine(&self, cluster: &ClusterSnapshot, user: &str, password: &str) -> Result<Option<Repair>, String> {
         let (config, me) = (self.config, &self.config.name);
         let Some(topology) = cluster.topology.record() else { return Ok(None) };
-        let sql = format!("SELECT Host, ssl_type, plugin FROM mysql.user WHERE User = {}", literal(user));
+        let sql = format!(
+            "SELECT Host, ssl_type, plugin, Host = '%' OR Host IN (SELECT Host FROM mysql.user WHERE User = {}) \
+             AS covers_us FROM mysql.user WHERE User = {}",
+            literal(&config.mysql.replication.user),
+            literal(user)
+        );
         let accounts = LazyConnection::new(self.admin.clone()).rows(&sql, STATEMENT_TIMEOUT).await;
         let accounts = accounts.map_err(|error| error.to_string())?;
         let (is_agent, is_primary) = (user == config.mysql.user, topology.primary.as_ref() == Some(me));
         let owners = agents(cluster).filter(|it| it.replication_user.as_deref() == Some(user)).map(|it| &it.name);
         let owners = owners.chain((user == config.mysql.replication.user).then_some(me));
         let locks: Vec<_> = owners.filter_map(|name| topology.durability.evicted.get(name)).flatten().collect();
-        // A login from here says nothing about an account for another address, or for mysqld's client certificate.
-        let is_open = |row: &Row| row.text_or_empty("Host").contains(['%', '/']) && !needs_certificate(row);
+        // A login from here says nothing about an account for another subnet, or for mysqld's client certificate.
+        let is_open = |row: &Row| {
+            row.is_on("covers_us") && row.text_or_empty("Host").contains(['%', '/']) && !needs_certificate(row)
+        };
         // A replica may still receive the CREATE USER, and would stop at it.
         let may_create = !locks.contains(&me) && (is_primary || topology.primary.is_none());
         if !(is_agent || accounts.iter().any(is_open) || (accounts.is_empty() && may_create)) {
@@ -149,15 +156,17 @@ impl Repairer<'_> {
         let key = if user == config.mysql.user { "mysql.password" } else { "mysql.replication.password" };
         let mut users = agents(cluster).filter(|agent| fingerprint::has_user(config, agent, user));
         let is_alone = agents(cluster).all(|agent| agent.name == *me);
-        let is_silent = |(name, login): &(&String, &Login)| is_alone && *name != me && **login == Login::Denied;
-        match (users.find(|it| !fingerprint::agent_uses(config, it, user, password)), logins.iter().find(is_silent)) {
+        let is_silent = |(name, login): &(&String, &Login)| {
+            is_alone && *name != me && [Login::Denied, Login::NoAnswer].contains(login)
+        };
+        match (users.find(|it| fingerprint::needs_another(config, it, user, password)), logins.iter().find(is_silent)) {
             (Some(AgentRecord { name, .. }), _) => Err(format!(
-                "MySQL denies {user} with this host's {key}, and the agent on {name} does not run with that login; \
+                "MySQL denies {user} with this host's {key}, and the agent or guard on {name} has another; \
                  hint: correct the agent.yaml that is wrong, restart that host's agent and guard, and try again"
             )),
             (None, Some((name, _))) => Err(format!(
                 "MySQL denies {user} with this host's {key}, and no other agent confirms that login; hint: start the \
-                 agent on {name}, and repeat the command"
+                 agent on {name} and repeat the command, or set the password with ALTER USER if that host is gone"
             )),
             (None, None) => Ok(()),
         }
