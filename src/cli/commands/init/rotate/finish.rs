@@ -47,7 +47,7 @@ pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<Stri
         match &pending {
             // The servers do not have their new certificates yet.
             Some(pending) => verify(host, pending, None).await.map_err(refused)?,
-            None if unfinished.is_empty() => drop(revocation(host).await.map_err(refused)?),
+            None if unfinished.is_empty() => drop(revocation(host, None).await.map_err(refused)?),
             None => {}
         }
         let steps = [
@@ -67,7 +67,7 @@ pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<Stri
     let progress = host.progress().await.map_err(failed)?;
     match progress.behind(&own.id, Stage::Finished).join(", ").as_str() {
         "" => {
-            revoke(host).await.map_err(failed)?;
+            revoke(host, pending.as_ref()).await.map_err(failed)?;
             Ok(match is_repeated {
                 true => format!("No host has prepared a new rotation. All still use the secrets of {}.\n", own.id),
                 false => {
@@ -212,17 +212,25 @@ fn clean_up(host: &Host<'_>, pending: &Pending, datadir: &str) -> std::io::Resul
 }
 
 /// Proves that no host needs the old secrets. Returns a connection to the primary, the statements that revoke them, and
-/// their effect.
-async fn revocation(host: &Host<'_>) -> Result<(LazyConnection, Vec<String>, String), String> {
+/// their effects. Without `pending`, it is not known which passwords were replaced, so this covers all.
+async fn revocation(
+    host: &Host<'_>,
+    pending: Option<&Pending>,
+) -> Result<(LazyConnection, Vec<String>, Vec<String>), String> {
     let (mysql, primary) = (&host.config.mysql, host.primary()?);
     // The statements contain passwords.
     let mut conn = LazyConnection::new(host.target(&primary)?.encrypted());
     let hint = format!("hint: or run 'mysql-ha-agent rotate --finish' on {}", primary.name);
     let all = Accounts::read(&mut conn).await.map_err(|error| format!("{error}; {hint}"))?;
-    let mut statements = Vec::from_iter(host.keep_only(&all, &mysql.user, mysql.password.reveal())?);
-    let (mut users, password) = (vec![mysql.user.clone()], mysql.replication.password.reveal());
+    let (mut statements, mut users) = (Vec::new(), Vec::new());
+    let is_replaced = |key| pending.is_none_or(|pending| pending.replaces(key));
+    if is_replaced(AGENT) {
+        statements.extend(host.keep_only(&all, &mysql.user, mysql.password.reveal())?);
+        users.push(mysql.user.clone());
+    }
+    let password = mysql.replication.password.reveal();
     let replication_users = host.replication_users(&primary.address, &all).await?;
-    for user in &replication_users {
+    for user in replication_users.iter().filter(|_| is_replaced(REPLICATION)) {
         let statement = host.keep_only(&all, user, password);
         // Another host may have a password of its own, which no rotation has replaced.
         if statement.is_ok()
@@ -245,19 +253,18 @@ async fn revocation(host: &Host<'_>) -> Result<(LazyConnection, Vec<String>, Str
         host.prove_tls()?;
         statements.extend(replication_users.iter().chain([&mysql.user]).filter_map(|user| all.require_tls(user)));
     }
-    let tls = if requires_tls { ", and require TLS" } else { "" };
-    Ok((conn, statements, format!("{} accept only the passwords in use{tls}", users.join(", "))))
+    let revoked = (!users.is_empty()).then(|| format!("{} accept only the passwords in use", users.join(", ")));
+    let tls = requires_tls.then(|| "the cluster's accounts require TLS".to_owned());
+    Ok((conn, statements, revoked.into_iter().chain(tls).collect()))
 }
 
 /// Ends the old passwords. Needs only the configuration, so any host can repeat it.
-async fn revoke(host: &mut Host<'_>) -> Result<(), String> {
-    let (mut conn, statements, effect) = revocation(host).await?;
-    // A password that `validate_password` rejects is usually older than the rotation, and has nothing to revoke.
+async fn revoke(host: &mut Host<'_>, pending: Option<&Pending>) -> Result<(), String> {
+    let (mut conn, statements, effects) = revocation(host, pending).await?;
+    // One password that `validate_password` rejects must not keep the others alive.
     let is_complete =
         host.change_accounts(&mut conn, &statements, |error| error.code() == Some(PASSWORD_POLICY)).await?;
-    let skipped = "validate_password rejects a password in use, so an older one of that account may still work; \
-         hint: relax the policy, and repeat the command";
-    host.done(if is_complete { &effect } else { skipped });
+    effects.iter().filter(|_| is_complete).for_each(|effect| host.done(effect));
     if host.config.zookeeper.auth.is_some() {
         // The first session may still present the old password.
         host.tree = session::open(&host.config).await.map_err(|(_, why)| why)?;
@@ -266,5 +273,9 @@ async fn revoke(host: &mut Host<'_>) -> Result<(), String> {
             host.done("the cluster's ZooKeeper nodes accept only the current password");
         }
     }
-    Ok(())
+    is_complete.then_some(()).ok_or_else(|| {
+        "validate_password rejects a password in use, so an older one of that account may still work; hint: relax the \
+         policy"
+            .to_owned()
+    })
 }
