@@ -46,7 +46,12 @@ pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<Stri
         let is_last = unfinished.iter().all(|name| *name == host.config.name);
         match &pending {
             // The servers do not have their new certificates yet.
-            Some(pending) => verify(host, pending, None).await.map_err(refused)?,
+            Some(pending) => {
+                verify(host, pending, None).await.map_err(refused)?;
+                if let Some(new) = pending.password(AGENT).filter(|_| is_last) {
+                    host.prove_others_use(new).map_err(refused)?;
+                }
+            }
             None if unfinished.is_empty() => drop(revocation(host, None).await.map_err(refused)?),
             None => {}
         }

@@ -183,6 +183,14 @@ impl<'a> Host<'a> {
         Ok(all.keep_only(user, password))
     }
 
+    /// Proves that the other hosts' agents and guards have loaded this `mysql.password`.
+    pub(super) fn prove_others_use(&self, password: &str) -> Result<(), String> {
+        let Config { name, mysql, .. } = &self.config;
+        let lacks =
+            |it: &AgentRecord| it.name != *name && fingerprint::needs_another(&self.config, it, &mysql.user, password);
+        self.prove(&format!("password for {}", mysql.user), lacks)
+    }
+
     /// Proves that every agent has the ZooKeeper password `key`. Each uses one of these `passwords` for MySQL.
     pub(super) fn prove_zookeeper(&self, key: &str, passwords: &[&str]) -> Result<(), String> {
         let of = |password: &&str| fingerprint::keyed(&self.config, key, &self.config.mysql.user, password);
