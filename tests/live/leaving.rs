@@ -86,6 +86,10 @@ fn the_last_server_leaves_nothing_behind() {
                 cluster.tree.put("topology", "damaged").await;
                 cluster.subcommand(host, &["leave"]).await.expect_code(5);
                 cluster.tree.put("topology", &topology.to_string()).await;
+                let file = std::fs::read(cluster.host(host).config()).unwrap();
+                cluster.host(host).configure("zookeeper.root", "/mistyped");
+                cluster.subcommand(host, &["leave"]).await.expect_code(5);
+                std::fs::write(cluster.host(host).config(), file).unwrap();
             }
             cluster.subcommand(host, &["leave"]).await.expect_code(0);
             assert_eq!(cluster.host(host).value::<u64>(PERSISTED).await, 0, "{host}");

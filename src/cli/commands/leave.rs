@@ -70,6 +70,18 @@ pub(crate) async fn leave(config: &Config) -> Result<String, ExitMessage> {
     if snapshot.topology.is_unreadable() {
         return Err(refused("cannot read the topology; hint: mysql-ha-agent status"));
     }
+    // The last member drops the heartbeat table before it deletes the topology.
+    let is_marked = store::member(&config.state_dir).read().is_some_and(|marker| marker.adopted);
+    if is_marked
+        && snapshot.topology.record().is_none()
+        && leave::has_heartbeats(&mut conn, &config.heartbeat.schema).await.map_err(mysql_error)?
+    {
+        return Err(refused(format!(
+            "this server is a member, but ZooKeeper has no topology of its cluster; hint: check zookeeper.hosts and \
+             zookeeper.root, or remove {}/member.json if the cluster is gone",
+            config.state_dir.display()
+        )));
+    }
     let member = snapshot.topology.record().and_then(|topology| topology.members.get(&config.name));
     let other = snapshot.topology.record().and_then(|topology| {
         topology.members.iter().find(|(name, member)| **name != config.name && member.server_uuid == uuid)

@@ -28,6 +28,15 @@ pub(crate) async fn server_uuid(conn: &mut LazyConnection) -> Result<String, Con
     Ok(row.text_or_empty("uuid"))
 }
 
+/// Returns whether the heartbeat table exists.
+pub(crate) async fn has_heartbeats(conn: &mut LazyConnection, schema: &str) -> Result<bool, ControlError> {
+    let sql = format!(
+        "SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = {} AND TABLE_NAME = 'heartbeat'",
+        literal(schema)
+    );
+    Ok(!conn.rows(&sql, STATEMENT_TIMEOUT).await.doing("looking for the heartbeat table")?.is_empty())
+}
+
 /// Disables replica-side semi-sync and stops the IO thread, which would otherwise keep acknowledging
 /// (`docs/hazards.md#4-ack-after-vote`). Verifies both.
 ///
