@@ -93,11 +93,16 @@ impl Bench {
             assert!(has_hint || [0, KILLED].contains(&output.code), "no hint: {}", output.stderr.trim());
             let output = self.run(case.follow_up).await;
             self.has_succeeded(case.follow_up, &output).await;
-            self.assert_logins().await;
+            if output.stdout.contains(" is complete.") {
+                self.rejects(&old[0]).await.unwrap_or_else(|why| panic!("`{}` claims too much: {why}", case.follow_up));
+            }
+            if !self.procedure.starts_locked_out() {
+                self.assert_logins().await;
+            }
             if self.procedure.is_optional() {
                 self.reach_readiness().await;
             }
-            self.complete(rest, old).await;
+            self.complete(rest, old, case.follow_up != rest[0]).await;
             steps.contains(&case.step)
         })
         .await
@@ -114,11 +119,14 @@ impl Bench {
             let probe = ReadOnlyProbe::every(&self.cluster, Duration::from_millis(200));
             writer.wait_for_acknowledged(1).await;
             let old: Vec<Secrets> = self.managed().map(|host| self.secrets(host)).collect();
+            let (epoch, noted) = (self.status().await["epoch"].take(), self.transcript.borrow().len());
             self.procedure.cause(self).await;
             let result = body(&old).await;
             self.procedure.restore(self).await;
             self.reach_readiness().await;
             self.assert_logins().await;
+            let was_asked = ["promote", "maintenance on"].iter().any(|it| self.has_run(noted, it));
+            assert!(was_asked || epoch.is_null() || self.status().await["epoch"] == epoch, "an unasked role change");
             writer.wait_for_acknowledged(1).await;
             let (written, probed) = tokio::join!(writer.stop(), probe.stop());
             probed.assert_one_writer();
@@ -132,11 +140,22 @@ impl Bench {
         }
     }
 
-    /// Restarts a mysqld that has exited, as its unit would after a clone. Never returns.
+    /// Returns whether a command with this text is in the transcript after the offset `since`.
+    fn has_run(&self, since: usize, text: &str) -> bool {
+        self.transcript.borrow()[since..].lines().any(|line| line.contains("] $ ") && line.contains(text))
+    }
+
+    /// Restarts mysqld after a clone or [`Bench::keep_down`], and panics if anything else fails. Never returns.
     async fn supervise<T>(&self) -> T {
         loop {
             for host in &self.cluster.hosts {
+                for kind in [Kind::Agent, Kind::Guard] {
+                    let code = host.exit_status(kind).and_then(|status| status.code()).unwrap_or(0);
+                    assert_eq!(code, 0, "the {kind:?} on {} has exited", host.name);
+                }
                 if !host.is_running(Kind::Mysqld) && self.down.get() != Some(host.name.as_str()) {
+                    let is_expected = ["rejoin --clone", "kill mysqld"].map(|it| format!("{} {it}", host.name));
+                    assert!(is_expected.iter().any(|it| self.has_run(0, it)), "mysqld on {} has exited", host.name);
                     self.note(&format!("starting mysqld on {}", host.name));
                     self.cluster.may_start(&host.name).await;
                     self.cluster.start_mysqld(&host.name).await;
@@ -193,6 +212,9 @@ impl Bench {
         if !args.starts_with("init") {
             return args.to_owned();
         }
+        if self.procedure.name != "init" {
+            return format!("{args} --defaults-file /dev/null");
+        }
         let new_cluster = format!(
             "--cluster live --zookeeper {} --replicas db2={},db3={} --set mysql.user=ha --set zookeeper.root=/run{}",
             cluster.ensemble().join(","),
@@ -238,6 +260,7 @@ impl Bench {
     }
 
     pub(crate) fn keep_down(&self, name: &'static str) {
+        self.note(&format!("$ {name} kill mysqld"));
         self.down.set(Some(name));
         self.cluster.host(name).kill(Kind::Mysqld);
     }

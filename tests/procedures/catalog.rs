@@ -1,6 +1,6 @@
 //! The procedures: their commands, the mistakes that may follow, and what they must achieve. No step is listed here.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use support::test_bed::{LIMIT, lossless};
 use support::{ClusterOptions, Kind, light_mysqld, next_heartbeat, wait_for};
 
@@ -18,6 +18,8 @@ pub(crate) struct Procedure {
 #[derive(Clone, Copy, PartialEq)]
 enum Goal {
     Initialized,
+    /// The accounts that were broken on this host, and on its replicas, work again.
+    Repaired(&'static str),
     Rotated,
     InMaintenance(&'static str),
     InService,
@@ -38,6 +40,18 @@ pub(crate) const PROCEDURES: &[Procedure] = &[
         mistakes: &["db2 init NEW_CLUSTER --tls", "db3 init --join FILE", "db1 init --join FILE", "db1 init"],
     },
     Procedure {
+        name: "repair",
+        goal: Goal::Repaired("db1"),
+        commands: &["db1 init"],
+        mistakes: &["db2 init", "db1 rotate --finish", "db1 promote db2"],
+    },
+    Procedure {
+        name: "repair-replica",
+        goal: Goal::Repaired("db3"),
+        commands: &["db3 init"],
+        mistakes: &["db1 init", "db3 rotate --finish"],
+    },
+    Procedure {
         name: "rotate",
         goal: Goal::Rotated,
         commands: &[
@@ -45,8 +59,9 @@ pub(crate) const PROCEDURES: &[Procedure] = &[
             "db2 rotate --join FILE",
             "db3 rotate --join FILE",
             "db2 rotate --finish",
-            "db1 rotate --finish",
             "db3 rotate --finish",
+            // On the primary, the revocation uses the socket, where its statements can be seen.
+            "db1 rotate --finish",
         ],
         mistakes: &["db3 rotate --finish", "db1 rotate --finish", "db2 rotate", "db3 rotate --join FILE", "db1 init"],
     },
@@ -57,9 +72,9 @@ pub(crate) const PROCEDURES: &[Procedure] = &[
             "db2 rotate",
             "db1 rotate --join FILE",
             "db3 rotate --join FILE",
-            "db3 rotate --finish",
-            "db2 rotate --finish",
             "db1 rotate --finish",
+            "db2 rotate --finish",
+            "db3 rotate --finish",
         ],
         mistakes: &["db3 rotate --finish", "db1 rotate --finish", "db1 rotate", "db1 promote db3"],
     },
@@ -92,6 +107,17 @@ pub(crate) const PROCEDURES: &[Procedure] = &[
         goal: Goal::InMaintenance("db1"),
         commands: &["db1 maintenance on"],
         mistakes: &["db2 maintenance on db1", "db2 maintenance on", "db1 maintenance off", "db2 promote db1"],
+    },
+    Procedure {
+        name: "maintenance-pair",
+        goal: Goal::InMaintenance("db2"),
+        commands: &["db2 maintenance on --allow-degraded"],
+        mistakes: &[
+            "db1 maintenance on --allow-degraded",
+            "db2 maintenance on",
+            "db2 maintenance off",
+            "db1 promote db2",
+        ],
     },
     Procedure {
         name: "maintenance-off",
@@ -135,6 +161,7 @@ impl Procedure {
         match self.goal {
             Goal::FailedOver => options.set("*", "failover.mode", "manual"),
             Goal::Rejoined => options.set("db3", "rejoin.policy", "manual"),
+            Goal::InMaintenance("db2") => ClusterOptions { hosts: 2, ..options.set("*", "degrade.allow_times", 2) },
             Goal::Dissolved => ClusterOptions { hosts: 2, ..options.set("*", "failover.durability", "async") },
             _ => options,
         }
@@ -143,6 +170,11 @@ impl Procedure {
     /// Whether a failover must be possible even if the operator abandons the procedure.
     pub(crate) fn is_optional(&self) -> bool {
         !matches!(self.goal, Goal::Initialized | Goal::Dissolved | Goal::Removed | Goal::FailedOver)
+            && !self.starts_locked_out()
+    }
+
+    pub(crate) fn starts_locked_out(&self) -> bool {
+        matches!(self.goal, Goal::Repaired(_))
     }
 
     /// Takes a new or restored cluster to where the procedure starts.
@@ -160,6 +192,23 @@ impl Procedure {
     pub(crate) async fn cause(&self, bench: &Bench) {
         let host = |name| bench.cluster.host(name);
         match self.goal {
+            Goal::Repaired("db1") => {
+                host("db1").execute(&["ALTER USER agent IDENTIFIED BY 'x', repl_db3 IDENTIFIED BY 'x'"]).await;
+                for name in ["db2", "db3"] {
+                    bench.await_replica(name).await;
+                }
+                host("db3").execute(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"]).await;
+            }
+            Goal::Repaired(name) => {
+                // The services would fence the server in between.
+                bench.stop_services(name).await;
+                let (lift, restore) =
+                    ("SET sql_log_bin=0, GLOBAL super_read_only=OFF", "SET GLOBAL super_read_only=ON");
+                host(name).execute(&[lift, "ALTER USER agent IDENTIFIED BY 'x'", restore]).await;
+                bench.start_services(name);
+                let is_denied = |status: &Value| status["problems"].to_string().contains("denied");
+                bench.await_status("the agent is denied", is_denied).await;
+            }
             Goal::InService => drop(bench.run("db3 maintenance on").await.expect_code(0)),
             Goal::FailedOver => {
                 next_heartbeat(host("db1")).await;
@@ -211,7 +260,7 @@ impl Procedure {
                 let is_out = member(name).is_some_and(|it| it["maintenance"].is_object() && it["in_sync_set"] == false);
                 ensure(is_out, "the member is in service").and(has_state(name, "NA"))
             }
-            Goal::InService | Goal::Rejoined | Goal::Cloned => {
+            Goal::Repaired(_) | Goal::InService | Goal::Rejoined | Goal::Cloned => {
                 ensure(status["healthy"] == true, "the cluster is not healthy")?;
                 has_state("db3", "READ").or(has_state("db3", "READ_WRITE"))
             }

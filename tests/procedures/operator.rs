@@ -24,10 +24,10 @@ impl Bench {
         needs_agent || output.code == 0
     }
 
-    /// Runs the remaining commands. A mistake may have started the procedure anew, so then it runs all once more.
-    pub(crate) async fn complete(&self, rest: &[&str], old: &[Secrets]) {
+    /// Runs the remaining commands. A mistake may have started the procedure anew, so after one it may run all again.
+    pub(crate) async fn complete(&self, rest: &[&str], old: &[Secrets], had_mistake: bool) {
         let mut result = Ok(());
-        for commands in [rest, self.procedure.commands] {
+        for commands in [rest].into_iter().chain(had_mistake.then_some(self.procedure.commands)) {
             for command in commands {
                 self.insist(command, DEPTH).await;
             }
