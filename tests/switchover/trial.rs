@@ -185,6 +185,16 @@ impl Trial<'_> {
                 self.disabling.get_or_insert_with(Instant::now);
             }
             self.claimed |= phase.starts_with("target-") && phase.contains("claiming");
+            // The limit on the stall alone would tolerate commits that depend on the target during this short hook.
+            if self.fault.is_none() && phase.contains("hooks-pre-demote") {
+                let sql = "SELECT HOST FROM performance_schema.replication_connection_configuration";
+                let source: String = self.host("third").value(sql).await;
+                assert_eq!(
+                    source,
+                    self.host("primary").address.to_string(),
+                    "the third server's source during the hook"
+                );
+            }
             if self.fault.is_none()
                 && let Some(fault) = take(&phase)
             {
