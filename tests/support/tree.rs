@@ -24,13 +24,15 @@ pub struct Tree {
     base: String,
     /// Digest user and password, if the nodes have ACLs.
     auth: Option<(String, String)>,
+    /// Another password of that user, as during a rotation.
+    pub second_password: Option<String>,
     client: Mutex<Option<Client>>,
 }
 
 impl Tree {
     /// A reader of the tree below `base`; `members` is a list `host:port,…`. Connects at the first call.
     pub fn new(members: String, base: String, auth: Option<(String, String)>) -> Self {
-        Self { members, base, auth, client: Mutex::new(None) }
+        Self { members, base, auth, second_password: None, client: Mutex::new(None) }
     }
 
     /// Returns a node's content, or `None` if it does not exist. Fails if ZooKeeper does not reply.
@@ -197,7 +199,9 @@ impl Tree {
             .with_session_timeout(Duration::from_secs(10))
             .with_connection_timeout(Duration::from_millis(500));
         if let Some((user, password)) = &self.auth {
-            connector = connector.with_auth("digest", format!("{user}:{password}").as_bytes());
+            for password in [password].into_iter().chain(&self.second_password) {
+                connector = connector.with_auth("digest", format!("{user}:{password}").as_bytes());
+            }
         }
         let connected = tokio::time::timeout(CALL, connector.connect(&self.members)).await;
         let client = connected
