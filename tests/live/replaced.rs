@@ -60,6 +60,28 @@ fn server_without_an_agent_is_fenced_and_its_writes_are_saved() {
 
 #[test]
 #[ignore = "needs servers"]
+fn hints_lead_from_a_replaced_server_with_writes_to_a_clone() {
+    run("replaced_hints", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
+        let written = bed.writer.stop().await;
+        cluster.erase_host("db3");
+        cluster.start_host("db3", false).await;
+        becomes_read_only(db3).await;
+        db3.execute(&["SET GLOBAL super_read_only=OFF", "CREATE SCHEMA stray", "SET GLOBAL super_read_only=ON"]).await;
+        db3.start(Kind::Agent);
+        says(cluster, "db3", "not_member").await;
+        let failed = cluster.subcommand("db3", &["rejoin"]).await.expect_code(1);
+        assert!(failed.stderr.contains("rejoin --clone"), "{failed:?}");
+        let _supervisor = KeptRunning::start(db3);
+        cluster.subcommand("db3", &["rejoin", "--clone"]).await.expect_code(0);
+        at_rest(cluster, "db1").await;
+        assert_nothing_lost(cluster, &written).await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
 fn server_that_nobody_can_log_in_to_over_the_network_is_fenced() {
     run("replaced_no_login", async |sandbox| {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;

@@ -12,7 +12,8 @@ use crate::core::fencing::replaced;
 use crate::core::local_state::LocalState;
 use crate::core::message::describe_errant;
 use crate::core::records::topology;
-use crate::core::recovery::{clone, preconditions};
+use crate::core::recovery::clone;
+use crate::core::recovery::preconditions::{self, PendingClone};
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::{Channel, IoThread};
 use crate::model::reason::Reason;
@@ -182,9 +183,10 @@ pub(super) fn await_request(
 
 /// Leaves the replication of a server that is not a member unchanged, and reports how it can join.
 pub(super) fn non_member(ctx: &Context<'_>, upstream: &Upstream<'_>) -> Option<Outcome> {
-    // Before a clone by policy, the later rules find and save the errant transactions.
+    // A clone waits for the later rules to save and report errant transactions. One by policy also has them found.
     let has_extra = || topology::unpublished_gtids(ctx).is_some_and(|extra| !extra.is_empty());
-    if ctx.member().is_some() || (preconditions::pending_clone(ctx).is_some_and(|clone| !clone.manual) && has_extra()) {
+    let awaits_report = |clone: PendingClone<'_>| !ctx.view.server.errant.is_empty() || (!clone.manual && has_extra());
+    if ctx.member().is_some() || preconditions::pending_clone(ctx).is_some_and(awaits_report) {
         return None;
     }
     let receives = |channel: &Channel| channel.source == upstream.address && channel.io != IoThread::No;
