@@ -57,6 +57,11 @@ fn use_old_source(world: &mut World) {
 
 pub(crate) fn scenarios(case: Add<'_>) {
     let held = || replica().with(|w| out(w, "db2"));
+    let without_source = held().with(|w| {
+        w.facts().channel = None;
+        w.facts().semi_sync.replica.as_mut().unwrap().enabled = true;
+    });
+    case(Rule::DisableAcks, "following", "Acknowledge", "a former primary has no source yet", without_source);
     case(Rule::InMaintenance, "maintenance", "", "stopped threads stay stopped", held().with(stop_threads));
     case(
         Rule::InMaintenance,

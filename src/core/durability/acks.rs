@@ -36,12 +36,12 @@ fn required_change(ctx: &Context<'_>) -> Option<bool> {
     let master = ctx.others_master()?;
     let topology = &ctx.topology()?.record;
     let facts = ctx.facts()?;
-    let channel = facts.channel.as_ref()?;
+    let channel = facts.channel.as_ref();
     let replica = facts.semi_sync.replica?;
     // Any other replica's semi-sync is set when its source changes to the primary. A cascade may never do that.
     // An unexpected server may be somebody else's replica.
     let is_outside = non_sync::is_local_outside(ctx) && ctx.unexpected_uuid().is_none();
-    let has_source = is_outside || channel.source == master.record.address;
+    let has_source = is_outside || channel.is_some_and(|channel| channel.source == master.record.address);
     if master.record.epoch != topology.epoch || !has_source || !ctx.healthy() {
         return None;
     }
@@ -53,7 +53,7 @@ fn required_change(ctx: &Context<'_>) -> Option<bool> {
     }
     let is_correct = match on {
         // The status stays off until the IO thread has connected.
-        true => channel.io != IoThread::Yes || (replica.enabled && replica.active),
+        true => channel.is_none_or(|channel| channel.io != IoThread::Yes) || (replica.enabled && replica.active),
         false => !replica.enabled && !replica.active,
     };
     // In `async` mode no commit waits, so the setting is left to the operator, except on a non-sync replica.

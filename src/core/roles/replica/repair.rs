@@ -93,7 +93,7 @@ fn initial_delay(ctx: &Context<'_>, replica: &Replica, local: &LocalState, kind:
 pub(super) fn respect_maintenance(
     ctx: &Context<'_>,
     replica: &mut Replica,
-    local: &LocalState,
+    local: &mut LocalState,
     upstream: &Upstream<'_>,
 ) -> Option<Outcome> {
     let entry = ctx.view.snapshot.planned_maintenance(ctx.me()).filter(|_| non_sync::is_local_outside(ctx))?;
@@ -103,10 +103,16 @@ pub(super) fn respect_maintenance(
         let is_member = members.values().any(|member| member.address == channel.source);
         channel.io != IoThread::No && channel.sql_running && is_member && channel.source != upstream.address
     });
+    // Maintenance can begin before the old primary of a switchover has become a replica.
+    let is_demoted = ctx.facts().is_some_and(|facts| {
+        facts.channel.is_none() && local.writable_incarnation.as_ref() == Some(&facts.incarnation)
+    });
     let server = &ctx.view.server;
-    if (runs_from_old_source && server.errant.is_empty()) || server.rejoin.is_some() || local.may_still_commit(ctx) {
+    let needs_source = (runs_from_old_source || is_demoted) && server.errant.is_empty();
+    if needs_source || server.rejoin.is_some() || local.may_still_commit(ctx) {
         return None;
     }
+    local.writable_incarnation = None;
     // Whatever is stopped when maintenance ends starts without the usual delay.
     replica.source_change = None;
     replica.repair = Some(Repair { kind: ReplicationFailure::Applier, backoff: Backoff::new(ctx.now, Duration::ZERO) });
