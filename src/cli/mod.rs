@@ -242,6 +242,9 @@ async fn promote_command(
         promote::wait_for_running_switchover(&mut tree, args.timeout).await;
     }
     let options = Options { target: args.name.as_deref(), force: args.allow_data_loss, allow_newer: args.allow_newer };
+    if !handover {
+        promote::await_final_reports(&node, &mut tree, options).await;
+    }
     let mut plan = promote::plan(&node, &tree.now(), options);
     let skip = handover.then(|| handover::reason_to_stay(config, &tree.now(), &plan)).flatten();
     if let Some((exit, why)) = skip {

@@ -60,6 +60,16 @@ pub(crate) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Optio
     plan
 }
 
+/// Gives the replicas time to report what they received just before the primary failed. Their earlier records lack
+/// those transactions, and the plan would call them lost.
+pub(crate) async fn await_final_reports(node: &NodeConfig, tree: &mut Tree, options: Options<'_>) {
+    let is_settled = |snapshot: &ClusterSnapshot| {
+        let plan = plan(node, snapshot, Options { force: false, ..options });
+        !plan.after_loss || plan.refused.is_none()
+    };
+    tree.until(node.degrade.report_age, is_settled).await;
+}
+
 fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<Obstacle>) -> Candidate {
     let (fit, soon) = (obstacle.is_none(), obstacle.as_ref().is_some_and(|obstacle| obstacle.transient));
     let why = match (obstacle, ctx.agent(name).and_then(|agent| agent.server.as_ref()?.lag_ms)) {
