@@ -259,6 +259,14 @@ impl Bench {
         }
     }
 
+    /// Runs statements on a replica. Its services would fence it meanwhile.
+    pub(crate) async fn change_locally(&self, name: &str, statements: &[&str]) {
+        self.stop_services(name).await;
+        let all = [&["SET GLOBAL super_read_only=OFF"], statements, &["SET GLOBAL super_read_only=ON"]].concat();
+        self.cluster.host(name).execute(&all).await;
+        self.start_services(name);
+    }
+
     pub(crate) fn keep_down(&self, name: &'static str) {
         self.note(&format!("$ {name} kill mysqld"));
         self.down.set(Some(name));

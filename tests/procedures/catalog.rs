@@ -200,12 +200,7 @@ impl Procedure {
                 host("db3").execute(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"]).await;
             }
             Goal::Repaired(name) => {
-                // The services would fence the server in between.
-                bench.stop_services(name).await;
-                let (lift, restore) =
-                    ("SET sql_log_bin=0, GLOBAL super_read_only=OFF", "SET GLOBAL super_read_only=ON");
-                host(name).execute(&[lift, "ALTER USER agent IDENTIFIED BY 'x'", restore]).await;
-                bench.start_services(name);
+                bench.change_locally(name, &["SET sql_log_bin=0", "ALTER USER agent IDENTIFIED BY 'x'"]).await;
                 let is_denied = |status: &Value| status["problems"].to_string().contains("denied");
                 bench.await_status("the agent is denied", is_denied).await;
             }
@@ -221,9 +216,10 @@ impl Procedure {
                 bench.start_agent("db3").await;
             }
             Goal::Cloned => {
-                let errant = format!("SET gtid_next='aaaaaaaa-aaaa-aaaa-aaaa-aaaaaaaaaaaa:{}'", bench.runs.get() + 1);
-                host("db3").execute(&[&errant, "BEGIN", "COMMIT"]).await;
-                bench.await_status("db3 has diverged", |status| status["healthy"] == false).await;
+                bench.change_locally("db3", &["CREATE SCHEMA errant"]).await;
+                bench
+                    .await_status("db3 has diverged", |status| status["problems"].to_string().contains("--clone"))
+                    .await;
             }
             Goal::Left => bench.stop_services("db3").await,
             Goal::Dissolved => {
