@@ -28,8 +28,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay of the round after a change of `topology`, so that it does not compete with a role change.
 const SETTLE_DELAY: Duration = Duration::from_millis(250);
 
-const RETRY_HINT: &str = "correct mysql.replication in agent.yaml and restart the agent, or fix the account; the login \
-     is tried again after an account statement or FLUSH LOCAL PRIVILEGES on that server";
+const RETRY_HINT: &str = "correct mysql.replication in agent.yaml and restart the agent, or run 'mysql-ha-agent \
+     init' on that server to repair its accounts or certificate; the login is tried again after an account statement or FLUSH LOCAL PRIVILEGES on that server";
 
 /// Runs until the program ends. `configs` changes with each rotation of secrets.
 pub(super) async fn rehearse(ctx: TaskContext, configs: watch::Receiver<Config>) {

@@ -44,7 +44,7 @@ pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneS
     let rows = match conn.rows(STATUS, limit).await {
         Err(MysqlError::Server { code: code::NO_SUCH_TABLE, .. }) => {
             return Ok(none(
-                "the clone plugin is not loaded; hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld",
+                "the clone plugin is not loaded on this server; hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld",
             ));
         }
         other => other?,
@@ -91,6 +91,16 @@ pub(crate) async fn start(
     }
     // Persisted variables survive the clone, so the server restarts read-only.
     control.persist_read_only().await?;
+    let row = control.row(LOADED, "checking for the clone plugin").await?;
+    // INSTALL PLUGIN would not survive the clone's restart. Without the plugin's status table the outcome would be
+    // unknown, and the next attempt would destroy the cloned data.
+    if row.number("loaded") != Some(1) {
+        return Err(ControlError::NotInForce(
+            "clone not started: the clone plugin is not loaded on this server; \
+             hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld"
+                .into(),
+        ));
+    }
     let mut donor = peer::connect_to(control, address, server_uuid, STATEMENT_TIMEOUT).await?;
     load_plugin_on_donor(&mut donor).await?;
     if control.position().await?.unapplied().is_empty() {
@@ -128,16 +138,6 @@ async fn load_plugin_on_donor(donor: &mut Connection) -> Result<(), ControlError
 async fn lift_and_start(control: &mut Control, address: &str) -> Result<bool, ControlError> {
     let Location::Tcp { host, port } = Location::tcp(address)? else { return Ok(false) };
     let before = control.last_clone().await?;
-    let row = control.row(LOADED, "checking for the clone plugin").await?;
-    // INSTALL PLUGIN would not survive the clone's restart. Without the plugin's status table the outcome would be
-    // unknown, and the next attempt would destroy the cloned data.
-    if row.number("loaded") != Some(1) {
-        return Err(ControlError::NotInForce(
-            "clone not started: the clone plugin is not loaded; \
-             hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld"
-                .into(),
-        ));
-    }
     control.run("SET GLOBAL super_read_only=OFF", "disabling super_read_only for CLONE").await?;
     let donors = format!("SET GLOBAL clone_valid_donor_list={}", literal(&format!("{host}:{port}")));
     control.run(&donors, "setting clone_valid_donor_list").await?;

@@ -201,7 +201,7 @@ pub(super) fn non_member(ctx: &Context<'_>, upstream: &Upstream<'_>) -> Option<O
     } else {
         format!(
             "{problem}; hint: run 'mysql-ha-agent rejoin' on {} to replicate from {} ({}), or 'rejoin --clone' \
-             if data is missing",
+             if data is missing; a host that 'init' has not set up yet needs 'init --join FILE --clone'",
             ctx.me(),
             upstream.name,
             upstream.address
