@@ -170,7 +170,13 @@ pub(super) fn repair_replication(
     // These actions stop and start the threads one at a time.
     let is_own_change = matches!(
         ctx.actions().running,
-        Some(MysqlKind::Replicate | MysqlKind::ReplicateFromTarget | MysqlKind::Acknowledge | MysqlKind::Fetch)
+        Some(
+            MysqlKind::Replicate
+                | MysqlKind::ReplicateFromTarget
+                | MysqlKind::Acknowledge
+                | MysqlKind::Fetch
+                | MysqlKind::LoadSemiSync
+        )
     );
     if is_own_change && replica.repair.as_ref().is_none_or(|repair| repair.backoff.tries == 0) {
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, "reconfiguring replication"));
