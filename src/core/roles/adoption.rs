@@ -208,6 +208,13 @@ fn wait_for_adoption(ctx: &Context<'_>) -> Outcome {
         let text = format!("waiting for the writable server {} to adopt the replica set", primary.name);
         return Outcome::wait(Role::Unknown, Reason::WaitingForAdoption, text);
     }
+    if let Some(last) = ctx.view.snapshot.lost_topology.as_ref().and_then(|lost| lost.last_writer.as_ref()) {
+        let text = format!(
+            "ZooKeeper has lost its data; waiting for {last} to restore the topology; hint: only if its agent has \
+             restarted or is gone, run 'mysql-ha-agent bootstrap' on the most advanced server"
+        );
+        return Outcome::wait(Role::Unknown, Reason::NoWritableServer, text);
+    }
     // Do not suggest enabling writes manually: the agent or the guard would fence a previously managed server.
     let text = "no server with an agent is writable; nothing was changed; \
          hint: start the primary's agent, or run 'mysql-ha-agent bootstrap' on the intended primary";
