@@ -710,13 +710,10 @@ fn switchover(case: Add<'_>) {
         }
     };
     for reason in [Reason::Repointing, Reason::Replicating] {
-        case(
-            Rule::ValidateSwitchover,
-            "switchover",
-            "",
-            "to a server that is just being pointed at us",
-            asked().with(returning(reason)),
-        );
+        let world = asked().with(returning(reason));
+        case(Rule::SteadyPrimary, "primary", "Members", "the upkeep continues while it waits", world.clone());
+        let recorded = world.with(|w| *w.topology() = super::non_sync::next_topology(w));
+        case(Rule::ValidateSwitchover, "switchover", "", "to a server that is just being pointed at us", recorded);
     }
     case(Rule::ValidateSwitchover, "switchover_refused", "Progress", "which it was not before its time was over", {
         switching_until(NOW).with(returning(Reason::Repointing))
@@ -813,8 +810,8 @@ fn switchover(case: Add<'_>) {
         switching().with(blocked),
     );
     case(
-        Rule::ValidateSwitchover,
-        "switchover",
+        Rule::WriteMarker,
+        "blocked",
         "CommitMarker",
         "for want of an acknowledgement: it sees to that itself",
         switching().with(blocked).with(|w| w.view.server.unacknowledged = Some(NOW)),

@@ -249,3 +249,31 @@ async fn wait_until_state_lasts(cluster: &Cluster, session: u32) {
     })
     .await;
 }
+
+#[test]
+#[ignore = "needs servers"]
+fn upkeep_continues_while_a_switchover_waits() {
+    run("switch_upkeep", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
+        db1.execute(&["CREATE TABLE app.locked (id INT PRIMARY KEY)"]).await;
+        let lock = db1.hold("LOCK TABLES app.locked WRITE").await;
+        let faults = async {
+            says(cluster, "db1", "switchover").await;
+            db1.execute(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"]).await;
+            wait_for("semi-sync is on again", LIMIT, async || {
+                db1.value::<bool>("SELECT @@rpl_semi_sync_source_enabled").await.then_some(()).ok_or(String::new())
+            })
+            .await;
+            cluster.host("db3").kill(Kind::Mysqld);
+            let topology = cluster.wait_for_topology("db3 is NA", LIMIT, |it| it["members"]["db3"]["state"] == "NA");
+            assert_eq!(topology.await["primary"], "db1");
+            drop(lock);
+        };
+        let (promote, ()) = tokio::join!(cluster.subcommand("db2", &["promote", "db2", "--timeout", "5m"]), faults);
+        promote.expect_code(0);
+        cluster.start_mysqld("db3").await;
+        at_rest(cluster, "db2").await;
+        bed.end().await;
+    });
+}

@@ -29,8 +29,9 @@ pub(super) fn as_lossless_primary<'a>(ctx: &Context<'a>) -> Option<&'a Versioned
 }
 
 pub(super) fn retry_is_due(ctx: &Context<'_>) -> bool {
-    // A failed marker is a symptom of the problem, so it must not delay the fix.
-    let failure = ctx.actions().last_failure().filter(|failure| failure.kind != MysqlKind::CommitMarker);
+    // A failed marker is a symptom of the problem, and a waiting switchover finds its blocker again and again.
+    let is_unrelated = |kind| matches!(kind, MysqlKind::CommitMarker | MysqlKind::CheckBlockers);
+    let failure = ctx.actions().last_failure().filter(|failure| !is_unrelated(failure.kind));
     failure.is_none_or(|failure| ctx.now.since(failure.at) > RETRY_DELAY)
 }
 

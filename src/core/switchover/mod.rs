@@ -1,4 +1,4 @@
-//! The old primary's side of a switchover (`docs/protocol.md#switchover`). [`validate`] and [`hand_over`] list its
+//! The old primary's side of a switchover (`docs/protocol.md#switchover`). [`step`] and [`hand_over`] list its
 //! steps, and `docs/architecture.md#one-switchover` adds those of the other members.
 //!
 //! A request from an earlier epoch is void. If the target dies after the release, we reclaim `master` after the
@@ -26,14 +26,14 @@ pub(super) use self::target::{max_target_lag, target_probed_at};
 
 use self::state::Request;
 use super::context::Context;
-use super::decision::{Outcome, Ruling, require, try_rule};
+use super::decision::{Ruling, require, try_rule};
 use crate::model::records::Progress;
 use crate::model::rule::Rule;
 
-/// Refuses a request that cannot succeed, and waits while its target is not ready. `None` if there is no request, or
-/// if [`hand_over`] may run.
-pub(super) fn validate(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> {
-    validation::refuse_or_wait(Request::pending(ctx)?, state)
+/// Waits until the target is ready, and then hands over. `None` if there is no request.
+pub(super) fn step(ctx: &Context<'_>, state: &mut Switchover) -> Option<Ruling> {
+    try_rule!(Rule::ValidateSwitchover, validation::refuse_or_wait(Request::pending(ctx)?, state));
+    hand_over(ctx, state)
 }
 
 /// Drains the clients, disables writes and releases the lease. The release is repeated until ZooKeeper shows it.
@@ -42,6 +42,13 @@ pub(super) fn hand_over(ctx: &Context<'_>, state: &mut Switchover) -> Option<Rul
     try_rule!(Rule::DrainClients, prepare::drain_clients(request, switchover));
     let disabled = require!(Rule::DisableWrites, handover::disable_writes(request, switchover));
     Some(handover::release(request, switchover, disabled)?.by(Rule::HandOver))
+}
+
+/// Returns whether an attempt has moved replicas, is holding clients or has disabled writes. The primary's upkeep would
+/// take these for faults, so it waits. `ATTACH_TIME`, `switchover.drain_timeout` and `HANDOVER_TIMEOUT` bound that.
+pub(super) fn is_exclusive(ctx: &Context<'_>, state: &Switchover) -> bool {
+    let has_begun = |request: Request<'_>| request.topology.record.draining || !request.node.record.attach.is_empty();
+    !ctx.writable() || state.is_disabling_writes() || Request::pending(ctx).is_some_and(has_begun)
 }
 
 /// Clears the state of a finished or abandoned switchover.

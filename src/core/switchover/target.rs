@@ -84,7 +84,7 @@ fn is_cascading(ctx: &Context<'_>, topology: &Topology, to: &str) -> bool {
 }
 
 /// Returns an obstacle if the target is not replicating, which is transient after a restart or role change. This uses
-/// its agent's record, because the rule that updates its state in `topology` does not run while we wait.
+/// its agent's record, which is newer than its state in `topology`.
 fn not_replicating(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<Obstacle> {
     let (agent, primary) = (ctx.agent(to)?, topology.members.get(topology.primary.as_ref()?)?);
     if topology::replicates_from(agent, &primary.server_uuid) && topology::receives(agent) {

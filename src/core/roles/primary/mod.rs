@@ -49,11 +49,24 @@ impl Primary {
             return ruling;
         }
         try_rule!(Rule::Detach, history::on_primary(ctx, &mut local.history, &mut self.sync));
-        if let Some(ruling) = self.switch_over(ctx, local) {
-            return ruling;
+        match switchover::step(ctx, &mut local.switchover) {
+            Some(procedure) if switchover::is_exclusive(ctx, &local.switchover) => procedure,
+            Some(procedure) if !procedure.outcome.actions.is_empty() => procedure,
+            // The executors are free while the switchover waits.
+            Some(procedure) => match self.upkeep(ctx, local, term) {
+                Ruling { rule, outcome } if !outcome.actions.is_empty() => outcome.urgent().by(rule),
+                _ => procedure,
+            },
+            None => {
+                try_rule!(Rule::Republish, read_only::republish(ctx, term.topology));
+                try_rule!(Rule::PrimaryReadOnly, read_only::handle(ctx, local, term));
+                self.upkeep(ctx, local, term)
+            }
         }
-        try_rule!(Rule::Republish, read_only::republish(ctx, term.topology));
-        try_rule!(Rule::PrimaryReadOnly, read_only::handle(ctx, local, term));
+    }
+
+    /// Keeps commits protected and the members' states true.
+    fn upkeep(&mut self, ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Ruling {
         try_rule!(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
         if let Some(ruling) = self.maintain_sync_set(ctx, &mut local.unmanaged) {
             return ruling;
@@ -62,21 +75,6 @@ impl Primary {
         try_rule!(Rule::EndMaintenance, maintenance::end(ctx, Role::Primary));
         let members = self.update_members(ctx, term.topology);
         steady::maintain(ctx, local, term.topology, members).by(Rule::SteadyPrimary)
-    }
-
-    fn switch_over(&mut self, ctx: &Context<'_>, local: &mut LocalState) -> Option<Ruling> {
-        if let Some(mut outcome) = switchover::validate(ctx, &mut local.switchover) {
-            // A waiting switchover may depend on a blocked commit that only the durability rules can release.
-            if outcome.actions.is_empty() {
-                semi_sync::count_acks(ctx, &mut self.sync);
-                let release = semi_sync::degrade(ctx, &mut self.sync)
-                    .or_else(|| semi_sync::write_marker(ctx, &mut self.sync))
-                    .or_else(|| semi_sync::enforce(ctx, &local.unmanaged));
-                outcome.actions.extend(release.into_iter().flat_map(|release| release.actions));
-            }
-            return Some(outcome.by(Rule::ValidateSwitchover));
-        }
-        switchover::hand_over(ctx, &mut local.switchover)
     }
 
     fn maintain_sync_set(&mut self, ctx: &Context<'_>, tracker: &mut Tracker) -> Option<Ruling> {
