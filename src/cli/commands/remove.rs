@@ -13,6 +13,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::cli::output::screen::print_stderr;
 use crate::cli::session::{self, unanswered};
 use crate::config::Config;
 use crate::core::admin::membership;
@@ -40,7 +41,13 @@ pub(super) fn secrets_left_on(config: &Config, hosts: &str) -> String {
 
 /// Removes the members.
 pub(crate) async fn remove(config: &Config, names: &[String]) -> Result<String, ExitMessage> {
-    let tree = session::open(config).await?;
+    let mut tree = session::open(config).await?;
+    // Each new primary repeats the eviction, one session timeout after its promotion.
+    let is_due = |snapshot: &ClusterSnapshot| names.iter().any(|name| membership::awaits_eviction(snapshot, name));
+    if is_due(&tree.now()) {
+        print_stderr("waiting for the primary to evict the member ...");
+        tree.until(config.zookeeper.session_timeout * 2, |snapshot| !is_due(snapshot)).await;
+    }
     for _ in 0..5 {
         let snapshot = tree.now();
         let Some(topology) = snapshot.topology.present() else {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::core::durability::eviction::dedicated_accounts;
+use crate::core::eligibility::non_sync;
 use crate::core::recovery::preconditions::count_other_acknowledgers;
 use crate::model::action::{Op, Path, Purpose, Write};
 use crate::model::gtid::GtidSet;
@@ -43,13 +44,23 @@ pub(crate) fn check_removable<'a>(
         Ok(_) => format!(
             "{name} is still in the sync set; \
              hint: eviction needs enough other replicas that acknowledge writes, so add one if none is left; \
-             then try again once the ZooKeeper session of {name} has expired"
+             then try again"
         ),
         Err(why) => format!(
             "{name} is in the sync set and cannot be evicted: {why}; \
              hint: bring {name} back and run 'mysql-ha-agent leave' there, or use a separate \
              mysql.replication.user on each host"
         ),
+    })
+}
+
+/// Returns whether `name` is absent and in the sync set, and has an account that the primary can lock.
+pub(crate) fn awaits_eviction(snapshot: &ClusterSnapshot, name: &str) -> bool {
+    snapshot.topology.record().is_some_and(|topology| {
+        topology.primary.is_some()
+            && non_sync::is_listed(snapshot, name)
+            && !snapshot.agents.contains_key(name)
+            && dedicated_accounts(topology, &snapshot.agents, name).is_ok()
     })
 }
 
