@@ -187,14 +187,17 @@ fn cascade_is_untouched_by_a_failover_and_a_switchover() {
 
 #[test]
 fn cascade_falls_back_and_returns() {
+    let is_ahead = |w: &World, i: usize, of: usize| !w.servers[of].executed.all.is_superset(&w.servers[i].executed.all);
     run(remote_site, |w| {
         w.crash_mysqld(3);
         w.run_until("db5 falls back", |w| w.source(4) == Some(0));
         w.run_for(1_000);
-        // db5 is now ahead of its source, which must not look like errant transactions.
-        w.servers[3].stalled = true;
         w.restart_mysqld(3);
+        w.run_until("db4 has caught up", |w| !is_ahead(w, 0, 3));
+        // db5 gets ahead of its source, which must not look like errant transactions.
+        w.servers[3].stalled = true;
         w.run_until("db5 returns", |w| w.source(4) == Some(3));
+        assert!(is_ahead(w, 4, 3));
         assert!(!w.is_diverged(4));
     });
 }
