@@ -182,6 +182,8 @@ impl Login {
             MysqlError::Tls { .. } if self.tls.is_some() => Failure::Denied(text),
             // A blocked host does not get as far as a login.
             MysqlError::AccessDenied { .. } if !text.contains("is blocked because") => Failure::Denied(text),
+            // A fence has left it on. A promotion or the change to a replica turns it off.
+            MysqlError::Server { code: code::OFFLINE_MODE, .. } => Failure::NoAnswer(text),
             _ if error.is_unanswered() => Failure::NoAnswer(text),
             _ => Failure::Refused(text),
         })
