@@ -51,6 +51,8 @@ struct Cases {
     /// For each phase that has occurred, its selected faults and whether they were injected.
     phases: BTreeMap<String, BTreeMap<String, bool>>,
     started: BTreeSet<String>,
+    /// The cases whose stall was tolerated because the target froze during the third server's login.
+    stuck_logins: Vec<String>,
     /// Case names and what went wrong.
     findings: Vec<(String, String)>,
 }
@@ -81,6 +83,9 @@ impl Cases {
                 faults.values().filter(|injected| **injected).count(),
                 faults.len()
             );
+        }
+        for name in &self.stuck_logins {
+            println!("KNOWN FAULT {name}: writes stalled until the third server's login timed out");
         }
         for (name, finding) in &self.findings {
             println!("\nFINDING {finding}\n  repeat: tests/run switchover {name}");

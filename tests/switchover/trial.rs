@@ -22,6 +22,9 @@ const BRIEF: Duration = Duration::from_millis(2500);
 const HANDOVER: Duration = Duration::from_secs(5);
 /// Without the third server, the new primary's commits wait until the old one has attached and joined the sync set.
 const REJOIN: Duration = Duration::from_millis(3500);
+/// MySQL cannot stop an IO thread that is logging in to a frozen server before `replica_net_timeout`
+/// (`docs/hazards.md#31-early-attach`).
+const STUCK_LOGIN: Duration = Duration::from_secs(5);
 /// The longest stall if the holder of the lease fails.
 const FAILOVER: Duration = Duration::from_secs(20);
 /// The primary must not disable writes for a target that failed longer ago than this.
@@ -71,6 +74,7 @@ impl Bench {
         let hosts = [0, 1, 2].map(|offset| &*cluster.hosts[(first + offset) % 3]);
         let mut trial = Trial { hosts, fault: None, disabling: None, claimed: false };
         let pids = hosts.map(|host| host.pid(Kind::Mysqld));
+        let failed_logins = trial.failed_logins();
         // It writes to all servers, so a second writer would get rows.
         let options = WriterOptions { rate: Some(5), follow: Follow::All, ..WriterOptions::default() };
         let writer = Writer::start(cluster, options);
@@ -102,10 +106,15 @@ impl Bench {
         assert_nothing_lost(cluster, &written).await;
 
         let stall = written.longest_gap().length();
+        let is_frozen = |(it, _): (Fault, _)| it.freezes && (it.role, it.process) == ("target", Kind::Mysqld);
+        let was_stuck = trial.fault.is_some_and(is_frozen) && trial.failed_logins() > failed_logins;
+        if was_stuck && trial.check_stall(stall).is_err() {
+            lock(cases).stuck_logins.extend(case.clone());
+        }
         let checks = [
             one_writer(&written),
             trial.check_answer(&promote, [answered, self.primary().await], &written),
-            trial.check_stall(stall),
+            trial.check_stall(if was_stuck { stall.saturating_sub(STUCK_LOGIN) } else { stall }),
             trial.check_processes(pids),
         ];
         let findings: Vec<String> = checks.into_iter().filter_map(Result::err).collect();
@@ -262,6 +271,12 @@ impl Trial<'_> {
             _ => BRIEF,
         };
         if stall <= limit { Ok(()) } else { Err(format!("writes stalled for {stall:.1?}, more than {limit:?}")) }
+    }
+
+    /// Returns how often the third server's IO thread has given up a login to the target.
+    fn failed_logins(&self) -> usize {
+        let (log, target) = (self.host("third").log_tail(Kind::Mysqld, usize::MAX), self.host("target").address);
+        log.lines().filter(|line| line.contains("Error connecting") && line.contains(&format!("@{target}:"))).count()
     }
 
     /// Only the mysqld that got the fault may have been restarted.
