@@ -194,8 +194,14 @@ fn primary_runs_post_promote_and_post_demote() {
     world.topology().primary = None;
     world.topology().reason = Reason::Switchover;
     world.topology().handover = handed_over("db2").topology().handover.clone();
+    let mut claimed = world.clone();
     let ended = summary(hook_call(&mut tracker, &mut world));
     assert_eq!(ended, Some((Event::PostDemote, 7, Reason::Switchover, "db1".into(), "db2".into())));
+    // The hook may run only after db2's claim.
+    claimed.view.snapshot.switchover = support::world::asked().view.snapshot.switchover;
+    (claimed.topology().epoch, claimed.topology().handover) = (8, None);
+    let late = hook_call(&mut HookTracker::new(Some(7)), &mut claimed).and_then(|call| call.new);
+    assert_eq!(late.map(|member| member.name), Some("db2".into()));
     assert_eq!(tracker.term(), None);
 }
 

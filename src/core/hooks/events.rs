@@ -219,7 +219,15 @@ impl HookTracker {
             Event::PrePromote | Event::PostPromote => Some(ctx.me()),
             _ => topology.and_then(|topology| {
                 let target = topology.handover.as_ref().map(|handover| handover.to.as_str());
-                topology.primary.as_deref().or(target).filter(|name| *name != ctx.me())
+                // The claim clears `handover`, and `primary` is set only once the target is writable.
+                let request = ctx.view.snapshot.switchover.record();
+                let claimant = request.filter(|it| it.epoch + 1 == epoch && topology.reason == Reason::Switchover);
+                topology
+                    .primary
+                    .as_deref()
+                    .or(target)
+                    .or(claimant.map(|it| it.to.as_str()))
+                    .filter(|name| *name != ctx.me())
             }),
         };
         // If the new primary is already published in this epoch, the old one is its predecessor.
