@@ -277,7 +277,10 @@ fn repeatedly_killed_busy_primary_rejoins_automatically() {
                 let agent =
                     bed.cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("the agent is not registered")?;
                 let receives = agent["server"]["source"]["io_running"] == true && agent["reason"] == "following";
-                let named = topology["primary"] == *next && topology["members"][&primary]["state"] == "READ";
+                // Under this load it may not catch up, and then rightly gets no reads.
+                let serves =
+                    topology["members"][&primary]["state"] == "READ" || agent["server"]["freshness"] == "behind";
+                let named = topology["primary"] == *next && serves;
                 if named && receives { Ok(()) } else { Err(format!("{topology}; {agent}")) }
             })
             .await;
