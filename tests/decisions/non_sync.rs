@@ -397,11 +397,13 @@ fn cluster_without_a_sync_replica_is_adopted_as_degraded() {
 #[test]
 fn non_sync_primary_refuses_a_switchover_that_would_block_commits() {
     let reason = |change: fn(&mut World)| {
-        switchover_reason(|w| {
+        // With a target that is ready, the switchover acts before the primary's upkeep.
+        let mut world = support::world::switching().with(|w| {
             ["db1", "db3"].into_iter().for_each(|name| leave(w, name));
             record(w, "db2").never_degrades = true;
             change(w);
-        })
+        });
+        world.step().outcome.reason
     };
     assert_eq!(reason(|_| {}), Reason::SwitchoverRefused);
     let remedies: [fn(&mut World); 5] = [
@@ -412,9 +414,7 @@ fn non_sync_primary_refuses_a_switchover_that_would_block_commits() {
         |w| w.topology().durability.mode = DurabilityMode::Async,
     ];
     for (index, remedy) in remedies.into_iter().enumerate() {
-        // The primary's upkeep may record the remedy while the switchover waits.
-        let proceeds = [Reason::Switchover, Reason::Primary, Reason::Degraded];
-        assert!(proceeds.contains(&reason(remedy)), "remedy {index}");
+        assert_eq!(reason(remedy), Reason::Switchover, "remedy {index}");
     }
     let only_replica_is_down = |w: &mut World| (record(w, "db3").non_sync, w.agent("db3").healthy) = (false, false);
     assert_eq!(reason(only_replica_is_down), Reason::SwitchoverRefused);
