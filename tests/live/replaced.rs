@@ -14,6 +14,13 @@ async fn becomes_read_only(host: &Host) {
     .await;
 }
 
+/// Starts an empty server in a member's place, and waits until the other agents have fenced it.
+async fn replace_without_agent(cluster: &Cluster, name: &str) {
+    cluster.erase_host(name);
+    cluster.start_host(name, false).await;
+    becomes_read_only(cluster.host(name)).await;
+}
+
 #[test]
 #[ignore = "needs servers"]
 fn primary_that_returns_empty_within_its_lease_is_fenced_and_cloned() {
@@ -40,9 +47,7 @@ fn server_without_an_agent_is_fenced_and_its_writes_are_saved() {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
         let written = bed.writer.stop().await;
-        cluster.erase_host("db3");
-        cluster.start_host("db3", false).await;
-        becomes_read_only(db3).await;
+        replace_without_agent(cluster, "db3").await;
         db3.execute(&["SET GLOBAL super_read_only=OFF", "CREATE SCHEMA stray"]).await;
         db3.start(Kind::Agent);
         becomes_read_only(db3).await;
@@ -65,9 +70,7 @@ fn hints_lead_from_a_replaced_server_with_writes_to_a_clone() {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
         let written = bed.writer.stop().await;
-        cluster.erase_host("db3");
-        cluster.start_host("db3", false).await;
-        becomes_read_only(db3).await;
+        replace_without_agent(cluster, "db3").await;
         db3.execute(&["SET GLOBAL super_read_only=OFF", "CREATE SCHEMA stray", "SET GLOBAL super_read_only=ON"]).await;
         db3.start(Kind::Agent);
         says(cluster, "db3", "not_member").await;
@@ -86,10 +89,7 @@ fn server_that_nobody_can_log_in_to_over_the_network_is_fenced() {
     run("replaced_no_login", async |sandbox| {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
-        cluster.erase_host("db3");
-        cluster.start_host("db3", false).await;
-        // The other agents fence it until the account is gone.
-        becomes_read_only(db3).await;
+        replace_without_agent(cluster, "db3").await;
         let lift = "SET sql_log_bin=0, GLOBAL super_read_only=OFF";
         db3.execute(&[lift, "RENAME USER agent TO agent@localhost"]).await;
         kill_agents_connections(&mut db3.hold("DO 1").await).await;
