@@ -292,6 +292,8 @@ fn repeatedly_killed_busy_primary_rejoins_automatically() {
         eprintln!("time from start to replica: median {:?}, maximum {:?}", back[back.len() / 2], back[back.len() - 1]);
         let written = writer.stop().await;
         eprintln!("{:?} written (acknowledged, failed, unknown)", written.counts());
+        // Without that load, every replica must get its reads back.
+        at_rest(&bed.cluster, &primary).await;
         bed.remember(written);
         bed.end().await;
     });
