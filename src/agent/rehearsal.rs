@@ -29,7 +29,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const SETTLE_DELAY: Duration = Duration::from_millis(250);
 
 const RETRY_HINT: &str = "correct mysql.replication in agent.yaml and restart the agent, or run 'mysql-ha-agent \
-     init' on that server to repair its accounts or certificate; the login is tried again after an account statement or FLUSH LOCAL PRIVILEGES on that server";
+     init' on that server to repair its accounts or certificate; the login is tried again after an account \
+     statement or FLUSH LOCAL PRIVILEGES on that server";
 
 /// Runs until the program ends. `configs` changes with each rotation of secrets.
 pub(super) async fn rehearse(ctx: TaskContext, configs: watch::Receiver<Config>) {
