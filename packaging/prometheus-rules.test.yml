@@ -41,7 +41,7 @@ tests:
             exp_annotations:
               summary: Cluster orders failed over (mysql_down).
               action: Review mysql-ha-agent history, and check that the old primary has rejoined.
-              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#after-a-failover
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#after-a-failover
 
   - name: an unmanaged semi-sync replica
     interval: 15s
@@ -55,7 +55,7 @@ tests:
             exp_annotations:
               summary: Cluster orders has an unmanaged semi-sync replica.
               action: Find it with mysql-ha-agent status. Disable semi-sync on it, or run an agent there.
-              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#unmanaged-semi-sync-replica
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#unmanaged-semi-sync-replica
 
   - name: no primary, two primaries
     interval: 15s
@@ -72,7 +72,7 @@ tests:
             exp_annotations:
               summary: Cluster orders has no writable primary.
               action: Run mysql-ha-agent status to see what blocks the failover.
-              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#no-primary
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#no-primary
       - eval_time: 2m
         alertname: MysqlHaTwoPrimaries
         exp_alerts:
@@ -80,7 +80,7 @@ tests:
             exp_annotations:
               summary: More than one server of users reports the primary role.
               action: Run mysql-ha-agent status, and check super_read_only on both servers.
-              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#two-primaries
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#two-primaries
 
   - name: a primary keeps its role but is not writable
     interval: 15s
@@ -97,7 +97,7 @@ tests:
             exp_annotations:
               summary: Cluster orders has no writable primary.
               action: Run mysql-ha-agent status to see what blocks the failover.
-              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#no-primary
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#no-primary
 
   - name: every agent is down, and its metrics with it
     interval: 15s
@@ -114,7 +114,7 @@ tests:
             exp_annotations:
               summary: All agents of orders are unreachable. The primary may be read-only.
               action: Check systemctl status mysql-ha-agent on each host, and the network.
-              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#agent-is-down
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#agent-is-down
 
   - name: commits block, then the cluster degrades
     interval: 15s
@@ -129,7 +129,7 @@ tests:
             exp_annotations:
               summary: Commits on db1 are blocked because no replica acknowledges them.
               action: Restore a replica. degrade.allow_times controls how long commits wait.
-              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#writes-hang
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#writes-hang
       - {eval_time: 2m30s, alertname: MysqlHaDegraded}
       - {eval_time: 5m, alertname: MysqlHaNoAcknowledgement}
       - eval_time: 5m
@@ -139,7 +139,7 @@ tests:
             exp_annotations:
               summary: Cluster orders runs without semi-sync. Automatic failover is off.
               action: Restore a replica. Semi-sync then resumes automatically.
-              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#durability-is-degraded
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#durability-is-degraded
 
   - name: a forgotten read lock
     interval: 15s
@@ -154,7 +154,7 @@ tests:
             exp_annotations:
               summary: Writes on db1 are blocked or slow.
               action: Run mysql-ha-agent status to see whether a lock, a replica or load is the cause.
-              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#writes-hang
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#writes-hang
 
   - name: failover is not ready and needs an operator
     interval: 15s
@@ -172,7 +172,7 @@ tests:
             exp_annotations:
               summary: Cluster orders cannot fail over.
               action: Run mysql-ha-agent status for the cause, and promote --dry-run for each candidate.
-              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#failover-is-not-ready
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#failover-is-not-ready
 
   - name: a rehearsal is refused
     interval: 15s
@@ -187,7 +187,7 @@ tests:
             exp_annotations:
               summary: The next primary of orders would refuse its replicas or its agent.
               action: Run mysql-ha-agent status for the server's error.
-              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#failover-is-not-ready
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#failover-is-not-ready
 
   - name: a failover would be slow, or its time is unknown
     interval: 15s
@@ -218,7 +218,7 @@ tests:
             exp_annotations:
               summary: Replica db2 is 1m 30s behind.
               action: Check SHOW REPLICA STATUS. Lag delays a failover.
-              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#replica-lags
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#replica-lags
       - eval_time: 6m
         alertname: MysqlHaReplicaLagUnknown
         exp_alerts:
@@ -226,7 +226,7 @@ tests:
             exp_annotations:
               summary: The lag of replica db3 is unknown.
               action: Run mysql-ha-agent status to see whether it replicates.
-              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#replica-lags
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#replica-lags
       - eval_time: 6m
         alertname: MysqlHaErrantTransactions
         exp_alerts:
@@ -234,7 +234,7 @@ tests:
             exp_annotations:
               summary: Server db3 has 2 errant transactions and is out of service.
               action: Review them with mysql-ha-agent status, then rebuild the server with rejoin --clone.
-              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#errant-transactions
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#errant-transactions
 
   - name: routers without ZooKeeper, one of them only for a minute
     interval: 15s
@@ -250,7 +250,7 @@ tests:
             exp_annotations:
               summary: The router on web1 has been unable to watch the topology for 2m 30s.
               action: Check its log and its connection to ZooKeeper. It will miss the next failover.
-              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#router-topology-is-stale
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#router-topology-is-stale
 
   - name: hosts
     interval: 15s

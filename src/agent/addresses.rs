@@ -43,7 +43,8 @@ impl Addresses {
                 if let Some(uuid) = ctx.unexpected_uuid().filter(|_| replaced::is_advertised(ctx) != Some(true)) {
                     tasks.entry(uuid.clone()).or_insert_with(|| tokio::spawn(self.clone().identify(uuid.clone())));
                 }
-                // An entry in `topology` alone must not make us query a server (`docs/security.md#untrusted-input`).
+                // An entry in `topology` alone must not make us query a server
+                // (`docs/reference/security.md#untrusted-input`).
                 reported.extend(ctx.others().map(|agent| agent.address.clone()));
                 let is_trusted = |address: &&str| reported.contains(*address) || self.ctx.target.tls().is_some();
                 let addresses = replaced::unattended(ctx).into_iter().filter(is_trusted);

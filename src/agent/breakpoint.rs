@@ -1,4 +1,5 @@
-//! Lets a test inject a fault at an exact decision (`docs/testing.md#switchover-faults`). Not in release builds.
+//! Lets a test inject a fault at an exact decision (`docs/internals/testing.md#switchover-faults`). Not in release
+//! builds.
 
 use std::sync::Arc;
 

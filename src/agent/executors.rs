@@ -38,7 +38,7 @@ const RECONNECT_AFTER: u32 = 6;
 const MARKER_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Slower actions are logged at `info` to explain a slow role change. A whole switchover normally takes half this time
-/// (`docs/benchmarks.md`).
+/// (`docs/internals/benchmarks.md`).
 const SLOW: Duration = Duration::from_millis(200);
 /// Actions whose success is always logged at `info`.
 const LOGGED_AT_INFO: [MysqlKind; 8] = [
@@ -113,7 +113,7 @@ impl ZookeeperExecutor {
             }
             Outcome::Unknown { why } => {
                 // The write may have been applied, or may still be. Read everything again before deciding
-                // (`docs/hazards.md#20-ambiguous-write`).
+                // (`docs/internals/hazards.md#20-ambiguous-write`).
                 warn!(
                     event = "unknown", purpose, %why,
                     "no response to a ZooKeeper write; refreshing the cluster state"

@@ -1,5 +1,5 @@
-//! Rehearses the logins that a failover needs (`docs/readiness.md#rehearsals`). Open connections hide a changed
-//! password, an expired certificate or a full server until then.
+//! Rehearses the logins that a failover needs (`docs/reference/readiness.md#rehearsals`). Open connections hide a
+//! changed password, an expired certificate or a full server until then.
 //!
 //! The logins also fill the `caching_sha2_password` cache, which saves a new primary's first write 60 to 180 ms.
 

@@ -207,7 +207,7 @@ pub struct Shared {
     /// The current decision. `None` before the first step.
     pub decision: watch::Receiver<Option<Arc<Decision>>>,
     /// The executed set, read before the last acknowledged heartbeat was sent
-    /// (`docs/hazards.md#17-inflated-watermark`).
+    /// (`docs/internals/hazards.md#17-inflated-watermark`).
     pub watermark: watch::Receiver<GtidSet>,
     /// The guard's fence report.
     pub guard: GuardFile,

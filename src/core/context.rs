@@ -129,8 +129,8 @@ impl<'a> Context<'a> {
     }
 
     /// Returns true if our server had writes enabled, is fenced and will stay read-only, so that its lease can be
-    /// released (`docs/hazards.md#2-early-release`). Our statement that enables writes may still be in flight (case 12
-    /// in [`crate::core::fencing::tracking`]).
+    /// released (`docs/internals/hazards.md#2-early-release`). Our statement that enables writes may still be in flight
+    /// (case 12 in [`crate::core::fencing::tracking`]).
     pub fn stays_fenced(&self, lease: &LocalLease) -> bool {
         lease.writes_enabled && self.actions().enabling_writes_until.is_none_or(|until| self.facts_at() > Some(until))
     }
@@ -179,7 +179,8 @@ impl<'a> Context<'a> {
         self.view.lease.as_ref().filter(|lease| self.now + self.view.config.fencing_budget < lease.until)
     }
 
-    /// Returns true if our server may be writable now, under its lease or the failsafe (`docs/protocol.md#failsafe`).
+    /// Returns true if our server may be writable now, under its lease or the failsafe
+    /// (`docs/internals/protocol.md#failsafe`).
     pub fn may_write(&self) -> bool {
         let in_failsafe =
             || failsafe_deadline(self).is_some_and(|until| self.now + self.view.config.fencing_budget < until);
@@ -236,8 +237,8 @@ impl<'a> Context<'a> {
     }
 
     /// Returns the `topology.durability` by which votes are counted. If writes were never enabled in this epoch, the
-    /// members' incarnations do not matter (`docs/hazards.md#7-relay-log-loss`). Otherwise the election could wait
-    /// forever for a last writer that has diverged from the claimer's set.
+    /// members' incarnations do not matter (`docs/internals/hazards.md#7-relay-log-loss`). Otherwise the election could
+    /// wait forever for a last writer that has diverged from the claimer's set.
     ///
     /// A winner that died between enabling writes and publishing itself is still listed in the sync set. It is excluded
     /// here so that it cannot block the quorum. That is safe, because the others acknowledged its commits and the floor
@@ -272,7 +273,7 @@ impl<'a> Context<'a> {
 
     /// Returns when the lease in ZooKeeper is certainly over: one TTL after we first saw this version, or immediately
     /// if it was released. An unreadable lease never is. A deleted one may have been renewed just now
-    /// (`docs/hazards.md#30-deleted-lease`).
+    /// (`docs/internals/hazards.md#30-deleted-lease`).
     pub fn lease_over_at(&self) -> Moment {
         let forever = Duration::from_millis(Lease::FOREVER_MS);
         match self.lease_node() {

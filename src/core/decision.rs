@@ -144,7 +144,7 @@ pub struct Decision {
     /// Whether to record `writes_enabled` in the lease.
     pub want_writes_enabled: bool,
     /// Our server may acknowledge, or is about to. The agent publishes this and reads `topology` again before it
-    /// enables semi-sync (`docs/hazards.md#18-stale-membership`).
+    /// enables semi-sync (`docs/internals/hazards.md#18-stale-membership`).
     pub may_acknowledge: bool,
     /// The local server has `replica.sync: false`, or is in maintenance.
     pub non_sync: bool,

@@ -1,4 +1,4 @@
-//! Slows the primary's commits while no candidate keeps up with them (`docs/flow-control.md`).
+//! Slows the primary's commits while no candidate keeps up with them (`docs/guides/flow-control.md`).
 //!
 //! Two loops are nested. The outer one picks a commit rate: the best candidate's apply rate, corrected so that its
 //! catch-up time approaches half of `flow_control.max_catch_up`. The inner one scales the delay until the primary
@@ -105,6 +105,6 @@ pub(crate) fn describe(snapshot: &ClusterSnapshot) -> Option<String> {
     let ms = snapshot.agents.get(primary)?.record.server.as_ref()?.commit_delay_us? as f64 / 1000.0;
     Some(format!(
         "flow control delays commits on {primary} by {ms:.1} ms, because no replica keeps up; \
-         hint: slow down batch jobs, or speed up the appliers (docs/flow-control.md)"
+         hint: slow down batch jobs, or speed up the appliers (docs/guides/flow-control.md)"
     ))
 }

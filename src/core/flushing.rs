@@ -1,9 +1,9 @@
-//! Lets an election leader apply a large backlog without an fsync per commit (`docs/large-data.md#backlogs`).
+//! Lets an election leader apply a large backlog without an fsync per commit (`docs/internals/large-data.md#backlogs`).
 //!
 //! [`Server::relaxed_in`](crate::model::server::Server::relaxed_in) is on disk before the settings change, and is
 //! cleared after they are restored and the logs are flushed. While it is set, the server neither claims the primary
 //! role nor becomes writable. If it outlives a reboot, the data cannot be trusted
-//! (`docs/hazards.md#24-unflushed-catch-up`).
+//! (`docs/internals/hazards.md#24-unflushed-catch-up`).
 
 use std::time::Duration;
 

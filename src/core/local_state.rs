@@ -24,7 +24,7 @@ use crate::model::facts::ServerFacts;
 pub struct LocalState {
     /// The incarnation that this agent made or found writable. None for a replica. If the primary is read-only without
     /// our fence, the same incarnation means that an operator set it, and a different one means a restart
-    /// (`docs/hazards.md#13-last-writer-lockout`).
+    /// (`docs/internals/hazards.md#13-last-writer-lockout`).
     pub writable_incarnation: Option<String>,
     /// Whether this process has held a lease that allowed writes. A lost lease has no deadline, so without this a
     /// second disconnect would leave MySQL unfenced.

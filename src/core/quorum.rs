@@ -7,9 +7,9 @@
 //! **Only a member's own agent casts its vote.** The leader does not stop the IO thread of an agentless member remotely
 //! and count its GTIDs. That agent may merely be stalled, and could restart the thread after the count, for a primary
 //! that runs on the failsafe. Also, only that agent knows the server's incarnation
-//! (`docs/hazards.md#7-relay-log-loss`). Remote votes would gain little: a member with its own replication account is
-//! evicted once its agent has been gone for a session timeout (`durability::eviction`). Its vote is missed only if the
-//! primary fails within about that time.
+//! (`docs/internals/hazards.md#7-relay-log-loss`). Remote votes would gain little: a member with its own replication
+//! account is evicted once its agent has been gone for a session timeout (`durability::eviction`). Its vote is missed
+//! only if the primary fails within about that time.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -32,7 +32,7 @@ pub(super) fn counted<'a>(locks: impl DoubleEndedIterator<Item = Lock<'a>>, topo
     let mut counted: Vec<Lock<'a>> = locks
         .rev()
         // A member that voted under an earlier version may have acknowledged commits since
-        // (`docs/hazards.md#3-stale-votes`).
+        // (`docs/internals/hazards.md#3-stale-votes`).
         .filter(|(_, lock)| lock.record.io_thread_stopped && lock.record.topology_version == topology_version)
         .filter(|(_, lock)| voters.insert(lock.record.name.clone()))
         .collect();
@@ -65,9 +65,9 @@ pub(super) fn best_source<'a>(counted: &[Lock<'a>], me: &str, missing: &GtidSet)
 ///
 /// At least k members of the sync set S have each acknowledged commit, so any |S| − k + 1 members include one that has
 /// it. Voters have stopped acknowledging, so the union of their received sets contains every acknowledged commit. The
-/// last writer has them all and needs no other vote (`docs/hazards.md#13-last-writer-lockout`). Neither holds for an
-/// incarnation that may have lost data. The leader can fetch from such a voter, but does not count its vote
-/// (`docs/hazards.md#7-relay-log-loss`).
+/// last writer has them all and needs no other vote (`docs/internals/hazards.md#13-last-writer-lockout`). Neither holds
+/// for an incarnation that may have lost data. The leader can fetch from such a voter, but does not count its vote
+/// (`docs/internals/hazards.md#7-relay-log-loss`).
 pub(super) fn quorum_missing(
     counted: &[Lock<'_>],
     durability: &Durability,
@@ -264,7 +264,7 @@ mod tests {
         assert!(quorum_missing(&locks, &degraded, Some("a")).is_some());
     }
 
-    /// See `docs/hazards.md#7-relay-log-loss`.
+    /// See `docs/internals/hazards.md#7-relay-log-loss`.
     #[test]
     fn vote_from_another_incarnation_does_not_count() {
         let all = [vote("b", 5, 4), vote("c", 7, 4)];

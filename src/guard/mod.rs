@@ -32,7 +32,7 @@
 //!    [`crate::core::fencing::tracking`] explains why both are needed. It clears the report when it sees the server
 //!    writable.
 //! 5. **A stalled agent, an operator or a script enables writes after the deadline**
-//!    (`docs/hazards.md#14-late-write-enable`). While there is no valid lease, the guard checks every
+//!    (`docs/internals/hazards.md#14-late-write-enable`). While there is no valid lease, the guard checks every
 //!    [`files::POLL_INTERVAL`] and fences again (`FoundWritable`).
 //! 6. **The agent enables writes before the lease is in the file.** The guard would fence the server. The agent's tasks
 //!    therefore learn of a lease only after it is written (`agent::renewal::mirror`).
@@ -63,7 +63,7 @@
 //! 15. **The cluster is paused.** The lease lasts as long as the pause (`crate::core::policy`), and its expiry is in
 //!     the file as usual.
 //! 16. **The server is a replica.** It is already read-only (`ReadOnly`). The guard leaves its semi-sync enabled, or a
-//!     ZooKeeper outage would block every commit (`docs/hazards.md#6-incomplete-eviction`). Its agent may
+//!     ZooKeeper outage would block every commit (`docs/internals/hazards.md#6-incomplete-eviction`). Its agent may
 //!     lift `super_read_only` to load plugins, so the guard allows 2 s of that while `read_only` stays on
 //!     (`AdminGrace`).
 //! 17. **The guard is killed or stopped.** It holds nothing that others need. The agent notices through a lock

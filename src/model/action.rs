@@ -80,7 +80,7 @@ pub struct Demotion {
 #[strum_discriminants(name(MysqlKind), derive(Hash), doc = "The variant of a MySQL action, without its arguments.")]
 pub enum MysqlAction {
     /// Stop the IO thread and disable replica-side semi-sync, then read both back. The replica then acknowledges
-    /// nothing, even if someone restarts the thread (`docs/hazards.md#4-ack-after-vote`).
+    /// nothing, even if someone restarts the thread (`docs/internals/hazards.md#4-ack-after-vote`).
     StopIo,
     /// Start only the applier, and kill any session that holds a lock it needs. Used only while there is no primary,
     /// when writes are down until the relay log is applied.
@@ -104,8 +104,8 @@ pub enum MysqlAction {
     /// stopped.
     LiftDelay,
     /// Fetch `set` from a server other than the primary: change the source with the applier running
-    /// (`docs/hazards.md#15-relay-log-purge`), wait until `set` is received, and stop the IO thread. If `limit` expires
-    /// first, the transfer continues until another `Fetch` completes it or `StopIo` cancels it.
+    /// (`docs/internals/hazards.md#15-relay-log-purge`), wait until `set` is received, and stop the IO thread. If
+    /// `limit` expires first, the transfer continues until another `Fetch` completes it or `StopIo` cancels it.
     Fetch {
         /// `host:port` of the candidate that has the transactions.
         from: String,
@@ -183,13 +183,13 @@ pub enum MysqlAction {
         lift: bool,
     },
     /// Commit a marker on a separate connection, without waiting for the result. This releases blocked commits that a
-    /// replica received before it enabled semi-sync (`docs/hazards.md#16-stuck-commits`).
+    /// replica received before it enabled semi-sync (`docs/internals/hazards.md#16-stuck-commits`).
     CommitMarker,
     /// Remove the replication source of a writable server. Refused while the IO thread runs or the relay log has
     /// unapplied transactions.
     RemoveSource,
     /// Enable writes: stop replication, then clear read-only with a statement that includes the lease deadline
-    /// (`docs/hazards.md#14-late-write-enable`).
+    /// (`docs/internals/hazards.md#14-late-write-enable`).
     EnableWrites {
         /// The lease expiry minus the fencing budget. After this time, the statement leaves the server read-only.
         not_after: Moment,
@@ -225,8 +225,8 @@ pub enum MysqlAction {
         acknowledged: bool,
     },
     /// Check that `address` accepts connections, and fail if it does not. This is not a health check: logins can hang
-    /// behind blocked commits on a live host (`docs/hazards.md#16-stuck-commits`). A name that does not resolve in
-    /// time is no failure either.
+    /// behind blocked commits on a live host (`docs/internals/hazards.md#16-stuck-commits`). A name that does not
+    /// resolve in time is no failure either.
     Reach {
         /// `host:port`.
         address: String,
@@ -245,9 +245,9 @@ pub enum MysqlAction {
     CreateHeartbeatTable,
     /// Disconnect the clients of a server that has become read-only (`fencing.kill_connections`).
     DisconnectClients,
-    /// Evict a member (`docs/hazards.md#6-incomplete-eviction`): lock its accounts on this server, mark them as locked
-    /// for it, and kill all their connections. Nothing is written to the binary log, so nothing waits for an
-    /// acknowledgement (`docs/hazards.md#16-stuck-commits`).
+    /// Evict a member (`docs/internals/hazards.md#6-incomplete-eviction`): lock its accounts on this server, mark them
+    /// as locked for it, and kill all their connections. Nothing is written to the binary log, so nothing waits for an
+    /// acknowledgement (`docs/internals/hazards.md#16-stuck-commits`).
     Evict {
         /// The member.
         member: String,

@@ -73,7 +73,7 @@ pub struct ServerFacts {
 
 impl ServerFacts {
     /// Returns the incarnation within which this server keeps what it has received
-    /// (`docs/hazards.md#7-relay-log-loss`).
+    /// (`docs/internals/hazards.md#7-relay-log-loss`).
     ///
     /// Relay logs are not synced before the acknowledgement, so a reboot may lose their tail. The page cache survives a
     /// mysqld restart, which loses nothing unless `relay_log_recovery` is set. Replacing the data always starts a new
@@ -223,7 +223,7 @@ pub struct SemiSyncSource {
     /// `wait_for_replica_count`.
     pub count: u32,
     /// Commits wait before the engine commit, without a timeout, even if no replica is connected or the binary log fails
-    /// (`docs/hazards.md#9-semi-sync-fallback`).
+    /// (`docs/internals/hazards.md#9-semi-sync-fallback`).
     pub strict: bool,
 }
 

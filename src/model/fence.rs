@@ -42,7 +42,7 @@ impl FenceStatus {
     }
 
     /// Returns whether a fence has begun or completed, and was not lifted. Otherwise a read-only primary is attributed
-    /// to an operator (`docs/hazards.md#13-last-writer-lockout`).
+    /// to an operator (`docs/internals/hazards.md#13-last-writer-lockout`).
     pub fn is_active(&self) -> bool {
         self.begun_at.is_some() || self.is_complete()
     }

@@ -1,5 +1,5 @@
 //! A server's GTID high-water mark. If the server later has fewer transactions, it gets a new incarnation
-//! (`docs/hazards.md#7-relay-log-loss`).
+//! (`docs/internals/hazards.md#7-relay-log-loss`).
 //!
 //! The quorum assumes that a server keeps what it acknowledged or wrote. That holds until the host reboots, because the
 //! page cache outlives mysqld. It does not hold after a clone, a restored backup or `RESET BINARY LOGS AND GTIDS`. In a
@@ -101,7 +101,7 @@ mod tests {
         incarnation
     }
 
-    /// See `docs/hazards.md#7-relay-log-loss`.
+    /// See `docs/internals/hazards.md#7-relay-log-loss`.
     #[test]
     fn lost_transactions_start_a_new_incarnation() {
         let mut high_water = HighWaterMark::default();

@@ -140,7 +140,7 @@ pub struct Failure {
 
 /// Tracks an action that enables semi-sync. On a stalled server it takes effect when the server resumes, whatever
 /// earlier probes showed. The member therefore counts as acknowledging until a probe starts after the action has
-/// returned (`docs/hazards.md#18-stale-membership`).
+/// returned (`docs/internals/hazards.md#18-stale-membership`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Enabling {
     /// No such action has run.

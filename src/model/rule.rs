@@ -223,7 +223,7 @@ rules! {
 }
 
 rules! {
-    /// A reason for `prestart` not to rewind (`docs/rewind.md`).
+    /// A reason for `prestart` not to rewind (`docs/reference/rewind.md`).
     RewindRule:
     /// `rejoin.rewind` is false, or `failover.mode` is `observe`.
     Disabled,

@@ -204,12 +204,12 @@ pub struct Heartbeat {
     /// The time just before the commit was sent. The acknowledgement is evidence about this moment.
     pub sent: Moment,
     /// The set executed before the heartbeat, which its acknowledgement also covers
-    /// (`docs/hazards.md#17-inflated-watermark`).
+    /// (`docs/internals/hazards.md#17-inflated-watermark`).
     pub executed: GtidSet,
     /// The epoch it was written for.
     pub epoch: u64,
     /// The ack count that semi-sync strictly enforced both before the heartbeat was sent and after it returned
-    /// (`docs/hazards.md#9-semi-sync-fallback`). None if unknown.
+    /// (`docs/internals/hazards.md#9-semi-sync-fallback`). None if unknown.
     pub acknowledged_by: Option<u32>,
     /// The semi-sync replicas that were connected before it was sent or after it returned.
     pub ack_senders: BTreeSet<String>,

@@ -10,7 +10,7 @@ use super::records::Lease;
 use super::snapshot::Versioned;
 use super::time::Moment;
 
-/// How many timed-out calls a renewal must survive (`docs/protocol.md#lease`).
+/// How many timed-out calls a renewal must survive (`docs/internals/protocol.md#lease`).
 const SLOW_CALLS: u32 = 3;
 
 /// Returns the clock drift allowed between two hosts during a lease: 2% of the TTL.

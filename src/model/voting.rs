@@ -16,13 +16,13 @@ pub trait VotingRules {
     fn votes_needed(&self) -> usize;
 
     /// Returns true if this incarnation is certain to have everything that the server ever acknowledged
-    /// (`docs/hazards.md#7-relay-log-loss`). Without an entry, any incarnation qualifies unless its data was replaced.
-    /// The last writer needs no entry as long as its data was never replaced.
+    /// (`docs/internals/hazards.md#7-relay-log-loss`). Without an entry, any incarnation qualifies unless its data was
+    /// replaced. The last writer needs no entry as long as its data was never replaced.
     fn retains_all(&self, name: &str, incarnation: &str) -> bool;
 
     /// Records the primary's own incarnation if needed. A primary has executed everything it acknowledged, so its vote
-    /// normally suffices in any incarnation (`docs/hazards.md#13-last-writer-lockout`). If its commits are not
-    /// `synced`, a host crash can lose the latest ones.
+    /// normally suffices in any incarnation (`docs/internals/hazards.md#13-last-writer-lockout`). If its commits are
+    /// not `synced`, a host crash can lose the latest ones.
     fn record_own_incarnation(&mut self, name: &str, incarnation: String, synced: bool);
 
     /// Lets votes count even if the voter's host has rebooted. Data replaced since it was recorded still does not.

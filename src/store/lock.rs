@@ -1,7 +1,7 @@
 //! Ownership of `state_dir`: one process at a time, and one cluster.
 //!
 //! Holding the lock proves that the previous agent in this directory is dead. The holder may therefore take over that
-//! agent's ZooKeeper nodes (`docs/protocol.md#agent-restart`).
+//! agent's ZooKeeper nodes (`docs/internals/protocol.md#agent-restart`).
 
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};

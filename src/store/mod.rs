@@ -1,4 +1,4 @@
-//! The state files. See `docs/state-files.md`.
+//! The state files. See `docs/internals/state-files.md`.
 //!
 //! | Module | Purpose |
 //! | --- | --- |

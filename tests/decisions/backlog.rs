@@ -166,7 +166,7 @@ fn a_leader_that_cannot_flush_yields() {
     assert_eq!(names(&world.step()), ["Withdraw"]);
 }
 
-/// See `docs/hazards.md#24-unflushed-catch-up`.
+/// See `docs/internals/hazards.md#24-unflushed-catch-up`.
 #[test]
 fn a_reboot_with_relaxed_flushing_disqualifies_the_server() {
     let decision = vacant().with(relax).with(reboot).step();

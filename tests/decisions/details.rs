@@ -43,7 +43,7 @@ fn a_claim_checks_each_counted_lock_and_replaces_exactly_what_was_seen() {
     assert!(lease.unwrap().writes_enabled, "a released lease needs no wait");
 }
 
-/// See `docs/hazards.md#3-stale-votes`.
+/// See `docs/internals/hazards.md#3-stale-votes`.
 #[test]
 fn vote_checks_its_topology_and_lease_versions() {
     let decision = vacant().step();
@@ -104,7 +104,7 @@ fn enabling_writes_expires_before_the_lease_and_requires_acks() {
     assert_eq!(decision.outcome.actions, [Action::Mysql(expected)], "enabling writes must include the lease deadline");
 }
 
-/// See `docs/hazards.md#2-early-release`.
+/// See `docs/internals/hazards.md#2-early-release`.
 #[test]
 fn holder_that_never_enabled_writes_does_not_release_the_lease() {
     for writes_enabled in [true, false] {
@@ -120,7 +120,7 @@ fn holder_that_never_enabled_writes_does_not_release_the_lease() {
 }
 
 /// The last writer has every write that it acknowledged, so it can resume without a quorum. Earlier writers cannot.
-/// See `docs/hazards.md#13-last-writer-lockout`.
+/// See `docs/internals/hazards.md#13-last-writer-lockout`.
 #[test]
 fn the_last_writer_needs_no_quorum() {
     for (last_writer, rule) in [("db2", Rule::Claim), ("db1", Rule::AwaitQuorum)] {
@@ -134,7 +134,7 @@ fn the_last_writer_needs_no_quorum() {
 }
 
 /// A server may enable writes and die before `topology` names it. Its predecessor may lack those writes.
-/// See `docs/hazards.md#13-last-writer-lockout`.
+/// See `docs/internals/hazards.md#13-last-writer-lockout`.
 #[test]
 fn last_writer_is_the_holder_that_recorded_writes_enabled() {
     let mut world = vacant().lock(1, "db2", 9).with(|w| {
@@ -146,7 +146,7 @@ fn last_writer_is_the_holder_that_recorded_writes_enabled() {
 }
 
 /// Removing a member or restoring semi-sync needs a later heartbeat that was acknowledged under the new settings. The
-/// GTIDs executed before that heartbeat become the floor. See `docs/hazards.md#5-quorum-change`.
+/// GTIDs executed before that heartbeat become the floor. See `docs/internals/hazards.md#5-quorum-change`.
 #[test]
 fn floor_includes_later_acks_before_a_removal_or_restore() {
     for (sent_after, rule) in [(0, Rule::SteadyPrimary), (1, Rule::RemoveRetiredMember)] {
@@ -195,7 +195,7 @@ pub(super) fn next_topology(decision: &Decision) -> Topology {
 }
 
 /// A semi-sync wait that can time out guarantees nothing, so a heartbeat committed under it proves nothing.
-/// See `docs/hazards.md#9-semi-sync-fallback`.
+/// See `docs/internals/hazards.md#9-semi-sync-fallback`.
 #[test]
 fn semi_sync_timeout_is_repaired_and_proves_nothing() {
     let weak = |w: &mut World| w.facts().semi_sync.source.as_mut().unwrap().strict = false;
@@ -215,7 +215,7 @@ fn semi_sync_timeout_is_repaired_and_proves_nothing() {
 }
 
 /// A heartbeat can commit while an operator briefly disables semi-sync between two probes.
-/// See `docs/hazards.md#9-semi-sync-fallback`.
+/// See `docs/internals/hazards.md#9-semi-sync-fallback`.
 #[test]
 fn unacknowledged_heartbeat_proves_nothing() {
     let leaving = retiring().with(|w| drop(w.step()));
@@ -233,7 +233,7 @@ fn unacknowledged_heartbeat_proves_nothing() {
 }
 
 /// A sync set member publishes that it may acknowledge, and enables semi-sync only once its snapshot shows that.
-/// See `docs/hazards.md#18-stale-membership`.
+/// See `docs/internals/hazards.md#18-stale-membership`.
 #[test]
 fn member_publishes_before_it_acknowledges() {
     for (output, actions) in [(false, ""), (true, "Acknowledge")] {
@@ -247,7 +247,7 @@ fn member_publishes_before_it_acknowledges() {
     }
 }
 
-/// See `docs/hazards.md#19-abandoned-switchover`.
+/// See `docs/internals/hazards.md#19-abandoned-switchover`.
 #[test]
 fn request_from_an_old_epoch_or_past_its_timeout_is_void() {
     let mut ended = request(Progress::Requested);

@@ -497,7 +497,7 @@ fn rebooted_member() -> World {
     })
 }
 
-/// The recorded incarnations of sync set members (`docs/hazards.md#7-relay-log-loss`).
+/// The recorded incarnations of sync set members (`docs/internals/hazards.md#7-relay-log-loss`).
 fn incarnations(case: Add<'_>) {
     case(
         Rule::SteadyPrimary,
@@ -672,7 +672,7 @@ fn in_zones(world: World) -> World {
     })
 }
 
-/// The sync set excludes the primary's zone (`docs/protocol.md#zones`).
+/// The sync set excludes the primary's zone (`docs/internals/protocol.md#zones`).
 fn zones(case: Add<'_>) {
     let long = |w: &mut World| drop(w.step_at(NOW - T - Duration::from_millis(1), |_| {}));
     let db3_fails = |w: &mut World| {
@@ -786,7 +786,7 @@ fn joining_the_sync_set_checks_the_agent_node() {
     assert!(checked, "the member may have left since it was read: {decision:?}");
 }
 
-/// See `docs/hazards.md#5-quorum-change`.
+/// See `docs/internals/hazards.md#5-quorum-change`.
 #[test]
 fn ack_count_is_raised_with_a_floor_and_lowered_without() {
     let mut world = primary().with(|w| {
@@ -802,7 +802,7 @@ fn ack_count_is_raised_with_a_floor_and_lowered_without() {
     assert_eq!((lowered.sync_replicas, lowered.floor.is_empty()), (1, true));
 }
 
-/// See `docs/hazards.md#5-quorum-change`.
+/// See `docs/internals/hazards.md#5-quorum-change`.
 #[test]
 fn async_empties_the_sync_set_and_lossless_fills_it() {
     let mut world = giving_up().with(|w| settled(w, 0));
@@ -884,7 +884,7 @@ fn reports_configured_durability_that_is_not_in_force() {
     assert!(less.contains("configured on db2"), "{less}");
 }
 
-/// See `docs/hazards.md#7-relay-log-loss`.
+/// See `docs/internals/hazards.md#7-relay-log-loss`.
 #[test]
 fn new_incarnation_is_recorded_with_a_version_check() {
     let decision = rebooted_member().with(|w| acknowledged(w, 1, 9)).step();
@@ -893,7 +893,7 @@ fn new_incarnation_is_recorded_with_a_version_check() {
     assert!(checked, "another restart would leave a stale incarnation recorded: {decision:?}");
 }
 
-/// See `docs/hazards.md#7-relay-log-loss`.
+/// See `docs/internals/hazards.md#7-relay-log-loss`.
 #[test]
 fn missing_quorum_lists_rejected_votes_and_a_hint() {
     let detail = voted().with(|w| w.vote(2).incarnation = "another life".into()).step().outcome.detail;
@@ -902,7 +902,7 @@ fn missing_quorum_lists_rejected_votes_and_a_hint() {
     }
 }
 
-/// See `docs/hazards.md#7-relay-log-loss`.
+/// See `docs/internals/hazards.md#7-relay-log-loss`.
 #[test]
 fn removal_drops_the_incarnation_and_a_winner_needs_none() {
     let mut leaves = primary().with(|w| {

@@ -384,7 +384,7 @@ fn next(decision: &Decision) -> (Topology, Vec<Op>) {
     }
 }
 
-/// See `docs/hazards.md#18-stale-membership`.
+/// See `docs/internals/hazards.md#18-stale-membership`.
 #[test]
 fn account_is_recorded_with_a_version_check() {
     let reported = primary().with(|w| {
@@ -397,7 +397,7 @@ fn account_is_recorded_with_a_version_check() {
     assert_eq!(checks, [Op::Check(Path::Agent("db3".into()), VERSION)]);
 }
 
-/// See `docs/hazards.md#6-incomplete-eviction`.
+/// See `docs/internals/hazards.md#6-incomplete-eviction`.
 #[test]
 fn evicted_member_leaves_the_sync_set_with_a_floor() {
     let (topology, beside) = next(&done(499).step());
@@ -414,7 +414,7 @@ fn evicted_member_leaves_the_sync_set_with_a_floor() {
     assert_eq!(durability.accounts["db3"], one(&account("db3")), "the next primary must also lock the account");
 }
 
-/// The account is locked only on the previous primary. See `docs/hazards.md#6-incomplete-eviction`.
+/// The account is locked only on the previous primary. See `docs/internals/hazards.md#6-incomplete-eviction`.
 #[test]
 fn eviction_carries_over_to_the_next_primary() {
     let claim = |change: fn(&mut World)| {

@@ -1,4 +1,4 @@
-//! Tests the failsafe's decisions, and what happens without each of its rules (`docs/protocol.md#failsafe`).
+//! Tests the failsafe's decisions, and what happens without each of its rules (`docs/internals/protocol.md#failsafe`).
 
 use std::time::Duration;
 

@@ -317,7 +317,7 @@ fn killed_server_releases_its_role_before_it_exits() {
 }
 
 /// An in-flight statement may enable writes after the fence, so the others must wait for the lease to expire.
-/// See `docs/hazards.md#2-early-release`.
+/// See `docs/internals/hazards.md#2-early-release`.
 #[test]
 fn lease_is_not_released_while_writes_are_being_enabled() {
     type Change = fn(&mut World);

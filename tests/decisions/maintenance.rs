@@ -1,4 +1,4 @@
-//! Tests the decisions about a member in maintenance (`docs/maintenance.md`).
+//! Tests the decisions about a member in maintenance (`docs/guides/maintenance.md`).
 
 use std::time::Duration;
 
@@ -112,7 +112,7 @@ fn stopped_applier_starts_as_soon_as_maintenance_ends() {
     assert!(!decision.non_sync && decision.outcome.detail.contains("restarting replication"), "{decision:?}");
 }
 
-/// See `docs/hazards.md#29-unsafe-maintenance`.
+/// See `docs/internals/hazards.md#29-unsafe-maintenance`.
 #[test]
 fn restarted_agent_does_not_rejoin_the_sync_set_or_get_reads() {
     let mut world = primary().with(|w| out(w, "db3"));

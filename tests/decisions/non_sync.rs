@@ -1,4 +1,4 @@
-//! Tests the decisions about non-sync and cascading replicas (`docs/non-sync-replicas.md`).
+//! Tests the decisions about non-sync and cascading replicas (`docs/guides/non-sync-replicas.md`).
 
 use std::time::Duration;
 
@@ -174,7 +174,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     case(Rule::DisableAcks, "following", "Acknowledge", "semi-sync is disabled in async too", enabled);
 }
 
-/// See `docs/hazards.md#27-unsound-cascade`.
+/// See `docs/internals/hazards.md#27-unsound-cascade`.
 #[test]
 fn cascade_leaves_an_unsound_source_at_once() {
     let has = |kind| move |w: &mut World| w.agent("db3").ineligible = vec![Ineligibility { kind, why: String::new() }];
@@ -275,7 +275,7 @@ fn non_sync_replica_does_not_connect_to_a_switchover_target_early() {
     assert_eq!(world().with(|w| leave(w, "db2")).step().outcome.actions, []);
 }
 
-/// See `docs/hazards.md#25-early-exit-from-the-quorum`.
+/// See `docs/internals/hazards.md#25-early-exit-from-the-quorum`.
 #[test]
 fn member_retires_only_if_enough_sync_members_remain() {
     let mut world = primary().with(|w| configure(w, "db3"));

@@ -483,7 +483,7 @@ fn forced(case: Add<'_>) {
 }
 
 /// Until it renews its lease, the primary may not know that the pause has ended and may still be writable.
-/// See `docs/hazards.md#12-unseen-resume`.
+/// See `docs/internals/hazards.md#12-unseen-resume`.
 #[test]
 fn no_election_while_a_paused_lease_may_be_in_use() {
     let resumed = |ttl_ms, paused: Option<&str>| {

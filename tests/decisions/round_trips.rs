@@ -1,4 +1,4 @@
-//! The steps that keep logins out of a role change's write downtime (`docs/round-trips.md`).
+//! The steps that keep logins out of a role change's write downtime (`docs/internals/round-trips.md`).
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ fn attaching() -> World {
     checked(switching()).with(|w| assert_eq!(next_attach(w), ["db3"]))
 }
 
-/// See `docs/hazards.md#31-early-attach`.
+/// See `docs/internals/hazards.md#31-early-attach`.
 #[test]
 fn clients_are_drained_after_a_replica_has_had_time_to_attach() {
     let mut world = attaching();

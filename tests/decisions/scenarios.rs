@@ -1547,7 +1547,7 @@ fn deleted_lease_starts_no_election_while_master_exists() {
     assert_eq!(world.step().rule, Rule::ClearPrimary);
 }
 
-/// See `docs/hazards.md#30-deleted-lease`.
+/// See `docs/internals/hazards.md#30-deleted-lease`.
 #[test]
 fn claim_over_a_deleted_lease_waits_a_full_ttl() {
     let mut world = promoted_after(|w| w.view.snapshot.lease = Node::Absent);

@@ -1,4 +1,4 @@
-//! Tests the decisions of a fast takeover (`docs/fast-takeover.md`).
+//! Tests the decisions of a fast takeover (`docs/guides/fast-takeover.md`).
 
 use std::time::Duration;
 
@@ -116,7 +116,7 @@ fn pre_vote_ends_with_a_renewal_or_without_a_new_check() {
     assert_eq!(world.step().suspects, None);
 }
 
-/// See `docs/hazards.md#23-needless-takeover`.
+/// See `docs/internals/hazards.md#23-needless-takeover`.
 #[test]
 fn deposition_checks_the_lease_and_the_topology() {
     let decision = agreed().step();
@@ -137,7 +137,7 @@ fn claim(mut world: World) -> (Reason, bool) {
     (decision.outcome.reason, write(&decision).ops.iter().any(enables_writes))
 }
 
-/// See `docs/hazards.md#21-unrevoked-primary`.
+/// See `docs/internals/hazards.md#21-unrevoked-primary`.
 #[test]
 fn winner_skips_the_wait_only_if_the_votes_revoke_the_lease() {
     assert_eq!(claim(deposed()), (Reason::FastTakeover, true));

@@ -19,7 +19,7 @@ fn read(path: impl AsRef<Path>) -> String {
 }
 
 fn pages() -> Vec<PathBuf> {
-    [".", "crates/client", "docs", "docs/reference"]
+    [".", "crates/client", "docs", "docs/guides", "docs/internals", "docs/reference"]
         .into_iter()
         .flat_map(|directory| fs::read_dir(root().join(directory)).expect("the directory exists"))
         .map(|entry| entry.expect("the directory is readable").path())
@@ -98,7 +98,7 @@ fn every_reason_code_and_phase_is_listed() {
     reasons.sort_by_key(|reason| reason.phase_code());
     let expected: Vec<&str> = reasons.iter().map(|reason| reason.code()).chain(phases).collect();
     assert_eq!(listed, expected);
-    let runbook = read("docs/troubleshooting.md");
+    let runbook = read("docs/guides/troubleshooting.md");
     for code in Readiness::ALL.iter().copied().map(Readiness::code) {
         assert!(runbook.contains(&format!("`{code}`")), "the readiness reason {code} is not in the runbook");
     }

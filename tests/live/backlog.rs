@@ -117,7 +117,7 @@ fn leave_restores_flushing_but_keeps_what_an_operator_has_set() {
 }
 
 /// All test hosts share one kernel, so the test changes the recorded boot id. See
-/// `docs/hazards.md#24-unflushed-catch-up`.
+/// `docs/internals/hazards.md#24-unflushed-catch-up`.
 #[test]
 #[ignore = "needs servers"]
 fn a_server_that_rebooted_halfway_needs_an_operator() {

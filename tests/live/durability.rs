@@ -100,7 +100,7 @@ async fn db3_receives_waiting_commits(cluster: &Cluster) {
 }
 
 /// With `degrade.allow_times: 0`, commits block until a replica acknowledges again. A replica does not acknowledge what
-/// it received earlier, so the primary's agent commits a marker. See `docs/hazards.md#16-stuck-commits`.
+/// it received earlier, so the primary's agent commits a marker. See `docs/internals/hazards.md#16-stuck-commits`.
 #[test]
 #[ignore = "needs servers"]
 fn blocks_without_degrading_until_a_replica_returns() {
@@ -136,7 +136,7 @@ fn blocks_without_degrading_until_a_replica_returns() {
 
 /// An account statement holds the ACL cache lock while it awaits its acknowledgement, which blocks all logins. The
 /// agent's sessions have an active role, so it still recognizes a semi-sync wait. Degrading ends the wait without a
-/// restart, failover or lost write. See `docs/hazards.md#16-stuck-commits`.
+/// restart, failover or lost write. See `docs/internals/hazards.md#16-stuck-commits`.
 #[test]
 #[ignore = "needs servers"]
 fn blocked_account_statement_is_not_a_server_failure() {

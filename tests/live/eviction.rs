@@ -24,7 +24,7 @@ fn sync(expected: Value) -> impl Fn(&Value) -> bool {
 }
 
 /// After db3 is evicted, db2 can be promoted without its vote. db2 then counts db3 in the sync set until it has
-/// repeated the eviction. db3 is readmitted when it returns. See `docs/hazards.md#6-incomplete-eviction`.
+/// repeated the eviction. db3 is readmitted when it returns. See `docs/internals/hazards.md#6-incomplete-eviction`.
 #[test]
 #[ignore = "needs servers"]
 fn dead_host_is_evicted_and_the_remaining_replica_can_take_over() {
@@ -101,7 +101,7 @@ fn a_backup_that_delays_an_eviction_is_named_and_left_running() {
 }
 
 /// A shared account cannot be locked, so the dead replica stays in the sync set. `status` and `check` report that.
-/// See `docs/hazards.md#6-incomplete-eviction`.
+/// See `docs/internals/hazards.md#6-incomplete-eviction`.
 #[test]
 #[ignore = "needs servers"]
 fn a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_is_reported() {

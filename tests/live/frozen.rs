@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use support::test_bed::{LIMIT, TestBed, lossless};
 use support::{Follow, Kind, Span, Writer, WriterOptions, run, wait_for};
 
-/// How long a suspended host may stay writable after it resumes (`docs/protocol.md#guarantees`).
+/// How long a suspended host may stay writable after it resumes (`docs/internals/protocol.md#guarantees`).
 pub(super) const THAWED: Duration = Duration::from_secs(1);
 
 /// The primary's host resumes after a failover. It is fenced within a second, and acknowledges no write that the new

@@ -1,4 +1,5 @@
-//! A GTID history that was reset, or a binary log that has stopped (`docs/hazards.md#28-broken-gtid-history`).
+//! A GTID history that was reset, or a binary log that has stopped
+//! (`docs/internals/hazards.md#28-broken-gtid-history`).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Database accounts and local users cannot harm the cluster, or learn its secrets. See `docs/security.md`.
+//! Database accounts and local users cannot harm the cluster, or learn its secrets. See `docs/reference/security.md`.
 
 use std::os::unix::fs::lchown;
 use std::os::unix::net::UnixListener;

@@ -1,4 +1,4 @@
-//! Maintenance of one host, and the orderly shutdown of a replica (`docs/maintenance.md`).
+//! Maintenance of one host, and the orderly shutdown of a replica (`docs/guides/maintenance.md`).
 
 use serde_json::{Value, json};
 use support::test_bed::{TestBed, at_rest, lossless, says, steady_state_published, two_leases_pass};

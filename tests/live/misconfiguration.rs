@@ -161,7 +161,7 @@ fn unreadable_records_are_repaired_or_named() {
     });
 }
 
-/// The documented repair of an unreadable `lease` ends in a failover. See `docs/hazards.md#30-deleted-lease`.
+/// The documented repair of an unreadable `lease` ends in a failover. See `docs/internals/hazards.md#30-deleted-lease`.
 #[test]
 #[ignore = "needs servers"]
 fn failover_follows_a_deleted_lease() {
@@ -195,7 +195,7 @@ fn a_wrong_password_is_reported_and_changes_nothing() {
 }
 
 /// `check` reports each setting under which a restart or crash would violate a guarantee
-/// (`docs/hazards.md#4-ack-after-vote`, `docs/hazards.md#7-relay-log-loss`).
+/// (`docs/internals/hazards.md#4-ack-after-vote`, `docs/internals/hazards.md#7-relay-log-loss`).
 #[test]
 #[ignore = "needs servers"]
 fn check_finds_each_setting_that_breaks_a_guarantee() {

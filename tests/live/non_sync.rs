@@ -1,4 +1,4 @@
-//! Non-sync and cascading replicas (`docs/non-sync-replicas.md`).
+//! Non-sync and cascading replicas (`docs/guides/non-sync-replicas.md`).
 
 use serde_json::{Value, json};
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless, says};

@@ -269,7 +269,7 @@ fn pause_suspends_failover_and_resume_restores_it() {
 }
 
 /// A pause takes effect only once the primary sees it. It lasts until the primary sees the resume or is proven fenced
-/// (`docs/hazards.md#12-unseen-resume`).
+/// (`docs/internals/hazards.md#12-unseen-resume`).
 #[test]
 #[ignore = "needs root"]
 fn resume_after_a_partition_has_one_writer() {

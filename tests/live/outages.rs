@@ -1,4 +1,4 @@
-//! ZooKeeper becomes unreachable for all hosts, or only for the primary (`docs/protocol.md#failsafe`).
+//! ZooKeeper becomes unreachable for all hosts, or only for the primary (`docs/internals/protocol.md#failsafe`).
 
 use std::time::Duration;
 

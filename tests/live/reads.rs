@@ -1,4 +1,4 @@
-//! A replica is offered for reads only while it keeps receiving and applying (`docs/readiness.md#reads`).
+//! A replica is offered for reads only while it keeps receiving and applying (`docs/reference/readiness.md#reads`).
 
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless, renewed};
 use support::{Cluster, ClusterOptions, Kind, ask, next_heartbeat, run, wait_for};

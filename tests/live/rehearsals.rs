@@ -1,4 +1,5 @@
-//! `status` says ready only while the replicas can log in to the next primary (`docs/readiness.md#rehearsals`).
+//! `status` says ready only while the replicas can log in to the next primary
+//! (`docs/reference/readiness.md#rehearsals`).
 
 use std::time::Duration;
 

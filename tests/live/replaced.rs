@@ -1,4 +1,4 @@
-//! Another server at a member's address, or behind its socket (`docs/hazards.md#33-replaced-host`).
+//! Another server at a member's address, or behind its socket (`docs/internals/hazards.md#33-replaced-host`).
 
 use mysql_async::prelude::Queryable;
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless, says, two_leases_pass};

@@ -307,7 +307,7 @@ async fn purge_binary_logs(cluster: &Cluster, host: &str) {
 
 /// An aborted clone empties a replica, and the others have no old binlogs because they were cloned too. The replica
 /// reports that it needs a rebuild, gets a new incarnation and leaves the sync set. If it leads an election, it yields
-/// to a complete server. Found by chaos testing. See `docs/hazards.md#7-relay-log-loss`.
+/// to a complete server. Found by chaos testing. See `docs/internals/hazards.md#7-relay-log-loss`.
 #[test]
 #[ignore = "needs servers"]
 fn interrupted_clone_does_not_mislead_the_election() {
@@ -363,8 +363,8 @@ fn interrupted_clone_does_not_mislead_the_election() {
 }
 
 /// A sync set member with errant transactions cannot vote. It keeps replicating, but stops acknowledging and leaves the
-/// sync set, so the next failover does not wait for it (`docs/hazards.md#4-ack-after-vote`). The disk for the copy of
-/// those transactions is full, which is reported and has no other effect.
+/// sync set, so the next failover does not wait for it (`docs/internals/hazards.md#4-ack-after-vote`). The disk for the
+/// copy of those transactions is full, which is reported and has no other effect.
 #[test]
 #[ignore = "needs root"]
 fn replica_with_errant_transactions_leaves_the_sync_set() {

@@ -239,7 +239,7 @@ fn a_primary_that_is_stopped_hands_over_first() {
 }
 
 /// With `heartbeat.exit_grace`, `prestop` does not switch over. No unacknowledged commit gets an OK, failover is
-/// immediate, and the server rejoins without `unfence`. See `docs/hazards.md#8-clean-shutdown`.
+/// immediate, and the server rejoins without `unfence`. See `docs/internals/hazards.md#8-clean-shutdown`.
 #[test]
 #[ignore = "needs servers"]
 fn busy_primary_shuts_down_cleanly() {

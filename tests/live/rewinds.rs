@@ -82,7 +82,7 @@ async fn rewound(cluster: &Cluster, host: &str) {
 
 /// With `prestart`, the old primary rejoins automatically, without a clone or errant transactions. The next primary
 /// crashes in the same way but starts without `prestart`. It has errant transactions, stays out and is reported.
-/// See `docs/hazards.md#11-unsafe-rewind`.
+/// See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[test]
 #[ignore = "needs root"]
 fn in_flight_commits_are_rewound_after_a_promotion() {
@@ -219,7 +219,7 @@ fn an_old_primary_that_lost_its_agent_too_waits_for_the_takeover() {
 }
 
 /// A shutdown without `prestop` returns OK to waiting commits. They must not be rewound if mysqld is then killed.
-/// See `docs/hazards.md#11-unsafe-rewind`.
+/// See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[test]
 #[ignore = "needs root"]
 fn interrupted_clean_shutdown_rewinds_nothing() {

@@ -1,4 +1,4 @@
-//! `rotate` under writes (`docs/tls.md#rotate-secrets`).
+//! `rotate` under writes (`docs/guides/tls.md#rotate-secrets`).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Tests `route.keep_sessions` (`docs/sessions.md`).
+//! Tests `route.keep_sessions` (`docs/reference/sessions.md`).
 
 use std::time::Duration;
 

@@ -98,7 +98,7 @@ fn switchover_there_and_back() {
 }
 
 /// db3 connects to db2 before db2 enables semi-sync as a source, and must acknowledge on that connection afterwards.
-/// See `docs/hazards.md#31-early-attach`.
+/// See `docs/internals/hazards.md#31-early-attach`.
 #[test]
 #[ignore = "needs servers"]
 fn replica_attaches_to_the_target_before_writes_stop() {

@@ -1,4 +1,4 @@
-//! Tests `failover.fast_takeover` with the default timing (`docs/fast-takeover.md`).
+//! Tests `failover.fast_takeover` with the default timing (`docs/guides/fast-takeover.md`).
 
 use std::time::{Duration, Instant};
 
@@ -85,7 +85,7 @@ fn dead_host_was_the_zookeeper_leader() {
 }
 
 /// Clients still reach the old primary, but none of their commits is acknowledged, even after the partition ends. It is
-/// then fenced and rewound. See `docs/hazards.md#22-restored-acknowledgements`.
+/// then fenced and rewound. See `docs/internals/hazards.md#22-restored-acknowledgements`.
 #[test]
 #[ignore = "needs root"]
 fn isolated_primary_acknowledges_nothing() {
@@ -116,7 +116,7 @@ fn isolated_primary_acknowledges_nothing() {
     });
 }
 
-/// Each fault delays a renewal. See `docs/hazards.md#23-needless-takeover`.
+/// Each fault delays a renewal. See `docs/internals/hazards.md#23-needless-takeover`.
 #[test]
 #[ignore = "needs root"]
 fn reachable_primary_is_not_deposed() {

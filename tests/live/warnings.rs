@@ -1,4 +1,4 @@
-//! Routine operations log no warning, and faults do (`docs/operations.md`).
+//! Routine operations log no warning, and faults do (`docs/guides/operations.md`).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

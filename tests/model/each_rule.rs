@@ -60,14 +60,14 @@ fn one_claim_for_one_version() {
     needs(Rule::OneClaim, ONE_WRITER, Scope { faults: 0, delay: Delay::Only(Slow::Claims), ..Scope::small() });
 }
 
-/// See `docs/hazards.md#1-stale-renewal`.
+/// See `docs/internals/hazards.md#1-stale-renewal`.
 #[test]
 #[ignore = "slow"]
 fn renewal_must_check_the_lease_version() {
     needs(Rule::RenewOwnVersion, ONE_WRITER, Scope::small());
 }
 
-/// See `docs/hazards.md#2-early-release`.
+/// See `docs/internals/hazards.md#2-early-release`.
 #[test]
 #[ignore = "slow"]
 fn release_requires_having_enabled_writes() {
@@ -82,14 +82,14 @@ fn release_only_when_read_only_has_come() {
 }
 
 /// A winner accepts a write and loses its lease before deleting its vote. That stale vote then counts as the last
-/// writer's. See `docs/hazards.md#3-stale-votes`.
+/// writer's. See `docs/internals/hazards.md#3-stale-votes`.
 #[test]
 #[ignore = "slow"]
 fn votes_must_match_the_topology_version() {
     needs(Rule::VoteVersion, NOTHING_LOST, Scope { epochs: 3, faults: 0, ..Scope::small() });
 }
 
-/// See `docs/hazards.md#3-stale-votes`.
+/// See `docs/internals/hazards.md#3-stale-votes`.
 #[test]
 #[ignore = "slow"]
 fn io_thread_must_stay_stopped_while_a_vote_exists() {
@@ -99,28 +99,28 @@ fn io_thread_must_stay_stopped_while_a_vote_exists() {
 /// While a vote is in flight, the primary renews and enables writes again (rule `PrimaryReadOnly`, which does not write
 /// `topology`). The voter does not see its vote, resumes replication and acknowledges a write. The vote then arrives
 /// and counts without that write. A vote must therefore check both `topology` and `lease`. See
-/// `docs/hazards.md#3-stale-votes`.
+/// `docs/internals/hazards.md#3-stale-votes`.
 #[test]
 #[ignore = "slow"]
 fn delayed_vote_must_check_the_lease() {
     needs(Rule::VoteChecksLease, NOTHING_LOST, Scope { faults: 0, delay: Delay::Only(Slow::Votes), ..Scope::small() });
 }
 
-/// See `docs/hazards.md#4-ack-after-vote`.
+/// See `docs/internals/hazards.md#4-ack-after-vote`.
 #[test]
 #[ignore = "slow"]
 fn vote_requires_a_stopped_io_thread() {
     needs(Rule::StopIoBeforeVote, NOTHING_LOST, Scope::small());
 }
 
-/// See `docs/hazards.md#4-ack-after-vote`.
+/// See `docs/internals/hazards.md#4-ack-after-vote`.
 #[test]
 #[ignore = "slow"]
 fn replication_must_not_resume_after_a_restart() {
     needs(Rule::StopSurvivesRestart, NOTHING_LOST, Scope { faults: 2, ..Scope::small() });
 }
 
-/// See `docs/hazards.md#7-relay-log-loss`.
+/// See `docs/internals/hazards.md#7-relay-log-loss`.
 #[test]
 #[ignore = "slow"]
 fn relay_log_must_survive_a_crash() {
@@ -131,7 +131,8 @@ fn power() -> Scope {
     Scope { relay: true, kinds: Faults { power: true, ..NO_FAULTS }, ..Scope::small() }
 }
 
-/// A member votes with only the transactions that survived a power failure. See `docs/hazards.md#7-relay-log-loss`.
+/// A member votes with only the transactions that survived a power failure. See
+/// `docs/internals/hazards.md#7-relay-log-loss`.
 #[test]
 #[ignore = "slow"]
 fn vote_must_come_from_the_recorded_incarnation() {
@@ -139,28 +140,28 @@ fn vote_must_come_from_the_recorded_incarnation() {
 }
 
 /// A member's vote counts again before it has received the transactions that it lost.
-/// See `docs/hazards.md#7-relay-log-loss`.
+/// See `docs/internals/hazards.md#7-relay-log-loss`.
 #[test]
 #[ignore = "slow"]
 fn new_incarnation_must_catch_up_before_it_counts() {
     needs(Rule::CaughtUp, NOTHING_LOST, power());
 }
 
-/// See `docs/hazards.md#13-last-writer-lockout`.
+/// See `docs/internals/hazards.md#13-last-writer-lockout`.
 #[test]
 #[ignore = "slow"]
 fn last_writer_must_have_recorded_writes_enabled() {
     needs(Rule::LeaseNamesLastWriter, NOTHING_LOST, Scope { epochs: 3, faults: 0, ..Scope::small() });
 }
 
-/// See `docs/hazards.md#14-late-write-enable`.
+/// See `docs/internals/hazards.md#14-late-write-enable`.
 #[test]
 #[ignore = "slow"]
 fn enabling_writes_must_include_the_lease_deadline() {
     needs(Rule::EnableCarriesDeadline, ONE_WRITER, Scope { faults: 2, ..Scope::small() });
 }
 
-/// See `docs/hazards.md#19-abandoned-switchover`.
+/// See `docs/internals/hazards.md#19-abandoned-switchover`.
 #[test]
 #[ignore = "slow"]
 fn switchover_rollback_must_reclaim_master_first() {
@@ -168,7 +169,7 @@ fn switchover_rollback_must_reclaim_master_first() {
 }
 
 /// A claim is applied after it has timed out. Its `master` node blocks all other claims.
-/// See `docs/hazards.md#20-ambiguous-write`.
+/// See `docs/internals/hazards.md#20-ambiguous-write`.
 #[test]
 #[ignore = "slow"]
 fn master_from_a_delayed_claim_must_be_removed() {
@@ -182,7 +183,8 @@ fn recorded_before_it_acknowledges() {
     needs(Rule::RecordBeforeEnabling, NOTHING_LOST, sync_changes());
 }
 
-/// Semi-sync is off, but the existing connection keeps acknowledging (`docs/hazards.md#6-incomplete-eviction`).
+/// Semi-sync is off, but the existing connection keeps acknowledging
+/// (`docs/internals/hazards.md#6-incomplete-eviction`).
 #[test]
 #[ignore = "slow"]
 fn member_must_stop_acknowledging_before_removal() {
@@ -190,14 +192,14 @@ fn member_must_stop_acknowledging_before_removal() {
 }
 
 /// No member of the new sync set has the writes that only the removed member acknowledged.
-/// See `docs/hazards.md#5-quorum-change`.
+/// See `docs/internals/hazards.md#5-quorum-change`.
 #[test]
 #[ignore = "slow"]
 fn removal_must_record_a_floor() {
     needs(Rule::FloorOnRemoval, NOTHING_LOST, sync_changes());
 }
 
-/// See `docs/hazards.md#18-stale-membership`.
+/// See `docs/internals/hazards.md#18-stale-membership`.
 #[test]
 #[ignore = "slow"]
 fn member_must_publish_intent_before_acknowledging() {
@@ -213,7 +215,7 @@ fn new_sync_set_keeps_members_that_may_already_acknowledge() {
 }
 
 /// The replica no longer acknowledges to the primary, but it may have the only copy of an earlier write.
-/// See `docs/hazards.md#31-early-attach`.
+/// See `docs/internals/hazards.md#31-early-attach`.
 #[test]
 #[ignore = "slow"]
 fn early_attach_must_not_shrink_the_sync_set() {

@@ -37,7 +37,8 @@ pub(crate) fn stop_io_for_election(scope: &Scope, world: &World, server: Server)
     Some(next)
 }
 
-/// Disables replica-side semi-sync and stops the IO thread, both confirmed (`docs/hazards.md#4-ack-after-vote`).
+/// Disables replica-side semi-sync and stops the IO thread, both confirmed
+/// (`docs/internals/hazards.md#4-ack-after-vote`).
 pub(crate) fn stop_io(scope: &Scope, next: &mut World, server: Server) {
     let host = next.host_mut(server);
     (host.io, host.semi, host.enabling, host.io_stopped_for) = (false, false, false, Some(0));
@@ -173,8 +174,8 @@ pub(crate) fn replicate(scope: &Scope, world: &World, server: Server) -> Option<
 }
 
 /// Rule `ChangeSource` before a switchover: replicates from the other replica, and acknowledges to that one
-/// (`docs/hazards.md#31-early-attach`). Any replica may do so at any time after the promotion, which covers every stale
-/// or aborted request.
+/// (`docs/internals/hazards.md#31-early-attach`). Any replica may do so at any time after the promotion, which covers
+/// every stale or aborted request.
 pub(crate) fn attach_early(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let primary = world.tree.master.filter(|_| scope.early_attach)?;
     let target = servers().find(|other| *other != server && *other != primary)?;

@@ -43,7 +43,7 @@ fn land_now(scope: &Scope, next: &mut World, server: Server) {
     }
 }
 
-/// Applies a request that has already timed out (`docs/hazards.md#20-ambiguous-write`).
+/// Applies a request that has already timed out (`docs/internals/hazards.md#20-ambiguous-write`).
 pub(crate) fn land_late(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let request = world.host(server).late.as_ref()?;
     let mut next = world.clone();
@@ -67,7 +67,7 @@ fn commit(scope: &Scope, world: &mut World, server: Server, request: &Request) -
 fn renew(scope: &Scope, world: &mut World, server: Server, request: &Request, writes_enabled: bool) -> bool {
     let own = match scope.keeps(Rule::RenewOwnVersion) {
         true => world.tree.master == Some(server) && request.lease,
-        // Each new `master` has version 0 (`docs/hazards.md#1-stale-renewal`).
+        // Each new `master` has version 0 (`docs/internals/hazards.md#1-stale-renewal`).
         false => world.tree.master.is_some(),
     };
     if !own {
@@ -131,7 +131,7 @@ fn reclaim_master(scope: &Scope, world: &mut World, server: Server, request: &Re
 }
 
 /// Removes a member from the sync set if `topology` and `agents/<member>` are unchanged
-/// (`docs/hazards.md#18-stale-membership`).
+/// (`docs/internals/hazards.md#18-stale-membership`).
 fn remove(scope: &Scope, world: &mut World, request: &Request, member: Server, floor: u8) -> bool {
     let checked = request.agents || !scope.keeps(Rule::IntentBeforeEnabling);
     if !request.topology || !checked {

@@ -1,5 +1,5 @@
-//! Model checks of the failsafe (`docs/protocol.md#failsafe`). S is the sync set, k the ack count, T the lease TTL and
-//! P the failsafe window.
+//! Model checks of the failsafe (`docs/internals/protocol.md#failsafe`). S is the sync set, k the ack count, T the
+//! lease TTL and P the failsafe window.
 //!
 //! If k members of S acknowledge a heartbeat sent at time t, their IO threads were running at t. A quorum consists of
 //! |S| − k + 1 members with stopped IO threads, so it includes one that stopped after t. The old primary is then
@@ -15,7 +15,7 @@
 //! 1. It may be writable until `max(lease_until, t + P − drift(P))`, less `fencing.budget`. t is taken *before* the
 //!    last acknowledged heartbeat was sent ([`a_heartbeat_counts_from_its_sending`]). The fencing task, the guard and
 //!    the lease file use that maximum. A heartbeat counts only if semi-sync was ON with the recorded ack count before
-//!    and after it (`docs/hazards.md#9-semi-sync-fallback`).
+//!    and after it (`docs/internals/hazards.md#9-semi-sync-fallback`).
 //! 2. The failsafe only *extends* a writable period. Enabling writes always needs a lease (`PrimaryReadOnly`,
 //!    `EnableWrites`). A mysqld restart cancels the window. A new holder has no window until its own first heartbeat is
 //!    acknowledged.
@@ -24,8 +24,8 @@
 //!    one transaction, if it is still `Case::last_writer`: check the versions of `topology` and `lease`, rewrite both,
 //!    and create `master`. Without the version check, two servers become writable
 //!    ([`reclaiming_master_checks_the_topology_version`]). Rewriting `topology` invalidates pending votes
-//!    (`docs/hazards.md#3-stale-votes`); the model does not disable that rule separately. No votes are needed, and the
-//!    epoch is unchanged. After a lost reply, the result is read back as for any lease write.
+//!    (`docs/internals/hazards.md#3-stale-votes`); the model does not disable that rule separately. No votes are
+//!    needed, and the epoch is unchanged. After a lost reply, the result is read back as for any lease write.
 //! 4. Without a lease it publishes nothing else: no members, no primary, no change of S or k. Otherwise the search
 //!    finds a livelock in which it sets `topology.primary` and the other members clear it.
 //! 5. The failsafe requires undegraded `lossless` mode and a non-empty S.
@@ -110,7 +110,7 @@ fn tick(scope: &Scope, world: &World) -> World {
 }
 
 /// No write fails during a ZooKeeper outage of any length while the replicas acknowledge. Roles are unchanged when
-/// ZooKeeper returns with all sessions expired (`docs/protocol.md#failsafe`).
+/// ZooKeeper returns with all sessions expired (`docs/internals/protocol.md#failsafe`).
 #[test]
 #[ignore = "slow"]
 fn zookeeper_outage_does_not_stop_writes() {
@@ -160,7 +160,7 @@ fn one_writer_and_healing_with_early_freezing() {
     holds(&Scope { stop_io_early: true, heals: true, ..failsafe() });
 }
 
-/// See `docs/hazards.md#31-early-attach`.
+/// See `docs/internals/hazards.md#31-early-attach`.
 #[test]
 #[ignore = "slow"]
 fn one_writer_with_early_attach() {

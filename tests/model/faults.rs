@@ -26,7 +26,7 @@ pub(crate) fn crash(scope: &Scope, world: &World, server: Server) -> Option<Worl
 }
 
 /// The host loses power, and with it the unsynced end of its relay log. It returns as a new incarnation
-/// (`docs/hazards.md#7-relay-log-loss`).
+/// (`docs/internals/hazards.md#7-relay-log-loss`).
 pub(crate) fn power(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let mut next = one_more(world, scope.kinds.power && world.host(server).up)?;
     let host = next.host_mut(server);
@@ -59,8 +59,8 @@ pub(crate) fn thaw(_: &Scope, world: &World, server: Server) -> Option<World> {
     Some(next)
 }
 
-/// ZooKeeper may expire a session at any time; safety does not depend on when (`docs/protocol.md#lease`). The session's
-/// ephemeral nodes are deleted and its pending requests are rejected.
+/// ZooKeeper may expire a session at any time; safety does not depend on when (`docs/internals/protocol.md#lease`). The
+/// session's ephemeral nodes are deleted and its pending requests are rejected.
 pub(crate) fn expire(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let tree = &world.tree;

@@ -1,4 +1,4 @@
-//! The guarantees, as predicates on a state (`docs/protocol.md#guarantees`).
+//! The guarantees, as predicates on a state (`docs/internals/protocol.md#guarantees`).
 
 use std::cell::RefCell;
 use std::collections::HashSet;

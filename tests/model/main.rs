@@ -1,5 +1,5 @@
-//! A bounded model check of `docs/protocol.md` with three servers. It explores every order of steps with all rules
-//! enabled. It then disables one rule at a time and finds the shortest path to a violated guarantee.
+//! A bounded model check of `docs/internals/protocol.md` with three servers. It explores every order of steps with all
+//! rules enabled. It then disables one rule at a time and finds the shortest path to a violated guarantee.
 //!
 //! The model does not run the agent's code. Its functions name the rule or function in `src/core` that they represent.
 //! The state is in `world.rs`, the steps in `step.rs`, the rules in `rules.rs` and the guarantees in `invariants.rs`.
@@ -40,10 +40,10 @@
 //!
 //! # Not modelled
 //!
-//! The simulation and the live tests cover the following (numbers refer to `docs/hazards.md`): degrading and restoring
-//! (16 and part of 5), eviction (6), the semi-sync timeout (9), `prestart` (11), `pause` (12), watermarks (17),
-//! `async`, multiple channels, zones and priorities. The guard is not a separate process here: a single rule makes the
-//! server read-only when its lease expires.
+//! The simulation and the live tests cover the following (numbers refer to `docs/internals/hazards.md`): degrading and
+//! restoring (16 and part of 5), eviction (6), the semi-sync timeout (9), `prestart` (11), `pause` (12), watermarks
+//! (17), `async`, multiple channels, zones and priorities. The guard is not a separate process here: a single rule
+//! makes the server read-only when its lease expires.
 
 #![allow(clippy::unwrap_used)]
 

@@ -13,7 +13,7 @@ pub(crate) fn holds(world: &World, server: Server) -> bool {
 }
 
 /// Models `Context::last_writer`. A holder that recorded `writes_enabled` may have accepted writes before `topology`
-/// names it (`docs/hazards.md#13-last-writer-lockout`).
+/// names it (`docs/internals/hazards.md#13-last-writer-lockout`).
 pub(crate) fn last_writer(scope: &Scope, tree: &Tree) -> Server {
     let writes_enabled =
         tree.lease.writes_enabled && tree.lease.epoch == tree.epoch && scope.keeps(Rule::LeaseNamesLastWriter);
@@ -44,7 +44,7 @@ fn may_enable_writes(world: &World, server: Server) -> bool {
 }
 
 /// With the rule disabled, checking the lease and enabling writes are separate steps
-/// (`docs/hazards.md#14-late-write-enable`).
+/// (`docs/internals/hazards.md#14-late-write-enable`).
 pub(crate) fn check_enable_writes(scope: &Scope, world: &World, server: Server) -> Option<World> {
     if scope.keeps(Rule::EnableCarriesDeadline)
         || !may_enable_writes(world, server)
@@ -152,7 +152,7 @@ pub(crate) fn release(scope: &Scope, world: &World, server: Server) -> Option<Wo
 }
 
 /// Rule `ReclaimHandover` without its safeguard: after the deadline, the old primary enables writes without claiming
-/// `master` (`docs/hazards.md#19-abandoned-switchover`).
+/// `master` (`docs/internals/hazards.md#19-abandoned-switchover`).
 pub(crate) fn undo(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let lease = &world.tree.lease;
@@ -180,7 +180,7 @@ pub(crate) fn step_down(scope: &Scope, world: &World, server: Server) -> Option<
     Some(next)
 }
 
-/// Rule `StrayMaster`: removes a `master` that we own without a lease (`docs/hazards.md#20-ambiguous-write`).
+/// Rule `StrayMaster`: removes a `master` that we own without a lease (`docs/internals/hazards.md#20-ambiguous-write`).
 pub(crate) fn drop_stray(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     if !scope.keeps(Rule::DropStray)

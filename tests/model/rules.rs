@@ -4,13 +4,13 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rule {
     /// The guard or the fencing task makes the server read-only by lease expiry, even if the agent has failed
-    /// (`docs/protocol.md#fencing`).
+    /// (`docs/internals/protocol.md#fencing`).
     SelfFence,
-    /// The lease counts from when the renewal was sent, not from the reply (`docs/protocol.md#lease`).
+    /// The lease counts from when the renewal was sent, not from the reply (`docs/internals/protocol.md#lease`).
     LeaseFromSending,
-    /// The holder relies on the TTL minus drift. The others wait for the full TTL (`docs/protocol.md#lease`).
+    /// The holder relies on the TTL minus drift. The others wait for the full TTL (`docs/internals/protocol.md#lease`).
     Drift,
-    /// A winner waits until the previous lease cannot be in use (`docs/protocol.md#lease`).
+    /// A winner waits until the previous lease cannot be in use (`docs/internals/protocol.md#lease`).
     WaitOldLease,
     /// An election needs votes from |S| − k + 1 members of the sync set.
     Quorum,
@@ -18,55 +18,62 @@ pub(crate) enum Rule {
     Received,
     /// A claim checks the version of `topology`.
     OneClaim,
-    /// A renewal names the version that the holder's last write produced (`docs/hazards.md#1-stale-renewal`).
+    /// A renewal names the version that the holder's last write produced (`docs/internals/hazards.md#1-stale-renewal`).
     RenewOwnVersion,
-    /// Only a holder that has enabled writes may release the lease (`docs/hazards.md#2-early-release`).
+    /// Only a holder that has enabled writes may release the lease (`docs/internals/hazards.md#2-early-release`).
     ReleaseOnlyIfEnabled,
     /// The lease of an unresponsive primary is released only after the fence has completed.
     ReleaseProven,
-    /// A vote counts only under the `topology` version that it names (`docs/hazards.md#3-stale-votes`).
+    /// A vote counts only under the `topology` version that it names (`docs/internals/hazards.md#3-stale-votes`).
     VoteVersion,
-    /// A member restarts its IO thread only once its lock is known to be gone (`docs/hazards.md#3-stale-votes`).
+    /// A member restarts its IO thread only once its lock is known to be gone
+    /// (`docs/internals/hazards.md#3-stale-votes`).
     ResumeWithoutLock,
-    /// A vote is created only if the lease has not been renewed since it was read (`docs/hazards.md#3-stale-votes`).
+    /// A vote is created only if the lease has not been renewed since it was read
+    /// (`docs/internals/hazards.md#3-stale-votes`).
     VoteChecksLease,
-    /// A vote requires a stopped IO thread (`docs/hazards.md#4-ack-after-vote`).
+    /// A vote requires a stopped IO thread (`docs/internals/hazards.md#4-ack-after-vote`).
     StopIoBeforeVote,
-    /// With `skip_replica_start`, a restarted mysqld does not resume replication (`docs/hazards.md#4-ack-after-vote`).
+    /// With `skip_replica_start`, a restarted mysqld does not resume replication
+    /// (`docs/internals/hazards.md#4-ack-after-vote`).
     StopSurvivesRestart,
-    /// With `relay_log_recovery=OFF`, a killed replica keeps what it has received (`docs/hazards.md#7-relay-log-loss`).
+    /// With `relay_log_recovery=OFF`, a killed replica keeps what it has received
+    /// (`docs/internals/hazards.md#7-relay-log-loss`).
     RelaySurvives,
     /// A vote does not count if its incarnation may have lost acknowledged transactions
-    /// (`docs/hazards.md#7-relay-log-loss`).
+    /// (`docs/internals/hazards.md#7-relay-log-loss`).
     KnownIncarnation,
     /// A new incarnation is recorded only after a later heartbeat is acknowledged and the member has caught up
-    /// (`docs/hazards.md#7-relay-log-loss`).
+    /// (`docs/internals/hazards.md#7-relay-log-loss`).
     CaughtUp,
     /// `lease.writes_enabled` identifies the last writer, without which an election needs a quorum
-    /// (`docs/hazards.md#13-last-writer-lockout`).
+    /// (`docs/internals/hazards.md#13-last-writer-lockout`).
     LeaseNamesLastWriter,
-    /// The statement that enables writes includes the lease deadline (`docs/hazards.md#14-late-write-enable`).
+    /// The statement that enables writes includes the lease deadline
+    /// (`docs/internals/hazards.md#14-late-write-enable`).
     EnableCarriesDeadline,
-    /// Undoing a switchover claims `master` before it enables writes (`docs/hazards.md#19-abandoned-switchover`).
+    /// Undoing a switchover claims `master` before it enables writes
+    /// (`docs/internals/hazards.md#19-abandoned-switchover`).
     UndoTakesMaster,
-    /// An agent removes a `master` that it owns without a lease (`docs/hazards.md#20-ambiguous-write`).
+    /// An agent removes a `master` that it owns without a lease (`docs/internals/hazards.md#20-ambiguous-write`).
     DropStray,
     /// A member is recorded in the sync set before it acknowledges.
     RecordBeforeEnabling,
     /// A member is removed from the sync set only when it is known to have stopped acknowledging.
     CertainBeforeRemoving,
     /// A removal records a floor, read after the other members acknowledged a marker
-    /// (`docs/hazards.md#5-quorum-change`).
+    /// (`docs/internals/hazards.md#5-quorum-change`).
     FloorOnRemoval,
     /// A member publishes its intent to acknowledge, then reads `topology` again
-    /// (`docs/hazards.md#18-stale-membership`).
+    /// (`docs/internals/hazards.md#18-stale-membership`).
     IntentBeforeEnabling,
     /// A new primary's sync set keeps every member that may already acknowledge its commits.
     NewSetKeepsMembers,
     /// A replica that attaches to a switchover's target early stays in the sync set
-    /// (`docs/hazards.md#31-early-attach`).
+    /// (`docs/internals/hazards.md#31-early-attach`).
     EarlyReplicaStaysInSet,
-    /// Only a primary that has enabled writes tells replicas to attach early (`docs/hazards.md#31-early-attach`).
+    /// Only a primary that has enabled writes tells replicas to attach early
+    /// (`docs/internals/hazards.md#31-early-attach`).
     AttachAfterPromotion,
     /// The winner waits for the failsafe window after its quorum stopped replicating.
     WaitFailsafeWindow,

@@ -1,5 +1,5 @@
-//! Members leave and join the sync set while the primary is writable (`docs/hazards.md#5-quorum-change`,
-//! `docs/hazards.md#18-stale-membership`).
+//! Members leave and join the sync set while the primary is writable (`docs/internals/hazards.md#5-quorum-change`,
+//! `docs/internals/hazards.md#18-stale-membership`).
 
 use crate::election::vacancy;
 use crate::ensemble::send;

@@ -1,4 +1,4 @@
-//! Model checks of fast takeover (`docs/fast-takeover.md`).
+//! Model checks of fast takeover (`docs/guides/fast-takeover.md`).
 //!
 //! The other models rely on the lease to stop the old primary. This one has no time: the old primary stays writable
 //! forever, and every claim enables writes at once. A claim that waits for the lease is left to `whole.rs`.
@@ -341,7 +341,7 @@ fn one_server_acknowledges_commits() {
     checker.assert_properties();
 }
 
-/// See `docs/hazards.md#21-unrevoked-primary`.
+/// See `docs/internals/hazards.md#21-unrevoked-primary`.
 #[test]
 #[ignore = "slow"]
 fn votes_must_revoke_the_lease() {
@@ -352,7 +352,7 @@ fn votes_must_revoke_the_lease() {
     needs(Rule::OptIn, OPT_IN);
 }
 
-/// See `docs/hazards.md#22-restored-acknowledgements`.
+/// See `docs/internals/hazards.md#22-restored-acknowledgements`.
 #[test]
 #[ignore = "slow"]
 fn voters_must_not_return_to_the_old_primary() {
@@ -360,7 +360,7 @@ fn voters_must_not_return_to_the_old_primary() {
     needs(Rule::StaysStopped, ONE_ACKNOWLEDGES);
 }
 
-/// See `docs/hazards.md#23-needless-takeover`.
+/// See `docs/internals/hazards.md#23-needless-takeover`.
 #[test]
 #[ignore = "slow"]
 fn healthy_or_paused_primary_must_not_be_deposed() {

@@ -34,7 +34,7 @@ fn relay_logs_that_are_not_applied() {
     holds(&bounds(small.clone(), Scope { kinds: Faults { expiry: true, ..small.kinds }, ..small }));
 }
 
-/// A power failure loses acknowledged transactions (`docs/hazards.md#7-relay-log-loss`).
+/// A power failure loses acknowledged transactions (`docs/internals/hazards.md#7-relay-log-loss`).
 #[test]
 #[ignore = "slow"]
 fn relay_logs_that_are_lost_with_the_power() {
@@ -54,7 +54,7 @@ fn switchovers_and_their_outcomes() {
     holds(&Scope { switchovers: true, heals: true, kinds: NO_FAULTS, ..Scope::small() });
 }
 
-/// See `docs/hazards.md#31-early-attach`.
+/// See `docs/internals/hazards.md#31-early-attach`.
 #[test]
 #[ignore = "slow"]
 fn early_attach_with_switchovers_crashes_and_sync_set_changes() {
@@ -71,8 +71,8 @@ fn answers_that_come_late() {
     holds(&bounds(small.clone(), Scope { kinds: Faults { crash: true, ..small.kinds }, ..small }));
 }
 
-/// A claim or vote is applied after it has timed out (`docs/hazards.md#20-ambiguous-write`,
-/// `docs/hazards.md#3-stale-votes`).
+/// A claim or vote is applied after it has timed out (`docs/internals/hazards.md#20-ambiguous-write`,
+/// `docs/internals/hazards.md#3-stale-votes`).
 #[test]
 #[ignore = "slow"]
 fn claims_that_land_late() {

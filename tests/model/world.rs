@@ -70,7 +70,8 @@ pub(crate) struct Tree {
     pub(crate) locks: [Option<Lock>; SERVERS],
     /// The servers whose current incarnation is recorded in `topology.durability.incarnations`.
     pub(crate) known: Servers,
-    /// The members whose `agents/<name>` announces the intent to acknowledge (`docs/hazards.md#18-stale-membership`).
+    /// The members whose `agents/<name>` announces the intent to acknowledge
+    /// (`docs/internals/hazards.md#18-stale-membership`).
     pub(crate) intent: Servers,
 }
 
@@ -91,7 +92,7 @@ pub(crate) struct Lock {
     pub(crate) received: Writes,
     /// The vote's `topology_version` is current.
     pub(crate) current: bool,
-    /// The vote comes from the member's recorded incarnation (`docs/hazards.md#7-relay-log-loss`).
+    /// The vote comes from the member's recorded incarnation (`docs/internals/hazards.md#7-relay-log-loss`).
     pub(crate) known: bool,
     /// Ticks for which the voter's IO thread is known to have been stopped, capped at the failsafe window.
     pub(crate) io_stopped_for: u8,
@@ -123,7 +124,8 @@ pub(crate) struct Host {
     pub(crate) io: bool,
     /// The replica acknowledges: it connected while replica-side semi-sync was on.
     pub(crate) semi: bool,
-    /// The member has seen itself in the sync set and will enable `semi` (`docs/hazards.md#18-stale-membership`).
+    /// The member has seen itself in the sync set and will enable `semi`
+    /// (`docs/internals/hazards.md#18-stale-membership`).
     pub(crate) enabling: bool,
     /// Ticks since the agent stopped the IO thread for an election, if it did.
     pub(crate) io_stopped_for: Option<u8>,
@@ -134,11 +136,11 @@ pub(crate) struct Host {
     /// The part of `wait` that covers the old lease. The rest covers the failsafe window.
     pub(crate) wait_lease: u8,
     /// The checks have passed, but the statement that enables writes is not sent yet
-    /// (`docs/hazards.md#14-late-write-enable`).
+    /// (`docs/internals/hazards.md#14-late-write-enable`).
     pub(crate) enabling_writes: bool,
     /// The transaction in flight.
     pub(crate) request: Option<Request>,
-    /// A request that has timed out but may still be applied (`docs/hazards.md#20-ambiguous-write`).
+    /// A request that has timed out but may still be applied (`docs/internals/hazards.md#20-ambiguous-write`).
     pub(crate) late: Option<Request>,
     /// Ticks left in the failsafe window.
     pub(crate) failsafe_left: u8,

@@ -1,4 +1,4 @@
-//! Interrupts each procedure at each of its side effects, on real clusters. See `docs/testing.md#procedures`.
+//! Interrupts each procedure at each of its side effects, on real clusters. See `docs/internals/testing.md#procedures`.
 //!
 //! A *step* is a side effect that `intercept.py` saw in a run without faults. A *case* fails one step or kills the
 //! command after it, and then runs a follow-up command.

@@ -74,7 +74,7 @@ fn a_restarted_mysqld_is_flushed_and_still_trusted() {
     });
 }
 
-/// `async` has no quorum that would reject the rebooted server. See `docs/hazards.md#24-unflushed-catch-up`.
+/// `async` has no quorum that would reject the rebooted server. See `docs/internals/hazards.md#24-unflushed-catch-up`.
 #[test]
 fn a_leader_that_loses_power_is_not_promoted_until_it_is_cloned() {
     let plan = || Plan { service_unit: true, ..Plan::three_hosts(DurabilityMode::Async) };

@@ -83,7 +83,7 @@ impl DiskFaults {
 
 impl World {
     /// Returns whether the last writer takes its restart for an operator's `read_only`, because a reboot lost the file
-    /// that tells them apart. That needs an operator (`docs/state-files.md`).
+    /// that tells them apart. That needs an operator (`docs/internals/state-files.md`).
     pub(crate) fn is_read_only_after_lost_state(&self) -> bool {
         let topology = self.topology().filter(|topology| topology.reason == Reason::ManualReadOnly);
         let last_writer = topology.and_then(|topology| topology.last_writer.as_deref());

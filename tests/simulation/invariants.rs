@@ -114,7 +114,7 @@ impl World {
     }
 
     /// Returns true if this host has supervised its server for long enough to fence it. A restarted agent needs a
-    /// moment, and a suspended server is fenced within a second of resuming (`docs/protocol.md#guarantees`).
+    /// moment, and a suspended server is fenced within a second of resuming (`docs/internals/protocol.md#guarantees`).
     fn is_watched(&self, i: usize) -> bool {
         let long = |since: u64| self.t - since.max(self.hosts[i].thawed) > 2 * BUDGET;
         let (agent, guard) = (&self.agents[i], &self.guards[i]);
@@ -209,7 +209,7 @@ impl World {
         assert!(lost.is_empty(), "acknowledged and not on the new primary db{}: {lost:?}", i + 1);
     }
 
-    /// The history of a promotion lists every transaction known to be lost (`docs/protocol.md#guarantees`).
+    /// The history of a promotion lists every transaction known to be lost (`docs/internals/protocol.md#guarantees`).
     fn assert_losses_are_listed(&self) {
         for node in self.zk.nodes.values() {
             let Record::History(history) = &node.record else { continue };

@@ -157,41 +157,42 @@ fn invariants_hold_under_faults() {
 }
 
 /// A long-absent member leaves the sync set, by an account lock if its agent cannot confirm. It must not acknowledge
-/// while evicted, whenever it returns. See `docs/hazards.md#6-incomplete-eviction`.
+/// while evicted, whenever it returns. See `docs/internals/hazards.md#6-incomplete-eviction`.
 #[test]
 fn absent_member_is_evicted_and_readmitted() {
     run_all(FaultScenario::Absent, ABSENT);
 }
 
 /// ZooKeeper outages last from moments to several lease TTLs. The primary stays writable, no write waits, and no role
-/// changes (`docs/protocol.md#failsafe`).
+/// changes (`docs/internals/protocol.md#failsafe`).
 #[test]
 fn zookeeper_outage_does_not_stop_writes() {
     run_all(FaultScenario::Calm, CALM);
 }
 
 /// Zones fail, mostly the primary's. Another zone takes over automatically, and no acknowledged write is lost
-/// (`docs/protocol.md#zones`).
+/// (`docs/internals/protocol.md#zones`).
 #[test]
 fn another_zone_takes_over_from_a_lost_zone() {
     run_all(FaultScenario::Zones, ZONES);
 }
 
 /// A vote does not count if its incarnation may have lost acknowledged transactions
-/// (`docs/hazards.md#7-relay-log-loss`). The cluster recovers automatically, even if every host lost power.
+/// (`docs/internals/hazards.md#7-relay-log-loss`). The cluster recovers automatically, even if every host lost power.
 #[test]
 fn hosts_lose_what_was_not_synced() {
     run_all(FaultScenario::Power, POWER);
 }
 
-/// Some members are non-sync or cascade, and their settings change at run time (`docs/non-sync-replicas.md`). Every
-/// cascade ends up on its source.
+/// Some members are non-sync or cascade, and their settings change at run time (`docs/guides/non-sync-replicas.md`).
+/// Every cascade ends up on its source.
 #[test]
 fn invariants_hold_with_non_sync_replicas() {
     run_all(FaultScenario::NonSync, NON_SYNC);
 }
 
-/// Any member enters and leaves maintenance at any time, without the subcommand's checks (`docs/maintenance.md`).
+/// Any member enters and leaves maintenance at any time, without the subcommand's checks
+/// (`docs/guides/maintenance.md`).
 #[test]
 fn invariants_hold_with_maintenance() {
     run_all(FaultScenario::Maintenance, MAINTENANCE);

@@ -1,4 +1,4 @@
-//! Maintenance (`docs/maintenance.md`): random requests and scripts. The invariants of non-sync replicas apply.
+//! Maintenance (`docs/guides/maintenance.md`): random requests and scripts. The invariants of non-sync replicas apply.
 
 use std::collections::BTreeMap;
 
@@ -104,7 +104,7 @@ fn replica_returns_automatically_after_an_orderly_shutdown() {
     });
 }
 
-/// See `docs/hazards.md#29-unsafe-maintenance`.
+/// See `docs/internals/hazards.md#29-unsafe-maintenance`.
 #[test]
 fn member_votes_until_it_has_left_the_sync_set() {
     run(lossless, |w| {
@@ -119,7 +119,7 @@ fn member_votes_until_it_has_left_the_sync_set() {
     });
 }
 
-/// See `docs/hazards.md#29-unsafe-maintenance`.
+/// See `docs/internals/hazards.md#29-unsafe-maintenance`.
 #[test]
 fn last_replicas_stay_in_the_sync_set() {
     run(lossless, |w| {

@@ -1,4 +1,4 @@
-//! Non-sync and cascading replicas (`docs/non-sync-replicas.md`): their random settings, invariants and scripts.
+//! Non-sync and cascading replicas (`docs/guides/non-sync-replicas.md`): their random settings, invariants and scripts.
 
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, MemberState, Mode};
@@ -84,7 +84,8 @@ impl World {
     pub(crate) fn expected_source(&self, i: usize, primary: usize) -> usize {
         let source_of = |host: &usize| self.plan.keys(*host).source();
         let in_cycle = std::iter::successors(source_of(&i), source_of).take(self.plan.hosts).any(|host| host == i);
-        // A former primary unlocks an evicted account only when it is the primary again (`docs/non-sync-replicas.md`).
+        // A former primary unlocks an evicted account only when it is the primary again
+        // (`docs/guides/non-sync-replicas.md`).
         let name = |host: usize| format!("db{}", host + 1);
         let is_locked =
             |source| self.topology().is_some_and(|topology| topology.durability.is_locked_at(&name(i), &name(source)));
@@ -214,7 +215,7 @@ fn cascade_does_not_return_to_a_source_that_it_cannot_reach() {
     });
 }
 
-/// See `docs/hazards.md#26-replica-ahead-of-the-winner` and `docs/hazards.md#27-unsound-cascade`.
+/// See `docs/internals/hazards.md#26-replica-ahead-of-the-winner` and `docs/internals/hazards.md#27-unsound-cascade`.
 #[test]
 fn replicas_that_are_ahead_of_the_winner_are_reported() {
     let plan = || Plan { k: 2, ..remote_site() };
@@ -231,7 +232,7 @@ fn replicas_that_are_ahead_of_the_winner_are_reported() {
     });
 }
 
-/// See `docs/hazards.md#25-early-exit-from-the-quorum`.
+/// See `docs/internals/hazards.md#25-early-exit-from-the-quorum`.
 #[test]
 fn member_votes_until_it_has_left_the_sync_set() {
     run(

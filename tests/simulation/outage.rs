@@ -1,4 +1,5 @@
-//! The whole ensemble fails and returns, while hosts and replication stay healthy (`docs/protocol.md#failsafe`).
+//! The whole ensemble fails and returns, while hosts and replication stay healthy
+//! (`docs/internals/protocol.md#failsafe`).
 //!
 //! In half of the outages ZooKeeper is unreachable and sessions expire. In the others it stalls, and every session then
 //! gets a full timeout, as after a ZooKeeper leader election.

@@ -1,5 +1,5 @@
 //! One host or all hosts lose power, and with it the end of their relay logs, which MySQL does not sync before it
-//! acknowledges (`docs/hazards.md#7-relay-log-loss`).
+//! acknowledges (`docs/internals/hazards.md#7-relay-log-loss`).
 
 use support::rng::Rng;
 

@@ -1,4 +1,4 @@
-//! Counts the sequential round trips for which a role change stops writes (`docs/round-trips.md`).
+//! Counts the sequential round trips for which a role change stops writes (`docs/internals/round-trips.md`).
 //!
 //! The controller decides what is sent, and in which order. The costs of the remote steps are assumptions, given below.
 
@@ -87,7 +87,7 @@ fn switchover_without_spare_replicas() {
 }
 
 /// Runs `script` once db3 replicates from db2, the target of a switchover, while db1 is still writable.
-/// See `docs/hazards.md#31-early-attach`.
+/// See `docs/internals/hazards.md#31-early-attach`.
 fn after_early_attach(script: impl Fn(&mut World)) {
     run(
         || Plan::three_hosts(DurabilityMode::Lossless),

@@ -1,4 +1,4 @@
-//! Scripted scenarios for `failover.fast_takeover` (`docs/fast-takeover.md`).
+//! Scripted scenarios for `failover.fast_takeover` (`docs/guides/fast-takeover.md`).
 
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, Mode};
@@ -55,7 +55,7 @@ fn dead_host_is_replaced_within_its_lease() {
     }
 }
 
-/// The invariants check that db1 acknowledges nothing. See `docs/hazards.md#22-restored-acknowledgements`.
+/// The invariants check that db1 acknowledges nothing. See `docs/internals/hazards.md#22-restored-acknowledgements`.
 #[test]
 fn voter_that_restarts_does_not_acknowledge_to_the_old_primary() {
     run(three, |w| {
@@ -103,7 +103,7 @@ fn primary_that_returns_at_any_step_causes_no_second_writer() {
     }
 }
 
-/// See `docs/hazards.md#23-needless-takeover`.
+/// See `docs/internals/hazards.md#23-needless-takeover`.
 #[test]
 fn reachable_primary_is_not_deposed() {
     run(three, |w| {
@@ -144,7 +144,7 @@ fn one_bad_link_is_not_enough_if_one_vote_is_a_quorum() {
     );
 }
 
-/// See `docs/hazards.md#21-unrevoked-primary`.
+/// See `docs/internals/hazards.md#21-unrevoked-primary`.
 #[test]
 fn primary_and_quorum_must_have_opted_in() {
     for opted_in in [[DB2, DB3], [DB1, DB2]] {

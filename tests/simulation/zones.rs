@@ -1,7 +1,7 @@
 //! Five hosts in three zones. Whole zones crash or are partitioned, usually the primary's.
 //!
 //! Half of these runs have no other fault. In those, another zone must take over automatically if the sync set excluded
-//! the primary's zone when it failed (`docs/protocol.md#zones`).
+//! the primary's zone when it failed (`docs/internals/protocol.md#zones`).
 
 use mysql_ha_agent::model::records::Topology;
 use support::rng::Rng;

@@ -5,15 +5,15 @@
 const PAGES: &[&str] = &[
     "README.md",
     "crates/client/README.md",
-    "docs/applications.md",
-    "docs/getting-started.md",
-    "docs/maintenance.md",
-    "docs/mysqld-service.md",
-    "docs/operations.md",
-    "docs/recovery.md",
+    "docs/guides/applications.md",
+    "docs/guides/getting-started.md",
+    "docs/guides/maintenance.md",
+    "docs/reference/mysqld-service.md",
+    "docs/guides/operations.md",
+    "docs/guides/recovery.md",
     "docs/reference/metrics.md",
-    "docs/tls.md",
-    "docs/troubleshooting.md",
+    "docs/guides/tls.md",
+    "docs/guides/troubleshooting.md",
 ];
 
 /// All blocks in this language.

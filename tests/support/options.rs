@@ -47,7 +47,7 @@ impl Default for ClusterOptions {
     fn default() -> Self {
         let settings = [
             ("zookeeper.session_timeout", json!("3s")),
-            // 0.3 + 3 × 0.5 + 0.5 + 0.06 s fits into the 3 s TTL (`docs/protocol.md#lease`).
+            // 0.3 + 3 × 0.5 + 0.5 + 0.06 s fits into the 3 s TTL (`docs/internals/protocol.md#lease`).
             ("zookeeper.renew_interval", json!("300ms")),
             ("zookeeper.op_timeout", json!("500ms")),
             ("fencing.budget", json!("500ms")),

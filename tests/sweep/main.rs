@@ -1,5 +1,5 @@
 //! The sweep: applies MySQL's statements and variables to real clusters, and checks that `status` tells the truth about
-//! a failover. See `docs/testing.md#sweep`.
+//! a failover. See `docs/internals/testing.md#sweep`.
 //!
 //! A *case* is an action on a target. A *trial* applies a batch of cases to one cluster. A batch that fails a check or
 //! is not ready is split, until each case has either passed a crash test or been tried alone.

@@ -3,8 +3,8 @@
 #
 #   do      Steps, separated by "; ". They share a session, which stays open. If they are all SQL, the application's
 #           account tries them too.
-#   undo    Steps that reverse the action, or what `status` and docs/recovery.md tell an operator to do. The action's
-#           sessions end afterwards.
+#   undo    Steps that reverse the action, or what `status` and docs/guides/recovery.md tell an operator to do. The
+#           action's sessions end afterwards.
 #   on      The targets: primary (db1), replica (db2, which an election prefers), follower (db3) or both (db2 and db3).
 #           The default is [primary, replica, both].
 #   local   On a replica, root pauses the agent and lifts super_read_only for each statement, and does not log it.

@@ -1,4 +1,4 @@
-//! Kills or freezes a process in each phase of a switchover. See `docs/testing.md#switchover-faults`.
+//! Kills or freezes a process in each phase of a switchover. See `docs/internals/testing.md#switchover-faults`.
 //!
 //! The phases are not listed anywhere. Each cluster repeats switchovers, and its agents report every new decision
 //! before they execute it. The first decision that has not met every fault yet gets the next one.

@@ -23,7 +23,7 @@ const HANDOVER: Duration = Duration::from_secs(5);
 /// Without the third server, the new primary's commits wait until the old one has attached and joined the sync set.
 const REJOIN: Duration = Duration::from_millis(3500);
 /// MySQL cannot stop an IO thread that is logging in to a frozen server before `replica_net_timeout`
-/// (`docs/hazards.md#31-early-attach`).
+/// (`docs/internals/hazards.md#31-early-attach`).
 const STUCK_LOGIN: Duration = Duration::from_secs(5);
 /// The longest stall if the holder of the lease fails.
 const FAILOVER: Duration = Duration::from_secs(20);

@@ -2,8 +2,8 @@
 //! `topology` while all servers are read-only.
 //!
 //! It only writes a `topology` that has no primary and names this server as the last writer. The agents then hold a
-//! normal election, in which the last writer needs no other vote (`docs/hazards.md#13-last-writer-lockout`). Other
-//! servers join once they replicate from it.
+//! normal election, in which the last writer needs no other vote (`docs/internals/hazards.md#13-last-writer-lockout`).
+//! Other servers join once they replicate from it.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! `leave`: removes the local server from the cluster.
 //!
-//! A replica must stay in the sync set for as long as it can acknowledge (`docs/protocol.md#sync-set`). It leaves in
-//! this order:
+//! A replica must stay in the sync set for as long as it can acknowledge (`docs/internals/protocol.md#sync-set`). It
+//! leaves in this order:
 //!
 //! 1. Verify that its agent is stopped, by locking `state_dir`.
 //! 2. Disable semi-sync, stop the IO thread, and read both back.

@@ -1,4 +1,5 @@
-//! Compares a candidate's variables, plugins and components with the primary's (`docs/channels.md#different-settings`).
+//! Compares a candidate's variables, plugins and components with the primary's
+//! (`docs/reference/channels.md#different-settings`).
 
 use crate::mysql::facts::setup::Setup;
 
@@ -104,7 +105,7 @@ mod tests {
 
     #[test]
     fn the_ignored_names_are_documented() {
-        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/channels.md")).unwrap();
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/channels.md")).unwrap();
         for pattern in IGNORED.split(' ') {
             assert!(page.contains(&format!("`{pattern}`")), "{pattern}");
         }

@@ -1,7 +1,8 @@
 //! Builds the first `topology` for `bootstrap`.
 //!
 //! The record says that there is no primary and that this server is the last writer. The last writer needs no other
-//! vote (`docs/hazards.md#13-last-writer-lockout`), so any transaction that it lacks is lost. `bootstrap` refuses if:
+//! vote (`docs/internals/hazards.md#13-last-writer-lockout`), so any transaction that it lacks is lost. `bootstrap`
+//! refuses if:
 //!
 //! - Another server is writable, or replicates from another running source.
 //! - A running agent reports transactions that this server lacks.

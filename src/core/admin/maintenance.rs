@@ -1,8 +1,8 @@
-//! Maintenance of one member, and the orderly shutdown of a replica (`docs/maintenance.md`).
+//! Maintenance of one member, and the orderly shutdown of a replica (`docs/guides/maintenance.md`).
 //!
 //! An entry in `control/maintenance` makes the member non-sync and `NA`. It then leaves and rejoins
 //! the sync set in the usual order, so the checks here affect only availability
-//! (`docs/hazards.md#29-unsafe-maintenance`).
+//! (`docs/internals/hazards.md#29-unsafe-maintenance`).
 
 use std::collections::BTreeMap;
 

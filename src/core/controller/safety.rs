@@ -101,9 +101,9 @@ fn is_managed(ctx: &Context<'_>) -> bool {
     ctx.view.config.managed || replaced::is_local(ctx)
 }
 
-/// Fences a managed server that is writable without a valid lease, in any state (`docs/protocol.md#guarantees`). The
-/// fencing task handles lease expiry independently. This rule covers the other causes: a restart after expiry, an
-/// operator's `SET GLOBAL`, or a lease that another agent took.
+/// Fences a managed server that is writable without a valid lease, in any state
+/// (`docs/internals/protocol.md#guarantees`). The fencing task handles lease expiry independently. This rule covers the
+/// other causes: a restart after expiry, an operator's `SET GLOBAL`, or a lease that another agent took.
 pub(super) fn writable_without_lease(
     ctx: &Context<'_>,
     local: &LocalState,
@@ -228,7 +228,7 @@ pub(super) fn overwritten_master(ctx: &Context<'_>) -> Option<Outcome> {
 }
 
 /// Removes a `master` that our session owns without a lease, because it blocks the other members. A transaction that
-/// timed out and was applied later can leave one (`docs/hazards.md#20-ambiguous-write`).
+/// timed out and was applied later can leave one (`docs/internals/hazards.md#20-ambiguous-write`).
 pub(super) fn stray_master(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
     let master = ctx.own_master()?;
     // Our pending release will delete the node.
@@ -246,14 +246,14 @@ pub(super) fn stray_master(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
         return Some(Outcome::wait(Role::Replica, Reason::StrayMaster, text).urgent());
     }
     // Let the lease expire. Only a holder that enabled writes and is proven read-only may release it
-    // (`docs/hazards.md#2-early-release`).
+    // (`docs/internals/hazards.md#2-early-release`).
     let ops = delete_master(ctx.topology()?, master);
     let text = "removing the master node, which this agent owns without a lease";
     Some(Outcome::wait(Role::Replica, Reason::StrayMaster, text).write(Purpose::DropStrayMaster, ops).urgent())
 }
 
 /// Every claim rewrites `topology`, but each new `master` has version 0. Without the `topology` check, this could
-/// delete the next holder's node (`docs/hazards.md#1-stale-renewal`).
+/// delete the next holder's node (`docs/internals/hazards.md#1-stale-renewal`).
 fn delete_master(topology: &Versioned<Topology>, master: &Versioned<Master>) -> Vec<Op> {
     vec![Op::Check(Path::Topology, topology.version), Op::Delete(Path::Master, master.version)]
 }

@@ -1,5 +1,5 @@
 //! Counts successful and missing acknowledgements to decide when `lossless` degrades to asynchronous replication and
-//! when it is restored (`docs/protocol.md#degrading`).
+//! when it is restored (`docs/internals/protocol.md#degrading`).
 //!
 //! Each period counts at most once, however many commits wait. A success resets the failures and a failure resets the
 //! successes, so flapping causes no transition. A late acknowledgement is still a success, so slow replicas do not

@@ -3,7 +3,7 @@
 //! A dead host never confirms that it has stopped acknowledging, and a partitioned or suspended one may acknowledge the
 //! next commit. While it stays in the sync set, an election needs its vote. The primary therefore locks all of the
 //! member's accounts, kills its connections, and verifies that they are gone. The member then cannot acknowledge, even
-//! if it resumes. Numbers below refer to `docs/hazards.md`.
+//! if it resumes. Numbers below refer to `docs/internals/hazards.md`.
 //!
 //! - A lock does not end existing connections, and a killed connection reconnects (6). The order is: lock, kill,
 //!   verify, wait for a heartbeat, record the removal.
@@ -251,7 +251,8 @@ fn remove_evicted(
         return None;
     }
     let watermark = acknowledged_since(ctx, since, durability.ack_count())?;
-    // The heartbeat counts only if semi-sync was enforced throughout (`docs/hazards.md#9-semi-sync-fallback`).
+    // The heartbeat counts only if semi-sync was enforced throughout
+    // (`docs/internals/hazards.md#9-semi-sync-fallback`).
     if *read_at <= since || !facts.semi_sync.waits_for(durability.ack_count()) {
         return None;
     }

@@ -1,4 +1,5 @@
-//! Keeps apart servers whose GTIDs no longer describe the same data (`docs/hazards.md#28-broken-gtid-history`).
+//! Keeps apart servers whose GTIDs no longer describe the same data
+//! (`docs/internals/hazards.md#28-broken-gtid-history`).
 //!
 //! Replication, elections and every comparison assume that a GTID names one transaction, and that every commit has one.
 //! That ends when a running server's `gtid_executed` shrinks, when a replica gains a GTID of the primary without

@@ -67,7 +67,7 @@ pub(super) fn degrades_for<'a>(ctx: &Context<'_>, durability: &'a Durability) ->
 
 /// Returns the set executed before the last heartbeat, if that was sent after `since` and at least `count` members
 /// acknowledged it. A heartbeat that returned while semi-sync was briefly off proves nothing, even if every probe shows
-/// it on (`docs/hazards.md#9-semi-sync-fallback`).
+/// it on (`docs/internals/hazards.md#9-semi-sync-fallback`).
 pub(super) fn acknowledged_since<'a>(ctx: &Context<'a>, since: Moment, count: u32) -> Option<&'a GtidSet> {
     let heartbeat = ctx.view.server.heartbeat.as_ref()?;
     let acknowledged = member_acks(&ctx.topology()?.record, heartbeat) >= count;

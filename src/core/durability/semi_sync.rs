@@ -1,5 +1,5 @@
 //! Source-side semi-sync: enforces it, degrades when acknowledgements stop, and restores it
-//! (`docs/protocol.md#degrading`). [`super::sync_set`] lists the hazards.
+//! (`docs/internals/protocol.md#degrading`). [`super::sync_set`] lists the hazards.
 
 use std::time::Duration;
 
@@ -113,8 +113,8 @@ fn running_replicas(ctx: &Context<'_>, topology: &Topology, promoted_at: Moment)
 }
 
 /// Commits a marker if commits are blocked and a member has since enabled semi-sync
-/// (`docs/hazards.md#16-stuck-commits`). An IO thread can reconnect unnoticed between two probes, so a marker that had
-/// no effect is repeated with backoff.
+/// (`docs/internals/hazards.md#16-stuck-commits`). An IO thread can reconnect unnoticed between two probes, so a marker
+/// that had no effect is repeated with backoff.
 pub(crate) fn write_marker(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;

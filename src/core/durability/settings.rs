@@ -1,6 +1,6 @@
 //! Changes `failover.durability` or `failover.sync_replicas` in a running cluster. The primary records its configured
 //! values in `topology`, and those apply to all members regardless of their own configuration
-//! (`docs/hazards.md#5-quorum-change`).
+//! (`docs/internals/hazards.md#5-quorum-change`).
 //!
 //! - Raising the ack count shrinks the quorum, which could miss commits made under the old count. Change MySQL first.
 //!   Record it once a later heartbeat is acknowledged, with that heartbeat's watermark as the floor.

@@ -39,7 +39,7 @@ impl SyncState {
 }
 
 /// A commit that makes a sync set member acknowledge what it received before it enabled semi-sync
-/// (`docs/hazards.md#16-stuck-commits`).
+/// (`docs/internals/hazards.md#16-stuck-commits`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Marker {
     /// When the marker was first requested, or when it was sent.
@@ -52,7 +52,7 @@ pub struct Marker {
     pub(super) joined: Option<Moment>,
 }
 
-/// A sync set member whose incarnation differs from the recorded one (`docs/hazards.md#7-relay-log-loss`).
+/// A sync set member whose incarnation differs from the recorded one (`docs/internals/hazards.md#7-relay-log-loss`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewIncarnation {
     /// The new incarnation.

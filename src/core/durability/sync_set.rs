@@ -5,33 +5,33 @@
 //! - A replica r acknowledges before it is recorded, so an election could miss a write that only r has. → The primary
 //!   records r first ([`crate::core::records::topology`]). r enables semi-sync only after it sees that in a live
 //!   session (`acks::reconcile`).
-//! - r decides to enable semi-sync while the primary removes it (`docs/hazards.md#18-stale-membership`). → r first
-//!   publishes `acknowledges: true`, and acts only on a `topology` read after that. The removal checks the version of
-//!   `agents/r` that says `false`. Whichever comes later fails.
+//! - r decides to enable semi-sync while the primary removes it (`docs/internals/hazards.md#18-stale-membership`). → r
+//!   first publishes `acknowledges: true`, and acts only on a `topology` read after that. The removal checks the
+//!   version of `agents/r` that says `false`. Whichever comes later fails.
 //! - r is removed while it can still acknowledge, because its IO thread was not restarted
-//!   (`docs/hazards.md#4-ack-after-vote`). → The primary first marks r as `retiring`, and keeps it in S. It removes r
-//!   once r's agent confirms that both the variable and the status are off, or that mysqld has exited. A restarted
-//!   mysqld does not start replication.
-//! - Only r acknowledged a recent write, so no other vote would contain it (`docs/hazards.md#5-quorum-change`). → The
-//!   removal waits until a heartbeat *sent after* the confirmation is acknowledged. The members that acknowledge it
-//!   have everything before it, and the smaller quorum includes one of them. The heartbeat's watermark becomes the
-//!   floor.
+//!   (`docs/internals/hazards.md#4-ack-after-vote`). → The primary first marks r as `retiring`, and keeps it in S. It
+//!   removes r once r's agent confirms that both the variable and the status are off, or that mysqld has exited. A
+//!   restarted mysqld does not start replication.
+//! - Only r acknowledged a recent write, so no other vote would contain it
+//!   (`docs/internals/hazards.md#5-quorum-change`). → The removal waits until a heartbeat *sent after* the confirmation
+//!   is acknowledged. The members that acknowledge it have everything before it, and the smaller quorum includes one of
+//!   them. The heartbeat's watermark becomes the floor.
 //! - The dump thread of r's last semi-sync connection outlives it, and would count as an unmanaged replica. The raised
 //!   ack count would block commits. → The primary kills that thread, and removes r only once it is gone.
 //! - A member without an agent cannot confirm. → It stays in S, unless it has a dedicated replication account and is
 //!   evicted ([`crate::core::durability::eviction`]).
 //! - A member's host crashes, loses acknowledged transactions, and votes without them
-//!   (`docs/hazards.md#7-relay-log-loss`). → S records each member's incarnation, and a vote from another one does not
-//!   count. The primary records a new incarnation once a later heartbeat is acknowledged and the member has received
-//!   everything before it ([`record_incarnation`]). Each acknowledged write is then on k members whose votes count.
-//!   Earlier writes are on the members that acknowledged the heartbeat, and the old incarnation cannot have
+//!   (`docs/internals/hazards.md#7-relay-log-loss`). → S records each member's incarnation, and a vote from another one
+//!   does not count. The primary records a new incarnation once a later heartbeat is acknowledged and the member has
+//!   received everything before it ([`record_incarnation`]). Each acknowledged write is then on k members whose votes
+//!   count. Earlier writes are on the members that acknowledged the heartbeat, and the old incarnation cannot have
 //!   acknowledged later ones.
 //! - A delayed write clears `degraded` after semi-sync was disabled again, so unreplicated commits look protected. →
 //!   The primary rewrites `topology` before it disables semi-sync, which makes older writes fail
 //!   (`semi_sync::degrade`).
-//! - Source-side semi-sync is off, has timed out, or has too low an ack count (`docs/hazards.md#9-semi-sync-fallback`).
-//!   → Every probe checks it. If it cannot be enforced, the cluster is recorded as degraded, which prevents automatic
-//!   promotion.
+//! - Source-side semi-sync is off, has timed out, or has too low an ack count
+//!   (`docs/internals/hazards.md#9-semi-sync-fallback`). → Every probe checks it. If it cannot be enforced, the cluster
+//!   is recorded as degraded, which prevents automatic promotion.
 
 use super::members::{
     acknowledged_since, acknowledging_members, as_lossless_primary, is_acknowledging, record_durability, replica_record,
@@ -157,7 +157,8 @@ pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     let mut next = durability.clone();
     next.forget(name);
     if !durability.degraded {
-        // The heartbeat counts only if semi-sync was enforced throughout (`docs/hazards.md#9-semi-sync-fallback`).
+        // The heartbeat counts only if semi-sync was enforced throughout
+        // (`docs/internals/hazards.md#9-semi-sync-fallback`).
         let is_enforced = ctx.facts()?.semi_sync.waits_for(durability.ack_count());
         next.floor = acknowledged_since(ctx, since, durability.ack_count()).filter(|_| is_enforced)?.clone();
     }

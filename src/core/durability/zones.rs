@@ -1,6 +1,6 @@
 //! Zones: the sync set excludes the primary's zone while enough members in other zones acknowledge
-//! (`docs/protocol.md#zones`). If that zone is lost, the remaining members have every acknowledged write and form a
-//! quorum.
+//! (`docs/internals/protocol.md#zones`). If that zone is lost, the remaining members have every acknowledged write and
+//! form a quorum.
 //!
 //! - A local member's acknowledgements and vote would be lost with the zone. It leaves the sync set by the normal
 //!   removal procedure ([`crate::core::durability::sync_set`]).

@@ -1,8 +1,8 @@
-//! Replicas outside the quorum: `replica.sync: false` (`docs/non-sync-replicas.md`), and members in maintenance.
+//! Replicas outside the quorum: `replica.sync: false` (`docs/guides/non-sync-replicas.md`), and members in maintenance.
 //!
 //! A non-sync replica never joins the sync set, so it never acknowledges and no election needs its vote. Safety rests
 //! on the sync set alone: a member that is still in it acknowledges and votes as usual, whatever its configuration
-//! says (`docs/hazards.md#25-early-exit-from-the-quorum`). `replica::cascade` chooses the replication source.
+//! says (`docs/internals/hazards.md#25-early-exit-from-the-quorum`). `replica::cascade` chooses the replication source.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,7 @@ pub(crate) fn is_listed(snapshot: &ClusterSnapshot, name: &str) -> bool {
 }
 
 /// Returns whether an election uses the vote of a non-sync member. Usually it does not, because the leader would have
-/// to fetch from it (`docs/hazards.md#26-replica-ahead-of-the-winner`).
+/// to fetch from it (`docs/internals/hazards.md#26-replica-ahead-of-the-winner`).
 pub(crate) fn vote_is_wanted(ctx: &Context<'_>, name: &str) -> bool {
     let snapshot = &ctx.view.snapshot;
     // The last writer may be the only server with every write, and the last claimer the only one with the floor.

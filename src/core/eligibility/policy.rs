@@ -2,15 +2,15 @@
 //! promote its server now.
 //!
 //! **An ineligible member still votes, with priority 0,** because the leader may need the vote of every sync set member
-//! (`docs/hazards.md#4-ack-after-vote`). The failover mode and the cooldown do not stop the last writer from resuming
-//! its role, since that is no role change. A manually set read-only does stop it, even if the promotion of another
-//! server has failed. Only an operator can undo that.
+//! (`docs/internals/hazards.md#4-ack-after-vote`). The failover mode and the cooldown do not stop the last writer from
+//! resuming its role, since that is no role change. A manually set read-only does stop it, even if the promotion of
+//! another server has failed. Only an operator can undo that.
 //!
 //! **IO threads keep running until a member may lead.** If the mode or the cooldown rules out every candidate, no
 //! member stops its IO thread or votes (rule `AwaitPermission`). Whatever a replica acknowledges meanwhile is part of
-//! its later vote. Only acknowledgements *after* a vote are unsafe (`docs/hazards.md#3-stale-votes`). A stopped thread
-//! stays stopped (`docs/hazards.md#4-ack-after-vote`). A voter that finds no leader removes its lock, and restarts its
-//! IO thread only to replicate from a primary.
+//! its later vote. Only acknowledgements *after* a vote are unsafe (`docs/internals/hazards.md#3-stale-votes`). A
+//! stopped thread stays stopped (`docs/internals/hazards.md#4-ack-after-vote`). A voter that finds no leader removes
+//! its lock, and restarts its IO thread only to replicate from a primary.
 //!
 //! **The cooldown** starts when this agent first sees the epoch become writable. It uses the monotonic clock, because
 //! wall times such as `topology.since` can jump. The start is persisted in `state_dir` for the current boot. If it is

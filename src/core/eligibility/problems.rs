@@ -48,7 +48,7 @@ pub(crate) const APPLIER_UNTIL: &str = "the applier has an UNTIL condition, so t
 pub(crate) const DETACHED: &str = "this server's GTIDs no longer match the cluster's data: the GTID history was reset \
      (RESET BINARY LOGS AND GTIDS) here or on the primary, transactions were skipped here (gtid_next, gtid_purged), or \
      the primary's binary log failed; \
-     hint: run 'mysql-ha-agent rejoin --clone' here (docs/recovery.md#reset-or-failed-binary-logs)";
+     hint: run 'mysql-ha-agent rejoin --clone' here (docs/guides/recovery.md#reset-or-failed-binary-logs)";
 
 /// What the eligibility of the local server depends on, besides its latest reading.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -200,7 +200,7 @@ fn source_delay(channel: &Channel) -> Option<String> {
     Some(format!(
         "replication has a delay of {seconds} s; hint: if the primary is up, run STOP REPLICA SQL_THREAD; \
          CHANGE REPLICATION SOURCE TO SOURCE_DELAY=0; START REPLICA SQL_THREAD (without a primary this discards \
-         relay logs: see docs/recovery.md#promote-a-delayed-replica)"
+         relay logs: see docs/guides/recovery.md#promote-a-delayed-replica)"
     ))
 }
 
@@ -223,7 +223,7 @@ fn missing_data(ctx: &Context<'_>, state: &Eligibility, facts: &ServerFacts) -> 
 /// Returns why any table may lack rows, so that the server must not be read from either.
 pub(crate) fn missing_rows(ctx: &Context<'_>, state: &Eligibility) -> Option<String> {
     let unflushed = "data may be missing because the host restarted while it applied a backlog without flushing; \
-         hint: run 'mysql-ha-agent rejoin --clone' (without a primary, see docs/large-data.md#backlogs)";
+         hint: run 'mysql-ha-agent rejoin --clone' (without a primary, see docs/internals/large-data.md#backlogs)";
     let known = ctx.is_detached().then_some(DETACHED).or(flushing::was_interrupted(ctx).then_some(unflushed));
     known.map(str::to_owned).or_else(|| state.skipped_transactions())
 }

@@ -1,5 +1,5 @@
 //! Whether the replicas could attach to a new primary, according to the rehearsals that their agents publish
-//! (`docs/readiness.md#rehearsals`).
+//! (`docs/reference/readiness.md#rehearsals`).
 
 use super::non_sync;
 use crate::model::records::{AgentRecord, IneligibleKind, Rehearsal, ServerRecord, Topology};

@@ -137,7 +137,7 @@ pub(crate) const ALL: &[Requirement] = &[
     row("skipped-errors", Advised, "replica_exec_mode", |value| value == "STRICT", SKIPS),
     row("stored-programs", Advised, "log_bin_trust_function_creators", is_off,
         "turn it off unless you trust every account that can create triggers or functions: \
-         these can lock any table, and so suspend failover (docs/security.md#database-accounts)"),
+         these can lock any table, and so suspend failover (docs/reference/security.md#database-accounts)"),
     row(APPLIER, Advised, "replica_parallel_workers", |value| !matches!(value, "0" | "1"),
         "set it to 4 or more and restart the applier: one thread may not keep up, which lengthens a failover"),
     row(APPLIER, Advised, "replica_parallel_type", |value| value != "DATABASE",

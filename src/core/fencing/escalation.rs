@@ -13,8 +13,8 @@
 //! ended that way. Read-only is safe as a first step, because it never releases an unacknowledged commit.
 //!
 //! The later steps must disconnect a waiting client before anything can release its commit
-//! (`docs/hazards.md#10-released-commits`). A step that ends early passes its time to the next. If the mysqld process
-//! is unknown, the last available step (killing sessions, or the command) gets the remaining time.
+//! (`docs/internals/hazards.md#10-released-commits`). A step that ends early passes its time to the next. If the mysqld
+//! process is unknown, the last available step (killing sessions, or the command) gets the remaining time.
 
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ pub fn escalation(budget: Duration, process_known: bool, command: bool) -> Vec<S
 }
 
 /// The longest escalation after the lease has expired. A suspended host must be fenced within a second of resuming
-/// (`docs/protocol.md#guarantees`).
+/// (`docs/internals/protocol.md#guarantees`).
 const OVERDUE: Duration = Duration::from_millis(900);
 
 /// The shortest escalation before the lease expires, so that the steps of a late fence can still succeed.

@@ -1,5 +1,5 @@
 //! The failsafe: a primary that has lost ZooKeeper stays writable while its replicas acknowledge
-//! (`docs/protocol.md#failsafe`).
+//! (`docs/internals/protocol.md#failsafe`).
 //!
 //! Below, S is the sync set, k the ack count, T the lease TTL and P the failsafe window. If k members acknowledge a
 //! heartbeat sent at t, their IO threads were running at t. An election needs |S| − k + 1 members with stopped threads,
@@ -12,8 +12,8 @@
 //!
 //! 1. **A heartbeat returns late.** The window starts before it was sent (`Heartbeat::sent`).
 //! 2. **It returned without an acknowledgement**, because semi-sync timed out, was disabled or had a lower ack count
-//!    (`docs/hazards.md#9-semi-sync-fallback`). It counts only if semi-sync strictly enforced the recorded ack count
-//!    both before it was sent and after it returned (`Heartbeat::acknowledged_by`).
+//!    (`docs/internals/hazards.md#9-semi-sync-fallback`). It counts only if semi-sync strictly enforced the recorded
+//!    ack count both before it was sent and after it returned (`Heartbeat::acknowledged_by`).
 //! 3. **It was written in an earlier epoch.** A heartbeat counts only in the epoch of its lease.
 //! 4. **`topology` changes while the primary cannot read it.** The winner of a new epoch has waited P. Only the holder
 //!    of `master` changes S or k, in the order of `core::durability::sync_set`, so S contains every
@@ -49,7 +49,7 @@
 //!     after every possible start, within one mysqld process. Any reading that shows the thread running resets it.
 //! 12. **The agent restarts during the outage.** The new process has no `topology`, so heartbeats prove nothing. Its
 //!     server is fenced at the deadline in the lease file. When ZooKeeper returns, its own vote is enough to resume the
-//!     role in the next epoch (`docs/hazards.md#13-last-writer-lockout`).
+//!     role in the next epoch (`docs/internals/hazards.md#13-last-writer-lockout`).
 //! 13. **mysqld restarts during the outage.** It stays read-only until there is a lease.
 //! 14. **A pause, a switchover, a released lease or the last writer's vote.** No other server can be relying on the
 //!     failsafe, so the winner does not wait for P.

@@ -360,7 +360,8 @@ mod tests {
         assert_eq!(rule(&mut state, &inputs(Some(lease(Some(10))), None), 9), GuardRule::LeaseNotRenewed);
     }
 
-    /// The guard fences every time writes are enabled after the deadline (`docs/hazards.md#14-late-write-enable`).
+    /// The guard fences every time writes are enabled after the deadline
+    /// (`docs/internals/hazards.md#14-late-write-enable`).
     #[test]
     fn server_is_fenced_each_time_it_becomes_writable() {
         let mut state = connected_guard();

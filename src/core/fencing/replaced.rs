@@ -1,4 +1,4 @@
-//! Servers that have taken a member's place under another `server_uuid` (`docs/hazards.md#33-replaced-host`).
+//! Servers that have taken a member's place under another `server_uuid` (`docs/internals/hazards.md#33-replaced-host`).
 //!
 //! Clients reach a member at its address, so the address decides whether a server is ours. `mysql.socket` does not.
 

@@ -1,9 +1,9 @@
 //! Tracks whether the local server is read-only because the agent or the guard fenced it.
 //!
 //! `FenceStatus::completed` has two purposes. First, the agent re-enables writes on a primary that it fenced, but not
-//! on one that an operator made read-only (`docs/hazards.md#13-last-writer-lockout`). Second, it proves that the fence
-//! has *returned*: the variable already reads ON while the statement waits for commits that may still succeed (cases 2
-//! and 4 below). It must therefore not be set early, or stay set on a writable server.
+//! on one that an operator made read-only (`docs/internals/hazards.md#13-last-writer-lockout`). Second, it proves that
+//! the fence has *returned*: the variable already reads ON while the statement waits for commits that may still succeed
+//! (cases 2 and 4 below). It must therefore not be set early, or stay set on a writable server.
 //!
 //! The in-memory state is authoritative. It changes only under the view's lock, in `Server::take_reading` and when a
 //! fence or action ends. Files merely inform other processes, and nothing waits for them. The guard is the only writer

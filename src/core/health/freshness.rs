@@ -1,5 +1,5 @@
-//! Whether a replica demonstrably keeps receiving and applying (`docs/readiness.md#reads`). Every heartbeat advances
-//! the lease's watermark, so no cause of a stall has to be known.
+//! Whether a replica demonstrably keeps receiving and applying (`docs/reference/readiness.md#reads`). Every heartbeat
+//! advances the lease's watermark, so no cause of a stall has to be known.
 
 use std::time::Duration;
 

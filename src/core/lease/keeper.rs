@@ -4,8 +4,8 @@
 //! how long the others wait after they first see that record.
 //!
 //! Only the node's version reveals a takeover, since a recreated `master` has version 0 again
-//! (`docs/hazards.md#1-stale-renewal`). Each attempt has a unique sequence number, so after a lost reply the node shows
-//! which attempt was applied.
+//! (`docs/internals/hazards.md#1-stale-renewal`). Each attempt has a unique sequence number, so after a lost reply the
+//! node shows which attempt was applied.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The holder's side of the lease (`docs/protocol.md#lease`), as state machines without I/O.
+//! The holder's side of the lease (`docs/internals/protocol.md#lease`), as state machines without I/O.
 //!
 //! [`Keeper`] knows until when the lease is valid. It changes only through an [`Operation`]: a [`Renew`] or a
 //! [`Commit`]. Each [`Step`] of an operation tells the driver what to ask ZooKeeper next. [`Schedule`] says when to

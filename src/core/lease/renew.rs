@@ -124,7 +124,7 @@ impl Renew {
     fn send(self, keeper: &mut Keeper, now: Moment) -> Step<Self> {
         let Some(last) = keeper.confirmed() else { return Step::Done(Renewal::NotHeld) };
         if last.session != self.connection.session {
-            // Another session owns `master` (`docs/hazards.md#1-stale-renewal`).
+            // Another session owns `master` (`docs/internals/hazards.md#1-stale-renewal`).
             return Step::Read(Self { reading: Reading::Takeover, ..self });
         }
         // Count from before the call. Other agents may start their wait before the response arrives.
@@ -196,7 +196,7 @@ impl Operation for Renew {
                 Resolved::Lost(why) => Renewal::Lost { why },
                 Resolved::Acquired | Resolved::Applied | Resolved::NotApplied => return self.send(keeper, now),
             },
-            // A missing node is no takeover (`docs/hazards.md#32-empty-ensemble`).
+            // A missing node is no takeover (`docs/internals/hazards.md#32-empty-ensemble`).
             (Reading::Takeover, Ok(None)) => Renewal::OtherSession,
             (Reading::Takeover, Ok(Some(node)))
                 if keeper.confirmed().is_some_and(|last| node.is(&last.record, last.version)) =>

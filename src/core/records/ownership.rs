@@ -76,7 +76,7 @@ pub(crate) fn claim_lease(ctx: &Context<'_>, epoch: u64, wait_until: Moment) -> 
 }
 
 /// Gives up the role. `proven` means that this server had writes enabled and is now certainly read-only or dead
-/// (`docs/hazards.md#2-early-release`).
+/// (`docs/internals/hazards.md#2-early-release`).
 pub(crate) fn release_ops(
     ctx: &Context<'_>,
     topology: &Versioned<Topology>,

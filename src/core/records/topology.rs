@@ -108,8 +108,9 @@ pub(crate) fn reclaimed(topology: &Topology, ctx: &Context<'_>) -> Topology {
 }
 
 /// Returns the topology for the next epoch, in which we hold `master` but are not writable yet. The last writer is
-/// unchanged, because it may still be the only server with all writes (`docs/hazards.md#13-last-writer-lockout`). Its
-/// name is copied from the lease, which the same transaction replaces.
+/// unchanged, because it may still be the only server with all writes
+/// (`docs/internals/hazards.md#13-last-writer-lockout`). Its name is copied from the lease, which the same transaction
+/// replaces.
 pub(crate) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) -> Topology {
     let mut next = topology.clone();
     next.epoch += 1;
@@ -128,7 +129,7 @@ pub(crate) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) ->
     }
     next.durability.sync.extend(evicted_by_others(topology, ctx));
     if let Some(facts) = ctx.facts() {
-        // Any later candidate must have at least what the winner has (`docs/hazards.md#5-quorum-change`).
+        // Any later candidate must have at least what the winner has (`docs/internals/hazards.md#5-quorum-change`).
         next.durability.floor = facts.executed.clone();
         record_incarnations_at_claim(&mut next.durability, ctx);
         next.lost = expected(topology, ctx).subtract(&facts.executed);
@@ -215,8 +216,8 @@ pub(crate) fn published(topology: &Topology, ctx: &Context<'_>) -> Topology {
     next
 }
 
-/// Records the incarnation of each sync set member (`docs/hazards.md#7-relay-log-loss`). A new member's current
-/// incarnation is safe to record, because no commit depends on its earlier acknowledgements. Only rule
+/// Records the incarnation of each sync set member (`docs/internals/hazards.md#7-relay-log-loss`). A new member's
+/// current incarnation is safe to record, because no commit depends on its earlier acknowledgements. Only rule
 /// `RecordIncarnation` changes an existing entry.
 pub(crate) fn record_incarnations(durability: &mut Durability, ctx: &Context<'_>) {
     if durability.mode == DurabilityMode::Async {

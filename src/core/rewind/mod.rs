@@ -1,5 +1,5 @@
 //! Decides whether `prestart` may roll back the commits that were in flight when mysqld died
-//! (`docs/hazards.md#11-unsafe-rewind`).
+//! (`docs/internals/hazards.md#11-unsafe-rewind`).
 //!
 //! With the AFTER_SYNC wait point, a commit that awaits its acknowledgement is in the newest binlog but only *prepared*
 //! in the engine. Crash recovery commits a prepared transaction if it is in that file, and otherwise rolls it back.

@@ -1,4 +1,4 @@
-//! Adopts or rejects a running replica set when no `topology` exists yet (`docs/protocol.md#adoption`).
+//! Adopts or rejects a running replica set when no `topology` exists yet (`docs/internals/protocol.md#adoption`).
 
 use std::time::Duration;
 
@@ -108,7 +108,7 @@ fn several_writable(ctx: &Context<'_>) -> Option<Outcome> {
 }
 
 /// Writes back the last `topology` if ZooKeeper has lost its data, and this server was the last writer
-/// (`docs/hazards.md#32-empty-ensemble`).
+/// (`docs/internals/hazards.md#32-empty-ensemble`).
 fn restore(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
     let (snapshot, facts) = (&ctx.view.snapshot, ctx.facts()?);
     let lost = snapshot.lost_topology.as_ref().filter(|lost| lost.epoch > 0 && ctx.lease_node().is_none())?;

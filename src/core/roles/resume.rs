@@ -14,7 +14,7 @@ use crate::model::time::milliseconds;
 
 /// Recreates `master` if ZooKeeper returns without it, or with the one from our previous session. Only the current
 /// epoch's primary does so, and only while it may still write. Rewriting `topology` invalidates the votes and claims of
-/// any election in progress (`docs/hazards.md#3-stale-votes`).
+/// any election in progress (`docs/internals/hazards.md#3-stale-votes`).
 pub(crate) fn after_failsafe(ctx: &Context<'_>) -> Option<Outcome> {
     ctx.connected()?;
     ctx.member()?;

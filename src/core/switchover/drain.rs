@@ -1,4 +1,4 @@
-//! Decides when the clients of a primary have drained for a switchover (`docs/protocol.md#draining`).
+//! Decides when the clients of a primary have drained for a switchover (`docs/internals/protocol.md#draining`).
 //!
 //! The announcement takes a moment to reach a client, which may begin a transaction meanwhile. The server cannot tell
 //! that client from one that ignores the announcement. Transactions that begin within [`NOTICE`] are therefore awaited

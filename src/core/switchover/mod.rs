@@ -1,5 +1,5 @@
-//! The old primary's side of a switchover (`docs/protocol.md#switchover`). [`step`] and [`hand_over`] list its
-//! steps, and `docs/architecture.md#one-switchover` adds those of the other members.
+//! The old primary's side of a switchover (`docs/internals/protocol.md#switchover`). [`step`] and [`hand_over`] list
+//! its steps, and `docs/architecture.md#one-switchover` adds those of the other members.
 //!
 //! A request from an earlier epoch is void. If the target dies after the release, we reclaim `master` after the
 //! deadline and then enable writes. If we die after the release, the others hold an election once the hold has expired

@@ -17,7 +17,7 @@ use crate::model::time::milliseconds;
 const DRAIN_SLICE: Duration = Duration::from_millis(100);
 
 /// How long replicas get to attach to the target while writes continue. Nothing depends on their success. A login takes
-/// about 24 round trips, of which the handover hides 8 (`docs/round-trips.md#switchover`).
+/// about 24 round trips, of which the handover hides 8 (`docs/internals/round-trips.md#switchover`).
 const ATTACH_TIME: Duration = Duration::from_millis(500);
 
 /// Returns `None` only in the phases `DisablingWrites`, once the clients have drained, and `BackingOff`.
@@ -84,7 +84,7 @@ pub(super) fn drain_clients(request: Request<'_>, switchover: &mut ActiveSwitcho
 }
 
 /// Chooses the replicas that will acknowledge the target's first commit, if enough others acknowledge ours until then
-/// (`docs/hazards.md#31-early-attach`). That happens at most once per request, and not if time is short.
+/// (`docs/internals/hazards.md#31-early-attach`). That happens at most once per request, and not if time is short.
 fn early_replicas(Request { ctx, topology, .. }: Request<'_>, switchover: &ActiveSwitchover) -> Option<Vec<String>> {
     // Before the hook, commits would depend on the target while it runs. After it, a drained proxy would have to wait.
     if ctx.view.config.demotion_hooks || switchover.has_attached {

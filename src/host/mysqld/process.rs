@@ -63,7 +63,7 @@ pub struct ProcessId {
 }
 
 impl ProcessId {
-    /// Returns the incarnation string, which includes the boot id (`docs/hazards.md#7-relay-log-loss`).
+    /// Returns the incarnation string, which includes the boot id (`docs/internals/hazards.md#7-relay-log-loss`).
     pub fn in_boot(&self, boot_id: &str) -> String {
         format!("{boot_id}/{}/{}", self.started, self.pid)
     }

@@ -26,7 +26,8 @@ impl TrustedSocket {
         let owners = [fs::symlink_metadata(path)?.uid(), file.metadata()?.uid()];
         let Some(uid) = owners.into_iter().find(|uid| !is_trusted(*uid, path)) else { return Ok(Self(file)) };
         let why = format!(
-            "the socket's owner is uid {uid}, which is not known to be mysqld's user (see docs/security.md#local-users)"
+            "the socket's owner is uid {uid}, which is not known to be mysqld's user \
+             (see docs/reference/security.md#local-users)"
         );
         Err(io::Error::new(io::ErrorKind::ConnectionRefused, why))
     }

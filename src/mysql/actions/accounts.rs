@@ -1,11 +1,12 @@
 //! Evicts and readmits members by locking and unlocking their replication accounts.
 //!
 //! Locking an account does not end its connections, and killing a connection does not prevent a reconnect
-//! (`docs/hazards.md#6-incomplete-eviction`). So lock first, then kill until no connection is left.
+//! (`docs/internals/hazards.md#6-incomplete-eviction`). So lock first, then kill until no connection is left.
 //!
 //! These statements run with `sql_log_bin=0`. A logged account statement blocks every login while it waits for an
-//! acknowledgement, including the replica's (`docs/hazards.md#16-stuck-commits`). The lock is also meant to be local:
-//! each primary evicts for itself. A separate session keeps `sql_log_bin=0` from affecting our other statements.
+//! acknowledgement, including the replica's (`docs/internals/hazards.md#16-stuck-commits`). The lock is also meant to
+//! be local: each primary evicts for itself. A separate session keeps `sql_log_bin=0` from affecting our other
+//! statements.
 //!
 //! A locked account gets an attribute with the member's name. Only such accounts are unlocked, so an operator's locks
 //! stay in place.

@@ -1,8 +1,8 @@
 //! Removes `SOURCE_DELAY` from a replica that has transactions which the next primary needs.
 //!
 //! Changing the delay requires a stopped applier. The IO thread must stay stopped too, or it could acknowledge
-//! (`docs/hazards.md#4-ack-after-vote`). With both stopped, `CHANGE REPLICATION SOURCE` purges the relay logs,
-//! including unapplied transactions (documented by MySQL, and seen on 9.7). It keeps them if given a relay log
+//! (`docs/internals/hazards.md#4-ack-after-vote`). With both stopped, `CHANGE REPLICATION SOURCE` purges the relay
+//! logs, including unapplied transactions (documented by MySQL, and seen on 9.7). It keeps them if given a relay log
 //! position, which requires auto-positioning to be off. [`super::replicate`] enables that again for the next primary.
 
 use super::control::Control;

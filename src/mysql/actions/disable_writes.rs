@@ -184,7 +184,8 @@ pub(crate) async fn fence_remote(
             }
         }
         // Disconnect clients that wait for an acknowledgement, without an OK. They would block read-only forever. Do
-        // this first, because a second login may hang behind blocked commits (`docs/hazards.md#16-stuck-commits`).
+        // this first, because a second login may hang behind blocked commits
+        // (`docs/internals/hazards.md#16-stuck-commits`).
         connection.run(OFFLINE, limit).await.doing(DISCONNECTING)?;
         let mut killer = LazyConnection::new(target.clone());
         killer.open(limit).await.doing("connecting to the old primary")?;

@@ -6,9 +6,9 @@
 //! would block clients (`partial_transaction`).
 //!
 //! The last statement includes the lease deadline, so it leaves the server read-only if a stalled agent or a full
-//! socket delays it (`docs/hazards.md#14-late-write-enable`). The deadline uses the *server's* clock: a prior reading
-//! of that clock, plus the lease time that remained when the reply arrived. It is therefore early by at most one round
-//! trip, and never late. Clock skew between hosts and our own wall clock do not matter.
+//! socket delays it (`docs/internals/hazards.md#14-late-write-enable`). The deadline uses the *server's* clock: a prior
+//! reading of that clock, plus the lease time that remained when the reply arrived. It is therefore early by at most
+//! one round trip, and never late. Clock skew between hosts and our own wall clock do not matter.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

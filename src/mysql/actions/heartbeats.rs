@@ -18,7 +18,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// client's. `binlog_format` is unchanged, because row events would stop replicas that log statements (error 1666).
 ///
 /// `limit` applies to the setup statement. Like the heartbeat, it can block on a healthy server
-/// (`docs/hazards.md#16-stuck-commits`).
+/// (`docs/internals/hazards.md#16-stuck-commits`).
 pub(crate) async fn open(
     conn: &mut LazyConnection,
     login: Duration,

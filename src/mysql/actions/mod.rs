@@ -67,7 +67,7 @@ impl Control {
         match action {
             MysqlAction::StopIo => {
                 // In this order, so that a restarted IO thread acknowledges nothing
-                // (`docs/hazards.md#4-ack-after-vote`).
+                // (`docs/internals/hazards.md#4-ack-after-vote`).
                 semisync::set_replica(&mut self.conn, false).await?;
                 self.stop_io().await
             }

@@ -1,8 +1,8 @@
 //! Changes the replication source: to the primary (`Replicate`) or to another voter (`Fetch`).
 //!
 //! With both threads stopped, any `CHANGE REPLICATION SOURCE` purges the relay log, which may hold the last copy of an
-//! acknowledged write. The log is kept if the applier is running (`docs/hazards.md#15-relay-log-purge`). So never run
-//! the statement if nothing changes, or with both threads stopped while transactions are unapplied.
+//! acknowledged write. The log is kept if the applier is running (`docs/internals/hazards.md#15-relay-log-purge`). So
+//! never run the statement if nothing changes, or with both threads stopped while transactions are unapplied.
 
 use std::time::Duration;
 

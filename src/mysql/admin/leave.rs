@@ -1,5 +1,5 @@
 //! Reverts our settings on a server that leaves the cluster. A replica must provably stop acknowledging before it
-//! leaves the sync set (`docs/protocol.md#sync-set`).
+//! leaves the sync set (`docs/internals/protocol.md#sync-set`).
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub(crate) async fn has_heartbeats(conn: &mut LazyConnection, schema: &str) -> R
 }
 
 /// Disables replica-side semi-sync and stops the IO thread, which would otherwise keep acknowledging
-/// (`docs/hazards.md#4-ack-after-vote`). Verifies both.
+/// (`docs/internals/hazards.md#4-ack-after-vote`). Verifies both.
 ///
 /// # Errors
 /// See [`ControlError`]. It is safe to retry.
@@ -85,7 +85,7 @@ pub(crate) async fn restore_receiving(
 }
 
 /// Commits a marker on the primary. A replica that re-enables semi-sync acknowledges earlier transactions only together
-/// with a later one. Without the marker, commits could wait forever (`docs/hazards.md#16-stuck-commits`).
+/// with a later one. Without the marker, commits could wait forever (`docs/internals/hazards.md#16-stuck-commits`).
 pub(crate) async fn mark(primary: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
     // Logged though it creates nothing.
     let sql = format!("CREATE DATABASE IF NOT EXISTS {}", identifier(schema));

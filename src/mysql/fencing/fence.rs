@@ -1,11 +1,11 @@
 //! Fences the local server within a time budget. [`crate::core::fencing::escalation`] defines the escalation steps.
 //!
 //! The fence keeps two dedicated connections open ([`Fence::keep_open`]), because connecting takes 25 ms and logins can
-//! hang behind blocked commits (`docs/hazards.md#16-stuck-commits`). One runs the read-only statement, which may block.
-//! The other inspects, kills and verifies.
+//! hang behind blocked commits (`docs/internals/hazards.md#16-stuck-commits`). One runs the read-only statement, which
+//! may block. The other inspects, kills and verifies.
 //!
 //! Fencing never disables semi-sync, because unacknowledged commits would return OK
-//! (`docs/hazards.md#10-released-commits`).
+//! (`docs/internals/hazards.md#10-released-commits`).
 
 use std::future::Future;
 use std::pin::Pin;

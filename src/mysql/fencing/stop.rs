@@ -1,20 +1,20 @@
 //! Prepares mysqld for a clean shutdown.
 //!
 //! On SIGTERM or `SHUTDOWN`, mysqld returns OK for commits that no replica has acknowledged
-//! (`docs/hazards.md#8-clean-shutdown`). So the server is fenced first. Read-only blocks new commits and lets those in
-//! flight finish. `offline_mode` disconnects waiting clients without an OK. Then the sessions that it spares are
-//! killed.
+//! (`docs/internals/hazards.md#8-clean-shutdown`). So the server is fenced first. Read-only blocks new commits and lets
+//! those in flight finish. `offline_mode` disconnects waiting clients without an OK. Then the sessions that it spares
+//! are killed.
 //!
 //! Only the last step differs from a normal fence. If no commit is waiting, mysqld may shut down cleanly, even if
 //! something else, such as a rollback, blocks read-only. Otherwise only SIGKILL avoids the OK
-//! (`docs/hazards.md#10-released-commits`).
+//! (`docs/internals/hazards.md#10-released-commits`).
 //!
 //! - A running agent could re-enable writes under its lease. `prestop` prevents that by recording the incarnation first
 //!   ([`crate::host::files::presence::BeingStopped`]), and checks for waiting commits last.
 //! - A waiting heartbeat counts like any commit. A false OK would produce a watermark that no candidate has
-//!   (`docs/hazards.md#17-inflated-watermark`).
-//! - A waiting account statement blocks logins (`docs/hazards.md#16-stuck-commits`). In `lossless`, an unresponsive
-//!   server is therefore assumed to have waiting commits.
+//!   (`docs/internals/hazards.md#17-inflated-watermark`).
+//! - A waiting account statement blocks logins (`docs/internals/hazards.md#16-stuck-commits`). In `lossless`, an
+//!   unresponsive server is therefore assumed to have waiting commits.
 //! - If the server rejects the login, its state is reported as unknown and it is not killed.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Probes the local server. See `docs/failure-detection.md`.
+//! Probes the local server. See `docs/reference/failure-detection.md`.
 //!
 //! Each probe sends a liveness query, reads the facts and samples the server's activity, concurrently and on separate
 //! connections. Any answer proves that the server is alive. A primary then writes its heartbeat row. If that write
@@ -45,7 +45,8 @@ const PING: &str = "DO 1";
 const ROW_LOCK: &str = "a lock on the heartbeat row or table";
 
 /// The explanation while a lock hides the process list. A stored program can lock tables that its definer may not use.
-const MONITOR_LOCK: &str = "a client's lock on performance_schema; hint: see docs/security.md#database-accounts";
+const MONITOR_LOCK: &str =
+    "a client's lock on performance_schema; hint: see docs/reference/security.md#database-accounts";
 
 /// A row of the heartbeat table.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Carries the operator's channel options over to a channel that the agent creates. See `docs/channels.md`.
+//! Carries the operator's channel options over to a channel that the agent creates. See `docs/reference/channels.md`.
 //!
 //! An existing channel needs nothing: `CHANGE REPLICATION SOURCE` keeps the options that it does not name.
 

@@ -2,8 +2,9 @@
 //! replicas. The replica side is enabled only on sync set members, while they replicate from the primary.
 //!
 //! With source-side semi-sync enabled, a replica's applier waits for acknowledgements that never come (seen on 9.7).
-//! Disabling it while commits wait makes them return OK unacknowledged (`docs/hazards.md#10-released-commits`). The
-//! replica-side setting takes effect only when the IO thread starts (`docs/hazards.md#4-ack-after-vote`).
+//! Disabling it while commits wait makes them return OK unacknowledged
+//! (`docs/internals/hazards.md#10-released-commits`). The replica-side setting takes effect only when the IO thread
+//! starts (`docs/internals/hazards.md#4-ack-after-vote`).
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
 use crate::mysql::sessions::blockers;
 
 /// The maximum semi-sync timeout, which is infinite in practice. The default falls back to asynchronous replication
-/// after 10 s (`docs/hazards.md#9-semi-sync-fallback`).
+/// after 10 s (`docs/internals/hazards.md#9-semi-sync-fallback`).
 pub(crate) const INFINITE_TIMEOUT: u32 = u32::MAX;
 
 /// Tries a statement with the new variable names, then the old ones, which is faster than looking up the plugin.

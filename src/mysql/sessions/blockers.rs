@@ -37,7 +37,7 @@ pub struct Session {
 /// A commit waits for semi-sync.
 pub const NO_ACKNOWLEDGEMENT: &str = "no replica acknowledges the commit (semi-sync)";
 /// Appended if a blocked commit is an account statement. It holds the ACL lock, so bringing a replica back does not
-/// help (`docs/hazards.md#16-stuck-commits`).
+/// help (`docs/internals/hazards.md#16-stuck-commits`).
 const LOGINS_BLOCKED: &str = "a blocked account statement prevents all logins, including replicas; \
      hint: set degrade.allow_times above 0 and reload the agent, or kill -9 mysqld";
 /// Prefixes of account statements.
@@ -148,8 +148,8 @@ pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<
     );
     let (own, others): (Vec<Row>, Vec<Row>) =
         conn.rows(sql, limit).await?.into_iter().partition(|row| row.is_on("own"));
-    // Mistaking this for an empty list could let unacknowledged commits return OK (`docs/hazards.md#8-clean-shutdown`,
-    // `docs/hazards.md#10-released-commits`).
+    // Mistaking this for an empty list could let unacknowledged commits return OK
+    // (`docs/internals/hazards.md#8-clean-shutdown`, `docs/internals/hazards.md#10-released-commits`).
     if own.is_empty() {
         return Err(MysqlError::NoProcessList { at: conn.target().location().to_string() });
     }

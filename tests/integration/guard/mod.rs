@@ -97,7 +97,7 @@ async fn guard_paused_across_lease_expiry() {
     assert!(last_open <= thawed + Duration::from_secs(1), "writable {:?} after resuming", last_open.since(thawed));
 }
 
-/// 5: the guard fences every time writes are enabled again (`docs/hazards.md#14-late-write-enable`).
+/// 5: the guard fences every time writes are enabled again (`docs/internals/hazards.md#14-late-write-enable`).
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn fences_again_when_writes_are_reenabled() {
@@ -279,7 +279,7 @@ async fn unmanaged_server_is_left_alone() {
 }
 
 /// 16: the guard leaves a read-only server alone, and even a fence keeps replica-side semi-sync enabled
-/// (`docs/hazards.md#6-incomplete-eviction`).
+/// (`docs/internals/hazards.md#6-incomplete-eviction`).
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_replica_keeps_its_semi_sync() {
@@ -295,7 +295,7 @@ async fn a_replica_keeps_its_semi_sync() {
 }
 
 /// When the guard fences, a commit that waits for an acknowledgement never succeeds
-/// (`docs/hazards.md#10-released-commits`).
+/// (`docs/internals/hazards.md#10-released-commits`).
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_waiting_commit_never_returns_ok() {

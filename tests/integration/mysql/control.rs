@@ -160,7 +160,7 @@ async fn lifting_the_delay_applies_the_relay_log() {
 }
 
 /// Unapplied transactions survive a source change, even if the old source is gone.
-/// See `docs/hazards.md#15-relay-log-purge`.
+/// See `docs/internals/hazards.md#15-relay-log-purge`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn source_change_keeps_the_relay_log() {
@@ -184,7 +184,7 @@ async fn source_change_keeps_the_relay_log() {
 }
 
 /// The source change starts the applier, which fails at once. With both threads stopped, MySQL would purge the relay
-/// log. See `docs/hazards.md#15-relay-log-purge`.
+/// log. See `docs/internals/hazards.md#15-relay-log-purge`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn source_change_waits_for_a_failing_applier() {
@@ -306,7 +306,7 @@ async fn enabling_writes_needs_an_applied_relay_log_and_ends_replication() {
     Connection::open(&replica.app(), LONG).await.unwrap().run("INSERT INTO app.x VALUES (2)", LONG).await.unwrap();
 }
 
-/// The lease expires before the action starts. See `docs/hazards.md#14-late-write-enable`.
+/// The lease expires before the action starts. See `docs/internals/hazards.md#14-late-write-enable`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn expired_lease_cannot_enable_writes() {
@@ -318,7 +318,7 @@ async fn expired_lease_cannot_enable_writes() {
 }
 
 /// The agent stalls between building and sending the statement. The server itself checks the deadline.
-/// See `docs/hazards.md#14-late-write-enable`.
+/// See `docs/internals/hazards.md#14-late-write-enable`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_statement_that_arrives_late_leaves_the_server_read_only() {
@@ -333,7 +333,7 @@ async fn a_statement_that_arrives_late_leaves_the_server_read_only() {
     assert_eq!(server.value(both).await, "00");
 }
 
-/// See `docs/hazards.md#14-late-write-enable`.
+/// See `docs/internals/hazards.md#14-late-write-enable`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn server_resumed_after_lease_expiry_stays_read_only() {
@@ -584,7 +584,7 @@ async fn heartbeat_table_is_created_once() {
     assert_eq!(server.value("(SELECT COUNT(*) FROM mysql_ha.heartbeat)").await, "0");
 }
 
-/// See `docs/hazards.md#4-ack-after-vote`.
+/// See `docs/internals/hazards.md#4-ack-after-vote`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn restarted_server_never_acknowledges() {
@@ -605,7 +605,7 @@ async fn restarted_server_never_acknowledges() {
     replica.until(&format!("{status} = 'OFF'")).await;
 }
 
-/// See `docs/hazards.md#4-ack-after-vote`.
+/// See `docs/internals/hazards.md#4-ack-after-vote`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn stopped_replica_does_not_acknowledge_after_a_manual_start() {

@@ -30,7 +30,7 @@ async fn readmit(server: &Server, member: &str) {
 }
 
 /// Eviction writes no binlog, so it works when no other replica can acknowledge. After readmission, the replica
-/// acknowledges the waiting commits together with the next one. See `docs/hazards.md#6-incomplete-eviction`.
+/// acknowledges the waiting commits together with the next one. See `docs/internals/hazards.md#6-incomplete-eviction`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn evicted_replica_stops_acknowledging_and_is_readmitted() {
@@ -82,7 +82,7 @@ async fn is_sent(server: &Server) {
 }
 
 /// The replica is paused during its eviction, and resumes with events buffered in its socket.
-/// See `docs/hazards.md#6-incomplete-eviction`.
+/// See `docs/internals/hazards.md#6-incomplete-eviction`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn evicted_replica_does_not_acknowledge_after_a_pause() {

@@ -165,7 +165,7 @@ async fn spared_user_stays_connected_unless_it_blocks() {
     idle.run("SELECT 1", LONG).await.unwrap();
 }
 
-/// The commit must not succeed, whichever fencing step is needed (`docs/hazards.md#10-released-commits`).
+/// The commit must not succeed, whichever fencing step is needed (`docs/internals/hazards.md#10-released-commits`).
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_commit_that_waits_for_an_acknowledgement_never_returns_ok() {

@@ -1,4 +1,5 @@
-//! Accounts without administrative privileges cannot mislead the agent. See `docs/security.md#database-accounts`.
+//! Accounts without administrative privileges cannot mislead the agent. See
+//! `docs/reference/security.md#database-accounts`.
 
 use mysql_ha_agent::core::health::detector::Outcome;
 use mysql_ha_agent::mysql::actions::events;

@@ -1,4 +1,4 @@
-//! Reproduces the MySQL behaviour behind `docs/hazards.md` on real servers, and verifies the countermeasures.
+//! Reproduces the MySQL behaviour behind `docs/internals/hazards.md` on real servers, and verifies the countermeasures.
 
 use mysql_ha_agent::core::fencing::escalation::FenceStep;
 use mysql_ha_agent::core::health::detector::Outcome;
@@ -36,7 +36,7 @@ async fn commits(server: &Server, id: u32) {
     client.run(&format!("INSERT INTO app.x VALUES ({id})"), LONG).await.unwrap();
 }
 
-/// See `docs/hazards.md#4-ack-after-vote`.
+/// See `docs/internals/hazards.md#4-ack-after-vote`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn disabled_semi_sync_acknowledges_until_the_io_thread_restarts() {
@@ -50,7 +50,7 @@ async fn disabled_semi_sync_acknowledges_until_the_io_thread_restarts() {
 }
 
 /// Shows why a member leaves the sync set only after its agent confirms, or after a full eviction: lock the account,
-/// kill the dump thread, verify that it is gone. See `docs/hazards.md#6-incomplete-eviction`.
+/// kill the dump thread, verify that it is gone. See `docs/internals/hazards.md#6-incomplete-eviction`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_locked_account_or_an_ended_dump_thread_alone_stops_no_acknowledgement() {
@@ -74,7 +74,7 @@ async fn a_locked_account_or_an_ended_dump_thread_alone_stops_no_acknowledgement
     assert!(!commit.is_finished());
 }
 
-/// See `docs/hazards.md#7-relay-log-loss`.
+/// See `docs/internals/hazards.md#7-relay-log-loss`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn relay_log_recovery_throws_away_what_was_acknowledged() {
@@ -94,7 +94,7 @@ async fn relay_log_recovery_throws_away_what_was_acknowledged() {
 }
 
 /// The facts show which restarts can lose received transactions, and whether a host crash can lose commits.
-/// See `docs/hazards.md#7-relay-log-loss`.
+/// See `docs/internals/hazards.md#7-relay-log-loss`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn restart_risks_are_detected() {
@@ -113,7 +113,7 @@ async fn restart_risks_are_detected() {
     assert_eq!((loses.data_incarnation().as_str(), loses.synced_commits), ("boot/start/pid", true));
 }
 
-/// See `docs/hazards.md#7-relay-log-loss`.
+/// See `docs/internals/hazards.md#7-relay-log-loss`.
 #[test]
 fn the_shipped_settings_keep_relay_logs() {
     let settings = include_str!("../../../packaging/mysql-ha.cnf");
@@ -122,7 +122,7 @@ fn the_shipped_settings_keep_relay_logs() {
 }
 
 /// Compares a clean shutdown with a fence while a commit is unacknowledged. The client is an administrator, because
-/// `offline_mode` does not disconnect those. See `docs/hazards.md#8-clean-shutdown`.
+/// `offline_mode` does not disconnect those. See `docs/internals/hazards.md#8-clean-shutdown`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn shutdown_returns_ok_and_a_fence_does_not() {
@@ -144,7 +144,7 @@ async fn shutdown_returns_ok_and_a_fence_does_not() {
     }
 }
 
-/// See `docs/hazards.md#9-semi-sync-fallback`.
+/// See `docs/internals/hazards.md#9-semi-sync-fallback`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn semi_sync_times_out_by_default() {
@@ -171,7 +171,7 @@ async fn semi_sync_times_out_by_default() {
 }
 
 /// With both threads stopped, even changing a retry setting purges the relay log. A running applier prevents that.
-/// See `docs/hazards.md#15-relay-log-purge`.
+/// See `docs/internals/hazards.md#15-relay-log-purge`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn source_change_with_both_threads_stopped_purges_the_relay_log() {
@@ -204,7 +204,7 @@ async fn source_change_with_both_threads_stopped_purges_the_relay_log() {
 }
 
 /// A commit received before semi-sync was enabled on the replica is only acknowledged together with a later one.
-/// See `docs/hazards.md#16-stuck-commits`.
+/// See `docs/internals/hazards.md#16-stuck-commits`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_replica_enabled_late_acknowledges_with_the_next_commit() {
@@ -259,7 +259,7 @@ async fn probe_while_an_account_statement_waits(server: &Server) -> Outcome {
     shown
 }
 
-/// Sessions with an active role cache their privileges. See `docs/hazards.md#16-stuck-commits`.
+/// Sessions with an active role cache their privileges. See `docs/internals/hazards.md#16-stuck-commits`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn sessions_with_an_active_role_see_the_account_statement_that_waits() {
@@ -268,7 +268,7 @@ async fn sessions_with_an_active_role_see_the_account_statement_that_waits() {
 }
 
 /// Without an active role most statements block too, so the probes see a stalled server.
-/// See `docs/hazards.md#16-stuck-commits`.
+/// See `docs/internals/hazards.md#16-stuck-commits`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn waiting_account_statement_blocks_logins_until_mysqld_is_killed() {
@@ -288,7 +288,7 @@ async fn waiting_account_statement_blocks_logins_until_mysqld_is_killed() {
     assert!(matches!(shown, Outcome::Stalled { .. }), "{shown:?}");
 }
 
-/// See `docs/hazards.md#17-inflated-watermark`.
+/// See `docs/internals/hazards.md#17-inflated-watermark`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn gtid_executed_includes_unacknowledged_commits_after_a_crash() {

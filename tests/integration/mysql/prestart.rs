@@ -275,7 +275,8 @@ async fn paths_that_the_mysql_user_controls_are_not_followed() {
     assert_eq!([victim, original].map(|path| fs::metadata(path).unwrap().len()), [length, done.cut.at]);
 }
 
-/// Control case: without `prestart` the crash leaves three errant transactions. See `docs/hazards.md#11-unsafe-rewind`.
+/// Control case: without `prestart` the crash leaves three errant transactions. See
+/// `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_start_commits_what_was_in_flight() {
@@ -287,7 +288,7 @@ async fn a_start_commits_what_was_in_flight() {
     assert_eq!(executed(&bed.server).await.subtract(&bed.before).count(), 3);
 }
 
-/// See `docs/hazards.md#11-unsafe-rewind`.
+/// See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn three_in_flight_inserts_are_rewound() {
@@ -311,7 +312,7 @@ async fn three_in_flight_inserts_are_rewound() {
 }
 
 /// Concurrent sessions cause group commits, and the binlog ends inside a transaction.
-/// See `docs/hazards.md#11-unsafe-rewind`.
+/// See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn many_waiting_commits_and_a_torn_tail_are_rewound() {
@@ -336,7 +337,7 @@ async fn many_waiting_commits_and_a_torn_tail_are_rewound() {
 }
 
 /// Rewinds concurrent atomic DDL. Each statement must succeed again afterwards, because replication may repeat it.
-/// See `docs/hazards.md#11-unsafe-rewind`.
+/// See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn atomic_ddl_is_rewound() {
@@ -372,7 +373,7 @@ async fn atomic_ddl_is_rewound() {
 }
 
 /// These statements have effects outside the InnoDB transaction. All are in flight together, and each in turn is the
-/// first that the new primary lacks. See `docs/hazards.md#11-unsafe-rewind`.
+/// first that the new primary lacks. See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn other_ddl_and_engines_are_not_rewound() {
@@ -411,7 +412,7 @@ async fn other_ddl_and_engines_are_not_rewound() {
     assert_eq!(bed.length(), length);
 }
 
-/// See `docs/hazards.md#11-unsafe-rewind`.
+/// See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn xa_prepare_is_rewound_and_xa_commit_is_not() {
@@ -436,7 +437,7 @@ async fn xa_prepare_is_rewound_and_xa_commit_is_not() {
     bed.assert_no_rewind(RewindRule::NotTransactional, "XA COMMIT");
 }
 
-/// See `docs/hazards.md#11-unsafe-rewind`.
+/// See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn compressed_transactions_are_rewound() {
@@ -469,7 +470,7 @@ async fn compressed_transactions_are_rewound() {
     bed.assert_no_rewind(RewindRule::NotTransactional, "non-transactional table");
 }
 
-/// See `docs/hazards.md#11-unsafe-rewind`.
+/// See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn encrypted_files_are_not_rewound() {
@@ -480,7 +481,7 @@ async fn encrypted_files_are_not_rewound() {
     bed.assert_no_rewind(RewindRule::UnreadableBinlog, "binlog_encryption");
 }
 
-/// See `docs/hazards.md#11-unsafe-rewind`.
+/// See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn tagged_gtids_are_not_rewound() {
@@ -494,7 +495,7 @@ async fn tagged_gtids_are_not_rewound() {
     bed.assert_no_rewind(RewindRule::UnreadableBinlog, "Previous_gtids");
 }
 
-/// See `docs/hazards.md#11-unsafe-rewind`.
+/// See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn no_rewind_without_checksums() {
@@ -504,7 +505,7 @@ async fn no_rewind_without_checksums() {
 }
 
 /// The commits in flight are in a fresh binlog. A rotation that waits for them leaves that file unchanged.
-/// See `docs/hazards.md#11-unsafe-rewind`.
+/// See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn crash_around_a_binlog_rotation() {
@@ -517,7 +518,7 @@ async fn crash_around_a_binlog_rotation() {
     assert_eq!(bed.rows().await, "1");
 }
 
-/// The cases differ only in the agent's state file. See `docs/hazards.md#11-unsafe-rewind`.
+/// The cases differ only in the agent's state file. See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn no_rewind_if_unsynced_degraded_or_async() {
@@ -540,7 +541,7 @@ async fn no_rewind_if_unsynced_degraded_or_async() {
     }
 }
 
-/// Covers a running, a paused and a cleanly stopped server. See `docs/hazards.md#11-unsafe-rewind`.
+/// Covers a running, a paused and a cleanly stopped server. See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn no_rewind_while_mysqld_runs() {
@@ -557,7 +558,7 @@ async fn no_rewind_while_mysqld_runs() {
 }
 
 /// A clean shutdown returns OK to waiting clients, so their commits must be kept.
-/// See `docs/hazards.md#11-unsafe-rewind`.
+/// See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn no_rewind_after_a_clean_shutdown() {
@@ -569,7 +570,7 @@ async fn no_rewind_after_a_clean_shutdown() {
     assert!(leave.rule == RewindRule::CleanShutdown, "{leave:?}");
 }
 
-/// See `docs/hazards.md#11-unsafe-rewind`.
+/// See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn mysqld_waits_for_prestart() {
@@ -588,7 +589,8 @@ async fn mysqld_waits_for_prestart() {
 }
 
 /// An interrupted crash recovery may have committed transactions, whether or not `prestart` ran before it. Detection
-/// relies on InnoDB having recreated its temporary tablespace by then. See `docs/hazards.md#11-unsafe-rewind`.
+/// relies on InnoDB having recreated its temporary tablespace by then. See
+/// `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn no_rewind_after_a_failed_start() {
@@ -633,7 +635,7 @@ async fn died_while_it_recovered(ahead: bool) -> Bed {
 }
 
 /// InnoDB persists the GTIDs that it commits. A wrong truncation therefore shows up after the restart, and the agent
-/// reports it. See `docs/hazards.md#11-unsafe-rewind`.
+/// reports it. See `docs/internals/hazards.md#11-unsafe-rewind`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_committed_transaction_without_its_event_is_found_again() {

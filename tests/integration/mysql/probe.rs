@@ -90,7 +90,7 @@ async fn sessions_of_the_agent(server: &Server) -> String {
     server.value("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent')").await
 }
 
-/// See `docs/hazards.md#17-inflated-watermark`.
+/// See `docs/internals/hazards.md#17-inflated-watermark`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn watermark_precedes_the_heartbeat_that_proves_it() {
@@ -112,7 +112,7 @@ async fn watermark_precedes_the_heartbeat_that_proves_it() {
 }
 
 /// A completed heartbeat reports whether it waited for acknowledgements. The failsafe relies on this
-/// (`docs/hazards.md#9-semi-sync-fallback`).
+/// (`docs/internals/hazards.md#9-semi-sync-fallback`).
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn missing_acknowledgements_are_no_failure() {
@@ -130,7 +130,7 @@ async fn missing_acknowledgements_are_no_failure() {
     let waiting = "(SELECT COUNT(*) FROM performance_schema.processlist WHERE INFO LIKE 'REPLACE INTO%.heartbeat %')";
     assert_eq!(server.value(waiting).await, "1", "only one heartbeat may wait");
     // Disabling semi-sync makes the heartbeat return unacknowledged. Fencing never does this
-    // (`docs/hazards.md#10-released-commits`).
+    // (`docs/internals/hazards.md#10-released-commits`).
     server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"]).await;
     server.until(&format!("{waiting} = 0")).await;
     let back = tried(&mut prober, LONG).await;

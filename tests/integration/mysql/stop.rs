@@ -45,7 +45,8 @@ fn output_text(output: &Output) -> String {
 }
 
 /// An ordinary client and an administrator, whom `offline_mode` spares, each have an unacknowledged commit. A plain
-/// shutdown returns OK to at least one. After `prestop` neither gets an OK. See `docs/hazards.md#8-clean-shutdown`.
+/// shutdown returns OK to at least one. After `prestop` neither gets an OK. See
+/// `docs/internals/hazards.md#8-clean-shutdown`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn shutdown_returns_ok_unless_prestop_runs_first() {
@@ -73,7 +74,7 @@ async fn shutdown_returns_ok_unless_prestop_runs_first() {
 }
 
 /// `prestop` disconnects the clients, mysqld exits cleanly, and no setting survives the restart.
-/// See `docs/hazards.md#8-clean-shutdown`.
+/// See `docs/internals/hazards.md#8-clean-shutdown`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn without_waiting_commits_mysqld_ends_cleanly() {
@@ -94,7 +95,7 @@ async fn without_waiting_commits_mysqld_ends_cleanly() {
     );
 }
 
-/// A replica's clients stay connected until mysqld exits. See `docs/hazards.md#8-clean-shutdown`.
+/// A replica's clients stay connected until mysqld exits. See `docs/internals/hazards.md#8-clean-shutdown`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn prestop_leaves_a_replica_unchanged() {
@@ -109,7 +110,7 @@ async fn prestop_leaves_a_replica_unchanged() {
 }
 
 /// An unresponsive server may have waiting commits and is killed. One that refuses the login is only reported.
-/// See `docs/hazards.md#8-clean-shutdown`.
+/// See `docs/internals/hazards.md#8-clean-shutdown`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn without_a_login_only_an_unresponsive_server_is_killed() {

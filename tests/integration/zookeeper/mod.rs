@@ -163,7 +163,7 @@ async fn deposed_primary(server: &Server) -> (Agent, Agent) {
     (a, b)
 }
 
-/// See `docs/hazards.md#1-stale-renewal`.
+/// See `docs/internals/hazards.md#1-stale-renewal`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn deposed_primary_cannot_renew() {
@@ -179,7 +179,7 @@ async fn deposed_primary_cannot_renew() {
 }
 
 /// Control case for the previous test: without the lease version check, the stale write succeeds.
-/// See `docs/hazards.md#1-stale-renewal`.
+/// See `docs/internals/hazards.md#1-stale-renewal`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn checking_only_master_is_insufficient() {
@@ -237,7 +237,7 @@ async fn release_uses_the_latest_version_and_ends_the_lease() {
     assert_eq!(snapshot.master, Node::Absent);
 }
 
-/// See `docs/hazards.md#20-ambiguous-write`.
+/// See `docs/internals/hazards.md#20-ambiguous-write`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn unknown_outcome_is_read_back() {
@@ -307,7 +307,7 @@ async fn cancelled_claim() -> (Server, Agent, Moment) {
     (server, a, gave_up)
 }
 
-/// See `docs/hazards.md#20-ambiguous-write`.
+/// See `docs/internals/hazards.md#20-ambiguous-write`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn cancelled_claim_is_renewed() {
@@ -316,7 +316,7 @@ async fn cancelled_claim_is_renewed() {
     assert_eq!(a.fresh_snapshot().await.lease.record().unwrap().sequence, 2);
 }
 
-/// See `docs/hazards.md#20-ambiguous-write`.
+/// See `docs/internals/hazards.md#20-ambiguous-write`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn cancelled_claim_counts_from_its_send_time() {
@@ -327,7 +327,7 @@ async fn cancelled_claim_counts_from_its_send_time() {
     assert!(lease.epoch == 1 && lease.until <= gave_up + lease_length(Duration::from_secs(20)), "{lease:?}");
 }
 
-/// See `docs/hazards.md#20-ambiguous-write`.
+/// See `docs/internals/hazards.md#20-ambiguous-write`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn cancelled_renewal_is_not_forgotten() {
@@ -344,7 +344,7 @@ async fn cancelled_renewal_is_not_forgotten() {
 }
 
 /// The lease lasts as long as the pause. The holder stops relying on it as soon as it sends a shorter one
-/// (`docs/hazards.md#12-unseen-resume`).
+/// (`docs/internals/hazards.md#12-unseen-resume`).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn paused_lease_is_shortened_from_the_send_time() {

@@ -18,7 +18,7 @@ enum Step {
     Send(Vec<u8>),
 }
 
-/// Each attack's name and script. Resource exhaustion is not covered: see docs/security.md.
+/// Each attack's name and script. Resource exhaustion is not covered: see docs/reference/security.md.
 fn attacks() -> Vec<(&'static str, Vec<Step>)> {
     use Step::Receive;
     let send = |payload: &[u8]| Step::Send(payload.to_vec());

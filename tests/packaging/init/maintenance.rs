@@ -1,4 +1,4 @@
-//! Follows `docs/maintenance.md` under systemd and writes.
+//! Follows `docs/guides/maintenance.md` under systemd and writes.
 
 use support::zookeeper;
 

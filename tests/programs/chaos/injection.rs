@@ -14,7 +14,7 @@ use support::{Cluster, Direction, Host, Kind, Span};
 use super::password;
 use super::plan::{Fault, FaultKind, Place};
 
-/// How long a suspended host may stay writable after it resumes (`docs/protocol.md#guarantees`).
+/// How long a suspended host may stay writable after it resumes (`docs/internals/protocol.md#guarantees`).
 const THAWED: Duration = Duration::from_secs(1);
 /// How long before the end of a pause the epoch is checked.
 const BEFORE_END: Duration = Duration::from_millis(300);

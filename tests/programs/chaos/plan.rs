@@ -95,7 +95,7 @@ impl FaultKind {
         }
     }
 
-    /// Returns true if this fault must not change any role (`docs/protocol.md#guarantees`).
+    /// Returns true if this fault must not change any role (`docs/internals/protocol.md#guarantees`).
     pub(crate) fn changes_no_role(self) -> bool {
         match self {
             Self::Kill(kind) | Self::Freeze(kind) => [Kind::Guard, Kind::Zookeeper].contains(&kind),

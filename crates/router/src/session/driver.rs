@@ -238,7 +238,7 @@ impl<'a> Session<'a> {
                 () = origin.leaves(Phase::Draining) => false,
                 drained = timeout(port.options.wait, sessions.busy.closed()) => drained.is_ok(),
             };
-            // The primary's agent waits for this lock (`docs/protocol.md#draining`).
+            // The primary's agent waits for this lock (`docs/internals/protocol.md#draining`).
             if is_drained {
                 in_time(link.queries([&format!("DO GET_LOCK('{}', 0)", sessions.name)])).await.map(drop)?;
             }

@@ -1,4 +1,4 @@
-//! Why a session ends (`docs/sessions.md#why-a-session-was-closed`).
+//! Why a session ends (`docs/reference/sessions.md#why-a-session-was-closed`).
 
 use strum::EnumMessage;
 

@@ -1,4 +1,4 @@
-//! Sessions that move to another server (`route.keep_sessions`, `docs/sessions.md`).
+//! Sessions that move to another server (`route.keep_sessions`, `docs/reference/sessions.md`).
 //!
 //! | Without I/O | Purpose |
 //! | --- | --- |

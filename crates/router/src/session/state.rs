@@ -1,5 +1,5 @@
 //! Builds the statements that read a session's values, restore them, and prove that they were restored. Uses no I/O
-//! (`docs/sessions.md`).
+//! (`docs/reference/sessions.md`).
 
 use std::collections::BTreeSet;
 

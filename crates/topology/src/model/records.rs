@@ -13,10 +13,10 @@ use super::gtid::GtidSet;
 use super::reason::Reason;
 use super::time::{Moment, Wall};
 
-/// The connection attribute of a session that a router will move in a switchover (`docs/sessions.md`).
+/// The connection attribute of a session that a router will move in a switchover (`docs/reference/sessions.md`).
 pub const SESSION_ATTRIBUTE: &str = "mysql_ha_keep_session";
 /// Begins the value of [`SESSION_ATTRIBUTE`] for a router's write port. Sixteen hexadecimal digits follow. The router
-/// acknowledges a drain by taking the user lock of that whole name (`docs/protocol.md#draining`).
+/// acknowledges a drain by taking the user lock of that whole name (`docs/internals/protocol.md#draining`).
 pub const ROUTER_PREFIX: &str = "mysql_ha_drained_";
 
 /// What a client may do with a member.
@@ -154,13 +154,13 @@ pub struct Durability {
     /// removes its own lock.
     #[serde(rename = "shut_out", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub evicted: BTreeMap<String, BTreeSet<String>>,
-    /// A candidate must have all of these transactions to be promoted (`docs/hazards.md#5-quorum-change`).
+    /// A candidate must have all of these transactions to be promoted (`docs/internals/hazards.md#5-quorum-change`).
     #[serde(default)]
     pub floor: GtidSet,
     /// The recorded incarnation of each sync set member ([`ServerRecord::incarnation`]). Another incarnation may have
     /// lost acknowledged transactions, so its vote does not count until the primary has seen it catch up
-    /// (`docs/hazards.md#7-relay-log-loss`). Older agents record no entry, and such a member counts in any incarnation.
-    /// The last writer has an entry only if its commits were not synced.
+    /// (`docs/internals/hazards.md#7-relay-log-loss`). Older agents record no entry, and such a member counts in any
+    /// incarnation. The last writer has an entry only if its commits were not synced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub incarnations: BTreeMap<String, String>,
 }
@@ -219,7 +219,7 @@ impl Durability {
     }
 
     /// Returns true if this member may acknowledge commits. It is recorded before it enables semi-sync
-    /// (`docs/hazards.md#18-stale-membership`).
+    /// (`docs/internals/hazards.md#18-stale-membership`).
     #[must_use]
     pub fn counts_on(&self, name: &str) -> bool {
         self.sync.iter().any(|member| member == name) && !self.retiring.iter().any(|member| member == name)
@@ -236,7 +236,7 @@ pub struct Handover {
     /// The old primary's executed set. The target takes over once it has applied all of it.
     pub final_set: GtidSet,
     /// How long the other members delay an election. Each counts on its own clock, from when it first sees this record
-    /// (`docs/hazards.md#19-abandoned-switchover`).
+    /// (`docs/internals/hazards.md#19-abandoned-switchover`).
     pub hold_ms: u64,
 }
 
@@ -259,7 +259,7 @@ pub struct Topology {
     /// All servers of the cluster by agent name.
     pub members: BTreeMap<String, Member>,
     /// The last server that was writable. It needs no quorum if its data is intact and no later epoch enabled writes
-    /// (`docs/hazards.md#13-last-writer-lockout`).
+    /// (`docs/internals/hazards.md#13-last-writer-lockout`).
     pub last_writer: Option<String>,
     /// The durability settings and sync set in effect.
     pub durability: Durability,
@@ -284,7 +284,7 @@ pub struct Topology {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub filters: Vec<String>,
     /// The `server_uuid` of each server whose GTIDs do not describe the cluster's data
-    /// (`docs/hazards.md#28-broken-gtid-history`). Older agents drop this field.
+    /// (`docs/internals/hazards.md#28-broken-gtid-history`). Older agents drop this field.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub detached: BTreeSet<String>,
 }
@@ -361,7 +361,8 @@ pub struct Master {
     pub instance: String,
 }
 
-/// `lease`: a persistent node that every renewal rewrites. It is independent of the session (`docs/protocol.md#lease`).
+/// `lease`: a persistent node that every renewal rewrites. It is independent of the session
+/// (`docs/internals/protocol.md#lease`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
     /// The holder's name.
@@ -395,7 +396,7 @@ pub struct Lease {
     pub released: bool,
     /// The operation id of the pause that the holder has acknowledged. The lease then lasts for `ttl_ms` without
     /// renewal, and no election starts until the holder renews it without this field
-    /// (`docs/hazards.md#12-unseen-resume`).
+    /// (`docs/internals/hazards.md#12-unseen-resume`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
     /// When this version was sent, on the holder's clock (`timing::sent_by`). None from older agents.
@@ -435,9 +436,10 @@ pub struct Vote {
     /// `failover.priority`; 0 never leads.
     pub priority: u32,
     /// The `topology` version under which the voter stopped its IO thread. The vote is stale under any other version
-    /// (`docs/hazards.md#3-stale-votes`).
+    /// (`docs/internals/hazards.md#3-stale-votes`).
     pub topology_version: i32,
-    /// The [`ServerRecord::incarnation`] that received these transactions (`docs/hazards.md#7-relay-log-loss`).
+    /// The [`ServerRecord::incarnation`] that received these transactions
+    /// (`docs/internals/hazards.md#7-relay-log-loss`).
     pub incarnation: String,
     /// The IO thread is stopped, so the voter can acknowledge nothing more.
     #[serde(rename = "frozen")]
@@ -535,7 +537,7 @@ pub struct AgentRecord {
     pub fingerprints: BTreeSet<String>,
 }
 
-/// One host's progress in a rotation of secrets (`docs/tls.md#rotate-secrets`).
+/// One host's progress in a rotation of secrets (`docs/guides/tls.md#rotate-secrets`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
     /// Names the rotation. It is not derived from any secret.
@@ -645,7 +647,7 @@ pub struct ServerRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub divergence: Option<DivergenceRecord>,
     /// Changes whenever received transactions may have been lost: with a host reboot, and under `relay_log_recovery`
-    /// with a mysqld restart (`docs/hazards.md#7-relay-log-loss`). None from older agents.
+    /// with a mysqld restart (`docs/internals/hazards.md#7-relay-log-loss`). None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<String>,
     /// The last epoch known to have enabled writes before this observation. The record therefore covers everything
@@ -661,7 +663,7 @@ pub struct ServerRecord {
     pub rehearsals: Option<Rehearsals>,
 }
 
-/// A member's part in the rehearsals (`docs/readiness.md#rehearsals`).
+/// A member's part in the rehearsals (`docs/reference/readiness.md#rehearsals`).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Rehearsals {
@@ -702,7 +704,7 @@ pub struct SourceState {
     pub obstacle: Option<String>,
 }
 
-/// How a replica's data relates to the primary's watermark (`docs/readiness.md#reads`).
+/// How a replica's data relates to the primary's watermark (`docs/reference/readiness.md#reads`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Freshness {
@@ -898,7 +900,7 @@ pub enum Progress {
 }
 
 /// `control/switchover`: a switchover request. It is void once the epoch changes
-/// (`docs/hazards.md#19-abandoned-switchover`).
+/// (`docs/internals/hazards.md#19-abandoned-switchover`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SwitchoverRequest {
     /// The request's unique id.
@@ -931,7 +933,8 @@ pub struct SwitchoverRequest {
     /// `--allow-newer`: proceeds even if some replicas are too old to replicate from the target.
     #[serde(default, skip_serializing_if = "is_false")]
     pub allow_newer: bool,
-    /// The replicas that the primary has told to replicate from `to` already (`docs/hazards.md#31-early-attach`).
+    /// The replicas that the primary has told to replicate from `to` already
+    /// (`docs/internals/hazards.md#31-early-attach`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attach: Vec<String>,
     /// The drain, once the lease is released. None from older agents.
@@ -955,7 +958,7 @@ pub struct Pause {
     pub reason: String,
 }
 
-/// One member's entry in `control/maintenance`, which maps names to entries (`docs/maintenance.md`).
+/// One member's entry in `control/maintenance`, which maps names to entries (`docs/guides/maintenance.md`).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Maintenance {

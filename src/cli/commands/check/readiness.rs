@@ -1,4 +1,4 @@
-//! Settings that look harmless in normal operation but spoil a later failover. See `docs/readiness.md`.
+//! Settings that look harmless in normal operation but spoil a later failover. See `docs/reference/readiness.md`.
 
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
 use crate::config::Config;

@@ -126,7 +126,7 @@ fn acknowledgements(report: &mut Report, variables: &Variables, command_line: &[
 }
 
 /// While an account statement waits for its acknowledgement, only sessions with an active role can query or change the
-/// server (`docs/hazards.md#16-stuck-commits`).
+/// server (`docs/internals/hazards.md#16-stuck-commits`).
 async fn active_role(conn: &mut LazyConnection, report: &mut Report) {
     const RULE: &str = "active-role";
     const HINT: &str = "run packaging/grants.sql on the primary, then restart the agents";

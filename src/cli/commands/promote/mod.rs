@@ -394,8 +394,8 @@ fn hold_left(snapshot: &ClusterSnapshot, now: Moment) -> Option<Duration> {
 }
 
 /// Returns true for an unanswered request of the current epoch. Older requests are void
-/// (`docs/hazards.md#19-abandoned-switchover`). A request that waits for an election does not count either, because its
-/// sender may be gone.
+/// (`docs/internals/hazards.md#19-abandoned-switchover`). A request that waits for an election does not count either,
+/// because its sender may be gone.
 fn in_progress(request: &SwitchoverRequest, snapshot: &ClusterSnapshot) -> bool {
     let epoch = snapshot.topology.record().map_or(0, |topology| topology.epoch);
     if request.after_loss && request.progress == Progress::Requested {

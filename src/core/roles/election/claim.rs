@@ -68,7 +68,8 @@ fn may_still_fetch(ctx: &Context<'_>, asked: Moment) -> bool {
 }
 
 /// Builds the transaction that claims the role. It checks the versions of every counted lock, `topology` and `lease`,
-/// and removes a stale `master` (`docs/hazards.md#1-stale-renewal`, `docs/hazards.md#3-stale-votes`).
+/// and removes a stale `master` (`docs/internals/hazards.md#1-stale-renewal`,
+/// `docs/internals/hazards.md#3-stale-votes`).
 ///
 /// It also answers the `request` of a manual promotion, which can therefore only be cancelled before the claim.
 fn claim(

@@ -75,7 +75,7 @@ pub(super) fn accept(
 }
 
 /// Lets the old primary resume its role. It claims `master` before it enables writes
-/// (`docs/hazards.md#19-abandoned-switchover`). Until the deadline, the controller keeps it a replica.
+/// (`docs/internals/hazards.md#19-abandoned-switchover`). Until the deadline, the controller keeps it a replica.
 pub(super) fn reclaimable(ctx: &Context<'_>, local: &LocalState) -> Option<FinalSetApplied> {
     let handover = ctx.topology()?.record.handover.as_ref()?;
     let is_ours = local.switchover.source_of(handover).is_some();

@@ -1,4 +1,4 @@
-//! The checks that the election leader must pass before its claim (`docs/protocol.md#election`).
+//! The checks that the election leader must pass before its claim (`docs/internals/protocol.md#election`).
 
 use std::time::Duration;
 

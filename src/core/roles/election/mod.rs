@@ -44,8 +44,8 @@ pub(crate) fn step_without_vote(
     None
 }
 
-/// Votes, and claims the primary role if this member leads (`docs/protocol.md#election`). `None`, which makes the
-/// controller wait, if `topology` or the local server has not been read.
+/// Votes, and claims the primary role if this member leads (`docs/internals/protocol.md#election`). `None`, which makes
+/// the controller wait, if `topology` or the local server has not been read.
 pub(crate) fn step(ctx: &Context<'_>, election: &mut Election, local: &LocalState, cause: Reason) -> Option<Ruling> {
     let (votes, topology) = quorum::current_votes(ctx)?;
     let candidate = Candidate { ctx, local, facts: ctx.facts()?, topology, votes: &votes };

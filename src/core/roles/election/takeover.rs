@@ -1,4 +1,4 @@
-//! Fast takeover: replaces an unreachable primary without waiting for its lease (`docs/fast-takeover.md`).
+//! Fast takeover: replaces an unreachable primary without waiting for its lease (`docs/guides/fast-takeover.md`).
 //!
 //! 1. A replica *suspects* a primary that neither renews its lease, nor sends, nor accepts connections. It publishes
 //!    that as a pre-vote and keeps replicating.
@@ -102,10 +102,10 @@ fn overdue_at(lease: &Versioned<Lease>) -> Moment {
 }
 
 /// Returns the lease if its holder and this agent have both opted in, and commits under it need acknowledgements
-/// (`docs/hazards.md#21-unrevoked-primary`).
+/// (`docs/internals/hazards.md#21-unrevoked-primary`).
 ///
 /// The holder must have been published. Before that, the sync set is not its own yet, and its lease may stand for an
-/// earlier one that still runs (`docs/hazards.md#2-early-release`).
+/// earlier one that still runs (`docs/internals/hazards.md#2-early-release`).
 fn revocable_lease<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Lease>> {
     let (lease, topology) = (ctx.lease_node()?, &ctx.topology()?.record);
     let (record, durability) = (&lease.record, &topology.durability);
@@ -129,10 +129,10 @@ fn check(ctx: &Context<'_>, checks: &mut Checks, primary: &str) -> Option<Outcom
 }
 
 /// Deletes `master` and clears `topology.primary`, if an election would then promote a server
-/// (`docs/hazards.md#23-needless-takeover`).
+/// (`docs/internals/hazards.md#23-needless-takeover`).
 ///
 /// The versions exclude a renewal, a pause and any change of the durability settings. Without `master`, the primary
-/// cannot renew, and no member can replicate from it (`docs/hazards.md#22-restored-acknowledgements`).
+/// cannot renew, and no member can replicate from it (`docs/internals/hazards.md#22-restored-acknowledgements`).
 fn depose(ctx: &Context<'_>, local: &LocalState, lease: &Versioned<Lease>) -> Option<Outcome> {
     let (topology, master, primary) = (ctx.topology()?, ctx.others_master()?, &lease.record.name);
     let durability = &topology.record.durability;

@@ -81,7 +81,8 @@ pub(crate) fn await_renewal(ctx: &Context<'_>, growth: &Growth) -> Option<Outcom
     Some(wait(Reason::Settling, "just connected to ZooKeeper; giving the primary time to renew its lease"))
 }
 
-/// The first agent that notices the loss of the primary clears `topology.primary` (`docs/protocol.md#guarantees`).
+/// The first agent that notices the loss of the primary clears `topology.primary`
+/// (`docs/internals/protocol.md#guarantees`).
 ///
 /// The transaction also creates and deletes `master`, so that the ZooKeeper leader confirms its absence. An
 /// inconsistent ensemble member can lack a live primary's node yet have the current `topology` (ZOOKEEPER-4712,

@@ -1,5 +1,5 @@
-//! A member's part in the election: stop the IO thread, vote, and wait for the leader (`docs/protocol.md#election`).
-//! Each rule leaves a state from which any other agent can continue.
+//! A member's part in the election: stop the IO thread, vote, and wait for the leader
+//! (`docs/internals/protocol.md#election`). Each rule leaves a state from which any other agent can continue.
 
 use std::time::Duration;
 
@@ -119,7 +119,7 @@ fn errant_transactions(ctx: &Context<'_>) -> Option<GtidSet> {
 }
 
 /// Stops receiving and acknowledging. Only then is the received set valid as a vote
-/// (`docs/hazards.md#4-ack-after-vote`).
+/// (`docs/internals/hazards.md#4-ack-after-vote`).
 pub(super) fn stop_io_thread(candidate: Candidate<'_>, election: &Election, cause: Reason) -> Checked<IoStopped> {
     let Candidate { ctx, local, facts, .. } = candidate;
     // A writable server must not vote, because its later commits would be in no vote. That can happen if `master` was
@@ -132,8 +132,9 @@ pub(super) fn stop_io_thread(candidate: Candidate<'_>, election: &Election, caus
     let stopped = channel.is_none_or(|channel| channel.io == IoThread::No);
     // The probe result must be recent. The IO thread may have started since a probe from before the election. A probe
     // from before the fence completed lacks the commits that the fence waited for, but the last writer's vote must
-    // include them (`docs/hazards.md#13-last-writer-lockout`). A pending action that enables semi-sync starts the IO
-    // thread last, so a stopped thread proves nothing until that action returns (`docs/hazards.md#4-ack-after-vote`).
+    // include them (`docs/internals/hazards.md#13-last-writer-lockout`). A pending action that enables semi-sync starts
+    // the IO thread last, so a stopped thread proves nothing until that action returns
+    // (`docs/internals/hazards.md#4-ack-after-vote`).
     let settled = ctx.actions().enabling == Enabling::No;
     let fetching = state::is_fetching(candidate, election);
     if (stopped || fetching) && settled && ctx.facts_at() >= Some(election.noticed) && ctx.read_since_fence() {
@@ -148,7 +149,7 @@ pub(super) fn vote(candidate: Candidate<'_>, election: &Election, _: IoStopped) 
     let is_valid = |lock: &Versioned<Vote>| {
         let vote = &lock.record;
         // The vote must reflect our current eligibility and incarnation. A new incarnation may have less data
-        // (`docs/hazards.md#7-relay-log-loss`).
+        // (`docs/internals/hazards.md#7-relay-log-loss`).
         let current = vote.topology_version == topology.version && vote.priority == priority(ctx, local);
         let same_incarnation = facts.data_incarnation() == vote.incarnation;
         // A no-op that the vote omits may have entered the watermark since.
@@ -197,7 +198,7 @@ fn rank(ctx: &Context<'_>, facts: &ServerFacts) -> u32 {
 
 /// Creates our lock, conditional on the records that the decision was based on. Otherwise a delayed vote could arrive
 /// after the primary has renewed its lease and re-enabled writes. That does not rewrite `topology`, so the vote would
-/// count although this member has resumed acknowledging (`docs/hazards.md#3-stale-votes`).
+/// count although this member has resumed acknowledging (`docs/internals/hazards.md#3-stale-votes`).
 pub(super) fn vote_ops(candidate: Candidate<'_>, election: &Election) -> Vec<Op> {
     let Candidate { ctx, local, facts, topology, .. } = candidate;
     let vote = Vote {

@@ -124,7 +124,8 @@ fn manually_fenced(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) ->
 }
 
 /// The primary has failed but keeps its role. If mysqld has exited, `topology` stops naming it
-/// (`docs/protocol.md#guarantees`). An unresponsive server stays named, because it may accept writes at any moment.
+/// (`docs/internals/protocol.md#guarantees`). An unresponsive server stays named, because it may accept writes at any
+/// moment.
 fn keeps_role(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &str) -> Option<Outcome> {
     let (reason, blocker) = policy::failover_blocker(ctx)?;
     let outcome = Outcome::wait(Role::Primary, reason, join(why, &blocker));

@@ -45,7 +45,7 @@ fn enable_action(ctx: &Context<'_>, local: &LocalState, lease: &LocalLease, topo
         _ => 0,
     };
     // A paused lease is long. Limit the deadline so that an old decision cannot take effect
-    // (`docs/hazards.md#14-late-write-enable`).
+    // (`docs/internals/hazards.md#14-late-write-enable`).
     let end = lease.until - ctx.view.config.fencing_budget;
     let not_after = if policy::paused_lease(ctx) { end.min(ctx.now + ENABLE_WRITES_WITHIN) } else { end };
     MysqlAction::EnableWrites { not_after, acknowledgements }

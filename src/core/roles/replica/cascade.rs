@@ -1,7 +1,8 @@
 //! Chooses the replication source: `replica.source` while it is usable, otherwise the primary
-//! (`docs/non-sync-replicas.md#cascading`). Just before a switchover, it may be the target.
+//! (`docs/guides/non-sync-replicas.md#cascading`). Just before a switchover, it may be the target.
 //!
-//! The source only relays. GTIDs are always compared with the primary's (`docs/hazards.md#27-unsound-cascade`).
+//! The source only relays. GTIDs are always compared with the primary's
+//! (`docs/internals/hazards.md#27-unsound-cascade`).
 
 use std::time::Duration;
 
@@ -95,7 +96,7 @@ pub(super) fn choose<'a>(ctx: &Context<'a>, state: &mut Cascade, primary: &'a Ma
 }
 
 /// Returns the target of a pending switchover, if the primary wants this replica there already and the target is up
-/// (`docs/hazards.md#31-early-attach`).
+/// (`docs/internals/hazards.md#31-early-attach`).
 fn switchover_target<'a>(ctx: &Context<'a>, primary: &'a Master) -> Option<Upstream<'a>> {
     let node = ctx.view.snapshot.switchover.present().filter(|node| ctx.now < node.first_seen + EARLY_ATTACH_LIMIT)?;
     let request = Some(&node.record).filter(|request| request.progress == Progress::Requested)?;

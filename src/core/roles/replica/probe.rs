@@ -142,7 +142,8 @@ fn probe_state(ctx: &Context<'_>, receiver: &mut Receiver) -> Option<ProbeState>
 /// The IO thread was stopped early. Replication resumes when the primary's host answers again, unless we can expect to
 /// see a renewal instead. The host may have been briefly unreachable just as the ensemble returned, and its agent may
 /// be the last to reconnect (simulation seed 21007386). Without a session, this applies only to a stop made without
-/// one. A candidate never gets here, because the leader may rely on its stop (`docs/hazards.md#3-stale-votes`).
+/// one. A candidate never gets here, because the leader may rely on its stop
+/// (`docs/internals/hazards.md#3-stale-votes`).
 fn while_stopped(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, name: &str) -> Option<Outcome> {
     let early = local.receiver.reachability.as_mut()?;
     let stays_stopped = if has_no_session(ctx) { !early.without_session } else { would_have_seen_renewal(ctx) };

@@ -89,7 +89,7 @@ fn initial_delay(ctx: &Context<'_>, replica: &Replica, local: &LocalState, kind:
 }
 
 /// Keeps the later rules from changing a server in maintenance, except for `rejoin` and a change of primary. This waits
-/// until it has left the sync set (`docs/hazards.md#29-unsafe-maintenance`).
+/// until it has left the sync set (`docs/internals/hazards.md#29-unsafe-maintenance`).
 pub(super) fn respect_maintenance(
     ctx: &Context<'_>,
     replica: &mut Replica,

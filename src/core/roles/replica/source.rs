@@ -88,7 +88,7 @@ pub(super) fn change(
 
 fn change_action(ctx: &Context<'_>, upstream: &Upstream<'_>) -> MysqlAction {
     // The claim recorded the winner's executed set as the floor, so a voter need not ask the winner for it. Any other
-    // server does, which also verifies the primary's identity (`docs/round-trips.md#crash-of-mysqld`).
+    // server does, which also verifies the primary's identity (`docs/internals/round-trips.md#crash-of-mysqld`).
     let topology = ctx.topology().filter(|_| ctx.own_locks().next().is_some());
     MysqlAction::Replicate {
         address: upstream.primary.address.clone(),
@@ -141,10 +141,10 @@ pub(crate) fn await_handover(
 /// The old primary does this only if there are too few other replicas. Otherwise it waits until the new primary is
 /// published (see [`change_if_needed`]), because creating its channel takes as long as the rest of the switchover.
 ///
-/// This is safe: this server has no vote outstanding (`docs/hazards.md#3-stale-votes`), the old primary is read-only
-/// with a final GTID set, and the target writes nothing before it holds `master`. If the target never claims the role,
-/// the switchover is undone or an election starts. Then [`change_if_needed`] changes the source, or the election stops
-/// the IO thread, as usual.
+/// This is safe: this server has no vote outstanding (`docs/internals/hazards.md#3-stale-votes`), the old primary is
+/// read-only with a final GTID set, and the target writes nothing before it holds `master`. If the target never claims
+/// the role, the switchover is undone or an election starts. Then [`change_if_needed`] changes the source, or the
+/// election stops the IO thread, as usual.
 fn connect_to_target(
     ctx: &Context<'_>,
     replica: &mut Replica,

@@ -24,7 +24,7 @@ use crate::model::server::Health;
 const ACCOUNT_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Removes a vote that could still count. The member must not acknowledge again until it is known to be gone
-/// (`docs/hazards.md#3-stale-votes`).
+/// (`docs/internals/hazards.md#3-stale-votes`).
 pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
     let version = ctx.topology()?.version;
     ctx.own_locks().find(|(_, lock)| lock.record.topology_version >= version)?;

@@ -244,7 +244,7 @@ impl<'a> Host<'a> {
     }
 
     /// Runs account statements on the primary. One that waits for an acknowledgement blocks every login, so a harmless
-    /// commit goes first (`docs/hazards.md#16-stuck-commits`).
+    /// commit goes first (`docs/internals/hazards.md#16-stuck-commits`).
     /// Returns false if a statement has failed harmlessly.
     pub(super) async fn change_accounts(
         &self,

@@ -1,4 +1,4 @@
-//! `rotate`: replaces the cluster's secrets in two rounds (`docs/tls.md#rotate-secrets`).
+//! `rotate`: replaces the cluster's secrets in two rounds (`docs/guides/tls.md#rotate-secrets`).
 //!
 //! After the first round (`prepare`), everything accepts the old and the new secrets. In the second (`finish`), each
 //! host switches to the new ones, and the last revokes the old ones. Every step can be repeated.

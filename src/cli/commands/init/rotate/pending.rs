@@ -57,11 +57,11 @@ impl Pending {
         let is_wanted = |what: Rotated| args.only.is_empty() || is_named(what);
         if !has_ca && !args.tls && (is_named(Rotated::Ca) || is_named(Rotated::Certificates)) {
             return Err("init did not issue this cluster's certificates; hint: add --tls if it has none, or see \
-                 \"Rotate your own certificates\" in docs/tls.md"
+                 \"Rotate your own certificates\" in docs/guides/tls.md"
                 .to_owned());
         }
         if config.zookeeper.auth.is_none() && is_named(Rotated::Zookeeper) {
-            return Err("zookeeper.auth is not set; hint: see docs/security.md to enable it".to_owned());
+            return Err("zookeeper.auth is not set; hint: see docs/reference/security.md to enable it".to_owned());
         }
         let random = || settings::password().map_err(|error| format!("cannot read /dev/urandom: {error}"));
         let (mut secrets, mut keys) = (observe::settings(file)?.unwrap_or_default().shared(), Vec::new());

@@ -109,7 +109,7 @@ async fn check(host: &Host<'_>, pending: &Pending, server: &Server) -> Result<()
     if is_foreign || (pending.replaces(CA) && server.verifies_clients) {
         return Err(
             "this would replace certificates that this server's clients may rely on; hint: leave out --tls, and \
-             'ca' from --only; hint: see \"Rotate your own certificates\" in docs/tls.md"
+             'ca' from --only; hint: see \"Rotate your own certificates\" in docs/guides/tls.md"
                 .to_owned(),
         );
     }

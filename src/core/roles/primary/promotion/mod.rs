@@ -179,7 +179,7 @@ fn enable_writes(
 }
 
 /// Yields the role because writes cannot be enabled. Our statement may still be in flight, so the lease is left to
-/// expire. The statement's deadline passes before it does (`docs/hazards.md#2-early-release`).
+/// expire. The statement's deadline passes before it does (`docs/internals/hazards.md#2-early-release`).
 fn give_up(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &str) -> Option<Outcome> {
     let text = format!("cannot enable writes, giving up the primary role: {why}");
     let ops = release_ops(ctx, topology, Reason::CannotEnableWrites, false)?;

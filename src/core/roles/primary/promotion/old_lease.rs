@@ -41,8 +41,8 @@ pub(super) struct OldLease {
 enum Risk {
     /// Its lease. A remote fence proves nothing yet, because its agent may enable writes again.
     Lease,
-    /// The failsafe, for one window after our quorum stopped its IO threads (`docs/protocol.md#failsafe`). A remote
-    /// fence ends this wait, because nothing enables writes without a lease.
+    /// The failsafe, for one window after our quorum stopped its IO threads (`docs/internals/protocol.md#failsafe`). A
+    /// remote fence ends this wait, because nothing enables writes without a lease.
     Failsafe,
     /// Only the failure of both its agent and its guard. That is worth one brief remote fence, but no wait.
     Unconfirmed,
