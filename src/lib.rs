@@ -10,6 +10,7 @@
 pub mod agent;
 #[doc(hidden)]
 pub mod binlog;
+mod check;
 #[doc(hidden)]
 pub mod cli;
 #[doc(hidden)]
@@ -22,13 +23,16 @@ pub mod guard;
 pub mod host;
 #[doc(hidden)]
 pub mod http;
+mod init;
 mod local;
 #[doc(hidden)]
 pub mod model;
 #[doc(hidden)]
 pub mod mysql;
+mod operations;
 #[doc(hidden)]
 pub mod rewind;
+mod rotate;
 mod route;
 #[doc(hidden)]
 pub mod store;

@@ -7,10 +7,13 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Command, Parser, Subcommand, ValueEnum};
+use clap::{Args, Command, Parser, Subcommand};
 
 use crate::config::{self, Program};
 use crate::model::duration;
+use crate::operations::rejoin;
+use crate::rotate::Rotated;
+use crate::{init, rotate};
 
 /// Automatic failover for MySQL GTID replication.
 #[derive(Debug, Clone, PartialEq, Eq, Parser)]
@@ -434,20 +437,6 @@ pub struct RotateArgs {
     pub defaults_file: Option<PathBuf>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Rotated {
-    /// The password of mysql.user
-    Agent,
-    /// The password of the replication accounts
-    Replication,
-    /// The password of zookeeper.auth.user
-    Zookeeper,
-    /// The CA of 'init --tls'; clients that verify the server need the new one
-    Ca,
-    /// The servers' certificates, which every rotation renews
-    Certificates,
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Subcommand)]
 pub enum ConfigCommand {
     /// Print the configuration, including defaults, with secrets masked
@@ -455,6 +444,27 @@ pub enum ConfigCommand {
 
     /// Test whether the agent and the guard would start; contacts no server
     Test,
+}
+
+impl InitArgs {
+    pub(super) fn options(&self) -> init::Options {
+        let Self { cluster, zookeeper, replicas, tls, bootstrap, join, clone, from, set, defaults_file, dry_run } =
+            self.clone();
+        init::Options { cluster, zookeeper, replicas, tls, bootstrap, join, clone, from, set, defaults_file, dry_run }
+    }
+}
+
+impl RejoinArgs {
+    pub(super) fn options(&self) -> rejoin::Options {
+        rejoin::Options { clone: self.clone, data_complete: self.data_complete, from: self.from.clone() }
+    }
+}
+
+impl RotateArgs {
+    pub(super) fn options(&self) -> rotate::Options {
+        let Self { only, tls, join, finish, dry_run, defaults_file } = self.clone();
+        rotate::Options { only, tls, join, finish, dry_run, defaults_file }
+    }
 }
 
 impl CliCommand {
@@ -491,9 +501,9 @@ fn assignment(text: &str) -> Result<(String, String), &'static str> {
 
 /// Parses the options of `init`.
 #[cfg(test)]
-pub(super) fn init_args(options: &str) -> InitArgs {
+pub(crate) fn init_args(options: &str) -> init::Options {
     match Cli::parse_from(["mysql-ha-agent", "init"].into_iter().chain(options.split_whitespace())).subcommand {
-        CliCommand::Init(args) => args,
+        CliCommand::Init(args) => args.options(),
         other => panic!("{other:?}"),
     }
 }

@@ -4,29 +4,29 @@
 pub mod args;
 mod commands;
 mod output;
-mod session;
-mod side_effects;
 
 use std::process::ExitCode;
 
 use args::{Cli, CliCommand, ConfigCommand, InitArgs, MaintenanceCommand, PromoteArgs};
 use clap::{CommandFactory, FromArgMatches};
-use commands::check::monitor;
 use commands::promote::handover;
 use commands::status::fleet;
 use commands::{
-    bootstrap, check, config_test, documents, fence, init, leave, maintenance, pause, preremove, prestart, prestop,
-    promote, rejoin, remove, status,
+    config_test, documents, fence, leave, maintenance, pause, preremove, prestart, prestop, promote, remove, status,
 };
+use output::progress::Printer;
 use output::screen::{Screen, print_stderr};
 use serde::Serialize;
 use tokio::runtime::Builder;
 use tracing_subscriber::filter::LevelFilter;
 
+use crate::check::{self, monitor};
 use crate::config::{self, Config};
 use crate::core::admin::promote::Options;
 use crate::host::runtime::exit::{Exit, ExitMessage};
 use crate::host::runtime::hint;
+use crate::operations::{bootstrap, rejoin, session, side_effects};
+use crate::{init, rotate};
 
 /// Parses the command line, runs the subcommand and returns its exit code. `--version` prints `version`.
 pub fn main(version: &'static str) -> ExitCode {
@@ -79,6 +79,7 @@ fn block_on(cli: &Cli, command: impl Future<Output = Result<ExitCode, ExitMessag
 
 async fn run_subcommand(cli: &Cli, config: &Config) -> Result<ExitCode, ExitMessage> {
     let (json, path) = (cli.json, &cli.config);
+    let reporter = &Printer::new(json);
     let done = |text: String| print_result(json, (Exit::Done, text));
     Ok(match &cli.subcommand {
         CliCommand::Run => serve(config, crate::agent::run::run(config.clone(), path)).await,
@@ -125,10 +126,10 @@ async fn run_subcommand(cli: &Cli, config: &Config) -> Result<ExitCode, ExitMess
         CliCommand::Prestop => print_result(json, prestop::prestop(config).await),
         CliCommand::Preremove => print_result(json, preremove::preremove(config)),
         CliCommand::Leave => done(leave::leave(config).await?),
-        CliCommand::Rotate(args) => done(init::rotate::rotate(args, config.clone(), path, &progress(json)).await?),
+        CliCommand::Rotate(args) => done(rotate::rotate(&args.options(), config.clone(), path, reporter).await?),
         CliCommand::Bootstrap => done(bootstrap::bootstrap(config).await?),
         CliCommand::Remove { names } => done(remove::remove(config, names).await?),
-        CliCommand::Rejoin(args) => print_result(json, rejoin::rejoin(config, args).await),
+        CliCommand::Rejoin(args) => print_result(json, rejoin::rejoin(config, &args.options(), reporter).await),
         CliCommand::Init(_) | CliCommand::Documents { .. } => unreachable!("these need no configuration"),
     })
 }
@@ -170,22 +171,13 @@ fn print_nagios((code, line): (u8, String)) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Returns a printer for the steps of `init` and `rotate`, which `--json` omits.
-fn progress(json: bool) -> impl Fn(&str) {
-    move |text: &str| {
-        if !json {
-            let _ = Screen::default().show(text);
-        }
-    }
-}
-
 fn fail((exit, text): ExitMessage) -> ExitCode {
     print_stderr(&text);
     exit.into()
 }
 
 async fn init_command(cli: &Cli, args: &InitArgs) -> Result<ExitCode, ExitMessage> {
-    let outcome = init::init(args, &cli.config, &progress(cli.json)).await?;
+    let outcome = init::init(&args.options(), &cli.config, &Printer::new(cli.json)).await?;
     Ok(show(cli.json, &outcome, &outcome.text(), outcome.exit()))
 }
 
@@ -276,47 +268,4 @@ async fn promote_command(
         warnings: Vec<side_effects::Warning>,
     }
     Ok(show(json, &SwitchoverResult { from: &plan.from, to: &plan.to, warnings: plan.warnings }, &text, Exit::Done))
-}
-
-/// ZooKeeper fixtures for the subcommands' tests.
-#[cfg(test)]
-mod made_up {
-    use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
-    use crate::model::time::{Moment, Wall};
-
-    pub(super) fn seen<T>(record: T) -> Versioned<T> {
-        Versioned { record, version: 0, owner: 0, created: 1, first_seen: Moment(0) }
-    }
-
-    pub(super) fn at(second: u32) -> Wall {
-        Wall(format!("2026-11-30T10:00:{second:02}.000Z"))
-    }
-
-    /// db2 has just replaced db1, whose agent reports `reason`. Both published at second 10 and have 3 transactions to
-    /// apply.
-    pub(super) fn switched(reason: &str) -> ClusterSnapshot {
-        let up_to = |last: u64| format!("00000000-0000-0000-0000-000000000001:1-{last}");
-        let member = |state: &str| serde_json::json!({"address": "10.0.0.1:3306", "server_uuid": "u", "state": state});
-        let topology = serde_json::json!({
-            "format": 1, "cluster": "c", "epoch": 2, "primary": "db2", "since": at(10), "reason": "switchover",
-            "members": {"db1": member("NA"), "db2": member("READ_WRITE")}, "last_writer": "db2",
-            "durability": {"mode": "async", "sync_replicas": 1},
-        });
-        let agent = |name: &str, reason: &str| {
-            let json = serde_json::json!({
-                "name": name, "address": "10.0.0.1:3306", "boot_id": "b", "instance": "i", "agent_version": "0", "at": at(10),
-                "priority": 100, "role": "replica", "row": "ChangeSource",
-                "reason": reason, "detail": "changing the source to db2",
-                "server": {"server_uuid": name, "server_id": 1, "version": "9.7.0", "healthy": true, "writable": false,
-                           "executed": up_to(6), "retrieved": up_to(9)},
-            });
-            (name.to_owned(), seen(serde_json::from_value(json).unwrap()))
-        };
-        ClusterSnapshot {
-            topology: Node::Present(seen(serde_json::from_value(topology).unwrap())),
-            agents: [agent("db1", reason), agent("db2", "primary")].into(),
-            complete: true,
-            ..ClusterSnapshot::default()
-        }
-    }
 }

@@ -3,12 +3,12 @@
 //! The package runs it during an upgrade, because a failed restart would leave the primary unmanaged.
 
 use crate::agent::run::OBSERVED_PRIMARY;
-use crate::cli::session;
 use crate::config::Config;
 use crate::host::runtime::exit::{Exit, refused};
 use crate::local::directories::trusted_directories;
 use crate::local::mysqld;
 use crate::model::records::Mode;
+use crate::operations::session;
 use crate::store;
 
 /// Returns success, or exit code 5 and the reason why a restart would fail.

@@ -9,7 +9,6 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::cli::session::{self, may_write_for};
 use crate::config::Config;
 use crate::core::eligibility::candidates;
 use crate::core::fencing::escalation::FenceStep;
@@ -18,6 +17,7 @@ use crate::local::mysqld;
 use crate::model::records::Mode;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::fencing::fence::Fenced;
+use crate::operations::session::{self, may_write_for};
 use crate::store;
 
 /// Timeout for finding the mysqld process, which only the last fencing step needs.
@@ -150,9 +150,9 @@ pub(crate) fn unfence(config: &Config) -> ExitMessage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::made_up::seen;
     use crate::model::records::AgentRecord;
     use crate::model::snapshot::Node;
+    use crate::operations::tests::seen;
 
     /// db1 was fenced, and db2's agent is running.
     fn snapshot(primary: Option<&str>, mode: &str) -> ClusterSnapshot {

@@ -19,7 +19,6 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::remove::secrets_left_on;
-use crate::cli::session::{self, Tree};
 use crate::config::Config;
 use crate::core::admin::membership::{self, commits_would_block};
 use crate::host::runtime::exit::{Exit, ExitMessage, refused};
@@ -29,6 +28,7 @@ use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::actions::{accounts, commit_delay, flushing};
 use crate::mysql::admin::leave;
 use crate::mysql::connection::LazyConnection;
+use crate::operations::session::{self, Tree};
 use crate::store::{self, StateDir, StoreError, cluster_mismatch};
 
 /// Timeout for one query or wait.
@@ -225,9 +225,9 @@ fn is_gone(snapshot: &ClusterSnapshot, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::made_up::switched;
     use crate::model::records::DurabilityMode;
     use crate::model::snapshot::Node;
+    use crate::operations::tests::switched;
 
     #[test]
     fn failed_leave_restores_semi_sync_only_in_the_sync_set() {

@@ -8,8 +8,6 @@ use tokio::time::{Instant, timeout};
 use super::promote;
 use crate::cli::args::{MaintenanceArgs, MemberArgs};
 use crate::cli::output::screen::print_stderr;
-use crate::cli::session::{self, Tree};
-use crate::cli::side_effects;
 use crate::config::Config;
 use crate::core::admin::maintenance::{self, Needs};
 use crate::core::admin::promote::Options;
@@ -23,6 +21,8 @@ use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{Maintenance, MemberState};
 use crate::model::snapshot::ClusterSnapshot;
+use crate::operations::session::{self, Tree};
+use crate::operations::side_effects;
 use crate::store::lock_holder;
 use crate::zookeeper::writer::Outcome;
 

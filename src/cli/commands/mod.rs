@@ -1,11 +1,8 @@
-//! The subcommands. `rotate` is part of [`init`], and `handover` of [`promote`].
+//! The subcommands. `handover` is part of [`promote`].
 
-pub(super) mod bootstrap;
-pub(super) mod check;
 pub(super) mod config_test;
 pub(super) mod documents;
 pub(super) mod fence;
-pub(super) mod init;
 pub(super) mod leave;
 pub(super) mod maintenance;
 pub(super) mod pause;
@@ -13,6 +10,5 @@ pub(super) mod preremove;
 pub(super) mod prestart;
 pub(super) mod prestop;
 pub(super) mod promote;
-pub(super) mod rejoin;
 pub(super) mod remove;
 pub(super) mod status;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::cli::session::{self, Tree};
 use crate::config::Config;
 use crate::host::clock;
 use crate::host::runtime::exit::{Exit, ExitMessage};
 use crate::model::action::{Op, Path, Record};
 use crate::model::records::{Mode, Pause};
 use crate::model::snapshot::ClusterSnapshot;
+use crate::operations::session::{self, Tree};
 use crate::zookeeper::writer::Outcome;
 
 /// Returns how long to wait for the primary's agent, which confirms immediately or with its next renewal.
@@ -124,7 +124,7 @@ fn failover_warning(snapshot: &ClusterSnapshot) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::made_up::switched;
+    use crate::operations::tests::switched;
 
     #[test]
     fn resume_warns_that_a_failover_may_follow() {

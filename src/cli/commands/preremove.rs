@@ -1,10 +1,10 @@
 //! `preremove`: runs before package removal (`packaging/scripts/prerm`). It reads only local files, so it never waits
 //! for ZooKeeper or MySQL. The lease file shows whether the server may be writable.
 
-use crate::cli::session;
 use crate::config::Config;
 use crate::host::runtime::exit::{Exit, refused};
 use crate::model::duration::lasting;
+use crate::operations::session;
 use crate::store;
 
 /// Refuses if the local server is the primary. Otherwise describes what the removal leaves behind.

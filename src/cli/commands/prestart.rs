@@ -15,7 +15,6 @@ use serde::Serialize;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use crate::cli::session::{self, Tree};
 use crate::config::Config;
 use crate::core::context::Context;
 use crate::core::readiness;
@@ -33,6 +32,7 @@ use crate::model::reason::Reason;
 use crate::model::records::{Incident, Mode};
 use crate::model::rule::RewindRule;
 use crate::mysql::facts::executed;
+use crate::operations::session::{self, Tree};
 use crate::rewind::stopped_binlog::{Done, OpenBinlog, SaveOptions, StoppedBinlog, Successor, find};
 use crate::store::ExitRecord;
 use crate::zookeeper::writer::Outcome;

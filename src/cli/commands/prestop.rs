@@ -20,7 +20,6 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{maintenance, promote};
-use crate::cli::session;
 use crate::config::Config;
 use crate::config::sections::Endpoint;
 use crate::host::clock;
@@ -30,6 +29,7 @@ use crate::host::runtime::exit::Exit;
 use crate::local::mysqld;
 use crate::model::records::{DurabilityMode, Mode};
 use crate::mysql::fencing::stop::Stop;
+use crate::operations::session;
 
 /// Timeout for reading the cluster state, allowing for one failed ZooKeeper member.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);

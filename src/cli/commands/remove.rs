@@ -14,7 +14,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::cli::output::screen::print_stderr;
-use crate::cli::session::{self, unanswered};
 use crate::config::Config;
 use crate::core::admin::membership;
 use crate::host::runtime::exit::{Exit, ExitMessage, refused};
@@ -22,6 +21,7 @@ use crate::local::target::own_target;
 use crate::model::records::Topology;
 use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::mysql::actions::accounts;
+use crate::operations::session::{self, unanswered};
 use crate::zookeeper::writer::Outcome;
 
 /// How long one server may take to answer.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::plan::{Candidate, Plan};
-use crate::cli::side_effects::Warning;
 use crate::core::context::Context;
 use crate::core::eligibility::candidates::{why_not_chosen, why_not_promotable};
 use crate::core::eligibility::non_sync;
@@ -13,6 +12,7 @@ use crate::core::records::topology;
 use crate::model::records::{DurabilityMode, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Wall;
+use crate::operations::side_effects::Warning;
 
 /// Returns the maximum time until an unresponsive agent's lease expires, or `None` while that agent responds.
 ///
@@ -100,9 +100,9 @@ fn second_writer(ctx: &Context<'_>, old_primary: Option<&str>) -> Option<String>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::made_up::{at, seen};
     use crate::host::clock;
     use crate::model::snapshot::Node;
+    use crate::operations::tests::{at, seen};
 
     /// db1 is the primary with a 10 s lease. Its agent last published at second 10.
     fn silent_since_10() -> ClusterSnapshot {

@@ -38,8 +38,8 @@ pub(crate) fn reason_to_stay(config: &Config, snapshot: &ClusterSnapshot, plan: 
 mod tests {
     use super::*;
     use crate::cli::commands::promote::plan;
-    use crate::cli::made_up::{seen, switched};
     use crate::model::snapshot::Node;
+    use crate::operations::tests::{seen, switched};
 
     /// Evaluates `reason_to_stay` on `host` with the given `failover.mode`.
     fn skip_reason(host: &str, mode: &str, snapshot: &ClusterSnapshot) -> Option<(Exit, String)> {

@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::signal::ctrl_c;
 
 use crate::cli::output::screen::print_stderr;
-use crate::cli::session::{self, Tree};
 use crate::config::Config;
 use crate::core::admin::promote::{Options, can_switch_over, failover_target, switchover_target};
 use crate::core::context::Context;
@@ -27,6 +26,7 @@ use crate::model::reason::Reason;
 use crate::model::records::{Progress, SwitchoverRequest};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
+use crate::operations::session::{self, Tree};
 use dry_run::{Downtime, DryRunReport};
 use plan::{Candidate, Plan};
 
@@ -407,10 +407,10 @@ fn in_progress(request: &SwitchoverRequest, snapshot: &ClusterSnapshot) -> bool 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::made_up::{at, seen, switched};
     use crate::model::gtid::GtidSet;
     use crate::model::records::{Handover, SourceRecord};
     use crate::model::snapshot::Node;
+    use crate::operations::tests::{at, seen, switched};
 
     /// If the primary fails after the release and no election can succeed, a manual promotion must still work.
     #[test]

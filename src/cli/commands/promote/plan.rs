@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::dry_run::DryRunReport;
-use crate::cli::side_effects::Warning;
+use crate::operations::side_effects::Warning;
 
 /// What `promote` would do; the JSON form of `promote --dry-run --json`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]

@@ -5,13 +5,13 @@ use std::iter::once;
 use tokio::time::{Instant, sleep};
 
 use super::{aligned, paint};
-use crate::cli::session;
 use crate::config::Config;
 use crate::core::report::display::Level;
 use crate::core::report::fleet::{ClusterState, ClusterSummary, sort_worst_first};
 use crate::host::clock;
 use crate::host::runtime::exit::{Exit, ExitMessage};
 use crate::host::runtime::hint;
+use crate::operations::session;
 use crate::zookeeper::fleet::{self, ClusterRecords, FleetError};
 
 /// The most characters in a cell. `status` and `--json` have the whole message.

@@ -150,13 +150,13 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::cli::made_up::{at, switched};
     use crate::core::readiness::{Ages, Forecast};
     use crate::core::report::status::status;
     use crate::host::clock;
     use crate::model::reason::Reason;
     use crate::model::records::{MemberState, Role};
     use crate::model::snapshot::{ClusterSnapshot, Node};
+    use crate::operations::tests::{at, switched};
 
     fn status_with_max_age(snapshot: &ClusterSnapshot, second: u32, max_age: u64) -> Status {
         let max_age = Duration::from_secs(max_age);

@@ -1,0 +1,509 @@
+//! Rules that involve other members: names, UUIDs, accounts, blocked writes and failover readiness.
+
+use super::report::{QUERY_TIMEOUT, Report, Verdict};
+use crate::config::Config;
+use crate::core::durability::unmanaged;
+use crate::core::eligibility::non_sync;
+use crate::core::readiness::{self, Readiness};
+use crate::core::report::status;
+use crate::local::target::own_target;
+use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::node_config::NodeConfig;
+use crate::model::records::{AgentRecord, DurabilityMode, Mode};
+use crate::model::snapshot::ClusterSnapshot;
+use crate::mysql::actions::accounts;
+use crate::mysql::connection::LazyConnection;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::facts::executed;
+use crate::operations::session::{self, Tree};
+
+const UNIQUE_NAME: &str = "set a unique `name` in this host's configuration (default: the host name)";
+
+/// Compares `state_dir` as well as the boot id, because containers on one host share the boot id.
+fn is_local_agent(node: &NodeConfig, agent: &AgentRecord) -> bool {
+    agent.boot_id == node.boot_id && (agent.home.is_none() || agent.home == node.home)
+}
+
+/// Checks that `name` belongs to this server. This catches a configuration copied from another host.
+pub(super) fn name(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
+    let Ok(node) = session::node_config(config, "check") else { return };
+    name_conflict(&node, report, snapshot, &facts.server_uuid);
+}
+
+fn name_conflict(node: &NodeConfig, report: &mut Report, snapshot: &ClusterSnapshot, server_uuid: &str) {
+    const RULE: &str = "name";
+    let name = &node.name;
+    let agents = || snapshot.agents.values().map(|node| &node.record);
+    let uuid = |agent: &AgentRecord| agent.server.as_ref().map(|server| server.server_uuid.clone());
+    let is_renamed = |agent: &&AgentRecord| {
+        agent.name != *name && is_local_agent(node, agent) && uuid(agent).as_deref() == Some(server_uuid)
+    };
+    if let Some(agent) = agents().find(is_renamed) {
+        let message = format!("this host's agent is running as {}, but the configured name is {name}", agent.name);
+        let hint = format!("set name: {} again, or restart the agent to apply the new name", agent.name);
+        return report.fail(RULE, message, &hint);
+    }
+    let agent = agents().find(|agent| agent.name == *name);
+    let member = snapshot.topology.record().and_then(|topology| topology.members.get(name));
+    if let Some(agent) = agent.filter(|agent| !is_local_agent(node, agent) || agent.address != node.address) {
+        let address = &agent.address;
+        // Without its `state_dir`, a record may be that of another agent on this host.
+        if is_local_agent(node, agent) && agent.home.is_some() {
+            let message =
+                format!("the running agent has mysql.advertise {address}, but {} is configured", node.address);
+            report.warn(RULE, message, "restart the agent to apply the new address");
+        } else if let Some(other) = uuid(agent).filter(|other| other != server_uuid) {
+            let message = format!("the name {name} is in use by another server ({address}, server_uuid {other})");
+            report.fail(RULE, message, UNIQUE_NAME);
+        } else {
+            let message = format!(
+                "an agent named {name} ({address}) is registered from another host, another state_dir or a \
+                 previous boot"
+            );
+            report.warn(RULE, message, &format!("if this outlasts the session timeout, {UNIQUE_NAME}"));
+        }
+    } else if let Some(member) =
+        member.filter(|member| agent.is_none() && member.server_uuid != server_uuid && member.address != node.address)
+    {
+        let owner = format!("{}, server_uuid {}", member.address, member.server_uuid);
+        let message = format!("the name {name} belongs to another server ({owner}) whose agent is down");
+        report.warn(RULE, message, &format!("unless this host replaces that server, {UNIQUE_NAME}"));
+    } else {
+        report.pass(RULE, format!("the name {name} is unique"));
+    }
+}
+
+/// Checks that `mysql.advertise` reaches this server. A mistake would otherwise go unnoticed until others use it.
+pub(super) async fn advertise(
+    config: &Config,
+    report: &mut Report,
+    snapshot: Option<&ClusterSnapshot>,
+    facts: &ServerFacts,
+) {
+    let address = config.mysql.advertise.to_string();
+    let Ok(target) = own_target(config).at(&address) else { return };
+    let result = executed::read(&target, QUERY_TIMEOUT).await.map(|remote| remote.server_uuid);
+    let (verdict, message, hint) = advertise_verdict(&address, result, snapshot, &facts.server_uuid);
+    report.add("advertise", verdict, message, hint);
+}
+
+/// `result` is the `server_uuid` found at `address`, and `uuid` is the local server's.
+fn advertise_verdict(
+    address: &str,
+    result: Result<String, MysqlError>,
+    snapshot: Option<&ClusterSnapshot>,
+    uuid: &str,
+) -> (Verdict, String, &'static str) {
+    let remote = match result {
+        Ok(remote) if remote == uuid => {
+            return (Verdict::Pass, format!("mysql.advertise {address} points to this server"), "");
+        }
+        Ok(remote) => remote,
+        Err(error) => {
+            let hint = "check mysql.advertise, bind_address, the firewall and the account's host pattern; behind \
+                NAT, test from another host";
+            return (Verdict::Warn, format!("cannot verify mysql.advertise from this host: {error}"), hint);
+        }
+    };
+    let mut agents = snapshot.into_iter().flat_map(|snapshot| snapshot.agents.values()).map(|node| &node.record);
+    let owner = agents.find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == remote));
+    let owner_name = owner.map_or_else(|| format!("server {remote}"), |agent| format!("{}'s server", agent.name));
+    let message = format!("mysql.advertise {address} points to {owner_name} instead of this server");
+    let hint = "correct mysql.advertise or mysql.socket, then restart the agent";
+    (Verdict::Fail, message, hint)
+}
+
+/// Checks that the primary's heartbeat commits. If it blocks, so do client writes.
+pub(super) fn writes_finish(report: &mut Report, snapshot: &ClusterSnapshot, server_uuid: &str) {
+    let hint = "restore a semi-sync replica (see degrade.*), or kill the session that holds the lock";
+    match blocked(snapshot, server_uuid) {
+        Some(None) => report.pass("writes-finish", "heartbeat writes on the primary succeed"),
+        Some(Some(by)) => report.fail("writes-finish", format!("writes on the primary are blocked: {by}"), hint),
+        None => {}
+    }
+}
+
+/// Returns the primary's `blocked` field, or `None` unless this server is reported as the healthy primary.
+fn blocked(snapshot: &ClusterSnapshot, server_uuid: &str) -> Option<Option<String>> {
+    let primary = snapshot.topology.record()?.primary.as_ref()?;
+    let server = snapshot.agents.get(primary)?.record.server.as_ref()?;
+    // Other rules report an unhealthy server.
+    (server.server_uuid == server_uuid && server.healthy).then(|| server.blocked.clone())
+}
+
+/// Checks failover readiness as `status` does. The `topology` rule reports a missing primary.
+pub(super) async fn failover_ready(config: &Config, report: &mut Report, tree: &mut Tree) {
+    let Ok(node) = session::node_config(config, "check") else { return };
+    let status = session::status(tree, &node).await;
+    let (Some(forecast), Some(_)) = (status.failover, status.primary) else { return };
+    // Do not warn about a cooldown, which expires, or about a mode that the operator chose.
+    let expected = forecast.is_one_of(&[Readiness::Cooldown, Readiness::NotAutomatic]);
+    let passed = (forecast.ready && !forecast.may_be_slow()) || expected || config.failover.mode == Mode::Observe;
+    let text = if forecast.may_be_slow() { forecast.describe_estimate() } else { forecast.text };
+    let hint = "see 'mysql-ha-agent status' and 'promote --dry-run'; if paused, run 'resume'";
+    report.should("failover-ready", passed, text, hint);
+}
+
+/// Warns about semi-sync replicas outside the sync set. Fails while the primary's ack count does not cover them.
+pub(super) fn semi_sync_replicas(report: &mut Report, snapshot: &ClusterSnapshot) {
+    const RULE: &str = "semi-sync-replicas";
+    let problems = status::unmanaged_replicas(snapshot);
+    if problems.is_empty() {
+        return report.pass(RULE, "no semi-sync replicas reported outside the sync set");
+    }
+    let exposed = readiness::unmanaged_on_primary(snapshot).is_some_and(|replicas| !replicas.protected);
+    report.add(RULE, if exposed { Verdict::Fail } else { Verdict::Warn }, problems.join("; "), unmanaged::HINT);
+}
+
+/// Checks that the replication threads run and use GTID auto-positioning.
+pub(super) fn replication_threads(report: &mut Report, facts: &ServerFacts) {
+    // A writable server's channel is a leftover that the agent removes. Do not advise starting it.
+    let Some(channel) = facts.channel.as_ref().filter(|_| !facts.writable()) else { return };
+    let running = channel.sql_running && channel.io == IoThread::Yes;
+    let io_state = if channel.io == IoThread::Connecting { "is connecting" } else { "is not running" };
+    let io = thread_problem(channel.io == IoThread::Yes, &format!("the IO thread {io_state}"), &channel.io_error);
+    let applier = thread_problem(channel.sql_running, "the applier is not running", &channel.sql_error);
+    let message = format!("the source is {}{io}{applier}", channel.source);
+    let hint = match channel.sql_running {
+        true => "run 'mysql-ha-agent status' for the cause; the agent stops the IO thread during an election",
+        false => "fix any error in SHOW REPLICA STATUS, then run START REPLICA SQL_THREAD",
+    };
+    report.must("replication", running, message, hint);
+    report.must(
+        "auto-position",
+        channel.auto_position,
+        format!("SOURCE_AUTO_POSITION={}", u8::from(channel.auto_position)),
+        "STOP REPLICA; CHANGE REPLICATION SOURCE TO SOURCE_AUTO_POSITION=1; START REPLICA",
+    );
+}
+
+/// Returns `problem` and the thread's last error as a clause to append, or nothing if the thread runs.
+fn thread_problem(running: bool, problem: &str, error: &str) -> String {
+    match (running, error) {
+        (true, _) => String::new(),
+        (false, "") => format!("; {problem}"),
+        (false, _) => format!("; {problem}: {error}"),
+    }
+}
+
+/// Warns about a read-only server without a replication channel while another server is the primary. This is typically
+/// an old primary with errant transactions.
+pub(super) fn missing_source(report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
+    let Some((primary, _)) = unfollowed_primary(snapshot, facts) else { return };
+    report.warn(
+        "replication",
+        format!("no replication source is configured; the primary is {primary}"),
+        "check 'mysql-ha-agent status', then run 'mysql-ha-agent rejoin' on this host",
+    );
+}
+
+/// Returns the primary's name and address if this server is read-only and has no source.
+fn unfollowed_primary<'a>(snapshot: &'a ClusterSnapshot, facts: &ServerFacts) -> Option<(&'a str, &'a str)> {
+    let topology = snapshot.topology.record().filter(|_| !facts.writable() && facts.channel.is_none())?;
+    let (name, primary) = topology.members.get_key_value(topology.primary.as_ref()?)?;
+    (primary.server_uuid != facts.server_uuid).then_some((name.as_str(), primary.address.as_str()))
+}
+
+/// Checks a replica for errant transactions relative to its source, or to the primary if it has none or cascades.
+/// `facts` were read first, so new commits do not look errant.
+pub(super) async fn errant_transactions(
+    config: &Config,
+    report: &mut Report,
+    snapshot: Option<&ClusterSnapshot>,
+    facts: &ServerFacts,
+) {
+    const RULE: &str = "own-transactions";
+    let source = facts.channel.as_ref().filter(|_| !facts.writable()).map(|channel| channel.source.as_str());
+    // A cascade can be ahead of its source, or share its errant transactions.
+    let topology = snapshot.and_then(|snapshot| snapshot.topology.record()).filter(|_| config.replica.source.is_some());
+    let primary = topology.and_then(|topology| topology.members.get(topology.primary.as_ref()?));
+    let source = source.map(|source| primary.map_or(source, |primary| primary.address.as_str()));
+    let Some(source) = source.or_else(|| Some(unfollowed_primary(snapshot?, facts)?.1)) else { return };
+    let Ok(target) = own_target(config).at(source) else { return };
+    let remote = match executed::read(&target, QUERY_TIMEOUT).await {
+        Ok(remote) => remote,
+        Err(error) => {
+            let message = format!("cannot read gtid_executed from {error}");
+            let hint = match error {
+                MysqlError::Timeout { .. } | MysqlError::Refused { .. } | MysqlError::Lost { .. } => {
+                    "check that the source is running and reachable"
+                }
+                _ => "mysql.user needs the same password and privileges on every server (packaging/grants.sql)",
+            };
+            return report.warn(RULE, message, hint);
+        }
+    };
+    // Ignore the source's own GTIDs: a replica receives them before the source finishes committing.
+    let errant = facts.received().subtract(&remote.executed).of_others(&remote.server_uuid);
+    let message = match errant.is_empty() {
+        true => format!("no errant transactions relative to {source}"),
+        false => format!("errant transactions (not on {source}) prevent promotion: {errant}"),
+    };
+    let hint = "run 'mysql-ha-agent rejoin --clone'; only if no rows changed, you can instead inject each GTID on \
+        the primary: SET GTID_NEXT='UUID:NUMBER'; BEGIN; COMMIT; SET GTID_NEXT='AUTOMATIC'";
+    report.should(RULE, errant.is_empty(), message, hint);
+}
+
+/// Checks that `replica.source` names a member and closes no cycle.
+pub(super) fn replica_source(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
+    let Some(source) = &config.replica.source else { return };
+    match non_sync::invalid_source(snapshot, &config.name, source) {
+        Some(problem) => report.fail_with_hint("replica-source", &problem),
+        None => report.pass("replica-source", "replica.source is valid"),
+    }
+}
+
+/// In `lossless` mode, eviction needs a separate replication account for each host.
+pub(super) fn replication_accounts(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
+    const RULE: &str = "own-replication-account";
+    if config.failover.durability != DurabilityMode::Lossless {
+        return;
+    }
+    let user = &config.mysql.replication.user;
+    let others = snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.name != config.name);
+    let sharing: Vec<&str> =
+        others.filter(|agent| agent.replication_user.as_ref() == Some(user)).map(|agent| agent.name.as_str()).collect();
+    if sharing.is_empty() {
+        return report.pass(RULE, format!("no other host uses the replication account '{user}'"));
+    }
+    let message = format!(
+        "replication account '{user}' is shared with {}: a failed host cannot be evicted and may block failover",
+        sharing.join(", ")
+    );
+    let hint = "create one account per host (packaging/grants.sql), set mysql.replication, restart the agents";
+    report.warn(RULE, message, hint);
+}
+
+/// Warns about eviction locks that `topology` does not record, as after a restored backup or a deleted `topology`. On
+/// the primary, the agent takes them over (rule `RecoverEvictions`) once the member returns and is rejected.
+pub(super) async fn locked_accounts(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
+    let Ok(locked) = accounts::locked_for_members(&mut LazyConnection::new(own_target(config)), QUERY_TIMEOUT).await
+    else {
+        return;
+    };
+    let recorded = |member: &str| {
+        snapshot.topology.record().is_some_and(|topology| topology.durability.is_locked_at(member, &config.name))
+    };
+    let orphaned: Vec<String> =
+        locked.into_iter().filter(|(_, member)| !recorded(member)).map(|(account, _)| account).collect();
+    if orphaned.is_empty() {
+        return report.pass("locked-accounts", "no replication account is left locked on this server");
+    }
+    let message = format!("accounts locked by an eviction that the topology does not record: {}", orphaned.join(", "));
+    let hint = "start the evicted member's agent; if the account then stays locked, run here while this server is the \
+        primary: SET SESSION sql_log_bin=0; ALTER USER … ACCOUNT UNLOCK";
+    report.warn("locked-accounts", message, hint);
+}
+
+/// Checks that `server_uuid` and `server_id` are unique in the cluster.
+pub(super) fn unique(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
+    let node = session::node_config(config, "check");
+    let others = || {
+        let agents = snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.name != config.name);
+        // This server under another name is not a duplicate. The `name` rule covers that.
+        let remote_agents = agents.filter(|agent| !node.as_ref().is_ok_and(|node| is_local_agent(node, agent)));
+        remote_agents.filter_map(|agent| Some((agent.name.as_str(), agent.server.as_ref()?)))
+    };
+    let (uuid, id) = (&facts.server_uuid, facts.server_id);
+    if let Some((name, _)) = others().find(|(_, server)| server.server_uuid == *uuid) {
+        // The other server may be fine, and this configuration may be a copy that points at it.
+        let hint = format!(
+            "if {name} runs on this host, correct mysql.socket; otherwise stop the copied server, delete its auto.cnf \
+             and start it"
+        );
+        report.fail("unique-server-uuid", format!("{uuid} is also used by {name}"), &hint);
+    } else {
+        report.pass("unique-server-uuid", uuid);
+    }
+    let same_id = others().find(|(_, server)| server.server_id == id);
+    let message = same_id.map_or_else(|| id.to_string(), |(name, _)| format!("{id} is also used by {name}"));
+    report.must("unique-server-id", same_id.is_none(), message, "give each server its own server_id in my.cnf");
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::model::facts::Channel;
+    use crate::model::gtid::GtidSet;
+    use crate::model::records::ServerRecord;
+    use crate::model::snapshot::{Node, Versioned};
+    use crate::model::time::Moment;
+    use crate::operations::tests::seen;
+
+    const LOCAL_UUID: &str = "uuid-of-this-server";
+
+    fn host_identity() -> NodeConfig {
+        let node = session::node_config(&crate::config::tests::config_with(""), "check").unwrap();
+        let home = Some("home".into());
+        NodeConfig { name: "db1".into(), address: "10.0.0.1:3306".into(), boot_id: "boot".into(), home, ..node }
+    }
+
+    fn agent(name: &str, address: &str, boot_id: &str, home: &str, uuid: &str) -> AgentRecord {
+        let json = serde_json::json!({
+            "name": name, "address": address, "boot_id": boot_id, "home": home, "instance": "i", "agent_version": "0",
+            "at": "2026-11-30T10:00:00.000Z", "priority": 100, "role": "replica", "row": "SteadyReplica",
+            "reason": "following", "detail": "",
+            "server": {"server_uuid": uuid, "server_id": 1, "version": "9.7.0", "healthy": true, "writable": false,
+                       "executed": "", "retrieved": ""},
+        });
+        serde_json::from_value(json).unwrap()
+    }
+
+    fn snapshot(agents: Vec<AgentRecord>) -> ClusterSnapshot {
+        let seen = |record| Versioned { record, version: 0, owner: 1, created: 1, first_seen: Moment(0) };
+        ClusterSnapshot {
+            agents: agents.into_iter().map(|agent| (agent.name.clone(), seen(agent))).collect(),
+            ..ClusterSnapshot::default()
+        }
+    }
+
+    fn verdict(agents: Vec<AgentRecord>) -> Option<(Verdict, String)> {
+        let mut report = Report::default();
+        name_conflict(&host_identity(), &mut report, &snapshot(agents), LOCAL_UUID);
+        let finding = report.findings.remove(0);
+        (finding.verdict != Verdict::Pass).then(|| (finding.verdict, format!("{}; {}", finding.message, finding.hint)))
+    }
+
+    #[test]
+    fn own_agent_is_no_name_conflict() {
+        assert_eq!(verdict(vec![]), None);
+        let cluster = vec![
+            agent("db1", "10.0.0.1:3306", "boot", "home", LOCAL_UUID),
+            agent("db2", "10.0.0.2:3306", "boot 2", "home", "another"),
+        ];
+        assert_eq!(verdict(cluster), None);
+    }
+
+    #[test]
+    fn distinguishes_a_copied_configuration_from_a_cloned_server() {
+        // The file of db1, copied to db2, whose own agent still runs.
+        let (result, text) = verdict(vec![
+            agent("db1", "10.0.0.1:3306", "boot 1", "home 1", "another"),
+            agent("db2", "10.0.0.2:3306", "boot", "home", LOCAL_UUID),
+        ])
+        .unwrap();
+        assert!(result == Verdict::Fail && text.contains("set name: db2"), "{text}");
+        // The same, but db2's agent is not running.
+        let (result, text) = verdict(vec![agent("db1", "10.0.0.1:3306", "boot 1", "home", "another")]).unwrap();
+        assert!(result == Verdict::Fail && text.contains("unique `name`"), "{text}");
+        // The host has just rebooted.
+        let (result, text) = verdict(vec![agent("db1", "10.0.0.1:3306", "boot 0", "home", LOCAL_UUID)]).unwrap();
+        assert!(result == Verdict::Warn && text.contains("previous boot"), "{text}");
+        // The local agent still runs with the old configuration.
+        let (result, text) = verdict(vec![agent("db1", "10.0.0.9:3306", "boot", "home", LOCAL_UUID)]).unwrap();
+        assert!(result == Verdict::Warn && text.contains("has mysql.advertise 10.0.0.9:3306"), "{text}");
+    }
+
+    #[test]
+    fn reports_an_address_of_another_server() {
+        let cluster = snapshot(vec![agent("db1", "10.0.0.1:3306", "boot 1", "home 1", "another")]);
+        let observed = |result| advertise_verdict("10.0.0.1:3306", result, Some(&cluster), LOCAL_UUID);
+        assert_eq!(observed(Ok(LOCAL_UUID.into())).0, Verdict::Pass);
+        for (uuid, owner_name) in [("another", "db1's server"), ("unknown", "server unknown")] {
+            let (verdict, message, _) = observed(Ok(uuid.into()));
+            assert!(verdict == Verdict::Fail && message.contains(&format!("points to {owner_name}")), "{message}");
+        }
+        let refused = MysqlError::Refused { at: "10.0.0.1:3306".into(), why: "refused".into() };
+        assert_eq!(observed(Err(refused)).0, Verdict::Warn, "other hosts may reach it");
+    }
+
+    #[test]
+    fn reports_duplicate_server_uuid_and_server_id() {
+        let config = crate::config::tests::config_with("");
+        let verdicts = |uuid: &str, server_id: u32| {
+            let mut report = Report::default();
+            let other = snapshot(vec![agent("db2", "10.0.0.2:3306", "boot 2", "home", uuid)]);
+            let facts = ServerFacts { server_uuid: LOCAL_UUID.into(), server_id, ..ServerFacts::default() };
+            unique(&config, &mut report, &other, &facts);
+            let hint = &report.findings[0].hint;
+            assert!(hint.is_empty() || hint.starts_with("if db2 runs on this host, correct mysql.socket"), "{hint}");
+            report.findings.iter().map(|finding| (finding.rule, finding.verdict)).collect::<Vec<_>>()
+        };
+        let (uuid, id) = ("unique-server-uuid", "unique-server-id");
+        assert_eq!(verdicts("another", 2), [(uuid, Verdict::Pass), (id, Verdict::Pass)]);
+        assert_eq!(verdicts(LOCAL_UUID, 2), [(uuid, Verdict::Fail), (id, Verdict::Pass)]);
+        assert_eq!(verdicts("another", 1), [(uuid, Verdict::Pass), (id, Verdict::Fail)]);
+    }
+
+    #[test]
+    fn blocked_heartbeat_is_reported_only_for_the_primary() {
+        let mut record = agent("db1", "10.0.0.1:3306", "boot", "home", LOCAL_UUID);
+        let mut cluster = snapshot(vec![record.clone()]);
+        assert_eq!(blocked(&cluster, LOCAL_UUID), None, "not adopted");
+        let topology = serde_json::json!({
+            "format": 1, "cluster": "c", "epoch": 1, "primary": "db1", "since": "", "reason": "adopted", "members": {},
+            "last_writer": "db1", "durability": {"mode": "async", "sync_replicas": 1},
+        });
+        let with_topology = |record: AgentRecord| {
+            let mut cluster = snapshot(vec![record]);
+            let record = serde_json::from_value(topology.clone()).unwrap();
+            cluster.topology = Node::Present(seen(record));
+            cluster
+        };
+        cluster = with_topology(record.clone());
+        assert_eq!(blocked(&cluster, LOCAL_UUID), Some(None));
+        assert_eq!(blocked(&cluster, "another"), None, "not this server");
+        let server: &mut ServerRecord = record.server.as_mut().unwrap();
+        server.blocked = Some("a lock".into());
+        assert_eq!(blocked(&with_topology(record.clone()), LOCAL_UUID), Some(Some("a lock".into())));
+        record.server.as_mut().unwrap().healthy = false;
+        assert_eq!(blocked(&with_topology(record), LOCAL_UUID), None, "another rule reports an unhealthy server");
+    }
+
+    /// db2 is the local server.
+    fn adopted(primary: Option<&str>) -> ClusterSnapshot {
+        let topology = serde_json::json!({
+            "format": 1, "cluster": "c", "epoch": 1, "primary": primary, "since": "", "reason": "adopted", "last_writer": "db1",
+            "members": {"db1": {"address": "10.0.0.1:3306", "server_uuid": "another", "state": "READ_WRITE"},
+                        "db2": {"address": "10.0.0.2:3306", "server_uuid": LOCAL_UUID, "state": "NA"}},
+            "durability": {"mode": "async", "sync_replicas": 1},
+        });
+        let record = serde_json::from_value(topology).unwrap();
+        let topology = Node::Present(seen(record));
+        ClusterSnapshot { topology, ..ClusterSnapshot::default() }
+    }
+
+    #[test]
+    fn server_without_a_source_gets_the_primary_address() {
+        let facts = ServerFacts { server_uuid: LOCAL_UUID.into(), super_read_only: true, ..ServerFacts::default() };
+        assert_eq!(unfollowed_primary(&adopted(Some("db1")), &facts), Some(("db1", "10.0.0.1:3306")));
+        assert_eq!(unfollowed_primary(&adopted(Some("db2")), &facts), None, "is the primary itself");
+        assert_eq!(unfollowed_primary(&adopted(None), &facts), None, "the topology rule reports this");
+        assert_eq!(unfollowed_primary(&ClusterSnapshot::default(), &facts), None, "not adopted");
+        let writable = ServerFacts { super_read_only: false, ..facts.clone() };
+        assert_eq!(unfollowed_primary(&adopted(Some("db1")), &writable), None, "writable");
+        let channel = Channel {
+            source: "10.0.0.1:3306".into(),
+            user: "repl".into(),
+            source_uuid: "another".into(),
+            io: IoThread::No,
+            sql_running: false,
+            retrieved: GtidSet::new(),
+            read_position: 0,
+            row_operations: 0,
+            auto_position: true,
+            delay: Duration::ZERO,
+            until: false,
+            backup: None,
+            filters: Vec::new(),
+            io_error: String::new(),
+            sql_error: String::new(),
+            sql_errno: 0,
+        };
+        let replica = ServerFacts { channel: Some(channel), ..facts };
+        assert_eq!(
+            unfollowed_primary(&adopted(Some("db1")), &replica),
+            None,
+            "its replication threads are checked instead"
+        );
+    }
+
+    #[test]
+    fn only_a_stopped_thread_is_reported_with_its_error() {
+        assert_eq!(thread_problem(true, "stopped", "old error"), "");
+        assert_eq!(thread_problem(false, "stopped", ""), "; stopped");
+        assert_eq!(thread_problem(false, "stopped", "duplicate entry"), "; stopped: duplicate entry");
+    }
+}

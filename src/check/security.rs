@@ -1,0 +1,195 @@
+//! Security rules: file permissions, directories, TLS and ACLs.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
+use crate::config::sections::Auth;
+use crate::config::{Config, SecretOrigin};
+use crate::host::files::private::foreign_parent;
+use crate::local::directories::trusted_directories;
+use crate::local::target::files;
+use crate::model::records::Stage;
+use crate::mysql::admin::rotation::certificate_expiry;
+use crate::mysql::connection::LazyConnection;
+use crate::operations::session::Tree;
+
+/// `MysqlHaCertificateExpires` has the same threshold.
+const EXPIRY_WARNING_DAYS: i64 = 60;
+
+/// Runs the rules that need no server.
+pub(super) fn host(config: &Config, path: &Path, report: &mut Report) {
+    secrets(config, path, report);
+    directories(config, report);
+    certificates(config, report);
+    if let Some(own) = config.rotation.as_ref().filter(|own| own.stage != Stage::Finished) {
+        let message = format!("rotation {} is not finished, so the old secrets still work", own.id);
+        report.warn("rotation", message, "run 'mysql-ha-agent rotate --finish' on each host");
+    }
+}
+
+/// Warns before mysqld's certificate expires, if the members verify it.
+pub(super) async fn expiry(config: &Config, conn: &mut LazyConnection, report: &mut Report) {
+    let Some(expiry) = certificate_expiry(conn, QUERY_TIMEOUT).await.filter(|_| config.mysql.tls.is_some()) else {
+        return;
+    };
+    let days = (expiry.cast_signed() - jiff::Timestamp::now().as_second()).div_euclid(24 * 60 * 60);
+    let message = match days {
+        ..0 => "mysqld's certificate has expired".to_owned(),
+        days => format!("mysqld's certificate expires in {days} days"),
+    };
+    let hint = "run 'mysql-ha-agent rotate --only certificates', or renew your own certificate";
+    report.should("certificate-expiry", days >= EXPIRY_WARNING_DAYS, message, hint);
+}
+
+/// Warns about world-readable files that hold secrets.
+fn secrets(config: &Config, path: &Path, report: &mut Report) {
+    let mysql = &config.mysql;
+    let passwords = [&mysql.password, &mysql.replication.password].into_iter();
+    let passwords = passwords.chain(config.zookeeper.auth.iter().flat_map(Auth::passwords));
+    let mut secret_files: Vec<PathBuf> = passwords
+        .filter_map(|secret| match secret.origin() {
+            SecretOrigin::Inline => Some(path.to_owned()),
+            SecretOrigin::File(file) => Some(file.into()),
+            SecretOrigin::Environment(_) => None,
+        })
+        .collect();
+    let keys = [&config.zookeeper.tls, &mysql.tls].into_iter().flatten();
+    secret_files.extend(keys.filter_map(|tls| tls.identity.as_ref().map(|(_, key)| key.clone())));
+    secret_files.sort();
+    secret_files.dedup();
+    const WORLD_READABLE: u32 = 0o004;
+    let readable: Vec<String> = secret_files
+        .iter()
+        .filter(|file| std::fs::metadata(file).is_ok_and(|metadata| metadata.mode() & WORLD_READABLE != 0))
+        .map(|file| file.display().to_string())
+        .collect();
+    let hint = "chmod 0640 each file and chown it to the agent's user";
+    match readable.join(", ").as_str() {
+        "" => report.pass("secrets", "no password or key file is world-readable"),
+        files => report.warn("secrets", format!("world-readable password or key files: {files}"), hint),
+    }
+}
+
+fn directories(config: &Config, report: &mut Report) {
+    const RULE: &str = "directories";
+    match trusted_directories(config) {
+        Ok(()) => {
+            report.pass(RULE, "state_dir and run_dir belong to this cluster and only the agent can write to them")
+        }
+        Err((_, why)) => report.fail(RULE, why, "fix state_dir or run_dir before starting the agent and the guard"),
+    }
+    if let Some(parent) = [&config.state_dir, &config.run_dir].into_iter().find_map(|path| foreign_parent(path)) {
+        let message = format!("{} belongs to another user, who can replace state_dir or run_dir", parent.display());
+        report.warn("directory-parents", message, "move state_dir and run_dir below directories that root owns");
+    }
+}
+
+fn certificates(config: &Config, report: &mut Report) {
+    for (rule, section, tls) in [
+        ("zookeeper-tls-files", "zookeeper.tls", &config.zookeeper.tls),
+        ("mysql-tls-files", "mysql.tls", &config.mysql.tls),
+    ] {
+        let Some(tls) = tls else { continue };
+        let result = files(section, tls).read();
+        let message = result.as_ref().map_or_else(ToString::to_string, |_| format!("the {section} files are valid"));
+        report.must(rule, result.is_ok(), message, "fix the file; no restart is needed");
+    }
+}
+
+/// Checks that replication satisfies `require_secure_transport` and, with TLS, verifies the source.
+pub(super) async fn replication(config: &Config, conn: &mut LazyConnection, report: &mut Report) {
+    const RULE: &str = "replication-tls";
+    let sql = "SELECT @@global.require_secure_transport AS required, @@global.ssl_ca AS ca, EXISTS (SELECT 1 FROM \
+               performance_schema.replication_connection_configuration WHERE SSL_ALLOWED = 'NO') AS plain";
+    let row = match conn.row(sql, QUERY_TIMEOUT).await {
+        Ok(row) => row,
+        Err(error) => return report.fail(RULE, error, RUN_GRANTS),
+    };
+    let (required, verifies) = (row.is_on("required"), config.mysql.tls.is_some());
+    match config.mysql.replication.tls {
+        None if required && (row.is_on("plain") || !verifies) => report.fail(
+            RULE,
+            "require_secure_transport=ON, but replication or the agents connect without TLS",
+            "set mysql.tls.ca_file and mysql.replication.tls: true on all hosts",
+        ),
+        None => report.pass(RULE, "each channel keeps its TLS options (mysql.replication.tls is not set)"),
+        Some(false) if required => report.fail(
+            RULE,
+            "replicas cannot connect: require_secure_transport=ON, but mysql.replication.tls is false",
+            "set mysql.replication.tls: true on all hosts and restart the agents",
+        ),
+        Some(false) => report.pass(RULE, "replication does not use TLS (mysql.replication.tls is false)"),
+        Some(true) if !verifies => report.warn(
+            RULE,
+            "replication does not verify the source's TLS certificate: mysql.tls is not set",
+            "set mysql.tls.ca_file and each server's ssl_ca to the cluster's CA certificate",
+        ),
+        Some(true) if row.text_or_empty("ca").is_empty() => report.warn(
+            RULE,
+            "replication does not verify the source's TLS certificate: ssl_ca is not set",
+            "set ssl_ca to the cluster's CA certificate, then run ALTER INSTANCE RELOAD TLS",
+        ),
+        Some(true) => report.pass(RULE, "replication uses TLS and verifies the source's certificate against ssl_ca"),
+    }
+}
+
+/// Warns if anyone can change the member list, or pose as a member.
+pub(super) fn peers(config: &Config, report: &mut Report) {
+    if config.zookeeper.auth.is_some() {
+        report.pass("zookeeper-auth", "ZooKeeper authentication is configured");
+    } else {
+        let hint = "set zookeeper.auth.user and its password on all hosts, and restart the agents one at a time";
+        report.warn(
+            "zookeeper-auth",
+            "no ZooKeeper authentication: any ZooKeeper client can change the topology",
+            hint,
+        );
+    }
+    if config.mysql.tls.is_some() {
+        report.pass("mysql-peers", "MySQL peers are verified by their TLS certificates");
+    } else {
+        let problem = "MySQL peers are not verified: a host that poses as a member can obtain the MySQL passwords";
+        let hint = "run 'mysql-ha-agent rotate --tls', or set mysql.tls.ca_file for your own certificates";
+        report.warn("mysql-peers", problem, hint);
+    }
+}
+
+/// Compares the ACLs in ZooKeeper with `zookeeper.auth`.
+pub(super) async fn acls(config: &Config, tree: &Tree, report: &mut Report) {
+    if config.zookeeper.auth.is_none() {
+        return;
+    }
+    let (verdict, message, hint) = acl_finding(tree)
+        .await
+        .unwrap_or_else(|why| (Verdict::Warn, why, "check zookeeper.auth and the connection to ZooKeeper".to_owned()));
+    report.add("zookeeper-acl", verdict, message, &hint);
+}
+
+/// Returns the verdict, the message and the hint. Fails only for an ACL that the agents cannot repair.
+async fn acl_finding(tree: &Tree) -> Result<(Verdict, String, String), String> {
+    let wrong = tree.writer.audit_acls().await?.wrong;
+    let Some(first) = wrong.first() else {
+        return Ok(match tree.writer.open_ancestor().await? {
+            None => (Verdict::Pass, "the ACLs match zookeeper.auth".to_owned(), String::new()),
+            Some(grant) => (
+                Verdict::Warn,
+                format!("others can create or replace the cluster's znode until an agent has started: {grant}"),
+                "start the agent, then run check again".to_owned(),
+            ),
+        });
+    };
+    let blockers = tree.writer.acl_blockers(&tree.now()).await?.join(", ");
+    let (verdict, example, hint) = if !blockers.is_empty() {
+        let hint =
+            format!("run the agent with the same zookeeper.auth on {blockers}, or 'remove' members that are gone");
+        (Verdict::Warn, first, hint)
+    } else if let Some(denied) = tree.writer.repair_acls(&wrong, true).await?.first() {
+        (Verdict::Fail, *denied, denied.admin_hint())
+    } else {
+        let hint = "the primary's agent repairs ACLs at its next audit; otherwise check its zookeeper.auth and its log";
+        (Verdict::Warn, first, hint.to_owned())
+    };
+    let (count, node, difference) = (wrong.len(), &example.node, &example.difference);
+    Ok((verdict, format!("ACLs that differ from zookeeper.auth: {count}; for example, {node} {difference}"), hint))
+}

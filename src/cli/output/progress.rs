@@ -1,0 +1,109 @@
+//! Prints what happens while a subcommand runs.
+
+use std::cell::RefCell;
+use std::io::{IsTerminal, Write};
+
+use super::screen::{Screen, print_stderr};
+use crate::host::runtime::hint;
+use crate::model::records::RejoinRecord;
+use crate::operations::Reporter;
+
+/// Prints steps to stdout, except with `--json`, and all else to stderr.
+pub(crate) struct Printer {
+    json: bool,
+    rejoin: RefCell<ProgressDisplay>,
+}
+
+impl Printer {
+    pub(crate) fn new(json: bool) -> Self {
+        Self { json, rejoin: RefCell::default() }
+    }
+}
+
+impl Reporter for Printer {
+    fn step(&self, text: &str) {
+        if !self.json {
+            let _ = Screen::default().show(text);
+        }
+    }
+
+    fn rejoin(&self, record: Option<&RejoinRecord>) {
+        match record {
+            Some(record) => self.rejoin.borrow_mut().show(record),
+            None => self.rejoin.take().end(),
+        }
+    }
+}
+
+#[derive(Default)]
+struct ProgressDisplay {
+    bar: bool,
+    last_text: String,
+}
+
+impl ProgressDisplay {
+    /// Shows a progress bar on a terminal. Otherwise prints a line when more than the numbers change.
+    fn show(&mut self, record: &RejoinRecord) {
+        let mut stderr = std::io::stderr();
+        if let (true, Some(bytes), Some(total @ 1..)) = (stderr.is_terminal(), record.bytes, record.of) {
+            let _ = write!(stderr, "\r\x1b[K{}", bar(bytes, total));
+            self.bar = true;
+            return;
+        }
+        if let Some(line) = self.changed_line(&record.detail) {
+            self.end();
+            print_stderr(&line);
+        }
+    }
+
+    /// Returns `detail` as a line if more than its digits changed. It is not truncated, since hints come last.
+    fn changed_line(&mut self, detail: &str) -> Option<String> {
+        let last_text: String = detail.chars().filter(|c| !c.is_ascii_digit()).collect();
+        if last_text == self.last_text {
+            return None;
+        }
+        self.last_text = last_text;
+        let (progress, hints) = hint::split(detail);
+        Some(format!("{progress} ...{hints}").replace('\n', " "))
+    }
+
+    /// Ends the progress bar's line.
+    fn end(&mut self) {
+        if std::mem::take(&mut self.bar) {
+            eprintln!();
+        }
+    }
+}
+
+/// Renders the progress bar. `total` is the estimated total and must not be 0.
+fn bar(bytes: u64, total: u64) -> String {
+    let done = (bytes.min(total) * 40 / total) as usize;
+    let mb = |bytes: u64| bytes / 1_000_000;
+    format!("[{:<40}] {} of {} MB", "#".repeat(done), mb(bytes), mb(total))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_bar_is_proportional() {
+        const GB: u64 = 1_000_000_000;
+        for (bytes, done, megabytes) in [(0, 0, "0"), (GB / 2, 10, "500"), (2 * GB, 40, "2000"), (3 * GB, 40, "3000")] {
+            let expected = format!("[{}{}] {megabytes} of 2000 MB", "#".repeat(done), " ".repeat(40 - done));
+            assert_eq!(bar(bytes, 2 * GB), expected);
+        }
+    }
+
+    #[test]
+    fn progress_prints_a_line_when_more_than_the_numbers_change() {
+        let mut display = ProgressDisplay::default();
+        let cloning = |mb: u32| format!("cloning from db3 ({mb} MB)");
+        assert_eq!(display.changed_line(&cloning(7)).as_deref(), Some("cloning from db3 (7 MB) ..."));
+        assert_eq!(display.changed_line(&cloning(1_024)), None);
+        let exited = "cloning from db3: mysqld exited after the clone; hint: systemctl start mysql";
+        assert_eq!(display.changed_line(exited), Some(exited.replace("; hint: ", " ...; hint: ")));
+        assert_eq!(display.changed_line(exited), None);
+        assert!(display.changed_line("replicating from db1").is_some());
+    }
+}

@@ -1,0 +1,167 @@
+//! Executes the steps of the plan.
+
+use std::fs::{self, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::Path;
+use std::time::Duration;
+
+use super::plan::{Action, CERT_FILE, KEY_FILE};
+use super::repair::Repairer;
+use crate::config::Config;
+use crate::host::runtime::exit::{Exit, ExitMessage};
+use crate::host::systemd::systemctl::Systemctl;
+use crate::model::snapshot::ClusterSnapshot;
+use crate::model::unit::Terminator;
+use crate::mysql::admin::rotation;
+use crate::mysql::connection::Connection;
+use crate::mysql::connection::error::MysqlError;
+use crate::operations::session::{self, Tree};
+use crate::operations::{Reporter, bootstrap, rejoin};
+use crate::store;
+
+/// Timeout for one statement, and for the agent's first report.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// `ER_NOT_VALID_PASSWORD`.
+pub(crate) const PASSWORD_POLICY: u16 = 1819;
+/// `ER_DA_SSL_LIBRARY_ERROR`.
+const TLS_SETUP: u16 = 3888;
+
+pub(super) struct Executor<'a> {
+    pub config: &'a Config,
+    pub admin: Connection,
+    pub repairer: &'a Repairer<'a>,
+    pub tree: &'a mut Tree,
+    /// mysqld's systemd unit.
+    pub unit: Option<&'a str>,
+    pub reporter: &'a dyn Reporter,
+}
+
+impl Executor<'_> {
+    /// # Errors
+    /// Why the action failed, without secrets.
+    pub(super) async fn run(&mut self, action: &Action) -> Result<(), String> {
+        let systemctl = Systemctl::default();
+        match action {
+            Action::Write { path, text, mode } => write(path, text, *mode).map_err(|error| error.to_string()),
+            Action::Sql { statements, logged } => self.sql(statements, *logged).await,
+            Action::UseCertificate => {
+                let result = rotation::use_files(&mut self.admin, CERT_FILE, KEY_FILE).await;
+                result.map(drop).map_err(|error| self.describe(&error))
+            }
+            Action::RepairAccounts => self.repairer.run(self.tree).await.map_err(|why| self.mask(why)),
+            Action::ReloadSystemd => systemctl.run(&["daemon-reload"]).await,
+            Action::Stop([guard, agent, _]) => systemctl.run(&["stop", agent, guard]).await,
+            Action::Start([guard, agent, handover]) => {
+                systemctl.run(&["enable", "--now", guard, agent]).await?;
+                // It starts after multi-user.target, which may be waiting for our caller, such as cloud-init.
+                systemctl.run(&["enable", "--now", "--no-block", handover]).await?;
+                self.await_agent().await
+            }
+            Action::Bootstrap => {
+                self.await_agent().await?;
+                bootstrap::bootstrap(self.config).await.map(drop).or_else(succeeded)
+            }
+            Action::Rejoin { donor } => {
+                self.await_agent().await?;
+                let args = rejoin::Options { clone: donor.is_some(), data_complete: false, from: donor.clone() };
+                tokio::select! {
+                    result = rejoin::rejoin(self.config, &args, self.reporter) => succeeded(result),
+                    never = start_after_clone(self.unit.filter(|_| args.clone)) => never,
+                }
+            }
+        }
+    }
+
+    async fn sql(&mut self, statements: &[String], logged: bool) -> Result<(), String> {
+        let logging = format!("SET SESSION sql_log_bin={}", u8::from(logged));
+        for sql in std::iter::once(&logging).chain(statements) {
+            self.admin.run(sql, TIMEOUT).await.map_err(|error| self.describe(&error))?;
+        }
+        Ok(())
+    }
+
+    fn describe(&self, error: &MysqlError) -> String {
+        let hint = match error.code() {
+            Some(PASSWORD_POLICY) => "; hint: relax validate_password until init is done; passwords have 32 characters",
+            Some(TLS_SETUP) => "; hint: check that mysqld's user owns the data directory, and read mysqld's error log",
+            _ if error.is_denied() => "; hint: use --defaults-file with an account that has ALL WITH GRANT OPTION",
+            _ => "",
+        };
+        self.mask(format!("{error}{hint}"))
+    }
+
+    /// MySQL may quote the statement.
+    fn mask(&self, text: String) -> String {
+        let passwords = [&self.config.mysql.password, &self.config.mysql.replication.password];
+        passwords.iter().fold(text, |text, password| text.replace(password.reveal(), "***"))
+    }
+
+    async fn await_agent(&mut self) -> Result<(), String> {
+        let name = &self.config.name;
+        let is_healthy =
+            |cluster: &ClusterSnapshot| cluster.agents.get(name)?.record.server.as_ref()?.healthy.then_some(());
+        self.tree.wait(TIMEOUT, is_healthy).await.ok_or_else(|| {
+            format!(
+                "the agent has not reported a healthy server within {} s; hint: journalctl -u 'mysql-ha-agent*'",
+                TIMEOUT.as_secs()
+            )
+        })
+    }
+}
+
+fn succeeded((exit, text): ExitMessage) -> Result<(), String> {
+    // The earlier steps did change something.
+    if exit == Exit::Done { Ok(()) } else { Err(text.trim_end().replace(", nothing was changed", "")) }
+}
+
+/// Waits for a rejoin or clone that an interrupted run left to the agent. The plan then covers whatever is missing.
+pub(super) async fn await_rejoin(config: &Config, reporter: &dyn Reporter) {
+    let Ok(Some(request)) = store::rejoin_request(&config.state_dir).try_read() else { return };
+    let Ok(mut tree) = session::open(config).await else { return };
+    tokio::select! {
+        _ = rejoin::wait_for_rejoin(config, &mut tree, &request, reporter) => {}
+        never = start_after_clone(config.mysql.service_unit.as_deref().filter(|_| request.clone)) => never,
+    }
+}
+
+/// Starts mysqld once if it exits after the clone and systemd leaves it down. The agent does that only for members.
+/// Never returns.
+async fn start_after_clone<T>(unit: Option<&str>) -> T {
+    if let Some(unit) = unit {
+        let systemctl = Systemctl::default();
+        while !systemctl.query(unit).await.may_start(Terminator::Clone) {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        // `rejoin` reports a server that stays down.
+        let _ = systemctl.start(unit, |state| state.may_start(Terminator::Clone)).await;
+    }
+    std::future::pending().await
+}
+
+/// Writes a file atomically, with the owner and group of its directory. Follows no symbolic link in that directory,
+/// which may belong to mysqld.
+pub(crate) fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    write_like(path, text, mode, path.parent().unwrap_or(path))
+}
+
+/// Like [`write()`], with the owner and group of `model`.
+pub(crate) fn write_like(path: &Path, text: &str, mode: u32, model: &Path) -> io::Result<()> {
+    let directory = path.parent().unwrap_or(path);
+    if !directory.exists() {
+        fs::create_dir_all(directory)?;
+        fs::set_permissions(directory, Permissions::from_mode(0o755))?;
+    }
+    let (owner, temporary) = (fs::metadata(model)?, directory.join(".mysql-ha-init.tmp"));
+    // Left by an interrupted run. If it cannot be removed, `create_new` fails.
+    let _ = fs::remove_file(&temporary);
+    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    if rustix::process::geteuid().is_root() {
+        fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
+    }
+    file.set_permissions(Permissions::from_mode(mode))?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)?;
+    fs::File::open(directory)?.sync_all()
+}

@@ -1,0 +1,111 @@
+//! The cluster's certificate authority, for `init --tls`. The certificates that mysqld generates name no host and have
+//! a different issuer on each server, so they cannot identify a member.
+
+use std::path::Path;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_RSA_SHA256};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+
+use crate::config::sections::Mysql;
+
+/// In seconds.
+const DAY: i64 = 24 * 60 * 60;
+const CA_LIFETIME: i64 = 3650 * DAY;
+/// Some clients reject server certificates that last longer than 825 days.
+const LIFETIME: i64 = 730 * DAY;
+
+/// The names under which clients reach a router on their own host.
+const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// A certificate and its private key, as PEM.
+#[derive(Clone)]
+pub(crate) struct Identity {
+    pub certificate: String,
+    pub key: String,
+}
+
+/// The CA's name must not change: [`issue`] rebuilds it instead of parsing the certificate.
+fn authority(cluster: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    params.distinguished_name.push(DnType::CommonName, format!("{cluster:.61} CA"));
+    params
+}
+
+/// RSA, like mysqld's own keys. Clients and `ssl_cipher` may allow nothing else.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_RSA_SHA256)
+}
+
+/// Creates a self-signed CA.
+pub(crate) fn create(cluster: &str) -> Result<Identity, rcgen::Error> {
+    let (key, mut params) = (generate_key()?, authority(cluster));
+    set_validity(&mut params, Timestamp::now().as_second() + CA_LIFETIME);
+    Ok(Identity { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
+}
+
+/// Starts a day early, because clocks differ. `until` is a Unix time.
+fn set_validity(params: &mut CertificateParams, until: i64) {
+    let at = |time: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(time.unsigned_abs());
+    (params.not_before, params.not_after) = (at(Timestamp::now().as_second() - DAY), at(until));
+}
+
+/// Returns the Unix time at which one of our certificates expires, or `None` if that is after 2049.
+fn expiry(certificate: &str) -> Option<i64> {
+    // The validity is a sequence of two UTCTime values of 13 bytes each.
+    let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
+    let validity = der.windows(32).find(|bytes| bytes.starts_with(&[0x30, 30, 0x17, 13]))?;
+    let time = std::str::from_utf8(&validity[19..31]).ok().filter(|time| time.is_ascii())?;
+    let (date, time) = time.split_at(6);
+    Some(format!("20{date}T{time}Z").parse::<Timestamp>().ok()?.as_second())
+}
+
+/// Issues a certificate for a server. It does not outlast the CA, so its own expiry is the only one to monitor.
+pub(crate) fn issue(cluster: &str, ca: &Identity, server: &Mysql) -> Result<Identity, rcgen::Error> {
+    let issuer = Issuer::new(authority(cluster), KeyPair::from_pem(&ca.key)?);
+    let host = &server.advertise.host;
+    let mut names = [vec![host.clone()], server.extra_names.clone(), LOOPBACK.map(str::to_owned).to_vec()].concat();
+    names.sort();
+    names.dedup();
+    let mut params = CertificateParams::new(names)?;
+    set_validity(&mut params, expiry(&ca.certificate).unwrap_or(i64::MAX).min(Timestamp::now().as_second() + LIFETIME));
+    params.distinguished_name.push(DnType::CommonName, format!("{host:.64}"));
+    params.use_authority_key_identifier_extension = true;
+    let key = generate_key()?;
+    Ok(Identity { certificate: params.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
+}
+
+/// Returns whether `init` or `rotate` wrote the certificate at `path`.
+pub(crate) fn is_issued(path: &str) -> bool {
+    path.rsplit('/').next().is_some_and(|name| name.starts_with("mysql-ha-") && name.ends_with("-cert.pem"))
+}
+
+/// Returns whether mysqld generated this certificate. It then has a fixed common name.
+pub(crate) fn is_auto_generated(path: &Path) -> bool {
+    const NAME: &[u8] = b"_Auto_Generated_Server_Certificate";
+    CertificateDer::from_pem_file(path).is_ok_and(|der| der.windows(NAME.len()).any(|bytes| bytes == NAME))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_expires_and_never_outlasts_its_ca() {
+        let text = "cluster: c\nname: db1\nzookeeper: {hosts: ['zk:1']}\nfailover: {durability: async}\n\
+                    mysql: {user: a, password: a, advertise: 'db1:3306', replication: {user: r, password: r}}\n";
+        let server = crate::config::parse(text, "", &|_| None).unwrap().mysql;
+        let now = Timestamp::now().as_second();
+        let days = |identity: &Identity| (expiry(&identity.certificate).unwrap() - now) / DAY;
+        let mut ca = create("c").unwrap();
+        assert_eq!((days(&ca), days(&issue("c", &ca, &server).unwrap())), (3650, 730));
+        let mut params = authority("c");
+        set_validity(&mut params, now + 9 * DAY);
+        ca.certificate = params.self_signed(&KeyPair::from_pem(&ca.key).unwrap()).unwrap().pem();
+        assert_eq!(days(&issue("c", &ca, &server).unwrap()), 9);
+    }
+}

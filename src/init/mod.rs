@@ -1,0 +1,309 @@
+//! `init`: sets up this host (`docs/reference/init.md`).
+//!
+//! `settings` builds the configuration, `observe` inspects the host, `plan` decides and `apply` executes. Nothing
+//! changes before the whole plan is known. `verdict` then waits for the member to join.
+
+pub(crate) mod apply;
+pub(crate) mod authority;
+pub(crate) mod layout;
+pub(crate) mod observe;
+mod options;
+mod plan;
+mod repair;
+pub(crate) mod settings;
+mod verdict;
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use self::observe::{LOCK_WAIT, unreachable};
+pub(crate) use self::options::Options;
+use self::plan::{Account, Input, Plan, Role, Tls};
+use self::settings::Draft;
+use self::verdict::{POLL, SETTLE_TIMEOUT};
+use crate::check::report::Report;
+use crate::config::sections::Endpoint;
+use crate::config::{self, Config, HostPort};
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
+use crate::local::directories::trusted_directories;
+use crate::local::mysqld;
+use crate::model::snapshot::Session;
+use crate::mysql::admin::provision::Server;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target};
+use crate::operations::{Reporter, session};
+
+/// The result; the JSON form of `init --json`.
+#[derive(Serialize)]
+pub(crate) struct Outcome {
+    /// Whether anything was changed, or would be without `--dry-run`.
+    changed: bool,
+    role: Role,
+    steps: Vec<String>,
+    /// `None` in a dry run.
+    check: Option<Report>,
+    /// Why this host is not set up, although no step failed.
+    unfinished: Option<String>,
+    /// What is left for the operator.
+    next: Vec<String>,
+}
+
+impl Outcome {
+    pub(crate) fn exit(&self) -> Exit {
+        if self.unfinished.is_some() { Exit::No } else { Exit::Done }
+    }
+
+    /// Renders what follows the plan.
+    pub(crate) fn text(&self) -> String {
+        let Some(check) = &self.check else { return "\nDry run: nothing was changed.\n".to_owned() };
+        let verdict = match &self.unfinished {
+            Some(why) => format!("NOT FINISHED: {why}\n"),
+            None if self.changed => "All steps are done, and the agent is running.\n".to_owned(),
+            None => "The agent is running.\n".to_owned(),
+        };
+        let next: String = self.next.iter().map(|text| format!("  - {}\n", text.replace('\n', "\n    "))).collect();
+        format!("\nResult of 'check':\n{}\n{verdict}\nNext:\n{next}", check.text(false))
+    }
+}
+
+/// Sets up the host for the configuration file at `path`. `reporter` gets the plan before it is executed.
+///
+/// # Errors
+/// Exit code 1 if a step fails. With any other code, nothing was changed.
+pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -> Result<Outcome, ExitMessage> {
+    let path = &std::path::absolute(path).map_err(|error| usage(error.to_string()))?;
+    let replicas = &args.replicas;
+    let names = replicas.iter().map(|entry| observe::name_and_host(entry).0.to_owned()).collect();
+    let args = &Options { replicas: names, ..args.clone() };
+    let secrets = match &args.join {
+        Some(file) => observe::secrets(file).map(Some),
+        None => observe::settings(&settings::secrets_path(path)),
+    };
+    let (mut existing, secrets) = (observe::settings(path).map_err(usage)?, secrets.map_err(usage)?);
+    let previous = config::load(path).ok();
+    let is_corrected = match (&mut existing, &previous) {
+        (Some(settings), Some(previous)) if observe::is_provisional(previous, path) => {
+            settings.correct(args, path, secrets.as_ref()).map_err(usage)?
+        }
+        _ => false,
+    };
+    let mut draft = Draft::new(args, path, existing, secrets).map_err(usage)?;
+    draft.exists &= !is_corrected;
+    if let Some(previous) = previous.filter(|_| draft.exists && !args.dry_run) {
+        apply::await_rejoin(&previous, reporter).await;
+    }
+    let Local { config, target, mut admin, mut server, pid, unit } = inspect(args, path, &mut draft).await?;
+    observe::resolve(replicas, &config, &server, !draft.exists).await.map_err(usage)?;
+    trusted_directories(&config).map_err(|(_, why)| refused(why))?;
+    let mut tree = session::open(&config).await?;
+    let cluster = tree.now();
+    if let Session::Connected { granted, .. } = cluster.session {
+        config.timing(granted).check().map_err(|error| usage(format!("{}; hint: {}", error.what(), error.hint())))?;
+    }
+    if tree.denies_writes().await == Some(true) {
+        return Err(refused(format!(
+            "the cluster '{}' already exists in ZooKeeper, with another password; hint: to join it, use --join with \
+             its current secrets file, which must have the zookeeper.auth.password of a member's agent.yaml; hint: for a new \
+             cluster, choose another name",
+            config.cluster
+        )));
+    }
+    if tree.writer.root_is_closed().await {
+        let (root, name) = (&config.zookeeper.root, &config.cluster);
+        let text = format!(
+            "cannot create {root}/{name} in ZooKeeper: {root} belongs to another ZooKeeper password; \
+             hint: copy zookeeper.auth.password from another cluster's agent.yaml into a file on each host, and add \
+             --set zookeeper.auth.password_file=FILE; \
+             hint: or add --set zookeeper.root={root}-{name}; 'status --all' lists only one root"
+        );
+        return Err((Exit::Refused, text));
+    }
+
+    let primary = plan::primary(&cluster, &config.name);
+    let ca = draft.authority.as_ref().map(|ca| ca.certificate.as_str());
+    let donor = args.from.as_ref().and_then(|from| cluster.agents.get(from)).map(|node| &node.record);
+    let login_error = match primary.filter(|_| draft.secrets.is_none()) {
+        Some(primary) => observe::logins(&config, primary, donor, ca).await.err(),
+        None => None,
+    };
+    // A replica may not have applied the accounts yet.
+    let is_member = cluster.topology.record().is_some_and(|topology| topology.members.contains_key(&config.name));
+    let may_arrive =
+        args.join.is_some() && !is_member && primary.is_some() && login_error.is_none() && !server.sources.is_empty();
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let accounts = loop {
+        let accounts =
+            observe::accounts(&config, &server, &plan::accounts(args, &config)).await.map_err(unreachable)?;
+        if !may_arrive || accounts.get(&config.mysql.user) == Some(&Account::Ready) || Instant::now() > deadline {
+            break accounts;
+        }
+        sleep(POLL).await;
+        server = observe::server(&mut admin).await?;
+    };
+    let repairer = repair::Repairer { config: &config, admin: target };
+    let repairs = if is_member { repairer.find(&cluster).await } else { Ok(Vec::new()) };
+    let systemd = match unit.clone() {
+        Some(unit) => Some(observe::systemd(unit, path).await),
+        None => None,
+    };
+    let input = Input {
+        args,
+        config: &config,
+        path,
+        agent_yaml: draft.agent_yaml(),
+        secrets: draft.secrets.clone(),
+        is_corrected,
+        tls: tls(&draft, &config, &server).map_err(|error| usage(format!("cannot issue a certificate: {error}")))?,
+        server: &server,
+        accounts,
+        broken: repairs.map(|all| all.into_iter().map(|repair| repair.user).collect()),
+        cluster: &cluster,
+        login_error,
+        defaults_file: pid.and_then(observe::defaults_file),
+        systemd,
+        read: &read_file,
+    };
+    let mut plan = plan::plan(&input).map_err(refused)?;
+    reporter.step(&describe(&config, &server, &plan));
+
+    let (mut check, mut unfinished) = (None, None);
+    if !args.dry_run {
+        let mut executor = apply::Executor {
+            config: &config,
+            admin,
+            repairer: &repairer,
+            tree: &mut tree,
+            unit: unit.as_deref(),
+            reporter,
+        };
+        for (number, step) in (1..).zip(&plan.steps) {
+            executor.run(&step.action).await.map_err(|why| {
+                let hint = "fix this and repeat the command, which skips the steps that are done";
+                (Exit::No, format!("step {number} failed ({}): {why}; hint: {hint}", step.text))
+            })?;
+        }
+        let (report, problem) = verdict::wait(&config, path, &tree, &plan).await;
+        if problem.is_some() && plan.has_agent {
+            plan.next = vec!["Fix this, and repeat the command. It skips the steps that are done.".to_owned()];
+        }
+        (check, unfinished) = (Some(report), problem);
+    }
+    let steps: Vec<String> = plan.steps.into_iter().map(|step| step.text).collect();
+    Ok(Outcome { changed: !steps.is_empty(), role: plan.role, steps, check, unfinished, next: plan.next })
+}
+
+/// Returns whether the configuration at `path` is still the package's example. Does not consume a pipe.
+pub(crate) fn is_pending(path: &Path) -> bool {
+    path.is_file() && observe::settings(path).is_ok_and(|file| file.is_some_and(|settings| settings.is_example()))
+}
+
+fn usage(why: String) -> ExitMessage {
+    (Exit::Usage, why)
+}
+
+/// A file that cannot be read counts as empty, so that it is never replaced. So does a FIFO, a device or a huge file,
+/// which the mysql user may have put in the data directory.
+fn read_file(path: &Path) -> Option<String> {
+    path.symlink_metadata().ok()?;
+    let is_plain = path.metadata().is_ok_and(|file| file.is_file() && file.len() < 1 << 20);
+    Some(if is_plain { std::fs::read_to_string(path).unwrap_or_default() } else { String::new() })
+}
+
+/// The local server, and the configuration for it.
+struct Local {
+    config: Config,
+    /// The administrator's account.
+    target: Target,
+    admin: Connection,
+    server: Server,
+    pid: Option<i32>,
+    /// mysqld's systemd unit.
+    unit: Option<String>,
+}
+
+/// Logs in as the administrator, and completes a new configuration with what the server reports.
+async fn inspect(args: &Options, path: &Path, draft: &mut Draft) -> Result<Local, ExitMessage> {
+    let login = observe::login(args.defaults_file.as_deref()).map_err(usage)?;
+    let settings = &mut draft.settings;
+    let mut config = if draft.exists {
+        config::load(path).map_err(|errors| usage(errors.to_string()))?
+    } else {
+        if let Some(socket) = login.get("socket").filter(|_| settings.text("mysql.host").is_none()) {
+            settings.fill("mysql.socket", socket.as_str());
+        }
+        // Validate the options before contacting the server, which decides these two keys.
+        let mut incomplete = settings.clone();
+        incomplete.fill("mysql.advertise", "localhost:3306");
+        incomplete.fill("mysql.replication.user", "repl");
+        incomplete.config().map_err(usage)?
+    };
+    let target = observe::administrator(&config, &login);
+    let mut admin =
+        Connection::open_waiting(&target, STATEMENT_TIMEOUT, LOCK_WAIT).await.map_err(|error| match error {
+            MysqlError::Refused { .. } if !draft.exists => {
+                (Exit::MysqlUnreachable, format!("{error}; hint: for another socket, add --set mysql.socket=PATH"))
+            }
+            error => unreachable(error),
+        })?;
+    let server = observe::server(&mut admin).await?;
+    observe::filters(&config, target.clone()).await.map_err(refused)?;
+    let pid = mysqld::find_process(&config).and_then(Result::ok).map(|mysqld| mysqld.pid());
+    let unit = match (config.mysql.service_unit.clone(), pid) {
+        (None, Some(pid)) => observe::unit_of(pid).await,
+        (unit, _) => unit,
+    };
+    if !draft.exists {
+        settings.fill("name", config.name.as_str());
+        settings.fill("mysql.replication.user", settings::replication_user(&config.name));
+        settings.fill("mysql.advertise", address(&server).to_string());
+        if let Endpoint::Socket(socket) = &config.mysql.endpoint {
+            settings.fill("mysql.socket", socket.display().to_string());
+        }
+        if let Some(unit) = &unit {
+            settings.fill("mysql.service_unit", unit.as_str());
+        }
+        if let Some(instance) = layout::instance(path) {
+            settings.fill("state_dir", config.state_dir.join(instance).display().to_string());
+        }
+        config = settings.config().map_err(usage)?;
+    }
+    Ok(Local { config, target, admin, server, pid, unit })
+}
+
+/// Returns the address at which the other hosts most likely reach the server.
+fn address(server: &Server) -> HostPort {
+    let is_specific = |ip: IpAddr| !ip.is_unspecified() && !ip.is_loopback();
+    let host = match ["report_host", "bind_address"].map(|name| server.variable(name)) {
+        ["", bound] if bound.parse().is_ok_and(is_specific) => bound.to_owned(),
+        ["", _] => rustix::system::uname().nodename().to_string_lossy().into_owned(),
+        [reported, _] => reported.to_owned(),
+    };
+    // The port is 0 with `skip_networking`, which the plan reports.
+    HostPort { host, port: server.variable("port").parse().ok().filter(|port| *port != 0).unwrap_or(3306) }
+}
+
+fn tls(draft: &Draft, config: &Config, server: &Server) -> Result<Option<Tls>, rcgen::Error> {
+    let Some(ca) = &draft.authority else { return Ok(None) };
+    let current = Path::new(server.variable("datadir")).join(&server.certificate);
+    Ok(Some(Tls {
+        ca: ca.certificate.clone(),
+        identity: authority::issue(&config.cluster, ca, &config.mysql)?,
+        has_certificate: current.is_file() && !authority::is_auto_generated(&current),
+    }))
+}
+
+fn describe(config: &Config, server: &Server, plan: &Plan) -> String {
+    let role = match plan.role {
+        Role::Primary => "will be the primary of",
+        Role::Replica => "is a replica, and will join",
+        Role::New => "will be a new replica in",
+        Role::Member => "is a member of",
+    };
+    let (name, version, address) = (&config.name, server.variable("version"), &config.mysql.advertise);
+    let steps: String = (1..).zip(&plan.steps).map(|(number, step)| format!("{number:>4}. {}\n", step.text)).collect();
+    let steps = if steps.is_empty() { "Nothing to change.\n".to_owned() } else { format!("Plan:\n{steps}") };
+    format!("{name} (MySQL {version} at {address}) {role} the cluster '{}'.\n\n{steps}", config.cluster)
+}

@@ -1,0 +1,19 @@
+//! What the operator asks of `init`.
+
+use std::path::PathBuf;
+
+/// The options of `init`, which `docs/reference/cli.md` describes.
+#[derive(Clone)]
+pub(crate) struct Options {
+    pub cluster: Option<String>,
+    pub zookeeper: Vec<String>,
+    pub replicas: Vec<String>,
+    pub tls: bool,
+    pub bootstrap: bool,
+    pub join: Option<PathBuf>,
+    pub clone: bool,
+    pub from: Option<String>,
+    pub set: Vec<(String, String)>,
+    pub defaults_file: Option<PathBuf>,
+    pub dry_run: bool,
+}

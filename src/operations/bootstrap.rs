@@ -1,0 +1,81 @@
+//! `bootstrap`: makes the local server the primary of a cluster that has no replication yet, or that lost its
+//! `topology` while all servers are read-only.
+//!
+//! It only writes a `topology` that has no primary and names this server as the last writer. The agents then hold a
+//! normal election, in which the last writer needs no other vote (`docs/internals/hazards.md#13-last-writer-lockout`).
+//! Other servers join once they replicate from it.
+
+use std::time::Duration;
+
+use crate::config::Config;
+use crate::core::admin::bootstrap::first;
+use crate::core::eligibility::problems;
+use crate::host::clock;
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
+use crate::local::directories::trusted_directories;
+use crate::local::target::own_target;
+use crate::model::action::{Op, Path, Purpose, Record, Write};
+use crate::model::facts::ServerFacts;
+use crate::model::snapshot::ClusterSnapshot;
+use crate::mysql::connection::LazyConnection;
+use crate::mysql::facts::{self, Reading};
+use crate::operations::session::{self, Tree};
+use crate::zookeeper::writer::Outcome;
+
+/// Timeout for one statement.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the promotion, which may have to wait for an old lease to expire.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Makes the local server the first primary.
+pub(crate) async fn bootstrap(config: &Config) -> Result<String, ExitMessage> {
+    trusted_directories(config).map_err(|(_, why)| refused(why))?;
+    let mut tree = session::open(config).await?;
+    let facts = read_facts(config).await?;
+    let candidate = session::node_config(config, "bootstrap")?;
+    let topology = first(&candidate, &tree.now(), &facts, clock::wall()).map_err(refused)?;
+    let ops = vec![Op::Create(Path::Topology, Record::Topology(Box::new(topology)))];
+    session::stored(tree.writer.commit(&Write { purpose: Purpose::Adopt, ops }).await)?;
+    wait_for_promotion(config, &mut tree).await
+}
+
+async fn read_facts(config: &Config) -> Result<ServerFacts, ExitMessage> {
+    let mut conn = LazyConnection::new(own_target(config));
+    match facts::once(&mut conn, &config.heartbeat.schema, QUERY_TIMEOUT).await {
+        Ok(Reading::Facts(facts)) => match problems::settings(&facts, config.failover.durability).into_iter().next() {
+            Some(ineligible) => Err(refused(ineligible.why)),
+            None => Ok(*facts),
+        },
+        Ok(Reading::Unsupported(why)) => Err(refused(why)),
+        Err(error) => Err((Exit::MysqlUnreachable, format!("{error}\n"))),
+    }
+}
+
+/// Waits for the agent to promote the server.
+async fn wait_for_promotion(config: &Config, tree: &mut Tree) -> Result<String, ExitMessage> {
+    let primary = |snapshot: &ClusterSnapshot| {
+        let topology = snapshot.topology.record()?;
+        (topology.primary.as_deref() == Some(config.name.as_str())).then_some(topology.epoch)
+    };
+    match tree.wait(PROMOTION_TIMEOUT, primary).await {
+        Some(epoch) => Ok(format!(
+            "{} is the primary of '{}' in epoch {epoch}; other servers join by replicating from {}\n",
+            config.name, config.cluster, config.mysql.advertise
+        )),
+        None => Err(roll_back(config, tree).await),
+    }
+}
+
+/// Deletes the new `topology` after a timeout, unless an agent has changed it.
+async fn roll_back(config: &Config, tree: &Tree) -> ExitMessage {
+    let (name, seconds) = (&config.name, PROMOTION_TIMEOUT.as_secs());
+    // Version 0 is ours. A claim would have incremented it.
+    let write = Write { purpose: Purpose::Adopt, ops: vec![Op::Delete(Path::Topology, 0)] };
+    let why = format!("{name} did not become the primary within {seconds} s");
+    match tree.writer.commit(&write).await {
+        Outcome::Done { .. } => {
+            (Exit::No, format!("bootstrap rolled back: {why}; hint: journalctl -u mysql-ha-agent\n"))
+        }
+        _ => (Exit::Unknown, format!("the topology was created, but {why}; hint: mysql-ha-agent status\n")),
+    }
+}

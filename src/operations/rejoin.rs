@@ -1,0 +1,200 @@
+//! `rejoin`: attaches the local server as a replica, with `--clone` after replacing its data.
+//!
+//! The subcommand writes a request and shows progress. The local agent does the work ([`crate::agent::rejoin`]), so a
+//! clone continues after Ctrl-C.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Reporter;
+use crate::config::Config;
+use crate::core::context::Context;
+use crate::core::recovery::preconditions::{PendingClone, clone_blocker, donor, rejoin_blocker};
+use crate::host::clock;
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
+use crate::model::node_config::NodeConfig;
+use crate::model::records::{Mode, RejoinProgress};
+use crate::model::rejoin::RejoinRequest;
+use crate::model::snapshot::ClusterSnapshot;
+use crate::operations::session::{self, Tree};
+use crate::store::{self, StoreError};
+
+/// How long the agent may take to report that it has seen the request.
+const ACK_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the rejoin may take to start. The server first leaves the sync set or applies its relay log.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long the agent may stop reporting before the subcommand gives up.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
+
+const EMPTY_AFTER_CLONE: &str = "a failed clone left this server without data; \
+     hint: run 'mysql-ha-agent rejoin --clone', or restore a full backup and run 'mysql-ha-agent rejoin \
+     --data-complete'";
+
+const INCOMPLETE_AFTER_CLONE: &str = "this server's data may be incomplete after a failed clone; \
+     hint: run 'mysql-ha-agent rejoin --clone', or 'mysql-ha-agent rejoin --data-complete' if you have since \
+     restored a full backup";
+
+/// The options of `rejoin`, which `docs/reference/cli.md` describes.
+pub(crate) struct Options {
+    pub clone: bool,
+    pub data_complete: bool,
+    pub from: Option<String>,
+}
+
+/// Requests a rejoin and waits for it. Returns the exit code and a message.
+pub(crate) async fn rejoin(config: &Config, args: &Options, reporter: &dyn Reporter) -> ExitMessage {
+    try_rejoin(config, args, reporter).await.unwrap_or_else(|failure| failure)
+}
+
+async fn try_rejoin(config: &Config, args: &Options, reporter: &dyn Reporter) -> Result<ExitMessage, ExitMessage> {
+    let mut tree = session::open(config).await?;
+    let host_error = |error: std::io::Error| (Exit::Usage, format!("cannot inspect this host: {error}\n"));
+    let node = session::node_config(config, "rejoin")?;
+    let snapshot = tree.now();
+    // A corrupt state file also means an unfinished clone. After an I/O error, writing the request fails anyway.
+    let clone_unfinished =
+        !matches!(store::clone_state(&config.state_dir).try_read(), Ok(None) | Err(StoreError::Io { .. }));
+    let epoch = check_allowed(&node, &snapshot, args, clone_unfinished).map_err(refused)?;
+    let request = RejoinRequest {
+        operation: clock::new_instance().map_err(host_error)?,
+        clone: args.clone,
+        data_complete: args.data_complete,
+        from: args.from.clone(),
+        epoch: Some(epoch),
+    };
+    store::rejoin_request(&config.state_dir).write(&request).map_err(|error| (Exit::No, format!("{error}\n")))?;
+    Ok(wait_for_rejoin(config, &mut tree, &request, reporter).await)
+}
+
+/// Returns the epoch for the request, or why it is refused. With `clone_unfinished`, the data cannot be trusted.
+fn check_allowed(
+    node: &NodeConfig,
+    snapshot: &ClusterSnapshot,
+    args: &Options,
+    clone_unfinished: bool,
+) -> Result<u64, String> {
+    let topology = snapshot.topology.record().ok_or(
+        "the topology is missing or unreadable; \
+             hint: for a new cluster, run 'mysql-ha-agent bootstrap' on the intended primary",
+    )?;
+    let agent = snapshot.agents.get(&node.name).map(|agent| &agent.record);
+    let agent = agent.ok_or("the agent is not running on this host; hint: systemctl start mysql-ha-agent")?;
+    if agent.home.is_some() && agent.home != node.home {
+        return Err("the running agent with this name uses a different state_dir; \
+             hint: check that 'name' is unique and that this is the agent's configuration file"
+            .to_owned());
+    }
+    if agent.mode == Mode::Observe {
+        return Err("the agent makes no changes while failover.mode is observe".to_owned());
+    }
+    if agent.rejoin.as_ref().is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying) {
+        return Err(format!("a clone is already in progress: {}", agent.detail));
+    }
+    let server =
+        agent.server.as_ref().ok_or_else(|| format!("the agent has not connected to MySQL yet: {}", agent.detail))?;
+    if server.writable {
+        let role = match topology.primary.as_ref() == Some(&node.name) {
+            true => "the primary; hint: run 'mysql-ha-agent promote' first",
+            false => "writable but is not the primary; hint: SET GLOBAL super_read_only=ON",
+        };
+        return Err(format!("this server is {role}"));
+    }
+    let view = session::view(node, snapshot);
+    let ctx = Context { view: &view, now: clock::now() };
+    let pending = PendingClone { operation: "asked", from: args.from.as_deref(), manual: true };
+    let blocker = if args.clone { clone_blocker } else { rejoin_blocker };
+    if let Some(why) = blocker(&ctx, &pending) {
+        return Err(why);
+    }
+    match args.clone {
+        true => donor(&ctx, pending.from, None).map(|_| topology.epoch),
+        false if clone_unfinished && server.executed.is_empty() => Err(EMPTY_AFTER_CLONE.to_owned()),
+        false if clone_unfinished && !args.data_complete => Err(INCOMPLETE_AFTER_CLONE.to_owned()),
+        // Errant GTIDs found before the clone refer to data that is gone.
+        false if clone_unfinished || server.errant.is_empty() => Ok(topology.epoch),
+        false => Err(format!(
+            "this server has {} errant transaction{} missing on {} ({}); \
+             hint: run 'mysql-ha-agent rejoin --clone', which discards all data on this server",
+            server.errant.count(),
+            if server.errant.count() == 1 { "" } else { "s" },
+            topology.primary.as_deref().unwrap_or("the primary"),
+            server.errant
+        )),
+    }
+}
+
+/// Shows progress until the rejoin ends.
+pub(crate) async fn wait_for_rejoin(
+    config: &Config,
+    tree: &mut Tree,
+    request: &RejoinRequest,
+    reporter: &dyn Reporter,
+) -> ExitMessage {
+    let mut start = StartWatch::default();
+    let (started, mut deadline) = (Instant::now(), Instant::now() + ACK_TIMEOUT);
+    let result = loop {
+        let snapshot = tree.now();
+        let agent = snapshot.agents.get(&config.name).filter(|_| snapshot.complete);
+        let record = agent.and_then(|agent| agent.record.rejoin.as_ref());
+        if let Some(record) = record.filter(|record| record.operation == request.operation) {
+            match record.progress {
+                RejoinProgress::Done => break (Exit::Done, format!("{}: {}\n", config.name, record.detail)),
+                RejoinProgress::Failed => break (Exit::No, format!("{}: {}\n", config.name, record.detail)),
+                _ => reporter.rejoin(Some(record)),
+            }
+            if start.timed_out(record.progress, started.elapsed()) {
+                break withdraw(config, request, &record.detail);
+            }
+            deadline = Instant::now() + SILENCE_TIMEOUT;
+        } else if Instant::now() > deadline {
+            let text = "outcome unknown: the agent is not reporting progress\n\
+                 the request is saved in state_dir (rejoin.json) and resumes when the agent is back; \
+                 hint: check 'mysql-ha-agent status' and 'journalctl -u mysql-ha-agent'\n";
+            break (Exit::Unknown, text.to_owned());
+        }
+        tree.changed().await;
+    };
+    reporter.rejoin(None);
+    result
+}
+
+/// Withdraws a request that has not started, so that it cannot drop data later.
+fn withdraw(config: &Config, request: &RejoinRequest, detail: &str) -> ExitMessage {
+    let outcome = match store::rejoin_request(&config.state_dir).remove() {
+        Ok(_) => "was withdrawn".to_owned(),
+        Err(error) => format!("cannot be withdrawn ({error})"),
+    };
+    let (operation, seconds, detail) = (&request.operation, START_TIMEOUT.as_secs(), detail.trim_end());
+    (Exit::No, format!("rejoin request {operation} did not start within {seconds} s and {outcome}: {detail}\n"))
+}
+
+/// Notices a rejoin that does not start.
+#[derive(Default)]
+struct StartWatch {
+    clone_started: bool,
+}
+
+impl StartWatch {
+    /// Returns whether the rejoin failed to start in time. After a clone the state is `Asked` again until replication
+    /// starts, and the agent enforces its own timeout for that.
+    fn timed_out(&mut self, progress: RejoinProgress, waited: Duration) -> bool {
+        self.clone_started |= progress == RejoinProgress::Copying;
+        progress == RejoinProgress::Asked && !self.clone_started && waited > START_TIMEOUT
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unstarted_rejoin_times_out() {
+        let mut watch = StartWatch::default();
+        let over = START_TIMEOUT + Duration::from_secs(1);
+        assert!(!watch.timed_out(RejoinProgress::Asked, START_TIMEOUT));
+        assert!(watch.timed_out(RejoinProgress::Asked, over));
+        assert!(!watch.timed_out(RejoinProgress::Copying, over));
+        assert!(!watch.timed_out(RejoinProgress::Asked, over), "the clone is complete");
+    }
+}

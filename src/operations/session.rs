@@ -1,0 +1,242 @@
+//! A subcommand's short-lived ZooKeeper session.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::agent::coordination;
+use crate::config::Config;
+use crate::core::context::Context;
+use crate::core::readiness::{self, Ages};
+use crate::core::report::status::Status;
+use crate::host::clock;
+use crate::host::files::lease_file::{self, LeaseFile, LeaseState};
+use crate::host::runtime::exit::{Exit, ExitMessage, refused};
+use crate::model::action::{Op, Path as Znode, Purpose, Write};
+use crate::model::duration::lasting;
+use crate::model::node_config::NodeConfig;
+use crate::model::records::HistoryRecord;
+use crate::model::server::Server;
+use crate::model::snapshot::{ClusterSnapshot, Node};
+use crate::model::view::View;
+use crate::zookeeper::viewer::Viewer;
+use crate::zookeeper::writer::{Outcome, Refusal, Writer};
+
+/// Returns how long a subcommand waits for ZooKeeper: long enough to try three servers.
+pub(crate) fn connect_timeout(config: &Config) -> Duration {
+    config.zookeeper.op_timeout * 3 + Duration::from_secs(2)
+}
+
+/// A connection to the cluster's ZooKeeper tree.
+pub(crate) struct Tree {
+    pub viewer: Viewer,
+    pub writer: Writer,
+    view: watch::Receiver<Arc<ClusterSnapshot>>,
+}
+
+/// Connects and reads the whole tree.
+///
+/// # Errors
+/// Exit code 3 and a message, if ZooKeeper is unreachable.
+pub(crate) async fn open(config: &Config) -> Result<Tree, ExitMessage> {
+    let (viewer, writer) = coordination::open_tree(config, &coordination::connect(config, false));
+    let mut view = viewer.view();
+    let limit = connect_timeout(config);
+    let complete = timeout(limit, view.wait_for(|snapshot| snapshot.complete)).await.is_ok_and(|result| result.is_ok());
+    if !complete {
+        let hosts: Vec<String> = config.zookeeper.hosts.iter().map(ToString::to_string).collect();
+        let why = writer.why_down().unwrap_or_else(|| "connected, but reading the cluster state timed out".to_owned());
+        let text =
+            format!("ZooKeeper cannot be reached at {} within {:.1} s: {why}", hosts.join(", "), limit.as_secs_f64());
+        return Err((Exit::ZooKeeperUnreachable, text));
+    }
+    Ok(Tree { viewer, writer, view })
+}
+
+/// Returns the result of a subcommand whose write may or may not have been applied.
+pub(crate) fn unanswered(why: &str, hint: &str) -> ExitMessage {
+    (Exit::Unknown, format!("outcome unknown: no response from ZooKeeper ({why}); hint: {hint}"))
+}
+
+/// Converts the outcome of an operator's request. With [`Exit::Unknown`], it may still have been stored.
+pub(crate) fn stored(outcome: Outcome) -> Result<(), ExitMessage> {
+    const HINT: &str = "check 'mysql-ha-agent status' and try again";
+    match outcome {
+        Outcome::Done { .. } => Ok(()),
+        Outcome::Rejected { why, .. } => {
+            Err(refused(format!("conflict with a concurrent request ({why}); hint: {HINT}")))
+        }
+        Outcome::NotDone { why } => {
+            Err((Exit::ZooKeeperUnreachable, format!("cannot send the request: {why}; hint: {HINT}")))
+        }
+        Outcome::Unknown { why } => Err(unanswered(&why, HINT)),
+    }
+}
+
+/// Returns how much longer the local lease file allows writes, or `None` if it does not. Needs no ZooKeeper.
+pub(crate) fn may_write_for(config: &Config) -> Option<Duration> {
+    let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
+    let state = lease_file::read(&path).ok()??;
+    state.left(&clock::boot_id().ok()?, clock::now())
+}
+
+/// An unexpired lease on this host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct HostLease {
+    /// The holder, as `<cluster>-<name>`.
+    pub of: String,
+    /// The agent's process id.
+    pub pid: u32,
+    /// How much longer its server may be writable.
+    pub left: Duration,
+}
+
+/// Returns all unexpired leases in `run_dir`. The running agent's name may differ from the configured one.
+pub(crate) fn leases_here(run_dir: &Path) -> Vec<HostLease> {
+    let (Ok(boot_id), now) = (clock::boot_id(), clock::now()) else { return Vec::new() };
+    let host_lease = |(path, state): (PathBuf, LeaseState)| {
+        let remaining = state.left(&boot_id, now)?;
+        Some(HostLease { of: path.file_stem()?.to_string_lossy().into_owned(), pid: state.pid, left: remaining })
+    };
+    lease_file::valid_leases(run_dir, &boot_id, now).into_iter().filter_map(host_lease).collect()
+}
+
+/// Describes the local lease, or why its file cannot be read.
+pub(crate) fn describe_lease(config: &Config) -> String {
+    let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
+    match lease_file::read(&path) {
+        Err(error) if error.kind() != std::io::ErrorKind::InvalidData => {
+            format!("cannot read the local lease file {}: {error}; hint: run this command as root", path.display())
+        }
+        _ => describe(may_write_for(config)),
+    }
+}
+
+/// Describes how much longer the server may be writable.
+pub(crate) fn describe(remaining: Option<Duration>) -> String {
+    match remaining {
+        Some(remaining) => format!(
+            "the local lease allows writes {}; with failover.failsafe, each acknowledged heartbeat extends it",
+            lasting(remaining)
+        ),
+        None => "the local lease does not allow writes on this server".to_owned(),
+    }
+}
+
+impl Tree {
+    pub(crate) fn now(&self) -> Arc<ClusterSnapshot> {
+        self.view.borrow().clone()
+    }
+
+    /// Waits for a change, but at most one second, because ages grow without any change.
+    pub(crate) async fn changed(&mut self) {
+        let _ = timeout(Duration::from_secs(1), self.view.changed()).await;
+        self.view.mark_unchanged();
+    }
+
+    /// Waits up to `limit` for `predicate` to return a value.
+    pub(crate) async fn wait<T>(
+        &mut self,
+        limit: Duration,
+        mut predicate: impl FnMut(&ClusterSnapshot) -> Option<T>,
+    ) -> Option<T> {
+        let mut found = None;
+        let search = self.view.wait_for(|snapshot| {
+            found = predicate(snapshot);
+            found.is_some()
+        });
+        let _ = timeout(limit, search).await;
+        found
+    }
+
+    /// Waits up to `limit` for `condition`, and returns whether it holds.
+    pub(crate) async fn until(&mut self, limit: Duration, condition: impl Fn(&ClusterSnapshot) -> bool) -> bool {
+        self.wait(limit, |snapshot| condition(snapshot).then_some(())).await.is_some()
+    }
+
+    /// Tests write access by deleting a lock that cannot exist. ZooKeeper checks the ACL first. Returns `None` if it
+    /// does not answer.
+    pub(crate) async fn denies_writes(&self) -> Option<bool> {
+        match self.write(Op::Delete(Znode::Lock(-1), 0)).await {
+            Outcome::Rejected { why, .. } => Some(why == Refusal::NoAuth),
+            Outcome::Done { .. } => Some(false),
+            Outcome::Unknown { .. } | Outcome::NotDone { .. } => None,
+        }
+    }
+
+    /// Commits a single operation.
+    pub(crate) async fn write(&self, op: Op) -> Outcome {
+        self.writer.commit(&Write { purpose: Purpose::Progress, ops: vec![op] }).await
+    }
+}
+
+/// Returns this host's settings as the core sees them. `subcommand` stands in for the agent's instance id.
+pub(crate) fn node_config(config: &Config, subcommand: &str) -> Result<NodeConfig, ExitMessage> {
+    crate::agent::run::node_config(config, subcommand, false)
+        .map_err(|error| (Exit::Usage, format!("cannot inspect this host: {error}")))
+}
+
+/// Builds a view from ZooKeeper alone, so that subcommands can evaluate the core's rules.
+pub(crate) fn view(node: &NodeConfig, snapshot: &ClusterSnapshot) -> View {
+    View {
+        config: node.clone(),
+        snapshot: snapshot.clone(),
+        server: Server::default(),
+        lease: None,
+        wall: clock::wall(),
+    }
+}
+
+/// Returns the cluster's status. If ZooKeeper is unavailable, returns the last known status, marked as such.
+pub(crate) async fn status(tree: &mut Tree, node: &NodeConfig) -> Status {
+    let (ages, snapshot) = (clock::ages(node.renew_interval, node.op_timeout), tree.now());
+    let newest = if snapshot.is_usable() { tree.writer.history(1).await.unwrap_or_default() } else { Vec::new() };
+    // A misspelled `cluster` looks like a replica set that has not been adopted yet.
+    let unknown = matches!(snapshot.topology, Node::Absent) && snapshot.agents.is_empty() && snapshot.is_usable();
+    let misnamed = if unknown { tree.writer.misnamed().await } else { None };
+    let mut status = status_of(node, &snapshot, newest.last(), &ages);
+    if let Some(why) = misnamed {
+        status.problems = vec![why];
+    }
+    status
+}
+
+/// Computes the status of `node.cluster` from its records. `newest` is its last role change.
+pub(crate) fn status_of(
+    node: &NodeConfig,
+    snapshot: &ClusterSnapshot,
+    newest: Option<&HistoryRecord>,
+    ages: &Ages,
+) -> Status {
+    let view = view(node, snapshot);
+    let ctx = Context { view: &view, now: clock::now() };
+    Status::of(&ctx, ages, newest, readiness::estimate_cooldown(&ctx, ages, newest))
+}
+
+/// Returns the current time and the threshold for judging the age of records.
+pub(crate) fn ages(config: &Config) -> Ages {
+    clock::ages(config.zookeeper.renew_interval, config.zookeeper.op_timeout)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::time::Moment;
+
+    #[test]
+    fn unexpired_lease_from_this_boot_allows_writes() {
+        let now = Moment(5_000_000_000);
+        let state = |boot_id: &str, until| {
+            let boot_id = boot_id.to_owned();
+            LeaseState { sequence: 1, until, pid: 1, boot_id, instance: "i".into() }
+        };
+        let in_two = Some(now + Duration::from_secs(2));
+        assert_eq!(state("b", in_two).left("b", now), Some(Duration::from_secs(2)));
+        for none in [state("another", in_two), state("b", Some(now)), state("b", None)] {
+            assert_eq!(none.left("b", now), None, "{none:?}");
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! `rotate`: replaces the cluster's secrets in two rounds (`docs/guides/tls.md#rotate-secrets`).
+//!
+//! After the first round (`prepare`), everything accepts the old and the new secrets. In the second (`finish`), each
+//! host switches to the new ones, and the last revokes the old ones. Every step can be repeated.
+//!
+//! The agents' stages (`progress`) only order the rounds. A step that takes a secret away first proves that nothing
+//! needs it, by logins and by the fingerprints of what each agent and guard has loaded.
+
+mod edit;
+mod finish;
+mod host;
+mod options;
+mod pending;
+mod prepare;
+mod progress;
+
+use std::path::Path;
+
+use self::host::Host;
+pub(crate) use self::options::{Options, Rotated};
+use crate::config::Config;
+use crate::host::runtime::exit::ExitMessage;
+use crate::operations::Reporter;
+
+/// Runs one round on this host. `reporter` gets each step that is done.
+pub(crate) async fn rotate(
+    args: &Options,
+    config: Config,
+    path: &Path,
+    reporter: &dyn Reporter,
+) -> Result<String, ExitMessage> {
+    let mut host = Host::open(config, path, reporter).await?;
+    if args.finish { finish::finish(&mut host, args.dry_run).await } else { prepare::prepare(&mut host, args).await }
+}

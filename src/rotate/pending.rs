@@ -1,0 +1,139 @@
+//! The new secrets, in `agent.secrets.new`. That is a complete secrets file, and later replaces `agent.secrets`.
+
+use std::path::{Path, PathBuf};
+
+use super::options::{Options, Rotated};
+use crate::config::Config;
+use crate::init::authority::{self, Identity};
+use crate::init::observe;
+use crate::init::settings::{self, CA_CERTIFICATE, CA_KEY, Settings};
+
+pub(super) const AGENT: &str = "mysql.password";
+pub(super) const REPLICATION: &str = "mysql.replication.password";
+pub(super) const ZOOKEEPER: &str = "zookeeper.auth.password";
+pub(super) const SECOND: &str = "zookeeper.auth.second_password";
+pub(super) const CA: &str = "authority";
+
+/// The suffixes of a password's three keys.
+pub(super) const FORMS: [&str; 3] = ["", "_file", "_env"];
+
+/// Lists what is new, separated by spaces.
+const REPLACES: &str = "generated.keys";
+/// The host that generated the file, and keeps it.
+const HOST: &str = "generated.host";
+
+pub(super) struct Pending {
+    pub id: String,
+    pub settings: Settings,
+}
+
+/// Returns the file that belongs to the configuration at `config`.
+pub(super) fn path(config: &Path) -> PathBuf {
+    config.with_extension("secrets.new")
+}
+
+impl Pending {
+    pub(super) fn of(settings: Settings, config: &Config) -> Result<Self, String> {
+        let id = settings.text("rotation.id").filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-'));
+        match id.filter(|_| settings.text(HOST).is_some() && settings.text("cluster") == Some(config.cluster.as_str()))
+        {
+            Some(id) => Ok(Self { id: id.to_owned(), settings }),
+            None => Err(format!(
+                "the file has no new secrets for the cluster '{}'; hint: use agent.secrets.new from the host on which \
+                 you ran 'mysql-ha-agent rotate'",
+                config.cluster
+            )),
+        }
+    }
+
+    /// Reads the file that belongs to the configuration at `file`, if it exists.
+    pub(super) fn read(file: &Path, config: &Config) -> Result<Option<Self>, String> {
+        observe::settings(&path(file))?.map(|settings| Self::of(settings, config)).transpose()
+    }
+
+    /// Generates secrets for the configuration at `file`. `has_ca` means that the cluster uses a CA that we created.
+    pub(super) fn generate(args: &Options, file: &Path, config: &Config, has_ca: bool) -> Result<Self, String> {
+        let is_named = |what: Rotated| args.only.contains(&what);
+        let is_wanted = |what: Rotated| args.only.is_empty() || is_named(what);
+        if !has_ca && !args.tls && (is_named(Rotated::Ca) || is_named(Rotated::Certificates)) {
+            return Err("init did not issue this cluster's certificates; hint: add --tls if it has none, or see \
+                 \"Rotate your own certificates\" in docs/guides/tls.md"
+                .to_owned());
+        }
+        if config.zookeeper.auth.is_none() && is_named(Rotated::Zookeeper) {
+            return Err("zookeeper.auth is not set; hint: see docs/reference/security.md to enable it".to_owned());
+        }
+        let random = || settings::password().map_err(|error| format!("cannot read /dev/urandom: {error}"));
+        let (mut secrets, mut keys) = (observe::settings(file)?.unwrap_or_default().shared(), Vec::new());
+        let remove = |secrets: &mut Settings, key: &str| {
+            for form in FORMS {
+                secrets.remove(&format!("{key}{form}"));
+            }
+        };
+        remove(&mut secrets, SECOND);
+        for (key, is_new) in [
+            (AGENT, is_wanted(Rotated::Agent)),
+            (REPLICATION, is_wanted(Rotated::Replication)),
+            (ZOOKEEPER, is_wanted(Rotated::Zookeeper) && config.zookeeper.auth.is_some()),
+        ] {
+            if is_new {
+                remove(&mut secrets, key);
+                secrets.set(key, random()?);
+                keys.push(key);
+            }
+        }
+        if has_ca || args.tls {
+            let ca = if !has_ca || is_wanted(Rotated::Ca) {
+                keys.push(CA);
+                authority::create(&config.cluster).map_err(|error| format!("cannot create a CA: {error}"))?
+            } else {
+                observe::settings(&settings::secrets_path(file))?.and_then(|old| old.authority()).ok_or(
+                    "this host does not have the CA's key; hint: start on the host that has agent.secrets, or add \
+                     'ca' to --only",
+                )?
+            };
+            secrets.use_authority(file);
+            secrets.set(CA_CERTIFICATE, ca.certificate);
+            secrets.set(CA_KEY, ca.key);
+        }
+        let id =
+            format!("{}-{:08x}", jiff::Timestamp::now().strftime("%Y-%m-%d"), crc32fast::hash(random()?.as_bytes()));
+        // A host that `init` sets up from this file has only the new secrets.
+        secrets.set("rotation.id", id.as_str());
+        secrets.set("rotation.stage", "finished");
+        secrets.set(REPLACES, keys.join(" "));
+        secrets.set(HOST, config.name.as_str());
+        Ok(Self { id, settings: secrets })
+    }
+
+    /// Returns whether a password, or the [`CA`], is new.
+    pub(super) fn replaces(&self, key: &str) -> bool {
+        self.settings.text(REPLACES).unwrap_or_default().split(' ').any(|new| new == key)
+    }
+
+    /// Returns the password if it is new.
+    pub(super) fn password(&self, key: &str) -> Option<&str> {
+        self.settings.text(key).filter(|_| self.replaces(key))
+    }
+
+    /// Returns the CA that issues new certificates. Every rotation renews them.
+    pub(super) fn authority(&self) -> Option<Identity> {
+        self.settings.authority()
+    }
+
+    pub(super) fn is_from(&self, host: &str) -> bool {
+        self.settings.text(HOST) == Some(host)
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let names = [
+            (AGENT, "the agent's password"),
+            (REPLICATION, "the replication password"),
+            (ZOOKEEPER, "the ZooKeeper password"),
+            (CA, "the CA"),
+        ];
+        let new = names.into_iter().filter(|(key, _)| self.replaces(key)).map(|(_, name)| name);
+        let new: Vec<&str> = new.chain(self.authority().map(|_| "the certificates")).collect();
+        format!("Rotation {} replaces {}.", self.id, new.join(", "))
+    }
+}
