@@ -20,16 +20,16 @@ pub mod core;
 #[doc(hidden)]
 pub mod guard;
 #[doc(hidden)]
-pub mod host;
-#[doc(hidden)]
 pub mod http;
 mod init;
-mod local;
+mod local_server;
 #[doc(hidden)]
 pub mod model;
 #[doc(hidden)]
 pub mod mysql;
 mod operations;
+#[doc(hidden)]
+pub mod os;
 #[doc(hidden)]
 pub mod rewind;
 mod rotate;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use mysql_ha_agent::agent::coordination::Coordination;
+use mysql_ha_agent::agent::cluster::coordination::Coordination;
 use mysql_ha_agent::agent::run::node_config;
 use mysql_ha_agent::agent::shared::{BusyFlag, BusyGuard, GuardFile, ServerCell, Shared, now};
 use mysql_ha_agent::config::Config;
@@ -13,7 +13,6 @@ use mysql_ha_agent::core::controller::dispatcher::{Busy, Command, Dispatcher};
 use mysql_ha_agent::core::controller::execution::{Execution, ReadBack};
 use mysql_ha_agent::core::decision::Decision;
 use mysql_ha_agent::core::lease::writable_until;
-use mysql_ha_agent::host::clock;
 use mysql_ha_agent::model::action::ActionError;
 use mysql_ha_agent::model::facts::ack_senders;
 use mysql_ha_agent::model::gtid::GtidSet;
@@ -23,6 +22,7 @@ use mysql_ha_agent::model::snapshot::ClusterSnapshot;
 use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::model::timing::lease_length;
 use mysql_ha_agent::model::view::{LocalLease, View};
+use mysql_ha_agent::os::clock;
 use mysql_ha_agent::zookeeper::writer::Writer;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -189,7 +189,7 @@ impl Agent {
         }
     }
 
-    /// Reads the server and writes the primary's heartbeat, like `agent::watcher`.
+    /// Reads the server and writes the primary's heartbeat, like `agent::observers::watcher`.
     async fn probe(self, period: Duration, watermarks: watch::Sender<GtidSet>) {
         let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use futures_util::{StreamExt, stream};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
-use mysql_ha_agent::host::runtime::limits::raise_open_files;
+use mysql_ha_agent::os::runtime::limits::raise_open_files;
 use support::manual_topology::ManualTopology;
 use support::statistics::percentile;
 use tokio::task::JoinSet;

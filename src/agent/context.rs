@@ -6,12 +6,12 @@ use tokio::sync::watch;
 
 use super::shared::Shared;
 use crate::config::Config;
-use crate::local::mysqld::{MysqldWatch, current_incarnation};
+use crate::local_server::mysqld::{MysqldWatch, current_incarnation};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connection::Target;
 
 #[derive(Debug, Clone)]
-pub(super) struct TaskContext {
+pub(crate) struct TaskContext {
     /// The configuration at startup. [`Shared::config`] has the keys that a reload changes.
     pub config: Arc<Config>,
     pub shared: Shared,
@@ -44,7 +44,7 @@ impl TaskContext {
             classify: tokio::sync::mpsc::channel(1).0,
         };
         Self {
-            target: crate::local::target::own_target(&config),
+            target: crate::local_server::target::own_target(&config),
             config: Arc::new(config),
             shared,
             mysqld: watch::channel(None).1,

@@ -6,25 +6,25 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::decision_log::DecisionLog;
-use super::executors::{MysqlExecutor, ZookeeperExecutor};
-use super::hooks;
-use super::persistence::ControllerFiles;
-use super::role_changes::RoleChanges;
+use super::effects::executors::{MysqlExecutor, ZookeeperExecutor};
+use super::effects::hooks;
+use super::effects::persistence::ControllerFiles;
+use super::reporting::decision_log::DecisionLog;
+use super::reporting::role_changes::RoleChanges;
 use super::shared::{Deadline, Shared, now};
 use crate::core::context::Context;
 use crate::core::controller::dispatcher::{Busy, Command, Dispatcher, Persist};
 use crate::core::decision::Decision;
 use crate::core::eligibility::filters;
 use crate::core::report::health_checks::LoopSnapshot;
-use crate::host::clock;
-use crate::host::systemd::notify::Notifier;
 use crate::model::action::Write;
 use crate::model::reason::Reason;
 use crate::model::rejoin::RejoinResult;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
 use crate::model::view::{LocalLease, View};
+use crate::os::clock;
+use crate::os::systemd::notify::Notifier;
 
 #[derive(Debug)]
 pub(super) struct ControlLoop {
@@ -33,7 +33,7 @@ pub(super) struct ControlLoop {
     pub files: ControllerFiles,
     /// The latest ZooKeeper snapshot.
     pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
-    /// Our lease, once it is in the file that the guard reads ([`super::renewal::mirror`]).
+    /// Our lease, once it is in the file that the guard reads ([`super::cluster::renewal::mirror`]).
     pub lease: watch::Receiver<Option<LocalLease>>,
     /// Passes the failsafe deadline to the fencing task.
     pub deadline: Deadline,
@@ -83,7 +83,7 @@ impl ControlLoop {
             notifier.cycle_completed(now());
             changes.observe(&view, &self.shared.metrics);
             let epoch = view.snapshot.topology.record().map(|topology| topology.epoch);
-            epoch.into_iter().for_each(super::log::in_epoch);
+            epoch.into_iter().for_each(super::reporting::log::in_epoch);
             log.record(&step.decision, step.write_deferred, epoch.unwrap_or(0), &notifier, at);
             self.decisions.send_replace(Some(Arc::new(step.decision.clone())));
             if step.renew {

@@ -7,46 +7,47 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinError;
 use tracing::{info, warn};
 
-use super::addresses::Addresses;
+use super::cluster::coordination::{Coordination, logins};
+use super::cluster::renewal::{mirror, watch_guard};
 use super::context::TaskContext;
 use super::control_loop::ControlLoop;
-use super::coordination::{Coordination, logins};
-use super::disk_space::watch_disk_space;
-use super::diverged::watch_errant;
-use super::events::record_disabled_events;
-use super::executors::MysqlExecutor;
-use super::fencer::{Fencer, on_panic};
-use super::flow_control::{apply_delay, remove_delay};
-use super::last_seen::record_last_seen;
-use super::no_ops::watch_no_ops;
-use super::persistence::{ControllerFiles, persist_high_water_mark, restore_server, watch_fence_marker};
-use super::rehearsal::rehearse;
-use super::rejoin::watch_rejoins;
-use super::renewal::{mirror, watch_guard};
+use super::effects::events::record_disabled_events;
+use super::effects::executors::MysqlExecutor;
+use super::effects::fencer::{Fencer, on_panic};
+use super::effects::flow_control::{apply_delay, remove_delay};
+use super::effects::hooks;
+use super::effects::persistence::{ControllerFiles, persist_high_water_mark, restore_server, watch_fence_marker};
+use super::effects::rejoin::watch_rejoins;
+use super::effects::unit::watch_unit;
+use super::observers::addresses::Addresses;
+use super::observers::disk_space::watch_disk_space;
+use super::observers::diverged::watch_errant;
+use super::observers::last_seen::record_last_seen;
+use super::observers::no_ops::watch_no_ops;
+use super::observers::rehearsal::rehearse;
+use super::observers::watcher::Watcher;
+use super::reporting::http;
 use super::shared::{Deadline, GuardFile, Shared, now};
-use super::unit::watch_unit;
-use super::watcher::Watcher;
-use super::{hooks, http};
 use crate::config::Config;
 use crate::config::sections::Hooks;
 use crate::core::controller::dispatcher::Dispatcher;
-use crate::host::clock;
-use crate::host::files::directory;
-use crate::host::files::lease_file::{self, LeaseFile};
-use crate::host::files::presence;
-use crate::host::mysqld::process::is_dying;
-use crate::host::runtime::exit::{Exit, ExitMessage};
-use crate::host::systemd::notify;
 use crate::http::server::Endpoint;
-use crate::local::directories::trusted_directories;
-use crate::local::reload::reloads;
-use crate::local::target::own_target;
-use crate::local::{fingerprint, mysqld};
+use crate::local_server::directories::trusted_directories;
+use crate::local_server::reload::reloads;
+use crate::local_server::target::own_target;
+use crate::local_server::{fingerprint, mysqld};
 use crate::model::duration::lasting;
 use crate::model::gtid::GtidSet;
 use crate::model::node_config::{NodeConfig, Policy};
 use crate::model::records::{Mode, Role, Stage};
 use crate::model::view::LocalLease;
+use crate::os::clock;
+use crate::os::files::directory;
+use crate::os::files::lease_file::{self, LeaseFile};
+use crate::os::files::presence;
+use crate::os::mysqld::process::is_dying;
+use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::systemd::notify;
 use crate::store::{self, ExitRecord, StateDir, StoreError};
 use crate::zookeeper::writer::Writer;
 
@@ -186,7 +187,7 @@ impl Startup {
         Ok(Self { config, node, lease_file, inherited, predecessor })
     }
 
-    async fn run(self, panic: super::fencer::PanicFlag, path: &std::path::Path) -> ExitMessage {
+    async fn run(self, panic: super::effects::fencer::PanicFlag, path: &std::path::Path) -> ExitMessage {
         let Startup { config, node, lease_file, inherited, predecessor } = self;
         // `observe` mode must persist nothing that a later run in another mode would rely on.
         let observes = node.mode == Mode::Observe;
@@ -242,7 +243,7 @@ impl Startup {
         tokio::spawn(mirror(zookeeper.keeper.lease(), acknowledgements, lease_file, mirrored));
         tokio::spawn(Addresses { ctx: ctx.clone(), last_cycle: last_cycle.clone() }.run());
         let listen = http::start(&ctx, last_cycle, guard, history);
-        if let Err(error) = crate::host::runtime::memory::lock() {
+        if let Err(error) = crate::os::runtime::memory::lock() {
             warn!(
                 event = "memory", %error,
                 "cannot protect the agent from swapping; \
@@ -492,7 +493,7 @@ mod tests {
         file.write(Some(until)).unwrap();
         assert_eq!(inherited_lease(&path, "boot").map(|lease| lease.until), Some(until));
         assert_eq!(inherited_lease(&path, "another boot"), None);
-        // Only another process can see our lock, so a live holder is not tested here (`host::files::presence`).
+        // Only another process can see our lock, so a live holder is not tested here (`os::files::presence`).
         assert_eq!(predecessor(&path, "boot").as_deref(), Some("one"));
         assert_eq!(predecessor(&path, "another boot"), None);
         file.write(Some(NEVER)).unwrap();

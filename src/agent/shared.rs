@@ -12,9 +12,6 @@ use crate::config::Config;
 use crate::core::decision::Decision;
 use crate::core::eligibility::no_ops;
 use crate::core::fencing::tracking::{FenceReport, GuardReport};
-use crate::host::clock;
-use crate::host::files::background_io::BackgroundIo;
-use crate::host::files::presence;
 use crate::http::metrics::Metrics;
 use crate::model::facts::ServerFacts;
 use crate::model::fence::FenceStatus;
@@ -26,7 +23,13 @@ use crate::model::records::Role;
 use crate::model::server::Server;
 use crate::model::time::Moment;
 use crate::model::unit::Termination;
+use crate::os::clock;
+use crate::os::files::background_io::BackgroundIo;
+use crate::os::files::presence;
 use crate::store::{self, FenceState, Persisted};
+
+/// The HTTP server's thread. A panic there does not trigger fencing.
+pub(super) const HTTP_THREAD: &str = "http";
 
 /// Returns the fence state to persist.
 fn fence_state(server: &Server) -> Option<FenceState> {

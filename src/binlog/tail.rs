@@ -8,7 +8,7 @@ use super::head;
 use super::origin::{array, format_uuid};
 use super::reader::Events;
 use super::statement::Query;
-use crate::core::rewind::{Ending, Tail, Transaction};
+use crate::core::recovery::rewind::{Ending, Tail, Transaction};
 use crate::model::gtid::GtidSet;
 
 /// Upper bound on in-flight transactions. Each needs its own session.

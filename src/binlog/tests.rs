@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::event::{BinlogError, kind, read_u32};
 use super::{head, tail};
-use crate::core::rewind::{Cut, Ending, FileId, LastSeen, NoRewind, Tail, cut};
+use crate::core::recovery::rewind::{Cut, Ending, FileId, LastSeen, NoRewind, Tail, cut};
 use crate::model::facts::ServerFiles;
 use crate::model::gtid::GtidSet;
 use crate::model::rule::RewindRule;

@@ -2,10 +2,10 @@
 
 use super::report::Report;
 use crate::config::Config;
-use crate::host::clock;
-use crate::host::files::lease_file::LeaseFile;
-use crate::host::files::presence;
 use crate::model::snapshot::ClusterSnapshot;
+use crate::os::clock;
+use crate::os::files::lease_file::LeaseFile;
+use crate::os::files::presence;
 use crate::store;
 
 pub(super) fn agent(config: &Config, report: &mut Report, snapshot: Option<&ClusterSnapshot>) {

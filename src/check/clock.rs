@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 use super::report::{QUERY_TIMEOUT, Report};
 use crate::config::Config;
-use crate::local::target::own_target;
+use crate::local_server::target::own_target;
 use crate::model::facts::ServerFacts;
 use crate::model::records::ServerRecord;
 use crate::model::snapshot::ClusterSnapshot;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::report::Report;
-use crate::agent::coordination;
+use crate::agent::cluster::coordination;
 use crate::config::Config;
 use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::operations::session;

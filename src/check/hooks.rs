@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::report::Report;
-use crate::agent::hooks::command;
+use crate::agent::effects::hooks::command;
 use crate::config::Config;
 use crate::config::sections::CommandLine;
 use crate::core::hooks::events::Event;

@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::report::Report;
-use crate::agent::http::server_header;
+use crate::agent::reporting::http::server_header;
 use crate::config::{Config, HostPort};
 
 /// Timeout for a response.

@@ -6,7 +6,7 @@ use crate::core::durability::unmanaged;
 use crate::core::eligibility::non_sync;
 use crate::core::readiness::{self, Readiness};
 use crate::core::report::status;
-use crate::local::target::own_target;
+use crate::local_server::target::own_target;
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::node_config::NodeConfig;
 use crate::model::records::{AgentRecord, DurabilityMode, Mode};

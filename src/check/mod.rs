@@ -26,11 +26,8 @@ use self::report::{QUERY_TIMEOUT, Report};
 use crate::config::Config;
 use crate::core::eligibility::requirements::SERVER_RULE;
 use crate::core::report::status::{UNREADABLE_TOPOLOGY, damaged_records, is_silenced};
-use crate::host::files::presence;
-use crate::host::mysqld::process::FindError;
-use crate::host::runtime::exit::Exit;
-use crate::local::mysqld;
-use crate::local::target::own_target;
+use crate::local_server::mysqld;
+use crate::local_server::target::own_target;
 use crate::model::facts::ServerFacts;
 use crate::model::records::{DurabilityMode, DurabilitySettings, Mode};
 use crate::model::snapshot::{ClusterSnapshot, Node, Session};
@@ -39,6 +36,9 @@ use crate::mysql::connection::LazyConnection;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::facts::{self, Reading};
 use crate::operations::session::{self, Tree};
+use crate::os::files::presence;
+use crate::os::mysqld::process::FindError;
+use crate::os::runtime::exit::Exit;
 
 /// Runs all rules. `path` is the configuration file.
 pub(crate) async fn check(config: &Config, path: &Path) -> Report {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::host::runtime::exit::Exit;
+use crate::os::runtime::exit::Exit;
 
 /// Timeout for one statement.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,21 +1,21 @@
 //! Reports in advance what would keep `prestart` from rewinding this server after a crash.
 //!
-//! The conditions mirror [`crate::core::rewind`] and [`crate::binlog::tail`]. The rules `prestart` (the
+//! The conditions mirror [`crate::core::recovery::rewind`] and [`crate::binlog::tail`]. The rules `prestart` (the
 //! systemd drop-in) and `birth-time` are in [`super::unit`].
 
 use std::io::ErrorKind;
 
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
 use crate::config::Config;
-use crate::core::rewind::XA_SINCE;
-use crate::host::mysqld::datadir::{self, DatadirError};
-use crate::local::mysqld;
-use crate::local::target::own_target;
+use crate::core::recovery::rewind::XA_SINCE;
+use crate::local_server::mysqld;
+use crate::local_server::target::own_target;
 use crate::model::facts::{ServerFacts, ServerFiles};
 use crate::model::records::{DurabilityMode, Mode};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connection::dialect::Version;
 use crate::mysql::connection::{LazyConnection, Row};
+use crate::os::mysqld::datadir::{self, DatadirError};
 
 const RULE: &str = "rewind";
 

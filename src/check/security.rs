@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use crate::config::sections::Auth;
 use crate::config::{Config, SecretOrigin};
-use crate::host::files::private::foreign_parent;
-use crate::local::directories::trusted_directories;
-use crate::local::target::files;
+use crate::local_server::directories::trusted_directories;
+use crate::local_server::target::files;
 use crate::model::records::Stage;
 use crate::mysql::admin::rotation::certificate_expiry;
 use crate::mysql::connection::LazyConnection;
 use crate::operations::session::Tree;
+use crate::os::files::private::foreign_parent;
 
 /// `MysqlHaCertificateExpires` has the same threshold.
 const EXPIRY_WARNING_DAYS: i64 = 60;

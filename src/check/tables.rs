@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
 use crate::config::Config;
-use crate::local::target::own_target;
+use crate::local_server::target::own_target;
 use crate::mysql::admin::grants;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::connection::error::MysqlError;

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use super::report::Report;
 use crate::config::{Config, DEFAULT_PATH};
-use crate::host::mysqld::datadir::{self, DatadirError};
-use crate::host::systemd::systemctl::{Settings, Systemctl};
 use crate::model::facts::ServerFacts;
 use crate::model::records::DurabilityMode;
+use crate::os::mysqld::datadir::{self, DatadirError};
+use crate::os::systemd::systemctl::{Settings, Systemctl};
 
 /// Checks that the agent can start the unit, and reports its restart policy.
 pub(super) async fn unit(config: &Config, path: &Path, report: &mut Report) {

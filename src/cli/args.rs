@@ -1,7 +1,7 @@
 //! The clap definitions of all subcommands and their options (`docs/reference/cli.md`).
 //!
 //! This module only declares arguments. Help goes to stdout, and usage errors exit with code 2
-//! ([`crate::host::runtime::exit::Exit::Usage`]).
+//! ([`crate::os::runtime::exit::Exit::Usage`]).
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;

@@ -23,9 +23,9 @@ use tracing_subscriber::filter::LevelFilter;
 use crate::check::{self, monitor};
 use crate::config::{self, Config};
 use crate::core::admin::promote::Options;
-use crate::host::runtime::exit::{Exit, ExitMessage};
-use crate::host::runtime::hint;
 use crate::operations::{bootstrap, rejoin, session, side_effects};
+use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::runtime::hint;
 use crate::{init, rotate};
 
 /// Parses the command line, runs the subcommand and returns its exit code. `--version` prints `version`.
@@ -136,7 +136,8 @@ async fn run_subcommand(cli: &Cli, config: &Config) -> Result<ExitCode, ExitMess
 
 /// Starts logging, then runs `service` to completion. Futures are lazy, so it cannot log too early.
 async fn serve(config: &Config, service: impl Future<Output = ExitMessage>) -> ExitCode {
-    let log = crate::agent::log::start(LevelFilter::from_level(config.log.level), &config.cluster, &config.name);
+    let log =
+        crate::agent::reporting::log::start(LevelFilter::from_level(config.log.level), &config.cluster, &config.name);
     let (exit, text) = service.await;
     if !text.is_empty() {
         tracing::error!(event = "ended", code = exit.code(), "{text}");

@@ -86,7 +86,7 @@ fn endpoint(mysql: &mut Mysql, file: &mut Reader<'_>) {
     } else if host && !port {
         mysql.port = Some(3306);
     } else if !socket && !host {
-        // No socket exists while mysqld is down. After a wrong guess, agent and guard restart (`local::mysqld`).
+        // No socket exists while mysqld is down. After a wrong guess, agent and guard restart (`local_server::mysqld`).
         mysql.socket = Some(SOCKETS.into_iter().find(|path| Path::new(path).exists()).unwrap_or(SOCKETS[0]).into());
     }
 }

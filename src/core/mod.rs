@@ -23,6 +23,5 @@ pub mod readiness;
 pub(crate) mod records;
 pub mod recovery;
 pub mod report;
-pub mod rewind;
 pub mod roles;
 pub mod switchover;

@@ -7,10 +7,10 @@ use tracing::warn;
 
 use crate::config::Config;
 use crate::core::fencing::guard::{Lease, Marker};
-use crate::host::clock;
-use crate::host::files::background_io::BackgroundIo;
-use crate::host::files::lease_file::{self, LeaseFile, LeaseReader};
 use crate::model::time::Moment;
+use crate::os::clock;
+use crate::os::files::background_io::BackgroundIo;
+use crate::os::files::lease_file::{self, LeaseFile, LeaseReader};
 use crate::store::{self, StoreError};
 
 /// The polling interval for the lease file, and for probing a server that has no lease.

@@ -6,13 +6,13 @@
 //! | [`run`] | the control loop, signals, logging and `hooks.fenced` |
 //! | [`files`] | reading the lease file and the membership marker |
 //!
-//! The guard reads the deadline from the agent's lease file ([`crate::host::files::lease_file`]). It keeps its own two
+//! The guard reads the deadline from the agent's lease file ([`crate::os::files::lease_file`]). It keeps its own two
 //! fencing connections open and escalates like the agent ([`crate::mysql::fencing::fence`]). It has no ZooKeeper
 //! session or HTTP server, decides and fences on one thread, and uses a few megabytes. It therefore shares few failure
 //! modes with the agent.
 //!
 //! Fencing never blocks on a disk. The marker is read on another thread with a short timeout
-//! ([`crate::host::files::background_io`]). The fence report is in `run_dir`, which is in memory. Logging comes after
+//! ([`crate::os::files::background_io`]). The fence report is in `run_dir`, which is in memory. Logging comes after
 //! the fence.
 //!
 //! # Race conditions, case by case
@@ -35,7 +35,7 @@
 //!    (`docs/internals/hazards.md#14-late-write-enable`). While there is no valid lease, the guard checks every
 //!    [`files::POLL_INTERVAL`] and fences again (`FoundWritable`).
 //! 6. **The agent enables writes before the lease is in the file.** The guard would fence the server. The agent's tasks
-//!    therefore learn of a lease only after it is written (`agent::renewal::mirror`).
+//!    therefore learn of a lease only after it is written (`agent::cluster::renewal::mirror`).
 //! 7. **Adoption.** The server is writable before any lease exists, but is not yet marked as managed (`Unmanaged`). The
 //!    agent writes the marker (`state_dir/member.json`) after the first lease. If it dies in between, the server is
 //!    unguarded, and only the election winner's remote fence applies.
@@ -67,12 +67,12 @@
 //!     lift `super_read_only` to load plugins, so the guard allows 2 s of that while `read_only` stays on
 //!     (`AdminGrace`).
 //! 17. **The guard is killed or stopped.** It holds nothing that others need. The agent notices through a lock
-//!     ([`crate::host::files::presence`]) and reports it in `agents/<name>`, `status` and `check`.
+//!     ([`crate::os::files::presence`]) and reports it in `agents/<name>`, `status` and `check`.
 //! 18. **The guard hangs.** systemd's watchdog restarts it.
 //! 19. **ZooKeeper is down, but replicas acknowledge** (`failover.failsafe`). The file holds the later of the lease
 //!     expiry and the failsafe deadline. To the guard, each acknowledged heartbeat looks like a renewal.
 //! 20. **The journal or systemd stalls**, for example on a hung disk. One log line would block the guard, and the agent
-//!     too. Logs and notifications therefore use their own threads ([`crate::host::runtime::queue`]).
+//!     too. Logs and notifications therefore use their own threads ([`crate::os::runtime::queue`]).
 //! 21. **The agent has a different name**, because `name` is unset and the host was renamed between the two starts. Its
 //!     lease is then in another file, and a healthy primary would be fenced repeatedly. Before fencing for a missing
 //!     lease, the guard looks for one held by the process that has the same `state_dir`.

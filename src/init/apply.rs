@@ -9,8 +9,6 @@ use std::time::Duration;
 use super::plan::{Action, CERT_FILE, KEY_FILE};
 use super::repair::Repairer;
 use crate::config::Config;
-use crate::host::runtime::exit::{Exit, ExitMessage};
-use crate::host::systemd::systemctl::Systemctl;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::unit::Terminator;
 use crate::mysql::admin::rotation;
@@ -18,6 +16,8 @@ use crate::mysql::connection::Connection;
 use crate::mysql::connection::error::MysqlError;
 use crate::operations::session::{self, Tree};
 use crate::operations::{Reporter, bootstrap, rejoin};
+use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::systemd::systemctl::Systemctl;
 use crate::store;
 
 /// Timeout for one statement, and for the agent's first report.

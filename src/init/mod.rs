@@ -27,14 +27,14 @@ use self::verdict::{POLL, SETTLE_TIMEOUT};
 use crate::check::report::Report;
 use crate::config::sections::Endpoint;
 use crate::config::{self, Config, HostPort};
-use crate::host::runtime::exit::{Exit, ExitMessage, refused};
-use crate::local::directories::trusted_directories;
-use crate::local::mysqld;
+use crate::local_server::directories::trusted_directories;
+use crate::local_server::mysqld;
 use crate::model::snapshot::Session;
 use crate::mysql::admin::provision::Server;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target};
 use crate::operations::{Reporter, session};
+use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 
 /// The result; the JSON form of `init --json`.
 #[derive(Serialize)]

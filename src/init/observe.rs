@@ -15,15 +15,15 @@ use super::plan::{Account, Systemd, is_same_host};
 use super::settings::{SIGNATURE, Settings, replication_user};
 use crate::config::{Config, Secret};
 use crate::core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
-use crate::host::runtime::exit::{Exit, ExitMessage, refused};
-use crate::host::systemd::systemctl::Systemctl;
-use crate::local::target::{account, own_target};
+use crate::local_server::target::{account, own_target};
 use crate::model::records::AgentRecord;
 use crate::mysql::admin::grants;
 use crate::mysql::admin::provision::{self, Server};
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, LazyConnection, Location, STATEMENT_TIMEOUT, Target};
 use crate::mysql::facts::{self, Reading};
+use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use crate::os::systemd::systemctl::Systemctl;
 use crate::store;
 
 /// `lock_wait_timeout` in seconds. `super_read_only` waits for the applier's transactions.

@@ -9,11 +9,11 @@ use super::plan::{Plan, Role};
 use crate::check::report::Report;
 use crate::check::{agent, check};
 use crate::config::Config;
-use crate::host::runtime::exit::Exit;
 use crate::model::reason::Reason;
 use crate::model::records::{Freshness, MemberState, Mode};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::operations::session::Tree;
+use crate::os::runtime::exit::Exit;
 
 /// How long to wait for the accounts to replicate, and for a new agent to take over its server.
 pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);

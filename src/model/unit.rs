@@ -1,5 +1,5 @@
 //! The state of mysqld's systemd unit (`mysql.service_unit`): which process we terminated, what systemd reports, and
-//! the result of a start. [`crate::core::recovery::restart`] has the rules and race conditions. `agent::unit` does the
+//! the result of a start. [`crate::core::recovery::restart`] has the rules and race conditions. `agent::effects::unit` does the
 //! I/O.
 
 use super::time::Moment;

@@ -10,16 +10,16 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::core::admin::bootstrap::first;
 use crate::core::eligibility::problems;
-use crate::host::clock;
-use crate::host::runtime::exit::{Exit, ExitMessage, refused};
-use crate::local::directories::trusted_directories;
-use crate::local::target::own_target;
+use crate::local_server::directories::trusted_directories;
+use crate::local_server::target::own_target;
 use crate::model::action::{Op, Path, Purpose, Record, Write};
 use crate::model::facts::ServerFacts;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::facts::{self, Reading};
 use crate::operations::session::{self, Tree};
+use crate::os::clock;
+use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::zookeeper::writer::Outcome;
 
 /// Timeout for one statement.

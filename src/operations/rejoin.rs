@@ -1,6 +1,6 @@
 //! `rejoin`: attaches the local server as a replica, with `--clone` after replacing its data.
 //!
-//! The subcommand writes a request and shows progress. The local agent does the work ([`crate::agent::rejoin`]), so a
+//! The subcommand writes a request and shows progress. The local agent does the work ([`crate::agent::effects::rejoin`]), so a
 //! clone continues after Ctrl-C.
 
 use std::time::Duration;
@@ -11,13 +11,13 @@ use super::Reporter;
 use crate::config::Config;
 use crate::core::context::Context;
 use crate::core::recovery::preconditions::{PendingClone, clone_blocker, donor, rejoin_blocker};
-use crate::host::clock;
-use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::model::node_config::NodeConfig;
 use crate::model::records::{Mode, RejoinProgress};
 use crate::model::rejoin::RejoinRequest;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::operations::session::{self, Tree};
+use crate::os::clock;
+use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::store::{self, StoreError};
 
 /// How long the agent may take to report that it has seen the request.

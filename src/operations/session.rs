@@ -7,14 +7,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::agent::coordination;
+use crate::agent::cluster::coordination;
 use crate::config::Config;
 use crate::core::context::Context;
 use crate::core::readiness::{self, Ages};
 use crate::core::report::status::Status;
-use crate::host::clock;
-use crate::host::files::lease_file::{self, LeaseFile, LeaseState};
-use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::model::action::{Op, Path as Znode, Purpose, Write};
 use crate::model::duration::lasting;
 use crate::model::node_config::NodeConfig;
@@ -22,6 +19,9 @@ use crate::model::records::HistoryRecord;
 use crate::model::server::Server;
 use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::model::view::View;
+use crate::os::clock;
+use crate::os::files::lease_file::{self, LeaseFile, LeaseState};
+use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Refusal, Writer};
 

@@ -2,10 +2,10 @@
 //!
 //! | Step | Where |
 //! | --- | --- |
-//! | While mysqld runs, record what a rewind will need to know. | `agent::last_seen` |
-//! | Before mysqld starts again, find out which server replaced it. | `prestart`, [`crate::core::rewind::successor`] |
+//! | While mysqld runs, record what a rewind will need to know. | `agent::observers::last_seen` |
+//! | Before mysqld starts again, find out which server replaced it. | `prestart`, [`crate::core::recovery::successor`] |
 //! | Open the newest binlog, and read what that server lacks. | [`stopped_binlog`], [`crate::binlog::tail`] |
-//! | Decide whether no client can have seen those transactions. | [`crate::core::rewind`] |
+//! | Decide whether no client can have seen those transactions. | [`crate::core::recovery::rewind`] |
 //! | Save them, and truncate the binlog. | `archive`, [`stopped_binlog`] |
 //!
 //! This directory has the file operations. The decisions are pure, and therefore in the core.

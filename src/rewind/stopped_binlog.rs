@@ -1,5 +1,5 @@
 //! The file operations of `prestart`: inspects and truncates the binlog while mysqld is stopped. They use only the
-//! local disk. The safety argument is in [`crate::core::rewind`].
+//! local disk. The safety argument is in [`crate::core::recovery::rewind`].
 //!
 //! **Crash safety.** The copy is durable before the truncation, which is one system call. mysqld's start is recorded
 //! last. A crash before the truncation leaves only a spare copy. After it, a second run finds nothing to rewind.
@@ -16,12 +16,14 @@ use tracing::warn;
 use super::archive::save_rewound;
 use crate::binlog::head::{self, Head};
 use crate::binlog::tail;
-use crate::core::rewind::{Cut, LastSeen, NoRewind, StartedOn, StoppedServer, WriteConditions, check_local_state, cut};
-use crate::host::mysqld::datadir::{self, DatadirError, Stopped};
+use crate::core::recovery::rewind::{
+    Cut, LastSeen, NoRewind, StartedOn, StoppedServer, WriteConditions, check_local_state, cut,
+};
 use crate::model::facts::ServerFiles;
 use crate::model::gtid::GtidSet;
 use crate::model::rule::RewindRule;
 use crate::model::snapshot::ClusterSnapshot;
+use crate::os::mysqld::datadir::{self, DatadirError, Stopped};
 use crate::store;
 
 /// Read buffer size in bytes.

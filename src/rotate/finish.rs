@@ -7,15 +7,15 @@ use mysql_ha_topology::tls::files::Files;
 
 use super::host::{Host, dry_run, failed, text};
 use super::pending::{self, AGENT, CA, Pending, REPLICATION, SECOND, ZOOKEEPER};
-use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::init::apply::PASSWORD_POLICY;
 use crate::init::settings::secrets_path;
 use crate::init::{authority, observe};
-use crate::local::target::own_target;
+use crate::local_server::target::own_target;
 use crate::model::records::Stage;
 use crate::mysql::admin::rotation::{self, Accounts};
 use crate::mysql::connection::{LazyConnection, Location, Target};
 use crate::operations::session;
+use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 
 /// Returns what is left for the operator.
 pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<String, ExitMessage> {

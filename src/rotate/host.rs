@@ -15,12 +15,9 @@ use super::edit::{Change, edit};
 use super::pending::FORMS;
 use super::progress::Progress;
 use crate::config::{self, Config, Secret, SecretOrigin};
-use crate::host::files::lease_file::LeaseFile;
-use crate::host::files::presence;
-use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::init::apply;
-use crate::local::fingerprint;
-use crate::local::target::own_target;
+use crate::local_server::fingerprint;
+use crate::local_server::target::own_target;
 use crate::model::records::{AgentRecord, Stage};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::admin::leave;
@@ -29,6 +26,9 @@ use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, Target};
 use crate::operations::Reporter;
 use crate::operations::session::{self, Tree};
+use crate::os::files::lease_file::LeaseFile;
+use crate::os::files::presence;
+use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 
 /// How long an agent may take to publish a stage.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(30);

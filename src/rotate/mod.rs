@@ -19,8 +19,8 @@ use std::path::Path;
 use self::host::Host;
 pub(crate) use self::options::{Options, Rotated};
 use crate::config::Config;
-use crate::host::runtime::exit::ExitMessage;
 use crate::operations::Reporter;
+use crate::os::runtime::exit::ExitMessage;
 
 /// Runs one round on this host. `reporter` gets each step that is done.
 pub(crate) async fn rotate(

@@ -13,12 +13,12 @@ use tracing::{info, warn};
 use super::pages::{self, LIMITS};
 use crate::config::Config;
 use crate::config::sections::{Listen, Route};
-use crate::host::clock;
-use crate::host::files::private;
-use crate::host::runtime::exit::Exit;
-use crate::host::runtime::limits::raise_open_files;
-use crate::host::systemd::notify::{self, Notifier};
 use crate::http::server::Endpoint;
+use crate::os::clock;
+use crate::os::files::private;
+use crate::os::runtime::exit::Exit;
+use crate::os::runtime::limits::raise_open_files;
+use crate::os::systemd::notify::{self, Notifier};
 use crate::store::{self, StateDir};
 
 /// File descriptors reserved for ZooKeeper, logging and the runtime.

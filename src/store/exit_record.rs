@@ -9,8 +9,8 @@ use super::file::StateFile;
 use super::files;
 use super::formats::Killed;
 use crate::config::Config;
-use crate::core::rewind::successor::{Down, ExitCause};
-use crate::core::rewind::{FileId, LastSeen};
+use crate::core::recovery::rewind::{FileId, LastSeen};
+use crate::core::recovery::successor::{Down, ExitCause};
 use crate::model::time::Moment;
 
 #[derive(Debug, Clone)]

@@ -11,8 +11,8 @@ use tracing::warn;
 
 use super::error::StoreError;
 use crate::config::Config;
-use crate::host::files::errors::if_exists;
-use crate::host::files::private;
+use crate::os::files::errors::if_exists;
+use crate::os::files::private;
 
 /// Whether a change must survive a power failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

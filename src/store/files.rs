@@ -12,7 +12,7 @@ use super::file::{Decode, Encode, RawFile, StateFile, to_json};
 use super::formats::{FenceState, InBoot, Killed, Member, decode_epoch, decode_term, encode_epoch};
 use crate::config::Config;
 use crate::core::eligibility::policy::WritableEpoch;
-use crate::core::rewind::{LastSeen, StartedOn};
+use crate::core::recovery::rewind::{LastSeen, StartedOn};
 use crate::model::action::Demotion;
 use crate::model::filtered::FilteredData;
 use crate::model::high_water_mark::HighWaterMark;

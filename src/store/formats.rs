@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::core::eligibility::policy::WritableEpoch;
-use crate::core::rewind::FileId;
-use crate::core::rewind::successor::ExitCause;
+use crate::core::recovery::rewind::FileId;
+use crate::core::recovery::successor::ExitCause;
 use crate::model::reason::Reason;
 use crate::model::time::Moment;
 

@@ -12,7 +12,7 @@ use tracing::warn;
 
 use super::error::StoreError;
 use super::files::{LOCK, member};
-use crate::host::files::private;
+use crate::os::files::private;
 
 /// The directory, locked by this process.
 #[derive(Debug)]

@@ -10,7 +10,7 @@
 //! | `exit_record` | [`ExitRecord`]: when mysqld went down |
 //!
 //! The lease, guard and stop files are overwritten in place instead, so that they work on a full disk and keep their
-//! locks. See [`crate::host::files::lease_file`] and [`crate::host::files::presence`].
+//! locks. See [`crate::os::files::lease_file`] and [`crate::os::files::presence`].
 
 mod error;
 mod exit_record;

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::error::StoreError;
 use super::file::{RawFile, StateFile};
-use crate::host::files::background_io::IO_TIMEOUT;
+use crate::os::files::background_io::IO_TIMEOUT;
 
 /// The delay before a failed write is retried.
 const RETRY: Duration = Duration::from_secs(1);

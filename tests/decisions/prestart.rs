@@ -1,16 +1,16 @@
-//! Tests the rules of `core::rewind`, which decide what `prestart` may roll back. db2 died as the primary of
+//! Tests the rules of `core::recovery::rewind`, which decide what `prestart` may roll back. db2 died as the primary of
 //! epoch 6, and db1 took over in epoch 7.
 
 use std::time::Duration;
 
 use mysql_ha_agent::core::readiness::Forecast;
-use mysql_ha_agent::core::rewind::successor::{
-    Down, DownServer, ExitCause, HOLD, MayMove, TakeoverProgress, TakeoverTimeouts, exit_time_applies, expect_failover,
-    remaining_delay, takeover_progress,
-};
-use mysql_ha_agent::core::rewind::{
+use mysql_ha_agent::core::recovery::rewind::{
     Ending, FileId, LastSeen, NoRewind, NoRewindKind, StartedOn, StoppedServer, Tail, Transaction, WriteConditions,
     check_local_state, cut,
+};
+use mysql_ha_agent::core::recovery::successor::{
+    Down, DownServer, ExitCause, HOLD, MayMove, TakeoverProgress, TakeoverTimeouts, exit_time_applies, expect_failover,
+    remaining_delay, takeover_progress,
 };
 use mysql_ha_agent::model::facts::ServerFiles;
 use mysql_ha_agent::model::gtid::GtidSet;

@@ -111,8 +111,8 @@ fn config_show_supports_json() {
 
 #[test]
 fn status_without_zookeeper_shows_the_lease_file() {
-    use mysql_ha_agent::host::clock;
-    use mysql_ha_agent::host::files::lease_file::{LeaseFile, LeaseState};
+    use mysql_ha_agent::os::clock;
+    use mysql_ha_agent::os::files::lease_file::{LeaseFile, LeaseState};
     let (folder, file) = folder(FILE);
     let (code, stdout, stderr) = subcommand(&file, &["status"]);
     assert_eq!((code, stdout.as_str()), (Some(3), ""), "{stderr}");
@@ -205,8 +205,8 @@ fn disk_failure_exits_with_a_restartable_code() {
 #[test]
 #[ignore = "needs root"]
 fn reports_a_read_only_state_dir() {
-    use mysql_ha_agent::host::clock;
-    use mysql_ha_agent::host::files::lease_file::LeaseFile;
+    use mysql_ha_agent::os::clock;
+    use mysql_ha_agent::os::files::lease_file::LeaseFile;
     let can_mount =
         Command::new("unshare").args(["--mount", "true"]).output().is_ok_and(|ended| ended.status.success());
     assert!(can_mount, "this test needs root, to create a mount namespace");

@@ -13,28 +13,40 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("tls", &[]),
     ("config", &["core", "model"]),
     ("binlog", &["core", "model"]),
-    ("host", &["core", "model"]),
+    ("os", &["core", "model"]),
     ("http", &["core", "model"]),
-    ("store", &["config", "core", "host", "model"]),
+    ("store", &["config", "core", "os", "model"]),
     ("zookeeper", &["core", "model", "tls"]),
-    // Fencing needs `host` for the clock and for SIGKILL.
-    ("mysql", &["core", "host", "model", "store"]),
+    // Fencing needs `os` for the clock and for SIGKILL.
+    ("mysql", &["core", "os", "model", "store"]),
     // A rewind uses only the local disk.
-    ("rewind", &["binlog", "core", "host", "model", "store"]),
+    ("rewind", &["binlog", "core", "os", "model", "store"]),
     // No ZooKeeper in these two: a failure that blocks the agent must not block the guard.
-    ("local", &["config", "host", "model", "mysql", "store"]),
-    ("guard", &["config", "core", "host", "local", "model", "mysql", "store"]),
+    ("local_server", &["config", "os", "model", "mysql", "store"]),
+    ("guard", &["config", "core", "os", "local_server", "model", "mysql", "store"]),
     // `binlog` looks up errant transactions in the running server's files.
-    ("agent", &["binlog", "config", "core", "host", "http", "local", "model", "mysql", "store", "zookeeper"]),
+    ("agent", &["binlog", "config", "core", "os", "http", "local_server", "model", "mysql", "store", "zookeeper"]),
     // No MySQL: the router has no account of its own.
-    ("route", &["config", "host", "http", "store"]),
-    ("operations", &["agent", "config", "core", "host", "local", "model", "mysql", "store", "zookeeper"]),
+    ("route", &["config", "os", "http", "store"]),
+    ("operations", &["agent", "config", "core", "os", "local_server", "model", "mysql", "store", "zookeeper"]),
     (
         "check",
-        &["agent", "config", "core", "host", "http", "local", "model", "mysql", "operations", "store", "zookeeper"],
+        &[
+            "agent",
+            "config",
+            "core",
+            "os",
+            "http",
+            "local_server",
+            "model",
+            "mysql",
+            "operations",
+            "store",
+            "zookeeper",
+        ],
     ),
-    ("init", &["check", "config", "core", "host", "local", "model", "mysql", "operations", "store"]),
-    ("rotate", &["config", "host", "init", "local", "model", "mysql", "operations", "zookeeper"]),
+    ("init", &["check", "config", "core", "os", "local_server", "model", "mysql", "operations", "store"]),
+    ("rotate", &["config", "os", "init", "local_server", "model", "mysql", "operations", "zookeeper"]),
     (
         "cli",
         &[
@@ -43,10 +55,10 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "config",
             "core",
             "guard",
-            "host",
+            "os",
             "http",
             "init",
-            "local",
+            "local_server",
             "model",
             "mysql",
             "operations",
@@ -67,7 +79,7 @@ const ONLY_IN: &[(&str, &[&str])] = &[
     ("zookeeper_client", &["zookeeper"]),
     ("mysql_async", &["mysql", "client"]),
     ("mysql_ha_topology::zookeeper", &["zookeeper", "client"]),
-    ("mysql_ha_topology::tls", &["mysql", "local", "init", "rotate", "client", "router"]),
+    ("mysql_ha_topology::tls", &["mysql", "local_server", "init", "rotate", "client", "router"]),
     // `mysql` and `agent` share the client's handling of driver panics.
     ("mysql_ha_client", &["mysql", "agent", "route", "router"]),
     ("mysql_ha_router", &["route"]),
@@ -141,7 +153,7 @@ const LAYERED: [&str; 2] = ["src", "crates/topology/src"];
 const FLAT: [(&str, &str); 2] = [("client", "crates/client/src"), ("router", "crates/router/src")];
 
 /// The only module that may contain unsafe code.
-const UNSAFE_IN: &str = "host/runtime/memory.rs";
+const UNSAFE_IN: &str = "os/runtime/memory.rs";
 
 /// The main loops, which ping systemd's watchdog themselves. A timer would keep pinging while a loop hangs.
 const WATCHDOG_LOOPS: &[&str] = &["agent/control_loop.rs", "guard/run.rs", "route/run.rs"];
@@ -286,7 +298,7 @@ fn forbidden_code_is_detected() {
         ("core", "fn f() { mysql_async::Conn::new() }"),
         ("core", "use mysql_ha_topology::tls::files::Files;"),
         ("guard", "use mysql_ha_topology::zookeeper::session;"),
-        ("host", "#[allow(unsafe_code)]"),
+        ("os", "#[allow(unsafe_code)]"),
         ("agent", "notifier.cycle_completed(now());"),
     ] {
         assert!(!forbidden_code(layer, "made_up.rs", line).is_empty(), "not detected in {layer}: {line}");
@@ -315,14 +327,14 @@ fn forbidden_imports_are_detected() {
         ("core", "mysql", false),
         ("config", "agent", false),
         ("zookeeper", "mysql", false),
-        ("host", "config", false),
+        ("os", "config", false),
         ("agent", "cli", false),
         ("route", "cli", false),
         ("guard", "cli", false),
         ("guard", "agent", false),
         ("guard", "zookeeper", false),
-        ("local", "zookeeper", false),
-        ("guard", "local", true),
+        ("local_server", "zookeeper", false),
+        ("guard", "local_server", true),
     ] {
         let edges = imports_of(&[
             ("lib.rs", &format!("mod {from}; mod {to};")),

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use mysql_async::prelude::Queryable;
-use mysql_ha_agent::host::mysqld::shutdown::{self, Shutdown};
+use mysql_ha_agent::os::mysqld::shutdown::{self, Shutdown};
 use rustix::process::Signal;
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless, says};
 use support::{Cluster, ClusterOptions, Host, Kind, Sandbox, ask, run, run_on_disk, wait_for};

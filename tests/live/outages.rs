@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::host::clock::now;
+use mysql_ha_agent::os::clock::now;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lasting, lossless, nothing_happened, renewed, says};
 use support::{Cluster, ClusterOptions, Direction, Kind, run};
 

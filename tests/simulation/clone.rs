@@ -1,4 +1,4 @@
-//! Simulates `rejoin` requests and the CLONE plugin (`src/agent/rejoin.rs`, `src/mysql/actions/clone.rs`).
+//! Simulates `rejoin` requests and the CLONE plugin (`src/agent/effects/rejoin.rs`, `src/mysql/actions/clone.rs`).
 //!
 //! A cloned server keeps its `server_uuid`, as it does when `auto.cnf` cannot be removed. It never reuses a GTID.
 

@@ -1,4 +1,4 @@
-//! Simulates the hooks that the controller waits for, as `src/agent/hooks.rs` runs them.
+//! Simulates the hooks that the controller waits for, as `src/agent/effects/hooks.rs` runs them.
 
 use mysql_ha_agent::model::action::AwaitedHook;
 use mysql_ha_agent::model::reason::Reason;

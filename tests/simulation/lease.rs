@@ -1,4 +1,4 @@
-//! Drives the agent's real lease state machines, as `src/zookeeper/lease_keeper.rs` and `src/agent/renewal.rs` do.
+//! Drives the agent's real lease state machines, as `src/zookeeper/lease_keeper.rs` and `src/agent/cluster/renewal.rs` do.
 
 use mysql_ha_agent::core::decision::Decision;
 use mysql_ha_agent::core::lease::{

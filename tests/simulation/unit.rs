@@ -1,4 +1,4 @@
-//! Simulates mysqld's systemd unit and `src/agent/unit.rs`. Without `Plan::service_unit`, a supervisor restarts mysqld.
+//! Simulates mysqld's systemd unit and `src/agent/effects/unit.rs`. Without `Plan::service_unit`, a supervisor restarts mysqld.
 
 use mysql_ha_agent::model::unit::{Start, Termination, Terminator, Unit, UnitObservation};
 

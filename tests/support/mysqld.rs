@@ -38,7 +38,7 @@ impl Server {
             .status();
         assert!(copied.unwrap().success(), "no data template: run tests/servers first");
         // Servers that start simultaneously may generate the same UUID, which prevents replication between them.
-        let uuid = mysql_ha_agent::host::clock::new_instance().unwrap();
+        let uuid = mysql_ha_agent::os::clock::new_instance().unwrap();
         std::fs::write(folder.path().join("data/auto.cnf"), format!("[auto]\nserver-uuid={uuid}\n")).unwrap();
         let port = ports::free();
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mysql_ha_agent::host::clock::now;
+use mysql_ha_agent::os::clock::now;
 use mysql_ha_agent::zookeeper::session::{self, Auth, Readers, SessionHandle};
 use mysql_ha_agent::zookeeper::viewer::watch_cluster;
 use serde_json::Value;

@@ -4,11 +4,11 @@
 
 use crate::agent::run::OBSERVED_PRIMARY;
 use crate::config::Config;
-use crate::host::runtime::exit::{Exit, refused};
-use crate::local::directories::trusted_directories;
-use crate::local::mysqld;
+use crate::local_server::directories::trusted_directories;
+use crate::local_server::mysqld;
 use crate::model::records::Mode;
 use crate::operations::session;
+use crate::os::runtime::exit::{Exit, refused};
 use crate::store;
 
 /// Returns success, or exit code 5 and the reason why a restart would fail.
@@ -43,8 +43,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::host::clock;
-    use crate::host::files::lease_file::LeaseFile;
+    use crate::os::clock;
+    use crate::os::files::lease_file::LeaseFile;
 
     /// The test process acts as the primary's agent.
     #[test]

@@ -10,7 +10,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 
 use crate::cli::args::Cli;
-use crate::host::runtime::exit::Exit;
+use crate::os::runtime::exit::Exit;
 
 /// System administration (`man 8 mysql-ha-agent`).
 const SECTION: &str = "8";

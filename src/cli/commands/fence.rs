@@ -12,12 +12,12 @@ use tokio::time::timeout;
 use crate::config::Config;
 use crate::core::eligibility::candidates;
 use crate::core::fencing::escalation::FenceStep;
-use crate::host::runtime::exit::{Exit, ExitMessage};
-use crate::local::mysqld;
+use crate::local_server::mysqld;
 use crate::model::records::Mode;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::fencing::fence::Fenced;
 use crate::operations::session::{self, may_write_for};
+use crate::os::runtime::exit::{Exit, ExitMessage};
 use crate::store;
 
 /// Timeout for finding the mysqld process, which only the last fencing step needs.

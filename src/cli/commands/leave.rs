@@ -21,14 +21,14 @@ use tokio::time::timeout;
 use super::remove::secrets_left_on;
 use crate::config::Config;
 use crate::core::admin::membership::{self, commits_would_block};
-use crate::host::runtime::exit::{Exit, ExitMessage, refused};
-use crate::local::target::own_target;
+use crate::local_server::target::own_target;
 use crate::model::records::Member;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::actions::{accounts, commit_delay, flushing};
 use crate::mysql::admin::leave;
 use crate::mysql::connection::LazyConnection;
 use crate::operations::session::{self, Tree};
+use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::store::{self, StateDir, StoreError, cluster_mismatch};
 
 /// Timeout for one query or wait.

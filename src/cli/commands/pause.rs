@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::host::clock;
-use crate::host::runtime::exit::{Exit, ExitMessage};
 use crate::model::action::{Op, Path, Record};
 use crate::model::records::{Mode, Pause};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::operations::session::{self, Tree};
+use crate::os::clock;
+use crate::os::runtime::exit::{Exit, ExitMessage};
 use crate::zookeeper::writer::Outcome;
 
 /// Returns how long to wait for the primary's agent, which confirms immediately or with its next renewal.

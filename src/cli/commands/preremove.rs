@@ -2,9 +2,9 @@
 //! for ZooKeeper or MySQL. The lease file shows whether the server may be writable.
 
 use crate::config::Config;
-use crate::host::runtime::exit::{Exit, refused};
 use crate::model::duration::lasting;
 use crate::operations::session;
+use crate::os::runtime::exit::{Exit, refused};
 use crate::store;
 
 /// Refuses if the local server is the primary. Otherwise describes what the removal leaves behind.

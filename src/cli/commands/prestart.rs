@@ -18,14 +18,12 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use crate::config::Config;
 use crate::core::context::Context;
 use crate::core::readiness;
-use crate::core::rewind::successor::{
+use crate::core::recovery::rewind::{FileId, LastSeen, NoRewind, NoRewindKind, WriteConditions};
+use crate::core::recovery::successor::{
     self, Down, DownServer, ExitCause, MayMove, NewPrimary, TakeoverProgress, TakeoverTimeouts, exit_time_applies,
     remaining_delay, takeover_progress,
 };
-use crate::core::rewind::{FileId, LastSeen, NoRewind, NoRewindKind, WriteConditions};
-use crate::host::clock;
-use crate::host::runtime::exit::Exit;
-use crate::local::target::own_target;
+use crate::local_server::target::own_target;
 use crate::model::action::{self, Op, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
@@ -33,6 +31,8 @@ use crate::model::records::{Incident, Mode};
 use crate::model::rule::RewindRule;
 use crate::mysql::facts::executed;
 use crate::operations::session::{self, Tree};
+use crate::os::clock;
+use crate::os::runtime::exit::Exit;
 use crate::rewind::stopped_binlog::{Done, OpenBinlog, SaveOptions, StoppedBinlog, Successor, find};
 use crate::store::ExitRecord;
 use crate::zookeeper::writer::Outcome;
@@ -59,7 +59,7 @@ pub(crate) struct Report {
     cut: bool,
     /// Whether `--dry-run` was given.
     dry_run: bool,
-    /// The rule that prevented a rewind, if any (`src/core/rewind/mod.rs`).
+    /// The rule that prevented a rewind, if any (`src/core/recovery/rewind.rs`).
     #[serde(rename = "row", skip_serializing_if = "Option::is_none")]
     rule: Option<&'static str>,
     /// The human-readable result.

@@ -22,14 +22,14 @@ use tokio::time::timeout;
 use super::{maintenance, promote};
 use crate::config::Config;
 use crate::config::sections::Endpoint;
-use crate::host::clock;
-use crate::host::files::presence;
-use crate::host::mysqld::process::{FindError, Mysqld};
-use crate::host::runtime::exit::Exit;
-use crate::local::mysqld;
+use crate::local_server::mysqld;
 use crate::model::records::{DurabilityMode, Mode};
 use crate::mysql::fencing::stop::Stop;
 use crate::operations::session;
+use crate::os::clock;
+use crate::os::files::presence;
+use crate::os::mysqld::process::{FindError, Mysqld};
+use crate::os::runtime::exit::Exit;
 
 /// Timeout for reading the cluster state, allowing for one failed ZooKeeper member.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);

@@ -16,12 +16,12 @@ use std::time::Duration;
 use crate::cli::output::screen::print_stderr;
 use crate::config::Config;
 use crate::core::admin::membership;
-use crate::host::runtime::exit::{Exit, ExitMessage, refused};
-use crate::local::target::own_target;
+use crate::local_server::target::own_target;
 use crate::model::records::Topology;
 use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::mysql::actions::accounts;
 use crate::operations::session::{self, unanswered};
+use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::zookeeper::writer::Outcome;
 
 /// How long one server may take to answer.

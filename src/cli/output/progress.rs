@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::io::{IsTerminal, Write};
 
 use super::screen::{Screen, print_stderr};
-use crate::host::runtime::hint;
 use crate::model::records::RejoinRecord;
 use crate::operations::Reporter;
+use crate::os::runtime::hint;
 
 /// Prints steps to stdout, except with `--json`, and all else to stderr.
 pub(crate) struct Printer {

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use crate::host::runtime::hint;
+use crate::os::runtime::hint;
 
 /// Prints an error or a progress message to stderr, with each hint on its own line.
 pub(crate) fn print_stderr(message: &str) {

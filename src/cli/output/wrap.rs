@@ -1,6 +1,6 @@
 //! Wraps messages without breaking GTIDs or commands, so that both can be copied from a terminal.
 
-use crate::host::runtime::hint;
+use crate::os::runtime::hint;
 
 /// Line width in columns. Only a single word, or a command in a hint, can exceed it.
 pub(crate) const WIDTH: usize = 100;

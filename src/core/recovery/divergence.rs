@@ -29,7 +29,7 @@
 //! If a fenced primary is still running, its transactions count as possibly acknowledged, because nothing shows when
 //! they committed.
 
-use crate::core::rewind::FormerIncarnation;
+use crate::core::recovery::rewind::FormerIncarnation;
 use crate::model::gtid::GtidSet;
 use crate::model::records::Topology;
 use crate::model::server::Verdict;
@@ -110,7 +110,7 @@ fn check_unacknowledged(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::rewind::WriteConditions;
+    use crate::core::recovery::rewind::WriteConditions;
     use crate::model::reason::Reason;
     use crate::model::records::{Durability, DurabilityMode, DurabilitySettings};
     use crate::model::time::Wall;

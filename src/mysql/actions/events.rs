@@ -132,7 +132,7 @@ fn disabled_in(records: &[EventRecord]) -> BTreeSet<String> {
 /// Enables all events except those disabled on the old primary, and logs any that need manual action. Uses a separate
 /// connection because it changes session settings. A server that has become read-only rejects the changes.
 ///
-/// Returns whether `agent::events` should retry, for example because a commit timed out waiting for semi-sync.
+/// Returns whether `agent::effects::events` should retry, for example because a commit timed out waiting for semi-sync.
 pub async fn enable(target: Target, schema: String) -> bool {
     let work = async {
         let mut conn = LazyConnection::new(target);

@@ -22,7 +22,7 @@ use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::host::mysqld::socket::TrustedSocket;
+use crate::os::mysqld::socket::TrustedSocket;
 use error::{MysqlError, code};
 
 /// Default statement timeout. The slowest statements, which start and stop replication, take about 10 ms on an idle

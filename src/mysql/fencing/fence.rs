@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::core::fencing::escalation::{FenceStep, ScheduledStep, escalation};
-use crate::host::mysqld::process::{Mysqld, ProcessId};
-use crate::host::mysqld::shutdown::{self, Shutdown};
-use crate::host::programs::command;
+use crate::os::mysqld::process::{Mysqld, ProcessId};
+use crate::os::mysqld::shutdown::{self, Shutdown};
+use crate::os::programs::command;
 
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::{LazyConnection, Location, Target, literal};
@@ -156,7 +156,7 @@ impl Fence {
     }
 
     /// Runs the fencing code without side effects, so that it is paged in before it is needed
-    /// ([`crate::host::runtime::memory`]).
+    /// ([`crate::os::runtime::memory`]).
     ///
     /// # Errors
     /// See [`MysqlError`]. The caller should retry.

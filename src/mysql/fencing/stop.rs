@@ -10,7 +10,7 @@
 //! (`docs/internals/hazards.md#10-released-commits`).
 //!
 //! - A running agent could re-enable writes under its lease. `prestop` prevents that by recording the incarnation first
-//!   ([`crate::host::files::presence::BeingStopped`]), and checks for waiting commits last.
+//!   ([`crate::os::files::presence::BeingStopped`]), and checks for waiting commits last.
 //! - A waiting heartbeat counts like any commit. A false OK would produce a watermark that no candidate has
 //!   (`docs/internals/hazards.md#17-inflated-watermark`).
 //! - A waiting account statement blocks logins (`docs/internals/hazards.md#16-stuck-commits`). In `lossless`, an

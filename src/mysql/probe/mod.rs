@@ -25,11 +25,11 @@ use super::facts::{self, Reading};
 use super::sessions::blockers::{self, Session, benign_explanation};
 use crate::core::health::detector::Outcome;
 use crate::core::health::write_progress::WriteProgress;
-use crate::host::clock;
 use crate::model::facts::{DumpThread, ServerFacts, ack_senders};
 use crate::model::gtid::GtidSet;
 use crate::model::server::Heartbeat;
 use crate::model::time::Moment;
+use crate::os::clock;
 use activity::{Activity, Diagnosis};
 use job::Job;
 

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use serde::Serialize;
 
 use crate::config::Config;
-use crate::local::target::own_target;
+use crate::local_server::target::own_target;
 use crate::model::facts::DumpThread;
 use crate::model::gtid::GtidSet;
 use crate::model::records::Topology;

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mysql_ha_agent::core::fencing::tracking::{FenceReport, GuardReport};
-use mysql_ha_agent::host::clock;
-use mysql_ha_agent::host::files::lease_file::LeaseFile;
-use mysql_ha_agent::host::files::presence;
 use mysql_ha_agent::model::rule::GuardRule;
 use mysql_ha_agent::model::time::Moment;
+use mysql_ha_agent::os::clock;
+use mysql_ha_agent::os::files::lease_file::LeaseFile;
+use mysql_ha_agent::os::files::presence;
 use mysql_ha_agent::store::{self, Member, StateDir};
 use support::mysqld::{LONG, Server};
 use support::{Unread, binary};

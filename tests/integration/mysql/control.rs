@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::host::clock;
 use mysql_ha_agent::model::action::{ActionError, MysqlAction};
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::time::Moment;
@@ -11,6 +10,7 @@ use mysql_ha_agent::mysql::actions::enable_writes;
 use mysql_ha_agent::mysql::actions::events::record_disabled;
 use mysql_ha_agent::mysql::admin::grants;
 use mysql_ha_agent::mysql::connection::{Connection, LazyConnection, Target};
+use mysql_ha_agent::os::clock;
 use support::mysqld::{LONG, Server, until};
 
 use super::fence::{server, session};

@@ -6,12 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use mysql_ha_agent::agent::diverged::{ExamineRequest, examine};
+use mysql_ha_agent::agent::observers::diverged::{ExamineRequest, examine};
 use mysql_ha_agent::binlog::event::BinlogError;
 use mysql_ha_agent::binlog::tail;
-use mysql_ha_agent::core::rewind::{LastSeen, WriteConditions};
-use mysql_ha_agent::host::diverged::decrypted::Client;
-use mysql_ha_agent::host::mysqld::datadir;
+use mysql_ha_agent::core::recovery::rewind::{LastSeen, WriteConditions};
 use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::records::Topology;
@@ -19,6 +17,8 @@ use mysql_ha_agent::model::server::Examined;
 use mysql_ha_agent::mysql::actions::control::ActionResult;
 use mysql_ha_agent::mysql::connection::Connection;
 use mysql_ha_agent::mysql::facts::{Reader, Reading};
+use mysql_ha_agent::os::diverged::decrypted::Client;
+use mysql_ha_agent::os::mysqld::datadir;
 use mysql_ha_agent::store;
 use support::mysqld::{LONG, Server, encrypted};
 

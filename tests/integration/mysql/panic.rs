@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use mysql_ha_agent::agent::fencer::{Fencer, PanicFlag, on_panic};
-use mysql_ha_agent::agent::hooks::HookRequest;
+use mysql_ha_agent::agent::effects::fencer::{Fencer, PanicFlag, on_panic};
+use mysql_ha_agent::agent::effects::hooks::HookRequest;
 use mysql_ha_agent::agent::run::node_config;
 use mysql_ha_agent::agent::shared::{Deadline, GuardFile, ServerCell, ServerWriters, Shared};
 use mysql_ha_agent::config;

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use mysql_ha_agent::binlog::event::BinlogError;
 use mysql_ha_agent::binlog::tail;
-use mysql_ha_agent::core::rewind::{LastSeen, NoRewind, Tail, WriteConditions};
-use mysql_ha_agent::host::mysqld::datadir;
+use mysql_ha_agent::core::recovery::rewind::{LastSeen, NoRewind, Tail, WriteConditions};
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::rule::RewindRule;
 use mysql_ha_agent::mysql::connection::Connection;
 use mysql_ha_agent::mysql::facts::{Reader, Reading};
+use mysql_ha_agent::os::mysqld::datadir;
 use mysql_ha_agent::rewind::stopped_binlog::{Done, SaveOptions, StoppedBinlog, Successor, find};
 use mysql_ha_agent::store;
 use support::mysqld::{LONG, Server, encrypted};

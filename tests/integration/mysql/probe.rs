@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::eligibility::problems;
 use mysql_ha_agent::core::health::detector::Outcome;
-use mysql_ha_agent::host::mysqld::process::Mysqld;
 use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::model::facts::ServerFacts;
 use mysql_ha_agent::model::records::DurabilityMode;
@@ -15,6 +14,7 @@ use mysql_ha_agent::mysql::connection::{Connection, LazyConnection, Location, Ta
 use mysql_ha_agent::mysql::facts::{self, Reading};
 use mysql_ha_agent::mysql::probe::{Beat, ProbeResult, Prober};
 use mysql_ha_agent::mysql::sessions::blockers;
+use mysql_ha_agent::os::mysqld::process::Mysqld;
 use support::mysqld::{LONG, Server};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use mysql_ha_agent::agent::role_changes::RoleChanges;
+use mysql_ha_agent::agent::reporting::role_changes::RoleChanges;
 use mysql_ha_agent::core::readiness::Readiness;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::reason::Reason;

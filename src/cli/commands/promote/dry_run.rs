@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::config::Config;
 use crate::core::readiness::Forecast;
-use crate::local::target::own_target;
+use crate::local_server::target::own_target;
 use crate::model::reason::Reason;
 use crate::model::records::HistoryRecord;
 use crate::mysql::connection::LazyConnection;

@@ -100,9 +100,9 @@ fn second_writer(ctx: &Context<'_>, old_primary: Option<&str>) -> Option<String>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::clock;
     use crate::model::snapshot::Node;
     use crate::operations::tests::{at, seen};
+    use crate::os::clock;
 
     /// db1 is the primary with a 10 s lease. Its agent last published at second 10.
     fn silent_since_10() -> ClusterSnapshot {

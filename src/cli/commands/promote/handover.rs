@@ -3,9 +3,9 @@
 
 use super::plan::Plan;
 use crate::config::Config;
-use crate::host::runtime::exit::Exit;
 use crate::model::records::Mode;
 use crate::model::snapshot::ClusterSnapshot;
+use crate::os::runtime::exit::Exit;
 
 /// Returns the exit code and the reason for not switching over, or `None` if `plan` decides.
 ///

@@ -18,8 +18,6 @@ use crate::core::hooks::pre_promote::held_until;
 use crate::core::readiness;
 use crate::core::records::topology;
 use crate::core::switchover::{Obstacle, obstacle};
-use crate::host::clock;
-use crate::host::runtime::exit::{Exit, ExitMessage, refused};
 use crate::model::action::{Op, Path, Record};
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
@@ -27,6 +25,8 @@ use crate::model::records::{Progress, SwitchoverRequest};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
 use crate::operations::session::{self, Tree};
+use crate::os::clock;
+use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use dry_run::{Downtime, DryRunReport};
 use plan::{Candidate, Plan};
 

@@ -8,10 +8,10 @@ use super::{aligned, paint};
 use crate::config::Config;
 use crate::core::report::display::Level;
 use crate::core::report::fleet::{ClusterState, ClusterSummary, sort_worst_first};
-use crate::host::clock;
-use crate::host::runtime::exit::{Exit, ExitMessage};
-use crate::host::runtime::hint;
 use crate::operations::session;
+use crate::os::clock;
+use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::runtime::hint;
 use crate::zookeeper::fleet::{self, ClusterRecords, FleetError};
 
 /// The most characters in a cell. `status` and `--json` have the whole message.
@@ -40,7 +40,7 @@ pub(crate) async fn summaries(config: &Config) -> Result<Vec<ClusterSummary>, Ex
 
 async fn read(config: &Config) -> Result<Vec<ClusterRecords>, ExitMessage> {
     let (root, limit) = (&config.zookeeper.root, session::connect_timeout(config));
-    let session = crate::agent::coordination::connect(config, false);
+    let session = crate::agent::cluster::coordination::connect(config, false);
     let unreachable = |why| (Exit::ZooKeeperUnreachable, format!("cannot read the clusters under {root}: {why}"));
     session.connected(limit).await.map_err(unreachable)?;
     // One slow ZooKeeper server is not an outage. Give the session time to move to another.

@@ -9,8 +9,8 @@ use comfy_table::{Table, presets};
 use crate::cli::output::wrap::{INDENT, WIDTH, wrap};
 use crate::core::report::display::{self, COLUMNS, Level, Messages, RoleChange};
 use crate::core::report::status::{MemberStatus, Status};
-use crate::host::runtime::exit::Exit;
 use crate::model::records::HistoryRecord;
+use crate::os::runtime::exit::Exit;
 
 /// Returns exit code 0 if the cluster is healthy, otherwise 1.
 pub(crate) fn exit(status: &Status) -> Exit {
@@ -152,11 +152,11 @@ mod tests {
     use super::*;
     use crate::core::readiness::{Ages, Forecast};
     use crate::core::report::status::status;
-    use crate::host::clock;
     use crate::model::reason::Reason;
     use crate::model::records::{MemberState, Role};
     use crate::model::snapshot::{ClusterSnapshot, Node};
     use crate::operations::tests::{at, switched};
+    use crate::os::clock;
 
     fn status_with_max_age(snapshot: &ClusterSnapshot, second: u32, max_age: u64) -> Status {
         let max_age = Duration::from_secs(max_age);

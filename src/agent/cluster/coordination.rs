@@ -1,0 +1,208 @@
+//! Starts the agent's ZooKeeper session and every task that uses it. None of them needs MySQL, so the fleet benchmark
+//! runs them too.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tracing::{debug, error};
+
+use super::renewal::RenewalTask;
+use crate::agent::effects::executors::{ZookeeperExecutor, write_archive_records};
+use crate::agent::shared::{BusyFlag, Shared};
+use crate::config::Config;
+use crate::config::sections::Readers;
+use crate::local_server::target::files;
+use crate::model::action::Write;
+use crate::model::records::{HistoryRecord, Mode};
+use crate::model::snapshot::ClusterSnapshot;
+use crate::os::clock;
+use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::zookeeper::lease_keeper::LeaseKeeper;
+use crate::zookeeper::registration::Registration;
+use crate::zookeeper::session::{self, Auth, SessionHandle};
+use crate::zookeeper::tree::Tree;
+use crate::zookeeper::viewer::{Viewer, watch_cluster};
+use crate::zookeeper::writer::Writer;
+
+/// Number of role changes served, as in `history`.
+const HISTORY: usize = 20;
+/// History refresh interval when nothing has changed.
+const HISTORY_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(crate) type History = watch::Receiver<Option<Arc<Vec<HistoryRecord>>>>;
+
+/// The control loop's handles to the ZooKeeper tasks.
+#[derive(Debug)]
+pub struct Coordination {
+    /// Writes transactions, and has the snapshot and the lease.
+    pub executor: ZookeeperExecutor,
+    /// Queues incident and history records.
+    pub archive: mpsc::Sender<Write>,
+    /// Asks for a renewal or publication now.
+    pub renew: mpsc::Sender<()>,
+    /// The latest role changes.
+    pub(crate) history: History,
+    /// Our node below `agents`.
+    pub(crate) name: Arc<Registration>,
+}
+
+impl Coordination {
+    /// Connects in the background. `predecessor` is a dead process whose registration may be replaced. `guard` is
+    /// whether a guard runs on this host. `fatal` receives a reason to exit.
+    pub fn start(
+        config: &Config,
+        shared: &Shared,
+        predecessor: Option<String>,
+        guard: watch::Receiver<Option<bool>>,
+        fatal: mpsc::Sender<ExitMessage>,
+    ) -> Self {
+        let session_handle = connect(config, true);
+        let (viewer, writer) = open_tree(config, &session_handle);
+        let name = Arc::new(Registration::new(writer.clone(), config.name.clone(), clock::now).after(predecessor));
+        let instance = shared.config.borrow().instance.clone();
+        let keeper = LeaseKeeper::new(writer.clone(), name.clone(), config.name.clone(), instance, clock::now);
+        let keeper = Arc::new(keeper);
+        let (renew, publish_now) = mpsc::channel(1);
+        let (archive, archive_queue) = mpsc::channel(64);
+        let (history_sender, history) = watch::channel(None);
+        let renewals = RenewalTask {
+            shared: shared.clone(),
+            keeper: keeper.clone(),
+            name: name.clone(),
+            writer: writer.clone(),
+            snapshot: viewer.view(),
+            session: 0,
+            registration_error: None,
+            missing_since: None,
+            guard,
+            publish_now,
+            fatal: fatal.clone(),
+        };
+        tokio::spawn(renewals.run());
+        tokio::spawn(write_archive_records(writer.clone(), archive_queue));
+        tokio::spawn(cache_history(writer.clone(), viewer.view(), history_sender));
+        if config.failover.mode != Mode::Observe {
+            tokio::spawn(prune(session_handle.clone(), writer.clone()));
+            if config.zookeeper.auth.is_some() {
+                tokio::spawn(super::acl::maintain(config.name.clone(), writer.clone(), viewer.view()));
+            }
+        }
+        tokio::spawn(watch_timing(session_handle, config.clone(), fatal));
+        let executor = ZookeeperExecutor { busy: BusyFlag::default(), keeper, viewer, writer, refused: Arc::default() };
+        Self { executor, archive, renew, history, name }
+    }
+}
+
+/// Starts watching the cluster's tree.
+pub(crate) fn open_tree(config: &Config, session_handle: &SessionHandle) -> (Viewer, Writer) {
+    let tree = Tree::new(&config.zookeeper.root, &config.cluster);
+    (watch_cluster(session_handle, tree.clone(), clock::now), Writer::new(session_handle, tree))
+}
+
+/// Starts connecting to the configured ensemble in the background. Set `keep_session` if the session must outlive
+/// the process.
+pub(crate) fn connect(config: &Config, keep_session: bool) -> SessionHandle {
+    let zookeeper = &config.zookeeper;
+    let options = session::Options {
+        hosts: zookeeper.hosts.iter().map(ToString::to_string).collect(),
+        session_timeout: zookeeper.session_timeout,
+        op_timeout: zookeeper.op_timeout,
+        logins: logins(config),
+        tls: zookeeper.tls.as_ref().map(|tls| files("zookeeper.tls", tls)),
+        keep_session,
+    };
+    SessionHandle::open(options, clock::now)
+}
+
+/// Returns an identity for each password in `zookeeper.auth`.
+pub(crate) fn logins(config: &Config) -> Vec<Auth> {
+    let Some(auth) = &config.zookeeper.auth else { return Vec::new() };
+    let readers = match &config.zookeeper.readers {
+        Readers::World => session::Readers::World,
+        Readers::Digests(digests) => session::Readers::Digest(digests.clone()),
+    };
+    auth.passwords()
+        .map(|password| Auth {
+            user: auth.user.clone(),
+            password: password.reveal().to_owned(),
+            readers: readers.clone(),
+        })
+        .collect()
+}
+
+/// Interval for pruning `history` and `incidents`.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
+/// The interval while more may remain. Each pass removes a limited batch.
+const PRUNE_BATCH_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Keeps `history` and `incidents` bounded. Every agent runs this, since an idle pass costs only two listings.
+async fn prune(session_handle: SessionHandle, writer: Writer) {
+    loop {
+        let pruned = match session_handle.connected(PRUNE_INTERVAL).await {
+            Ok(_) => writer.prune().await,
+            Err(why) => Err(why),
+        };
+        debug!(event = "pruned", ?pruned, "removed the oldest incidents and role changes");
+        sleep(if pruned == Ok(0) { PRUNE_INTERVAL } else { PRUNE_BATCH_INTERVAL }).await;
+    }
+}
+
+/// Checks the lease timing against the granted session timeout, at startup and after each reconnection.
+async fn watch_timing(session_handle: SessionHandle, config: Config, fatal: mpsc::Sender<ExitMessage>) {
+    let mut changes = session_handle.changes();
+    let mut first = true;
+    loop {
+        if let Ok(granted) = session_handle.live().map(|live| live.granted) {
+            let timing = config.timing(granted);
+            match timing.check() {
+                Ok(()) => {}
+                Err(error) if first => {
+                    let text =
+                        format!("ZooKeeper granted a session timeout of {:.1} s: {error}", granted.as_secs_f64());
+                    let _ = fatal.send((Exit::Usage, text)).await;
+                    return;
+                }
+                Err(error) => {
+                    error!(event = "timing", %error, "ZooKeeper now grants a session timeout that is too short")
+                }
+            }
+            first = false;
+        }
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Caches the latest role changes. Refreshes after each promotion and periodically.
+async fn cache_history(
+    writer: Writer,
+    mut snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
+    history_sender: watch::Sender<Option<Arc<Vec<HistoryRecord>>>>,
+) {
+    let primary_epoch = |snapshot: &ClusterSnapshot| {
+        let topology = snapshot.topology.record().filter(|topology| topology.primary.is_some())?;
+        Some(topology.epoch)
+    };
+    let mut retry_delay = Duration::ZERO;
+    loop {
+        let epoch = primary_epoch(&snapshot.borrow_and_update());
+        match writer.history(HISTORY).await {
+            Ok(records) => drop(history_sender.send_replace(Some(Arc::new(records)))),
+            Err(why) => debug!(why, "cannot read the history"),
+        }
+        // The history record is written shortly after the role change becomes visible.
+        sleep(Duration::from_secs(1)).await;
+        let newest = history_sender.borrow().as_ref().and_then(|records| records.last().map(|record| record.epoch));
+        let stale = history_sender.borrow().is_none() || (epoch.is_some_and(|epoch| epoch > 1) && newest != epoch);
+        // Back off, because a record that the primary could not write never appears.
+        retry_delay = if stale { retry_delay * 2 + Duration::from_secs(1) } else { Duration::ZERO };
+        retry_delay = retry_delay.min(HISTORY_REFRESH_INTERVAL);
+        let delay = if stale { retry_delay } else { HISTORY_REFRESH_INTERVAL };
+        if timeout(delay, snapshot.wait_for(|snapshot| primary_epoch(snapshot) != epoch)).await.is_ok() {
+            retry_delay = Duration::ZERO;
+        }
+    }
+}

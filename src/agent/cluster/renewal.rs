@@ -1,0 +1,351 @@
+//! Renews the lease, in a task that waits only for ZooKeeper.
+//!
+//! Each renewal transaction includes the server's observation, so an idle agent writes once per
+//! `zookeeper.renew_interval`. An agent without a lease publishes its observation at the same rate.
+
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, watch};
+use tokio::time::sleep;
+use tracing::{debug, info, warn};
+
+use crate::agent::shared::{ServerCell, Shared, now};
+use crate::core::decision::Decision;
+use crate::core::lease::{Renewal, Schedule, Trigger, Wanted, writable_until};
+use crate::core::report::agent_record::agent_record;
+use crate::model::records::AgentRecord;
+use crate::model::snapshot::{ClusterSnapshot, Session};
+use crate::model::time::{Moment, in_ms};
+use crate::model::view::LocalLease;
+use crate::os::clock;
+use crate::os::files::lease_file::LeaseFile;
+use crate::os::files::presence;
+use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::zookeeper::lease_keeper::LeaseKeeper;
+use crate::zookeeper::registration::{Registration, RegistrationError};
+use crate::zookeeper::writer::Writer;
+
+const GUARD_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+/// The delay before a failed write of the lease file is retried.
+const LEASE_FILE_RETRY: std::time::Duration = std::time::Duration::from_millis(250);
+
+#[derive(Debug)]
+pub struct RenewalTask {
+    pub shared: Shared,
+    pub keeper: Arc<LeaseKeeper>,
+    /// Our node below `agents`.
+    pub name: Arc<Registration>,
+    /// The latest ZooKeeper snapshot. The agent must register again in each new session.
+    pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
+    /// Creates the directories.
+    pub writer: Writer,
+    /// Stops the agent if another agent has its name.
+    pub fatal: mpsc::Sender<ExitMessage>,
+    /// The session in which the agent last registered.
+    pub session: i64,
+    /// The last registration error that was logged.
+    pub registration_error: Option<String>,
+    /// Since when the agent's node has existed but been missing from the snapshot.
+    pub missing_since: Option<Moment>,
+    /// Whether a guard runs on this host. `None` before the first check.
+    pub guard: watch::Receiver<Option<bool>>,
+    /// Requests from the control loop to publish a change immediately.
+    pub publish_now: mpsc::Receiver<()>,
+}
+
+impl RenewalTask {
+    /// Runs until the program ends.
+    pub async fn run(mut self) {
+        let mut schedule = Schedule::new(self.shared.config.borrow().renew_interval, now());
+        loop {
+            if let Some(trigger) = schedule.start(now()) {
+                let renewal = self.renew_or_publish().await;
+                schedule.finish(&renewal, now());
+                if trigger != Trigger::Retry {
+                    self.verify_registration();
+                }
+                continue;
+            }
+            tokio::select! {
+                id = new_session(self.snapshot.clone(), schedule.session()) => schedule.on_session(id),
+                () = sleep(schedule.deadline().until(now())) => {}
+                Some(()) = self.publish_now.recv() => schedule.request(),
+            }
+        }
+    }
+
+    fn record(&self) -> AgentRecord {
+        let decision = self.shared.decision.borrow().clone();
+        let record = agent_record(
+            &self.shared.config.borrow(),
+            &self.shared.server.get(),
+            decision.as_deref(),
+            clock::wall(),
+            now(),
+        );
+        AgentRecord { guard: *self.guard.borrow(), ..record }
+    }
+
+    /// Registers below `agents` in each new session, because the node is ephemeral.
+    async fn ensure_registered(&mut self, record: &AgentRecord) {
+        let Session::Connected { id, .. } = self.snapshot.borrow().session else { return };
+        if id == self.session {
+            return;
+        }
+        if let Err(why) = self.writer.prepare().await {
+            return self.log_registration_failure(why);
+        }
+        match self.name.claim(record, true, &mut self.snapshot).await {
+            Ok(()) => (self.session, self.registration_error) = (id, None),
+            Err(error @ RegistrationError::Taken { .. }) => {
+                let _ = self.fatal.send((Exit::Refused, error.to_string())).await;
+            }
+            // Retry. Exiting would leave a writable server to be fenced by the guard.
+            Err(error) => self.log_registration_failure(error.to_string()),
+        }
+    }
+
+    /// Logs why registration fails. An unregistered agent makes no decisions, and nothing else explains that.
+    fn log_registration_failure(&mut self, why: String) {
+        if self.registration_error.as_ref() != Some(&why) {
+            warn!(event = "nameless", why, "cannot register this agent in ZooKeeper, retrying");
+            self.registration_error = Some(why);
+        }
+    }
+
+    /// Detects a stale ZooKeeper server: the leader accepts writes to our node, but reads do not show it. Decisions
+    /// could otherwise stall forever ([`crate::zookeeper::session::SessionHandle::report_inconsistency`]).
+    fn verify_registration(&mut self) {
+        let (grace, name) = {
+            let node = self.shared.config.borrow();
+            (node.op_timeout + node.renew_interval, node.name.clone())
+        };
+        let snapshot = self.snapshot.borrow().clone();
+        let Session::Connected { id, .. } = snapshot.session else {
+            self.missing_since = None;
+            return;
+        };
+        let visible = snapshot.agent_in(&name, id).is_some();
+        if visible || !snapshot.complete || id != self.session {
+            self.missing_since = None;
+        } else if now() >= *self.missing_since.get_or_insert_with(now) + grace {
+            self.missing_since = None;
+            self.writer.suspect_server(&format!("agents/{name} exists, but is missing on this ZooKeeper server"));
+        }
+    }
+
+    /// Renews the lease, or only publishes the observation if none is held.
+    async fn renew_or_publish(&mut self) -> Renewal {
+        let record = self.record();
+        self.ensure_registered(&record).await;
+        let decision = self.shared.decision.borrow().clone();
+        let topology = self.snapshot.borrow().topology.present().map(|node| (node.record.epoch, node.version));
+        let wanted = Wanted { topology, ..decision.as_deref().map_or_else(Wanted::default, Decision::wanted) };
+        let watermark = self.shared.watermark.borrow().clone();
+        let renewal = self.keeper.renew(&record, &watermark, wanted).await;
+        match &renewal {
+            Renewal::Renewed { took } => {
+                self.shared.metrics.renewals.observe(took.as_secs_f64());
+                debug!(ms = in_ms(*took), "lease renewed");
+            }
+            Renewal::NotHeld => {
+                let outcome = self.name.publish(&record).await;
+                debug!(?outcome, "observation published");
+            }
+            Renewal::OtherSession => info!(
+                event = "new_session",
+                "new ZooKeeper session; the master node must be recreated before the next lease renewal"
+            ),
+            Renewal::Lost { why } => warn!(event = "lease_lost", "lost the lease: {why}"),
+            Renewal::Unknown { why } => info!(event = "renewal_unknown", "no response to a lease renewal: {why}"),
+            Renewal::NotDone { why } => debug!("lease not renewed: {why}"),
+        }
+        renewal
+    }
+}
+
+/// Waits for a session other than `known` and returns its id.
+async fn new_session(mut snapshot: watch::Receiver<Arc<ClusterSnapshot>>, known: i64) -> i64 {
+    let found =
+        snapshot.wait_for(|snapshot| matches!(snapshot.session, Session::Connected { id, .. } if id != known)).await;
+    match found.map(|snapshot| snapshot.session) {
+        Ok(Session::Connected { id, .. }) => id,
+        // The sender is gone, so the program is exiting.
+        _ => std::future::pending().await,
+    }
+}
+
+/// Writes the lease deadline to the file that the guard and a restarted agent read, and forwards the lease.
+///
+/// The guard fences a writable server that has no lease in the file. A lease that permits more than before (acquired,
+/// `writes_enabled`, new epoch) therefore reaches the control loop only after the write attempt. A plain renewal is
+/// forwarded first, so that a stalled `run_dir` cannot make it look expired. A lease without `writes_enabled` permits
+/// no writes and is written as no lease.
+///
+/// With the failsafe, the file holds the later of the lease deadline and the failsafe deadline.
+pub async fn mirror(
+    mut leases: watch::Receiver<Option<LocalLease>>,
+    mut acknowledged: watch::Receiver<Option<Moment>>,
+    mut file: Option<LeaseFile>,
+    forward: watch::Sender<Option<LocalLease>>,
+) {
+    let mut warned = false;
+    let mut written = None;
+    loop {
+        tokio::select! {
+            changed = leases.changed() => if changed.is_err() { return },
+            // Retry a failed write. After a release, no renewal would.
+            () = sleep(LEASE_FILE_RETRY), if warned => {}
+            // An acknowledged heartbeat moves the deadline only while the lease is not being renewed.
+            Ok(()) = acknowledged.changed() => {
+                let lease = leases.borrow().clone();
+                if writable_until(lease.as_ref(), *acknowledged.borrow_and_update()) == written {
+                    continue;
+                }
+            }
+        }
+        let lease = leases.borrow_and_update().clone();
+        let is_renewal =
+            lease.as_ref().zip(forward.borrow().as_ref()).is_some_and(|(new, old)| allows_no_more(new, old));
+        if is_renewal {
+            forward.send_replace(lease.clone());
+        }
+        written = writable_until(lease.as_ref(), *acknowledged.borrow_and_update());
+        match file.as_mut().map_or(Ok(()), |file| file.write(written)) {
+            Ok(()) => warned = false,
+            Err(error) if !warned => {
+                warned = true;
+                warn!(
+                    event = "lease_file", %error,
+                    "cannot write the lease file; the guard or a restarted agent will fence the server"
+                );
+            }
+            Err(_) => {}
+        }
+        if !is_renewal {
+            forward.send_replace(lease);
+        }
+    }
+}
+
+fn allows_no_more(new: &LocalLease, old: &LocalLease) -> bool {
+    new.epoch == old.epoch && new.writes_enabled == old.writes_enabled && new.inherited == old.inherited
+}
+
+/// Periodically checks whether the guard is running, for the agent's record and the log.
+pub async fn watch_guard(path: std::path::PathBuf, guard: watch::Sender<Option<bool>>, server: ServerCell) {
+    let (mut logged, mut was_running) = (None, true);
+    loop {
+        let guard_path = path.clone();
+        let read = move || presence::holder(&guard_path).map(|_| presence::fingerprints(&guard_path));
+        let loaded = tokio::task::spawn_blocking(read).await.ok().flatten();
+        let running = loaded.is_some();
+        let loaded = loaded.flatten().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
+        if server.inspect(|server| server.guard_fingerprints != loaded) {
+            server.update(|server| server.guard_fingerprints = loaded);
+        }
+        guard.send_replace(Some(running));
+        // Warn only after two misses, because agent and guard start together at boot and after an upgrade.
+        let certain = running || !was_running;
+        was_running = running;
+        if certain && logged.replace(running) != Some(running) {
+            log_guard_state(running);
+        }
+        sleep(GUARD_CHECK_INTERVAL).await;
+    }
+}
+
+fn log_guard_state(running: bool) {
+    if running {
+        info!(event = "guard_present", "the guard is running");
+    } else {
+        warn!(
+            event = "guard_missing",
+            "the guard is not running; nothing on this host fences the server if the agent fails; \
+             hint: systemctl start mysql-ha-guard.service"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::os::files::lease_file;
+
+    fn lease_until(until: u64, writes_enabled: bool) -> Option<LocalLease> {
+        Some(LocalLease {
+            epoch: 1,
+            until: Moment(until),
+            writes_enabled,
+            inherited: false,
+            failsafe_window: Duration::ZERO,
+        })
+    }
+
+    /// The lease is in the file before any task can see it (case 6 in `src/guard/mod.rs`).
+    #[tokio::test]
+    async fn lease_is_written_to_the_file_before_it_is_used() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lease");
+        let file = LeaseFile::open(&path, "boot", "agent").unwrap();
+        let (leases, receiver) = watch::channel(None);
+        let (forward, mut forwarded) = watch::channel(None);
+        tokio::spawn(mirror(receiver, watch::channel(None).1, Some(file), forward));
+        for (lease, expected) in [(lease_until(5, false), None), (lease_until(5, true), Some(Moment(5))), (None, None)]
+        {
+            leases.send_replace(lease.clone());
+            forwarded.changed().await.unwrap();
+            assert_eq!(*forwarded.borrow_and_update(), lease);
+            let state = lease_file::read(&path).unwrap().unwrap();
+            assert_eq!(state.until, expected, "{lease:?}");
+        }
+    }
+
+    /// The guard must see the same deadline as the fencing task.
+    #[tokio::test]
+    async fn lease_file_holds_the_later_of_lease_and_failsafe_deadline() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lease");
+        let file = LeaseFile::open(&path, "boot", "agent").unwrap();
+        let (leases, receiver) = watch::channel(None);
+        let (acknowledgements, acknowledged) = watch::channel(None);
+        let (forward, mut forwarded) = watch::channel(None);
+        tokio::spawn(mirror(receiver, acknowledged, Some(file), forward));
+        let file_deadline = || lease_file::read(&path).unwrap().unwrap().until;
+        leases.send_replace(lease_until(5, true));
+        forwarded.changed().await.unwrap();
+        assert_eq!(file_deadline(), Some(Moment(5)));
+        for (acknowledged, expected) in [(Some(9), 9), (Some(12), 12), (None, 5)] {
+            acknowledgements.send_replace(acknowledged.map(Moment));
+            forwarded.changed().await.unwrap();
+            assert_eq!(file_deadline(), Some(Moment(expected)));
+        }
+        acknowledgements.send_replace(Some(Moment(20)));
+        forwarded.changed().await.unwrap();
+        leases.send_replace(lease_until(15, true));
+        forwarded.changed().await.unwrap();
+        assert_eq!(file_deadline(), Some(Moment(20)), "a renewal does not shorten the deadline");
+        leases.send_replace(None);
+        forwarded.changed().await.unwrap();
+        assert_eq!(file_deadline(), None, "acknowledgements need a lease");
+    }
+
+    #[tokio::test]
+    async fn unwritable_lease_file_does_not_block() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("run/lease");
+        let file = LeaseFile::open(&path, "boot", "agent").unwrap();
+        std::fs::remove_dir_all(dir.path().join("run")).unwrap();
+        std::fs::write(dir.path().join("run"), "in the way").unwrap();
+        let (leases, receiver) = watch::channel(None);
+        let (forward, mut forwarded) = watch::channel(None);
+        tokio::spawn(mirror(receiver, watch::channel(None).1, Some(file), forward));
+        for lease in [lease_until(5, true), lease_until(6, true), None] {
+            leases.send_replace(lease.clone());
+            tokio::time::timeout(Duration::from_secs(30), forwarded.changed()).await.unwrap().unwrap();
+            assert_eq!(*forwarded.borrow_and_update(), lease);
+        }
+    }
+}

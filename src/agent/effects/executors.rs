@@ -1,0 +1,364 @@
+//! Executors for ZooKeeper and MySQL. Each runs one action at a time and reads the result back before the next.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use tokio::sync::{Mutex, mpsc};
+use tracing::{debug, info, warn};
+
+use super::rejoin::{persist_clone_done, persist_clone_start};
+use crate::agent::context::TaskContext;
+use crate::agent::shared::{BusyFlag, BusyGuard, now};
+use crate::core::controller::dispatcher::Prerequisite;
+use crate::core::controller::execution::{Execution, ReadBack};
+use crate::core::eligibility::no_ops;
+use crate::model::action::{ActionId, MysqlAction, MysqlKind, Write};
+use crate::model::facts::ServerFacts;
+use crate::model::server::Server;
+use crate::model::time::in_ms;
+use crate::mysql::actions::control::{ActionResult, Control, ControlError, Settings};
+use crate::mysql::facts::Reading;
+use crate::os::files::presence::{self, StopFile};
+use crate::os::mysqld::datadir;
+use crate::store::{self, Persisted};
+use crate::zookeeper::lease_keeper::LeaseKeeper;
+use crate::zookeeper::viewer::Viewer;
+use crate::zookeeper::writer::{Outcome, Refusal, Writer};
+
+/// Maximum attempts to write an incident or history record.
+const ARCHIVE_ATTEMPTS: u32 = 5;
+
+/// After this many consecutive rejections, each followed by a full refresh, the ZooKeeper server is presumed stale. An
+/// election causes a few. Permanent rejections with another cause only lead to an occasional change of server.
+const RECONNECT_AFTER: u32 = 6;
+
+/// Timeout for reading the fence marker before enabling writes. A stalled `state_dir` must not block a failover.
+const MARKER_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Slower actions are logged at `info` to explain a slow role change. A whole switchover normally takes half this time
+/// (`docs/internals/benchmarks.md`).
+const SLOW: Duration = Duration::from_millis(200);
+/// Actions whose success is always logged at `info`.
+const LOGGED_AT_INFO: [MysqlKind; 8] = [
+    MysqlKind::RelaxFlushing,
+    MysqlKind::RestoreFlushing,
+    MysqlKind::FenceRemote,
+    MysqlKind::RemoveSource,
+    MysqlKind::ReplicateFromTarget,
+    MysqlKind::PersistReadOnly,
+    MysqlKind::LoadSemiSync,
+    MysqlKind::CreateHeartbeatTable,
+];
+
+/// Writes to ZooKeeper.
+#[derive(Debug, Clone)]
+pub struct ZookeeperExecutor {
+    /// Allows one write at a time.
+    pub busy: BusyFlag,
+    /// Commits writes, holding the lease mutex for those that affect the lease.
+    pub keeper: Arc<LeaseKeeper>,
+    /// Reads the result back.
+    pub viewer: Viewer,
+    /// Access to the underlying session.
+    pub writer: Writer,
+    /// Number of consecutive rejected writes.
+    pub refused: Arc<AtomicU32>,
+}
+
+/// Returns the backoff after `refused` consecutive rejections: zero for the few that an election causes, then doubling
+/// up to 1 s. A permanent rejection (a manually edited node, an ACL) must not flood ZooKeeper.
+fn pause_after(refused: u32) -> Duration {
+    Duration::from_millis(10).saturating_mul(1 << refused.saturating_sub(3).min(7)).min(Duration::from_secs(1))
+        * u32::from(refused > 3)
+}
+
+impl ZookeeperExecutor {
+    /// Starts a write. The executor must be idle.
+    pub fn start(&self, write: Write) {
+        tokio::spawn(self.clone().run(write, self.busy.take()));
+    }
+
+    async fn run(self, write: Write, taken: BusyGuard) {
+        let started = now();
+        let outcome = self.keeper.commit(&write).await;
+        let took = now().since(started);
+        let (purpose, ms) = (write.purpose.name(), in_ms(took));
+        // A failed refresh marks the view incomplete, so no decision uses it until it is fully reread.
+        match &outcome {
+            Outcome::Done { .. } => {
+                // The decision's log line already gave the details.
+                if took >= SLOW {
+                    info!(event = "written", purpose, ms, "ZooKeeper write completed slowly");
+                } else {
+                    debug!(event = "written", purpose, ms, "wrote to ZooKeeper");
+                }
+                self.refused.store(0, Ordering::Relaxed);
+                let _ = self.viewer.refresh(outcome.touched(&write)).await;
+            }
+            Outcome::Rejected { path, why, .. } => {
+                // Another writer was first. The next step sees its change.
+                let text = "ZooKeeper rejected a write; refreshing the cluster state";
+                match why {
+                    Refusal::BadVersion => debug!(event = "rejected", purpose, %path, %why, "{text}"),
+                    _ => info!(event = "rejected", purpose, %path, %why, "{text}"),
+                }
+                let _ = self.viewer.refresh_all().await;
+                let refused = self.refused.fetch_add(1, Ordering::Relaxed).saturating_add(1);
+                if refused.is_multiple_of(RECONNECT_AFTER) {
+                    self.writer.suspect_server(&format!("{path}: {why}, {refused} times in a row"));
+                }
+                tokio::time::sleep(pause_after(refused)).await;
+            }
+            Outcome::Unknown { why } => {
+                // The write may have been applied, or may still be. Read everything again before deciding
+                // (`docs/internals/hazards.md#20-ambiguous-write`).
+                warn!(
+                    event = "unknown", purpose, %why,
+                    "no response to a ZooKeeper write; refreshing the cluster state"
+                );
+                let _ = self.viewer.refresh_all().await;
+            }
+            Outcome::NotDone { why } => {
+                info!(event = "not_done", purpose, %why, "a ZooKeeper write was not applied");
+                tokio::time::sleep(Duration::from_millis(50)).await; // no connection: the next step would ask again at once
+            }
+        }
+        drop(taken);
+    }
+}
+
+/// Writes queued incident and history records in the background, with limited retries.
+pub(crate) async fn write_archive_records(writer: Writer, mut records: mpsc::Receiver<Write>) {
+    while let Some(record) = records.recv().await {
+        for attempt in 1..=ARCHIVE_ATTEMPTS {
+            match writer.commit(&record).await {
+                Outcome::Done { .. } => break,
+                Outcome::Rejected { why, .. } => {
+                    info!(
+                        event = "note_refused", %why, purpose = record.purpose.name(),
+                        "ZooKeeper rejected an incident or history record"
+                    );
+                    break;
+                }
+                Outcome::Unknown { why } | Outcome::NotDone { why } if attempt == ARCHIVE_ATTEMPTS => {
+                    warn!(
+                        event = "note_dropped", %why, purpose = record.purpose.name(),
+                        "giving up on writing an incident or history record"
+                    );
+                }
+                Outcome::Unknown { .. } | Outcome::NotDone { .. } => tokio::time::sleep(Duration::from_secs(1)).await,
+            }
+        }
+    }
+}
+
+/// Keepalive interval for the executor's connections.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Keepalive timeout per connection.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Timeout for reading the server's state after an action.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for disk I/O.
+const DISK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long one attempt to enable writes waits for the `opened` state to be persisted.
+const PERSIST_INCARNATION: Duration = Duration::from_secs(1);
+
+/// How long relaxing log flushing waits for its state file. After that, the catch-up continues at normal speed.
+const PERSIST_RELAXED: Duration = Duration::from_secs(1);
+
+/// Executes actions on MySQL.
+#[derive(Debug, Clone)]
+pub(crate) struct MysqlExecutor {
+    /// Allows one action at a time.
+    pub busy: BusyFlag,
+    /// The connections on which actions run.
+    pub control: Arc<Mutex<Control>>,
+    pub ctx: TaskContext,
+    /// The file in which `prestop` records the incarnation that is being stopped.
+    pub stop_file: Arc<StopFile>,
+    /// The mysqld incarnation on which writes were enabled. Must be persisted before they are.
+    pub incarnation_file: Persisted<String>,
+}
+
+impl MysqlExecutor {
+    pub(crate) fn new(ctx: TaskContext, incarnation_file: Persisted<String>) -> Self {
+        let (config, replication) = (&ctx.config, &ctx.config.mysql.replication);
+        let settings = Settings {
+            schema: config.heartbeat.schema.clone(),
+            replication_user: replication.user.clone(),
+            replication_password: replication.password.reveal().to_owned(),
+            replication_tls: replication.tls,
+            spare_users: config.fencing.spare_users.clone(),
+        };
+        let mut control = Control::new(ctx.target.clone(), settings);
+        control.preserve_channel_options(&config.state_dir, ctx.snapshot.clone());
+        let stop_file = Arc::new(StopFile::at(presence::stop_path(&config.run_dir, &config.cluster, &config.name)));
+        Self { busy: BusyFlag::default(), control: Arc::new(Mutex::new(control)), ctx, stop_file, incarnation_file }
+    }
+
+    /// Keeps the connections open, because connecting takes longer than most actions. The executor is not marked busy,
+    /// so a concurrent action waits briefly instead of being dropped.
+    pub(crate) async fn keep_open(self) {
+        loop {
+            // The probes report an unresponsive server.
+            let _ = self.control.lock().await.warm(KEEPALIVE_TIMEOUT).await;
+            tokio::time::sleep(KEEPALIVE_INTERVAL).await;
+        }
+    }
+
+    /// Starts an action, which runs once `after` is durable. The executor must be idle.
+    pub(crate) fn start(&self, id: ActionId, action: MysqlAction, after: Option<Prerequisite>) {
+        let taken = self.busy.take();
+        let execution = self.ctx.shared.server.update(|server| Execution::start(server, id, action, now()));
+        tokio::spawn(self.clone().run(execution, after, taken));
+    }
+
+    async fn run(self, execution: Execution, after: Option<Prerequisite>, taken: BusyGuard) {
+        let (action, started) = (execution.action(), now());
+        let mut control = self.control.lock().await;
+        control.no_ops = self.ctx.shared.server.inspect(no_ops::not_compared);
+        let result = match self.prepare(&mut control, action, after).await {
+            Ok(true) => control.execute(action).await,
+            // The clone has already started. Its result is polled from the server.
+            Ok(false) => return drop(taken),
+            Err(error) => Err(error),
+        };
+        if action.kind() != MysqlKind::WaitApplied {
+            self.log_result(action, now().since(started), &result);
+        }
+        if let Ok(result) = &result {
+            self.ctx.shared.server.update(|server| execution.confirm(server, result, now()));
+        }
+        let result = match (action, result) {
+            (MysqlAction::FinishClone { operation }, Ok(done)) => {
+                let persisted = persist_clone_done(&self.ctx, operation).await;
+                persisted.map(|()| done).map_err(|error| ControlError::NotInForce(error.to_string()))
+            }
+            (_, result) => result,
+        };
+        if matches!(result, Ok(ActionResult::Cloning { dropped: true })) {
+            self.forget_uuid().await;
+        }
+        let sent = now();
+        // A drain changes nothing, and clients are waiting for the action that follows it.
+        let facts = if action.kind() == MysqlKind::Drain { None } else { self.read_facts(&mut control).await };
+        drop(control);
+        let read = ReadBack { sent, fence_report: self.ctx.shared.prepare_reading(facts.as_ref()).await, facts };
+        let result = result.map_err(|error| (&error).into());
+        self.ctx.shared.server.update(|server| execution.finish(server, result, read, now()));
+        drop(taken);
+    }
+
+    /// Returns `None` if the server is unresponsive or unsupported, which the probes report.
+    async fn read_facts(&self, control: &mut Control) -> Option<ServerFacts> {
+        let reading = control.read(&self.ctx.incarnation(), READ_TIMEOUT).await;
+        match reading.inspect_err(|error| debug!(%error, "cannot read the server's state after an action")).ok()? {
+            Reading::Facts(facts) => Some(*facts),
+            Reading::Unsupported(_) => None,
+        }
+    }
+
+    /// Logs an action's result. The decision's log line already gave the reason.
+    fn log_result(&self, action: &MysqlAction, took: Duration, result: &Result<ActionResult, ControlError>) {
+        let (kind, peer, ms) = (action.kind(), action.peer(), in_ms(took));
+        match result {
+            // `Diverged` is always slow, because the check waits for the primary's commits.
+            Ok(done) if took >= SLOW && !matches!(done, ActionResult::Diverged { .. }) => {
+                info!(event = "done", action = kind.name(), peer, ms, "MySQL action completed slowly")
+            }
+            // No decision logs these, and their success is the last news of an old primary.
+            Ok(_) if LOGGED_AT_INFO.contains(&kind) => {
+                info!(event = "done", action = kind.name(), peer, ms, "MySQL action completed")
+            }
+            Ok(_) => debug!(event = "done", action = kind.name(), peer, ms, "MySQL action completed"),
+            Err(error) if self.ctx.shared.server.inspect(|server| fails_again(server, kind)) => {
+                debug!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed again")
+            }
+            Err(error) => warn!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed"),
+        }
+    }
+
+    /// Removes `auto.cnf`, so that the restart after the clone generates a new UUID.
+    ///
+    /// An offline member may still have one of the dropped transactions. If its GTID were reused, that member would
+    /// skip the new transaction and differ permanently.
+    async fn forget_uuid(&self) {
+        let is_alive = self.ctx.mysqld.borrow().as_ref().is_some_and(|mysqld| !mysqld.has_exited());
+        let incarnation = self.ctx.incarnation();
+        let known = self.ctx.shared.server.inspect(|server| {
+            // Only for the incarnation that dropped the data. A restarted mysqld has already read its UUID, which
+            // would then change at some later restart.
+            server.clone_record.as_ref().filter(|clone| is_alive && clone.incarnation == incarnation)?;
+            let (facts, _) = server.facts.as_ref()?;
+            Some((facts.files.clone()?, facts.server_uuid.clone()))
+        });
+        let Some((files, uuid)) = known else { return };
+        let forgotten = tokio::task::spawn_blocking(move || datadir::forget_uuid(Path::new(&files.datadir), &uuid));
+        let why = match tokio::time::timeout(DISK_TIMEOUT, forgotten).await {
+            Ok(Ok(Ok(()))) => return,
+            Ok(Ok(Err(error))) => error.to_string(),
+            _ => "disk I/O timed out".to_owned(),
+        };
+        warn!(
+            event = "auto_cnf", %why,
+            "cannot remove auto.cnf; hint: add the data directory to ReadWritePaths= in mysql-ha-agent.service"
+        );
+    }
+
+    /// Returns whether `prestop` has fenced this incarnation for a shutdown.
+    async fn is_being_stopped(&self, incarnation: &str) -> bool {
+        self.stop_file.read().await.is_some_and(|stopped| stopped.keeps_read_only(incarnation, now()))
+    }
+
+    /// Returns whether the fence marker exists now, or false if it cannot be read in time. The cached value can be
+    /// 100 ms old, so a probe may see the read-only server first.
+    async fn is_manually_fenced(&self) -> bool {
+        let marker = store::manual_fence(&self.ctx.config.state_dir);
+        matches!(tokio::time::timeout(MARKER_TIMEOUT, tokio::fs::try_exists(marker.path())).await, Ok(Ok(true)))
+    }
+
+    /// Makes `after` durable. Returns whether to execute the action.
+    async fn prepare(
+        &self,
+        control: &mut Control,
+        action: &MysqlAction,
+        after: Option<Prerequisite>,
+    ) -> Result<bool, ControlError> {
+        match after {
+            Some(Prerequisite::WritableIncarnation)
+                if !self.incarnation_file.recoverable_within(PERSIST_INCARNATION).await =>
+            {
+                let why = "cannot persist the `opened` state in state_dir or run_dir; hint: make state_dir writable";
+                Err(ControlError::NotInForce(why.to_owned()))
+            }
+            Some(Prerequisite::RelaxedIn) if !self.ctx.shared.server.relaxed_is_persisted(PERSIST_RELAXED).await => {
+                let why = "cannot persist the `relaxed` state in state_dir; hint: make state_dir writable";
+                Err(ControlError::NotInForce(why.to_owned()))
+            }
+            Some(Prerequisite::CloneRecord) => {
+                let previous = control.last_clone().await?;
+                let persisted = persist_clone_start(&self.ctx, action, previous).await;
+                persisted.map_err(|error| ControlError::NotInForce(error.to_string()))
+            }
+            _ if action.kind() == MysqlKind::EnableWrites && self.is_being_stopped(&self.ctx.incarnation()).await => {
+                Err(ControlError::BeingStopped)
+            }
+            _ if action.kind() == MysqlKind::EnableWrites && self.is_manually_fenced().await => {
+                self.ctx.shared.server.update(|server| server.manually_fenced = true);
+                Err(ControlError::ManuallyFenced)
+            }
+            _ => Ok(true),
+        }
+    }
+}
+
+/// Returns whether an action that is retried every second or two has failed again. `status` reports it.
+fn fails_again(server: &Server, kind: MysqlKind) -> bool {
+    let remote = matches!(kind, MysqlKind::FenceRemote | MysqlKind::Reach);
+    let accounts = matches!(kind, MysqlKind::Evict | MysqlKind::Readmit);
+    server.actions.failure_of(kind).is_some_and(|failure| remote || (accounts && !failure.touched))
+}

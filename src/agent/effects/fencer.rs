@@ -1,0 +1,244 @@
+//! Fences the server when the control loop requests it or the lease is about to expire.
+//!
+//! This task depends on no other. It has dedicated, open connections and reads the deadline from atomics, which lease
+//! renewals and failsafe heartbeats update. It also fences after a panic ([`on_panic`]).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::sync::{Notify, mpsc};
+use tokio::time::sleep;
+use tracing::{debug, error, info, warn};
+
+use super::hooks::HookRequest;
+use crate::agent::shared::{Deadline, HTTP_THREAD, Shared, now};
+use crate::core::fencing::escalation::{FenceStep, time_for};
+use crate::http::metrics::NO_STEP;
+use crate::model::reason::Reason;
+use crate::model::records::Mode;
+use crate::model::time::{Moment, in_ms};
+use crate::model::unit::{Termination, Terminator};
+use crate::mysql::fencing::fence::{Fence, Fenced, KEEPALIVE, keepalive_timeout};
+use crate::store::ExitRecord;
+
+/// Maximum sleep between deadline checks. Renewals only postpone the deadline, so they need not wake this task. A new
+/// lease is noticed within this time, long before it expires (see [`crate::model::timing`]).
+const MAX_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Polling interval while fencing is due, but the server is read-only or was just fenced.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// How long the deadline is ignored after a fence, so that an expired lease does not cause a tight loop.
+const REFENCE_DELAY: Duration = Duration::from_millis(500);
+
+/// Set by the panic hook.
+#[derive(Debug, Clone, Default)]
+pub struct PanicFlag {
+    raised: Arc<AtomicBool>,
+    wake: Arc<Notify>,
+}
+
+/// Installs a panic hook that raises the flag before printing the message. The HTTP thread is exempt.
+pub fn on_panic() -> PanicFlag {
+    let flag = PanicFlag::default();
+    let raise = flag.clone();
+    let previous_hook = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        if mysql_ha_client::driver::catches_panic() {
+            return;
+        }
+        // HTTP is not safety-critical. A bug triggered by an untrusted request must not fence the server.
+        if std::thread::current().name() != Some(HTTP_THREAD) {
+            raise.raised.store(true, Ordering::Release);
+            raise.wake.notify_one();
+        }
+        // Last, because writing to stderr can block.
+        previous_hook(info);
+    }));
+    flag
+}
+
+#[derive(Debug)]
+pub struct Fencer {
+    pub shared: Shared,
+    /// The fencing connections and escalation steps.
+    pub fence: Fence,
+    /// The time until which the server may be writable.
+    pub deadline: Deadline,
+    /// Fence requests from the control loop.
+    pub requests: mpsc::Receiver<Reason>,
+    /// Raised by a panic.
+    pub panic: PanicFlag,
+    /// Records that a fence killed mysqld.
+    pub killed: ExitRecord,
+    /// Events for the hooks.
+    pub hooks: mpsc::Sender<HookRequest>,
+    /// When the last fence ended.
+    pub last_fence: Option<Moment>,
+}
+
+impl Fencer {
+    /// Handles fence requests. Returns only after fencing in response to a panic.
+    pub async fn run(mut self) {
+        loop {
+            let Self { shared, fence, deadline, last_fence, requests, panic, .. } = &mut self;
+            let reason = tokio::select! {
+                // After a panic the server is unsupervised, even if the lease is valid.
+                () = panic.wake.notified() => Reason::Fenced,
+                Some(reason) = requests.recv() => reason,
+                () = lease_expiring(shared, deadline, *last_fence) => Reason::LeaseLost,
+                // Any other branch cancels this one, so a hung server cannot delay a fence here.
+                () = keep_open(shared, fence, deadline) => continue,
+            };
+            self.fence_now(reason).await;
+            if self.panic.raised.load(Ordering::Acquire) {
+                self.shared.server.settle().await;
+                error!(event = "panic", "exiting after a panic; fencing was attempted unless failover.mode is observe");
+                return;
+            }
+            while self.requests.try_recv().is_ok() {}
+        }
+    }
+
+    async fn fence_now(&mut self, reason: Reason) {
+        if self.shared.config.borrow().mode == Mode::Observe {
+            warn!(event = "fencing", %reason, "would make the server read-only, but failover.mode is observe");
+            return;
+        }
+        let started = now();
+        let until = self.deadline.get();
+        let budget = time_for(self.shared.config.borrow().fencing_budget, until, started);
+        warn!(event = "fencing", %reason, "fencing: making the server read-only");
+        // Record the start: the first steps take effect even if the fence is cancelled.
+        self.shared.server.update(|server| server.fence.begin(Some(reason), started));
+        // A renewal cancels a fence for lease expiry, but no other fence.
+        let deadline = self.deadline.clone();
+        let needed = || reason != Reason::LeaseLost || deadline.get() <= until;
+        self.fence.set_kill_connections(self.shared.config.borrow().kill_connections);
+        let report = self.fence.escalate(budget, needed).await;
+        let fence_step = report.fence_step.map_or(NO_STEP, FenceStep::code);
+        if !report.problems.is_empty() {
+            warn!(
+                event = "fence_slow",
+                step = fence_step,
+                details = report.problems.join("; "),
+                "the server did not become read-only immediately"
+            );
+        }
+        self.last_fence = Some(now());
+        let ms = in_ms(now().since(started));
+        match &report.fenced {
+            Fenced::ReadOnly => info!(event = "fenced", %reason, ms, step = fence_step, "the server is read-only"),
+            Fenced::Dead if report.killed.is_none() => info!(event = "fenced", %reason, ms, "mysqld is down"),
+            Fenced::Dead => {
+                warn!(event = "fenced", %reason, ms, "mysqld did not become read-only in time and was killed")
+            }
+            Fenced::Failed(why) => {
+                error!(event = "fence_failed", %reason, ms, %why, "cannot make the server read-only")
+            }
+            Fenced::Withdrawn => info!(
+                event = "fence_withdrawn", %reason, ms,
+                "fencing cancelled: the lease was renewed"
+            ),
+        }
+        if let Some(incarnation) = &report.killed {
+            self.killed.write_in_background(now());
+            let incarnation = incarnation.in_boot(&self.shared.config.borrow().boot_id);
+            self.shared
+                .server
+                .update(|server| server.termination = Some(Termination { terminator: Terminator::Fence, incarnation }));
+        }
+        if matches!(report.fenced, Fenced::ReadOnly | Fenced::Dead) {
+            // The `fence` subcommand may have disabled writes first, but leaves the hook to the agent. Run it once,
+            // even if the request repeats.
+            let by_subcommand = reason == Reason::ManualFence && !self.shared.server.is_fenced();
+            self.shared.metrics.fences.with_label_values(&[fence_step]).inc();
+            self.shared.server.update(|server| server.fence_returned(reason, now()));
+            // Without a record, a restarted agent would attribute read-only to an operator.
+            if report.unmarked && !self.shared.server.fence_is_persisted().await {
+                self.fence.mark().await;
+            }
+            // Skip the hook if something else had disabled writes. The hook task logs the hooks that it drops.
+            if report.fence_step.is_some() || by_subcommand {
+                let _ = self.hooks.try_send(HookRequest::Fenced(reason));
+            }
+        }
+    }
+}
+
+/// Sleeps, then pings the fencing connections. Reconnecting would take longer than the fence itself.
+async fn keep_open(shared: &Shared, fence: &mut Fence, deadline: &Deadline) {
+    sleep(KEEPALIVE).await;
+    // Split the time between the two connections.
+    if let Some(limit) = keepalive_timeout(time_before_fence(shared, deadline), 2)
+        && let Err(error) = fence.keep_open(limit).await
+    {
+        debug!(%error, "cannot open the fencing connections");
+    }
+}
+
+/// Returns the time until fencing for lease expiry starts, or `Duration::MAX` without a lease.
+fn time_before_fence(shared: &Shared, deadline: &Deadline) -> Duration {
+    match deadline.get() {
+        None => Duration::MAX,
+        Some(until) => (until - shared.config.borrow().fencing_budget).until(now()),
+    }
+}
+
+/// Completes when the server may be writable and the lease is about to expire.
+async fn lease_expiring(shared: &Shared, deadline: &Deadline, last_fence: Option<Moment>) {
+    loop {
+        let at = now();
+        let start = deadline.get().map(|until| until - shared.config.borrow().fencing_budget);
+        let delay_passed = last_fence.is_none_or(|last_fence| at.since(last_fence) > REFENCE_DELAY);
+        let writable = shared.server.may_be_writable();
+        // The control loop handles a removed deadline, because it knows who the primary is now.
+        if start.is_some_and(|start| at >= start) && delay_passed && writable {
+            return;
+        }
+        sleep(until_next_check(start, at)).await;
+    }
+}
+
+/// `start` is when fencing for lease expiry begins.
+fn until_next_check(start: Option<Moment>, now: Moment) -> Duration {
+    match start {
+        Some(start) if now >= start => RECHECK_INTERVAL,
+        // The timer resolution is 1 ms.
+        Some(start) => start.until(now).clamp(Duration::from_millis(1), MAX_CHECK_INTERVAL),
+        None => MAX_CHECK_INTERVAL,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A ZooKeeper outage can last hours, so the task must not spin.
+    #[test]
+    fn read_only_server_is_not_polled_in_a_busy_loop() {
+        let (start, ms) = (Moment(9_000_000_000), Duration::from_millis);
+        for (start, now, expected) in [
+            (None, start, MAX_CHECK_INTERVAL),
+            (Some(start), start - ms(600), MAX_CHECK_INTERVAL),
+            (Some(start), start - ms(100), ms(100)),
+            (Some(start), Moment(start.0 - 1), ms(1)),
+            (Some(start), start, RECHECK_INTERVAL),
+            (Some(start), start + ms(600), RECHECK_INTERVAL),
+        ] {
+            assert_eq!(until_next_check(start, now), expected, "{start:?} {now:?}");
+        }
+    }
+
+    #[test]
+    fn panic_fences_unless_it_is_in_an_http_handler() {
+        let flag = on_panic();
+        let panics = |name: &str| {
+            let thread = std::thread::Builder::new().name(name.to_owned()).spawn(|| panic!("on purpose"));
+            assert!(thread.expect("a thread can be started").join().is_err());
+        };
+        panics(HTTP_THREAD);
+        assert!(!flag.raised.load(Ordering::Acquire));
+        panics("another");
+        assert!(flag.raised.load(Ordering::Acquire));
+    }
+}

@@ -1,0 +1,255 @@
+//! Runs hooks (`hooks.*`) one at a time, in event order. [`crate::core::hooks::events`] decides which to run.
+//!
+//! One task watches the control loop, and another runs the programs. Only the controller's rules wait for a result
+//! ([`AwaitedHook`]).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tracing::warn;
+
+use crate::agent::context::TaskContext;
+use crate::agent::shared::{ServerCell, Shared, now};
+use crate::config::Config;
+use crate::config::sections::{CommandLine, Hooks};
+use crate::core::context::Context;
+use crate::core::hooks::events::{Call, Event, HookTracker};
+use crate::core::report::health_checks::LoopSnapshot;
+use crate::model::action::{AwaitedHook, Demotion, Op, Path, Purpose, Record, Write};
+use crate::model::reason::Reason;
+use crate::model::records::{Incident, Mode};
+use crate::model::results::HookRun;
+use crate::os::clock;
+use crate::os::programs::hook::Hook;
+use crate::store::{self, InBoot, Persisted};
+
+/// A request from another task.
+#[derive(Debug)]
+pub enum HookRequest {
+    /// Run a hook and record its result.
+    Ask(AwaitedHook, HookRun),
+    /// A fence made the server read-only or killed it.
+    Fenced(Reason),
+}
+
+const QUEUE_CAPACITY: usize = 32;
+
+/// How long `pre_demote` waits for its attempt to be persisted.
+const PERSIST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A queued hook and the request that it answers, if any.
+type Job = (Call, Option<(AwaitedHook, HookRun)>);
+
+pub fn command(hooks: &Hooks, event: Event) -> Option<&CommandLine> {
+    let command = match event {
+        Event::PrePromote => &hooks.pre_promote,
+        Event::PostPromote => &hooks.post_promote,
+        Event::PreDemote => &hooks.pre_demote,
+        Event::SwitchoverAborted => &hooks.switchover_aborted,
+        Event::PostDemote => &hooks.post_demote,
+        Event::Fenced => &hooks.fenced,
+        Event::FailoverFailed => &hooks.failover_failed,
+    };
+    command.as_ref()
+}
+
+/// Starts both tasks, except in `observe` mode, and returns the request channel. A reload can change `hooks`.
+pub(crate) fn start(
+    TaskContext { config, shared, .. }: &TaskContext,
+    hooks: watch::Receiver<Hooks>,
+    snapshots: watch::Receiver<Option<Arc<LoopSnapshot>>>,
+    incidents: mpsc::Sender<Write>,
+    demotion: Persisted<Demotion>,
+) -> mpsc::Sender<HookRequest> {
+    let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
+    if config.failover.mode == Mode::Observe {
+        return requests;
+    }
+    let (jobs, queue) = mpsc::channel(QUEUE_CAPACITY);
+    let file = store::term(config);
+    let term = file.read().filter(|term| term.boot_id == shared.boot_id()).map(|term| term.value);
+    let scheduler =
+        HookScheduler { tracker: HookTracker::new(term), snapshots, requests: receiver, jobs, shared: shared.clone() };
+    let term = Persisted::start(file);
+    let runner = Runner { config: config.clone(), hooks, shared: shared.clone(), incidents, term, demotion };
+    tokio::spawn(scheduler.run());
+    tokio::spawn(runner.run(queue));
+    requests
+}
+
+/// Requests a hook and records the request for the next step. If the queue is full, that step asks again.
+pub fn ask(requests: &mpsc::Sender<HookRequest>, server: &ServerCell, hook: AwaitedHook) {
+    let Ok(permit) = requests.try_reserve() else { return };
+    let hook_run = HookRun { occasion: hook.occasion(), at: now(), answer: None };
+    // Record before sending. Otherwise a fast hook's result would find no request and be lost.
+    server.update(|server| *server.actions.hook_run(&hook) = Some(hook_run.clone()));
+    permit.send(HookRequest::Ask(hook, hook_run));
+}
+
+struct HookScheduler {
+    tracker: HookTracker,
+    snapshots: watch::Receiver<Option<Arc<LoopSnapshot>>>,
+    requests: mpsc::Receiver<HookRequest>,
+    jobs: mpsc::Sender<Job>,
+    shared: Shared,
+}
+
+impl HookScheduler {
+    async fn run(mut self) {
+        loop {
+            let job = tokio::select! {
+                Some(request) = self.requests.recv() => Some(self.job_for_request(request)),
+                changed = self.snapshots.changed() => match changed {
+                    Ok(()) => self.job_for_cycle(),
+                    Err(_) => return,
+                },
+            };
+            if let Some(job) = job {
+                self.queue(job).await;
+            }
+        }
+    }
+
+    fn job_for_request(&self, request: HookRequest) -> Job {
+        let (hook, hook_run) = match request {
+            HookRequest::Ask(hook, hook_run) => (hook, hook_run),
+            HookRequest::Fenced(reason) => return (self.call(Event::Fenced, Some(reason)), None),
+        };
+        let for_demotion = |event, demotion| Call::for_demotion(event, &self.shared.config.borrow(), demotion);
+        let call = match &hook {
+            AwaitedHook::PrePromote(_) => self.call(Event::PrePromote, None),
+            AwaitedHook::PreDemote(demotion) => for_demotion(Event::PreDemote, demotion),
+            AwaitedHook::SwitchoverAborted(demotion) => for_demotion(Event::SwitchoverAborted, demotion),
+        };
+        (call, Some((hook, hook_run)))
+    }
+
+    fn call(&self, event: Event, reason: Option<Reason>) -> Call {
+        let last_cycle = self.snapshots.borrow();
+        let call = last_cycle.as_ref().map(|last_cycle| {
+            let ctx = Context { view: &last_cycle.view, now: last_cycle.at };
+            self.tracker.call(&ctx, event, reason.unwrap_or_else(|| HookTracker::cause(&ctx)))
+        });
+        call.unwrap_or_else(|| Call::without_topology(event, reason.unwrap_or(Reason::Unknown)))
+    }
+
+    fn job_for_cycle(&mut self) -> Option<Job> {
+        let last_cycle = self.snapshots.borrow_and_update().clone()?;
+        let ctx = Context { view: &last_cycle.view, now: last_cycle.at };
+        Some((self.tracker.observe(&ctx, &last_cycle.decision)?, None))
+    }
+
+    async fn queue(&self, job: Job) {
+        // Skipping this one would leave a proxy drained.
+        if job.0.event == Event::SwitchoverAborted {
+            let _ = self.jobs.send(job).await;
+        } else if let Err(error) = self.jobs.try_send(job) {
+            let (call, hook_run) = error.into_inner();
+            warn!(event = "hook_dropped", hook = call.event.name(), "skipping a hook: the hook queue is full");
+            record_result(&self.shared, hook_run, Err("the hook queue is full".to_owned()));
+        }
+    }
+}
+
+fn record_result(shared: &Shared, hook_run: Option<(AwaitedHook, HookRun)>, result: Result<(), String>) {
+    let Some((hook, finished)) = hook_run else { return };
+    shared.server.update(|server| {
+        // Ignore the result of a superseded request.
+        if let Some(hook_run) = server.actions.hook_run(&hook).as_mut().filter(|hook_run| **hook_run == finished) {
+            hook_run.answer = Some((result, now()));
+        }
+    });
+}
+
+struct Runner {
+    config: Arc<Config>,
+    hooks: watch::Receiver<Hooks>,
+    shared: Shared,
+    incidents: mpsc::Sender<Write>,
+    term: Persisted<InBoot<u64>>,
+    demotion: Persisted<Demotion>,
+}
+
+impl Runner {
+    async fn run(self, mut queue: mpsc::Receiver<Job>) {
+        let hidden = self.config.secret_variables();
+        while let Some((call, hook_run)) = queue.recv().await {
+            let result = self.run_one(&call, &hidden).await;
+            if let Err(why) = &result {
+                self.report(&call, why);
+            }
+            record_result(&self.shared, hook_run, result);
+            // Record after completion, so that a restarted agent reruns an interrupted hook.
+            match call.event {
+                Event::PostPromote => self.term.set(Some(InBoot { boot_id: self.shared.boot_id(), value: call.epoch })),
+                Event::PostDemote => self.term.set(None::<InBoot<u64>>),
+                _ => {}
+            }
+        }
+    }
+
+    async fn run_one(&self, call: &Call, hidden: &[String]) -> Result<(), String> {
+        let hooks = self.hooks.borrow().clone();
+        let Some(CommandLine(words)) = command(&hooks, call.event) else { return Ok(()) };
+        // Otherwise a restarted agent would not know that it has to run `switchover_aborted`.
+        if call.event == Event::PreDemote && !self.demotion.recoverable_within(PERSIST_TIMEOUT).await {
+            return Err("cannot persist the attempt in state_dir or run_dir; hint: make state_dir writable".to_owned());
+        }
+        let environment = call.environment(&self.config.cluster, &self.config.name).to_vec();
+        Hook { name: call.event.name(), argv: words, environment, secret_variables: hidden, limit: hooks.timeout }
+            .run()
+            .await
+    }
+
+    /// Records the failure as an incident, so that other hosts can see it.
+    fn report(&self, call: &Call, why: &str) {
+        let incident = Incident {
+            at: clock::wall(),
+            kind: Reason::HookFailed,
+            subject: self.config.name.clone(),
+            noticed_by: self.config.name.clone(),
+            detail: format!("hooks.{} failed: {why}", call.event.name()),
+        };
+        let ops = vec![Op::Create(Path::NewIncident, Record::Incident(incident))];
+        if self.incidents.try_send(Write { purpose: Purpose::Incident, ops }).is_err() {
+            warn!(event = "hook_failed", "cannot record the hook failure: the ZooKeeper write queue is full");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::task::{Context, Wake, Waker};
+
+    use super::*;
+    use crate::model::high_water_mark::HighWaterMark;
+
+    /// Simulates the fastest possible hook by checking for the request as it is sent.
+    struct InstantHook {
+        server: ServerCell,
+        found: AtomicBool,
+    }
+
+    impl Wake for InstantHook {
+        fn wake(self: Arc<Self>) {
+            self.found.store(self.server.inspect(|server| server.actions.pre_promote.is_some()), Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn hook_request_is_recorded_before_it_is_queued() {
+        let server = ServerCell::new(None, HighWaterMark::default(), None);
+        let (requests, mut receiver) = mpsc::channel(1);
+        let hook = Arc::new(InstantHook { server: server.clone(), found: AtomicBool::new(false) });
+        let waker = Waker::from(hook.clone());
+        assert!(receiver.poll_recv(&mut Context::from_waker(&waker)).is_pending());
+        ask(&requests, &server, AwaitedHook::PrePromote("epoch 8".to_owned()));
+        assert!(hook.found.load(Ordering::Relaxed), "the request was queued before it was recorded");
+
+        // The queue is still full, so the next step must ask again.
+        ask(&requests, &server, AwaitedHook::PrePromote("epoch 9".to_owned()));
+        assert_eq!(server.get().actions.pre_promote.map(|hook_run| hook_run.occasion), Some("epoch 8".to_owned()));
+    }
+}

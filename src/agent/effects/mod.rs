@@ -1,0 +1,10 @@
+//! Tasks that carry out decisions: on MySQL, in ZooKeeper, on disk and through hooks and systemd.
+
+pub(crate) mod events;
+pub(crate) mod executors;
+pub mod fencer;
+pub(crate) mod flow_control;
+pub mod hooks;
+pub mod persistence;
+pub(crate) mod rejoin;
+pub(crate) mod unit;

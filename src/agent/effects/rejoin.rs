@@ -1,0 +1,206 @@
+//! Tracks the rejoin request and the clone state in `state_dir`, and polls the server for clone progress.
+//!
+//! The `rejoin` subcommand only writes the request, and the agent executes and removes it. If the subcommand ran the
+//! clone itself, the agent could fence the server, change its source or vote for it midway. The agent publishes
+//! progress and the result in `agents/<name>`.
+
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use crate::agent::context::TaskContext;
+use crate::agent::shared::now;
+use crate::model::action::MysqlAction;
+use crate::model::filtered::FilteredData;
+use crate::model::rejoin::{CloneParams, CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
+use crate::model::server::Server;
+use crate::mysql::actions::clone;
+use crate::mysql::connection::LazyConnection;
+use crate::store::{self, StoreError, with_timeout};
+
+/// Polling interval for the clone's progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Timeout for one query.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for disk I/O. A clone does not start after a timeout.
+const DISK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs until the program ends. `state_changes` signals changes in `state_dir`, and `results` has finished requests.
+pub(crate) async fn watch_rejoins(
+    ctx: TaskContext,
+    mut state_changes: watch::Receiver<()>,
+    mut results: mpsc::Receiver<RejoinResult>,
+) {
+    let mut conn = LazyConnection::new(ctx.target.clone());
+    let mut server = ctx.shared.server.changes();
+    loop {
+        let clone_poll_due = async {
+            let _ = server.wait_for(|server| server.clone_record.is_some()).await.map(drop);
+            sleep(POLL_INTERVAL).await;
+        };
+        tokio::select! {
+            Ok(()) = state_changes.changed() => {}
+            () = clone_poll_due => {}
+            Some(result) = results.recv() => end(&ctx, result).await,
+        }
+        poll_request(&ctx).await;
+        if ctx.shared.server.inspect(|server| server.clone_record.is_some()) {
+            poll_clone(&ctx, &mut conn).await;
+        }
+    }
+}
+
+async fn poll_request(ctx: &TaskContext) {
+    let request = store::rejoin_request(&ctx.config.state_dir);
+    let pending = match with_timeout(DISK_TIMEOUT, move || request.try_read()).await {
+        Ok(pending) => pending,
+        // Keep the last known value.
+        Err(why) => return tracing::debug!(%why, "cannot read the rejoin request"),
+    };
+    // `data_complete` needs a reading of the server. Without one, a later check picks the request up.
+    let needs_facts = pending.as_ref().is_some_and(|pending| pending.data_complete);
+    if ctx.shared.server.inspect(|server| server.rejoin != pending && (server.facts.is_some() || !needs_facts)) {
+        match &pending {
+            Some(pending) => info!(
+                event = "rejoin",
+                operation = pending.operation.as_str(),
+                clone = pending.clone,
+                data_complete = pending.data_complete,
+                from = pending.from.as_deref(),
+                "a rejoin request is pending"
+            ),
+            None => info!(event = "rejoin", "the rejoin request has ended"),
+        }
+        let boot_id = ctx.shared.boot_id();
+        ctx.shared.server.update(|server| {
+            // Do not wait for the request to end. That needs a primary, whose election may need this vote.
+            if pending.as_ref().is_some_and(|pending| pending.data_complete)
+                && let Some((facts, _)) = &server.facts
+            {
+                server.filtered = FilteredData::after_data_complete(facts);
+                // Only restoring the settings clears it.
+                server.relaxed_in = server.relaxed_in.take().and(Some(boot_id));
+            }
+            server.rejoin = pending;
+        });
+    }
+}
+
+async fn poll_clone(ctx: &TaskContext, conn: &mut LazyConnection) {
+    let incarnation = ctx.incarnation();
+    let Ok(status) = clone::status(conn, QUERY_TIMEOUT).await else { return };
+    ctx.shared.server.update(|server| {
+        let before = server
+            .cloning
+            .as_ref()
+            .filter(|before| before.status.bytes == status.bytes && before.status.stage == status.stage);
+        let grew = before.map_or_else(now, |before| before.grew);
+        server.cloning = Some(CloneProgress { incarnation, status, grew });
+    });
+}
+
+/// Removes a finished rejoin from disk and memory. A newer request is kept.
+async fn end(ctx: &TaskContext, result: RejoinResult) {
+    let (state_dir, operation) = (ctx.config.state_dir.clone(), result.operation.clone());
+    let cleared = with_timeout(DISK_TIMEOUT, move || {
+        if store::rejoin_request(&state_dir).try_read()?.is_some_and(|request| request.operation == operation) {
+            store::rejoin_request(&state_dir).remove()?;
+        }
+        store::clone_state(&state_dir).remove()
+    });
+    if let Err(why) = cleared.await {
+        return warn!(event = "note_kept", %why, "cannot remove the state files of a finished rejoin, retrying");
+    }
+    info!(event = "rejoined", done = result.done, operation = result.operation, "{}", result.detail);
+    ctx.shared.server.update(|server| {
+        let request = server.rejoin.take_if(|request| request.operation == result.operation);
+        // The filter may still have been set when the request arrived.
+        if result.done && request.is_some_and(|request| request.data_complete) {
+            server.filtered = None;
+        }
+        // A restored backup has replaced the data that was compared.
+        if server.clone_record.is_some() && server.rejoin.as_ref().is_some_and(|request| request.data_complete) {
+            server.errant = Default::default();
+        }
+        (server.clone_record, server.cloning) = (None, None);
+        server.rejoined = Some(result);
+    });
+}
+
+/// Persists that a clone is about to start. Returns whether to start it, which is false for a duplicate request.
+///
+/// # Errors
+/// The state file cannot be written. The clone must not start then.
+pub(crate) async fn persist_clone_start(
+    ctx: &TaskContext,
+    action: &MysqlAction,
+    before: Option<String>,
+) -> Result<bool, StoreError> {
+    let server = &ctx.shared.server;
+    let MysqlAction::Clone(params) = action else { return Ok(false) };
+    let CloneParams { donor, operation, from, attempt, dropped, .. } = params.as_ref();
+    let same_attempt = |record: &CloneRecord| record.operation == *operation && record.attempt >= *attempt;
+    let already_started = server.inspect(|server| server.clone_record.as_ref().is_some_and(same_attempt));
+    if already_started {
+        return Ok(false);
+    }
+    // An attempt that dropped the data also removed the UUID, so keep the recorded one.
+    let server_uuid = server.inspect(|server| match &server.clone_record {
+        Some(record) if *dropped => record.server_uuid.clone(),
+        _ => server.facts.as_ref().map(|(facts, _)| facts.server_uuid.clone()),
+    });
+    let record = CloneRecord {
+        operation: operation.clone(),
+        donor: donor.clone(),
+        from: from.clone(),
+        attempt: *attempt,
+        incarnation: ctx.incarnation(),
+        before,
+        dropped: *dropped,
+        server_uuid,
+    };
+    let (file, to_write) = (store::clone_state(&ctx.config.state_dir), record.clone());
+    with_timeout(DISK_TIMEOUT, move || file.write(&to_write)).await?;
+    server.update(|server| (server.clone_record, server.cloning) = (Some(record), None));
+    Ok(true)
+}
+
+/// Persists that the clone is complete and that the server only needs to start replicating.
+///
+/// # Errors
+/// The state files cannot be written.
+pub(crate) async fn persist_clone_done(ctx: &TaskContext, operation: &str) -> Result<(), StoreError> {
+    let request =
+        RejoinRequest { operation: operation.to_owned(), clone: false, data_complete: false, from: None, epoch: None };
+    let (state_dir, to_write) = (ctx.config.state_dir.clone(), request.clone());
+    with_timeout(DISK_TIMEOUT, move || {
+        store::rejoin_request(&state_dir).write(&to_write)?;
+        store::clone_state(&state_dir).remove()
+    })
+    .await?;
+    if ctx.shared.server.inspect(keeps_uuid) {
+        warn!(
+            event = "uuid_kept",
+            "the server kept its server_uuid after the clone and may reuse discarded GTIDs; \
+             hint: rebuild any member that is offline now, as it may still have those transactions"
+        );
+    }
+    ctx.shared.server.update(|server| {
+        server.rejoin = Some(request);
+        (server.clone_record, server.cloning) = (None, None);
+        // The clone has replaced the data that was compared.
+        server.errant = Default::default();
+        server.filtered = None;
+        server.relaxed_in = None;
+    });
+    Ok(())
+}
+
+/// Returns whether the server kept its UUID through the clone and can therefore reuse GTIDs. This happens if `auto.cnf`
+/// could not be removed, mysqld restarted first, or no agent was running.
+fn keeps_uuid(server: &Server) -> bool {
+    let before = server.clone_record.as_ref().and_then(|record| record.server_uuid.as_ref());
+    before.is_some() && before == server.facts.as_ref().map(|(facts, _)| &facts.server_uuid)
+}

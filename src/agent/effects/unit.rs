@@ -1,0 +1,117 @@
+//! Polls mysqld's systemd unit (`mysql.service_unit`) after a fence or clone has terminated mysqld, and starts it on
+//! request. The rules are in [`crate::core::recovery::restart`].
+//!
+//! Nothing waits for this task, because systemd can hang and a start can take minutes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::executors::MysqlExecutor;
+use crate::agent::context::TaskContext;
+use crate::agent::shared::{Shared, now};
+use crate::local_server::mysqld::MysqldWatch;
+use crate::model::server::Server;
+use crate::model::unit::{Start, Termination, Terminator, UnitObservation};
+use crate::os::files::presence::StopFile;
+use crate::os::systemd::systemctl::Systemctl;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs until the program ends, if a unit is configured.
+pub(crate) async fn watch_unit(mysql: MysqlExecutor, mut start_requests: mpsc::Receiver<()>) {
+    let MysqlExecutor { ctx: TaskContext { config, shared, mysqld, .. }, control, stop_file, .. } = mysql;
+    let Some(name) = config.mysql.service_unit.clone() else { return };
+    let mut clone_done = control.lock().await.copied();
+    let unit = UnitWatcher { name, systemctl: Systemctl::default(), shared, mysqld, stop_file };
+    loop {
+        tokio::select! {
+            Some(()) = start_requests.recv() => unit.start().await,
+            // CLONE reported that no supervisor will restart mysqld.
+            Ok(()) = clone_done.changed() => unit.on_clone_done(),
+            // The unit, the guard's report and the `prestop` file send no notifications.
+            () = sleep(POLL_INTERVAL) => unit.poll().await,
+        }
+    }
+}
+
+struct UnitWatcher {
+    name: String,
+    systemctl: Systemctl,
+    shared: Shared,
+    mysqld: MysqldWatch,
+    /// The file in which `prestop` records the incarnation that is being stopped.
+    stop_file: Arc<StopFile>,
+}
+
+impl UnitWatcher {
+    fn on_clone_done(&self) {
+        self.shared.server.update(|server| {
+            let incarnation = server.clone_record.as_ref().map(|copy| copy.incarnation.clone());
+            server.termination = incarnation
+                .map(|incarnation| Termination { terminator: Terminator::Clone, incarnation })
+                .or(server.termination.take());
+        });
+    }
+
+    async fn poll(&self) {
+        if !self.shared.server.inspect(Server::is_down) {
+            return;
+        }
+        let Some(termination) = self.termination().await else { return };
+        let at = now();
+        let unit = self.systemctl.query(&self.name).await;
+        self.shared.server.update(|server| {
+            if server.termination.as_ref() == Some(&termination) {
+                server.unit = Some(UnitObservation { unit, at });
+            }
+        });
+    }
+
+    /// Returns the mysqld incarnation that we terminated, according to our fences, the guard's report and the `prestop`
+    /// state file (cases 2 and 4 in [`crate::core::recovery::restart`]).
+    async fn termination(&self) -> Option<Termination> {
+        let known = self.shared.server.inspect(|server| server.termination.clone());
+        let report = if known.is_none() { self.shared.guard.report().await } else { None };
+        let killed = report.and_then(|report| report.killed);
+        let by_guard =
+            killed.map(|killed| Termination { terminator: Terminator::Fence, incarnation: killed.incarnation });
+        let boot_id = self.shared.boot_id();
+        let stopped = self.stop_file.read().await.map(|stopped| stopped.incarnation);
+        let last = self.mysqld.borrow().as_ref().map(|mysqld| mysqld.incarnation(&boot_id));
+        let applies = |termination: &Termination| {
+            last.as_ref().is_none_or(|last| *last == termination.incarnation)
+                && stopped.as_ref() != Some(&termination.incarnation)
+        };
+        let termination = known.clone().or(by_guard).filter(applies);
+        self.shared.server.update(|server| {
+            if server.termination == known {
+                server.termination.clone_from(&termination);
+            }
+        });
+        termination
+    }
+
+    async fn start(&self) {
+        // Check again: mysqld may have started, or `prestop` may have run, since the request.
+        let Some(termination) = self.termination().await.filter(|_| self.shared.server.inspect(Server::is_down)) else {
+            return;
+        };
+        warn!(event = "starting_unit", unit = self.name, "starting mysqld, which is still down after a fence or clone");
+        self.shared.server.update(|server| server.start = Start::UnderWay);
+        let answer = self.systemctl.start(&self.name, |unit| unit.may_start(termination.terminator)).await;
+        match &answer {
+            Ok(()) => info!(event = "unit_started", unit = self.name, "started mysqld's unit"),
+            Err(why) => warn!(event = "unit_not_started", unit = self.name, %why, "cannot start mysqld's unit"),
+        }
+        let at = now();
+        self.shared.server.update(|server| {
+            // The result is irrelevant if mysqld is already back.
+            let still_down = server.termination.is_some();
+            server.start = if still_down { Start::Answered { at, answer } } else { Start::None };
+        });
+    }
+}

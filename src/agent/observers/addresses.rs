@@ -1,0 +1,112 @@
+//! Finds out which servers answer at the members' addresses, for [`replaced`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+use tracing::warn;
+
+use crate::agent::context::TaskContext;
+use crate::agent::shared::now;
+use crate::core::context::Context;
+use crate::core::fencing::replaced;
+use crate::core::report::health_checks::LoopSnapshot;
+use crate::model::records::Mode;
+use crate::mysql::actions::control::ControlError;
+use crate::mysql::actions::disable_writes::fence_remote;
+use crate::mysql::actions::peer;
+use crate::mysql::connection::LazyConnection;
+use crate::mysql::connection::error::MysqlError;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause after a refusal. A server may count failed logins against the account or this host.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
+pub(crate) struct Addresses {
+    pub ctx: TaskContext,
+    pub last_cycle: watch::Receiver<Option<Arc<LoopSnapshot>>>,
+}
+
+impl Addresses {
+    /// Runs until the program ends. Each address has its own task, so that a dead host delays no other.
+    pub(crate) async fn run(mut self) {
+        let mut tasks: BTreeMap<String, JoinHandle<()>> = BTreeMap::new();
+        let mut reported = BTreeSet::new();
+        while self.last_cycle.changed().await.is_ok() {
+            tasks.retain(|_, task| !task.is_finished());
+            self.ask(|ctx| {
+                if let Some(uuid) = ctx.unexpected_uuid().filter(|_| replaced::is_advertised(ctx) != Some(true)) {
+                    tasks.entry(uuid.clone()).or_insert_with(|| tokio::spawn(self.clone().identify(uuid.clone())));
+                }
+                // An entry in `topology` alone must not make us query a server
+                // (`docs/reference/security.md#untrusted-input`).
+                reported.extend(ctx.others().map(|agent| agent.address.clone()));
+                let is_trusted = |address: &&str| reported.contains(*address) || self.ctx.target.tls().is_some();
+                let addresses = replaced::unattended(ctx).into_iter().filter(is_trusted);
+                for address in addresses.filter(|_| ctx.view.config.mode != Mode::Observe) {
+                    tasks.entry(address.into()).or_insert_with(|| tokio::spawn(self.clone().watch(address.into())));
+                }
+            });
+        }
+    }
+
+    /// Evaluates `query` on the control loop's last view.
+    fn ask<T: Default>(&self, query: impl FnOnce(&Context<'_>) -> T) -> T {
+        let cycle = self.last_cycle.borrow().clone();
+        cycle.map(|cycle| query(&Context { view: &cycle.view, now: now() })).unwrap_or_default()
+    }
+
+    /// Records whether the local server, which has this UUID, answers at `mysql.advertise`.
+    async fn identify(self, uuid: String) {
+        let address = self.ctx.config.mysql.advertise.to_string();
+        let Ok(target) = self.ctx.target.at(&address) else { return };
+        let answers = match peer::connect_as(&target, &address, &uuid, TIMEOUT).await {
+            Ok(_) => Some(true),
+            Err(ControlError::WrongServer { .. }) => Some(false),
+            // A new data directory has neither our certificate nor, perhaps, an account for the network.
+            Err(ControlError::Mysql { error: MysqlError::AccessDenied { .. } | MysqlError::Tls { .. }, .. }) => {
+                peer::greets_at(&self.ctx.target, &uuid, &address, TIMEOUT).await
+            }
+            // The name may not resolve yet.
+            Err(_) => None,
+        };
+        let Some(answers) = answers else { return sleep(INTERVAL).await };
+        self.ctx.shared.server.update(|server| server.advertised = Some((uuid, answers)));
+        sleep(RETRY_DELAY).await;
+    }
+
+    /// Fences any server that takes the place of the member at `address`, until an agent reports that member again.
+    async fn watch(self, address: String) {
+        let Ok(mut conn) = self.ctx.target.at(&address).map(LazyConnection::new) else { return };
+        let mut was_denied = false;
+        // A restarted agent is usually back by then.
+        sleep(INTERVAL).await;
+        while self.ask(|ctx| replaced::unattended(ctx).contains(address.as_str())) {
+            match peer::unmanaged_writer(&mut conn, &self.ctx.config.heartbeat.schema, TIMEOUT).await {
+                Ok(Some(uuid)) if self.ask(|ctx| replaced::must_fence(ctx, &address, &uuid)) => {
+                    let found = format!("the server at {address} is not the recorded member, and was writable");
+                    match fence_remote(&self.ctx.target, &address, &uuid, TIMEOUT, false).await {
+                        Ok(_) => warn!(event = "replaced", uuid, "{found}; fenced it; hint: start its agent"),
+                        Err(error) => {
+                            warn!(event = "replaced", uuid, %error, "{found}; hint: SET PERSIST super_read_only=ON");
+                            sleep(TIMEOUT).await;
+                        }
+                    }
+                }
+                Err(error @ (MysqlError::AccessDenied { .. } | MysqlError::Tls { .. })) => {
+                    if !std::mem::replace(&mut was_denied, true) {
+                        warn!(event = "replaced", %error, "cannot check that the server at {address} is read-only");
+                    }
+                    sleep(RETRY_DELAY).await;
+                }
+                Ok(_) | Err(_) => {}
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Monitors free space on the server's disks.
+//!
+//! The check runs on a blocking thread, because it hangs if the file system does.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use crate::agent::shared::ServerCell;
+use crate::model::facts::ServerFiles;
+use crate::model::server::{DiskSpace, Health};
+use crate::os::mysqld::datadir;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval while the server is slow. The failure detector then needs to know whether the disk is full.
+const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Polls the free space until the program ends.
+pub(crate) async fn watch_disk_space(server: ServerCell) {
+    let _ = server.changes().wait_for(|server| server.facts.is_some()).await;
+    loop {
+        let files_and_uuid = server.inspect(|server| {
+            let (facts, _) = server.facts.as_ref()?;
+            Some((facts.files.clone()?, facts.server_uuid.clone()))
+        });
+        let disk_space = match files_and_uuid {
+            Some((files, uuid)) => spawn_blocking(move || fullest_disk(&files, &uuid)).await.ok().flatten(),
+            None => None,
+        };
+        server.update(|server| server.disk_space = disk_space);
+        sleep(SLOW_POLL_INTERVAL).await;
+        let mut changes = server.changes();
+        let _ = timeout(POLL_INTERVAL, changes.wait_for(|server| matches!(server.health, Health::Slow { .. }))).await;
+    }
+}
+
+/// Returns the disk with the least free space, or `None` if the files are not local or the query fails.
+fn fullest_disk(files: &ServerFiles, uuid: &str) -> Option<DiskSpace> {
+    let datadir = Path::new(&files.datadir);
+    datadir::server_uuid(datadir).filter(|actual| actual == uuid)?;
+    // A replica with a full relay log disk can neither receive nor acknowledge.
+    let logs = [&files.index, &files.relay].into_iter().filter_map(|file| Path::new(file).parent());
+    std::iter::once(datadir)
+        .chain(logs)
+        .filter_map(|path| datadir::disk_space(path).ok())
+        .min_by_key(|disk_space| disk_space.free)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `/proc` reports no free space, so it is always the fullest.
+    #[test]
+    fn binlog_and_relay_log_disks_are_both_checked() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("auto.cnf"), "[auto]\nserver-uuid=u\n").unwrap();
+        let datadir = dir.path().display().to_string();
+        let fullest = |index: &str, relay: &str| {
+            let (index, relay) = (index.to_owned(), relay.to_owned());
+            fullest_disk(&ServerFiles { datadir: datadir.clone(), index, relay, ..ServerFiles::default() }, "u")
+                .unwrap()
+                .path
+        };
+        let here = format!("{datadir}/log");
+        assert_eq!(fullest(&here, &here), datadir);
+        assert_eq!(fullest("/proc/log", &here), "/proc");
+        assert_eq!(fullest(&here, "/proc/log"), "/proc");
+    }
+}

@@ -1,0 +1,9 @@
+//! Tasks that observe the local server and its peers, and publish what they see in [`super::shared`].
+
+pub(crate) mod addresses;
+pub(crate) mod disk_space;
+pub mod diverged;
+pub(crate) mod last_seen;
+pub(crate) mod no_ops;
+pub(crate) mod rehearsal;
+pub(crate) mod watcher;

@@ -1,0 +1,324 @@
+//! Probes the local server and feeds the failure detector.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tracing::{info, warn};
+
+use crate::agent::context::TaskContext;
+use crate::agent::shared::now;
+use crate::core::health::detector::{self, FailureDetector, Next, Outcome, SHUTTING_DOWN};
+use crate::core::report::status::is_silenced;
+use crate::core::switchover::TARGET_PROBE_INTERVAL;
+use crate::local_server::mysqld::RESTART_TIME;
+use crate::local_server::target::tcp;
+use crate::model::gtid::GtidSet;
+use crate::model::node_config::NodeConfig;
+use crate::model::records::Role;
+use crate::model::server::Health;
+use crate::model::time::Moment;
+use crate::mysql::probe::{Beat, Prober};
+use crate::os::mysqld::process::Mysqld;
+use crate::os::mysqld::shutdown::{self, Shutdown};
+
+/// The shortest heartbeat interval that `degrade.check_period` can cause.
+const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+/// A disk with fewer free bytes is full: InnoDB grows its files by extents of this size.
+const DISK_FULL_BYTES: u64 = 1 << 20;
+
+/// The probe loop.
+pub(crate) struct Watcher {
+    prober: Prober,
+    detector: FailureDetector,
+    ctx: TaskContext,
+    watermarks: watch::Sender<GtidSet>,
+    /// When mysqld began to stop or the agent started, until mysqld answers.
+    restarting_since: Option<Moment>,
+    /// The event that last described the server's health.
+    logged: &'static str,
+}
+
+impl Watcher {
+    /// Creates the probe loop. `watermarks` receives the GTIDs known to be acknowledged.
+    pub(crate) fn new(ctx: TaskContext, watermarks: watch::Sender<GtidSet>) -> Self {
+        let TaskContext { config, target, .. } = &ctx;
+        let admin = config.mysql.admin.as_ref().map(|address| target.at_location(tcp(address)));
+        let detector = FailureDetector::new(detector::Config {
+            retries: config.heartbeat.retries,
+            recover_after: config.heartbeat.recover_after,
+            exit_grace: config.heartbeat.exit_grace,
+            stall_timeout: config.heartbeat.stall_timeout,
+        });
+        let prober = Prober::new(target.clone(), admin, config.heartbeat.schema.clone());
+        Self { prober, detector, ctx, watermarks, restarting_since: Some(now()), logged: "" }
+    }
+
+    /// Runs until the program ends.
+    pub(crate) async fn run(mut self) {
+        let mut decisions = self.ctx.shared.decision.clone();
+        let mut writes = false;
+        loop {
+            let started = Instant::now();
+            self.probe_once().await;
+            let due = self.next_probe(started, Instant::now());
+            loop {
+                let exit = self.ctx.mysqld.borrow().clone();
+                let wake = self.detector.wake_at().map(|at| at.until(now()));
+                tokio::select! {
+                    () = sleep_until(due) => break,
+                    // Detect an exit without waiting for the next probe.
+                    () = wait_for_exit(exit), if !self.known_exited() => self.observe(Outcome::Exited),
+                    // `exit_grace` has passed.
+                    () = sleep(wake.unwrap_or(Duration::MAX)), if wake.is_some() => self.observe(Outcome::Exited),
+                    // Probe a new process immediately.
+                    Ok(()) = self.ctx.mysqld.changed() => {
+                        let incarnation = self.ctx.incarnation();
+                        self.ctx.shared.server.update(|server| server.found_incarnation(&incarnation));
+                        self.observe(Outcome::NewProcess);
+                        break;
+                    }
+                    // A new primary writes its first heartbeat immediately.
+                    Ok(()) = decisions.changed() => {
+                        let write = self.ctx.shared.heartbeat_epoch().is_some();
+                        if write != std::mem::replace(&mut writes, write) && write {
+                            break;
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Regular probes keep a fixed rate. A retry waits from the end of the failed probe.
+    fn next_probe(&self, started: Instant, ended: Instant) -> Instant {
+        let TaskContext { config, shared, .. } = &self.ctx;
+        let writes = shared.heartbeat_epoch().is_some();
+        let is_target = shared.decision.borrow().as_ref().is_some_and(|decision| decision.target_probed_at.is_some());
+        match self.detector.next() {
+            Next::Interval if writes => started + heartbeat_interval(&shared.config.borrow()),
+            Next::Interval if is_target => started + TARGET_PROBE_INTERVAL,
+            Next::Interval => started + config.heartbeat.interval,
+            Next::Retry => ended + config.heartbeat.retry_interval,
+        }
+    }
+
+    fn known_exited(&self) -> bool {
+        matches!(self.detector.process(), crate::model::server::Process::Exited { .. })
+    }
+
+    /// Runs one probe, and cancels it if mysqld exits.
+    async fn probe_once(&mut self) {
+        let heartbeat_row =
+            self.ctx.shared.heartbeat_epoch().map(|epoch| Beat { name: self.ctx.config.name.clone(), epoch });
+        let incarnation = self.ctx.incarnation();
+        let exit = self.ctx.mysqld.borrow().clone();
+        let known_exited = self.known_exited();
+        let started = now();
+        let probe = tokio::select! {
+            probe = self.prober.probe(heartbeat_row.as_ref(), &incarnation, self.ctx.config.heartbeat.timeout) => probe,
+            () = wait_for_exit(exit), if !known_exited => {
+                self.observe(Outcome::Exited);
+                return;
+            }
+        };
+        self.ctx.shared.metrics.probes.observe(now().since(started).as_secs_f64());
+        if let Some(heartbeat) = &probe.heartbeat {
+            self.watermarks.send_replace(heartbeat.executed.clone());
+        } else if heartbeat_row.is_none() {
+            // A clone may replace this history before the next term.
+            self.watermarks.send_replace(GtidSet::new());
+        }
+        // The guard may have fenced while the agent was paused or cut off. Without its report, read-only would be
+        // attributed to an operator and never lifted.
+        let fence_report = self.ctx.shared.prepare_reading(probe.facts.as_ref().map(|(facts, _)| facts)).await;
+        self.ctx.shared.server.update(|server| {
+            server.unacknowledged = probe.unacknowledged;
+            if probe.unlogged {
+                server.unlogged_in = Some(incarnation);
+            }
+            if let Some(heartbeat) = probe.heartbeat {
+                server.unlogged_in = None;
+                server.record_heartbeat(heartbeat);
+            }
+            if let Some((facts, read_at)) = probe.facts {
+                server.take_reading(facts, read_at, fence_report.as_ref(), now());
+            }
+            if probe.unsupported.is_some() {
+                server.unsupported = probe.unsupported;
+            }
+        });
+        let outcome = self.with_host_evidence(probe.outcome).await;
+        self.ctx.shared.server.update(|server| server.lingering = outcome == Outcome::Exited);
+        self.observe(outcome);
+    }
+
+    /// Refines an outcome with what only the host can see: a full disk or a clean shutdown.
+    async fn with_host_evidence(&self, outcome: Outcome) -> Outcome {
+        match &outcome {
+            Outcome::Stalled { why } => match self.ctx.shared.server.inspect(|server| server.disk_space.clone()) {
+                Some(disk) if disk.total > 0 && disk.free < DISK_FULL_BYTES => {
+                    Outcome::Failure { why: format!("the disk under {} is full: {why}", disk.path) }
+                }
+                _ => outcome,
+            },
+            Outcome::Failure { .. } => match self.shutdown_phase().await {
+                Some(Shutdown::Draining) => Outcome::ShuttingDown,
+                Some(Shutdown::Disconnected) => Outcome::Exited,
+                None => outcome,
+            },
+            _ => outcome,
+        }
+    }
+
+    async fn shutdown_phase(&self) -> Option<Shutdown> {
+        let pid = self.ctx.mysqld.borrow().as_ref().filter(|mysqld| !mysqld.has_exited())?.pid();
+        let phase = tokio::task::spawn_blocking(move || shutdown::phase(pid));
+        timeout(self.ctx.config.heartbeat.timeout, phase).await.ok()?.ok()?
+    }
+
+    fn observe(&mut self, outcome: Outcome) {
+        match outcome {
+            Outcome::Exited | Outcome::ShuttingDown => self.restarting_since = self.restarting_since.or(Some(now())),
+            Outcome::Success | Outcome::Slow { .. } | Outcome::Blocked { .. } | Outcome::Refused { .. } => {
+                self.restarting_since = None;
+            }
+            Outcome::Failure { .. } | Outcome::Stalled { .. } | Outcome::NewProcess => {}
+        }
+        let is_refusal = matches!(outcome, Outcome::Refused { .. });
+        self.detector.observe(outcome, now());
+        self.detector.tick(now());
+        // A failed primary loses its role as soon as that is published.
+        let is_expected = self.is_outage_expected();
+        self.publish();
+        self.log_health(is_refusal, is_expected);
+    }
+
+    /// Returns whether an unavailable server needs no attention. The process monitor still warns about a crash.
+    fn is_outage_expected(&self) -> bool {
+        let TaskContext { config, shared, snapshot, .. } = &self.ctx;
+        if shared.role() == Role::Primary && !shared.is_paused() {
+            return false;
+        }
+        self.restarting_since.is_some_and(|since| now().since(since) < RESTART_TIME)
+            || shared.server.inspect(|server| server.clone_record.is_some())
+            || is_silenced(&snapshot.borrow(), &config.name)
+    }
+
+    fn log_health(&mut self, is_refusal: bool, is_expected: bool) {
+        let health = self.ctx.shared.server.inspect(|server| server.health.clone());
+        let (event, text) = match health {
+            Health::Unknown => return,
+            Health::Healthy => ("healthy", "the server is healthy"),
+            Health::Slow { .. } => ("slow", "the server is slow"),
+            Health::Blocked { .. } => ("blocked", "the server is up, but writes are blocked"),
+            _ if is_refusal => ("unreachable", "the server rejects the agent's connections"),
+            _ if self.detector.is_recovering() || self.logged == "failed" => return,
+            Health::Failed { .. } if !is_expected => ("failed", "the server has failed"),
+            Health::Failed { .. } | Health::Unreachable { .. } => ("unavailable", "the server is unavailable"),
+        };
+        if std::mem::replace(&mut self.logged, event) == event {
+            return;
+        }
+        match health {
+            Health::Unknown | Health::Healthy => info!(event, "{text}"),
+            Health::Blocked { by } => warn!(event, %by, "{text}"),
+            Health::Failed { why, .. } | Health::Unreachable { why } if event == "unavailable" => {
+                info!(event, %why, "{text}");
+            }
+            Health::Failed { why, .. } | Health::Unreachable { why } | Health::Slow { why } => {
+                warn!(event, %why, "{text}")
+            }
+        }
+    }
+
+    fn publish(&self) {
+        let (health, process) = (self.detector.health().clone(), self.detector.process());
+        let probe_retrying = self.detector.next() == Next::Retry;
+        self.ctx.shared.server.update(|server| {
+            server.probe_retrying = probe_retrying;
+            server.recovering = self.detector.is_recovering();
+            server.health = match health {
+                Health::Failed { since, .. } if server.lingering => Health::Failed { since, why: SHUTTING_DOWN.into() },
+                health => health,
+            };
+            server.process = process;
+        });
+    }
+}
+
+/// Returns the primary's heartbeat interval under the current configuration. Heartbeats also test semi-sync.
+fn heartbeat_interval(node: &NodeConfig) -> Duration {
+    // With `degrade.check_period: 0`, `period` is two heartbeat intervals and has no effect here.
+    node.heartbeat_interval.min(node.degrade.period.max(MIN_HEARTBEAT_INTERVAL))
+}
+
+/// Completes when the process exits. Never completes for an unknown process.
+async fn wait_for_exit(mysqld: Option<Arc<Mysqld>>) {
+    match mysqld {
+        Some(mysqld) => mysqld.terminated().await,
+        None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::run;
+    use crate::config::Config;
+    use crate::core::decision::{self, Decision};
+    use crate::model::reason::Reason;
+    use crate::model::records::Role;
+    use crate::model::rule::Rule;
+
+    fn with_period(period: &str) -> Config {
+        crate::config::tests::config_with(&format!("degrade: {{check_period: {period}}}"))
+    }
+
+    fn primary() -> Decision {
+        Decision {
+            rule: Rule::SteadyPrimary,
+            outcome: decision::Outcome::wait(Role::Primary, Reason::Primary, ""),
+            epoch: 1,
+            heartbeat_write: true,
+            commit_delay: Duration::ZERO,
+            want_writes_enabled: true,
+            may_acknowledge: false,
+            non_sync: false,
+            pause: None,
+            watermark_limit: None,
+            last_seen_epoch: None,
+            last_primary_epoch: None,
+            lacks_rows: false,
+            receives_nothing: false,
+            freshness: Default::default(),
+            ineligible: Vec::new(),
+            pre_promote_result: None,
+            target_probed_at: None,
+            suspects: None,
+            unmanaged: None,
+            failsafe_window: None,
+            acknowledged_until: None,
+        }
+    }
+
+    #[test]
+    fn reload_changes_the_heartbeat_interval() {
+        let start = with_period("2s");
+        let node_config = |config: &Config| Arc::new(run::node_config(config, "instance", true).unwrap());
+        let (reload, node) = watch::channel(node_config(&start));
+        let mut ctx = TaskContext::idle(start.clone(), node.borrow().as_ref().clone());
+        ctx.shared.config = node;
+        ctx.shared.decision = watch::channel(Some(Arc::new(primary()))).1;
+        let started = Instant::now();
+        let ended = started + Duration::from_secs(1);
+        let mut watcher = Watcher::new(ctx, watch::channel(GtidSet::new()).0);
+        for (period, ms) in [("2s", 1000), ("300ms", 300), ("1ms", 100), ("0", 1000)] {
+            reload.send_replace(node_config(&start.reloaded(&with_period(period))));
+            assert_eq!(watcher.next_probe(started, ended), started + Duration::from_millis(ms), "{period}");
+        }
+        watcher.observe(Outcome::Failure { why: "timeout".into() });
+        assert_eq!(watcher.next_probe(started, ended), ended + start.heartbeat.retry_interval);
+    }
+}

@@ -1,0 +1,289 @@
+//! Saves errant transactions in `state_dir/diverged`. Each GTID set gets a directory, which appears atomically.
+//!
+//! ```text
+//! diverged/20261201T000000.000Z/about.json         the GTIDs, the server, and which may have been acknowledged
+//!                               binlog.000007      the raw events, readable by mysqlbinlog
+//!                               binlog.000007.txt  the decoded text, if mysqlbinlog is installed
+//! ```
+
+pub mod decrypted;
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::files::errors::if_exists;
+use super::mysqld::datadir::{copy_budget, excerpt};
+use crate::model::gtid::GtidSet;
+
+/// How many of the newest copies are kept.
+const MAX_ARCHIVES: usize = 20;
+/// Copies are removed for their size only beyond this total, and beyond [`copy_budget`]. Unit: bytes.
+const MAX_TOTAL_BYTES: u64 = 512 << 20;
+/// Size limit for decoding a copy, and for its text. Larger copies also need [`copy_budget`]. Unit: bytes.
+pub(crate) const MAX_DECODE_BYTES: u64 = 64 << 20;
+/// The client tool, found on the `PATH`.
+pub(crate) const TOOL: &str = "mysqlbinlog";
+
+/// `about.json`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct About {
+    /// `@@server_uuid`.
+    pub server_uuid: String,
+    /// The errant GTIDs.
+    pub extra: GtidSet,
+    /// The primary that this server was compared with.
+    pub primary: Option<String>,
+    /// The epoch of the comparison.
+    pub epoch: u64,
+    /// The GTIDs that cannot have been acknowledged.
+    pub unacknowledged: GtidSet,
+    /// Why the other GTIDs may have been acknowledged.
+    pub why: String,
+    /// What the copy lacks, or `None` if it is complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cut: Option<String>,
+    /// Why the decoded text is missing or incomplete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub not_decoded: Option<String>,
+}
+
+/// The parts of one binary log file to copy.
+#[derive(Debug, Clone)]
+pub(crate) struct Part {
+    pub file: PathBuf,
+    /// The descriptor that was scanned. The path may lead elsewhere by now.
+    pub source: Arc<File>,
+    /// The offset at which the header events end.
+    pub head: u64,
+    /// The start and end offsets of each range to copy.
+    pub ranges: Vec<(u64, u64)>,
+}
+
+fn archive_dir(state_dir: &Path) -> PathBuf {
+    state_dir.join("diverged")
+}
+
+/// Returns all copies, oldest first. Their names start with a timestamp.
+fn archives(state_dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let Some(entries) = if_exists(fs::read_dir(archive_dir(state_dir)))? else { return Ok(Vec::new()) };
+    let mut all: Vec<PathBuf> = entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
+    all.sort();
+    Ok(all)
+}
+
+fn about(archive: &Path) -> Option<About> {
+    serde_json::from_slice(&fs::read(archive.join("about.json")).ok()?).ok()
+}
+
+/// Finds an existing copy of exactly this GTID set from this server.
+pub(crate) fn existing(state_dir: &Path, server_uuid: &str, extra: &GtidSet) -> Option<(PathBuf, About)> {
+    let complete = archives(state_dir).ok()?.into_iter().rev().filter(|path| !is_draft(path));
+    complete
+        .filter_map(|path| Some((path.clone(), about(&path)?)))
+        .find(|(_, about)| about.server_uuid == server_uuid && about.extra == *extra)
+}
+
+fn is_draft(archive: &Path) -> bool {
+    archive.extension().is_some_and(|extension| extension == "new")
+}
+
+/// Saves and syncs a copy, and returns its path and metadata. The timestamp `at` becomes its name. `tool` decodes it,
+/// and is normally [`TOOL`].
+///
+/// # Errors
+/// An I/O error. A failed write leaves no partial copy and keeps the earlier ones.
+pub(crate) fn save(
+    state_dir: &Path,
+    at: &str,
+    mut about: About,
+    parts: &[Part],
+    tool: &Path,
+) -> io::Result<(PathBuf, About)> {
+    let parent = archive_dir(state_dir);
+    create_private_dir(&parent)?;
+    let (draft, path) = (parent.join(format!("{at}.new")), parent.join(at));
+    // Remove drafts left by an earlier process.
+    for stale in archives(state_dir)?.iter().filter(|path| is_draft(path)) {
+        fs::remove_dir_all(stale)?;
+    }
+    let written = write(&draft, &mut about, parts, tool).and_then(|()| fs::rename(&draft, &path));
+    if let Err(error) = written {
+        let _ = fs::remove_dir_all(&draft);
+        return Err(error);
+    }
+    File::open(&parent)?.sync_all()?;
+    remove_oldest(state_dir, &path)?;
+    Ok((path, about))
+}
+
+pub(super) fn create_private_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+fn create_private_file(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
+}
+
+fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path) -> io::Result<()> {
+    create_private_dir(draft)?;
+    for part in parts {
+        let name = part.file.file_name().ok_or_else(|| io::Error::other("the binlog path has no file name"))?;
+        let raw = draft.join(name);
+        excerpt(&part.source, part.head, &part.ranges, create_private_file(&raw)?, &|| false)?;
+        let mut text = name.to_owned();
+        text.push(".txt");
+        if about.not_decoded.is_none() {
+            about.not_decoded = decode(&raw, &draft.join(text), tool)?;
+        }
+    }
+    let mut file = create_private_file(&draft.join("about.json"))?;
+    file.write_all(&serde_json::to_vec_pretty(about)?)?;
+    file.sync_all()?;
+    File::open(draft)?.sync_all()
+}
+
+/// Decodes row events into pseudo-SQL. Returns the reason if the text is missing or incomplete.
+///
+/// # Errors
+/// An I/O error on the copy's file system, which fails the whole copy.
+fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
+    // The tool holds each event in memory, beside a running mysqld.
+    if fs::metadata(raw)?.len() > MAX_DECODE_BYTES {
+        return Ok(Some(format!("the copy is too large to decode automatically; hint: run {TOOL} on the copy")));
+    }
+    let mut command = Command::new(tool);
+    command.args(["--no-defaults", "--verbose", "--base64-output=DECODE-ROWS"]);
+    // The tool extracts the files of `LOAD DATA` statements, by default into /tmp.
+    command.arg("--local-load").arg(raw.with_file_name("")).arg("--").arg(raw);
+    let mut child = match spawn_tool(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null())) {
+        Ok(child) => child,
+        // Not an error: the raw copy is intact.
+        Err(why) => return Ok(Some(format!("the copy was not decoded ({why}); hint: run {TOOL} on the copy"))),
+    };
+    let is_complete = save_output(&mut child, text);
+    // After EOF the tool may still be exiting, and killing it would look like a failure.
+    if !matches!(is_complete, Ok(true)) {
+        let _ = child.kill();
+    }
+    let status = child.wait()?;
+    if !is_complete? {
+        return Ok(Some(format!("the decoded text is truncated after {MAX_DECODE_BYTES} bytes")));
+    }
+    Ok((!status.success()).then(|| format!("{TOOL} failed with {status}")))
+}
+
+fn spawn_tool(command: &mut Command) -> Result<Child, String> {
+    command.spawn().map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => format!("{TOOL} is not on the PATH"),
+        _ => error.to_string(),
+    })
+}
+
+/// Saves up to [`MAX_DECODE_BYTES`] of the tool's output. Returns whether that was all of it.
+fn save_output(child: &mut Child, path: &Path) -> io::Result<bool> {
+    let mut output = child.stdout.take().ok_or_else(|| io::Error::other("the tool's output is not piped"))?;
+    let mut file = create_private_file(path)?;
+    io::copy(&mut (&mut output).take(MAX_DECODE_BYTES), &mut file)?;
+    file.sync_all()?;
+    Ok(output.read(&mut [0])? == 0)
+}
+
+/// Removes the oldest copies beyond the count and size limits, but never `newest`.
+fn remove_oldest(state_dir: &Path, newest: &Path) -> io::Result<()> {
+    let all = archives(state_dir)?;
+    let mut bytes = 0;
+    let limit = copy_budget(state_dir).max(MAX_TOTAL_BYTES);
+    for (newer, path) in all.iter().rev().enumerate() {
+        bytes += size(path)?;
+        if path != newest && (newer >= MAX_ARCHIVES || bytes > limit) {
+            fs::remove_dir_all(path)?;
+        }
+    }
+    Ok(())
+}
+
+fn size(dir: &Path) -> io::Result<u64> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.metadata()?.len())).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+    use crate::os::mysqld::datadir::FLAGS;
+
+    const UUID: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
+
+    fn about(extra: &str) -> About {
+        About {
+            server_uuid: UUID.into(),
+            extra: extra.parse().unwrap(),
+            primary: Some("db2".into()),
+            epoch: 8,
+            unacknowledged: GtidSet::new(),
+            why: "because".into(),
+            cut: None,
+            not_decoded: Some("not tried".into()),
+        }
+    }
+
+    fn part(dir: &Path) -> Part {
+        let file = dir.join("binlog.000001");
+        fs::write(&file, (0..100).map(|byte| byte | 1).collect::<Vec<u8>>()).unwrap();
+        Part { source: File::open(&file).unwrap().into(), file, head: 30, ranges: vec![(40, 50), (70, 90)] }
+    }
+
+    #[test]
+    fn copies_are_private_reused_and_pruned() {
+        let dir = tempfile::tempdir().unwrap();
+        let part = part(dir.path());
+        for number in 1..=MAX_ARCHIVES + 3 {
+            let extra = format!("{UUID}:{number}");
+            save(dir.path(), &format!("{number:03}"), about(&extra), std::slice::from_ref(&part), TOOL.as_ref())
+                .unwrap();
+        }
+        assert_eq!(archives(dir.path()).unwrap().len(), MAX_ARCHIVES);
+        let set = |number| format!("{UUID}:{number}").parse().unwrap();
+        assert!(existing(dir.path(), UUID, &set(3)).is_none(), "the oldest archive is pruned");
+        let (path, found) = existing(dir.path(), UUID, &set(23)).unwrap();
+        assert_eq!((path.file_name().unwrap().to_str(), &found), (Some("023"), &about(&format!("{UUID}:23"))));
+        assert!(existing(dir.path(), "another", &set(23)).is_none());
+        let bytes = fs::read(&part.file).unwrap();
+        let mut expected = [&bytes[..30], &bytes[40..50], &bytes[70..90]].concat();
+        expected[FLAGS] &= !1;
+        let raw = path.join("binlog.000001");
+        assert_eq!(fs::read(&raw).unwrap(), expected);
+        for (path, mode) in [(&raw, 0o600), (&path.join("about.json"), 0o600), (&path, 0o700)] {
+            assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, mode);
+        }
+    }
+
+    #[test]
+    fn copy_reports_a_missing_mysqlbinlog() {
+        let dir = tempfile::tempdir().unwrap();
+        let about = About { not_decoded: None, ..about(&format!("{UUID}:1")) };
+        let part = part(dir.path());
+        let (_, saved) = save(dir.path(), "1", about, &[part], "no-such-tool".as_ref()).unwrap();
+        assert!(saved.not_decoded.unwrap().contains("(mysqlbinlog is not on the PATH)"));
+    }
+
+    #[test]
+    fn failed_copy_leaves_no_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let part = part(dir.path());
+        let extra = format!("{UUID}:1");
+        let beyond_the_end = Part { ranges: vec![(40, 500)], ..part.clone() };
+        assert!(save(dir.path(), "1", about(&extra), &[beyond_the_end], TOOL.as_ref()).is_err());
+        assert_eq!(archives(dir.path()).unwrap(), Vec::<PathBuf>::new());
+        fs::create_dir_all(dir.path().join("diverged/0.new")).unwrap();
+        save(dir.path(), "1", about(&extra), &[part], TOOL.as_ref()).unwrap();
+        assert_eq!(archives(dir.path()).unwrap(), [dir.path().join("diverged/1")]);
+    }
+}
