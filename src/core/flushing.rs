@@ -1,4 +1,4 @@
-//! Lets an election leader apply a large backlog without an fsync per commit (`docs/internals/large-data.md#backlogs`).
+//! Lets an election leader apply a large backlog without an fsync per commit (`docs/reference/readiness.md#backlogs`).
 //!
 //! [`Server::relaxed_in`](crate::model::server::Server::relaxed_in) is on disk before the settings change, and is
 //! cleared after they are restored and the logs are flushed. While it is set, the server neither claims the primary

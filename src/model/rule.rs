@@ -223,7 +223,7 @@ rules! {
 }
 
 rules! {
-    /// A reason for `prestart` not to rewind (`docs/reference/rewind.md`).
+    /// A reason for `prestart` not to rewind (`docs/reference/mysqld-service.md#prestart`).
     RewindRule:
     /// `rejoin.rewind` is false, or `failover.mode` is `observe`.
     Disabled,

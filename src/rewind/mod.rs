@@ -1,4 +1,4 @@
-//! Rolls back the commits that were in flight when mysqld died (`docs/reference/rewind.md`).
+//! Rolls back the commits that were in flight when mysqld died (`docs/reference/mysqld-service.md#prestart`).
 //!
 //! | Step | Where |
 //! | --- | --- |

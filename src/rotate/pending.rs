@@ -61,7 +61,7 @@ impl Pending {
                 .to_owned());
         }
         if config.zookeeper.auth.is_none() && is_named(Rotated::Zookeeper) {
-            return Err("zookeeper.auth is not set; hint: see docs/reference/security.md to enable it".to_owned());
+            return Err("zookeeper.auth is not set; hint: see docs/guides/tls.md to enable it".to_owned());
         }
         let random = || settings::password().map_err(|error| format!("cannot read /dev/urandom: {error}"));
         let (mut secrets, mut keys) = (observe::settings(file)?.unwrap_or_default().shared(), Vec::new());

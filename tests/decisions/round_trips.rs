@@ -1,4 +1,4 @@
-//! The steps that keep logins out of a role change's write downtime (`docs/internals/round-trips.md`).
+//! The steps that keep logins out of a role change's write downtime (`docs/internals/benchmarks.md#round-trips`).
 
 use std::time::Duration;
 

@@ -33,8 +33,8 @@ fn documented_settings_are_valid() {
     let [password, file] = ["password", "router.yaml"].map(|name| folder.path().join(name));
     std::fs::write(&password, "secret").expect("the file is writable");
     let mut settings = blocks("yaml");
-    // Skip the Prometheus configuration and the Ansible play.
-    settings.retain(|block| !block.starts_with("scrape_configs:") && !block.starts_with("- hosts:"));
+    // Skip the Prometheus configuration.
+    settings.retain(|block| !block.starts_with("scrape_configs:"));
     assert!(settings.len() > 1, "the router's configuration with ZooKeeper TLS: {settings:?}");
     for block in settings {
         let cluster = if block.starts_with("cluster:") { "" } else { "cluster: orders\n" };

@@ -1,5 +1,5 @@
 //! Tests an ensemble that loses its data, a member that moves, and one whose data has diverged (as in ZOOKEEPER-4712,
-//! and once seen in a five-host chaos run).
+//! and once seen in a five-host chaos run). See `docs/internals/hazards.md#32-empty-ensemble`.
 
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed, two_leases_pass};
 use support::{ALONE_PORT, Cluster, Kind, ZOOKEEPER_PORT, run, wait_for};

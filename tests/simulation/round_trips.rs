@@ -1,4 +1,4 @@
-//! Counts the sequential round trips for which a role change stops writes (`docs/internals/round-trips.md`).
+//! Counts the sequential round trips for which a role change stops writes (`docs/internals/benchmarks.md#round-trips`).
 //!
 //! The controller decides what is sent, and in which order. The costs of the remote steps are assumptions, given below.
 

@@ -410,7 +410,7 @@ fn hung_disk_causes_a_failover_after_the_stall_timeout() {
     });
 }
 
-/// The documented limit in `docs/reference/failure-detection.md#limits`.
+/// The documented limit in `docs/reference/failure-modes.md#limits`.
 #[test]
 fn slow_transfer_degrades_the_cluster_without_a_role_change() {
     run(lossless, |w| {

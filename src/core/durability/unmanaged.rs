@@ -1,8 +1,8 @@
 //! Protects commits from semi-sync replicas outside the sync set ("unmanaged replicas").
 //!
 //! MySQL counts an acknowledgement from any replica, but an election consults only the sync set. So the primary waits
-//! for one extra acknowledgement per unmanaged replica. `docs/reference/unmanaged-replicas.md` lists the windows that
-//! remain; `tests/model/unmanaged.rs` is the model.
+//! for one extra acknowledgement per unmanaged replica. `docs/reference/readiness.md#unmanaged-semi-sync-replicas`
+//! lists the windows that remain; `tests/model/unmanaged.rs` is the model.
 //!
 //! | hazard | rule |
 //! | --- | --- |

@@ -2,7 +2,7 @@
 //!
 //! Once the binary log proves that a transaction is a no-op, it stops counting as errant. The agent then commits an
 //! empty transaction with the same GTID on the primary. A vote omits the voter's own no-ops, so that the leader
-//! does not run them. `docs/reference/readiness.md` lists the hazards and the rule against each.
+//! does not run them. See `docs/internals/hazards.md#34-false-no-op`.
 //!
 //! An application's account can log such statements without pause. Each reading is therefore classified before it is
 //! used ([`newly_logged`]), or the server would be errant for a moment after each.

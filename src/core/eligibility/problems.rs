@@ -223,7 +223,7 @@ fn missing_data(ctx: &Context<'_>, state: &Eligibility, facts: &ServerFacts) -> 
 /// Returns why any table may lack rows, so that the server must not be read from either.
 pub(crate) fn missing_rows(ctx: &Context<'_>, state: &Eligibility) -> Option<String> {
     let unflushed = "data may be missing because the host restarted while it applied a backlog without flushing; \
-         hint: run 'mysql-ha-agent rejoin --clone' (without a primary, see docs/internals/large-data.md#backlogs)";
+         hint: run 'mysql-ha-agent rejoin --clone' (without a primary, see docs/reference/readiness.md#backlogs)";
     let known = ctx.is_detached().then_some(DETACHED).or(flushing::was_interrupted(ctx).then_some(unflushed));
     known.map(str::to_owned).or_else(|| state.skipped_transactions())
 }

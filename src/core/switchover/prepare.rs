@@ -17,7 +17,7 @@ use crate::model::time::milliseconds;
 const DRAIN_SLICE: Duration = Duration::from_millis(100);
 
 /// How long replicas get to attach to the target while writes continue. Nothing depends on their success. A login takes
-/// about 24 round trips, of which the handover hides 8 (`docs/internals/round-trips.md#switchover`).
+/// about 24 round trips, of which the handover hides 8 (`docs/internals/benchmarks.md#round-trips`).
 const ATTACH_TIME: Duration = Duration::from_millis(500);
 
 /// Returns `None` only in the phases `DisablingWrites`, once the clients have drained, and `BackingOff`.

@@ -1,4 +1,4 @@
-//! Probes the local server. See `docs/reference/failure-detection.md`.
+//! Probes the local server. See `docs/reference/failure-modes.md#failure-detection`.
 //!
 //! Each probe sends a liveness query, reads the facts and samples the server's activity, concurrently and on separate
 //! connections. Any answer proves that the server is alive. A primary then writes its heartbeat row. If that write

@@ -1,4 +1,4 @@
-//! Decides when the election leader moves its vote to the back of the queue (`docs/internals/large-data.md#elections`).
+//! Decides when the election leader moves its vote to the back of the queue (`docs/internals/protocol.md#election`).
 
 use super::state::{self, Candidate, Election, Phase, Requeue, wait};
 use super::{applier, voting};

@@ -88,7 +88,7 @@ pub(super) fn change(
 
 fn change_action(ctx: &Context<'_>, upstream: &Upstream<'_>) -> MysqlAction {
     // The claim recorded the winner's executed set as the floor, so a voter need not ask the winner for it. Any other
-    // server does, which also verifies the primary's identity (`docs/internals/round-trips.md#crash-of-mysqld`).
+    // server does, which also verifies the primary's identity (`docs/internals/benchmarks.md#round-trips`).
     let topology = ctx.topology().filter(|_| ctx.own_locks().next().is_some());
     MysqlAction::Replicate {
         address: upstream.primary.address.clone(),
