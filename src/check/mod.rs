@@ -35,6 +35,7 @@ use crate::mysql::admin::grants;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::facts::{self, Reading};
+use crate::operations::local_lease;
 use crate::operations::session::{self, Tree};
 use crate::os::files::presence;
 use crate::os::mysqld::process::FindError;
@@ -190,8 +191,8 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
         Err((exit, text)) => {
             report.fail("zookeeper", text, "start ZooKeeper, or check zookeeper.hosts");
             // Fall back to the local lease file.
-            if let Some(remaining) = session::may_write_for(config) {
-                report.pass("failsafe", session::describe(Some(remaining)));
+            if let Some(remaining) = local_lease::may_write_for(config) {
+                report.pass("failsafe", local_lease::describe(Some(remaining)));
             }
             report.unreachable = Some(exit);
             return None;

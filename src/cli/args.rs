@@ -10,8 +10,9 @@ use std::time::Duration;
 use clap::{Args, Command, Parser, Subcommand};
 
 use crate::config::{self, Program};
+use crate::core::admin::promote;
 use crate::model::duration;
-use crate::operations::rejoin;
+use crate::operations::{maintenance, rejoin};
 use crate::rotate::Rotated;
 use crate::{init, rotate};
 
@@ -334,14 +335,6 @@ pub struct PromoteArgs {
     pub timeout: Duration,
 }
 
-impl PromoteArgs {
-    /// Returns the arguments that `handover` uses.
-    pub fn for_best_candidate() -> Self {
-        let timeout = Duration::from_secs(30);
-        Self { name: None, dry_run: false, allow_data_loss: false, allow_newer: false, timeout }
-    }
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
 pub enum MaintenanceCommand {
     /// Take a member out of service, and wait until the others can fail over without it
@@ -451,6 +444,20 @@ impl InitArgs {
         let Self { cluster, zookeeper, replicas, tls, bootstrap, join, clone, from, set, defaults_file, dry_run } =
             self.clone();
         init::Options { cluster, zookeeper, replicas, tls, bootstrap, join, clone, from, set, defaults_file, dry_run }
+    }
+}
+
+impl PromoteArgs {
+    pub(super) fn options(&self) -> promote::Options<'_> {
+        promote::Options { target: self.name.as_deref(), force: self.allow_data_loss, allow_newer: self.allow_newer }
+    }
+}
+
+impl MaintenanceArgs {
+    pub(super) fn request(&self) -> maintenance::Request<'_> {
+        let Self { length, allow_newer, allow_no_failover, allow_degraded, .. } = *self;
+        let (name, timeout, reason) = (self.member.name.as_deref(), self.member.timeout, self.reason.as_deref());
+        maintenance::Request { name, timeout, length, reason, allow_newer, allow_no_failover, allow_degraded }
     }
 }
 

@@ -16,7 +16,7 @@ use crate::mysql::connection::Connection;
 use crate::mysql::connection::error::MysqlError;
 use crate::operations::session::{self, Tree};
 use crate::operations::{Reporter, bootstrap, rejoin};
-use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::runtime::exit::ExitMessage;
 use crate::os::systemd::systemctl::Systemctl;
 use crate::store;
 
@@ -60,13 +60,13 @@ impl Executor<'_> {
             }
             Action::Bootstrap => {
                 self.await_agent().await?;
-                bootstrap::bootstrap(self.config).await.map(drop).or_else(succeeded)
+                bootstrap::bootstrap(self.config).await.map(drop).map_err(failed)
             }
             Action::Rejoin { donor } => {
                 self.await_agent().await?;
                 let args = rejoin::Options { clone: donor.is_some(), data_complete: false, from: donor.clone() };
                 tokio::select! {
-                    result = rejoin::rejoin(self.config, &args, self.reporter) => succeeded(result),
+                    result = rejoin::rejoin(self.config, &args, self.reporter) => result.map(drop).map_err(failed),
                     never = start_after_clone(self.unit.filter(|_| args.clone)) => never,
                 }
             }
@@ -110,9 +110,9 @@ impl Executor<'_> {
     }
 }
 
-fn succeeded((exit, text): ExitMessage) -> Result<(), String> {
+fn failed((_, text): ExitMessage) -> String {
     // The earlier steps did change something.
-    if exit == Exit::Done { Ok(()) } else { Err(text.trim_end().replace(", nothing was changed", "")) }
+    text.trim_end().replace(", nothing was changed", "")
 }
 
 /// Waits for a rejoin or clone that an interrupted run left to the agent. The plan then covers whatever is missing.

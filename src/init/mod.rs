@@ -34,7 +34,7 @@ use crate::mysql::admin::provision::Server;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target};
 use crate::operations::{Reporter, session};
-use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
 
 /// The result; the JSON form of `init --json`.
 #[derive(Serialize)]
@@ -198,10 +198,6 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
 /// Returns whether the configuration at `path` is still the package's example. Does not consume a pipe.
 pub(crate) fn is_pending(path: &Path) -> bool {
     path.is_file() && observe::settings(path).is_ok_and(|file| file.is_some_and(|settings| settings.is_example()))
-}
-
-fn usage(why: String) -> ExitMessage {
-    (Exit::Usage, why)
 }
 
 /// A file that cannot be read counts as empty, so that it is never replaced. So does a FIFO, a device or a huge file,

@@ -493,6 +493,15 @@ pub enum Op {
 }
 
 impl Op {
+    /// Replaces the observed `version` of a node, or creates the node if there was none.
+    #[must_use]
+    pub fn put(path: Path, record: Record, version: Option<i32>) -> Self {
+        match version {
+            Some(version) => Op::Set(path, record, version),
+            None => Op::Create(path, record),
+        }
+    }
+
     /// Returns the node that the operation refers to.
     #[must_use]
     pub fn path(&self) -> &Path {

@@ -42,12 +42,8 @@ pub(crate) struct Options {
     pub from: Option<String>,
 }
 
-/// Requests a rejoin and waits for it. Returns the exit code and a message.
-pub(crate) async fn rejoin(config: &Config, args: &Options, reporter: &dyn Reporter) -> ExitMessage {
-    try_rejoin(config, args, reporter).await.unwrap_or_else(|failure| failure)
-}
-
-async fn try_rejoin(config: &Config, args: &Options, reporter: &dyn Reporter) -> Result<ExitMessage, ExitMessage> {
+/// Requests a rejoin and waits for it.
+pub(crate) async fn rejoin(config: &Config, args: &Options, reporter: &dyn Reporter) -> Result<String, ExitMessage> {
     let mut tree = session::open(config).await?;
     let host_error = |error: std::io::Error| (Exit::Usage, format!("cannot inspect this host: {error}\n"));
     let node = session::node_config(config, "rejoin")?;
@@ -64,7 +60,7 @@ async fn try_rejoin(config: &Config, args: &Options, reporter: &dyn Reporter) ->
         epoch: Some(epoch),
     };
     store::rejoin_request(&config.state_dir).write(&request).map_err(|error| (Exit::No, format!("{error}\n")))?;
-    Ok(wait_for_rejoin(config, &mut tree, &request, reporter).await)
+    wait_for_rejoin(config, &mut tree, &request, reporter).await
 }
 
 /// Returns the epoch for the request, or why it is refused. With `clone_unfinished`, the data cannot be trusted.
@@ -130,7 +126,7 @@ pub(crate) async fn wait_for_rejoin(
     tree: &mut Tree,
     request: &RejoinRequest,
     reporter: &dyn Reporter,
-) -> ExitMessage {
+) -> Result<String, ExitMessage> {
     let mut start = StartWatch::default();
     let (started, mut deadline) = (Instant::now(), Instant::now() + ACK_TIMEOUT);
     let result = loop {
@@ -139,19 +135,19 @@ pub(crate) async fn wait_for_rejoin(
         let record = agent.and_then(|agent| agent.record.rejoin.as_ref());
         if let Some(record) = record.filter(|record| record.operation == request.operation) {
             match record.progress {
-                RejoinProgress::Done => break (Exit::Done, format!("{}: {}\n", config.name, record.detail)),
-                RejoinProgress::Failed => break (Exit::No, format!("{}: {}\n", config.name, record.detail)),
+                RejoinProgress::Done => break Ok(format!("{}: {}\n", config.name, record.detail)),
+                RejoinProgress::Failed => break Err((Exit::No, format!("{}: {}", config.name, record.detail))),
                 _ => reporter.rejoin(Some(record)),
             }
             if start.timed_out(record.progress, started.elapsed()) {
-                break withdraw(config, request, &record.detail);
+                break Err(withdraw(config, request, &record.detail));
             }
             deadline = Instant::now() + SILENCE_TIMEOUT;
         } else if Instant::now() > deadline {
             let text = "outcome unknown: the agent is not reporting progress\n\
                  the request is saved in state_dir (rejoin.json) and resumes when the agent is back; \
                  hint: check 'mysql-ha-agent status' and 'journalctl -u mysql-ha-agent'\n";
-            break (Exit::Unknown, text.to_owned());
+            break Err((Exit::Unknown, text.to_owned()));
         }
         tree.changed().await;
     };

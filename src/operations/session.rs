@@ -1,6 +1,5 @@
 //! A subcommand's short-lived ZooKeeper session.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,15 +11,13 @@ use crate::config::Config;
 use crate::core::context::Context;
 use crate::core::readiness::{self, Ages};
 use crate::core::report::status::Status;
-use crate::model::action::{Op, Path as Znode, Purpose, Write};
-use crate::model::duration::lasting;
+use crate::model::action::{Op, Path, Purpose, Write};
 use crate::model::node_config::NodeConfig;
 use crate::model::records::HistoryRecord;
 use crate::model::server::Server;
 use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::model::view::View;
 use crate::os::clock;
-use crate::os::files::lease_file::{self, LeaseFile, LeaseState};
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Refusal, Writer};
@@ -56,6 +53,12 @@ pub(crate) async fn open(config: &Config) -> Result<Tree, ExitMessage> {
     Ok(Tree { viewer, writer, view })
 }
 
+/// Like [`open`], for a caller that delays a shutdown, and therefore allows for only one failed ZooKeeper server.
+pub(crate) async fn open_briefly(config: &Config) -> Result<Tree, String> {
+    let opened = timeout(Duration::from_secs(2), open(config)).await;
+    opened.map_err(|_| "timed out waiting for ZooKeeper")?.map_err(|(_, why)| why)
+}
+
 /// Returns the result of a subcommand whose write may or may not have been applied.
 pub(crate) fn unanswered(why: &str, hint: &str) -> ExitMessage {
     (Exit::Unknown, format!("outcome unknown: no response from ZooKeeper ({why}); hint: {hint}"))
@@ -73,56 +76,6 @@ pub(crate) fn stored(outcome: Outcome) -> Result<(), ExitMessage> {
             Err((Exit::ZooKeeperUnreachable, format!("cannot send the request: {why}; hint: {HINT}")))
         }
         Outcome::Unknown { why } => Err(unanswered(&why, HINT)),
-    }
-}
-
-/// Returns how much longer the local lease file allows writes, or `None` if it does not. Needs no ZooKeeper.
-pub(crate) fn may_write_for(config: &Config) -> Option<Duration> {
-    let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
-    let state = lease_file::read(&path).ok()??;
-    state.left(&clock::boot_id().ok()?, clock::now())
-}
-
-/// An unexpired lease on this host.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct HostLease {
-    /// The holder, as `<cluster>-<name>`.
-    pub of: String,
-    /// The agent's process id.
-    pub pid: u32,
-    /// How much longer its server may be writable.
-    pub left: Duration,
-}
-
-/// Returns all unexpired leases in `run_dir`. The running agent's name may differ from the configured one.
-pub(crate) fn leases_here(run_dir: &Path) -> Vec<HostLease> {
-    let (Ok(boot_id), now) = (clock::boot_id(), clock::now()) else { return Vec::new() };
-    let host_lease = |(path, state): (PathBuf, LeaseState)| {
-        let remaining = state.left(&boot_id, now)?;
-        Some(HostLease { of: path.file_stem()?.to_string_lossy().into_owned(), pid: state.pid, left: remaining })
-    };
-    lease_file::valid_leases(run_dir, &boot_id, now).into_iter().filter_map(host_lease).collect()
-}
-
-/// Describes the local lease, or why its file cannot be read.
-pub(crate) fn describe_lease(config: &Config) -> String {
-    let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
-    match lease_file::read(&path) {
-        Err(error) if error.kind() != std::io::ErrorKind::InvalidData => {
-            format!("cannot read the local lease file {}: {error}; hint: run this command as root", path.display())
-        }
-        _ => describe(may_write_for(config)),
-    }
-}
-
-/// Describes how much longer the server may be writable.
-pub(crate) fn describe(remaining: Option<Duration>) -> String {
-    match remaining {
-        Some(remaining) => format!(
-            "the local lease allows writes {}; with failover.failsafe, each acknowledged heartbeat extends it",
-            lasting(remaining)
-        ),
-        None => "the local lease does not allow writes on this server".to_owned(),
     }
 }
 
@@ -160,7 +113,7 @@ impl Tree {
     /// Tests write access by deleting a lock that cannot exist. ZooKeeper checks the ACL first. Returns `None` if it
     /// does not answer.
     pub(crate) async fn denies_writes(&self) -> Option<bool> {
-        match self.write(Op::Delete(Znode::Lock(-1), 0)).await {
+        match self.write(Op::Delete(Path::Lock(-1), 0)).await {
             Outcome::Rejected { why, .. } => Some(why == Refusal::NoAuth),
             Outcome::Done { .. } => Some(false),
             Outcome::Unknown { .. } | Outcome::NotDone { .. } => None,
@@ -219,24 +172,4 @@ pub(crate) fn status_of(
 /// Returns the current time and the threshold for judging the age of records.
 pub(crate) fn ages(config: &Config) -> Ages {
     clock::ages(config.zookeeper.renew_interval, config.zookeeper.op_timeout)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::model::time::Moment;
-
-    #[test]
-    fn unexpired_lease_from_this_boot_allows_writes() {
-        let now = Moment(5_000_000_000);
-        let state = |boot_id: &str, until| {
-            let boot_id = boot_id.to_owned();
-            LeaseState { sequence: 1, until, pid: 1, boot_id, instance: "i".into() }
-        };
-        let in_two = Some(now + Duration::from_secs(2));
-        assert_eq!(state("b", in_two).left("b", now), Some(Duration::from_secs(2)));
-        for none in [state("another", in_two), state("b", Some(now)), state("b", None)] {
-            assert_eq!(none.left("b", now), None, "{none:?}");
-        }
-    }
 }

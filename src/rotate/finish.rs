@@ -15,11 +15,11 @@ use crate::model::records::Stage;
 use crate::mysql::admin::rotation::{self, Accounts};
 use crate::mysql::connection::{LazyConnection, Location, Target};
 use crate::operations::session;
-use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use crate::os::runtime::exit::{ExitMessage, refused, usage};
 
 /// Returns what is left for the operator.
 pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<String, ExitMessage> {
-    let pending = Pending::read(&host.path, &host.config).map_err(|why| (Exit::Usage, why))?;
+    let pending = Pending::read(&host.path, &host.config).map_err(usage)?;
     let progress = host.progress().await.map_err(refused)?;
     let own = host.config.rotation.clone().filter(|own| match &pending {
         Some(pending) => {

@@ -10,13 +10,12 @@ use crate::model::records::Stage;
 use crate::mysql::admin::provision::{self, Server};
 use crate::mysql::admin::rotation::{self, Accounts};
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal};
-use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use crate::os::runtime::exit::{ExitMessage, refused, usage};
 
 const HEADER: &str = "# Written by `mysql-ha-agent rotate`. Protect it like MySQL's root password.\n";
 
 /// Returns what is left for the operator.
 pub(super) async fn prepare(host: &mut Host<'_>, args: &Options) -> Result<String, ExitMessage> {
-    let usage = |why: String| (Exit::Usage, why);
     let given = match &args.join {
         Some(file) => observe::secrets(file).and_then(|settings| Pending::of(settings, &host.config)).map(Some),
         None => Pending::read(&host.path, &host.config),

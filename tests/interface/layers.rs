@@ -19,8 +19,10 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("zookeeper", &["core", "model", "tls"]),
     // Fencing needs `os` for the clock and for SIGKILL.
     ("mysql", &["core", "os", "model", "store"]),
-    // A rewind uses only the local disk.
-    ("rewind", &["binlog", "core", "os", "model", "store"]),
+    (
+        "rewind",
+        &["binlog", "config", "core", "local_server", "model", "mysql", "operations", "os", "store", "zookeeper"],
+    ),
     // No ZooKeeper in these two: a failure that blocks the agent must not block the guard.
     ("local_server", &["config", "os", "model", "mysql", "store"]),
     ("guard", &["config", "core", "os", "local_server", "model", "mysql", "store"]),
@@ -55,17 +57,13 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "config",
             "core",
             "guard",
-            "os",
-            "http",
             "init",
-            "local_server",
             "model",
-            "mysql",
             "operations",
+            "os",
             "rewind",
             "rotate",
             "route",
-            "store",
             "zookeeper",
         ],
     ),

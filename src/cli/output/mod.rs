@@ -1,5 +1,5 @@
 //! Writes to a terminal or a pipe.
 
-pub(super) mod progress;
+pub(super) mod printer;
 pub(super) mod screen;
 pub(super) mod wrap;

@@ -39,10 +39,7 @@ pub fn set(snapshot: &ClusterSnapshot, name: &str, entry: Option<Maintenance>) -
     let mut entries: BTreeMap<String, Maintenance> = snapshot.maintenance.record().cloned().unwrap_or_default();
     entries.remove(name);
     entries.extend(entry.map(|entry| (name.to_owned(), entry)));
-    match snapshot.maintenance.version() {
-        Some(version) => Op::Set(Path::Maintenance, Record::Maintenance(entries), version),
-        None => Op::Create(Path::Maintenance, Record::Maintenance(entries)),
-    }
+    Op::put(Path::Maintenance, Record::Maintenance(entries), snapshot.maintenance.version())
 }
 
 /// Removes an entry that is over. A member's own agent ends a shutdown, and the primary's ends all others.

@@ -63,10 +63,7 @@ pub(crate) fn own_lease(ctx: &Context<'_>, epoch: u64, writes_enabled: bool) -> 
 
 /// Returns a write that replaces only the observed version of `lease`, or creates the node.
 pub(crate) fn write_lease(ctx: &Context<'_>, lease: Lease) -> Op {
-    match ctx.lease_node() {
-        Some(node) => Op::Set(Path::Lease, Record::Lease(lease), node.version),
-        None => Op::Create(Path::Lease, Record::Lease(lease)),
-    }
+    Op::put(Path::Lease, Record::Lease(lease), ctx.lease_node().map(|node| node.version))
 }
 
 /// Returns the lease for a claim. If no wait is needed it already records `writes_enabled`, which saves a renewal.

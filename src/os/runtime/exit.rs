@@ -40,6 +40,11 @@ impl From<Exit> for ExitCode {
     }
 }
 
+/// Returns the result of a subcommand whose arguments, configuration or host are unusable.
+pub(crate) fn usage(why: impl Into<String>) -> ExitMessage {
+    (Exit::Usage, why.into())
+}
+
 /// Returns the result of a subcommand that a safety rule refused before any change.
 pub(crate) fn refused(why: impl Into<String>) -> (Exit, String) {
     (Exit::Refused, format!("refused, nothing was changed: {}\n", why.into()))

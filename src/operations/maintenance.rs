@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use tokio::signal::ctrl_c;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::promote;
-use crate::cli::args::{MaintenanceArgs, MemberArgs};
-use crate::cli::output::screen::print_stderr;
 use crate::config::Config;
 use crate::core::admin::maintenance::{self, Needs};
 use crate::core::admin::promote::Options;
@@ -19,6 +17,7 @@ use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{Maintenance, MemberState};
 use crate::model::snapshot::ClusterSnapshot;
+use crate::operations::Reporter;
 use crate::operations::session::{self, Tree};
 use crate::operations::side_effects;
 use crate::os::clock;
@@ -26,8 +25,6 @@ use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::store::lock_holder;
 use crate::zookeeper::writer::Outcome;
 
-/// How long a switchover waits for its target, as in `promote`.
-const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the replicas get to report their new source after a switchover.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long `off` waits for the agent to resolve a problem, such as a replication error.
@@ -36,18 +33,27 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(15);
 const PROOF_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a waiting command says what it is waiting for.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a shutdown waits for ZooKeeper, allowing for one failed member.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a shutdown then waits to leave the sync set. That takes two reports and two heartbeats.
+/// How long a shutdown waits to leave the sync set. That takes two reports and two heartbeats.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 /// When a member returns to service if the announced shutdown has not happened.
 const SHUTDOWN_EXPIRY: Duration = Duration::from_secs(60);
 
+/// The options of `maintenance on`, which `docs/reference/cli.md` describes.
+pub(crate) struct Request<'a> {
+    pub name: Option<&'a str>,
+    pub timeout: Duration,
+    pub length: Option<Duration>,
+    pub reason: Option<&'a str>,
+    pub allow_newer: bool,
+    pub allow_no_failover: bool,
+    pub allow_degraded: bool,
+}
+
 /// Takes a member out of service. A request that does not take effect is withdrawn.
-pub(crate) async fn on(config: &Config, args: &MaintenanceArgs) -> Result<String, ExitMessage> {
-    let name = args.member.name.as_deref().unwrap_or(&config.name);
+pub(crate) async fn on(config: &Config, args: &Request<'_>, reporter: &dyn Reporter) -> Result<String, ExitMessage> {
+    let name = args.name.unwrap_or(&config.name);
     let (mut tree, node) = (session::open(config).await?, session::node_config(config, "maintenance")?);
-    promote::wait_for_running_switchover(&mut tree, SWITCHOVER_TIMEOUT).await;
+    promote::wait_for_running_switchover(&mut tree, promote::DEFAULT_TIMEOUT).await;
     let snapshot = tree.now();
     let previous = snapshot.maintenance_of(name).cloned();
     // Maintenance of a replica with `replica.sync: false` makes no difference to a failover.
@@ -62,13 +68,13 @@ pub(crate) async fn on(config: &Config, args: &MaintenanceArgs) -> Result<String
     let mut done = String::new();
     if is_primary {
         maintenance::check(&snapshot, name, needs).map_err(refused)?;
-        done = switch_over(config, &node, &mut tree, args).await?;
+        done = switch_over(config, &node, &mut tree, args, reporter).await?;
     }
     settle(&mut tree, check).await;
     let entry = Maintenance {
         at: clock::wall(),
         until: args.length.and_then(clock::wall_after),
-        reason: args.reason.clone().unwrap_or_default(),
+        reason: args.reason.unwrap_or_default().to_owned(),
         by: promote::asked_by(config, None),
         stopping: None,
         degrades: needs == Needs::Commits,
@@ -79,11 +85,11 @@ pub(crate) async fn on(config: &Config, args: &MaintenanceArgs) -> Result<String
         _ => (exit, format!("{done}{why}\n")),
     })?;
 
-    let mut wait = Wait::new(args.member.timeout);
+    let mut wait = Wait::new(args.timeout);
     // The operator has chosen not to fail over automatically in these cases.
     let chosen = [Readiness::Paused, Readiness::NotAutomatic];
     // Routers give running statements this long after the last read. It must not use up a short request.
-    let drain = config.route.drain.min(args.length.unwrap_or(Duration::MAX).min(args.member.timeout) / 4);
+    let drain = config.route.drain.min(args.length.unwrap_or(Duration::MAX).min(args.timeout) / 4);
     let gets_reads = |snapshot: &ClusterSnapshot| {
         maintenance::topology_with(snapshot, name).is_ok_and(|topology| topology.members[name].state != MemberState::Na)
     };
@@ -110,7 +116,7 @@ pub(crate) async fn on(config: &Config, args: &MaintenanceArgs) -> Result<String
                 return Ok(format!("{done}{name} is in maintenance{until}, and can be stopped\n{failover}\n"));
             }
         };
-        if !wait.goes_on(&mut tree, &why).await {
+        if !wait.goes_on(&mut tree, &why, reporter).await {
             break why;
         }
     };
@@ -123,19 +129,24 @@ pub(crate) async fn on(config: &Config, args: &MaintenanceArgs) -> Result<String
 }
 
 /// Ends a member's maintenance. It stays ended even if the member does not come back in time.
-pub(crate) async fn off(config: &Config, args: &MemberArgs) -> Result<String, ExitMessage> {
-    let name = args.name.as_deref().unwrap_or(&config.name);
+pub(crate) async fn off(
+    config: &Config,
+    name: Option<&str>,
+    timeout: Duration,
+    reporter: &dyn Reporter,
+) -> Result<String, ExitMessage> {
+    let name = name.unwrap_or(&config.name);
     let (mut tree, node) = (session::open(config).await?, session::node_config(config, "maintenance")?);
     let is_member = |snapshot: &ClusterSnapshot| maintenance::topology_with(snapshot, name).map(drop);
     is_member(&tree.now()).map_err(refused)?;
     store(&tree, name, None, is_member).await?;
     let target = tree.now().lease.record().map(|lease| lease.watermark.clone()).unwrap_or_default();
-    let (mut wait, mut last_progress) = (Wait::new(args.timeout), Instant::now());
+    let (mut wait, mut last_progress) = (Wait::new(timeout), Instant::now());
     while let Some(why) = maintenance::why_not_back(&tree.now(), name, &target) {
         if !maintenance::needs_operator(&tree.now(), name) {
             last_progress = Instant::now();
         }
-        if last_progress.elapsed() > REPAIR_TIMEOUT || !wait.goes_on(&mut tree, &why).await {
+        if last_progress.elapsed() > REPAIR_TIMEOUT || !wait.goes_on(&mut tree, &why, reporter).await {
             return Err((Exit::No, format!("maintenance is off, but {why}; hint: mysql-ha-agent status\n")));
         }
     }
@@ -144,7 +155,7 @@ pub(crate) async fn off(config: &Config, args: &MemberArgs) -> Result<String, Ex
         let forecast = session::status(&mut tree, &node).await.failover;
         let failover = forecast.as_ref().map(Forecast::summary).unwrap_or_default();
         let is_unproven = forecast.is_some_and(|forecast| forecast.is_one_of(&[Readiness::Unproven]));
-        if !is_unproven || !wait.goes_on(&mut tree, &failover).await {
+        if !is_unproven || !wait.goes_on(&mut tree, &failover, reporter).await {
             return Ok(format!("{name} is in service\n{failover}\n"));
         }
     }
@@ -165,8 +176,7 @@ pub(crate) async fn before_shutdown(config: &Config) -> String {
 
 async fn leave_sync_set(config: &Config) -> Result<(), String> {
     let name = config.name.as_str();
-    let opened = timeout(CONNECT_TIMEOUT, session::open(config)).await;
-    let mut tree = opened.map_err(|_| "timed out waiting for ZooKeeper")?.map_err(|(_, why)| why)?;
+    let mut tree = session::open_briefly(config).await?;
     if tree.now().maintenance_of(name).is_some() {
         return maintenance::why_not_out(&tree.now(), name).map_or(Ok(()), Err);
     }
@@ -202,7 +212,8 @@ fn check_replica(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result
 async fn settle(tree: &mut Tree, check: impl Fn(&ClusterSnapshot) -> Result<(), String>) {
     let snapshot = tree.now();
     let switched = snapshot.topology.record().filter(|topology| topology.reason == Reason::Switchover);
-    if switched.is_some_and(|topology| clock::between(&topology.since, &clock::wall()) < Some(SWITCHOVER_TIMEOUT)) {
+    if switched.is_some_and(|topology| clock::between(&topology.since, &clock::wall()) < Some(promote::DEFAULT_TIMEOUT))
+    {
         tree.wait(SETTLE_TIMEOUT, |snapshot| check(snapshot).ok()).await;
     }
 }
@@ -211,7 +222,8 @@ async fn switch_over(
     config: &Config,
     node: &NodeConfig,
     tree: &mut Tree,
-    args: &MaintenanceArgs,
+    args: &Request<'_>,
+    reporter: &dyn Reporter,
 ) -> Result<String, ExitMessage> {
     let snapshot = tree.now();
     let mut plan = promote::plan(node, &snapshot, Options { allow_newer: args.allow_newer, ..Options::default() });
@@ -220,7 +232,7 @@ async fn switch_over(
     }
     plan.warnings = side_effects::inspect(config, &snapshot, plan.to.as_deref()).await;
     let by = promote::asked_by(config, Some("maintenance"));
-    promote::promote(tree, &plan, args.member.timeout.min(SWITCHOVER_TIMEOUT), by).await
+    Ok(promote::execute(tree, plan, args.timeout.min(promote::DEFAULT_TIMEOUT), by, reporter).await?.text)
 }
 
 /// Sets or removes a member's entry if `check` passes. Of two concurrent requests, one sees the other's entry.
@@ -276,13 +288,13 @@ impl Wait {
     }
 
     /// Waits for the next change. Returns false after the time limit, or on Ctrl-C.
-    async fn goes_on(&mut self, tree: &mut Tree, why: &str) -> bool {
+    async fn goes_on(&mut self, tree: &mut Tree, why: &str, reporter: &dyn Reporter) -> bool {
         if self.started.elapsed() >= self.limit {
             return false;
         }
         if self.reported.elapsed() >= PROGRESS_INTERVAL {
             self.reported = Instant::now();
-            print_stderr(&format!("waiting: {why}"));
+            reporter.note(&format!("waiting: {why}"));
         }
         tokio::select! {
             () = tree.changed() => true,

@@ -19,20 +19,19 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{maintenance, promote};
+use super::{Reporter, maintenance, promote};
 use crate::config::Config;
 use crate::config::sections::Endpoint;
 use crate::local_server::mysqld;
 use crate::model::records::{DurabilityMode, Mode};
 use crate::mysql::fencing::stop::Stop;
+use crate::operations::local_lease;
 use crate::operations::session;
 use crate::os::clock;
 use crate::os::files::presence;
 use crate::os::mysqld::process::{FindError, Mysqld};
-use crate::os::runtime::exit::Exit;
+use crate::os::runtime::exit::{Exit, ExitMessage};
 
-/// Timeout for reading the cluster state, allowing for one failed ZooKeeper member.
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for the switchover after the target has published a fresh observation.
 const SWITCHOVER_TIME: Duration = Duration::from_secs(1);
 /// Extra time for submitting and withdrawing the request.
@@ -41,27 +40,27 @@ const REQUEST_TIME: Duration = Duration::from_secs(1);
 const BUDGET: Duration = Duration::from_secs(5);
 
 /// Prepares the local server for a shutdown.
-pub(crate) async fn prestop(config: &Config) -> (Exit, String) {
+pub(crate) async fn prestop(config: &Config, reporter: &dyn Reporter) -> Result<String, ExitMessage> {
     // An agent that holds a lease was started in another mode, and its commits still need the fence.
-    if config.failover.mode == Mode::Observe && session::may_write_for(config).is_none() {
-        return (Exit::Done, "nothing was changed: failover.mode is observe\n".to_owned());
+    if config.failover.mode == Mode::Observe && local_lease::may_write_for(config).is_none() {
+        return Ok("nothing was changed: failover.mode is observe\n".to_owned());
     }
-    if let Err(refusal) = mysqld::check_process(config) {
-        return refusal;
-    }
+    mysqld::check_process(config)?;
     // Record the stop before the switchover too. If a fence kills mysqld meanwhile, it must not be restarted.
-    if find_and_record_stop(config).is_err() {
-        return (Exit::Done, "mysqld is not running\n".to_owned());
+    if find_and_record_stop(config, reporter).is_err() {
+        return Ok("mysqld is not running\n".to_owned());
     }
     let preparation = leave_service(config).await;
-    let (exit, text) = prepare_stop(config).await;
-    (exit, preparation + &text)
+    match prepare_stop(config, reporter).await {
+        Ok(text) => Ok(preparation + &text),
+        Err(why) => Err((Exit::MysqlUnreachable, preparation + &why)),
+    }
 }
 
 /// Gives up the primary role, then the place in the sync set, and describes the result. A primary keeps its role if
 /// `exit_grace` allows a restart.
 async fn leave_service(config: &Config) -> String {
-    if session::may_write_for(config).is_none() {
+    if local_lease::may_write_for(config).is_none() {
         return maintenance::before_shutdown(config).await;
     }
     if !config.heartbeat.exit_grace.is_zero() {
@@ -75,28 +74,26 @@ async fn leave_service(config: &Config) -> String {
 
 /// Switches over and returns the new primary's name.
 async fn switch_over(config: &Config) -> Result<String, String> {
-    let timed_out = |_| "timed out waiting for ZooKeeper".to_owned();
-    let opened = timeout(READ_TIMEOUT, session::open(config)).await.map_err(timed_out)?;
-    let mut tree = opened.map_err(|(_, why)| why)?;
+    let mut tree = session::open_briefly(config).await?;
     // The primary needs an observation from the target made at least one heartbeat after the request. The target
     // publishes once per renewal interval.
     let observation = config.heartbeat.interval + config.zookeeper.renew_interval;
     let hook = config.hooks.pre_demote.as_ref().map_or(Duration::ZERO, |_| config.hooks.timeout);
     let limit = observation + hook + config.switchover.drain_timeout + SWITCHOVER_TIME;
-    let switchover = promote::hand_over(config, &mut tree, limit, promote::asked_by(config, Some("prestop")));
+    let switchover = promote::before_stop(config, &mut tree, limit);
     // Leave time to withdraw the request. Otherwise it could be executed while mysqld is being fenced.
-    timeout(limit + REQUEST_TIME, switchover).await.map_err(timed_out)?
+    timeout(limit + REQUEST_TIME, switchover).await.map_err(|_| "timed out waiting for ZooKeeper")?
 }
 
 /// Finds mysqld and records that it is stopping. Returns `None` if the socket does not identify it.
 ///
 /// # Errors
 /// mysqld is not running.
-fn find_and_record_stop(config: &Config) -> Result<Option<Arc<Mysqld>>, FindError> {
+fn find_and_record_stop(config: &Config, reporter: &dyn Reporter) -> Result<Option<Arc<Mysqld>>, FindError> {
     let Endpoint::Socket(socket) = &config.mysql.endpoint else { return Ok(None) };
     match Mysqld::find(Some(socket), None) {
         Some(Ok(mysqld)) => {
-            record_stop(config, &mysqld);
+            record_stop(config, &mysqld, reporter);
             Ok(Some(Arc::new(mysqld)))
         }
         Some(Err(error @ FindError::NoListener { .. })) => Err(error),
@@ -104,37 +101,37 @@ fn find_and_record_stop(config: &Config) -> Result<Option<Arc<Mysqld>>, FindErro
     }
 }
 
-async fn prepare_stop(config: &Config) -> (Exit, String) {
-    let Ok(mysqld) = find_and_record_stop(config) else {
-        return (Exit::Done, "mysqld is no longer running\n".to_owned());
+/// Fences mysqld, and describes the result. An error means that it is not safe to stop.
+async fn prepare_stop(config: &Config, reporter: &dyn Reporter) -> Result<String, String> {
+    let Ok(mysqld) = find_and_record_stop(config, reporter) else {
+        return Ok("mysqld is no longer running\n".to_owned());
     };
     let (_sender, process) = watch::channel(mysqld);
     let may_wait = config.failover.durability == DurabilityMode::Lossless;
     let (stop, report) = mysqld::fence(config, process).before_stop(BUDGET, may_wait).await;
     let hazard = "a clean shutdown may report unacknowledged commits as successful";
-    let (exit, mut text) = match stop {
-        Stop::Gone => return (Exit::Done, "mysqld is no longer running\n".to_owned()),
+    let problems = report.problems.join("; ");
+    let delays = if problems.is_empty() { problems } else { format!(" (delayed by: {problems})") };
+    match stop {
+        Stop::Gone => Ok("mysqld is no longer running\n".to_owned()),
         Stop::Ready => {
-            (Exit::Done, "mysqld can be stopped: no commits are waiting for a semi-sync acknowledgement".to_owned())
+            Ok(format!("mysqld can be stopped: no commits are waiting for a semi-sync acknowledgement{delays}\n"))
         }
-        Stop::Killed(why) => (Exit::Done, format!("mysqld was killed because {hazard}: {why}")),
-        Stop::NotSafe(why) => (Exit::MysqlUnreachable, format!("mysqld was left running; {hazard}: {why}")),
-    };
-    if !report.problems.is_empty() {
-        text.push_str(&format!(" (delayed by: {})", report.problems.join("; ")));
+        Stop::Killed(why) => Ok(format!("mysqld was killed because {hazard}: {why}{delays}\n")),
+        Stop::NotSafe(why) => Err(format!("mysqld was left running; {hazard}: {why}{delays}\n")),
     }
-    (exit, text + "\n")
 }
 
 /// Records that this incarnation is being stopped. A failure does not block the stop. If `run_dir` is missing, no agent
 /// has run since boot, so the record has no reader.
-fn record_stop(config: &Config, mysqld: &Mysqld) {
+fn record_stop(config: &Config, mysqld: &Mysqld, reporter: &dyn Reporter) {
     let path = presence::stop_path(&config.run_dir, &config.cluster, &config.name);
     let result = clock::boot_id()
         .and_then(|boot_id| presence::write_stop_record(&path, &mysqld.incarnation(&boot_id), clock::now()));
     if let Err(error) = result
         && error.kind() != std::io::ErrorKind::NotFound
     {
-        eprintln!("warning: cannot record the mysqld shutdown in {}, continuing: {error}", path.display());
+        reporter
+            .note(&format!("warning: cannot record the mysqld shutdown in {}, continuing: {error}", path.display()));
     }
 }

@@ -27,6 +27,7 @@ use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::actions::{accounts, commit_delay, flushing};
 use crate::mysql::admin::leave;
 use crate::mysql::connection::LazyConnection;
+use crate::operations::Reporter;
 use crate::operations::session::{self, Tree};
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::store::{self, StateDir, StoreError, cluster_mismatch};
@@ -48,7 +49,7 @@ fn after_removal(error: impl std::fmt::Display) -> ExitMessage {
 }
 
 /// Leaves the cluster.
-pub(crate) async fn leave(config: &Config) -> Result<String, ExitMessage> {
+pub(crate) async fn leave_cluster(config: &Config, reporter: &dyn Reporter) -> Result<String, ExitMessage> {
     // In the wrong cluster's tree the server would look like a non-member and lose its read-only settings.
     if let Some(why) = cluster_mismatch(&config.state_dir, &config.cluster) {
         return Err(refused(why));
@@ -92,7 +93,7 @@ pub(crate) async fn leave(config: &Config) -> Result<String, ExitMessage> {
         )));
     }
     let text = match member.filter(|member| member.server_uuid == uuid) {
-        Some(_) => member_leaves(config, &mut tree, &mut conn).await?,
+        Some(_) => member_leaves(config, &mut tree, &mut conn, reporter).await?,
         None => {
             // A non-member must not acknowledge, but an interrupted `leave` may have left semi-sync on. Before
             // adoption, semi-sync is not ours to change.
@@ -113,15 +114,15 @@ pub(crate) async fn leave(config: &Config) -> Result<String, ExitMessage> {
     let locked = accounts::locked_for_members(&mut conn, QUERY_TIMEOUT).await.unwrap_or_default();
     let locked: Vec<String> = locked.into_iter().map(|(account, _)| account).collect();
     if !locked.is_empty() {
-        eprintln!(
+        reporter.note(&format!(
             "warning: accounts that the agent locked on this server are still locked: {}\n\
              hint: ALTER USER … ACCOUNT UNLOCK",
             locked.join(", ")
-        );
+        ));
     }
     // Best effort: leftover files are harmless unless an agent runs here again.
     for error in store::remove_all(config) {
-        eprintln!("warning: {error}");
+        reporter.note(&format!("warning: {error}"));
     }
     let has_others = snapshot.topology.record().is_some_and(|it| it.members.keys().any(|name| *name != config.name));
     let secrets = if has_others { secrets_left_on(config, &config.name) } else { String::new() };
@@ -133,7 +134,12 @@ pub(crate) async fn leave(config: &Config) -> Result<String, ExitMessage> {
     ))
 }
 
-async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnection) -> Result<String, ExitMessage> {
+async fn member_leaves(
+    config: &Config,
+    tree: &mut Tree,
+    conn: &mut LazyConnection,
+    reporter: &dyn Reporter,
+) -> Result<String, ExitMessage> {
     let snapshot = tree.now();
     let Some(topology) = snapshot.topology.present() else { return Err(refused("cannot read the topology")) };
     if topology.record.members.len() == 1 {
@@ -157,7 +163,7 @@ async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnecti
         && let Err(error) = leave::mark(&mut LazyConnection::new(target), &config.heartbeat.schema).await
     {
         let warning = format!("warning: blocked commits on the primary must wait for its next commit: {error}");
-        crate::cli::output::screen::print_stderr(&warning);
+        reporter.note(&warning);
     }
     removed?;
     Ok(format!("{} has left the cluster; replication continues without semi-sync", config.name))

@@ -6,6 +6,7 @@ use crate::config::Config;
 use crate::model::action::{Op, Path, Record};
 use crate::model::records::{Mode, Pause};
 use crate::model::snapshot::ClusterSnapshot;
+use crate::model::time::milliseconds;
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage};
@@ -40,16 +41,12 @@ pub(crate) async fn pause(
     let pause = Pause {
         operation: clock::new_instance().unwrap_or_else(|_| clock::wall().0),
         at: clock::wall(),
-        for_ms: length.map(|length| u64::try_from(length.as_millis()).unwrap_or(u64::MAX)),
+        for_ms: length.map(milliseconds),
         reason: reason.unwrap_or_default().to_owned(),
     };
     // Remember an active pause, to restore it if ours is not confirmed.
     let previous = snapshot.pause.record().filter(|previous| is_confirmed(&snapshot, &previous.operation)).cloned();
-    let record = Record::Pause(pause.clone());
-    let op = match snapshot.pause.version() {
-        Some(version) => Op::Set(Path::Pause, record, version),
-        None => Op::Create(Path::Pause, record),
-    };
+    let op = Op::put(Path::Pause, Record::Pause(pause.clone()), snapshot.pause.version());
     match session::stored(tree.write(op).await) {
         // An unanswered write may still have succeeded. The lease will show it.
         Ok(()) | Err((Exit::Unknown, _)) => {}

@@ -16,7 +16,8 @@ use crate::local_server::mysqld;
 use crate::model::records::Mode;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::fencing::fence::Fenced;
-use crate::operations::session::{self, may_write_for};
+use crate::operations::local_lease::may_write_for;
+use crate::operations::session;
 use crate::os::runtime::exit::{Exit, ExitMessage};
 use crate::store;
 
@@ -35,10 +36,20 @@ pub(crate) struct FenceOutput {
     pub fence_step: Option<&'static str>,
     /// Whether the marker that keeps the agent from enabling writes was written.
     pub marked: bool,
-    /// `given_up`, `not_held`, `held`, or `unknown` without ZooKeeper.
-    pub lease: &'static str,
+    pub lease: Lease,
     /// The human-readable result.
     pub text: String,
+}
+
+/// What became of this server's lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Lease {
+    GivenUp,
+    NotHeld,
+    Held,
+    /// ZooKeeper is unreachable.
+    Unknown,
 }
 
 /// Fences the local server, escalating as far as necessary.
@@ -88,33 +99,33 @@ async fn escalate(config: &Config) -> Result<(&'static str, Option<&'static str>
 }
 
 /// Waits for the agent to release the lease. `held_lease` is whether it held it before the fence.
-async fn wait_for_release(config: &Config, held_lease: bool) -> (&'static str, String) {
+async fn wait_for_release(config: &Config, held_lease: bool) -> (Lease, String) {
     let Ok(mut tree) = session::open(config).await else {
         let text = "ZooKeeper is unreachable: if this server holds the lease, failover waits until the lease is \
              released or expires\n";
-        return ("unknown", text.to_owned());
+        return (Lease::Unknown, text.to_owned());
     };
     let holds_lease = |snapshot: &ClusterSnapshot| snapshot.master.record().is_some_and(|it| it.name == config.name);
     let held_lease = held_lease || holds_lease(&tree.now());
     tree.until(RELEASE_TIMEOUT, |snapshot| !holds_lease(snapshot)).await;
     let snapshot = tree.now();
     let lease = match (held_lease, holds_lease(&snapshot)) {
-        (_, true) => "held",
-        (true, false) => "given_up",
-        (false, false) => "not_held",
+        (_, true) => Lease::Held,
+        (true, false) => Lease::GivenUp,
+        (false, false) => Lease::NotHeld,
     };
     (lease, role_consequence(&config.name, lease, &snapshot))
 }
 
 /// Describes the effect on the primary role and what happens next.
-fn role_consequence(name: &str, lease: &str, snapshot: &ClusterSnapshot) -> String {
+fn role_consequence(name: &str, lease: Lease, snapshot: &ClusterSnapshot) -> String {
     let topology = snapshot.topology.record();
     let other_primary = topology.and_then(|topology| topology.primary.as_deref()).filter(|primary| *primary != name);
     let others = || snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.name != name);
     let paused = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some());
     let automatic = others().any(|agent| agent.mode == Mode::Automatic && candidates::allows_promotion(agent));
     let next = match other_primary {
-        Some(primary) if lease == "given_up" => format!("{primary} has taken over"),
+        Some(primary) if lease == Lease::GivenUp => format!("{primary} has taken over"),
         Some(primary) => format!("{primary} is the primary"),
         None if paused => {
             "automatic failover is paused; hint: run 'mysql-ha-agent resume' or 'mysql-ha-agent promote NAME'"
@@ -127,23 +138,23 @@ fn role_consequence(name: &str, lease: &str, snapshot: &ClusterSnapshot) -> Stri
         None => "the best replica will be promoted automatically".to_owned(),
     };
     let role = match lease {
-        "given_up" => format!("lease released: this server is no longer the primary\n{next}"),
-        "held" => format!("lease not released yet (is the agent running?)\nafter the lease expires: {next}"),
+        Lease::GivenUp => format!("lease released: this server is no longer the primary\n{next}"),
+        Lease::Held => format!("lease not released yet (is the agent running?)\nafter the lease expires: {next}"),
         _ => format!("no role change: this server did not hold the lease\n{next}"),
     };
     format!("{role}\nthis server replicates and votes, but cannot be promoted until 'mysql-ha-agent unfence'\n")
 }
 
 /// Clears the manual fence.
-pub(crate) fn unfence(config: &Config) -> ExitMessage {
+pub(crate) fn unfence(config: &Config) -> Result<String, ExitMessage> {
     match store::manual_fence(&config.state_dir).remove() {
         Ok(true) => {
             let text = "unfenced: the agent decides whether the server becomes writable\n\
                  without a running agent, the server stays read-only and offline_mode is unchanged\n";
-            (Exit::Done, text.to_owned())
+            Ok(text.to_owned())
         }
-        Ok(false) => (Exit::Done, "the server was not manually fenced\n".to_owned()),
-        Err(error) => (Exit::No, format!("still fenced: {error}\n")),
+        Ok(false) => Ok("the server was not manually fenced\n".to_owned()),
+        Err(error) => Err((Exit::No, format!("still fenced: {error}"))),
     }
 }
 
@@ -175,14 +186,14 @@ mod tests {
     #[test]
     fn describes_the_effect_on_the_primary_role() {
         for (lease, primary, mode, parts) in [
-            ("given_up", None, "automatic", ["lease released", "promoted automatically"]),
-            ("given_up", None, "manual", ["lease released", "promote NAME"]),
-            ("given_up", Some("db2"), "manual", ["lease released", "db2 has taken over"]),
-            ("held", Some("db1"), "automatic", ["not released yet", "after the lease expires"]),
-            ("not_held", Some("db2"), "automatic", ["no role change", "db2 is the primary"]),
+            (Lease::GivenUp, None, "automatic", ["lease released", "promoted automatically"]),
+            (Lease::GivenUp, None, "manual", ["lease released", "promote NAME"]),
+            (Lease::GivenUp, Some("db2"), "manual", ["lease released", "db2 has taken over"]),
+            (Lease::Held, Some("db1"), "automatic", ["not released yet", "after the lease expires"]),
+            (Lease::NotHeld, Some("db2"), "automatic", ["no role change", "db2 is the primary"]),
         ] {
             let text = role_consequence("db1", lease, &snapshot(primary, mode));
-            assert!(parts.iter().all(|part| text.contains(part)) && text.contains("unfence"), "{lease}: {text}");
+            assert!(parts.iter().all(|part| text.contains(part)) && text.contains("unfence"), "{lease:?}: {text}");
         }
     }
 }

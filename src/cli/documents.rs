@@ -10,7 +10,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 
 use crate::cli::args::Cli;
-use crate::os::runtime::exit::Exit;
+use crate::os::runtime::exit::{Exit, ExitMessage};
 
 /// System administration (`man 8 mysql-ha-agent`).
 const SECTION: &str = "8";
@@ -19,11 +19,9 @@ const SHELLS: [(Shell, &str); 3] =
     [(Shell::Bash, "mysql-ha-agent"), (Shell::Zsh, "_mysql-ha-agent"), (Shell::Fish, "mysql-ha-agent.fish")];
 
 /// Writes `man/*.8`, `bash/`, `zsh/` and `fish/` into `dir`.
-pub(crate) fn documents(dir: &Path) -> (Exit, String) {
-    match write(dir) {
-        Ok(()) => (Exit::Done, format!("wrote man pages and shell completions to {}\n", dir.display())),
-        Err(error) => (Exit::No, format!("cannot write to {}: {error}\n", dir.display())),
-    }
+pub(crate) fn documents(dir: &Path) -> Result<String, ExitMessage> {
+    write(dir).map_err(|error| (Exit::No, format!("cannot write to {}: {error}", dir.display())))?;
+    Ok(format!("wrote man pages and shell completions to {}\n", dir.display()))
 }
 
 fn write(dir: &Path) -> io::Result<()> {
@@ -54,7 +52,7 @@ mod tests {
     #[test]
     fn every_subcommand_has_a_man_page_and_completions() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(documents(dir.path()).0, Exit::Done);
+        documents(dir.path()).unwrap();
         let read = |path: &str| fs::read_to_string(dir.path().join(path)).unwrap_or_else(|e| panic!("{path}: {e}"));
         let completed = SHELLS.map(|(shell, name)| read(&format!("{shell}/{name}")));
         for subcommand in Cli::command().get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
@@ -69,7 +67,7 @@ mod tests {
 
     #[test]
     fn reports_an_unwritable_directory() {
-        let (exit, text) = documents(Path::new("/proc/nowhere"));
+        let (exit, text) = documents(Path::new("/proc/nowhere")).unwrap_err();
         assert!(exit == Exit::No && text.contains("/proc/nowhere"), "{text}");
     }
 }

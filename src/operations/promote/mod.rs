@@ -2,14 +2,14 @@
 
 mod dry_run;
 mod failover_plan;
-pub(crate) mod handover;
+mod handover;
 pub(crate) mod plan;
 
 use std::time::Duration;
 
+use serde::Serialize;
 use tokio::signal::ctrl_c;
 
-use crate::cli::output::screen::print_stderr;
 use crate::config::Config;
 use crate::core::admin::promote::{Options, can_switch_over, failover_target, switchover_target};
 use crate::core::context::Context;
@@ -23,12 +23,70 @@ use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{Progress, SwitchoverRequest};
 use crate::model::snapshot::ClusterSnapshot;
-use crate::model::time::Moment;
+use crate::model::time::{Moment, milliseconds};
+use crate::operations::Reporter;
 use crate::operations::session::{self, Tree};
+use crate::operations::side_effects::{self, Warning};
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use dry_run::{Downtime, DryRunReport};
 use plan::{Candidate, Plan};
+
+/// How long a switchover waits for its target, unless the operator says otherwise.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A completed promotion; the JSON form of `promote --json`.
+#[derive(Serialize)]
+pub(crate) struct Promoted {
+    from: String,
+    to: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<Warning>,
+    /// The human-readable result, with the warnings.
+    #[serde(skip)]
+    pub text: String,
+}
+
+/// Switches over, or fails over if no primary can.
+pub(crate) async fn promote(
+    config: &Config,
+    options: Options<'_>,
+    timeout: Duration,
+    reporter: &dyn Reporter,
+) -> Result<Promoted, ExitMessage> {
+    let (mut tree, _, plan) = prepare(config, options).await?;
+    execute(&mut tree, plan, timeout, asked_by(config, None), reporter).await
+}
+
+/// Returns what [`promote`] would do.
+pub(crate) async fn dry_run(config: &Config, options: Options<'_>) -> Result<Plan, ExitMessage> {
+    let (tree, node, plan) = prepare(config, options).await?;
+    Ok(Plan { dry_run_report: Some(dry_run_report(config, &node, &tree, &plan).await), ..plan })
+}
+
+async fn prepare(config: &Config, options: Options<'_>) -> Result<(Tree, NodeConfig, Plan), ExitMessage> {
+    let (mut tree, node) = (session::open(config).await?, session::node_config(config, "promote")?);
+    await_final_reports(&node, &mut tree, options).await;
+    let mut plan = plan(&node, &tree.now(), options);
+    plan.warnings.extend(side_effects::inspect(config, &tree.now(), plan.to.as_deref().or(options.target)).await);
+    Ok((tree, node, plan))
+}
+
+/// Switches over to the best candidate if this server is the primary. Ends with [`Exit::Done`] if another one is.
+pub(crate) async fn handover(config: &Config, reporter: &dyn Reporter) -> Result<Promoted, ExitMessage> {
+    let mut tree = session::open(config).await?;
+    let plan = plan_handover(config, &mut tree, DEFAULT_TIMEOUT).await?;
+    execute(&mut tree, plan, DEFAULT_TIMEOUT, asked_by(config, Some("handover")), reporter).await
+}
+
+/// Plans an unattended switchover. It looks for no side effects, because a shutdown must not wait for other members.
+async fn plan_handover(config: &Config, tree: &mut Tree, limit: Duration) -> Result<Plan, ExitMessage> {
+    let node = session::node_config(config, "promote")?;
+    wait_for_running_switchover(tree, limit).await;
+    let snapshot = tree.now();
+    let plan = plan(&node, &snapshot, Options::default());
+    handover::reason_to_stay(config, &snapshot, &plan).map_or(Ok(plan), Err)
+}
 
 /// Evaluates the candidates and plans the promotion.
 pub(crate) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Options<'_>) -> Plan {
@@ -62,7 +120,7 @@ pub(crate) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Optio
 
 /// Gives the replicas time to report what they received just before the primary failed. Their earlier records lack
 /// those transactions, and the plan would call them lost.
-pub(crate) async fn await_final_reports(node: &NodeConfig, tree: &mut Tree, options: Options<'_>) {
+async fn await_final_reports(node: &NodeConfig, tree: &mut Tree, options: Options<'_>) {
     let is_settled = |snapshot: &ClusterSnapshot| {
         let plan = plan(node, snapshot, Options { force: false, ..options });
         !plan.after_loss || plan.refused.is_none()
@@ -81,7 +139,7 @@ fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<Obstacle>) -> Candi
 }
 
 /// Builds the dry-run report.
-pub(crate) async fn dry_run_report(config: &Config, node: &NodeConfig, tree: &Tree, plan: &Plan) -> DryRunReport {
+async fn dry_run_report(config: &Config, node: &NodeConfig, tree: &Tree, plan: &Plan) -> DryRunReport {
     let snapshot = tree.now();
     let view = session::view(node, &snapshot);
     let ctx = Context { view: &view, now: clock::now() };
@@ -127,17 +185,25 @@ pub(crate) fn asked_by(config: &Config, subcommand: Option<&str>) -> String {
     format!("{subcommand}{account} on {}", config.name)
 }
 
-/// Executes the plan on behalf of `by`. Describes the result, with the plan's warnings.
-pub(crate) async fn promote(
+/// Executes the plan on behalf of `by`, unless it is refused.
+pub(super) async fn execute(
     tree: &mut Tree,
-    plan: &Plan,
+    plan: Plan,
     timeout: Duration,
     by: String,
-) -> Result<String, ExitMessage> {
-    let request = request(tree, plan, timeout, by).ok_or_else(|| (Exit::Refused, plan.text()))?;
+    reporter: &dyn Reporter,
+) -> Result<Promoted, ExitMessage> {
+    let request = request(tree, &plan, timeout, by)?;
     let (from, to, started) = (&request.from, &request.to, clock::now());
+    if plan.forced {
+        // Show the operator the risks before acting.
+        reporter.note(&plan.text());
+    }
+    if plan.after_loss {
+        await_released_switchover(tree, reporter).await?;
+    }
     submit(tree, &request).await?;
-    let result = await_result(tree, &request, timeout).await;
+    let (result, is_cancelled) = await_result(tree, &request, timeout, reporter).await;
     let voided = |current: &SwitchoverRequest| {
         let epoch = tree.now().topology.record().map(|topology| topology.epoch);
         matches!(current.progress, Progress::Requested | Progress::Refused) && epoch > Some(request.epoch)
@@ -164,7 +230,7 @@ pub(crate) async fn promote(
             Ok(format!("{to} is the primary: another role change completed first ({ms:.0} ms)\n"))
         }
         Progress::Requested => Err(see_status(Exit::No, "another server was promoted first")),
-        Progress::Refused if detail == CANCELLED => Err((Exit::No, detail)),
+        Progress::Refused if is_cancelled => Err((Exit::No, detail)),
         Progress::Refused if plan.after_loss => Err((Exit::No, format!("not promoted: {detail}"))),
         Progress::Refused => Err(refused(detail)),
         _ => Err((Exit::No, format!("switchover rolled back: {detail}"))),
@@ -178,18 +244,22 @@ pub(crate) async fn promote(
         ));
     }
     text.extend(plan.warnings.iter().map(ToString::to_string));
-    Ok(text)
+    Ok(Promoted { from: request.from, to: request.to, warnings: plan.warnings, text })
 }
 
-/// Converts the plan to a request, or returns `None` if there is nothing to execute.
-fn request(tree: &Tree, plan: &Plan, timeout: Duration, by: String) -> Option<SwitchoverRequest> {
-    Some(SwitchoverRequest {
+/// Converts the plan to a request, unless it is refused.
+fn request(tree: &Tree, plan: &Plan, timeout: Duration, by: String) -> Result<SwitchoverRequest, ExitMessage> {
+    let epoch = tree.now().topology.record().map(|topology| topology.epoch);
+    let (None, Some(from), Some(to), Some(epoch)) = (&plan.refused, plan.from.clone(), plan.to.clone(), epoch) else {
+        return Err((Exit::Refused, plan.text()));
+    };
+    Ok(SwitchoverRequest {
         operation: clock::new_instance().unwrap_or_else(|_| clock::wall().0),
-        epoch: tree.now().topology.record()?.epoch,
-        from: plan.from.clone()?,
-        to: plan.to.clone()?,
+        epoch,
+        from,
+        to,
         by: Some(by),
-        timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
+        timeout_ms: milliseconds(timeout),
         at: clock::wall(),
         progress: Progress::Requested,
         detail: String::new(),
@@ -201,22 +271,16 @@ fn request(tree: &Tree, plan: &Plan, timeout: Duration, by: String) -> Option<Sw
     })
 }
 
-/// Switches over to the best candidate if this server is the primary, and returns its name once it is promoted. The
-/// request is withdrawn after `limit`, which includes waiting for another switchover.
+/// Like [`handover()`], for `prestop`, which has no time for a grace period. Returns the new primary's name. The request
+/// is withdrawn after `limit`, which includes waiting for another switchover.
 ///
 /// # Errors
 /// Why the role did not move. A switchover whose lease was already released may still complete.
-pub(super) async fn hand_over(config: &Config, tree: &mut Tree, limit: Duration, by: String) -> Result<String, String> {
+pub(super) async fn before_stop(config: &Config, tree: &mut Tree, limit: Duration) -> Result<String, String> {
     let started = clock::now();
-    wait_for_running_switchover(tree, limit).await;
+    let plan = plan_handover(config, tree, limit).await.map_err(|(_, why)| why)?;
     let limit = limit.saturating_sub(clock::now().since(started));
-    let node = session::node_config(config, "promote").map_err(|(_, why)| why)?;
-    let snapshot = tree.now();
-    let plan = plan(&node, &snapshot, Options::default());
-    if let Some((_, why)) = handover::reason_to_stay(config, &snapshot, &plan) {
-        return Err(why);
-    }
-    let request = request(tree, &plan, limit, by).ok_or_else(|| plan.text())?;
+    let request = request(tree, &plan, limit, asked_by(config, Some("prestop"))).map_err(|(_, why)| why)?;
     submit(tree, &request).await.map_err(|(_, why)| why)?;
     let result = tree.wait(limit, |snapshot| {
         let current = snapshot.switchover.record().filter(|current| current.operation == request.operation)?;
@@ -284,12 +348,15 @@ fn describe_wait(snapshot: &ClusterSnapshot, request: &SwitchoverRequest) -> Str
     format!("waiting for the agent on {} to start the switchover; hint: mysql-ha-agent status", request.from)
 }
 
-/// The answer to a request that was withdrawn with Ctrl-C.
-const CANCELLED: &str = "the promotion was cancelled";
-
 /// Waits for the result, and withdraws a request that has not started in time, or on Ctrl-C. A release or a claim
-/// updates the request in the same transaction, so a withdrawn request cannot be executed.
-async fn await_result(tree: &mut Tree, request: &SwitchoverRequest, limit: Duration) -> Option<SwitchoverRequest> {
+/// updates the request in the same transaction, so a withdrawn request cannot be executed. Also returns whether the
+/// operator cancelled.
+async fn await_result(
+    tree: &mut Tree,
+    request: &SwitchoverRequest,
+    limit: Duration,
+    reporter: &dyn Reporter,
+) -> (Option<SwitchoverRequest>, bool) {
     let finished = |snapshot: &ClusterSnapshot| {
         let current = snapshot.switchover.record()?;
         let open = match current.progress {
@@ -304,17 +371,17 @@ async fn await_result(tree: &mut Tree, request: &SwitchoverRequest, limit: Durat
         if let Some(result) = tree.wait(PROGRESS_DELAY.min(first_wait), finished).await {
             return Some(result);
         }
-        print_stderr(&describe_wait(&tree.now(), request));
+        reporter.note(&describe_wait(&tree.now(), request));
         tree.wait(first_wait.saturating_sub(PROGRESS_DELAY), finished).await
     };
-    let why = tokio::select! {
+    let (why, is_cancelled) = tokio::select! {
         result = answer => match result {
-            Some(result) => return Some(result),
-            None => describe_timeout(tree, request),
+            Some(result) => return (Some(result), false),
+            None => (describe_timeout(tree, request), false),
         },
         Ok(()) = ctrl_c() => {
-            print_stderr("cancelling, unless the role has already been released ...");
-            CANCELLED.to_owned()
+            reporter.note("cancelling, unless the role has already been released ...");
+            ("the promotion was cancelled".to_owned(), true)
         }
     };
     let last_answer = async {
@@ -322,8 +389,8 @@ async fn await_result(tree: &mut Tree, request: &SwitchoverRequest, limit: Durat
         tree.wait(GRACE, finished).await
     };
     tokio::select! {
-        result = last_answer => result,
-        Ok(()) = ctrl_c() => None,
+        result = last_answer => (result, is_cancelled),
+        Ok(()) = ctrl_c() => (None, true),
     }
 }
 
@@ -348,22 +415,15 @@ async fn withdraw(tree: &Tree, request: &SwitchoverRequest, detail: String) {
 }
 
 /// Writes the request to ZooKeeper, unless a switchover is in progress.
-async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), ExitMessage> {
-    if request.after_loss {
-        await_released_switchover(tree).await?;
-    }
+async fn submit(tree: &Tree, request: &SwitchoverRequest) -> Result<(), ExitMessage> {
     let snapshot = tree.now();
-    let record = Record::Switchover(request.clone());
     // After the primary is lost, nobody will answer the old request, so replace it. If one of its two servers still
     // claims the role, the epoch changes and voids ours.
     if let Some(current) = snapshot.switchover.record().filter(|it| !request.after_loss && in_progress(it, &snapshot)) {
         let why = format!("a switchover from {} to {} is already in progress", current.from, current.to);
         return Err((Exit::Refused, format!("{why}; hint: mysql-ha-agent status --watch")));
     }
-    let op = match snapshot.switchover.version() {
-        Some(version) => Op::Set(Path::Switchover, record, version),
-        None => Op::Create(Path::Switchover, record),
-    };
+    let op = Op::put(Path::Switchover, Record::Switchover(request.clone()), snapshot.switchover.version());
     let result = session::stored(tree.write(op).await);
     if matches!(result, Ok(()) | Err((Exit::Unknown, _))) {
         // In a stale snapshot, an earlier request would seem to have superseded ours.
@@ -376,10 +436,10 @@ async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), Exit
 
 /// Waits for a switchover that has released the lease, so as not to disturb it. The wait ends with its hold time: if
 /// both servers failed, the request stays `released` until an election succeeds, perhaps forever.
-async fn await_released_switchover(tree: &mut Tree) -> Result<(), ExitMessage> {
+async fn await_released_switchover(tree: &mut Tree, reporter: &dyn Reporter) -> Result<(), ExitMessage> {
     let Some(left) = hold_left(&tree.now(), clock::now()) else { return Ok(()) };
     let seconds = left.as_secs_f64().ceil();
-    eprintln!("waiting up to {seconds} s for a switchover to complete or roll back ...");
+    reporter.note(&format!("waiting up to {seconds} s for a switchover to complete or roll back ..."));
     if tree.until(left, |snapshot| hold_left(snapshot, clock::now()).is_none()).await {
         let text = "promotion not attempted: a concurrent switchover has just ended; hint: mysql-ha-agent status";
         return Err((Exit::Refused, text.to_owned()));

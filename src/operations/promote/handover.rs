@@ -37,8 +37,8 @@ pub(crate) fn reason_to_stay(config: &Config, snapshot: &ClusterSnapshot, plan: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::commands::promote::plan;
     use crate::model::snapshot::Node;
+    use crate::operations::promote::plan;
     use crate::operations::tests::{seen, switched};
 
     /// Evaluates `reason_to_stay` on `host` with the given `failover.mode`.

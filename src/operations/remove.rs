@@ -13,13 +13,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::cli::output::screen::print_stderr;
 use crate::config::Config;
 use crate::core::admin::membership;
 use crate::local_server::target::own_target;
 use crate::model::records::Topology;
 use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::mysql::actions::accounts;
+use crate::operations::Reporter;
 use crate::operations::session::{self, unanswered};
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::zookeeper::writer::Outcome;
@@ -40,12 +40,12 @@ pub(super) fn secrets_left_on(config: &Config, hosts: &str) -> String {
 }
 
 /// Removes the members.
-pub(crate) async fn remove(config: &Config, names: &[String]) -> Result<String, ExitMessage> {
+pub(crate) async fn remove(config: &Config, names: &[String], reporter: &dyn Reporter) -> Result<String, ExitMessage> {
     let mut tree = session::open(config).await?;
     // Each new primary repeats the eviction, one session timeout after its promotion.
     let is_due = |snapshot: &ClusterSnapshot| names.iter().any(|name| membership::awaits_eviction(snapshot, name));
     if is_due(&tree.now()) {
-        print_stderr("waiting for the primary to evict the member ...");
+        reporter.note("waiting for the primary to evict the member ...");
         tree.until(config.zookeeper.session_timeout * 2, |snapshot| !is_due(snapshot)).await;
     }
     for _ in 0..5 {

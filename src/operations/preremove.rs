@@ -3,28 +3,27 @@
 
 use crate::config::Config;
 use crate::model::duration::lasting;
-use crate::operations::session;
-use crate::os::runtime::exit::{Exit, refused};
+use crate::operations::local_lease;
+use crate::os::runtime::exit::{ExitMessage, refused};
 use crate::store;
 
 /// Refuses if the local server is the primary. Otherwise describes what the removal leaves behind.
-pub(crate) fn preremove(config: &Config) -> (Exit, String) {
-    if let Some(lease) = session::leases_here(&config.run_dir).first() {
-        return refused(format!(
+pub(crate) fn preremove(config: &Config) -> Result<String, ExitMessage> {
+    if let Some(lease) = local_lease::leases_here(&config.run_dir).first() {
+        return Err(refused(format!(
             "{} is the primary (its lease lasts {}) and cannot be fenced without the agent and guard; \
              hint: run 'mysql-ha-agent promote' first, or stop both services and wait for the lease to expire",
             lease.of,
             lasting(lease.left)
-        ));
+        )));
     }
     // An unreadable marker still counts.
     if matches!(store::member(&config.state_dir).try_read(), Ok(None)) {
-        return (Exit::Done, String::new());
+        return Ok(String::new());
     }
     let name = &config.name;
-    let text = format!(
+    Ok(format!(
         "{name} is still a cluster member, and mysqld will keep starting read-only; hint: before removing the package, \
          run 'systemctl disable --now mysql-ha-agent mysql-ha-guard' and 'mysql-ha-agent leave'\n"
-    );
-    (Exit::Done, text)
+    ))
 }

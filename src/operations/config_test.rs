@@ -7,24 +7,21 @@ use crate::config::Config;
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::mysqld;
 use crate::model::records::Mode;
-use crate::operations::session;
-use crate::os::runtime::exit::{Exit, refused};
+use crate::operations::local_lease;
+use crate::os::runtime::exit::{ExitMessage, refused};
 use crate::store;
 
 /// Returns success, or exit code 5 and the reason why a restart would fail.
-pub(crate) fn would_start(config: &Config) -> (Exit, String) {
-    if let Err(failure) = trusted_directories(config).and_then(|()| mysqld::check_process(config)) {
-        return failure;
-    }
+pub(crate) fn would_start(config: &Config) -> Result<String, ExitMessage> {
+    trusted_directories(config)?;
+    mysqld::check_process(config)?;
     // The running agent already has the lock file open, so only a new process would hit this error.
-    if let Err(error) = store::check_lock_file(&config.state_dir) {
-        return refused(error.to_string());
-    }
+    store::check_lock_file(&config.state_dir).map_err(|error| refused(error.to_string()))?;
     let agent_id = format!("{}-{}", config.cluster, config.name);
     let agent_pid = store::lock_holder(&config.state_dir);
-    for lease in session::leases_here(&config.run_dir) {
+    for lease in local_lease::leases_here(&config.run_dir) {
         if lease.of == agent_id && config.failover.mode == Mode::Observe {
-            return refused(OBSERVED_PRIMARY);
+            return Err(refused(OBSERVED_PRIMARY));
         }
         if lease.of != agent_id && Some(lease.pid) == agent_pid {
             let text = format!(
@@ -32,10 +29,10 @@ pub(crate) fn would_start(config: &Config) -> (Exit, String) {
                  `cluster` and `name` in the configuration",
                 lease.of
             );
-            return refused(text);
+            return Err(refused(text));
         }
     }
-    (Exit::Done, "the agent and the guard can start with this configuration\n".to_owned())
+    Ok("the agent and the guard can start with this configuration\n".to_owned())
 }
 
 #[cfg(test)]
@@ -45,6 +42,7 @@ mod tests {
     use super::*;
     use crate::os::clock;
     use crate::os::files::lease_file::LeaseFile;
+    use crate::os::runtime::exit::Exit;
 
     /// The test process acts as the primary's agent.
     #[test]
@@ -66,14 +64,14 @@ mod tests {
         let mut lease =
             LeaseFile::open(&LeaseFile::path_in(&run_dir, "orders", "db1"), &clock::boot_id().unwrap(), "i").unwrap();
         lease.write(Some(clock::now() + Duration::from_secs(60))).unwrap();
-        let code = |text: &str| would_start(&read(text)).0;
+        let code = |text: &str| would_start(&read(text)).map_or_else(|(exit, _)| exit, |_| Exit::Done);
         assert_eq!(code("failover: {durability: lossless}"), Exit::Done);
         assert_eq!(code("failover: {durability: lossless, mode: observe}"), Exit::Refused);
         let mut renamed = read("failover: {durability: lossless}");
         renamed.name = "db9".into();
-        let (exit, why) = would_start(&renamed);
+        let (exit, why) = would_start(&renamed).unwrap_err();
         assert!(exit == Exit::Refused && why.contains("orders-db1"), "{why}");
         lease.write(None).unwrap();
-        assert_eq!(would_start(&renamed).0, Exit::Done);
+        assert!(would_start(&renamed).is_ok());
     }
 }

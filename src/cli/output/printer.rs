@@ -1,14 +1,18 @@
-//! Prints what happens while a subcommand runs.
+//! Prints a subcommand's progress and result, as text or JSON.
 
 use std::cell::RefCell;
 use std::io::{IsTerminal, Write};
+use std::process::ExitCode;
+
+use serde::Serialize;
 
 use super::screen::{Screen, print_stderr};
 use crate::model::records::RejoinRecord;
 use crate::operations::Reporter;
+use crate::os::runtime::exit::Exit;
 use crate::os::runtime::hint;
 
-/// Prints steps to stdout, except with `--json`, and all else to stderr.
+/// Prints results to stdout, and steps too except with `--json`. All else goes to stderr.
 pub(crate) struct Printer {
     json: bool,
     rejoin: RefCell<ProgressDisplay>,
@@ -18,6 +22,24 @@ impl Printer {
     pub(crate) fn new(json: bool) -> Self {
         Self { json, rejoin: RefCell::default() }
     }
+
+    /// Prints `value` or `text`, and returns `exit`.
+    pub(crate) fn show(&self, value: &impl Serialize, text: &str, exit: Exit) -> ExitCode {
+        // Ignore a closed pipe (`| head`).
+        let _ = Screen::default().show(&if self.json { to_json(value) } else { hint::on_own_line(text) });
+        exit.into()
+    }
+
+    /// Prints a success that has only a text.
+    pub(crate) fn done(&self, text: &str) -> ExitCode {
+        self.show(&serde_json::json!({ "done": text.trim_end() }), text, Exit::Done)
+    }
+}
+
+pub(crate) fn to_json(value: &impl Serialize) -> String {
+    let json = serde_json::to_string_pretty(value);
+    let json = json.inspect_err(|error| print_stderr(&format!("cannot serialize the result as JSON: {error}")));
+    json.map(|json| json + "\n").unwrap_or_default()
 }
 
 impl Reporter for Printer {
@@ -25,6 +47,10 @@ impl Reporter for Printer {
         if !self.json {
             let _ = Screen::default().show(text);
         }
+    }
+
+    fn note(&self, text: &str) {
+        print_stderr(text);
     }
 
     fn rejoin(&self, record: Option<&RejoinRecord>) {

@@ -1,0 +1,79 @@
+//! Reads the lease files on this host, which say without ZooKeeper whether its server may be writable.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::config::Config;
+use crate::model::duration::lasting;
+use crate::os::clock;
+use crate::os::files::lease_file::{self, LeaseFile, LeaseState};
+
+/// Returns how much longer the local lease file allows writes, or `None` if it does not. Needs no ZooKeeper.
+pub(crate) fn may_write_for(config: &Config) -> Option<Duration> {
+    let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
+    let state = lease_file::read(&path).ok()??;
+    state.left(&clock::boot_id().ok()?, clock::now())
+}
+
+/// An unexpired lease on this host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct HostLease {
+    /// The holder, as `<cluster>-<name>`.
+    pub of: String,
+    /// The agent's process id.
+    pub pid: u32,
+    /// How much longer its server may be writable.
+    pub left: Duration,
+}
+
+/// Returns all unexpired leases in `run_dir`. The running agent's name may differ from the configured one.
+pub(crate) fn leases_here(run_dir: &Path) -> Vec<HostLease> {
+    let (Ok(boot_id), now) = (clock::boot_id(), clock::now()) else { return Vec::new() };
+    let host_lease = |(path, state): (PathBuf, LeaseState)| {
+        let remaining = state.left(&boot_id, now)?;
+        Some(HostLease { of: path.file_stem()?.to_string_lossy().into_owned(), pid: state.pid, left: remaining })
+    };
+    lease_file::valid_leases(run_dir, &boot_id, now).into_iter().filter_map(host_lease).collect()
+}
+
+/// Describes the local lease, or why its file cannot be read.
+pub(crate) fn describe_lease(config: &Config) -> String {
+    let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
+    match lease_file::read(&path) {
+        Err(error) if error.kind() != std::io::ErrorKind::InvalidData => {
+            format!("cannot read the local lease file {}: {error}; hint: run this command as root", path.display())
+        }
+        _ => describe(may_write_for(config)),
+    }
+}
+
+/// Describes how much longer the server may be writable.
+pub(crate) fn describe(remaining: Option<Duration>) -> String {
+    match remaining {
+        Some(remaining) => format!(
+            "the local lease allows writes {}; with failover.failsafe, each acknowledged heartbeat extends it",
+            lasting(remaining)
+        ),
+        None => "the local lease does not allow writes on this server".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::time::Moment;
+
+    #[test]
+    fn unexpired_lease_from_this_boot_allows_writes() {
+        let now = Moment(5_000_000_000);
+        let state = |boot_id: &str, until| {
+            let boot_id = boot_id.to_owned();
+            LeaseState { sequence: 1, until, pid: 1, boot_id, instance: "i".into() }
+        };
+        let in_two = Some(now + Duration::from_secs(2));
+        assert_eq!(state("b", in_two).left("b", now), Some(Duration::from_secs(2)));
+        for none in [state("another", in_two), state("b", Some(now)), state("b", None)] {
+            assert_eq!(none.left("b", now), None, "{none:?}");
+        }
+    }
+}
