@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::model::action::MysqlKind;
+use super::attempts::Attempts;
+use crate::model::action::{Action, MysqlKind};
 use crate::model::facts::{Channel, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::records::{
@@ -102,9 +103,14 @@ impl<'a> Context<'a> {
         &self.view.server.actions
     }
 
-    /// Returns whether an action of this kind failed less than `delay` ago, and no later result has replaced that.
-    pub fn failed_within(&self, kind: MysqlKind, delay: Duration) -> bool {
-        self.actions().failure_of(kind).is_some_and(|failure| self.now.since(failure.at) < delay)
+    /// Returns our attempts at this kind of action.
+    pub fn attempts(&self, kind: MysqlKind) -> Attempts<'a> {
+        Attempts { last: self.actions().last(kind), now: self.now }
+    }
+
+    /// Returns false while `action` backs off after a failure.
+    pub fn is_due(&self, action: &Action) -> bool {
+        !matches!(action, Action::Mysql(action) if !self.attempts(action.kind()).is_due())
     }
 
     /// Updates `since`, which holds when a condition began for each member. It now holds for exactly `names`.

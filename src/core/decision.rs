@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::context::Context;
 use super::lease::{PauseTerm, Wanted};
 use crate::model::action::{Action, MysqlAction, Op, Purpose, Write};
 use crate::model::gtid::GtidSet;
@@ -28,6 +29,12 @@ pub struct Outcome {
     pub routine: bool,
     /// The server is about to become writable, so the lease must record `writes_enabled`.
     pub enables_writes: bool,
+    /// The role's upkeep pauses. Only for a phase that is bounded in time.
+    pub exclusive: bool,
+    /// An action of the upkeep is failing, which `status` reports as a problem whatever the reason code.
+    pub needs_operator: bool,
+    /// Other rules that act in the same step, for the log. Their actions are among `actions`.
+    pub beside: Vec<Ruling>,
 }
 
 impl Outcome {
@@ -41,6 +48,9 @@ impl Outcome {
             urgent: false,
             routine: false,
             enables_writes: false,
+            exclusive: false,
+            needs_operator: false,
+            beside: Vec::new(),
         }
     }
 
@@ -76,11 +86,23 @@ impl Outcome {
         self.act(Action::Write(Write { purpose, ops }))
     }
 
+    /// Removes the actions that back off after a failure.
+    pub(super) fn withhold_retries(&mut self, ctx: &Context<'_>) {
+        self.actions.retain(|action| ctx.is_due(action));
+    }
+
     /// Requests the next step within milliseconds.
     #[must_use]
     pub fn urgent(mut self) -> Self {
         self.urgent = true;
         self
+    }
+
+    /// Pauses the role's upkeep. Such a phase is also urgent.
+    #[must_use]
+    pub fn exclusive(mut self) -> Self {
+        self.exclusive = true;
+        self.urgent()
     }
 
     /// Marks a periodic check that is not logged.

@@ -10,15 +10,12 @@ use std::time::Duration;
 use super::context::Context;
 use super::decision::Outcome;
 use super::quorum::Lock;
-use crate::model::action::{Action, MysqlAction, MysqlKind};
+use crate::model::action::{Action, MysqlAction};
 use crate::model::backlog::{Backlog, FAR};
 
 /// A shorter backlog would gain little more than the final flush costs.
 const MIN_TRANSACTIONS: u64 = 2 * FAR;
 const MIN_DURATION: Duration = Duration::from_secs(1);
-
-/// Delay before a failed restore is retried.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the action that relaxes flushing on the leader, if that is worthwhile.
 ///
@@ -50,9 +47,7 @@ pub(super) fn relax(
 /// empty relay log, a lost election, a lost session or a restarted agent.
 pub(super) fn restore(ctx: &Context<'_>, outcome: &Outcome) -> Option<MysqlAction> {
     let is_idle = !outcome.actions.iter().any(|action| matches!(action, Action::Mysql(_)));
-    let is_due = !ctx.failed_within(MysqlKind::RestoreFlushing, RETRY_DELAY);
-    (is_relaxed(ctx) && !was_interrupted(ctx) && ctx.healthy() && is_idle && is_due)
-        .then_some(MysqlAction::RestoreFlushing)
+    (is_relaxed(ctx) && !was_interrupted(ctx) && ctx.healthy() && is_idle).then_some(MysqlAction::RestoreFlushing)
 }
 
 /// Returns whether the settings may be relaxed, or commits may be unflushed.

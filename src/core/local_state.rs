@@ -2,6 +2,8 @@
 //!
 //! Safety decisions use fresh data from ZooKeeper and the server, so a restarted agent needs only [`DurableState`].
 
+use std::collections::BTreeMap;
+
 use super::context::Context;
 use super::durability::history::History;
 use super::durability::plugins::Loading;
@@ -18,6 +20,7 @@ use super::recovery::restart::{self, Restart};
 use super::switchover::Switchover;
 use crate::model::action::Demotion;
 use crate::model::facts::ServerFacts;
+use crate::model::time::Moment;
 
 /// What the controller knows about its own node, in any role.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -45,6 +48,8 @@ pub struct LocalState {
     pub history: History,
     /// Semi-sync replicas outside the sync set.
     pub unmanaged: Tracker,
+    /// While this agent holds the lease: the members without a server report, and since when.
+    pub unreported_since: BTreeMap<String, Moment>,
     /// A switchover away from this server.
     pub switchover: Switchover,
     /// Its hooks.
@@ -109,6 +114,7 @@ impl LocalState {
         self.history.observe(ctx);
         self.unmanaged.observe(ctx);
         self.switchover.observe(ctx);
+        self.unreported_since.retain(|_, _| ctx.term().is_some());
         clone::clear_if_finished(ctx, &mut self.cloning);
         restart::reset_backoff(ctx, &mut self.restart);
     }

@@ -4,6 +4,7 @@
 //! `strum` and `thiserror`. Time is passed in. The `layers` test enforces this, and that no modules import each other.
 
 pub mod admin;
+pub mod attempts;
 pub mod backoff;
 pub mod context;
 pub mod controller;
@@ -18,6 +19,7 @@ pub mod hooks;
 pub mod lease;
 pub mod local_state;
 pub(crate) mod message;
+mod plan;
 pub(crate) mod quorum;
 pub mod readiness;
 pub(crate) mod records;

@@ -40,6 +40,27 @@ pub enum Action {
     Refuse(String),
 }
 
+/// An executor that runs one action at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Executor {
+    Mysql,
+    Zookeeper,
+}
+
+impl Action {
+    /// Returns the executor that this action occupies. Nothing waits for an incident or a history record.
+    #[must_use]
+    pub fn executor(&self) -> Option<Executor> {
+        match self {
+            Self::Mysql(_) => Some(Executor::Mysql),
+            Self::Write(Write { purpose: Purpose::Incident | Purpose::History, .. }) => None,
+            Self::Write(_) => Some(Executor::Zookeeper),
+            _ => None,
+        }
+    }
+}
+
 /// A hook whose result the controller waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AwaitedHook {
@@ -77,7 +98,11 @@ pub struct Demotion {
 
 /// An action on a MySQL server. Only one runs at a time.
 #[derive(Debug, Clone, PartialEq, strum::EnumDiscriminants)]
-#[strum_discriminants(name(MysqlKind), derive(Hash), doc = "The variant of a MySQL action, without its arguments.")]
+#[strum_discriminants(
+    name(MysqlKind),
+    derive(Hash, PartialOrd, Ord),
+    doc = "The variant of a MySQL action, without its arguments."
+)]
 pub enum MysqlAction {
     /// Stop the IO thread and disable replica-side semi-sync, then read both back. The replica then acknowledges
     /// nothing, even if someone restarts the thread (`docs/internals/hazards.md#4-ack-after-vote`).

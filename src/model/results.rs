@@ -1,29 +1,22 @@
 //! The results of the controller's actions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::action::{ActionId, AwaitedHook, MysqlAction, MysqlKind};
 use super::time::Moment;
 
-/// What the agent's actions have returned. A rule asks for the result of its own request with [`Self::result_of`]. The
-/// public fields are effects that must outlast the next result.
+/// What the agent's actions have returned. Rules read it through `core::attempts`. The public fields are effects that
+/// must outlast the next attempt.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ActionResults {
     /// The action on MySQL that has yet to return. A reading may show it half done.
     pub running: Option<MysqlKind>,
-    /// The last action on MySQL that succeeded.
-    success: Option<Success>,
-    /// The last failed MySQL action other than a remote fence.
-    failure: Option<Failure>,
-    /// The last failed remote fence. It is retried for as long as the host is down. If it shared `failure` with another
-    /// failing action, each would reset the other's backoff.
-    remote_failure: Option<Failure>,
+    /// The last result of each kind of action on MySQL.
+    last: BTreeMap<MysqlKind, Returned>,
     /// When the agent last enabled writes.
     pub writes_enabled_at: Option<Moment>,
     /// Until when a pending statement that enables writes may take effect. `None` once it has been answered.
     pub enabling_writes_until: Option<Moment>,
-    /// When the agent last started the applier.
-    pub applier_started: Option<Moment>,
     /// The last successful remote fence: the UUID of the server proven read-only, and when the action *started*.
     pub fenced_remote: Option<(String, Moment)>,
     /// The last local change to a member's accounts. Cleared when another starts.
@@ -43,15 +36,12 @@ pub struct ActionResults {
 }
 
 impl ActionResults {
-    /// Records that a MySQL action succeeded at `at`, which clears all failures.
-    pub fn record_success(&mut self, id: ActionId, kind: MysqlKind, at: Moment) {
-        (self.success, self.failure, self.remote_failure) = (Some(Success { id, kind, at }), None, None);
-    }
-
-    /// Records that a MySQL action failed.
-    pub fn record_failure(&mut self, failure: Failure) {
-        let last = if failure.kind == MysqlKind::FenceRemote { &mut self.remote_failure } else { &mut self.failure };
-        *last = Some(failure);
+    /// Records the result of a MySQL action. A server that has become writable starts without its earlier failures.
+    pub fn record(&mut self, kind: MysqlKind, returned: Returned) {
+        if kind == MysqlKind::EnableWrites && returned.result.is_ok() {
+            self.last.retain(|_, last| last.result.is_ok());
+        }
+        self.last.insert(kind, returned);
     }
 
     /// Returns the last invocation of this kind of hook.
@@ -63,71 +53,39 @@ impl ActionResults {
         }
     }
 
-    /// Returns the last failure of a local action. A failed remote fence says nothing about this server.
+    /// Returns the last result of this kind of action.
     #[must_use]
-    pub fn last_failure(&self) -> Option<&Failure> {
-        self.failure.as_ref()
+    pub fn last(&self, kind: MysqlKind) -> Option<&Returned> {
+        self.last.get(&kind)
     }
 
-    /// Returns when a local action last failed.
-    #[must_use]
-    pub fn failed_at(&self) -> Option<Moment> {
-        self.failure.as_ref().map(|failure| failure.at)
-    }
-
-    /// Returns the last failure of this kind, unless a later result has replaced it.
-    #[must_use]
-    pub fn failure_of(&self, kind: MysqlKind) -> Option<&Failure> {
-        let last = if kind == MysqlKind::FenceRemote { &self.remote_failure } else { &self.failure };
-        last.as_ref().filter(|failure| failure.kind == kind)
-    }
-
-    /// Returns when an action last returned, successfully or not.
+    /// Returns when any action last returned, successfully or not.
     #[must_use]
     pub fn returned_at(&self) -> Option<Moment> {
-        let remote = self.remote_failure.as_ref().map(|failure| failure.at);
-        self.success.map(|success| success.at).max(self.failed_at()).max(remote)
-    }
-
-    /// Returns when the last successful action returned, if it was of this kind.
-    #[must_use]
-    pub fn succeeded_at(&self, kind: MysqlKind) -> Option<Moment> {
-        self.success.filter(|success| success.kind == kind).map(|success| success.at)
-    }
-
-    /// Returns the result of an action that a rule first requested at `requested`: its time of success, or its failure.
-    /// A busy executor drops requests, so the action may have been started by a later step. One that was already
-    /// running does not count, so `requested` must not move until there is a result.
-    #[must_use]
-    pub fn result_of(&self, kind: MysqlKind, requested: Moment) -> Option<Result<Moment, &Failure>> {
-        let first = ActionId(requested);
-        // A success clears the previous failure, so if both are set the failure is newer.
-        let failure = self.failure_of(kind).filter(|failure| failure.id >= first);
-        let success = self.success.filter(|success| success.kind == kind && success.id >= first);
-        failure.map(Err).or(success.map(|success| Ok(success.at)))
-    }
-
-    /// Returns whether an action of this kind has returned since `since`, whenever it started. For backoffs.
-    #[must_use]
-    pub fn returned_since(&self, kind: MysqlKind, since: Moment) -> bool {
-        self.succeeded_at(kind).max(self.failure_of(kind).map(|failure| failure.at)) >= Some(since)
+        self.last.values().map(Returned::at).max()
     }
 }
 
-/// An action on MySQL that succeeded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Success {
-    id: ActionId,
-    kind: MysqlKind,
-    /// When it returned.
-    at: Moment,
+/// An action on MySQL that has returned.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Returned {
+    /// The execution.
+    pub id: ActionId,
+    /// When it succeeded, or its failure.
+    pub result: Result<Moment, Failure>,
+}
+
+impl Returned {
+    /// Returns when the action returned.
+    #[must_use]
+    pub fn at(&self) -> Moment {
+        self.result.as_ref().map_or_else(|failure| failure.at, |at| *at)
+    }
 }
 
 /// An action on MySQL that failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// The execution.
-    pub id: ActionId,
     /// Its kind.
     pub kind: MysqlKind,
     /// The error message.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mysql_ha_agent::core::context::Context;
 use mysql_ha_agent::core::controller::dispatcher::{Busy, Command, Dispatcher, Persist};
 use mysql_ha_agent::model::action::{ActionId, MysqlAction, MysqlKind};
 use mysql_ha_agent::model::records::Mode;
@@ -13,10 +14,10 @@ fn result_of_an_action_that_was_already_running_does_not_answer_a_later_request(
     let mut world = replica();
     let running = world.start(MysqlAction::CheckBlockers, NOW);
     world.succeed(running, NOW + ms(20));
-    let server = &world.view.server;
-    assert_eq!(server.actions.result_of(MysqlKind::CheckBlockers, NOW), Some(Ok(NOW + ms(20))));
-    assert_eq!(server.actions.result_of(MysqlKind::CheckBlockers, NOW + ms(10)), None);
-    assert!(server.actions.returned_since(MysqlKind::CheckBlockers, NOW + ms(10)));
+    let attempts = Context { view: &world.view, now: NOW + ms(20) }.attempts(MysqlKind::CheckBlockers);
+    assert_eq!(attempts.since(NOW).result(), Some(Ok(NOW + ms(20))));
+    assert_eq!(attempts.since(NOW + ms(10)).result(), None);
+    assert!(attempts.returned_within(ms(10)));
 }
 
 #[test]

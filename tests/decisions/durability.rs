@@ -122,9 +122,13 @@ fn durability_settings(case: Add<'_>) {
     case(Rule::EnforceSemiSync, "primary", "AwaitAcknowledgements", "then the server", {
         lowered().with(|w| w.topology().durability.sync_replicas = 1)
     });
-    case(Rule::ChangeAckCount, "primary", "Members", "degraded: the ack count is lowered at once", {
-        lowered().with(|w| w.topology().durability.degraded = true)
-    });
+    case(
+        Rule::ChangeAckCount,
+        "primary",
+        "Members AwaitAcknowledgements",
+        "degraded: the ack count is lowered at once",
+        lowered().with(|w| w.topology().durability.degraded = true),
+    );
     case(
         Rule::RestoreSemiSync,
         "degraded",
@@ -266,8 +270,14 @@ fn sync_set(case: Add<'_>) {
         "for three seconds: a replica may have reconnected unnoticed",
         unacknowledged(2),
     );
-    case(Rule::Degrade, "primary", "Members", "acknowledgements are missing three times in a row", unacknowledged(3));
-    case(Rule::Degrade, "primary", "Members", "the same where the record did not get out", {
+    case(
+        Rule::Degrade,
+        "primary",
+        "Members CommitMarker",
+        "acknowledgements are missing three times in a row",
+        unacknowledged(3),
+    );
+    case(Rule::Degrade, "primary", "Members CommitMarker", "the same where the record did not get out", {
         unacknowledged(3).with(|w| {
             w.step();
         })

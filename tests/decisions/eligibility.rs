@@ -139,7 +139,7 @@ fn stalled_applier_is_handled() {
         later(&mut world, seconds);
         assert_eq!(names(&world.step()), [expected], "after {seconds} s");
     }
-    world.view.server.actions.applier_started = Some(world.now);
+    world.succeeded(MysqlKind::StartApplier, world.now);
     assert_eq!(names(&world.step()), ["WaitApplied"], "the action must not repeat on every step");
 }
 

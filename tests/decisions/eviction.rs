@@ -189,7 +189,13 @@ fn eviction(case: Add<'_>) {
     case(Rule::SteadyPrimary, "old_primary_unfenced", "", "the same the other way round", {
         both_fail([MysqlKind::FenceRemote, MysqlKind::Evict])
     });
-    case(Rule::Evict, "shut_out", "Evict", "it has failed a minute ago", recorded().with(|w| failed(w, ms(60_001))));
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "Evict",
+        "it has failed a minute ago",
+        recorded().with(|w| failed(w, ms(60_001))),
+    );
     case(Rule::Evict, "shut_out", "Evict", "done before it was recorded: done again", {
         locking(7).with(|w| changed(w, evicted(one(&account("db3"))), 2_001, 500))
     });
@@ -235,7 +241,7 @@ fn back_outside(acknowledges: bool) -> World {
 
 fn readmission(case: Add<'_>) {
     case(Rule::Readmit, "primary", "Readmit", "back, and in the sync set", back());
-    case(Rule::Readmit, "primary", "Readmit", "back, and not acknowledging", back_outside(false));
+    case(Rule::Readmit, "primary", "Readmit Members", "back, and not acknowledging", back_outside(false));
     case(Rule::SteadyPrimary, "primary", "Members", "back, and may acknowledge: recorded first", back_outside(true));
     case(Rule::RetireMember, "primary", "Members", "back, retiring and replicating: reinstated first", {
         back().with(|w| w.topology().durability.retiring = vec!["db3".into()])
@@ -271,7 +277,14 @@ fn readmission(case: Add<'_>) {
             w.topology().durability.sync.clear();
         })
     });
-    case(Rule::SteadyPrimary, "primary", "", "it has failed just now", back().with(|w| failed(w, ms(5_001))));
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "it has failed just now",
+        back().with(|w| w.failed(MysqlKind::Readmit, "denied", w.now - ms(5_001), true)),
+    );
+    case(Rule::Readmit, "primary", "Readmit", "an eviction has failed just now", back().with(|w| failed(w, ms(5_001))));
     case(Rule::Readmit, "primary", "Members", "unlocked: recorded", {
         back().with(|w| changed(w, MysqlAction::Readmit { member: "db3".into() }, 300, 200))
     });
@@ -369,7 +382,7 @@ fn used_as_recorded(case: Add<'_>) {
     );
     case(Rule::SteadyReplica, "following", "", "the same, and not readmitted by this server", {
         both().with(|w| {
-            w.failed(MysqlKind::Replicate, "denied", NOW - ms(60_000), true);
+            w.failed(MysqlKind::Replicate, "denied", NOW - ms(59_999), true);
         })
     });
 }

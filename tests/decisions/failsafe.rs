@@ -266,7 +266,7 @@ fn zookeeper_is_back(case: Add<'_>) {
         w.step();
         w.local_lease().until = NOW + ms(9000);
     });
-    case(Rule::SteadyPrimary, "primary", "Incident Members", "renewed: the outage is written down", renewed);
+    case(Rule::SteadyPrimary, "primary", "Members Incident", "renewed: the outage is written down", renewed);
     let offline = with_failsafe(primary()).with(|w| {
         w.facts().super_read_only = true;
         w.facts().offline_mode = true;

@@ -6,6 +6,7 @@ use mysql_ha_agent::core::context::{self, Context};
 use mysql_ha_agent::core::eligibility::no_ops::Scan;
 use mysql_ha_agent::core::readiness::{ExpectedVotes, best_candidate, forecast};
 use mysql_ha_agent::core::report::agent_record::agent_record;
+use mysql_ha_agent::model::action::MysqlKind;
 use mysql_ha_agent::model::action::{Op, Record};
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::filtered::FilteredData;
@@ -56,6 +57,8 @@ fn no_ops_are_published_before_they_are_reconciled() {
     world.agent("db2").no_ops = gtid("db2");
     assert!(names(&world.clone().with(|w| w.topology().draining = true).step()).is_empty());
     assert_eq!(names(&world.step()), ["ReconcileNoOps"]);
+    assert_eq!(names(&world.step()), ["ReconcileNoOps"], "a busy executor may have dropped it");
+    world.succeeded(MysqlKind::ReconcileNoOps, world.now);
     assert!(names(&world.step()).is_empty(), "attempts are spaced out");
 }
 

@@ -69,11 +69,12 @@ fn no_replica_attaches_early_if_commits_need_it_or_time_is_short() {
     for mut world in [
         checked(switching()).with(|w| w.agent("db2").acknowledging = false),
         checked(switching()).with(|w| w.topology().durability.retiring = vec!["db2".into()]),
-        checked(switching()).with(|w| w.facts().semi_sync.source.as_mut().unwrap().count = 2),
         checked(switching_until(NOW + Duration::from_secs(2))),
     ] {
         world.assert_step(&["Members"]);
     }
+    let mut raised = checked(switching()).with(|w| w.facts().semi_sync.source.as_mut().unwrap().count = 2);
+    raised.assert_step(&["Members", "AwaitAcknowledgements"]);
 }
 
 #[test]

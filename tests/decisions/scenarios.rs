@@ -382,7 +382,7 @@ fn holder(case: Add<'_>) {
     case(
         Rule::PrimaryUnresponsive,
         "mysql_silent",
-        "",
+        "Members",
         "unresponsive, and no replica could take over",
         primary().with(|w| {
             w.view.server.health = failed();
@@ -711,7 +711,7 @@ fn switchover(case: Add<'_>) {
     };
     for reason in [Reason::Repointing, Reason::Replicating] {
         let world = asked().with(returning(reason));
-        case(Rule::SteadyPrimary, "primary", "Members", "the upkeep continues while it waits", world.clone());
+        case(Rule::ValidateSwitchover, "switchover", "Members", "the upkeep continues while it waits", world.clone());
         let recorded = world.with(|w| *w.topology() = super::non_sync::next_topology(w));
         case(Rule::ValidateSwitchover, "switchover", "", "to a server that is just being pointed at us", recorded);
     }
@@ -810,8 +810,8 @@ fn switchover(case: Add<'_>) {
         switching().with(blocked),
     );
     case(
-        Rule::WriteMarker,
-        "blocked",
+        Rule::ValidateSwitchover,
+        "switchover",
         "CommitMarker",
         "for want of an acknowledgement: it sees to that itself",
         switching().with(blocked).with(|w| w.view.server.unacknowledged = Some(NOW)),
@@ -1226,7 +1226,7 @@ fn election(case: Add<'_>) {
     case(Rule::Yield, "applier_broken", "Withdraw", "the same, and it fails again after a while", {
         voted().with(passing).with(|w| {
             w.step();
-            w.view.server.actions.applier_started = Some(NOW);
+            w.succeeded(MysqlKind::StartApplier, NOW);
             w.succeeded(MysqlKind::WaitApplied, NOW);
         })
     });

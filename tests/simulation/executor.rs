@@ -211,6 +211,7 @@ impl World {
                 (server.super_read_only, server.disabling_writes) = (false, false);
                 Done::Yes
             }
+            MysqlAction::CheckBlockers if self.servers[i].long_statement => Done::Failed("a long UPDATE".into()),
             MysqlAction::CheckBlockers => Done::Yes,
             MysqlAction::Drain { limit, .. } => {
                 if self.t >= self.servers[i].transaction_until || over(*limit) {

@@ -2,11 +2,13 @@
 //!
 //! The seed selects the configuration (`plan.rs`): three or five hosts, the ack count, the durability and failover
 //! modes, whether guards run, and transaction sizes and speeds (`throughput.rs`). It also selects the faults
-//! (`faults.rs`) and operator commands, including `promote --allow-data-loss`. The invariants are in `invariants.rs`.
+//! (`faults.rs`) and operator commands, including `promote --allow-data-loss`. The invariants are in `invariants.rs`
+//! and `progress.rs`.
 //!
 //! By default each test runs a small sample. `SIM_SEEDS=standard` runs 4,200 seeds in total.
 //!
 //! `SIM_SEEDS=N` runs N seeds, starting at `SIM_FIRST` (default 0). `SIM_SEED=S` runs one seed and prints its trace.
+//! `SIM_TRACES=DIRECTORY` saves every trace, so that the decisions of two commits can be compared with `diff`.
 //!
 //! A seed selects different faults after any change to the simulation. Turn a failing seed into a scripted scenario
 //! (`scenarios.rs`) or a test in `tests/decisions`.
@@ -37,6 +39,7 @@ mod operator;
 mod outage;
 mod plan;
 mod power;
+mod progress;
 mod round_trips;
 mod scenarios;
 mod script;
@@ -78,6 +81,10 @@ impl Run {
     fn run(self) -> Result<(u64, String), String> {
         let mut world = World::new(self.seed, self.scenario);
         let outcome = catch_unwind(AssertUnwindSafe(|| world.run()));
+        if let Ok(directory) = std::env::var("SIM_TRACES") {
+            let path = format!("{directory}/{:?}-{}", self.scenario, self.seed);
+            std::fs::write(path, world.trace.join("\n")).expect("SIM_TRACES names a directory");
+        }
         let trace = world.recent_trace();
         match outcome {
             Ok(()) => {

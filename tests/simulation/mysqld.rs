@@ -113,6 +113,8 @@ pub(crate) struct Mysqld {
     pub(crate) disabling_writes: bool,
     /// Until when a client has an open transaction.
     pub(crate) transaction_until: u64,
+    /// A long statement would block read-only.
+    pub(crate) long_statement: bool,
     pub(crate) log: Vec<Tx>,
     pub(crate) executed: Set,
     pub(crate) retrieved: Set,
@@ -175,6 +177,7 @@ impl Mysqld {
             offline: false,
             disabling_writes: false,
             transaction_until: 0,
+            long_statement: false,
             log: vec![],
             executed: Set::default(),
             retrieved: Set::default(),

@@ -91,7 +91,7 @@ impl World {
         self.write(Path::Switchover, Record::Switchover(request));
     }
 
-    fn request(&mut self, epoch: u64, from: String, to: usize) -> SwitchoverRequest {
+    pub(super) fn request(&mut self, epoch: u64, from: String, to: usize) -> SwitchoverRequest {
         SwitchoverRequest {
             operation: format!("operation{}", self.operation()),
             epoch,

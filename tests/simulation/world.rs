@@ -20,6 +20,7 @@ use super::mysqld::{Mysqld, Tx};
 use super::outage::Outages;
 use super::plan::{Plan, below};
 use super::power::Power;
+use super::progress::Overdue;
 use super::zones::ZoneFailures;
 
 /// One tick, milliseconds.
@@ -90,6 +91,7 @@ pub(crate) struct World {
     /// When the operator next checks whether a manual promotion is needed.
     pub(crate) next_operator_check: u64,
     pub(crate) seen: History,
+    pub(crate) overdue: Overdue,
     healed_since: Option<u64>,
     pub(crate) trace: Vec<String>,
     /// Counted to detect a vacuous run.
@@ -168,6 +170,7 @@ impl World {
             operations: 0,
             next_operator_check: 0,
             seen: History::default(),
+            overdue: Overdue::default(),
             healed_since: None,
             trace: vec![],
             promotions: 0,
@@ -272,6 +275,7 @@ impl World {
             }
         }
         self.check();
+        self.check_progress();
     }
 
     fn clients(&mut self) {

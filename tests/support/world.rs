@@ -20,7 +20,7 @@ use mysql_ha_agent::model::records::{
     AgentRecord, Durability, DurabilityMode, DurabilitySettings, Handover, Lease, Master, Member, MemberState, Mode,
     Progress, Role, ServerRecord, SourceRecord, SwitchoverRequest, Topology, Vote,
 };
-use mysql_ha_agent::model::results::Failure;
+use mysql_ha_agent::model::results::{Failure, Returned};
 use mysql_ha_agent::model::server::{Health, Heartbeat, Process, Server};
 use mysql_ha_agent::model::snapshot::{ClusterSnapshot, Node, Session, Versioned};
 use mysql_ha_agent::model::time::{Moment, Wall, milliseconds};
@@ -423,6 +423,7 @@ fn facts(name: &str) -> ServerFacts {
 fn agent(name: &str) -> AgentRecord {
     let replicates = name != "db1";
     AgentRecord {
+        needs_operator: false,
         name: name.into(),
         address: address(name),
         home: None,
@@ -512,12 +513,13 @@ impl World {
 
     /// Records an action that was requested and succeeded at `at`.
     pub fn succeeded(&mut self, kind: MysqlKind, at: Moment) {
-        self.view.server.actions.record_success(ActionId(at), kind, at);
+        self.view.server.actions.record(kind, Returned { id: ActionId(at), result: Ok(at) });
     }
 
     /// Records an action that was requested and failed at `at`.
     pub fn failed(&mut self, kind: MysqlKind, why: impl Into<String>, at: Moment, touched: bool) {
-        self.view.server.actions.record_failure(Failure { id: ActionId(at), kind, why: why.into(), at, touched });
+        let result = Err(Failure { kind, why: why.into(), at, touched });
+        self.view.server.actions.record(kind, Returned { id: ActionId(at), result });
     }
 
     /// Records a fence that the previous agent process completed.

@@ -280,6 +280,7 @@ pub fn lease(name: &str, epoch: u64, sequence: u64) -> Lease {
 
 pub fn record(name: &str, instance: &str) -> AgentRecord {
     AgentRecord {
+        needs_operator: false,
         name: name.into(),
         address: format!("{name}:3306"),
         home: None,

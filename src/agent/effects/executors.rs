@@ -356,9 +356,10 @@ impl MysqlExecutor {
     }
 }
 
+/// A failure this soon after the last one of its kind is not logged as a warning.
+const REPEATED_FAILURE: Duration = Duration::from_secs(5);
+
 /// Returns whether an action that is retried every second or two has failed again. `status` reports it.
 fn fails_again(server: &Server, kind: MysqlKind) -> bool {
-    let remote = matches!(kind, MysqlKind::FenceRemote | MysqlKind::Reach);
-    let accounts = matches!(kind, MysqlKind::Evict | MysqlKind::Readmit);
-    server.actions.failure_of(kind).is_some_and(|failure| remote || (accounts && !failure.touched))
+    server.actions.last(kind).is_some_and(|last| last.result.is_err() && now().since(last.at()) < REPEATED_FAILURE)
 }

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use crate::core::decision::{Decision, Reported};
+use crate::core::decision::{Decision, Outcome, Reported};
 use crate::core::durability::unmanaged::HINT;
 use crate::core::message;
 use crate::model::reason::Reason;
 use crate::model::records::Report;
+use crate::model::rule::Rule;
 use crate::model::time::Moment;
 use crate::os::systemd::notify::Notifier;
 
@@ -50,20 +51,26 @@ impl DecisionLog {
         let releasing = outcome.reason == Reason::StrayMaster && outcome.actions.is_empty();
         if self.pending && !write_deferred && !releasing && !outcome.routine {
             self.pending = false;
-            let rule = decision.rule.name();
-            let key = (rule, outcome.reason, epoch, has_hint);
-            self.recent.retain(|(_, at)| now.since(*at) < REPEAT_INTERVAL);
-            if !self.recent.iter().any(|(logged, _)| *logged == key) {
-                self.recent.push((key, now));
-                info!(event = "decided", rule, reason = %outcome.reason, role = %outcome.role, epoch,
-                    "{}", outcome.detail);
-            }
+            self.log(decision.rule, outcome, epoch, now);
+        }
+        for ruling in outcome.beside.iter().filter(|_| !write_deferred) {
+            self.log(ruling.rule, &ruling.outcome, epoch, now);
         }
         if self.unmanaged != decision.unmanaged {
             self.unmanaged.clone_from(&decision.unmanaged);
             if let Some(report) = &self.unmanaged {
                 warn!(event = "unmanaged_replica", hint = HINT, "{}", report.describe());
             }
+        }
+    }
+
+    fn log(&mut self, rule: Rule, outcome: &Outcome, epoch: u64, now: Moment) {
+        let rule = rule.name();
+        let key = (rule, outcome.reason, epoch, outcome.detail.contains(message::HINT));
+        self.recent.retain(|(_, at)| now.since(*at) < REPEAT_INTERVAL);
+        if !self.recent.iter().any(|(logged, _)| *logged == key) {
+            self.recent.push((key, now));
+            info!(event = "decided", rule, reason = %outcome.reason, role = %outcome.role, epoch, "{}", outcome.detail);
         }
     }
 }

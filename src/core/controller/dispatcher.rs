@@ -10,7 +10,7 @@ use crate::core::eligibility::policy::WritableEpoch;
 use crate::core::fencing::replaced;
 use crate::core::local_state::DurableState;
 use crate::core::roles::election::takeover;
-use crate::model::action::{Action, ActionId, AwaitedHook, Demotion, MysqlAction, Purpose, Write};
+use crate::model::action::{Action, ActionId, AwaitedHook, Demotion, MysqlAction, Write};
 use crate::model::reason::Reason;
 use crate::model::records::Mode;
 use crate::model::rejoin::RejoinResult;
@@ -142,6 +142,7 @@ impl Dispatcher {
         let decision = self.controller.step(view, now);
         let (mut commands, mut write_deferred) = (Vec::new(), false);
         for action in decision.outcome.actions.iter().cloned() {
+            let executor = action.executor();
             commands.push(match action {
                 Action::Fence(reason) => Command::Fence(reason),
                 Action::Mysql(_) if busy.mysql => continue,
@@ -149,9 +150,7 @@ impl Dispatcher {
                     busy.mysql = true;
                     Command::Mysql { id: ActionId(now), after: prerequisite(&action), action }
                 }
-                Action::Write(write) if matches!(write.purpose, Purpose::Incident | Purpose::History) => {
-                    Command::Archive(write)
-                }
+                Action::Write(write) if executor.is_none() => Command::Archive(write),
                 Action::Write(_) if busy.zookeeper => {
                     write_deferred = true;
                     continue;

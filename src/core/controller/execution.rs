@@ -5,7 +5,7 @@ use crate::model::action::{ActionError, ActionId, ActionResult, MysqlAction, Mys
 use crate::model::facts::ServerFacts;
 use crate::model::gtid::GtidSet;
 use crate::model::records::Stage;
-use crate::model::results::{AccountChange, Enabling, Failure, LockedFor};
+use crate::model::results::{AccountChange, Enabling, Failure, LockedFor, Returned};
 use crate::model::server::Server;
 use crate::model::time::Moment;
 
@@ -113,13 +113,14 @@ impl Execution {
         if kind == MysqlKind::EnableWrites && !error.may_still_act {
             server.actions.enabling_writes_until = self.earlier_enabling_writes;
         }
-        server.actions.record_failure(Failure { id: self.id, kind, why: error.why, at: now, touched: error.touched });
+        let failure = Failure { kind, why: error.why, at: now, touched: error.touched };
+        server.actions.record(kind, Returned { id: self.id, result: Err(failure) });
     }
 
     fn record_success(&self, server: &mut Server, result: ActionResult, now: Moment) {
         let Self { id, action, started, .. } = self;
         let actions = &mut server.actions;
-        actions.record_success(*id, action.kind(), now);
+        actions.record(action.kind(), Returned { id: *id, result: Ok(now) });
         let account_change = || Some(AccountChange { action: action.clone(), begun: *started, ended: now });
         match (action, result) {
             (_, ActionResult::Diverged { extra }) => server.errant = extra.subtract(&server.no_ops),
@@ -139,7 +140,6 @@ impl Execution {
             }
             (MysqlAction::Drain { announced, .. }, ActionResult::Done) => actions.drained = Some(*announced),
             (MysqlAction::RestoreFlushing, _) => server.relaxed_in = None,
-            (MysqlAction::StartApplier, _) => actions.applier_started = Some(now),
             (MysqlAction::Evict { .. }, _) => actions.accounts = account_change(),
             (MysqlAction::Readmit { member }, _) => {
                 actions.accounts = account_change();

@@ -20,8 +20,8 @@ use super::recovery::preconditions;
 use super::roles::adoption::{self, Unadopted};
 use super::roles::election::state::{self, Election};
 use super::roles::election::{self, vacancy};
-use super::roles::primary::Primary;
 use super::roles::primary::promotion::{self, Promotion};
+use super::roles::primary::{self, Primary};
 use super::roles::rebuilding::Rebuilding;
 use super::roles::replica::state::Replica;
 use super::roles::replica::{self, probe, source};
@@ -226,6 +226,7 @@ impl Controller {
         ];
         outcome.actions.extend(hooks.into_iter().flatten().map(Action::RunHook));
         outcome.actions.extend(flushing::restore(ctx, &outcome).map(Action::Mysql));
+        outcome.withhold_retries(ctx);
         failsafe::record_decision(ctx, &mut self.local.receiver, &outcome);
         let lease = ctx.view.lease.as_ref();
         let heartbeat_write = ctx.may_write() && ctx.writable() && !self.local.switchover.is_disabling_writes();
@@ -269,7 +270,8 @@ impl Controller {
 /// Runs the step of an agent that holds the lease.
 fn step_with_lease(ctx: &Context<'_>, state: &mut State, local: &mut LocalState, term: Term<'_>) -> Ruling {
     if promotion::is_needed(ctx, &term.topology.record) {
-        return state.become_promoting(ctx, term).step(ctx, local, term);
+        let ruling = state.become_promoting(ctx, term).step(ctx, local, term);
+        return primary::beside_promotion(ctx, local, term, ruling);
     }
     let history = match state {
         State::Promoting(promotion) => promotion::record_history(ctx, promotion, term.topology),

@@ -1,6 +1,6 @@
 //! Changes the ack count in MySQL, and proves that the change has taken effect.
 
-use super::members::{record_durability, retry_is_due};
+use super::members::record_durability;
 use super::state::{AckCountChange, SyncState};
 use super::unmanaged::Tracker;
 use crate::core::context::Context;
@@ -31,13 +31,13 @@ pub(super) fn enforced_since(
         _ => facts.semi_sync.waits_for_exactly(count),
     };
 
-    let came_back = ctx.actions().result_of(MysqlKind::AwaitAcknowledgements, setting.asked).and_then(Result::ok);
+    let came_back = ctx.attempts(MysqlKind::AwaitAcknowledgements).since(setting.asked).succeeded_at();
     let read_since = came_back.is_some_and(|at| *read_at > at);
     setting.since = setting.since.or(read_since.then_some(*read_at)).filter(|_| matches_request);
     match setting.since {
         Some(since) => Ok(since),
         None if came_back.is_some() && !read_since => Err(None),
-        None => Err(retry_is_due(ctx).then_some(MysqlAction::AwaitAcknowledgements { count })),
+        None => Err(Some(MysqlAction::AwaitAcknowledgements { count })),
     }
 }
 

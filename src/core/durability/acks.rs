@@ -1,12 +1,11 @@
 //! Replica-side semi-sync. A replica acknowledges only while it is in the sync set ([`super::sync_set`]).
 
 use super::eviction;
-use super::members::retry_is_due;
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::{non_sync, problems};
 use crate::core::recovery::preconditions;
-use crate::model::action::MysqlAction;
+use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::IoThread;
 use crate::model::reason::Reason;
 use crate::model::records::{DurabilityMode, IneligibleKind, Role};
@@ -57,7 +56,7 @@ fn required_change(ctx: &Context<'_>) -> Option<bool> {
         false => !replica.enabled && !replica.active,
     };
     // In `async` mode no commit waits, so the setting is left to the operator, except on a non-sync replica.
-    (!is_correct && (lossless || is_outside) && retry_is_due(ctx)).then_some(on)
+    (!is_correct && (lossless || is_outside) && ctx.attempts(MysqlKind::Acknowledge).is_due()).then_some(on)
 }
 
 /// Whether `topology` lets this server acknowledge.

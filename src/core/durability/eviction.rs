@@ -50,17 +50,8 @@ use crate::model::results::AccountChange;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
-/// Retry delay after a failed eviction, usually for a missing privilege. Other actions have separate delays.
-const EVICT_RETRY_DELAY: Duration = Duration::from_secs(60);
-
-/// Retry delay after a failed readmission. It is shorter because commits may be waiting for the member.
-const READMIT_RETRY_DELAY: Duration = Duration::from_secs(15);
-
-/// Retry delay if nothing was attempted, because a backup is running.
-const BACKUP_RETRY_DELAY: Duration = Duration::from_secs(2);
-
-/// Introduces a failed eviction or readmission in the primary's message. `status` reports that as a problem.
-pub(crate) const FAILED: &str = "cannot lock or unlock a replication account";
+/// How long an evicted member may stay connected before its connections are closed again.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The primary's progress in evicting members. It lasts for one term.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -182,26 +173,6 @@ fn member_to_evict<'a>(
     retiring.find_map(|name| Some((name, dedicated_accounts(topology, agents, name).ok()?)))
 }
 
-fn retry_is_due(ctx: &Context<'_>, delay: Duration) -> bool {
-    let is_account_action = |kind| matches!(kind, MysqlKind::Evict | MysqlKind::Readmit | MysqlKind::FindLocked);
-    let failure = ctx.actions().last_failure().filter(|failure| is_account_action(failure.kind));
-    failure.is_none_or(|failure| ctx.now.since(failure.at) > if failure.touched { delay } else { BACKUP_RETRY_DELAY })
-}
-
-/// Returns the outcome that evicts or readmits a member. A retry keeps reporting the failure, and is not logged.
-fn attempt(ctx: &Context<'_>, reason: Reason, text: String, action: MysqlAction) -> Outcome {
-    let outcome = |text| Outcome::wait(Role::Primary, reason, text).mysql(action);
-    match describe_failure(ctx) {
-        Some(failure) => outcome(join(&text, &failure)).routine(),
-        None => outcome(text),
-    }
-}
-
-fn describe_failure(ctx: &Context<'_>) -> Option<String> {
-    let failure = ctx.actions().last_failure()?;
-    matches!(failure.kind, MysqlKind::Evict | MysqlKind::Readmit).then(|| format!("{FAILED}: {}", failure.why))
-}
-
 /// Evicts a member: records the intent, locks its accounts, awaits an acknowledged heartbeat, then shrinks the sync
 /// set.
 pub(crate) fn evict(ctx: &Context<'_>, state: &mut Evictions) -> Option<Outcome> {
@@ -230,7 +201,7 @@ pub(crate) fn evict(ctx: &Context<'_>, state: &mut Evictions) -> Option<Outcome>
         "evicting {name}, whose agent is absent: locking account {} and closing its connections",
         quote_users(users)
     );
-    retry_is_due(ctx, EVICT_RETRY_DELAY).then(|| attempt(ctx, Reason::Evicted, text, action))
+    Some(Outcome::wait(Role::Primary, Reason::Evicted, text).mysql(action))
 }
 
 /// Removes a member locked out at `since` from the sync set, once the others have acknowledged a later heartbeat.
@@ -247,7 +218,7 @@ fn remove_evicted(
     let uuid = &topology.record.members.get(name)?.server_uuid;
     // If it is still connected, it uses an unrecorded account.
     if facts.replicas.iter().any(|connected| connected.eq_ignore_ascii_case(uuid)) {
-        state.eviction = state.eviction.take().filter(|_| ctx.now.since(since) < EVICT_RETRY_DELAY);
+        state.eviction = state.eviction.take().filter(|_| ctx.now.since(since) < DISCONNECT_TIMEOUT);
         return None;
     }
     let watermark = acknowledged_since(ctx, since, durability.ack_count())?;
@@ -301,7 +272,7 @@ pub(crate) fn readmit(ctx: &Context<'_>) -> Option<Outcome> {
     let locked = ctx.actions().locked.as_ref().is_some_and(|locked| locked.members.contains(name));
     if locked || ctx.actions().accounts.as_ref().is_none_or(|change| change.action != action) {
         let text = format!("readmitting {name}: unlocking its replication account");
-        return retry_is_due(ctx, READMIT_RETRY_DELAY).then(|| attempt(ctx, Reason::Primary, text, action));
+        return Some(Outcome::wait(Role::Primary, Reason::Primary, text).mysql(action));
     }
     let mut next = durability.clone();
     next.evicted.entry(name.clone()).or_default().remove(ctx.me());
@@ -319,7 +290,7 @@ pub(crate) fn end_login_delays(ctx: &Context<'_>) -> Option<MysqlAction> {
         let is_locked = topology.durability.is_locked_at(&agent.name, ctx.me());
         is_up && is_locked && is_refused(ctx, agent) && !may_connect(ctx, topology, &agent.name)
     };
-    let is_due = !ctx.actions().returned_since(MysqlKind::EndLoginDelays, ctx.now - INTERVAL);
+    let is_due = !ctx.attempts(MysqlKind::EndLoginDelays).returned_within(INTERVAL);
     (is_due && ctx.others().any(is_waiting)).then_some(MysqlAction::EndLoginDelays)
 }
 
@@ -344,8 +315,7 @@ pub(crate) fn recover_locks(ctx: &Context<'_>, state: &mut Evictions) -> Option<
     let (_, since) = *state.lock_search.insert(current_search.unwrap_or((epoch, ctx.now)));
     let Some(locked) = ctx.actions().locked.as_ref().filter(|locked| locked.begun >= since) else {
         let text = format!("{} cannot replicate; checking for accounts locked by an earlier eviction", refused.name);
-        let outcome = Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::FindLocked);
-        return retry_is_due(ctx, EVICT_RETRY_DELAY).then_some(outcome);
+        return Some(Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::FindLocked));
     };
     let is_unrecorded =
         |name: &&String| !durability.is_locked_at(name, ctx.me()) && is_safe_to_readmit(ctx, durability, name);
@@ -360,11 +330,7 @@ pub(crate) fn recover_locks(ctx: &Context<'_>, state: &mut Evictions) -> Option<
 pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
     let topology = as_writable_primary(ctx)?;
     let members = describe_members(&topology.record, &ctx.view.snapshot.agents);
-    members
-        .into_iter()
-        .map(|(name, text)| format!("{name}: {text}"))
-        .chain(describe_failure(ctx))
-        .reduce(|all, next| join(&all, &next))
+    members.into_iter().map(|(name, text)| format!("{name}: {text}")).reduce(|all, next| join(&all, &next))
 }
 
 /// Returns a message for each member that is evicted or cannot be evicted, keyed by name.

@@ -120,7 +120,7 @@ pub(crate) fn on_primary(ctx: &Context<'_>, history: &mut History, sync: &mut Sy
         // Semi-sync cannot block a commit that is not logged.
         let why = describe_primary(ctx).filter(|_| lossless && ctx.view.config.degrade.times.is_none())?;
         let outcome = Outcome::wait(Role::Primary, Reason::Blocked, format!("writes are disabled: {why}"));
-        return Some(if ctx.writable() { outcome.act(Action::Fence(Reason::Blocked)).urgent() } else { outcome });
+        return Some(if ctx.writable() { outcome.act(Action::Fence(Reason::Blocked)).exclusive() } else { outcome });
     }
     (sync.degrade, sync.degraded_over) = (Counters::default(), Some(topology.version));
     let cause = if unlogged { "commits are no longer logged" } else { "the GTID history was reset" };
@@ -140,7 +140,7 @@ pub(crate) fn detach_self(ctx: &Context<'_>, history: &mut History) -> Option<Ou
 fn record(ctx: &Context<'_>, role: Role, next: Topology, text: String) -> Outcome {
     let version = ctx.topology().map_or(0, |topology| topology.version);
     let ops = vec![incident(ctx, Reason::Diverged, ctx.me(), text.clone()), Op::set_topology(next, version)];
-    Outcome::wait(role, Reason::Diverged, text).write(Purpose::Members, ops).urgent()
+    Outcome::wait(role, Reason::Diverged, text).write(Purpose::Members, ops).exclusive()
 }
 
 /// Leaves replication alone while this replica or the primary is detached. MySQL would skip reused GTIDs, or apply

@@ -1,19 +1,14 @@
 //! Queries about the primary and its sync set that the durability rules share.
 
-use std::time::Duration;
-
 use crate::core::context::{Context, member_acks};
 use crate::core::decision::Outcome;
 use crate::core::records::topology;
-use crate::model::action::{MysqlKind, Op, Purpose};
+use crate::model::action::{Op, Purpose};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Role, Topology};
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
-
-/// Delay before a failed action is retried.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Returns `topology` if this server is the healthy, writable primary with a valid lease.
 pub(super) fn as_writable_primary<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Topology>> {
@@ -26,13 +21,6 @@ pub(super) fn as_writable_primary<'a>(ctx: &Context<'a>) -> Option<&'a Versioned
 /// Like [`as_writable_primary`], but only in `lossless` mode.
 pub(super) fn as_lossless_primary<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Topology>> {
     as_writable_primary(ctx).filter(|topology| topology.record.durability.mode == DurabilityMode::Lossless)
-}
-
-pub(super) fn retry_is_due(ctx: &Context<'_>) -> bool {
-    // A failed marker is a symptom of the problem, and a waiting switchover finds its blocker again and again.
-    let is_unrelated = |kind| matches!(kind, MysqlKind::CommitMarker | MysqlKind::CheckBlockers);
-    let failure = ctx.actions().last_failure().filter(|failure| !is_unrelated(failure.kind));
-    failure.is_none_or(|failure| ctx.now.since(failure.at) > RETRY_DELAY)
 }
 
 /// Returns a member's record if it replicates from this server.

@@ -68,9 +68,10 @@ pub(crate) fn load(
     // Repeat until it completes, since a busy executor drops actions. Refresh a timestamp too old for `is_loading`.
     let asked = loading.asked.filter(|asked| ctx.now.since(*asked) < LOAD_TIMEOUT).unwrap_or(ctx.now);
     loading.asked = Some(asked);
-    if ctx.actions().returned_since(MysqlKind::LoadSemiSync, asked) {
+    let attempts = ctx.attempts(MysqlKind::LoadSemiSync);
+    if attempts.returned_at() >= Some(asked) {
         loading.asked = None;
-        if ctx.actions().failure_of(MysqlKind::LoadSemiSync).is_some_and(|failure| !failure.touched) {
+        if attempts.failure().is_some_and(|failure| !failure.touched) {
             loading.backoff = Backoff::new(ctx.now, INITIAL_DELAY);
         } else {
             loading.backoff.count(ctx.now, INITIAL_DELAY);
@@ -83,5 +84,5 @@ pub(crate) fn load(
 /// Returns true if loading may be in progress, with `super_read_only` disabled.
 pub(crate) fn is_loading(ctx: &Context<'_>, state: Option<&Loading>) -> bool {
     let Some(asked) = state.and_then(|loading| loading.asked) else { return false };
-    ctx.now.since(asked) < LOAD_TIMEOUT && !ctx.actions().returned_since(MysqlKind::LoadSemiSync, asked)
+    ctx.now.since(asked) < LOAD_TIMEOUT && ctx.attempts(MysqlKind::LoadSemiSync).returned_at() < Some(asked)
 }

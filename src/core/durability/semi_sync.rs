@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::counters::{AckState, Counters};
 use super::members::{
     acknowledged_since, acknowledging_members, as_lossless_primary, degrades_for, is_acknowledging, record_durability,
-    retry_is_due,
 };
 use super::state::{Marker, SyncState};
 use super::unmanaged::Tracker;
@@ -59,7 +58,7 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
     let on = ctx.facts()?.semi_sync.source.is_some_and(|source| source.on);
     let planned = degrades_for(ctx, durability);
     if durability.degraded {
-        if !on || (state.degrade.may_restore(policy) && planned.is_none()) || !retry_is_due(ctx) {
+        if !on || (state.degrade.may_restore(policy) && planned.is_none()) {
             return None;
         }
         if let Some(outcome) = ack_count::confirm_degraded(state, topology) {
@@ -147,7 +146,7 @@ pub(crate) fn write_marker(ctx: &Context<'_>, state: &mut SyncState) -> Option<O
         *marker = Marker { at: ctx.now, sent: false, retries: marker.retries + 1, joined: None };
     }
     let asked = *marker;
-    if ctx.actions().result_of(MysqlKind::CommitMarker, asked.at).is_some() {
+    if ctx.attempts(MysqlKind::CommitMarker).since(asked.at).has_returned() {
         // One marker covers every member that was acknowledging when it was requested.
         let sent = Marker { at: ctx.now, sent: true, ..asked };
         let served = |name: &&String| state.marked.get(*name).is_some_and(|marker| marker.at <= asked.at);
@@ -164,7 +163,7 @@ pub(crate) fn enforce(ctx: &Context<'_>, unmanaged: &Tracker) -> Option<Outcome>
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
     let count = unmanaged.ack_count(settings::higher_ack_count(ctx, durability).unwrap_or(durability.ack_count()));
-    if durability.degraded || ctx.facts()?.semi_sync.waits_for_exactly(count) || !retry_is_due(ctx) {
+    if durability.degraded || ctx.facts()?.semi_sync.waits_for_exactly(count) {
         return None;
     }
     let text = format!("configuring semi-sync with ack count {count}");

@@ -168,8 +168,7 @@ pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
 
 /// Kills the dump thread of a member's last semi-sync connection, at most once per heartbeat interval.
 fn end_old_connection(ctx: &Context<'_>, name: &str, uuid: String) -> Option<Outcome> {
-    let recently = ctx.now - ctx.view.config.heartbeat_interval;
-    (!ctx.actions().returned_since(MysqlKind::DisconnectReplicas, recently)).then(|| {
+    (!ctx.attempts(MysqlKind::DisconnectReplicas).returned_within(ctx.view.config.heartbeat_interval)).then(|| {
         let text = format!("{name} has disabled semi-sync; closing its old connection");
         let action = MysqlAction::DisconnectReplicas { replicas: [uuid].into() };
         Outcome::wait(Role::Primary, Reason::Primary, text).mysql(action)

@@ -148,7 +148,7 @@ pub(crate) fn raise_ack_count(ctx: &Context<'_>, tracker: &Tracker) -> Option<Ou
     let count = tracker.ack_count(durability.ack_count());
     let too_low =
         count > durability.ack_count() && !durability.degraded && ctx.facts()?.semi_sync.waits_for_any()? < count;
-    let backing_off = ctx.failed_within(MysqlKind::AwaitAcknowledgements, ctx.view.config.heartbeat_interval);
+    let backing_off = !ctx.attempts(MysqlKind::AwaitAcknowledgements).is_due();
     (too_low && ctx.may_write() && ctx.writable() && ctx.healthy() && !backing_off).then(|| {
         let text = format!("unmanaged semi-sync replica detected; raising the ack count to {count}");
         Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::AwaitAcknowledgements { count })
@@ -162,7 +162,7 @@ pub(crate) fn disconnect_stalled(ctx: &Context<'_>, tracker: &mut Tracker) -> Op
         return None;
     }
     let since = *tracker.disconnecting.get_or_insert(ctx.now);
-    let returned = ctx.actions().result_of(MysqlKind::DisconnectReplicas, since).is_some();
+    let returned = ctx.attempts(MysqlKind::DisconnectReplicas).since(since).has_returned();
     (!returned && ctx.now.since(since) <= ctx.view.config.heartbeat_interval).then(|| {
         let action = MysqlAction::DisconnectReplicas { replicas: tracker.replicas.keys().cloned().collect() };
         let text = "commits wait only for unmanaged semi-sync replicas; disconnecting them";

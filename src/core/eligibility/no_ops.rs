@@ -10,13 +10,12 @@
 use std::time::Duration;
 
 use crate::core::context::Context;
-use crate::model::action::MysqlAction;
+use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::ServerFacts;
 use crate::model::gtid::GtidSet;
 use crate::model::records::Master;
 use crate::model::server::Server;
 use crate::model::snapshot::ClusterSnapshot;
-use crate::model::time::Moment;
 
 /// Minimum time between two attempts to reconcile.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
@@ -114,17 +113,16 @@ pub(crate) fn known(ctx: &Context<'_>) -> GtidSet {
 }
 
 /// Returns the action that commits this replica's no-ops on the primary, if one is due.
-pub(crate) fn reconcile(ctx: &Context<'_>, last_attempt: &mut Option<Moment>, primary: &Master) -> Option<MysqlAction> {
+pub(crate) fn reconcile(ctx: &Context<'_>, primary: &Master) -> Option<MysqlAction> {
     let set = ctx.view.server.no_ops.of_others(&primary.server_uuid);
     let topology = &ctx.topology()?.record;
     let stable = topology.primary.is_some() && !topology.draining;
     // Publish first: if the primary dies right after the commit, the other replicas need our proof.
     let published = ctx.server_of(ctx.me())?.no_ops.contains(&set);
-    let due = last_attempt.is_none_or(|at| ctx.now.since(at) >= RECONCILE_INTERVAL);
+    let due = !ctx.attempts(MysqlKind::ReconcileNoOps).returned_within(RECONCILE_INTERVAL);
     if set.is_empty() || !stable || !published || !due {
         return None;
     }
-    *last_attempt = Some(ctx.now);
     Some(MysqlAction::ReconcileNoOps {
         address: primary.address.clone(),
         server_uuid: primary.server_uuid.clone(),

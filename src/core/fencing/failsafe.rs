@@ -227,7 +227,7 @@ fn record_io_stopped(ctx: &Context<'_>, io_stop: &mut IoStop) {
         // A restarted server or thread needs a new stop.
         io_stop.last_running = io_stop.last_running.max(Some(ctx.now));
     }
-    let stopped = ctx.actions().succeeded_at(MysqlKind::StopIo);
+    let stopped = ctx.attempts(MysqlKind::StopIo).succeeded_at();
     if let Some(stopped) =
         stopped.filter(|stopped| !ctx.reading_is_stale() && io_stop.last_running.is_none_or(|at| at < *stopped))
     {

@@ -12,7 +12,7 @@ use crate::model::time::Moment;
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The attempts at a remote fence since a rule first requested it. A busy executor drops actions, so the rule repeats
-/// its request: until [`Self::has_ended`] for a single attempt, or whenever [`Self::is_due`] for retries.
+/// its request until [`Self::has_ended`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RemoteFence {
     /// Attempts that started earlier do not count.
@@ -28,16 +28,16 @@ impl RemoteFence {
 
     /// Returns when the last attempt succeeded, or its failure. `None` if none has returned.
     pub(crate) fn result<'a>(self, ctx: &Context<'a>) -> Option<Result<Moment, &'a Failure>> {
-        ctx.actions().result_of(MysqlKind::FenceRemote, self.since)
+        ctx.attempts(MysqlKind::FenceRemote).since(self.since).result()
+    }
+
+    /// Returns whether the next attempt is due.
+    pub(crate) fn is_due(ctx: &Context<'_>) -> bool {
+        !ctx.attempts(MysqlKind::FenceRemote).returned_within(RETRY_DELAY)
     }
 
     /// Returns whether an attempt has returned, or `timeout` has passed without one.
     pub(crate) fn has_ended(self, ctx: &Context<'_>, timeout: Duration) -> bool {
         self.result(ctx).is_some() || ctx.now >= self.since + timeout
-    }
-
-    /// Returns whether the next attempt is due.
-    pub(crate) fn is_due(self, ctx: &Context<'_>) -> bool {
-        self.result(ctx).is_none_or(|result| ctx.now >= result.unwrap_or_else(|failure| failure.at) + RETRY_DELAY)
     }
 }

@@ -287,6 +287,22 @@ pub(crate) fn members_changed(
     (next != *topology).then_some(next)
 }
 
+/// Returns the topology with the current read states of the other members, or `None` if nothing changed. For a primary
+/// that is read-only or has failed: its own entry, the membership and the sync set stay as they are.
+pub(crate) fn read_states_changed(
+    topology: &Topology,
+    ctx: &Context<'_>,
+    unreported_since: &mut BTreeMap<String, Moment>,
+) -> Option<Topology> {
+    let current = current_members(topology, ctx, &briefly_unreported(topology, ctx, unreported_since));
+    let mut next = topology.clone();
+    for (name, member) in next.members.iter_mut().filter(|(name, _)| *name != ctx.me()) {
+        let now = current.get(name).filter(|now| now.server_uuid == member.server_uuid);
+        (member.state, member.draining) = now.map_or((MemberState::Na, false), |now| (now.state, now.draining));
+    }
+    (next != *topology).then_some(next)
+}
+
 /// Returns whether a replica is fit to join the sync set of the primary with this UUID.
 fn may_join(ctx: &Context<'_>, name: &str, primary_uuid: Option<&str>) -> bool {
     let Some(agent) = ctx.agent(name) else { return false };

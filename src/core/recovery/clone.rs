@@ -26,8 +26,7 @@ pub struct Attempt {
 /// Delay between clone attempts. It also gives mysqld time to exit after a completed clone.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The sum of all timeouts in the action that starts a clone. Only the last action's result is kept, so after this time
-/// we assume that it has finished.
+/// The sum of all timeouts in the action that starts a clone.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(700);
 
 /// Returns true if `super_read_only` may be off for a clone, which ends when CLONE does. CLONE keeps dropping tables
@@ -42,7 +41,7 @@ pub(crate) fn may_clear_super_read_only(ctx: &Context<'_>, last: Option<&Attempt
 /// Returns true if the action that starts a clone may be running.
 pub(crate) fn is_starting(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
     let Some(asked) = last.filter(|_| ctx.view.server.clone_record.is_some()) else { return false };
-    let result = ctx.actions().result_of(MysqlKind::Clone, asked.asked);
+    let result = ctx.attempts(MysqlKind::Clone).since(asked.asked).result();
     result.is_none() && ctx.now.since(asked.asked) < START_TIMEOUT
 }
 
@@ -53,10 +52,10 @@ pub(crate) fn start(
     operation: &str,
     from: Option<&str>,
 ) -> Outcome {
-    let failed = last.as_ref().and_then(|known| ctx.actions().result_of(MysqlKind::Clone, known.asked));
-    // The action failed before writing its state file (a `state_dir` disk error). Retry after a delay.
-    if let Some(Err(failure)) = failed {
-        if ctx.now.since(failure.at) < RETRY_DELAY {
+    let attempts = ctx.attempts(MysqlKind::Clone);
+    // The action failed before writing its state file (a `state_dir` disk error).
+    if let Some(failure) = last.as_ref().and_then(|known| attempts.since(known.asked).failure()) {
+        if !attempts.is_due() {
             return waiting(format!("cannot clone yet: {}", failure.why));
         }
         *last = None;

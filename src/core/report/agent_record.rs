@@ -37,6 +37,7 @@ pub fn agent_record(
         rule: decision.map_or_else(String::new, |decision| decision.rule.name().to_owned()),
         reason: outcome.map_or(Reason::Starting, |outcome| outcome.reason),
         detail: outcome.map_or_else(String::new, |outcome| outcome.detail.clone()),
+        needs_operator: outcome.is_some_and(|outcome| outcome.needs_operator),
         proposes: Some(config.durability_settings()),
         limits: Some(config.limits()),
         replication_user: Some(config.replication_user.clone()).filter(|user| !user.is_empty()),

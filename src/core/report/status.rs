@@ -308,7 +308,7 @@ fn agent_problem(member: &MemberStatus, agent: &AgentRecord, leaderless: bool) -
     let message = member.message();
     let is_unwell = agent.server.as_ref().is_none_or(|server| !server.healthy || !server.errant.is_empty());
     match member.state {
-        _ if NEEDS_OPERATOR.contains(&agent.reason) || agent.detail.contains(eviction::FAILED) => Some(message),
+        _ if NEEDS_OPERATOR.contains(&agent.reason) || agent.needs_operator => Some(message),
         _ if agent.manually_fenced => {
             Some(format!("manually fenced, not eligible until 'mysql-ha-agent unfence'; {message}"))
         }

@@ -1,7 +1,5 @@
 //! Adopts or rejects a running replica set when no `topology` exists yet (`docs/internals/protocol.md#adoption`).
 
-use std::time::Duration;
-
 use crate::core::admin::bootstrap;
 use crate::core::context::Context;
 use crate::core::decision::{Outcome, Ruling, try_rule};
@@ -44,7 +42,6 @@ fn is_unprepared(agent: &AgentRecord) -> bool {
 
 /// Sets `super_read_only` on a new replica that has only `read_only`, once its source is known to be in this cluster.
 pub(crate) fn prepare_replica(ctx: &Context<'_>) -> Option<Outcome> {
-    const RETRY_DELAY: Duration = Duration::from_secs(5);
     let is_recorded = ctx.topology().is_some_and(|topology| topology.record.members.contains_key(ctx.me()));
     let channel = ctx.channel().filter(|_| ctx.writable() && !ctx.accepts_writes())?;
     if is_recorded
@@ -62,11 +59,10 @@ pub(crate) fn prepare_replica(ctx: &Context<'_>) -> Option<Outcome> {
         let text = format!("waiting for the agent of this replica's source, {}; nothing was changed", channel.source);
         return Some(wait(text));
     }
-    let failure = ctx.actions().failure_of(MysqlKind::SetSuperReadOnly).map(|failure| format!(": {}", failure.why));
-    let is_due = !ctx.failed_within(MysqlKind::SetSuperReadOnly, RETRY_DELAY);
+    let failure = ctx.attempts(MysqlKind::SetSuperReadOnly).failure().map(|failure| format!(": {}", failure.why));
     let outcome =
         wait(format!("this replica has only read_only; setting super_read_only{}", failure.unwrap_or_default()));
-    Some(outcome.maybe_mysql(is_due.then_some(MysqlAction::SetSuperReadOnly)))
+    Some(outcome.mysql(MysqlAction::SetSuperReadOnly))
 }
 
 /// Delays adoption until the local server is healthy and our record is published.

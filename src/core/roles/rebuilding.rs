@@ -73,7 +73,7 @@ fn phase_before_start<'a>(ctx: &Context<'a>, last: Option<&Attempt>, copy: &Clon
     }
     let Some(seen) = ctx.view.server.cloning.as_ref().filter(|_| ctx.healthy()) else { return Phase::Unknown };
     let asked = last.filter(|asked| asked.number == copy.attempt && asked.operation == copy.operation);
-    match asked.map(|asked| (asked, ctx.actions().result_of(MysqlKind::Clone, asked.asked))) {
+    match asked.map(|asked| (asked, ctx.attempts(MysqlKind::Clone).since(asked.asked).result())) {
         Some((_, Some(Err(failure)))) => Phase::Broken(failure.why.clone()),
         // The clone started after the last probe. A restarted mysqld would report it.
         Some((asked, Some(Ok(_))))
@@ -204,7 +204,7 @@ fn handle_failure(
         return clone::waiting(format!("cannot retry until this server is read-only; {failure_text}"));
     }
     // The action can fail before it has recorded the new attempt.
-    if ctx.now.since(since) < RETRY_DELAY || ctx.failed_within(MysqlKind::Clone, RETRY_DELAY) {
+    if ctx.now.since(since) < RETRY_DELAY || !ctx.attempts(MysqlKind::Clone).is_due() {
         return clone::waiting(format!("retrying from {} shortly; {failure_text}", donor.name));
     }
     // Attempts are numbered per request, and a new request supersedes the old one.

@@ -32,7 +32,7 @@ pub(super) struct WritesDisabled {
 pub(super) fn disable_writes(request: Request<'_>, switchover: &mut ActiveSwitchover) -> Checked<WritesDisabled> {
     let ctx = request.ctx;
     if let Phase::DisablingWrites { since, drain } = switchover.phase {
-        let failure = ctx.actions().failure_of(MysqlKind::DisableWrites);
+        let failure = ctx.attempts(MysqlKind::DisableWrites).failure();
         if let Some(failure) = failure.filter(|failure| failure.at >= since) {
             switchover.back_off(&failure.why, failure.touched, ctx.now);
         } else if let Some(final_set) = final_set(ctx, since) {

@@ -44,7 +44,7 @@ pub(super) fn drain_clients(request: Request<'_>, switchover: &mut ActiveSwitcho
         return Some(request.report("waiting for replicas to attach to it"));
     }
     // The check is repeated after that wait.
-    match ctx.actions().result_of(MysqlKind::CheckBlockers, prepared.max(attached.unwrap_or(prepared))) {
+    match ctx.attempts(MysqlKind::CheckBlockers).since(prepared.max(attached.unwrap_or(prepared))).result() {
         // After the announcement the check has passed, even if a later action replaced its result.
         None if !is_announced => {
             return Some(request.report("checking for blocking sessions").mysql(MysqlAction::CheckBlockers));

@@ -494,6 +494,9 @@ pub struct AgentRecord {
     pub reason: Reason,
     /// A human-readable explanation.
     pub detail: String,
+    /// An action keeps failing, as `detail` explains. This is a problem whatever the reason code.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub needs_operator: bool,
     /// The configured durability settings, which may not be in effect. None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proposes: Option<DurabilitySettings>,

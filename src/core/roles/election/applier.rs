@@ -23,10 +23,9 @@ pub(super) fn should_restart(ctx: &Context<'_>, channel: &Channel, led_at: Optio
     !has_data_conflict(channel) && !started_since(ctx, recent)
 }
 
-/// Returns true if an applier start was attempted since `since`. `returned_since` alone covers only the last action.
+/// Returns true if an applier start was attempted since `since`.
 fn started_since(ctx: &Context<'_>, since: Moment) -> bool {
-    let actions = ctx.actions();
-    actions.applier_started.is_some_and(|at| at >= since) || actions.returned_since(MysqlKind::StartApplier, since)
+    ctx.attempts(MysqlKind::StartApplier).returned_at() >= Some(since)
 }
 
 /// Returns true if the applier has stalled, for example on a report's metadata lock or a backup's read lock.

@@ -73,7 +73,7 @@ pub(super) fn paused_primary(candidate: Candidate<'_>, election: &mut Election) 
     };
     let action = RemoteFence::action(member, PAUSED_FENCE_TIMEOUT, true);
     let outcome = wait(Reason::Paused, text);
-    Err(if fence.is_due(ctx) { outcome.mysql(action) } else { outcome })
+    Err(if RemoteFence::is_due(ctx) { outcome.mysql(action) } else { outcome })
 }
 
 /// Remotely fences an old primary that the failsafe may keep writable. This runs while we still acknowledge, so that

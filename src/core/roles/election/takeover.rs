@@ -63,7 +63,7 @@ impl Checks {
 
     fn record_result(&mut self, ctx: &Context<'_>) {
         let Some(asked) = self.asked else { return };
-        let failed = match ctx.actions().result_of(MysqlKind::Reach, asked) {
+        let failed = match ctx.attempts(MysqlKind::Reach).since(asked).result() {
             None => return,
             Some(Ok(at)) => return *self = Self::new(self.lease, at + CHECK_INTERVAL),
             Some(Err(failure)) => failure.at,

@@ -22,7 +22,7 @@ pub(super) fn if_behind(candidate: Candidate<'_>, election: &mut Election) -> Op
     }
     let may_yield = can_yield(candidate, election);
     if may_yield && !state::is_fetching(candidate, election) {
-        let failure = ctx.actions().failure_of(MysqlKind::RestoreFlushing);
+        let failure = ctx.attempts(MysqlKind::RestoreFlushing).failure();
         if let Some(why) = far_ahead(candidate).or_else(|| failure.map(|failure| failure.why.clone())) {
             return Some(yield_once(candidate, election, Reason::CatchingUp, &why));
         }
@@ -122,7 +122,7 @@ fn cannot_fetch(candidate: Candidate<'_>, election: &mut Election) -> Option<Out
     if facts.received().contains(&all) {
         return None;
     }
-    let failure = ctx.actions().result_of(MysqlKind::Fetch, election.led()?)?.err()?;
+    let failure = ctx.attempts(MysqlKind::Fetch).since(election.led()?).failure()?;
     let why = format!("cannot fetch missing transactions: {}", failure.why);
     if candidate.rivals().any(|vote| vote.received.contains(&all)) {
         return Some(requeue(candidate, election, Reason::Fetching, &why));

@@ -7,23 +7,21 @@ mod steady;
 mod step_down;
 mod writes;
 
-use std::collections::BTreeMap;
-
 use crate::core::admin::maintenance;
 use crate::core::context::{Context, Term};
-use crate::core::decision::{Ruling, try_rule};
+use crate::core::decision::Ruling;
 use crate::core::durability::eviction::{self, Evictions};
 use crate::core::durability::state::SyncState;
 use crate::core::durability::unmanaged::{self, Tracker};
 use crate::core::durability::{history, semi_sync, settings, sync_set, zones};
 use crate::core::flow_control::FlowControl;
 use crate::core::local_state::LocalState;
+use crate::core::plan::Plan;
 use crate::core::records::topology;
 use crate::core::switchover;
-use crate::model::action::{Op, Path};
+use crate::model::action::{Action, Op, Path, Purpose, Write};
 use crate::model::records::{Role, Topology};
 use crate::model::rule::Rule;
-use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// The role of the published primary. Its state lasts for one term.
@@ -31,8 +29,6 @@ use crate::model::time::Moment;
 pub struct Primary {
     sync: SyncState,
     evictions: Evictions,
-    /// Members without a server report, and since when.
-    unreported_since: BTreeMap<String, Moment>,
     /// Steps after every decision, whichever rule made it.
     pub flow_control: FlowControl,
 }
@@ -44,70 +40,107 @@ impl Primary {
     }
 
     /// Keeps the primary writable and its commits protected, or gives up the role.
+    ///
+    /// The upkeep runs beside the procedure. It pauses only for a fence or a release, which the fencing escalation and
+    /// the lease bound, and for the end of a switchover ([`switchover::is_exclusive`]).
     pub fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Ruling {
-        if let Some(ruling) = step_down::step(ctx, local, term) {
-            return ruling;
-        }
-        try_rule!(Rule::Detach, history::on_primary(ctx, &mut local.history, &mut self.sync));
-        match switchover::step(ctx, &mut local.switchover) {
-            Some(procedure) if switchover::is_exclusive(ctx, &local.switchover) => procedure,
-            Some(procedure) if !procedure.outcome.actions.is_empty() => procedure,
-            // The executors are free while the switchover waits.
-            Some(procedure) => match self.upkeep(ctx, local, term) {
-                Ruling { rule, outcome } if !outcome.actions.is_empty() => outcome.urgent().by(rule),
-                _ => procedure,
-            },
+        let detach = |local: &mut LocalState, sync| history::on_primary(ctx, &mut local.history, sync);
+        let procedure = step_down::step(ctx, local, term)
+            .or_else(|| Some(detach(local, &mut self.sync)?.by(Rule::Detach)))
+            .or_else(|| {
+                let mut ruling = switchover::step(ctx, &mut local.switchover)?;
+                ruling.outcome.exclusive = switchover::is_exclusive(ctx, &local.switchover);
+                Some(ruling)
+            })
+            .or_else(|| Some(read_only::republish(ctx, term.topology)?.by(Rule::Republish)))
+            .or_else(|| Some(read_only::handle(ctx, local, term)?.by(Rule::PrimaryReadOnly)));
+        match procedure {
+            Some(ruling) if ruling.outcome.exclusive => ruling,
+            Some(ruling) => self.upkeep(ctx, local, term, ruling).beside_procedure(),
             None => {
-                try_rule!(Rule::Republish, read_only::republish(ctx, term.topology));
-                try_rule!(Rule::PrimaryReadOnly, read_only::handle(ctx, local, term));
-                self.upkeep(ctx, local, term)
+                let steady = steady::status(ctx, local, term.topology).by(Rule::SteadyPrimary);
+                self.upkeep(ctx, local, term, steady).in_steady_state()
             }
         }
     }
 
-    /// Keeps commits protected and the members' states true.
-    fn upkeep(&mut self, ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Ruling {
-        try_rule!(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
-        if let Some(ruling) = self.maintain_sync_set(ctx, &mut local.unmanaged) {
-            return ruling;
-        }
-        try_rule!(Rule::ExpirePause, steady::expire_pause(ctx, local));
-        try_rule!(Rule::EndMaintenance, maintenance::end(ctx, Role::Primary));
-        let members = self.update_members(ctx, term.topology);
-        steady::maintain(ctx, local, term.topology, members).by(Rule::SteadyPrimary)
+    /// Runs every rule of the upkeep. Each checks for itself what it needs, such as a writable server.
+    fn upkeep<'a>(&mut self, ctx: &'a Context<'a>, local: &mut LocalState, term: Term<'_>, lead: Ruling) -> Plan<'a> {
+        let mut plan = Plan::new(ctx, lead);
+        plan.add(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
+        self.keep_commits_durable(ctx, &mut local.unmanaged, &mut plan);
+        self.maintain_sync_set(ctx, &mut plan);
+        maintain_records(ctx, local, term, Some(&self.sync), &mut plan);
+        steady::maintain_server(ctx, local, term.topology, &mut plan);
+        old_primary::retry_fence(ctx, local, &mut plan);
+        plan.mysql(eviction::end_login_delays(ctx));
+        plan
     }
 
-    fn maintain_sync_set(&mut self, ctx: &Context<'_>, tracker: &mut Tracker) -> Option<Ruling> {
-        let Self { sync, evictions, .. } = self;
-        try_rule!(Rule::Readmit, eviction::readmit(ctx));
+    /// Keeps semi-sync as `topology` records it, and releases commits that are blocked.
+    fn keep_commits_durable(&mut self, ctx: &Context<'_>, tracker: &mut Tracker, plan: &mut Plan<'_>) {
+        let sync = &mut self.sync;
+        plan.add(Rule::Readmit, eviction::readmit(ctx));
         semi_sync::count_acks(ctx, sync);
-        try_rule!(Rule::ChangeDurability, settings::change_mode(ctx, sync, tracker));
-        try_rule!(Rule::ChangeAckCount, settings::change_ack_count(ctx, sync, tracker));
-        try_rule!(Rule::Degrade, semi_sync::degrade(ctx, sync));
-        try_rule!(Rule::DisconnectUnmanaged, unmanaged::disconnect_stalled(ctx, tracker));
-        try_rule!(Rule::WriteMarker, semi_sync::write_marker(ctx, sync));
-        try_rule!(Rule::EnforceSemiSync, semi_sync::enforce(ctx, tracker));
-        try_rule!(Rule::RestoreSemiSync, semi_sync::restore(ctx, sync, tracker));
-        try_rule!(Rule::RetireMember, sync_set::retire(ctx, sync));
-        try_rule!(Rule::RemoveRetiredMember, sync_set::remove(ctx, sync));
-        try_rule!(Rule::RecordIncarnation, sync_set::record_incarnation(ctx, sync));
-        try_rule!(Rule::RecordAccounts, eviction::record_accounts(ctx));
-        try_rule!(Rule::Evict, eviction::evict(ctx, evictions));
-        try_rule!(Rule::RecoverEvictions, eviction::recover_locks(ctx, evictions));
-        None
+        plan.add(Rule::ChangeDurability, settings::change_mode(ctx, sync, tracker));
+        plan.add(Rule::ChangeAckCount, settings::change_ack_count(ctx, sync, tracker));
+        plan.add(Rule::Degrade, semi_sync::degrade(ctx, sync));
+        plan.add(Rule::DisconnectUnmanaged, unmanaged::disconnect_stalled(ctx, tracker));
+        plan.add(Rule::WriteMarker, semi_sync::write_marker(ctx, sync));
+        plan.add(Rule::EnforceSemiSync, semi_sync::enforce(ctx, tracker));
+        plan.add(Rule::RestoreSemiSync, semi_sync::restore(ctx, sync, tracker));
+        plan.report(semi_sync::describe(ctx));
+        plan.report(settings::describe(ctx));
     }
 
-    /// Returns the transaction that records changed member states, if any.
-    fn update_members(&mut self, ctx: &Context<'_>, topology: &Versioned<Topology>) -> Option<Vec<Op>> {
-        // Only while healthy, or we would flap our own state to NA and back.
-        if !(ctx.healthy() && ctx.writable() && ctx.leased()) {
-            return None;
+    /// Removes the members that no longer acknowledge from the sync set, and records what elections need about the rest.
+    fn maintain_sync_set(&mut self, ctx: &Context<'_>, plan: &mut Plan<'_>) {
+        let Self { sync, evictions, .. } = self;
+        plan.add(Rule::RetireMember, sync_set::retire(ctx, sync));
+        plan.add(Rule::RemoveRetiredMember, sync_set::remove(ctx, sync));
+        plan.add(Rule::RecordIncarnation, sync_set::record_incarnation(ctx, sync));
+        plan.add(Rule::RecordAccounts, eviction::record_accounts(ctx));
+        plan.add(Rule::Evict, eviction::evict(ctx, evictions));
+        plan.add(Rule::RecoverEvictions, eviction::recover_locks(ctx, evictions));
+        plan.report(eviction::describe(ctx));
+    }
+}
+
+/// Runs the upkeep of `topology` beside a promotion that is not under way, as when mysqld is down during a pause.
+pub(crate) fn beside_promotion(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>, ruling: Ruling) -> Ruling {
+    if ruling.outcome.urgent {
+        return ruling;
+    }
+    let mut plan = Plan::new(ctx, ruling);
+    plan.add(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
+    maintain_records(ctx, local, term, None, &mut plan);
+    old_primary::retry_fence(ctx, local, &mut plan);
+    plan.beside_procedure()
+}
+
+/// Ends pauses and maintenances, and keeps the members' states true. Only a writable primary, which has `sync`, changes
+/// the membership.
+fn maintain_records(
+    ctx: &Context<'_>,
+    local: &mut LocalState,
+    Term { topology, .. }: Term<'_>,
+    sync: Option<&SyncState>,
+    plan: &mut Plan<'_>,
+) {
+    plan.add(Rule::ExpirePause, steady::expire_pause(ctx, local));
+    plan.add(Rule::EndMaintenance, maintenance::end(ctx, Role::Primary));
+    let (before, unreported) = (&topology.record, &mut local.unreported_since);
+    let next = match sync.filter(|_| ctx.healthy() && ctx.accepts_writes() && writes::is_published(ctx, before)) {
+        _ if !ctx.leased() => None,
+        Some(sync) => {
+            topology::members_changed(before, ctx, unreported, zones::enough_in_other_zones(ctx, &sync.degrade))
         }
-        let enough_remote = zones::enough_in_other_zones(ctx, &self.sync.degrade);
-        let next = topology::members_changed(&topology.record, ctx, &mut self.unreported_since, enough_remote)?;
-        let mut ops = check_new_members(ctx, &topology.record, &next);
+        None => topology::read_states_changed(before, ctx, unreported),
+    };
+    if let Some(next) = next {
+        let mut ops = check_new_members(ctx, before, &next);
         ops.push(Op::set_topology(next, topology.version));
-        Some(ops)
+        plan.act(Action::Write(Write { purpose: Purpose::Members, ops }));
     }
 }
 

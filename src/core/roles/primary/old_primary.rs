@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use crate::core::context::Context;
-use crate::core::fencing::remote::RemoteFence;
+use crate::core::fencing::remote::{RETRY_DELAY, RemoteFence};
 use crate::core::local_state::LocalState;
-use crate::model::action::MysqlAction;
+use crate::core::plan::Plan;
+use crate::model::action::MysqlKind;
+use crate::model::records::Member;
 use crate::model::time::Moment;
 
 /// Timeout for remote fences after the promotion. Each attempt occupies the executor, but must allow a dozen cross-zone
@@ -13,16 +15,27 @@ use crate::model::time::Moment;
 /// its agent would allow writes for the rest of its lease.
 const RETRY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Returns the old primary's name, and a remote fence if one is due, until its agent or a fence confirms it read-only.
-pub(super) fn retry_fence(ctx: &Context<'_>, local: &mut LocalState) -> Option<(String, Option<MysqlAction>)> {
-    let name = local.unfenced.clone().filter(|name| name != ctx.me())?;
-    let confirmed_by_agent = ctx.server_of(&name).is_some_and(|server| !server.writable);
-    let member = ctx.topology()?.record.members.get(&name);
-    // The promotion's own attempts count too.
-    let fence = RemoteFence { since: Moment(0) };
-    let (Some(member), false) = (member, confirmed_by_agent || matches!(fence.result(ctx), Some(Ok(_)))) else {
+/// Returns the old primary, until its agent or a fence confirms it read-only.
+pub(super) fn unfenced<'a>(ctx: &Context<'a>, local: &LocalState) -> Option<(&'a String, &'a Member)> {
+    let name = local.unfenced.as_ref().filter(|name| *name != ctx.me())?;
+    let confirmed_by_agent = ctx.server_of(name).is_some_and(|server| !server.writable);
+    let member = ctx.topology()?.record.members.get_key_value(name)?;
+    // Its agent could undo a fence from before our promotion ended.
+    let promoted_at = ctx.actions().writes_enabled_at.unwrap_or(Moment(0));
+    let is_fenced = ctx.attempts(MysqlKind::FenceRemote).since(promoted_at).succeeded_at().is_some();
+    (!confirmed_by_agent && !is_fenced).then_some(member)
+}
+
+/// Repeats the remote fence of an old primary that may still be writable, and reports that.
+pub(super) fn retry_fence(ctx: &Context<'_>, local: &mut LocalState, plan: &mut Plan<'_>) {
+    let Some((name, member)) = unfenced(ctx, local) else {
         local.unfenced = None;
-        return None;
+        return;
     };
-    Some((name, fence.is_due(ctx).then(|| RemoteFence::action(member, RETRY_TIMEOUT, false))))
+    plan.report(Some(format!(
+        "the old primary {name} may still be writable, retrying the fence every {} s; \
+         hint: no action is needed if that host is powered off",
+        RETRY_DELAY.as_secs()
+    )));
+    plan.mysql(RemoteFence::is_due(ctx).then(|| RemoteFence::action(member, RETRY_TIMEOUT, false)));
 }

@@ -42,7 +42,7 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
     // operator's change. So assume a fence just after enabling writes, and during or just after the failsafe.
     let recent = |at: Option<Moment>| at.is_some_and(|at| ctx.now.since(at) < LATE_FENCE);
     // A write-enable overtaken by a remote fence counts as failed, but has already cleared `offline_mode`.
-    let tried = ctx.actions().returned_since(MysqlKind::EnableWrites, ctx.now - LATE_FENCE);
+    let tried = ctx.attempts(MysqlKind::EnableWrites).returned_within(LATE_FENCE);
     let late = tried
         || recent(ctx.actions().writes_enabled_at)
         || recent(local.failsafe.resumed)

@@ -42,12 +42,12 @@ fn lost_data(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Ou
 /// Gives up the role of a server that is read-only.
 pub(super) fn release(ctx: &Context<'_>, term: Term<'_>, reason: Reason, text: &str) -> Option<Outcome> {
     let ops = release_ops(ctx, term.topology, reason, ctx.stays_fenced(term.lease))?;
-    Some(Outcome::wait(Role::Replica, reason, text).write(Purpose::Release, ops).urgent())
+    Some(Outcome::wait(Role::Replica, reason, text).write(Purpose::Release, ops).exclusive())
 }
 
 /// Fences the primary, which keeps its role for now.
 pub(super) fn fence(reason: Reason, text: &str) -> Outcome {
-    Outcome::wait(Role::Primary, reason, text).act(Action::Fence(reason)).urgent()
+    Outcome::wait(Role::Primary, reason, text).act(Action::Fence(reason)).exclusive()
 }
 
 /// Returns whether a fence has completed. The variable already reads ON while the statement waits for commits.
@@ -76,7 +76,7 @@ fn mysqld_exited(ctx: &Context<'_>, local: &mut LocalState, Term { topology, lea
         _ => format!("mysqld was stopped by a fence ({cause}); releasing the lease"),
     };
     let outcome = Outcome::wait(Role::Replica, cause, text);
-    Some(outcome.write(Purpose::Release, release_ops(ctx, topology, cause, lease.writes_enabled)?).urgent())
+    Some(outcome.write(Purpose::Release, release_ops(ctx, topology, cause, lease.writes_enabled)?).exclusive())
 }
 
 /// Fences an unresponsive mysqld, with SIGKILL if necessary. Gives up the role once the fence is confirmed.

@@ -1,19 +1,14 @@
 //! Enables writes under the lease, for a promotion and for a primary that was fenced or restarted.
 
-use std::time::Duration;
-
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::policy::{self, ENABLE_WRITES_WITHIN};
 use crate::core::flushing;
 use crate::core::local_state::LocalState;
-use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::action::MysqlAction;
 use crate::model::reason::Reason;
 use crate::model::records::{DurabilityMode, Topology};
 use crate::model::view::LocalLease;
-
-/// Delay between attempts to enable writes. Immediate failures would otherwise repeat 300 times a second.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) fn is_published(ctx: &Context<'_>, topology: &Topology) -> bool {
     topology.primary.as_deref() == Some(ctx.me())
@@ -24,14 +19,13 @@ pub(super) fn is_manually_read_only(topology: &Topology) -> bool {
     topology.primary.is_none() && topology.reason == Reason::ManualReadOnly
 }
 
-/// Adds the write-enable action once a renewal has recorded `writes_enabled` (`Decision::want_writes_enabled`) and no
-/// retry delay runs. It also waits for log flushing to be restored, in case a restarted agent has found an outdated
+/// Adds the write-enable action once a renewal has recorded `writes_enabled` (`Decision::want_writes_enabled`). It
+/// also waits for log flushing to be restored, in case a restarted agent has found an outdated
 /// state file.
 pub(super) fn enable(ctx: &Context<'_>, local: &LocalState, topology: &Topology, outcome: Outcome) -> Outcome {
-    let backing_off = ctx.failed_within(MysqlKind::EnableWrites, RETRY_DELAY);
     let outcome = Outcome { enables_writes: true, ..outcome };
     match ctx.lease() {
-        Some(lease) if lease.writes_enabled && !backing_off && !flushing::is_relaxed(ctx) => {
+        Some(lease) if lease.writes_enabled && !flushing::is_relaxed(ctx) => {
             outcome.mysql(enable_action(ctx, local, lease, topology))
         }
         _ => outcome,

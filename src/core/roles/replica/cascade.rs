@@ -163,7 +163,7 @@ impl Cascade {
     fn why_not_return(&mut self, ctx: &Context<'_>, source: &str, since: Option<Moment>) -> Option<String> {
         self.failing_since = None;
         // The change fails without interrupting replication if the source cannot be reached.
-        if let Some(Err(failure)) = since.and_then(|since| ctx.actions().result_of(MysqlKind::Replicate, since)) {
+        if let Some(Err(failure)) = since.and_then(|since| ctx.attempts(MysqlKind::Replicate).since(since).result()) {
             self.avoided = Some((ctx.now + RETRY_DELAY, failure.why.clone()));
         }
         let why = self.why_avoided(ctx).or_else(|| is_behind(ctx, source, RETURN_LAG));

@@ -67,14 +67,16 @@ pub(super) fn compare(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstr
         replica.compared = None;
         return None;
     };
-    let retry_due = |known: &Comparison| known.ended.is_some_and(|ended| ctx.now.since(ended) > COMPARE_INTERVAL);
-    let known = replica.compared.take().filter(|known| known.extra == extra && !retry_due(known));
-    let mut known = known.unwrap_or_else(|| Comparison { extra: extra.clone(), asked: ctx.now, ended: None });
-    let result = || ctx.actions().result_of(MysqlKind::Compare, known.asked);
-    known.ended = known.ended.or_else(|| Some(result()?.unwrap_or_else(|failure| failure.at)));
-    let ended = replica.compared.insert(known).ended;
+    let attempts = ctx.attempts(MysqlKind::Compare);
+    let is_current = |known: &Comparison| {
+        let attempts = attempts.since(known.asked);
+        known.extra == extra && (!attempts.has_returned() || attempts.returned_within(COMPARE_INTERVAL))
+    };
+    let known = replica.compared.take().filter(is_current);
+    let asked = replica.compared.insert(known.unwrap_or(Comparison { extra: extra.clone(), asked: ctx.now })).asked;
     let primary = upstream.primary;
     let text = format!("checking whether {} also has {extra}", primary.name);
     let compare = MysqlAction::Compare { address: primary.address.clone(), server_uuid: primary.server_uuid.clone() };
-    ended.is_none().then(|| Outcome::wait(Role::Replica, Reason::Replicating, text).mysql(compare))
+    (!attempts.since(asked).has_returned())
+        .then(|| Outcome::wait(Role::Replica, Reason::Replicating, text).mysql(compare))
 }

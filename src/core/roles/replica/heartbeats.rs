@@ -35,10 +35,6 @@ use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::reason::Reason;
 use crate::model::records::{Master, Role};
 
-/// Delay before a retry. In a two-node cluster the first attempt blocks on this server's acknowledgement. The retry
-/// finds the GTIDs present and sends nothing, so replication can start.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-
 /// How long `rejoin` waits for the binlog scan.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -54,8 +50,8 @@ pub(super) fn copy_to_primary(ctx: &Context<'_>, local: &mut LocalState, primary
         return await_scan(ctx);
     }
     let subject = format!("{} ({errant}) to {}", plural(errant.count(), "errant heartbeat"), primary.name);
-    let failure = server.actions.failure_of(MysqlKind::ReconcileHeartbeats);
-    if let Some(failure) = failure.filter(|failure| ctx.now.since(failure.at) < RETRY_DELAY) {
+    let attempts = ctx.attempts(MysqlKind::ReconcileHeartbeats);
+    if let Some(failure) = attempts.failure().filter(|_| !attempts.is_due()) {
         let text = format!("cannot copy {subject}, retrying: {}", failure.why);
         // Let a pending `rejoin` request report the failure and finish.
         return server.rejoin.is_none().then(|| Outcome::wait(Role::Replica, Reason::Diverged, text));
@@ -78,7 +74,7 @@ fn await_scan(ctx: &Context<'_>) -> Option<Outcome> {
     if server.rejoin.is_none() || errant::examined(ctx).is_some() {
         return None;
     }
-    let compared = server.actions.succeeded_at(MysqlKind::Replicate)?;
+    let compared = ctx.attempts(MysqlKind::Replicate).succeeded_at()?;
     let text = "inspecting errant transactions in the binlog";
     (ctx.now.since(compared) < SCAN_TIMEOUT).then(|| Outcome::wait(Role::Replica, Reason::Diverged, text))
 }

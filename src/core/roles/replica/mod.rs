@@ -19,9 +19,10 @@ use crate::core::decision::{Ruling, try_rule};
 use crate::core::durability::{acks, history};
 use crate::core::eligibility::non_sync;
 use crate::core::local_state::LocalState;
+use crate::core::plan::Plan;
 use crate::core::quorum;
 use crate::core::recovery::restart;
-use crate::model::action::Purpose;
+use crate::model::action::{Action, Purpose, Write};
 use crate::model::records::Master;
 use crate::model::rule::Rule;
 
@@ -36,14 +37,21 @@ pub(crate) fn step(
         Rule::LeaveElection,
         steady::disconnect_clients(ctx, &mut local.switchover).or_else(|| steady::withdraw_vote(ctx))
     );
+    let procedure = replicate(ctx, replica, local, primary)?;
+    // Commits may be waiting for an urgent procedure, which needs the MySQL executor to stay free.
+    let is_waiting = !procedure.outcome.urgent;
+    let mut plan = Plan::new(ctx, procedure);
     // Any remaining vote was outdated by the winner's claim. Its removal must not delay the first acknowledgement.
-    let mut ruling = replicate(ctx, replica, local, primary)?;
     if let Some(ops) = quorum::withdraw_ops(ctx) {
-        ruling.outcome = ruling.outcome.write(Purpose::Withdraw, ops);
+        plan.act(Action::Write(Write { purpose: Purpose::Withdraw, ops }));
     }
-    Some(ruling)
+    if is_waiting {
+        plan.mysql(steady::persist_read_only(ctx));
+    }
+    Some(plan.beside_procedure())
 }
 
+/// The procedure. Each rule is a precondition of those below it, so the first that applies decides.
 fn replicate(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, primary: &Master) -> Option<Ruling> {
     try_rule!(Rule::StartAsReplica, restart::as_replica(ctx, &mut local.restart));
     try_rule!(Rule::ReplicaUnavailable, steady::unavailable(ctx));
@@ -55,7 +63,6 @@ fn replicate(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, p
         try_rule!(Rule::ProbePrimary, probe::check_primary(ctx, replica, local));
     }
     let upstream = &cascade::choose(ctx, &mut replica.cascade, primary);
-    try_rule!(Rule::NonMember, rejoining::persist_read_only(ctx));
     try_rule!(Rule::StartClone, rejoining::start_clone(ctx, local));
     try_rule!(Rule::DisableAcks, acks::disable(ctx));
     try_rule!(Rule::InMaintenance, repair::respect_maintenance(ctx, replica, local, upstream));

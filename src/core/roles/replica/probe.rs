@@ -121,7 +121,7 @@ fn probe_state(ctx: &Context<'_>, receiver: &mut Receiver) -> Option<ProbeState>
     let next_check = |at: Moment, missed| {
         if ctx.now < at + PROBE_INTERVAL { ProbeState::Idle } else { ProbeState::Due { missed } }
     };
-    let failed = match ctx.actions().result_of(MysqlKind::Reach, early.asked) {
+    let failed = match ctx.attempts(MysqlKind::Reach).since(early.asked).result() {
         None => return Some(ProbeState::Pending),
         Some(Ok(at)) => return Some(next_check(at, 0)),
         Some(Err(failure)) => failure.at,
@@ -150,7 +150,7 @@ fn while_stopped(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalStat
     if stays_stopped {
         return Some(stopped_early(name));
     }
-    match ctx.actions().result_of(MysqlKind::Reach, early.asked) {
+    match ctx.attempts(MysqlKind::Reach).since(early.asked).result() {
         Some(Ok(_)) => resume(ctx, replica, local),
         Some(Err(failure)) if ctx.now < failure.at + PROBE_INTERVAL => Some(stopped_early(name)),
         Some(Err(_)) => {

@@ -8,7 +8,6 @@ use super::{errors, source};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::filters;
-use crate::core::fencing::replaced;
 use crate::core::local_state::LocalState;
 use crate::core::message::describe_errant;
 use crate::core::records::topology;
@@ -26,14 +25,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long `rejoin` waits for the transactions from before the last promotion.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Keeps a server that has replaced a member read-only through its restarts.
-pub(super) fn persist_read_only(ctx: &Context<'_>) -> Option<Outcome> {
-    let is_due = !ctx.facts()?.persisted_read_only && !ctx.failed_within(MysqlKind::PersistReadOnly, CONNECT_TIMEOUT);
-    let outcome =
-        Outcome::wait(Role::Replica, Reason::NotMember, "this server's server_uuid has changed; persisting read-only");
-    (replaced::is_local(ctx) && is_due).then(|| outcome.mysql(MysqlAction::PersistReadOnly))
-}
 
 /// Starts a pending clone, after this server has left the sync set.
 pub(super) fn start_clone(ctx: &Context<'_>, local: &mut LocalState) -> Option<Outcome> {
@@ -114,7 +105,7 @@ pub(super) fn on_request(
         let hint = "remove the filters, then run 'mysql-ha-agent rejoin --data-complete'";
         return end(Reason::Diverged, &format!("replication filters are still set ({filters}); hint: {hint}"));
     }
-    let result = ctx.actions().result_of(MysqlKind::Replicate, asked);
+    let result = ctx.attempts(MysqlKind::Replicate).since(asked).result();
     if let Some(Ok(_)) = result {
         if !errant.is_empty() {
             let (errant, name) = (describe_errant(errant), &upstream.primary.name);

@@ -49,7 +49,7 @@ pub(super) fn change_if_needed(
         let text = format!("switchover: preparing to replicate with semi-sync from {}", upstream.name);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
     }
-    let failed = ctx.actions().failure_of(MysqlKind::Replicate);
+    let failed = ctx.attempts(MysqlKind::Replicate).failure();
     let why = failed.map(|failure| format!("; the last attempt failed: {}", failure.why)).unwrap_or_default();
     let text = format!("changing the replication source to {}{why}", upstream.name);
     if let Some(resubmit) = must_resubmit(ctx, replica, upstream.address, MysqlKind::Replicate) {
@@ -103,7 +103,7 @@ fn change_action(ctx: &Context<'_>, upstream: &Upstream<'_>) -> MysqlAction {
 /// and commits may be waiting for this one.
 fn must_resubmit(ctx: &Context<'_>, replica: &Replica, source: &str, kind: MysqlKind) -> Option<bool> {
     let attempt = replica.source_change.as_ref().filter(|attempt| attempt.source == source)?;
-    (ctx.now.since(attempt.at) < RETRY_DELAY).then(|| !ctx.actions().returned_since(kind, attempt.at))
+    (ctx.now.since(attempt.at) < RETRY_DELAY).then(|| ctx.attempts(kind).returned_at() < Some(attempt.at))
 }
 
 /// Returns true unless starting replication from `upstream` was attempted within `delay`.

@@ -17,8 +17,6 @@ pub struct Replica {
     pub(super) compared: Option<Comparison>,
     /// When `rejoin` started to change this server's source to the primary.
     pub(crate) rejoining: Option<Moment>,
-    /// When this replica last tried to commit its no-ops on the primary.
-    pub(super) reconciled_at: Option<Moment>,
     /// The checks of a primary whose renewal is overdue, for a fast takeover.
     pub(crate) checks: Option<Checks>,
     /// Recent faults of `replica.source`.
@@ -55,8 +53,6 @@ pub(super) struct Comparison {
     pub(super) extra: GtidSet,
     /// When the comparison was first requested.
     pub asked: Moment,
-    /// When it completed.
-    pub(super) ended: Option<Moment>,
 }
 
 /// A replication repair in progress.

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::cascade::{Bypass, Upstream};
-use super::diverged::COMPARE_INTERVAL;
 use super::source;
 use super::state::{Replica, SourceChange};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::durability::plugins;
 use crate::core::eligibility::no_ops;
+use crate::core::fencing::replaced;
 use crate::core::local_state::LocalState;
 use crate::core::quorum;
 use crate::core::recovery::restart;
@@ -37,7 +37,7 @@ pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
 /// actions.
 pub(super) fn disconnect_clients(ctx: &Context<'_>, switchover: &mut Switchover) -> Option<Outcome> {
     let asked = switchover.demoted_at.filter(|_| ctx.healthy())?;
-    if ctx.actions().result_of(MysqlKind::DisconnectClients, asked).is_some() {
+    if ctx.attempts(MysqlKind::DisconnectClients).since(asked).has_returned() {
         switchover.demoted_at = None;
         return None;
     }
@@ -81,13 +81,17 @@ pub(super) fn maintain(
         Some(Bypass::Refused(why) | Bypass::Fallback(why)) => format!("replicating from {}; {why}", upstream.name),
         None => format!("replicating from {}", upstream.name),
     };
-    let retry = ctx.actions().failed_at().is_none_or(|at| ctx.now.since(at) > COMPARE_INTERVAL);
-    // Load the plugins first, so that the persisted settings include theirs.
     let action = plugins::load(ctx, &mut local.loading, &local.eligibility.progress, true)
-        .or((!facts.persisted_read_only && retry).then_some(MysqlAction::PersistReadOnly))
-        .or_else(|| no_ops::reconcile(ctx, &mut replica.reconciled_at, upstream.primary))
+        .or_else(|| no_ops::reconcile(ctx, upstream.primary))
         .or(is_switchover_target(ctx).then_some(MysqlAction::FlushBinaryLog));
     Some(Outcome::wait(Role::Replica, Reason::Replicating, text).maybe_mysql(action))
+}
+
+/// Makes a member, or a server that has replaced one, restart read-only. An operator's maintenance is left alone.
+pub(super) fn persist_read_only(ctx: &Context<'_>) -> Option<MysqlAction> {
+    let is_managed = ctx.member().is_some() || replaced::is_local(ctx);
+    let may_change = is_managed && ctx.healthy() && ctx.view.snapshot.planned_maintenance(ctx.me()).is_none();
+    (may_change && !ctx.facts()?.persisted_read_only).then_some(MysqlAction::PersistReadOnly)
 }
 
 /// Switches the channel to the configured replication account, or to its rotated password. A sync set member
@@ -96,8 +100,8 @@ pub(super) fn maintain(
 fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
     let channel = ctx.channel()?;
     let configured_user = &ctx.view.config.replication_user;
-    let failed = ctx.actions().failure_of(MysqlKind::Replicate);
-    let retry_due = failed.is_none_or(|failure| ctx.now.since(failure.at) > ACCOUNT_RETRY_DELAY);
+    let attempts = ctx.attempts(MysqlKind::Replicate);
+    let failed = attempts.failure();
     let is_rotating = ctx.view.server.is_switching_secrets();
     let is_current = !is_rotating && (configured_user.is_empty() || channel.user == *configured_user);
     if is_current || channel.io != IoThread::Yes || !channel.sql_running {
@@ -109,7 +113,7 @@ fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<
         None => format!("replicating from {}, switching to account '{configured_user}'", upstream.name),
     };
     // Keep the executor free during a switchover to this server.
-    if !retry_due || is_switchover_target(ctx) {
+    if attempts.failed_within(ACCOUNT_RETRY_DELAY) || is_switchover_target(ctx) {
         return failed.is_some().then(|| Outcome::wait(Role::Replica, Reason::Replicating, text));
     }
     Some(source::change(ctx, replica, upstream, Reason::Replicating, text))
@@ -119,6 +123,6 @@ fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<
 /// writable shortens the outage.
 fn is_switchover_target(ctx: &Context<'_>) -> bool {
     let Some(request) = ctx.view.snapshot.switchover.present() else { return false };
-    let prepared = ctx.actions().result_of(MysqlKind::FlushBinaryLog, request.first_seen).is_some();
+    let prepared = ctx.attempts(MysqlKind::FlushBinaryLog).since(request.first_seen).has_returned();
     request.record.progress == Progress::Requested && request.record.to == ctx.me() && !prepared
 }

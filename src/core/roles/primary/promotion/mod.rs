@@ -116,9 +116,7 @@ impl Promotion {
         let fenced = require!(Rule::AwaitOldLease, self.old_lease.wait_for_end(ctx, local, term));
         try_rule!(Rule::EnableWrites, enable_writes(ctx, self, local, term.topology, &fenced));
         try_rule!(Rule::Publish, publish(ctx, self, local, term.topology, &fenced));
-        try_rule!(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
-        try_rule!(Rule::ExpirePause, steady::expire_pause(ctx, local));
-        steady::maintain(ctx, local, term.topology, None).by(Rule::SteadyPrimary)
+        steady::status(ctx, local, term.topology).by(Rule::SteadyPrimary)
     }
 }
 
@@ -153,7 +151,7 @@ fn enable_writes(
     if !promotion.enabled_writes() {
         promotion.heartbeat = newest_heartbeat(ctx);
     }
-    let failed = ctx.actions().result_of(MysqlKind::EnableWrites, promotion.phase.since()).and_then(Result::err);
+    let failed = ctx.attempts(MysqlKind::EnableWrites).since(promotion.phase.since()).failure();
     let text = match failed {
         Some(failure) if now >= promotion.phase.since() + ENABLE_WRITES_TIMEOUT => {
             if candidates::other_eligible(ctx, &topology.record).is_some() {

@@ -1,0 +1,94 @@
+//! Combines a role's procedure with its upkeep, so that a rule that waits or fails holds up no other.
+
+use super::context::Context;
+use super::decision::{Outcome, Ruling};
+use super::message::join;
+use crate::model::action::{Action, MysqlAction};
+use crate::model::rule::Rule;
+
+/// One step of a role. Every rule of its upkeep runs, and adds actions and findings.
+///
+/// An executor takes one action per step. The procedure has priority, and then the rules in the order of the calls. An
+/// action that backs off leaves its executor to the next.
+pub(crate) struct Plan<'a> {
+    ctx: &'a Context<'a>,
+    /// What the role is doing or waiting for.
+    lead: Ruling,
+    /// The rules of the upkeep that act in this step. Their actions are in `lead`.
+    acting: Vec<Ruling>,
+}
+
+impl<'a> Plan<'a> {
+    /// Starts with the ruling of the role's procedure, or with its steady state.
+    pub(crate) fn new(ctx: &'a Context<'a>, mut lead: Ruling) -> Self {
+        lead.outcome.withhold_retries(ctx);
+        Self { ctx, lead, acting: Vec::new() }
+    }
+
+    /// Adds the outcome of a rule, which is logged when it acts. A retry is not logged again.
+    pub(crate) fn add(&mut self, rule: Rule, outcome: Option<Outcome>) {
+        let Some(mut outcome) = outcome else { return };
+        let mut is_new = false;
+        for action in std::mem::take(&mut outcome.actions) {
+            let is_retry = self.report_failure(&action);
+            is_new |= self.act(action) && !is_retry;
+        }
+        if is_new {
+            self.acting.push(outcome.by(rule));
+        }
+    }
+
+    /// Adds a routine action on MySQL, which needs no explanation unless it fails. It may take long, so it waits while
+    /// another rule acts: that rule may need the executor for its next step.
+    pub(crate) fn mysql(&mut self, action: Option<MysqlAction>) {
+        let Some(action) = action.map(Action::Mysql) else { return };
+        self.report_failure(&action);
+        if self.acting.is_empty() {
+            self.act(action);
+        }
+    }
+
+    /// Adds an action, unless it backs off or its executor is taken. Returns whether it was added.
+    pub(crate) fn act(&mut self, action: Action) -> bool {
+        let actions = &mut self.lead.outcome.actions;
+        let is_taken = action.executor().is_some() && actions.iter().any(|other| other.executor() == action.executor());
+        let is_added = self.ctx.is_due(&action) && !is_taken;
+        actions.extend(is_added.then_some(action));
+        is_added
+    }
+
+    /// Adds a finding to the role's message.
+    pub(crate) fn report(&mut self, finding: Option<String>) {
+        let detail = &mut self.lead.outcome.detail;
+        if let Some(finding) = finding.filter(|finding| !detail.contains(finding)) {
+            *detail = join(detail, &finding);
+        }
+    }
+
+    /// Reports that the last attempt at `action` failed, if it did.
+    fn report_failure(&mut self, action: &Action) -> bool {
+        let Action::Mysql(action) = action else { return false };
+        let Some(failure) = self.ctx.attempts(action.kind()).retried_failure() else { return false };
+        self.report(Some(format!("cannot {}: {}", failure.kind.name(), failure.why)));
+        self.lead.outcome.needs_operator = true;
+        true
+    }
+
+    /// Returns the ruling of the procedure, with the upkeep beside it.
+    pub(crate) fn beside_procedure(self) -> Ruling {
+        let Self { mut lead, acting, .. } = self;
+        lead.outcome.urgent |= acting.iter().any(|ruling| ruling.outcome.urgent);
+        lead.outcome.beside = acting;
+        lead
+    }
+
+    /// Returns the ruling of the first rule that acts, with the others beside it. The steady state if none does.
+    pub(crate) fn in_steady_state(mut self) -> Ruling {
+        if !self.acting.is_empty() {
+            let Ruling { rule, outcome } = self.acting.remove(0);
+            let Outcome { actions, needs_operator, .. } = self.lead.outcome;
+            self.lead = Outcome { actions, needs_operator, ..outcome }.by(rule);
+        }
+        self.beside_procedure()
+    }
+}
